@@ -49,6 +49,8 @@ pub(super) struct EventCursor {
     is_half_sent: bool,
     /// There may be more events than the last turn has read.
     has_more: bool,
+    /// The next message has no packet id until the client acknowledges an old one.
+    lacks_id: bool,
     last: watch::Receiver<Seq>,
     /// Where the session has an inbox: messages that the client has not acknowledged, by [`number`].
     in_flight: BTreeSet<u64>,
@@ -96,6 +98,7 @@ impl EventCursor {
             position: Seq(0),
             is_half_sent: false,
             has_more: false,
+            lacks_id: false,
             last,
             in_flight: BTreeSet::new(),
             sent_before: Seq(0),
@@ -115,9 +118,11 @@ impl EventCursor {
 
     /// Waits until there are events to read.
     pub(super) async fn changed(&mut self) {
-        let Some(system) = &mut self.system else { return more(&mut self.last, self.position, self.has_more).await };
-        let (last, position, has_more, follows) =
-            (&mut self.last, self.position, self.has_more, !self.followed.is_empty());
+        let (last, position, has_more) = (&mut self.last, self.position, self.has_more);
+        let follows = !self.followed.is_empty() && !self.lacks_id;
+        let Some(system) = &mut self.system else {
+            return if follows { more(last, position, has_more).await } else { std::future::pending().await };
+        };
         // Boxed: every persistent session keeps room for this future.
         let either = Box::pin(async move {
             tokio::select! {
@@ -165,7 +170,7 @@ impl EventCursor {
             return Ok(due);
         }
         let events = feed.read(self.position, EVENTS_PER_TURN)?;
-        self.has_more = events.len() == EVENTS_PER_TURN;
+        (self.has_more, self.lacks_id) = (events.len() == EVENTS_PER_TURN, false);
         let follows_devices = self.followed.iter().any(|followed| !followed.filter.starts_with('$'));
         for recorded in &events {
             let event = &recorded.event;
@@ -202,7 +207,8 @@ impl EventCursor {
         if let Some(room) = room.filter(|_| qos > QoS::AtMostOnce) {
             let number = number(seq, which);
             let oldest = self.in_flight.first().copied().unwrap_or(number);
-            if due.iter().filter(|(id, _)| id.is_some()).count() >= room || number >= oldest + IDS {
+            self.lacks_id = number >= oldest + IDS;
+            if self.lacks_id || due.iter().filter(|(id, _)| id.is_some()).count() >= room {
                 self.has_more = false;
                 return false;
             }
@@ -221,6 +227,7 @@ impl EventCursor {
         let of_id = |number: &&u64| FIRST_ID + **number % IDS == u64::from(id.get());
         if let Some(number) = self.in_flight.iter().find(of_id).copied() {
             self.in_flight.remove(&number);
+            self.lacks_id = false;
         }
     }
 
@@ -245,5 +252,25 @@ impl EventCursor {
             ids.extend(followed.id);
         }
         best.map(|qos| (qos, SubscriptionIds::from(ids.as_slice())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_cursor_without_a_free_packet_id_sleeps_until_the_client_acknowledges() {
+        let (_feed, last) = watch::channel(Seq(IDS));
+        let (mut cursor, mut due) = (EventCursor::new(last), Vec::new());
+        cursor.follow("$events/#".into(), EVENT_QOS, None, Seq(0));
+        let added =
+            [Seq(1), Seq(IDS)].map(|seq| cursor.add_message(seq, 0, "$events/a".into(), Bytes::new, Some(9), &mut due));
+        assert_eq!(added, [true, false]);
+        assert!(cursor.changed().now_or_never().is_none());
+        cursor.on_settled(due[0].0.unwrap());
+        assert!(cursor.changed().now_or_never().is_some());
     }
 }

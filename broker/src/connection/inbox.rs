@@ -1,6 +1,7 @@
 //! Reads a persistent session's inbox for its client, and gathers what the client has acknowledged.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::io;
 
 use rollcall_cluster::inbox::{PACKET_IDS, packet_id};
@@ -19,7 +20,7 @@ pub(super) struct InboxCursor {
     /// Positions of messages that the client has not acknowledged, by packet id.
     in_flight: BTreeMap<PacketId, u64>,
     /// Read, but not sent yet, as no packet id was free.
-    next: Option<InboxMessage>,
+    held_back: Vec<InboxMessage>,
     /// There may be more messages than the last turn has read.
     has_more: bool,
     /// The next record, as in [`Acknowledge`].
@@ -41,7 +42,7 @@ impl InboxCursor {
             reader,
             sent_before,
             in_flight: BTreeMap::new(),
-            next: None,
+            held_back: Vec::new(),
             has_more: true,
             done: Vec::new(),
             received: Vec::new(),
@@ -63,14 +64,27 @@ impl InboxCursor {
 
     /// Whether there may be messages that were not sent yet.
     pub(super) fn has_unsent(&self) -> bool {
-        self.has_more || self.next.is_some()
+        self.has_more || !self.held_back.is_empty()
     }
 
     /// Waits until there may be messages to send.
     pub(super) async fn changed(&self) {
-        if !self.has_more {
-            self.reader.changed().await;
+        match self.held_back.first() {
+            Some(next) if next.position >= self.ids_end_at(next) => pending().await,
+            None if !self.has_more => self.reader.changed().await,
+            Some(_) | None => {}
         }
+    }
+
+    /// The first position that has no packet id, because the oldest unacknowledged message still has it.
+    fn ids_end_at(&self, next: &InboxMessage) -> u64 {
+        let mut positions = self.in_flight.values();
+        // Positions rise with their packet ids, except where these have wrapped around.
+        let oldest = match (positions.next(), positions.next_back()) {
+            (Some(first), Some(last)) if first > last => self.in_flight.values().min(),
+            (first, _) => first,
+        };
+        oldest.unwrap_or(&next.position) + PACKET_IDS
     }
 
     /// The next messages, at most `room`, with their packet ids.
@@ -78,23 +92,16 @@ impl InboxCursor {
     /// # Errors
     /// A message cannot be read from the disk.
     pub(super) fn next_messages(&mut self, room: usize) -> io::Result<Vec<(PacketId, InboxMessage)>> {
-        let limit = room.min(PER_TURN);
-        let held_back = self.next.take();
-        let mut read = match limit.saturating_sub(usize::from(held_back.is_some())) {
-            0 => Vec::new(),
-            more => self.reader.read(more)?,
-        };
-        self.has_more = read.len() == PER_TURN;
-        read.splice(0..0, held_back);
+        let mut read = std::mem::take(&mut self.held_back);
+        if read.is_empty() {
+            read = self.reader.read(room.min(PER_TURN))?;
+            self.has_more = read.len() == room.min(PER_TURN);
+        }
+        let end = read.first().map_or(0, |next| self.ids_end_at(next));
+        self.held_back = read.split_off(read.partition_point(|message| message.position < end).min(room));
         let mut due = Vec::with_capacity(read.len());
-        let mut oldest = self.in_flight.values().min().copied();
         for message in read {
             let id = PacketId::new(packet_id(message.position)).unwrap_or(PacketId::MIN);
-            if message.position >= *oldest.get_or_insert(message.position) + PACKET_IDS {
-                self.next = Some(message);
-                self.has_more = false;
-                break;
-            }
             self.in_flight.insert(id, message.position);
             // Recorded at once, not with the next acknowledgement: a message that was sent does not expire
             // [MQTT-4.3.3-7].

@@ -338,3 +338,30 @@ async fn two_clients_with_full_queues_that_publish_at_each_other_do_not_lock_up(
     let both = async { tokio::join!(flood(first), flood(second)) };
     tokio::time::timeout(Duration::from_secs(60), both).await.expect("both come to their end");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_message_is_skipped_while_an_old_one_blocks_the_packet_ids() {
+    const PACKET_IDS: u32 = 32_767;
+    const MESSAGES: u32 = PACKET_IDS + 200;
+    let cluster = TestCluster::start_with(1, &["inbox.max_messages=100000", "inbox.max_bytes=64MiB"]).await;
+    let away = persistent(Version::V311, "away");
+    leave_a_session(&cluster, 0, &away, "many", QoS::AtLeastOnce).await;
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v311("publisher")).await;
+    for numbers in Vec::from_iter(0..MESSAGES).chunks(250) {
+        for number in numbers {
+            publisher.publish_without_waiting("many", &number.to_be_bytes()).await;
+        }
+        for _ in numbers {
+            assert!(matches!(publisher.receive(SOON).await, Received::Packet(Packet::PubAck(_))));
+        }
+    }
+    let mut client = resume(&cluster, 0, &away).await;
+    let first = client.unacknowledged().await.packet_id.expect("a packet id");
+    for number in 1..MESSAGES {
+        if number == PACKET_IDS {
+            assert_quiet(&mut client).await;
+            client.send(&Packet::PubAck(ok(first))).await.expect("it is sent");
+        }
+        assert_eq!(client.message(SOON).await.payload, number.to_be_bytes()[..], "message {number}");
+    }
+}
