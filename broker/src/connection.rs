@@ -30,12 +30,14 @@ mod system;
 mod traffic;
 mod wait;
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 
 use rollcall_cluster::{Cluster, Guest, boottime};
 use rollcall_proto::codec::{DecodeError, Oversized};
+use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::{Packet, QoS};
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::session::{Action, Close, DropReason, Session, SessionConfig};
@@ -117,8 +119,10 @@ pub struct Connection {
     mailbox: Arc<Mailbox>,
     /// Why others want this connection to end.
     ending: Option<Box<mailbox::End>>,
-    /// Messages on their way to a mailbox, or out of this connection's own.
-    batch: Batch,
+    /// Messages that were taken out of the mailbox. Empty between turns.
+    collected: VecDeque<Delivery>,
+    /// Only there once the client has published.
+    batch: Option<Box<Batch>>,
     publishing: Publishing,
     unacknowledged: Unacknowledged,
     /// Only there if the session is persistent.
@@ -186,7 +190,8 @@ impl Connection {
             authorization: Authorization::new(certificate, host),
             framed: Framed::new(transport, shared.session.max_packet),
             ending: None,
-            batch: Batch::default(),
+            collected: VecDeque::new(),
+            batch: None,
             publishing: Publishing::new(Quota::new(&shared.client_rates, accepted_at)),
             unacknowledged: Unacknowledged::default(),
             inbox: None,
@@ -223,7 +228,7 @@ impl Connection {
                 self.send_stored();
                 self.handle_actions()
             });
-        self.shared.router.flush(&mut self.batch);
+        self.flush_batch();
         self.record();
         // A client that is sent to another node connects again as soon as it is told. Its session is released before
         // that.

@@ -1,5 +1,6 @@
 //! Takes each publish to the connections of this node, to the other nodes, and into the inboxes of persistent sessions.
 
+mod batch;
 mod destinations;
 mod direct;
 pub mod drain;
@@ -12,7 +13,6 @@ mod redeliver;
 mod routed;
 mod shared;
 
-use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
@@ -28,13 +28,14 @@ use rollcall_proto::packet::{PacketId, QoS};
 
 use crate::access::{Changes, Directory};
 use crate::config;
-use crate::router::mailbox::{Closed, Mailbox};
+use crate::router::mailbox::Mailbox;
 use crate::telemetry::activity::History;
 use crate::telemetry::meters::Meters;
 use crate::telemetry::probe::Source;
+pub use batch::Batch;
+use batch::UsedLinks;
 use destinations::{Destination, Destinations};
 pub use direct::addressee;
-pub use matched::Batch;
 use matched::Matched;
 use recordings::Recordings;
 use rollcall_proto::ids::{Epoch, GroupId};
@@ -171,7 +172,7 @@ impl Router {
     }
 
     /// Delivers a message to the connections of this node, to the other nodes, and into the inboxes of persistent
-    /// sessions: all of it or nothing. The last deliveries may wait in the batch until [`Self::flush`].
+    /// sessions: all of it or nothing. The message may wait in the batch until [`Self::flush`].
     ///
     /// # Errors
     /// [`Hold`] when the publisher has to wait.
@@ -183,28 +184,26 @@ impl Router {
         if batch.is_for_other(&message.topic, cluster.replica().generation()) {
             self.flush(batch);
         }
-        let (matched, waiting) = batch.matched_or(|| self.matched(cluster, &message.topic));
-        let destinations = self.destinations(cluster, matched, message)?;
+        let matched = batch.matched.get_or_insert_with(|| self.matched(cluster, &message.topic));
+        let destinations = self.destinations(cluster, matched, &mut batch.links, message)?;
         let is_matched = !matched.local.is_empty() || !matched.nodes.is_empty() || !destinations.is_empty();
         let awaited = self.send(cluster, message, destinations, receipt)?;
-        match matched.only() {
-            Some(subscriber) => {
-                if self.is_newest(cluster, message)
-                    && let Some(delivery) = subscriber.delivery(message)
-                {
-                    self.meters.delivery.came(message, Source::Client);
-                    waiting.push_back(delivery);
-                }
-            }
-            None => self.deliver(cluster, matched, message, Source::Client),
-        }
+        self.deliver(cluster, batch, message, Source::Client);
         Ok(Routed::new(is_matched, awaited))
     }
 
-    /// Hands over the deliveries that wait in a batch: at the end of each turn, before anything that was read in it is
-    /// acknowledged.
+    /// Hands over the messages that wait in a batch. To be called before any of them is acknowledged.
     pub fn flush(&self, batch: &mut Batch) {
-        batch.finish(|subscriber, deliveries| self.put_all(&subscriber.mailbox, deliveries));
+        let Some(matched) = batch.matched.take() else { return };
+        batch.links.flush();
+        for subscriber in &matched.local {
+            let deliveries = batch.messages.iter().filter_map(|message| subscriber.delivery(message));
+            let dropped = subscriber.mailbox.deliver_all(deliveries);
+            if dropped > 0 {
+                self.meters.dropped.mailbox_full.increment(dropped as u64);
+            }
+        }
+        batch.messages.clear();
     }
 
     pub fn count_hold(&self, hold: &Hold) {
@@ -219,11 +218,17 @@ impl Router {
 
     /// Where the message goes besides this node's own subscribers: to the other nodes, into inboxes, and to one member
     /// of each shared subscription.
-    fn destinations(&self, cluster: &Cluster, matched: &Matched, message: &Arc<Message>) -> Result<Destinations, Hold> {
+    fn destinations(
+        &self,
+        cluster: &Cluster,
+        matched: &Matched,
+        links: &mut UsedLinks,
+        message: &Arc<Message>,
+    ) -> Result<Destinations, Hold> {
         let nodes = if message.qos == QoS::AtMostOnce { &matched.nodes } else { &matched.live_nodes };
         let mut destinations = Destinations { inboxes: matched.durable.of(message), ..Destinations::default() };
         for node in nodes {
-            if let Some(link) = cluster.links().to(*node)
+            if let Some(link) = links.to(cluster, *node)
                 && self.is_open(&link, message.qos)?
             {
                 destinations.links.push((link, Parcel::for_matching(message.clone())));
@@ -291,9 +296,10 @@ impl Router {
         if let Some(full) = inboxes.iter().find(|inbox| cluster.shards().is_short_of_disk(inbox.shard())) {
             return Err(Hold::Disk(cluster.clone(), full.shard()));
         }
-        let mut awaited = Vec::with_capacity(links.len() + inboxes.len());
+        let mut awaited = Vec::new();
         for (link, parcel) in links {
-            let number = link.send(parcel);
+            // A parcel for all who match leaves with its batch.
+            let number = if parcel.addressed { link.send(parcel) } else { link.push(parcel) };
             self.meters.forwarded.increment(1);
             if message.qos != QoS::AtMostOnce || message.retain {
                 awaited.push(Awaited::Link(link, number));
@@ -322,21 +328,13 @@ impl Router {
         }
     }
 
-    /// As [`Self::put`], for all `deliveries`, which are taken out.
-    fn put_all(&self, mailbox: &Mailbox, deliveries: &mut VecDeque<Delivery>) {
-        match mailbox.deliver_all(deliveries) {
-            Ok(0) => {}
-            Ok(dropped) => self.meters.dropped.mailbox_full.increment(dropped as u64),
-            Err(Closed) => self.pass_on(deliveries.drain(..).collect()),
-        }
-    }
-
     /// Delivers a message of another node to the subscribers of this one.
-    fn deliver_here(&self, message: &Arc<Message>) {
-        if let Some(cluster) = self.cluster.get() {
-            let matched = self.matched(cluster, &message.topic);
-            self.deliver(cluster, &matched, message, Source::Node);
+    fn deliver_here(&self, cluster: &Cluster, batch: &mut Batch, message: &Arc<Message>) {
+        if batch.is_for_other(&message.topic, cluster.replica().generation()) {
+            self.flush(batch);
         }
+        batch.matched.get_or_insert_with(|| self.matched(cluster, &message.topic));
+        self.deliver(cluster, batch, message, Source::Node);
     }
 
     /// Whether a message can still be delivered to live sessions: a retained one only if they have not got a newer one
@@ -349,18 +347,16 @@ impl Router {
         is_newest
     }
 
-    /// Delivers a message to the live sessions of this node.
-    fn deliver(&self, cluster: &Cluster, matched: &Matched, message: &Arc<Message>, source: Source) {
-        if !self.is_newest(cluster, message) {
-            return;
+    /// Adds a message to the batch of its topic, for the live sessions of this node.
+    fn deliver(&self, cluster: &Cluster, batch: &mut Batch, message: &Arc<Message>, source: Source) {
+        let Some(matched) = &batch.matched else { return };
+        if self.is_newest(cluster, message) && matched.local.iter().any(|subscriber| subscriber.gets(message)) {
+            self.meters.delivery.came(message, source);
+            batch.messages.push(message.clone());
         }
-        let mut is_counted = false;
-        for subscriber in &matched.local {
-            let Some(delivery) = subscriber.delivery(message) else { continue };
-            if !std::mem::replace(&mut is_counted, true) {
-                self.meters.delivery.came(message, source);
-            }
-            self.put(&subscriber.mailbox, delivery);
+        // Nothing may overtake it: neither a newer retained message, nor the next one for a shared subscription.
+        if message.retain || !matched.groups.is_empty() {
+            self.flush(batch);
         }
     }
 

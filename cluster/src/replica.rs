@@ -41,8 +41,8 @@ pub trait Observer: Send + Sync + 'static {
     fn fenced(&self);
     /// The roster has been replaced by a snapshot: connections that it does not know are lost.
     fn replaced(&self, roster: &Roster);
-    /// A publish of another node, for the sessions of this one.
-    fn forwarded(&self, parcel: Parcel);
+    /// Publishes of another node in their order, for the sessions of this one.
+    fn forwarded(&self, parcels: Vec<Parcel>);
     /// Whether the client of one of this node's connections does not keep up.
     fn is_busy(&self, _connection: u64) -> bool {
         false

@@ -70,7 +70,7 @@ impl Observer for Nobody {
 
     fn fenced(&self) {}
     fn replaced(&self, _: &Roster) {}
-    fn forwarded(&self, _: crate::transport::forward::Parcel) {}
+    fn forwarded(&self, _: Vec<crate::transport::forward::Parcel>) {}
     fn registered(&self, _: &crate::state::roster::Entered) {}
 
     fn will(&self, _: Arc<Message>) {}

@@ -24,13 +24,13 @@ impl Connection {
             self.look_for_recordings();
         }
         let takes = online && !self.authorization.holds_deliveries();
-        let ending = if takes { self.mailbox.take(&mut self.batch.deliveries) } else { self.mailbox.ending() };
-        if self.batch.deliveries.len() > 1 {
-            self.framed.reserve(self.batch.deliveries.iter().map(|delivery| delivery.message.weight()).sum());
+        let ending = if takes { self.mailbox.take(&mut self.collected) } else { self.mailbox.ending() };
+        if self.collected.len() > 1 {
+            self.framed.reserve(self.collected.iter().map(|delivery| delivery.message.weight()).sum());
         }
         let now = boottime();
         let mut close = None;
-        while let Some(delivery) = self.batch.deliveries.pop_front() {
+        while let Some(delivery) = self.collected.pop_front() {
             self.deliver(delivery, now);
             close = close.or_else(|| self.handle_actions());
         }

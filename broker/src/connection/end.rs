@@ -100,12 +100,12 @@ impl Connection {
             while !self.publishing.is_idle() && self.shared.cluster.leases().may_route() && !self.has_lost_session() {
                 let resume = self.publishing.ready(&self.shared.cluster).await;
                 self.resume(resume);
+                self.flush_batch();
             }
         };
         if timeout(PUBLISH_TIMEOUT, publishing).await.is_err() {
             tracing::debug!(peername = %self.peername, "what a client had published before its end was dropped");
         }
-        self.shared.router.flush(&mut self.batch);
     }
 
     /// The future holds little: when a network fails, many connections end at once.

@@ -186,9 +186,10 @@ impl Connection {
     fn route(&mut self, publication: Publication) {
         let receipt = self.receipt(&publication);
         let (router, message) = (&self.shared.router, &publication.message);
-        let routed = match self.addressee(message) {
-            Some(client_id) => router.route_only_to(&mut self.batch, client_id, message, receipt),
-            None => router.route(&mut self.batch, message, receipt),
+        let (addressee, batch) = (self.addressee(message), self.batch.get_or_insert_default());
+        let routed = match addressee {
+            Some(client_id) => router.route_only_to(batch, client_id, message, receipt),
+            None => router.route(batch, message, receipt),
         };
         match routed {
             Ok(routed) => self.on_routed(publication, routed),
@@ -200,6 +201,13 @@ impl Connection {
                 self.session.hold(boottime());
                 self.publishing.hold(publication, hold.over());
             }
+        }
+    }
+
+    /// Hands over what was routed. No acknowledgement may be written before that.
+    pub(super) fn flush_batch(&mut self) {
+        if let Some(batch) = &mut self.batch {
+            self.shared.router.flush(batch);
         }
     }
 
@@ -216,8 +224,6 @@ impl Connection {
 
     fn on_routed(&mut self, Publication { token, turn, .. }: Publication, mut routed: Routed) {
         if let Some(turn) = turn {
-            // The turn lasts until every subscriber has the message, including those of this node.
-            self.shared.router.flush(&mut self.batch);
             routed.keep(turn);
         }
         if routed.is_received() && self.unacknowledged.is_empty() {

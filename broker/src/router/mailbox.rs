@@ -87,10 +87,6 @@ impl MailboxLimits {
     }
 }
 
-/// The connection has ended.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Closed;
-
 #[derive(Debug)]
 struct Inside {
     /// `None` once the connection has ended.
@@ -158,26 +154,21 @@ impl Mailbox {
         Ok(dropped)
     }
 
-    /// As [`Self::deliver`], one after another. `deliveries` is left empty, but keeps its memory.
-    ///
-    /// # Errors
-    /// The connection has ended; `deliveries` is as it was.
-    pub fn deliver_all(&self, deliveries: &mut VecDeque<Delivery>) -> Result<usize, Closed> {
-        let weight: usize = deliveries.iter().map(|delivery| delivery.message.weight()).sum();
+    /// As [`Self::deliver`], one after another, but nothing is given back once the connection has ended.
+    pub fn deliver_all(&self, mut deliveries: impl Iterator<Item = Delivery>) -> usize {
+        let Some(first) = deliveries.next() else { return 0 };
         let dropped = {
             let mut inside = self.inside.lock();
             let Inside { waiting, bytes, .. } = &mut *inside;
-            let Some(waiting) = waiting else { return Err(Closed) };
-            if waiting.is_empty() && deliveries.len() <= self.limits.messages && weight <= self.limits.bytes {
-                *bytes = weight;
-                std::mem::swap(waiting, deliveries);
-                0
-            } else {
-                deliveries.drain(..).map(|delivery| self.limits.put(waiting, bytes, delivery)).sum()
+            let Some(waiting) = waiting else { return 0 };
+            let mut dropped = self.limits.put(waiting, bytes, first);
+            for delivery in deliveries {
+                dropped += self.limits.put(waiting, bytes, delivery);
             }
+            dropped
         };
         self.wake();
-        Ok(dropped)
+        dropped
     }
 
     /// The connection has ended: returns the messages that wait, and takes no more.
@@ -362,22 +353,14 @@ mod tests {
         for cut in 0..=all.len() {
             let (one_by_one, together) = (Mailbox::new(limits), Mailbox::new(limits));
             let dropped: usize = all.iter().map(|one| one_by_one.deliver(one.clone()).unwrap()).sum();
-            let dropped_together: usize = [&all[..cut], &all[cut..]]
-                .map(|part| {
-                    let mut part = part.iter().cloned().collect();
-                    let dropped = together.deliver_all(&mut part).unwrap();
-                    assert!(part.is_empty());
-                    dropped
-                })
-                .iter()
-                .sum();
+            let dropped_together: usize =
+                [&all[..cut], &all[cut..]].map(|part| together.deliver_all(part.iter().cloned())).iter().sum();
             assert_eq!((dropped_together, payloads(&together)), (dropped, payloads(&one_by_one)), "cut at {cut}");
         }
         let closed = Mailbox::new(limits);
         closed.close();
-        let mut kept = all.iter().cloned().collect();
-        assert_eq!(closed.deliver_all(&mut kept), Err(Closed));
-        assert!(kept.iter().eq(&all));
+        assert_eq!(closed.deliver_all(all.into_iter()), 0);
+        assert!(payloads(&closed).is_empty());
     }
 
     #[test]

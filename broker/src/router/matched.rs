@@ -1,6 +1,6 @@
-//! Where the messages of one topic go, found out once and cached; and the batches that they travel in.
+//! Where the messages of one topic go, found out once and cached.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytestring::ByteString;
@@ -76,22 +76,24 @@ impl Matched {
     pub(super) fn is_for(&self, topic: &str, generation: u64) -> bool {
         self.generation == generation && *self.topic == *topic
     }
-
-    /// The subscriber on this node, if there is exactly one and no shared subscription.
-    pub(super) fn only(&self) -> Option<&Subscriber> {
-        match &*self.local {
-            [subscriber] if self.groups.is_empty() => Some(subscriber),
-            _ => None,
-        }
-    }
 }
 
 impl Subscriber {
+    /// Whether [`Self::delivery`] gives one.
+    pub(super) fn gets(&self, message: &Message) -> bool {
+        let wanted = self.wanted.of(|| *self.client_id == *message.publisher);
+        wanted.is_some_and(|wanted| self.is_live_at(message.qos.min(wanted.qos)))
+    }
+
+    fn is_live_at(&self, qos: QoS) -> bool {
+        !self.durable || qos == QoS::AtMostOnce
+    }
+
     /// `None` if the subscriber does not get the message, or finds it in its inbox.
     pub(super) fn delivery(&self, message: &Arc<Message>) -> Option<Delivery> {
         let wanted = self.wanted.of(|| *self.client_id == *message.publisher)?;
         let qos = message.qos.min(wanted.qos);
-        (!self.durable || qos == QoS::AtMostOnce).then(|| Delivery {
+        self.is_live_at(qos).then(|| Delivery {
             message: message.clone(),
             qos,
             retain: message.retain && wanted.retain_as_published,
@@ -99,39 +101,6 @@ impl Subscriber {
             subscription_ids: wanted.subscription_ids.clone(),
             share: None,
         })
-    }
-}
-
-/// Messages that a connection has routed in its turn and not handed over yet. Those in a row on one topic are matched
-/// once. If one client of this node is all that gets them, it is given them together: memory that two cores write in
-/// turn costs more than everything else that is done for a message.
-#[derive(Debug, Default)]
-pub struct Batch {
-    matched: Option<Arc<Matched>>,
-    /// On their way into the mailbox of the [`Matched::only`] subscriber, or out of the connection's own. Empty between
-    /// turns.
-    pub deliveries: VecDeque<Delivery>,
-}
-
-impl Batch {
-    /// Whether messages on the topic go another way than those in the batch.
-    pub(super) fn is_for_other(&self, topic: &str, generation: u64) -> bool {
-        self.matched.as_ref().is_some_and(|matched| !matched.is_for(topic, generation))
-    }
-
-    /// Where the messages go, and those that wait for the only subscriber.
-    pub(super) fn matched_or(&mut self, find: impl FnOnce() -> Arc<Matched>) -> (&Matched, &mut VecDeque<Delivery>) {
-        (self.matched.get_or_insert_with(find), &mut self.deliveries)
-    }
-
-    /// Has the batch begin anew, and gives the only subscriber with the messages that wait for it, if there are any.
-    pub(super) fn finish(&mut self, hand_over: impl FnOnce(&Subscriber, &mut VecDeque<Delivery>)) {
-        if let Some(matched) = self.matched.take()
-            && let Some(subscriber) = matched.only()
-            && !self.deliveries.is_empty()
-        {
-            hand_over(subscriber, &mut self.deliveries);
-        }
     }
 }
 

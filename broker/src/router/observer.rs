@@ -13,10 +13,9 @@ use rollcall_proto::schema::node::ActivitySample;
 use rollcall_proto::schema::roster::Release;
 use tokio::sync::oneshot;
 
-use super::{Router, shared};
+use super::{Batch, Router, shared};
 use crate::router::drain::send_away;
 use crate::router::mailbox::End;
-use crate::telemetry::probe::Source;
 
 impl Observer for Router {
     fn lost(&self, lost: &Lost) {
@@ -72,19 +71,25 @@ impl Observer for Router {
         self.directory.everything_changed();
     }
 
-    fn forwarded(&self, parcel: Parcel) {
-        let Parcel { message, addressed, addressees } = parcel;
-        if !addressed {
-            self.deliver_here(&message);
-        }
-        for addressee in addressees {
-            let connection = addressee.connection;
-            let delivery = shared::delivery(message.clone(), addressee);
-            match self.connections.get(&connection) {
-                Some(mailbox) => self.put(mailbox.value(), delivery),
-                None => self.pass_on(vec![delivery]),
+    fn forwarded(&self, parcels: Vec<Parcel>) {
+        let Some(cluster) = self.cluster.get() else { return };
+        let mut batch = Batch::default();
+        for Parcel { message, addressed, addressees } in parcels {
+            if !addressed {
+                self.deliver_here(cluster, &mut batch, &message);
+            }
+            for addressee in addressees {
+                // What was published before comes first.
+                self.flush(&mut batch);
+                let connection = addressee.connection;
+                let delivery = shared::delivery(message.clone(), addressee);
+                match self.connections.get(&connection) {
+                    Some(mailbox) => self.put(mailbox.value(), delivery),
+                    None => self.pass_on(vec![delivery]),
+                }
             }
         }
+        self.flush(&mut batch);
     }
 
     fn is_busy(&self, connection: u64) -> bool {
@@ -97,9 +102,10 @@ impl Observer for Router {
 
     fn will(&self, message: Arc<Message>) {
         let Some(cluster) = self.cluster.get() else { return };
-        let matched = self.matched(cluster, &message.topic);
-        self.deliver(cluster, &matched, &message, Source::Node);
-        for group in &matched.groups {
+        let mut batch = Batch::default();
+        self.deliver_here(cluster, &mut batch, &message);
+        self.flush(&mut batch);
+        for group in &self.matched(cluster, &message.topic).groups {
             if let Some((mailbox, delivery)) = group.of_will(&message) {
                 self.put(&mailbox, delivery);
             }

@@ -23,7 +23,7 @@ impl Observer for Heard {
 
     fn fenced(&self) {}
     fn replaced(&self, _: &Roster) {}
-    fn forwarded(&self, _: crate::transport::forward::Parcel) {}
+    fn forwarded(&self, _: Vec<crate::transport::forward::Parcel>) {}
     fn registered(&self, _: &crate::state::roster::Entered) {}
 
     fn will(&self, message: Arc<Message>) {

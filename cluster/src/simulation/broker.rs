@@ -174,8 +174,8 @@ impl Observer for Connections {
         }
     }
 
-    fn forwarded(&self, parcel: Parcel) {
-        self.deliver_here(&parcel.message);
+    fn forwarded(&self, parcels: Vec<Parcel>) {
+        parcels.iter().for_each(|parcel| self.deliver_here(&parcel.message));
     }
 
     fn send_away(&self, _: Vec<(String, u64)>) {}

@@ -29,7 +29,7 @@ pub(crate) fn to_wire(message: &Message) -> wire::Message {
         qos: message.qos as u32,
         retain: message.retain,
         publisher: message.publisher.as_bytes().clone(),
-        properties,
+        properties: properties.map(Box::new),
         retained_at: message.retained_at,
         queued_at: 0,
     }

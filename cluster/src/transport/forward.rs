@@ -201,6 +201,7 @@ impl Inbound {
         }
         let now = boottime();
         let (observer, mut busy) = (replica.observer(), Vec::new());
+        let mut parcels = Vec::with_capacity(messages.len());
         for forwarded in messages {
             if forwarded.number <= self.received {
                 continue;
@@ -210,11 +211,12 @@ impl Inbound {
                 Some(parcel) => {
                     let connections = parcel.addressees.iter().map(|addressee| addressee.connection);
                     busy.extend(connections.filter(|connection| observer.is_busy(*connection)));
-                    observer.forwarded(parcel);
+                    parcels.push(parcel);
                 }
                 None => tracing::error!("another node sent a message that is not UTF-8 where it must be; dropped"),
             }
         }
+        observer.forwarded(parcels);
         busy.sort_unstable();
         busy.dedup();
         Some(ForwardAck { received: self.received, busy })

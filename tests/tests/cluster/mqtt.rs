@@ -1,8 +1,10 @@
 //! Messages between clients of different nodes and protocol versions.
 
-use rollcall_proto::packet::{QoS, Version};
+use bytes::BytesMut;
+use rollcall_proto::codec::encode;
+use rollcall_proto::packet::{Packet, Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::client::{Options, RawClient, SOON, publication};
 use rollcall_tests::cluster::TestCluster;
 
 const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
@@ -59,6 +61,34 @@ async fn messages_of_one_publisher_stay_in_order_over_nodes() {
         assert_eq!(subscriber.message(SOON).await.payload, number.to_be_bytes()[..]);
     }
     publishing.await.expect("all were published");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_burst_over_topics_and_shared_subscriptions_reaches_everybody_in_order() {
+    const MESSAGES: usize = 600;
+    const TOPICS: [&str; 8] = ["all/a", "all/a", "all/b", "shared", "shared", "all/kept", "all/b", "all/b"];
+    let cluster = TestCluster::start(3).await;
+    let mut subscribers = Vec::new();
+    for number in 0..6 {
+        let options = Options::v5(format!("subscriber-{number}"));
+        let mut subscriber = RawClient::connect(cluster.nodes[number % 3].mqtt(), &options).await;
+        subscriber.subscribe("all/+", QoS::AtMostOnce).await;
+        subscriber.subscribe(&format!("$share/{number}/shared"), QoS::AtMostOnce).await;
+        subscribers.push(subscriber);
+    }
+    let mut burst = BytesMut::new();
+    for (number, topic) in (0..MESSAGES).zip(TOPICS.into_iter().cycle()) {
+        let retain = topic == "all/kept" && number < MESSAGES / 10;
+        let message = Publish { retain, ..publication(topic, number.to_string(), QoS::AtMostOnce) };
+        encode(&Packet::Publish(message), Version::V5, &mut burst).expect("a valid packet");
+    }
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
+    publisher.send_raw(&burst).await.expect("it is sent");
+    for subscriber in &mut subscribers {
+        for number in 0..MESSAGES {
+            assert_eq!(subscriber.message(SOON).await.payload, number.to_string());
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -87,8 +87,20 @@ impl Link {
         window.waiting.len() >= self.limits.0 || window.bytes >= self.limits.1
     }
 
-    /// Puts a message into the window; its number.
+    /// Puts a message into the window and has it sent; its number.
     pub fn send(&self, parcel: Parcel) -> u64 {
+        let number = self.push(parcel);
+        self.flush();
+        number
+    }
+
+    /// Has everything in the window sent.
+    pub fn flush(&self) {
+        self.filled.notify_one();
+    }
+
+    /// As [`Self::send`], but the message may wait until [`Self::flush`], so that more of them share a frame.
+    pub fn push(&self, parcel: Parcel) -> u64 {
         let mut window = self.window.lock();
         let number = window.first + window.waiting.len() as u64;
         if self.has_ended() {
@@ -99,8 +111,6 @@ impl Link {
         if number % TIMED == 1 && window.timed.is_none() {
             window.timed = Some((number, boottime()));
         }
-        drop(window);
-        self.filled.notify_one();
         number
     }
 

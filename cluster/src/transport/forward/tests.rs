@@ -164,8 +164,8 @@ impl Observer for Heard {
     fn registered(&self, _: &crate::state::roster::Entered) {}
 
     fn will(&self, _: Arc<Message>) {}
-    fn forwarded(&self, parcel: Parcel) {
-        self.0.lock().push(parcel.message);
+    fn forwarded(&self, parcels: Vec<Parcel>) {
+        self.0.lock().extend(parcels.into_iter().map(|parcel| parcel.message));
     }
 }
 
