@@ -401,6 +401,7 @@ fn session_config(config: &Config, listener: &Listener) -> SessionConfig {
         shared_subscriptions: true,
         max_topic_levels: listener.max_topic_levels,
         receive_maximum: NonZeroU16::new(config.session.receive_maximum).unwrap_or(defaults.receive_maximum),
+        outbound_window: NonZeroU16::new(config.session.max_inflight).unwrap_or(defaults.outbound_window),
         topic_alias_maximum: config.session.topic_alias_maximum,
         topic_aliases_sent: config.session.topic_aliases_sent,
         outbound_queue: config.inbox.max_messages,

@@ -73,6 +73,7 @@ const LIMITS: &[(&[&str], &str, &str)] = &[
         "publishers wait",
         "`rollcall_publishes_held_total{reason=\"shard_busy\"}`",
     ),
+    (&["session.max_inflight"], "further messages wait for the client", "`queue` in `rollcall ctl session ID`"),
     (&["session.receive_maximum"], "a 5.0 client that sends more is disconnected (0x93)", "the event's `detail`"),
     (
         &["session.expiry_max"],

@@ -187,6 +187,14 @@ const KEYS: &[Key] = &[
         "How many QoS 1 and 2 messages a client may send before it gets the acknowledgement for the first of them.",
     ),
     live(
+        "session.max_inflight",
+        count(1, 10_000),
+        "1000",
+        "How many QoS 1 and 2 messages a client may be sent before it has acknowledged the first of them. It gets more \
+         than 100 only if it acknowledges that many QoS 1 messages in a second, and never more than its own Receive \
+         Maximum.",
+    ),
+    live(
         "session.topic_alias_maximum",
         count(0, 65_535),
         "32",

@@ -302,6 +302,7 @@ pub struct Session {
     #[serde(default, deserialize_with = "duration_if_any")]
     pub expiry_max: Option<Duration>,
     pub receive_maximum: u16,
+    pub max_inflight: u16,
     pub topic_alias_maximum: u16,
     pub topic_aliases_sent: u16,
     /// In bytes.

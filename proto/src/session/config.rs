@@ -47,7 +47,7 @@ pub struct SessionConfig {
     pub receive_maximum: NonZeroU16,
     /// Topic aliases a client may set; 0 turns them off.
     pub topic_alias_maximum: u16,
-    /// Topic aliases used towards a client, if it allows as many.
+    /// Topic aliases used towards a client, if it allows as many and keeps up with them.
     pub topic_aliases_sent: u16,
     /// SUBSCRIBE and UNSUBSCRIBE packets of one client that may wait for their answer before no more is read.
     pub max_requests: usize,
@@ -86,7 +86,7 @@ impl Default for SessionConfig {
             topic_alias_maximum: 16,
             topic_aliases_sent: 16,
             max_requests: 16,
-            outbound_window: NonZeroU16::MIN.saturating_add(99),
+            outbound_window: NonZeroU16::MIN.saturating_add(999),
             outbound_queue: 1000,
             outbound_queue_bytes: 16 * 1024 * 1024,
             overflow: Overflow::DropOldest,

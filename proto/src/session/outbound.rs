@@ -1,12 +1,14 @@
 //! Messages on their way to the client: those in flight, and those that wait.
 
 mod deliver;
+mod window;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::aliases::Aliases;
 use crate::message::Delivery;
 use crate::packet::{PacketId, QoS};
+use window::Window;
 
 /// Unacknowledged messages from which on a client counts as busy.
 const BUSY: usize = 64;
@@ -29,7 +31,7 @@ pub(super) struct Outbound {
     /// Slots and numbered ones that are not done.
     open: usize,
     /// Most that may be open.
-    window: usize,
+    window: Window,
     /// Bytes of the largest packet the client takes.
     max_packet: Option<u32>,
     queue: VecDeque<Delivery>,
@@ -64,7 +66,7 @@ impl Slot {
 impl Outbound {
     pub(super) fn new(window: u16, max_packet: Option<u32>, aliases: u16) -> Self {
         let aliases = Aliases::new(aliases);
-        Outbound { window: usize::from(window), max_packet, aliases, ..Outbound::default() }
+        Outbound { window: Window::up_to(window), max_packet, aliases, ..Outbound::default() }
     }
 
     pub(super) fn max_packet(&self) -> Option<usize> {
@@ -89,7 +91,7 @@ impl Outbound {
     }
 
     fn has_room(&self) -> bool {
-        !self.congested && self.open < self.window && self.slots.len() < IDS
+        !self.congested && self.open < self.window.size() && self.slots.len() < IDS
     }
 
     /// From now on the shell numbers what is sent. Nothing has been sent yet.

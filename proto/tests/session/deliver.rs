@@ -56,6 +56,35 @@ fn a_delivery_is_encoded_straight_from_the_message() {
     assert_eq!((properties.subscription_ids, properties.content_type), (vec![3, 500], Some("x".into())));
 }
 
+/// A client for which messages wait acknowledges those with these packet ids, one each `pause_ms`. Returns how many are
+/// in flight then.
+fn in_flight_after(rig: &mut Rig, ids: std::ops::RangeInclusive<u16>, pause_ms: u64) -> usize {
+    for packet_id in ids {
+        while rig.session.queued() < 2 {
+            rig.session.deliver(delivery("m", QoS::AtLeastOnce), rig.now);
+        }
+        rig.advance(pause_ms);
+        rig.handle(Packet::PubAck(ok(packet_id)));
+    }
+    rig.session.in_flight()
+}
+
+#[test]
+fn the_window_grows_for_a_fast_client_and_shrinks_when_it_slows_down() {
+    let mut rig = Rig::online(Version::V311, config());
+    assert_eq!(in_flight_after(&mut rig, 1..=500, 100), 100);
+    assert_eq!(in_flight_after(&mut rig, 501..=1_500, 4), 250);
+    assert_eq!(in_flight_after(&mut rig, 1_501..=4_000, 0), 1_000);
+    assert_eq!(in_flight_after(&mut rig, 4_001..=5_000, 100), 100);
+}
+
+#[test]
+fn the_window_never_grows_beyond_the_clients_receive_maximum() {
+    let mut asked = connect(Version::V5, "c");
+    asked.properties.receive_maximum = Some(300);
+    assert_eq!(in_flight_after(&mut Rig::online_as(asked, config()), 1..=2_000, 0), 300);
+}
+
 #[test]
 fn the_clients_receive_maximum_bounds_what_is_in_flight() {
     // [MQTT-3.3.4-9]

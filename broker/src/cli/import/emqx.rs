@@ -22,7 +22,7 @@ use export::Export;
 use section::{Section, Unit};
 
 /// Their key, ours, and how ours differs.
-const SETTINGS: [(&str, &str, Unit, &str); 15] = [
+const SETTINGS: [(&str, &str, Unit, &str); 16] = [
     ("mqtt.max_packet_size", "listeners.*.max_packet", Unit::Size, ""),
     ("mqtt.max_clientid_len", "listeners.*.client_id_max_length", Unit::Number, ""),
     ("mqtt.max_topic_levels", "listeners.*.max_topic_levels", Unit::Number, "only for subscriptions"),
@@ -32,6 +32,7 @@ const SETTINGS: [(&str, &str, Unit, &str); 15] = [
     ("mqtt.max_topic_alias", "session.topic_alias_maximum", Unit::Number, ""),
     ("mqtt.idle_timeout", "session.connect_timeout", Unit::Duration, ""),
     ("mqtt.max_awaiting_rel", "session.receive_maximum", Unit::Number, "QoS 1 messages count too"),
+    ("mqtt.max_inflight", "session.max_inflight", Unit::Number, ""),
     ("mqtt.max_mqueue_len", "inbox.max_messages", Unit::Number, "messages in flight count too"),
     ("retainer.backend.max_retained_messages", "retained.max_messages", Unit::Number, ""),
     ("sys_topics.sys_msg_interval", "system_topics.interval", Unit::Duration, ""),

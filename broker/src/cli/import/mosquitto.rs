@@ -50,7 +50,7 @@ fn limits(lines: &mut Lines, plan: &mut Plan) -> Result<(), Error> {
     for (theirs, ours, unit, difference) in [
         ("max_queued_messages", "inbox.max_messages", "", "messages in flight count too"),
         ("max_queued_bytes", "inbox.max_bytes", "B", "messages in flight count too"),
-        ("max_inflight_messages", "session.receive_maximum", "", "only for messages from clients"),
+        ("max_inflight_messages", "session.receive_maximum", "", ""),
         ("global_max_connections", "limits.max_connections", "", ""),
         ("max_packet_size", "listeners.*.max_packet", "B", ""),
         ("message_size_limit", "listeners.*.max_packet", "B", "for the whole packet, unless max_packet_size is set"),
@@ -71,6 +71,10 @@ fn limits(lines: &mut Lines, plan: &mut Plan) -> Result<(), Error> {
             (number, "B") => format_size(number.unsigned_abs()).into(),
             (number, _) => format!("{number}{unit}").into(),
         };
+        if theirs == "max_inflight_messages" {
+            // It counts in both directions.
+            plan.set(&line, "session.max_inflight", value.clone());
+        }
         plan.set_but(&line, ours, value, difference);
     }
     if !plan.settings.keys().any(|key| key.ends_with(".max_packet")) {

@@ -42,7 +42,7 @@ impl Session {
     /// Whether the client is behind with what it was sent. A shared subscription then prefers its other members.
     pub fn is_busy(&self) -> bool {
         let Outbound { congested, queue, open, window, .. } = &self.outbound;
-        *congested || !queue.is_empty() || *open >= BUSY.min(*window)
+        *congested || !queue.is_empty() || *open >= BUSY.min(window.size())
     }
 
     /// Whether another message would take the place of one that waits.
@@ -56,7 +56,7 @@ impl Session {
         if self.stage != Stage::Online || self.outbound.congested {
             return 0;
         }
-        self.outbound.window.saturating_sub(self.outbound.open)
+        self.outbound.window.size().saturating_sub(self.outbound.open)
     }
 
     /// A message of QoS 1 or 2 with the packet id that the shell has given it, for a session with an inbox; only with
@@ -186,7 +186,10 @@ impl Session {
 
     pub(in crate::session) fn on_puback(&mut self, puback: &Ack, now: BootTime) {
         match self.outbound.slot(puback.packet_id) {
-            Some(Slot::AwaitAck) => self.settle(puback.packet_id, now),
+            Some(Slot::AwaitAck) => {
+                self.outbound.window.count_puback(now);
+                self.settle(puback.packet_id, now);
+            }
             Some(Slot::AwaitRec | Slot::AwaitRecord | Slot::AwaitComp) => {
                 self.fail(ReasonCode::ProtocolError, "PUBACK for a QoS 2 message");
             }
