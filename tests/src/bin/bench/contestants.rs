@@ -34,8 +34,8 @@ pub const CONTESTANTS: [Contestant; 9] = [
     Contestant { name: "RabbitMQ, 3 nodes", kind: Kind::Rabbitmq, nodes: 3, only: "absent" },
 ];
 
-/// Messages to one client that wait for their acknowledgement.
-const IN_FLIGHT: u16 = 100;
+/// Messages to one client that wait for their acknowledgement: Rollcall's default.
+const IN_FLIGHT: u16 = 1_000;
 
 impl Contestant {
     /// `tests/bench` installs all others.

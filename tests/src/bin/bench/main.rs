@@ -21,7 +21,7 @@ use works::{WORKS, Work};
 #[command(about = "What connects, messages and storms cost, beside other brokers.")]
 struct Arguments {
     /// Each figure is the median of so many.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// These brokers alone, by what their names begin with.
     #[arg(long, value_delimiter = ',')]

@@ -8,6 +8,7 @@ use rollcall_tests::binary::rollcall;
 use rollcall_tests::external::command;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::Child;
 use tokio::time::{sleep, timeout};
 
 pub struct Work {
@@ -60,7 +61,7 @@ pub const WORKS: [Work; 12] = [
     ),
     plain("10 to 1, QoS 0, 64 B", "publish --shape fan-in --clients 10 --qos 0 --rate 0 --time 2s", MESSAGES),
     plain("10 to 1, QoS 1, 64 B", "publish --shape fan-in --clients 10 --qos 1 --rate 0 --time 2s", MESSAGES),
-    plain("1 to 500, QoS 0, 64 B", "publish --shape fan-out --clients 500 --qos 0 --rate 0 --time 2s", MESSAGES),
+    plain("1 to 500, QoS 0, 64 B", "publish --shape fan-out --clients 500 --qos 0 --rate 0 --time 6s", MESSAGES),
     plain(
         "50 pairs, QoS 1, 4,000 messages a second",
         "publish --shape pairs --clients 50 --qos 1 --size 256 --rate 80 --time 3s",
@@ -95,6 +96,15 @@ const SETTLE: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(15);
 const WATCHED: Duration = Duration::from_secs(10);
 
+struct Run {
+    said: Value,
+    /// The broker's CPU time during the run, and bytes of its memory before it.
+    cpu: Duration,
+    empty: u64,
+    /// Clients that stay are connected until this is dropped.
+    generator: Child,
+}
+
 impl Figure {
     pub fn unit(self) -> &'static str {
         match self {
@@ -114,23 +124,13 @@ impl Work {
 
     /// `None` where the broker cannot do it.
     pub async fn done_by(&self, broker: &Broker) -> Option<Vec<(Figure, f64)>> {
-        let mut addresses = broker.addresses.clone();
-        let mut load = command(&rollcall().display().to_string(), &["bench", "--json", "--patience", "15s"]);
-        if self.is_secured {
-            let secured = broker.secured.as_ref()?;
-            addresses = vec![secured.address];
-            load.arg("--ca").arg(secured.ca());
-        }
-        let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        load.args(["--to", &addresses.join(",")]).args(self.load.split(' '));
-        broker.rest().await;
-        let (cpu, empty) = (broker.cpu(), broker.memory());
-        let mut running = load.stdout(Stdio::piped()).spawn().expect("the load generator starts");
-        let mut lines = BufReader::new(running.stdout.take()?).lines();
-        // What went wrong it has said itself.
-        let said = timeout(LIMIT, lines.next_line()).await.ok()?.expect("it prints text")?;
-        let said: Value = serde_json::from_str(&said).expect("JSON");
-        let cpu = broker.cpu() - cpu;
+        // Connecting and subscribing is no cost of the messages: the same clients do that alone first.
+        let setup = match self.load.split_once("--time") {
+            Some((clients, _)) => self.run(broker, &format!("{clients}--time 0s")).await?.cpu,
+            None => Duration::ZERO,
+        };
+        let Run { said, cpu, empty, generator: _connected } = self.run(broker, self.load).await?;
+        let cpu = cpu.saturating_sub(setup);
         let count = |name: &str| said[name].as_f64().unwrap_or_else(|| panic!("{name} in {said}"));
         let wrong = ["lost", "again_or_disordered"].map(|name| said[name].as_u64().unwrap_or(0));
         if wrong != [0, 0] {
@@ -148,6 +148,26 @@ impl Work {
             Said(name, _) => count(name),
         };
         Some(self.figures.iter().map(|one| (*one, figure(one))).collect())
+    }
+
+    /// Runs `rollcall bench` with these arguments until it has printed its figures.
+    async fn run(&self, broker: &Broker, arguments: &str) -> Option<Run> {
+        let mut addresses = broker.addresses.clone();
+        let mut load = command(&rollcall().display().to_string(), &["bench", "--json", "--patience", "15s"]);
+        if self.is_secured {
+            let secured = broker.secured.as_ref()?;
+            addresses = vec![secured.address];
+            load.arg("--ca").arg(secured.ca());
+        }
+        let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        load.args(["--to", &addresses.join(",")]).args(arguments.split(' '));
+        broker.rest().await;
+        let (cpu, empty) = (broker.cpu(), broker.memory());
+        let mut generator = load.stdout(Stdio::piped()).spawn().expect("the load generator starts");
+        let mut lines = BufReader::new(generator.stdout.as_mut()?).lines();
+        // What went wrong it has said itself.
+        let said = timeout(LIMIT, lines.next_line()).await.ok()?.expect("it prints text")?;
+        Some(Run { said: serde_json::from_str(&said).expect("JSON"), cpu: broker.cpu() - cpu, empty, generator })
     }
 }
 
