@@ -50,14 +50,14 @@ pub const PATHS: [Path; 5] = [
         name: "a message for a persistent session, QoS 1",
         way: Way::Durable,
         times: 200,
-        instructions: 320_000.0,
-        allocations: 126.0,
+        instructions: 316_000.0,
+        allocations: 124.0,
     },
     Path {
         name: "a client connects and disconnects",
         way: Way::Connect,
         times: 100,
-        instructions: 500_000.0,
+        instructions: 492_000.0,
         allocations: 191.0,
     },
 ];
