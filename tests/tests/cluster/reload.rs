@@ -1,6 +1,7 @@
 //! A configuration that is read anew while the node runs.
 
 mod access;
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -307,6 +308,7 @@ async fn every_key_that_may_change_does_and_no_connection_is_dropped() {
     let binds = [format!("listeners.ws.bind={ws}"), format!("listeners.proxied.bind={proxied}")];
     let mut live = Live::start(&["listeners.ws.type=ws", &binds[0], &binds[1]]).await;
     what_a_connack_tells(&mut live).await;
+    window::messages_in_flight(&mut live).await;
     whose_clients_they_are(&mut live).await;
     what_a_connection_may_do(&mut live).await;
     who_looks_at_passwords(&mut live).await;
