@@ -202,11 +202,10 @@ impl Layered {
         while count < most && !self.ended {
             into.reserve(READ.min(most - count));
             match pin!(self.layers.read_buf(into)).poll(&mut task) {
-                Poll::Ready(Ok(0)) => self.ended = true,
+                // The bytes before an error are handled first, and a layer need not report it twice.
+                Poll::Ready(Ok(0) | Err(_)) => self.ended = true,
                 Poll::Ready(Ok(more)) => count += more,
-                // The bytes before the error are handled first. The next read fails again.
-                Poll::Ready(Err(error)) if count == 0 => return Err(error),
-                Poll::Ready(Err(_)) | Poll::Pending => break,
+                Poll::Pending => break,
             }
         }
         if count == 0 && !self.ended { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(count) }

@@ -247,6 +247,21 @@ async fn a_text_frame_closes_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_text_frame_closes_the_connection_also_when_it_arrives_between_others() {
+    let (_cluster, address) = with_listener(&["listeners.other.type=ws"]).await;
+    let mut socket = websocket(address, "/mqtt", Some("mqtt")).await.expect("it is let in");
+    send(&mut socket, CONNECT).await;
+    bytes(&mut socket, 4).await;
+    for frame in [Message::binary(PING), Message::text("hello"), Message::binary(PING)] {
+        socket.feed(frame).await.expect("it is buffered");
+    }
+    socket.flush().await.expect("they are sent together");
+    assert_eq!(bytes(&mut socket, 2).await, PONG);
+    let next = tokio::time::timeout(SOON, socket.next()).await.expect("the broker closes the connection");
+    assert!(!matches!(next, Some(Ok(Message::Binary(_)))), "{next:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frame_larger_than_any_packet_is_not_read() {
     let (_cluster, address) = with_listener(&["listeners.other.type=ws", "listeners.other.max_packet=4KiB"]).await;
     let mut socket = websocket(address, "/mqtt", Some("mqtt")).await.expect("it is let in");

@@ -41,6 +41,8 @@ pub struct TlsStream {
     /// The client has announced that it sends no more.
     ended: bool,
     closed: bool,
+    /// Why the connection is broken. rustls must not be asked again then: it would handle the same bytes once more.
+    failure: Option<Box<rustls::Error>>,
 }
 
 /// What to do with the connection once all that has come is handled.
@@ -58,7 +60,8 @@ impl TlsStream {
     pub async fn accept(config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<Self> {
         let tls = UnbufferedServerConnection::new(config).map_err(io::Error::other)?;
         let (incoming, plain, outgoing) = (BytesMut::new(), BytesMut::new(), BytesMut::new());
-        let mut stream = TlsStream { socket, tls, incoming, plain, outgoing, ended: false, closed: false };
+        let mut stream =
+            TlsStream { socket, tls, incoming, plain, outgoing, ended: false, closed: false, failure: None };
         while stream.tls.is_handshaking() {
             let shaken = std::future::poll_fn(|task| stream.poll_fill(task)).await;
             stream.flush().await?;
@@ -68,11 +71,10 @@ impl TlsStream {
     }
 
     /// Handles everything that has come, and then fulfils the wish.
-    fn proceed(&mut self, mut wish: Wish<'_>) -> io::Result<()> {
-        let mut failed = None;
-        loop {
-            // After an error, the only thing left to do is to send the client an alert.
-            let mut is_done = failed.is_some();
+    fn proceed(&mut self, wish: Wish<'_>) -> io::Result<()> {
+        let mut is_done = false;
+        // After an error, the only thing left to do is to send the client an alert.
+        while !is_done && (self.failure.is_none() || self.tls.wants_write()) {
             let UnbufferedStatus { discard, state } = self.tls.process_tls_records(&mut self.incoming);
             match state {
                 Ok(ConnectionState::ReadTraffic(mut traffic)) => {
@@ -100,22 +102,22 @@ impl TlsStream {
                     }
                 }
                 Ok(_) => is_done = true,
-                Err(error) => {
-                    failed.get_or_insert(error);
-                    wish = Wish::Read;
-                }
+                Err(error) => self.failure = Some(Box::new(error)),
             }
             // At most what is there: `advance` would panic otherwise, and a client must not be able to cause that.
             self.incoming.advance(discard.min(self.incoming.len()));
-            if is_done {
-                release(&mut self.incoming);
-                return failed.map_or(Ok(()), |error| Err(io::Error::new(io::ErrorKind::InvalidData, error)));
-            }
         }
+        release(&mut self.incoming);
+        self.check()
+    }
+
+    fn check(&self) -> io::Result<()> {
+        self.failure.clone().map_or(Ok(()), |error| Err(io::Error::new(io::ErrorKind::InvalidData, *error)))
     }
 
     /// Reads once from the socket, and handles it.
     fn poll_fill(&mut self, task: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check()?;
         self.incoming.reserve(READ);
         let read = pin!(self.socket.read_buf(&mut self.incoming)).poll(task);
         if read.is_pending() {
@@ -166,7 +168,11 @@ impl AsFd for TlsStream {
 impl AsyncRead for TlsStream {
     fn poll_read(mut self: Pin<&mut Self>, task: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         while self.plain.is_empty() && !self.ended {
-            ready!(self.poll_fill(task))?;
+            let filled = ready!(self.poll_fill(task));
+            // What came before a damaged record counts. The error is for the next call.
+            if self.plain.is_empty() {
+                filled?;
+            }
         }
         let count = self.plain.len().min(into.remaining());
         into.put_slice(&self.plain[..count]);
@@ -189,7 +195,7 @@ impl AsyncWrite for TlsStream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.closed {
+        if !self.closed && self.failure.is_none() {
             self.closed = true;
             self.proceed(Wish::Close)?;
         }

@@ -1,3 +1,4 @@
+use futures_util::FutureExt as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
@@ -89,4 +90,34 @@ async fn a_client_that_goes_without_a_word_is_an_error() {
     let mut came = Vec::new();
     let ended = stream.read_to_end(&mut came).await.unwrap_err();
     assert_eq!((ended.kind(), &came[..]), (io::ErrorKind::UnexpectedEof, &b"last"[..]));
+}
+
+#[tokio::test]
+async fn a_damaged_record_ends_the_stream_with_one_alert_after_what_came_before_it() {
+    for version in [&TLS12, &TLS13] {
+        let (server, client) = configs(version);
+        let (socket, other) = sockets().await;
+        let connecting = TlsConnector::from(client).connect(ServerName::try_from("localhost").unwrap(), other);
+        let (stream, client) = tokio::join!(TlsStream::accept(server, socket), connecting);
+        let (mut stream, mut client) = (stream.unwrap(), client.unwrap());
+        let (socket, tls) = client.get_mut();
+        let mut records = Vec::new();
+        for said in ["goodbye", "damaged"] {
+            io::Write::write_all(&mut tls.writer(), said.as_bytes()).unwrap();
+            tls.write_tls(&mut records).unwrap();
+        }
+        *records.last_mut().unwrap() ^= 1;
+        socket.write_all(&records).await.unwrap();
+
+        let mut came = Vec::new();
+        let ended = stream.read_to_end(&mut came).await.unwrap_err();
+        assert_eq!((ended.kind(), &came[..]), (io::ErrorKind::InvalidData, &b"goodbye"[..]));
+        // Although the client sends nothing more.
+        let again = stream.read(&mut [0]).now_or_never().expect("it does not wait");
+        assert_eq!(again.unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(stream.write(b"late").await.unwrap_err().kind(), io::ErrorKind::InvalidData);
+        stream.shutdown().await.unwrap();
+        let told = client.read(&mut [0]).await.unwrap_err();
+        assert_eq!(told.to_string(), "received fatal alert: BadRecordMac");
+    }
 }
