@@ -1,17 +1,20 @@
 //! Other people's programs, run as a user would run them.
 
+use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::binary::workspace;
 
 /// Longer than any of these programs needs on a busy machine.
 pub const PROGRAM_LIMIT: Duration = Duration::from_secs(90);
+/// Lines of a running program that are shown when a test gives up on it.
+const RECENT_LINES: usize = 20;
 
 /// A program with its arguments, looked for on the PATH and where Debian puts servers.
 pub fn command(program: &str, arguments: &[&str]) -> Command {
@@ -49,6 +52,7 @@ pub async fn succeed(mut command: Command) -> Output {
 /// A program that goes on running while its output is read line by line. Dropping it kills it.
 pub struct Running {
     lines: Lines<BufReader<ChildStdout>>,
+    recent: VecDeque<String>,
     pub child: Child,
     what: String,
 }
@@ -61,27 +65,33 @@ impl Running {
             .spawn()
             .unwrap_or_else(|error| panic!("{what} does not start ({error}): run tests/clients/setup"));
         let output = child.stdout.take().expect("its output is piped");
-        Self { lines: BufReader::new(output).lines(), child, what }
+        Self { lines: BufReader::new(output).lines(), recent: VecDeque::new(), child, what }
     }
 
     /// The next line it prints; panics when it ends or none comes within `limit`.
     pub async fn line(&mut self, limit: Duration) -> String {
-        match timeout(limit, self.lines.next_line()).await {
-            Ok(Ok(Some(line))) => line,
-            Ok(Ok(None)) => panic!("{} ended instead of printing a line", self.what),
-            Ok(Err(error)) => panic!("{}: its output cannot be read: {error}", self.what),
-            Err(_) => panic!("{} printed no line within {limit:?}", self.what),
-        }
+        self.line_with("", limit).await
     }
 
-    /// Reads on until a line contains `part`, and answers with that line.
+    /// Reads on until a line contains `part`, and answers with that line. A panic shows the last lines before it.
     pub async fn line_with(&mut self, part: &str, limit: Duration) -> String {
-        let started = std::time::Instant::now();
-        loop {
-            let line = self.line(limit.saturating_sub(started.elapsed())).await;
-            if line.contains(part) {
-                return line;
+        let deadline = Instant::now() + limit;
+        let failure = loop {
+            match timeout_at(deadline, self.lines.next_line()).await {
+                Ok(Ok(Some(line))) => {
+                    if self.recent.len() == RECENT_LINES {
+                        self.recent.pop_front();
+                    }
+                    self.recent.push_back(line.clone());
+                    if line.contains(part) {
+                        return line;
+                    }
+                }
+                Ok(Ok(None)) => break "it has ended".to_owned(),
+                Ok(Err(error)) => break error.to_string(),
+                Err(_) => break format!("{limit:?} have passed"),
             }
-        }
+        };
+        panic!("{} printed no line with {part:?}: {failure}. Its last lines: {:#?}", self.what, self.recent);
     }
 }
