@@ -4,10 +4,28 @@ Usage: linkkit_device.py PORT PRODUCT DEVICE SECRET CA_FILE FOLDER
 Says what happens, one line each: it connects, follows a topic of its own and publishes there, answers what it is asked,
 reports its version, logs in a device behind it, and fetches the firmware that it is told of.
 """
+import ssl
 import sys
+import threading
 import time
 
 from linkkit import linkkit
+
+SOCKET_IN_USE = threading.Lock()
+
+
+def one_at_a_time(call):
+    def locked(*arguments):
+        with SOCKET_IN_USE:
+            return call(*arguments)
+
+    return locked
+
+
+# The SDK uses its TLS socket from two threads at once, which OpenSSL does not allow. On a busy machine that damages a record now
+# and then, and the SDK goes on to handle its last message for ever.
+ssl.SSLSocket.send = one_at_a_time(ssl.SSLSocket.send)
+ssl.SSLSocket.recv = one_at_a_time(ssl.SSLSocket.recv)
 
 port, product, name, secret, ca, folder = sys.argv[1:]
 device = linkkit.LinkKit("cn-shanghai", product, name, secret)
