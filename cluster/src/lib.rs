@@ -39,6 +39,7 @@ pub use node::space::Space;
 pub use node::{meters, pem, text, tls};
 pub use recovery::{backup, recover, restore};
 pub use replica::newest::Newest;
+pub use replica::pace::Pace;
 pub use replica::{Observer, feed};
 pub use rollcall_storage::{FileError, Files, LogStats, NewFile, Room, is_sha256};
 pub use shard::{

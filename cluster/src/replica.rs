@@ -2,6 +2,7 @@
 
 pub mod feed;
 pub(crate) mod newest;
+pub(crate) mod pace;
 pub mod parcel;
 pub(crate) mod pending;
 pub(crate) mod recent;
@@ -13,6 +14,7 @@ mod writers;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard};
@@ -25,6 +27,7 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use crate::node::clock::{LogClock, boottime};
 use crate::replica::feed::EventFeed;
+use crate::replica::pace::Pace;
 use crate::replica::parcel::Parcel;
 use crate::replica::pending::Pending;
 use crate::replica::replicated::{Frozen, Replicated};
@@ -147,6 +150,11 @@ impl Replica {
 
     pub fn applied(&self) -> watch::Receiver<LogIndex> {
         self.applied.subscribe()
+    }
+
+    /// For a task that looks at the roster this often while something happens.
+    pub fn pace(&self, every: Duration) -> Pace {
+        Pace::new(every, self.applied())
     }
 
     pub(crate) fn route_index(&self) -> LogIndex {

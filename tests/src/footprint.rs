@@ -14,13 +14,23 @@ pub fn peak_memory(pid: u32) -> u64 {
 
 /// The processor time that the threads of the process have had which it has now.
 pub fn cpu(pid: u32) -> Duration {
+    Duration::from_nanos(scheduled(pid, 0))
+}
+
+/// How often these threads have got a processor.
+pub fn wake_ups(pid: u32) -> u64 {
+    scheduled(pid, 2)
+}
+
+/// The sum of one field of the scheduler's statistics, over all threads.
+fn scheduled(pid: u32, field: usize) -> u64 {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process runs");
     let of_thread = |thread: std::io::Result<std::fs::DirEntry>| {
         // A thread may end while they are counted.
         let told = std::fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
-        told.split(' ').next()?.parse::<u64>().ok()
+        told.split_whitespace().nth(field)?.parse::<u64>().ok()
     };
-    Duration::from_nanos(threads.filter_map(of_thread).sum())
+    threads.filter_map(of_thread).sum()
 }
 
 /// Bytes: the memory the process has resident.

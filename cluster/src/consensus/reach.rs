@@ -9,10 +9,9 @@ use parking_lot::Mutex;
 use rollcall_proto::ids::{LogTime, NodeEpoch, NodeId};
 use rollcall_proto::schema::node::PingReply;
 use rollcall_proto::time::BootTime;
-use tokio::time::{MissedTickBehavior, interval};
 
 use crate::consensus::context::NodeContext;
-use crate::node::clock::{boottime, wall_ms};
+use crate::node::clock::{boottime, next_tick, wall_ms};
 
 /// Questions per route lease: several may be lost before a node counts as apart.
 const ASKS_PER_LEASE: u32 = 2;
@@ -84,13 +83,11 @@ impl Reach {
     }
 
     pub(crate) async fn keep(self, context: Arc<NodeContext>) {
-        let mut ticks = interval(context.config.route_lease / ASKS_PER_LEASE);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
             for (node, epoch, address) in self.others(&context) {
                 tokio::spawn(self.clone().ask(context.clone(), node, epoch, address));
             }
+            next_tick(context.config.route_lease / ASKS_PER_LEASE).await;
         }
     }
 

@@ -18,7 +18,6 @@ use crate::consensus::groups::{GroupError, RaftGroup};
 use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::propose::Proposals;
 use crate::consensus::raft::Member;
-use crate::node::clock::next_tick;
 use crate::replica::spill::Spill;
 use crate::shard::hand_on::HandOn;
 use crate::shard::janitor::Janitor;
@@ -57,10 +56,12 @@ impl ShardManager {
     }
 
     pub(crate) async fn run(mut self) {
+        let mut pace = self.context.replica.pace(LOOK);
         loop {
             let placements = self.context.replica.roster().placements().to_vec();
             let me = self.context.replica.me();
             self.later.retain(|_, until| *until > Instant::now());
+            let mut has_work = !self.later.is_empty();
             for placement in &placements {
                 if self.later.contains_key(&placement.shard()) {
                     continue;
@@ -73,10 +74,11 @@ impl ShardManager {
                     (false, true) => self.let_go(placement).await,
                     // What a stop has left behind half removed: whether it is still needed its members say.
                     (false, false) if self.has_remains(placement.shard()) => self.start(placement.shard()).await,
-                    (true, true) | (false, false) => {}
+                    (true, true) | (false, false) => continue,
                 }
+                has_work = true;
             }
-            next_tick(LOOK).await;
+            pace.next_look(has_work).await;
         }
     }
 

@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use rollcall_proto::ids::NodeId;
 use rollcall_storage::{DataDir, Reserve, Room};
 use tokio::sync::watch;
-use tokio::time::sleep;
+
+use crate::node::clock::next_tick;
 
 /// Between two looks at a disk that is almost full: what comes meanwhile has to fit into what is kept free.
 const LOOK: Duration = Duration::from_millis(100);
@@ -70,7 +71,7 @@ impl Space {
                 }
                 Err(_) => {}
             }
-            sleep(self.next_look()).await;
+            next_tick(self.next_look()).await;
         }
     }
 

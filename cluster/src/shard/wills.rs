@@ -14,7 +14,6 @@ use tokio::time::timeout;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::propose::Proposals;
 use crate::consensus::unavailable::Unavailable;
-use crate::node::clock::next_tick;
 use crate::node::config::Config;
 use crate::replica::Replica;
 use crate::shard::Shards;
@@ -41,10 +40,12 @@ impl Executor {
     pub(crate) async fn run(self) {
         // The term this node has led in, and the last will that is in all inboxes it is for.
         let (mut term, mut delivered) = (0, 0);
+        let mut pace = self.replica.pace(LOOK);
         loop {
+            let has_work = self.replica.roster().has_undelivered_wills();
             // Somebody who comes back may wait for the will that was left.
             tokio::select! {
-                () = next_tick(LOOK) => {}
+                () = pace.next_look(has_work) => {}
                 () = self.replica.wills_fired() => {}
             }
             match self.leader_service.leading() {

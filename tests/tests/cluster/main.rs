@@ -25,6 +25,7 @@ mod full_disk;
 mod half_cut;
 mod http;
 mod http_publish;
+mod idle;
 mod import;
 mod inboxes;
 mod joining;

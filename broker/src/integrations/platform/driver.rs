@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rollcall_cluster::roster::Roster;
-use rollcall_cluster::{next_tick, wall_ms};
+use rollcall_cluster::wall_ms;
 
 use super::Platform;
 use super::campaign::{CAMPAIGNS, Campaign, Entry, Stage, State, UPGRADES, Upgrade, upgrade_name, versions};
@@ -53,8 +53,9 @@ enum Due {
 impl Platform {
     pub(super) async fn drive(self: Arc<Self>) {
         let mut runs = BTreeMap::<String, Run>::new();
+        let mut pace = self.cluster.replica().pace(LOOK);
         loop {
-            next_tick(LOOK).await;
+            pace.next_look(!runs.is_empty()).await;
             let running = self.running();
             runs.retain(|name, _| running.iter().any(|(running, _)| running == name));
             for (name, entry) in running {

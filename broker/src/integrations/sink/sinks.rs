@@ -131,8 +131,11 @@ impl Sinks {
 
     async fn serve_all(self: Arc<Self>) {
         let mut working = BTreeMap::<String, Work>::new();
+        let mut pace = self.setup.cluster.replica().pace(LOOK);
         loop {
-            next_tick(LOOK).await;
+            // Where there are sinks, this node may have to take them over, or to stop them.
+            let has_sinks = self.setup.cluster.roster().entries(SINKS, None).next().is_some();
+            pace.next_look(has_sinks).await;
             let wanted = if self.leads() { self.definitions() } else { BTreeMap::new() };
             working.retain(|name, work| wanted.contains_key(name) && !work.task.is_finished());
             for (name, definition) in wanted {

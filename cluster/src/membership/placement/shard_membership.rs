@@ -15,7 +15,6 @@ use crate::consensus::context::NodeContext;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::propose::Proposals;
 use crate::consensus::raft::Metrics;
-use crate::node::clock::next_tick;
 
 /// Between two looks of a leader.
 const LOOK: Duration = Duration::from_millis(250);
@@ -47,24 +46,28 @@ impl ShardMembership {
     /// Until the group stops.
     pub(super) async fn run(mut self) {
         let mut leading = self.group.watch_leading();
+        let mut pace = self.context.replica.pace(LOOK);
         while leading.wait_for(|term| *term != 0).await.is_ok() {
-            self.look().await;
-            next_tick(LOOK).await;
+            let is_settled = self.look().await;
+            // A node that has lost its route lease may soon have to step down.
+            pace.next_look(!is_settled || !self.context.leases.may_route()).await;
         }
     }
 
-    async fn look(&mut self) {
-        let Some(placement) = self.context.replica.roster().placement(self.group.number).cloned() else { return };
+    /// Returns whether the shard has the members and the leader that it should have.
+    async fn look(&mut self) -> bool {
+        let Some(placement) = self.context.replica.roster().placement(self.group.number).cloned() else { return false };
         if !placement.formed {
-            return self.tell_formed(placement).await;
+            self.tell_formed(placement).await;
+        } else if !self.context.leases.may_keep_connections() {
+            self.step_down().await;
+        } else if !timeout(CHANGE, self.reconcile(&placement)).await.unwrap_or(true) {
+            match placement.members().next() {
+                Some(first) if first != self.context.replica.me() => self.hand_over(first).await,
+                Some(_) | None => return true,
+            }
         }
-        if !self.context.leases.may_keep_connections() {
-            return self.step_down().await;
-        }
-        let changing = timeout(CHANGE, self.reconcile(&placement)).await.unwrap_or(true);
-        if !changing && let Some(first) = placement.members().next() {
-            self.hand_over(first).await;
-        }
+        false
     }
 
     /// Once every member has the beginning of the log, so that no replica that is empty refuses to vote; a member that is
@@ -138,7 +141,7 @@ impl ShardMembership {
 
     /// To the member that the roster names first, so that leaders are spread.
     async fn hand_over(&mut self, first: NodeId) {
-        if first == self.context.replica.me() || !self.may_hand_over() {
+        if !self.may_hand_over() {
             return;
         }
         let up = self.context.replica.roster().node(first).is_some_and(|node| node.state() == NodeState::Up);

@@ -132,6 +132,12 @@ impl Roster {
         self.wills.delivered
     }
 
+    /// Whether a will waits for its delay, for its shard, or to be put into inboxes.
+    pub fn has_undelivered_wills(&self) -> bool {
+        let Wills { waiting, firing, number, delivered, .. } = &self.wills;
+        !waiting.is_empty() || !firing.is_empty() || delivered < number
+    }
+
     /// Wills whose delay has passed at `now`, the longest due first.
     pub fn due_wills(&self, now: LogTime, limit: usize) -> Vec<WillId> {
         let due = self.wills.due.iter().take_while(|((due, _), ())| *due <= now).take(limit);
