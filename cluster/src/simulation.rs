@@ -12,6 +12,7 @@ mod collector;
 mod disks;
 mod filler;
 mod gates;
+mod monotonic;
 mod node;
 mod record;
 mod run;

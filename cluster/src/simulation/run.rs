@@ -22,7 +22,7 @@ use turmoil::{Builder, Sim};
 use super::node::{Listeners, Site, config, name};
 use super::record::{Phase, Record};
 use super::visit::Scene;
-use super::{appliance, chance, clients, clocks, collector, disks, filler, gates};
+use super::{appliance, chance, clients, clocks, collector, disks, filler, gates, monotonic};
 use crate::node::config::Config;
 
 const NODES: usize = 3;
@@ -73,6 +73,7 @@ pub(super) struct Outcome {
 /// When the cluster does not form, heal or come to rest.
 pub(super) fn simulate(seed: u64) -> Result<Outcome, String> {
     chance::follow(seed);
+    monotonic::stop();
     let memory = Path::new("/dev/shm");
     let place = if memory.is_dir() { memory.to_path_buf() } else { std::env::temp_dir() };
     let root = tempfile::Builder::new().prefix("rollcall-simulation-").tempdir_in(place);
