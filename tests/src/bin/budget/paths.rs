@@ -28,14 +28,14 @@ pub const PATHS: [Path; 5] = [
     Path {
         name: "a message, QoS 0",
         way: Way::Message(QoS::AtMostOnce, 1),
-        times: 500,
+        times: 2_000,
         instructions: 36_500.0,
         allocations: 6.0,
     },
     Path {
         name: "a message, QoS 1",
         way: Way::Message(QoS::AtLeastOnce, 1),
-        times: 500,
+        times: 2_000,
         instructions: 49_000.0,
         allocations: 12.0,
     },
@@ -57,8 +57,9 @@ pub const PATHS: [Path; 5] = [
         name: "a client connects and disconnects",
         way: Way::Connect,
         times: 100,
-        instructions: 492_000.0,
-        allocations: 191.0,
+        // With the tasks that look at the roster while entries are applied, and rest in an idle node: about 25,000 and 14.
+        instructions: 511_000.0,
+        allocations: 203.0,
     },
 ];
 
