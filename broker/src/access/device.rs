@@ -12,8 +12,7 @@ pub mod ticket;
 
 use std::fmt;
 
-use hmac::digest::KeyInit;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use md5::Md5;
 use serde::{Deserialize, Serialize};
 use sha1::Sha1;
@@ -178,7 +177,7 @@ impl SignMethod {
 
 fn verify<M: Mac + KeyInit>(secret: &str, content: &str, sign: &[u8]) -> bool {
     // A key may have any length.
-    <M as Mac>::new_from_slice(secret.as_bytes())
+    M::new_from_slice(secret.as_bytes())
         .is_ok_and(|mac| mac.chain_update(content.as_bytes()).verify_slice(sign).is_ok())
 }
 

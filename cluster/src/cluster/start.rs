@@ -266,8 +266,7 @@ async fn serve(server: Server, wires: ReceiverStream<io::Result<Wire>>) {
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20)
         .http2_max_pending_accept_reset_streams(Some(TAKEN_BACK))
-        .add_service(service)
-        .serve_with_incoming(wires);
+        .serve_with_incoming(service, wires);
     if let Err(error) = serving.await {
         tracing::error!(%error, "the node-to-node listener has failed");
     }

@@ -58,7 +58,8 @@ fn salted(hash: &str) -> Option<(u32, String)> {
 }
 
 fn digest(salt: u32, secret: &str) -> String {
-    format!("{:x}", Sha256::new().chain_update(salt.to_be_bytes()).chain_update(secret).finalize())
+    let digest = Sha256::new().chain_update(salt.to_be_bytes()).chain_update(secret).finalize();
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// By name.
