@@ -20,7 +20,7 @@ pub struct Hop(String);
 impl Hop {
     /// A hash, so that subscribers learn no addresses and client ids.
     pub fn named(name: &str) -> Self {
-        Hop(format!("{:.12x}", Sha256::digest(name)))
+        Hop(short_hash(name))
     }
 
     pub fn of_cluster(id: u64) -> Self {
@@ -31,7 +31,12 @@ impl Hop {
 /// The value of [`CLUSTER`].
 pub fn cluster_name(id: u64) -> ByteString {
     // Keys are derived from the id, so clients must not learn it.
-    format!("{:.12x}", Sha256::digest(format!("{CLUSTER} {id}"))).into()
+    short_hash(&format!("{CLUSTER} {id}")).into()
+}
+
+/// The first 12 hexadecimal digits of the text's SHA-256.
+fn short_hash(text: &str) -> String {
+    Sha256::digest(text)[..6].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Bridges change the beginning of a topic, so only its last level counts.
@@ -78,6 +83,12 @@ mod tests {
     use rollcall_proto::packet::QoS;
 
     use super::*;
+
+    /// Trails cross clusters of different versions, so the format must not change.
+    #[test]
+    fn a_hop_is_named_by_the_start_of_its_sha256() {
+        assert_eq!(Hop::named("abc"), Hop("ba7816bf8f01".into()));
+    }
 
     #[test]
     fn a_trail_outlasts_a_new_prefix_but_does_not_count_for_an_answer() {
