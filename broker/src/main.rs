@@ -4,5 +4,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    rollcall::cli::run()
+    rollcall_cli::run(rollcall_web::FILES)
 }

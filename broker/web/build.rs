@@ -1,53 +1,33 @@
-//! Makes the pages that are part of the program.
+//! Builds the live page and the runbooks into `OUT_DIR`, and lists them in `files.rs`.
 //!
-//! The live page of `page/` is made with Node.js. Without it, or without the packages that it is made with, the program is built all
-//! the same, with a page that says so.
+//! The page needs Node.js and npm. Without them the build still succeeds, with a page that says what is missing.
 
 #[path = "build/manual.rs"]
 mod manual;
+#[path = "build/page.rs"]
+mod page;
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 use std::{env, fs, io};
 
-const LEFT_OUT: &str = "<!doctype html><html lang=\"en\"><title>Rollcall</title><h1>Rollcall</h1>
-<p>This program was built without its live page, for which Node.js and npm have to be there. Everything it shows is at hand by
-<code>rollcall top</code>, <code>rollcall ctl</code> and <a href=\"/api/v1/openapi.json\">/api/v1</a>.</p></html>";
+const HTML: &str = "text/html; charset=utf-8";
 
-fn main() {
-    for part in ["page/src", "page/build.js", "page/package-lock.json"] {
-        println!("cargo::rerun-if-changed={part}");
+fn main() -> io::Result<()> {
+    let out_dir = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default());
+    page::build(&out_dir)?;
+    let mut files = vec![
+        entry("/", HTML, "page/index.html"),
+        entry("/page.js", "text/javascript; charset=utf-8", "page/page.js"),
+        entry("/page.css", "text/css; charset=utf-8", "page/page.css"),
+        entry("/icon.svg", "image/svg+xml", "page/icon.svg"),
+    ];
+    for name in manual::make(&out_dir.join("manual"))? {
+        files.push(entry(&format!("/docs/{name}"), HTML, &format!("manual/{name}.html")));
     }
-    let out = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default());
-    manual::make(&out.join("manual")).expect("the runbooks can be read, and the folder for what is built written to");
-    let out = out.join("page");
-    if let Err(why) = make(&out) {
-        println!("cargo::warning=the program is built without its live page: {why}");
-        // A file that is never there: the next build tries again.
-        println!("cargo::rerun-if-changed=page/made");
-        leave_out(&out).expect("the folder for what is built can be written to");
-    }
+    fs::write(out_dir.join("files.rs"), format!("&[{}]", files.join(",\n")))
 }
 
-fn make(out: &Path) -> io::Result<()> {
-    let (wanted, installed) = (fs::read("page/package-lock.json")?, "page/node_modules/.installed");
-    if fs::read(installed).ok().as_ref() != Some(&wanted) {
-        let options = ["--ignore-scripts", "--no-audit", "--no-fund", "--fetch-retries=1", "--fetch-timeout=20000"];
-        run("npm", &[&["ci"], &options[..]].concat())?;
-        fs::write(installed, wanted)?;
-    }
-    run("node", &["build.js", &out.display().to_string()])
-}
-
-fn run(program: &str, arguments: &[&str]) -> io::Result<()> {
-    let ran = Command::new(program).args(arguments).current_dir("page").output();
-    let output = ran.map_err(|cause| io::Error::other(format!("{program}: {cause}")))?;
-    let last = |text: &[u8]| String::from_utf8_lossy(text).lines().last().unwrap_or_default().to_owned();
-    if output.status.success() { Ok(()) } else { Err(io::Error::other(format!("{program}: {}", last(&output.stderr)))) }
-}
-
-fn leave_out(out: &Path) -> io::Result<()> {
-    fs::create_dir_all(out)?;
-    fs::write(out.join("index.html"), LEFT_OUT)?;
-    ["page.js", "page.css", "icon.svg"].iter().try_for_each(|name| fs::write(out.join(name), ""))
+/// The Rust source of one `StaticFile`. `file` is relative to `OUT_DIR`.
+fn entry(path: &str, content_type: &str, file: &str) -> String {
+    format!("StaticFile {{ path: {path:?}, content_type: {content_type:?}, text: include_str!({file:?}) }}")
 }

@@ -19,6 +19,8 @@ use rollcall_proto::schema::roster::{
     CertificateRejected, Expected, Kick, Limits, NodeDraining, NodeStopped, Register, Release, Subscribe, Subscription,
     TurnedAway, Unsubscribe, command, outcome,
 };
+use rollcall_state::roster::Roster;
+use rollcall_state::roster::level::{CLIENTS, REGISTRY};
 use rollcall_storage::{DataDir, LogStats};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -40,8 +42,6 @@ use crate::replica::Replica;
 use crate::replica::feed::EventFeed;
 use crate::replica::newest::Newest;
 use crate::shard::Shards;
-use crate::state::roster::Roster;
-use crate::state::roster::level::{CLIENTS, REGISTRY};
 use crate::transport::forward::Links;
 
 pub use claim::Claimed;

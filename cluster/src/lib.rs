@@ -10,7 +10,8 @@
 //! - `transport`: what nodes say to each other, and over which connections
 //! - `replica`: this node's copy of the roster, its events, and who waits for an answer
 //! - `node`: this node by itself: configuration, clocks, certificates, disk
-//! - `state`: pure state machines: what the logs mean
+//!
+//! What the logs mean is defined by the pure state machines in `rollcall-state`.
 
 mod cluster;
 mod consensus;
@@ -19,9 +20,9 @@ mod node;
 mod recovery;
 mod replica;
 mod shard;
-#[cfg(test)]
+// The simulation replaces functions of Linux's C library.
+#[cfg(all(test, target_os = "linux"))]
 mod simulation;
-mod state;
 #[cfg(test)]
 mod testing;
 mod transport;
@@ -33,10 +34,10 @@ pub use consensus::groups::GroupError;
 pub use consensus::lease;
 pub use consensus::unavailable::Unavailable;
 pub use membership::balance;
-pub use node::clock::{boottime, next_tick, wall_ms};
+pub use node::clock::next_tick;
 pub use node::config::Config;
 pub use node::space::Space;
-pub use node::{meters, pem, text, tls};
+pub use node::{meters, tls};
 pub use recovery::{backup, recover, restore};
 pub use replica::newest::Newest;
 pub use replica::pace::Pace;
@@ -46,7 +47,6 @@ pub use shard::{
     Answer, InboxDepth, InboxMessage, InboxReader, InboxState, Mark, Most, Retained, RetainedMessages, ShardAnswer,
     Turn,
 };
-pub use state::{flat, inbox, message, pages, records, roster, routes, sorted, targets, wanted};
 pub use transport::forward;
 pub use transport::guests::{Guest, Guests};
 pub use transport::relay::{Answering, RelayError, Relayed};

@@ -6,7 +6,5 @@ pub(crate) mod clock;
 pub(crate) mod config;
 pub(crate) mod disk;
 pub mod meters;
-pub mod pem;
 pub(crate) mod space;
-pub mod text;
 pub mod tls;

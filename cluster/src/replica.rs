@@ -23,6 +23,10 @@ use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_proto::message::Message;
 use rollcall_proto::schema::node::ActivitySample;
 use rollcall_proto::schema::roster::{Batch, Outcome, Release, outcome};
+use rollcall_state::message::{self, from_body};
+use rollcall_state::roster::level::LEVEL;
+use rollcall_state::roster::{Effects, Entered, Lost, PendingWill, Roster};
+use rollcall_state::routes::Routes;
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::node::clock::{LogClock, boottime};
@@ -31,10 +35,6 @@ use crate::replica::pace::Pace;
 use crate::replica::parcel::Parcel;
 use crate::replica::pending::Pending;
 use crate::replica::replicated::{Frozen, Replicated};
-use crate::state::message::{self, from_body};
-use crate::state::roster::level::LEVEL;
-use crate::state::roster::{Effects, Entered, Lost, PendingWill, Roster};
-use crate::state::routes::Routes;
 
 /// What the program around the cluster is told. Called while an entry is applied: it must not block.
 pub trait Observer: Send + Sync + 'static {

@@ -22,14 +22,14 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use rollcall_proto::schema::node::{Turn as Place, TurnRequest};
 use rollcall_proto::schema::shard::{Command, Retain, command, outcome};
+use rollcall_state::inbox::Inbox;
+use rollcall_state::roster::Roster;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::Groups;
 use crate::consensus::unavailable::Unavailable;
-use crate::state::inbox::Inbox;
-use crate::state::roster::Roster;
 use crate::transport::peers::Peers;
 
 /// Before a shard that the roster does not know yet is asked for again.

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use rollcall_proto::time::BootTime;
 use rollcall_storage::Room;
+use rollcall_util::clock;
 
 use crate::transport::wiring::Wire;
 
@@ -41,12 +42,16 @@ pub(crate) fn is_on() -> bool {
     turmoil::in_simulation()
 }
 
-pub(crate) fn boottime() -> Option<BootTime> {
-    turmoil::sim_elapsed().or_else(|| BETWEEN_STEPS.get()).map(|elapsed| BootTime::default() + BOOTED + elapsed)
+/// The simulated monotonic clock, or the real one outside a simulation.
+pub(crate) fn boottime() -> BootTime {
+    let elapsed = turmoil::sim_elapsed().or_else(|| BETWEEN_STEPS.get());
+    elapsed.map_or_else(clock::boottime, |elapsed| BootTime::default() + BOOTED + elapsed)
 }
 
-pub(crate) fn wall_ms() -> Option<u64> {
-    turmoil::since_epoch().map(|since| (since.as_millis() as u64).saturating_add_signed(clocks::ahead()))
+/// The simulated wall clock of the calling node, or the real one outside a simulation.
+pub(crate) fn wall_ms() -> u64 {
+    let simulated = |since: Duration| (since.as_millis() as u64).saturating_add_signed(clocks::ahead());
+    turmoil::since_epoch().map_or_else(clock::wall_ms, simulated)
 }
 
 /// How much room a simulated node's disk has.

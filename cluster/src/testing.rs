@@ -8,11 +8,11 @@ use std::time::Duration;
 use rollcall_proto::message::Message;
 use rollcall_proto::schema::roster::Limits;
 use rollcall_proto::schema::shard::{InboxLimits, RetainedLimits};
+use rollcall_state::roster::{Lost, Roster};
 
 use crate::node::config::Config;
 use crate::node::meters::Meters;
 use crate::replica::Observer;
-use crate::state::roster::{Lost, Roster};
 
 /// Messages that may wait in a link.
 pub(crate) const WINDOW: usize = 4;
@@ -71,7 +71,7 @@ impl Observer for Nobody {
     fn fenced(&self) {}
     fn replaced(&self, _: &Roster) {}
     fn forwarded(&self, _: Vec<crate::transport::forward::Parcel>) {}
-    fn registered(&self, _: &crate::state::roster::Entered) {}
+    fn registered(&self, _: &rollcall_state::roster::Entered) {}
 
     fn will(&self, _: Arc<Message>) {}
 }

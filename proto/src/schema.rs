@@ -5,27 +5,27 @@
 mod generated {
     pub mod message {
         pub mod v1 {
-            tonic::include_proto!("rollcall.message.v1");
+            include!(concat!(env!("OUT_DIR"), "/rollcall.message.v1.rs"));
         }
     }
     pub mod roster {
         pub mod v1 {
-            tonic::include_proto!("rollcall.roster.v1");
+            include!(concat!(env!("OUT_DIR"), "/rollcall.roster.v1.rs"));
         }
     }
     pub mod shard {
         pub mod v1 {
-            tonic::include_proto!("rollcall.shard.v1");
+            include!(concat!(env!("OUT_DIR"), "/rollcall.shard.v1.rs"));
         }
     }
     pub mod node {
         pub mod v1 {
-            tonic::include_proto!("rollcall.node.v1");
+            include!(concat!(env!("OUT_DIR"), "/rollcall.node.v1.rs"));
         }
     }
     pub mod backup {
         pub mod v1 {
-            tonic::include_proto!("rollcall.backup.v1");
+            include!(concat!(env!("OUT_DIR"), "/rollcall.backup.v1.rs"));
         }
     }
 }
@@ -34,7 +34,7 @@ mod generated {
 pub use generated::backup::v1 as backup;
 /// Application messages.
 pub use generated::message::v1 as message;
-/// The services between nodes.
+/// Requests and replies between nodes.
 pub use generated::node::v1 as node;
 /// The roster's commands, outcomes, events and snapshots.
 pub use generated::roster::v1 as roster;

@@ -93,11 +93,7 @@ impl DiskFile {
     pub(crate) fn preallocate(&self, len: u64) -> io::Result<()> {
         #[cfg(test)]
         self.faults.before_preallocate()?;
-        match rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), 0, len) {
-            Ok(()) => Ok(()),
-            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => self.file.set_len(len.max(self.len()?)),
-            Err(errno) => Err(errno.into()),
-        }
+        rollcall_platform::preallocate(&self.file, len)
     }
 }
 

@@ -12,13 +12,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rollcall_config::{self as config, Method};
 use rollcall_proto::session::ConnectRequest;
 
-use super::{Directory, Proof, Refusal, Rights, Shown, Who};
-use crate::config::{self, Dialect, Method};
+use super::{
+    AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, Directory, Login, Proof, Refusal, Rights, Shown, Who,
+};
 use password::Passwords;
 use rehash::Rehasher;
-use remote::permissions::{Authorizer, Permissions};
+use remote::permissions::HttpAuthorizer;
 use remote::{Question, Remote};
 use scram::Exchange;
 use signature::Signatures;
@@ -40,7 +42,7 @@ pub struct Authenticators {
     tokens: Option<Arc<Tokens>>,
     signatures: Option<Signatures>,
     remote: Option<Remote>,
-    authorizer: Option<Arc<Authorizer>>,
+    authorizer: Option<Arc<HttpAuthorizer>>,
 }
 
 impl Authenticators {
@@ -54,7 +56,7 @@ impl Authenticators {
             tokens: Tokens::new(&config.jwt)?,
             signatures: Signatures::new(&config.sas),
             remote: Remote::new(&config.http).map_err(SetupError::Http)?,
-            authorizer: Authorizer::new(&config.http).map_err(SetupError::Http)?,
+            authorizer: HttpAuthorizer::new(&config.http).map_err(SetupError::Http)?,
         }))
     }
 
@@ -70,8 +72,10 @@ impl Authenticators {
 pub struct Access {
     pub directory: Arc<Directory>,
     authenticators: Arc<Authenticators>,
+    /// Tried before `methods`.
+    custom_methods: Vec<Arc<dyn Authenticator>>,
     methods: Vec<Method>,
-    authorizer: Option<Arc<Authorizer>>,
+    authorizer: Option<Arc<dyn Authorizer>>,
     anonymous: bool,
     /// Whether clients may do what no policy is about.
     pub allows: bool,
@@ -99,25 +103,22 @@ impl Access {
         listener: &config::Listener,
         directory: Arc<Directory>,
         authenticators: Arc<Authenticators>,
+        plugins: AccessPlugins,
     ) -> Self {
-        // Devices of Alibaba Cloud's platform may only do what every device may, and what policies allow.
-        let allows = config.default == config::AccessDefault::Allow && listener.dialect != Dialect::Alibaba;
-        let methods = listener.authentication.clone();
-        let (anonymous, sessions_per_client) = (config.anonymous, config.sessions_per_client);
-        let is_encrypted = listener.r#type.is_encrypted();
-        let asks = methods.contains(&Method::Http) && listener.dialect != Dialect::Alibaba;
-        let authorizer = authenticators.authorizer.clone().filter(|_| asks);
-        let drops_wills = config.forbidden == config::access::Forbidden::Drop;
+        let uses_http = listener.authentication.contains(&Method::Http);
+        let http_authorizer = authenticators.authorizer.clone().filter(|_| uses_http);
+        let authorizer = plugins.authorizer.or(http_authorizer.map(|http| http as Arc<dyn Authorizer>));
         Access {
             directory,
-            drops_wills,
-            authorizer,
             authenticators,
-            methods,
-            anonymous,
-            allows,
-            sessions_per_client,
-            is_encrypted,
+            custom_methods: plugins.authenticators,
+            methods: listener.authentication.clone(),
+            authorizer: authorizer.filter(|_| !plugins.policies_only),
+            anonymous: config.anonymous,
+            allows: config.default == config::AccessDefault::Allow && !plugins.policies_only,
+            drops_wills: config.forbidden == config::access::Forbidden::Drop,
+            sessions_per_client: config.sessions_per_client,
+            is_encrypted: listener.r#type.is_encrypted(),
         }
     }
 
@@ -133,10 +134,11 @@ impl Access {
         host: Option<&str>,
         source: IpAddr,
     ) -> Result<Proof, Refusal> {
-        if let Some(parameters) = &request.parameters {
-            let is_private = self.is_encrypted || source.is_loopback();
-            // Boxed, so that it takes no memory for clients of other listeners.
-            return Box::pin(self.directory.judge_device(request, parameters, certificate, host, is_private)).await;
+        for authenticator in &self.custom_methods {
+            let login = Login { request, certificate, host, source, is_encrypted: self.is_encrypted };
+            if let Some(proof) = authenticator.authenticate(login).await? {
+                return Ok(proof);
+            }
         }
         for method in &self.methods {
             let known = match method {
@@ -207,10 +209,10 @@ impl Access {
     ///
     /// # Errors
     /// As [`Directory::admit`].
-    pub fn admit(&self, who: Who<'_>) -> Result<(Rights, Option<Arc<Permissions>>), Refusal> {
+    pub fn admit(&self, who: Who<'_>) -> Result<(Rights, Option<Arc<dyn ClientAuthorizer>>), Refusal> {
         let rights = self.directory.admit(who, self.allows)?;
         let Some(authorizer) = self.authorizer.clone().filter(|_| !who.is_superuser) else { return Ok((rights, None)) };
-        Ok((rights.without_default(), Some(Arc::new(Permissions::new(authorizer, who, self.allows)))))
+        Ok((rights.without_default(), Some(authorizer.for_client(who, self.allows))))
     }
 
     /// The client may not publish its will.

@@ -1,16 +1,16 @@
 //! Block rules: clients that may not connect, whatever policies say.
 
+use rollcall_util::addresses::Addresses;
+use rollcall_util::glob;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::Who;
 use super::who::{Named, is_called};
-use crate::common::addresses::Addresses;
-use crate::common::glob;
 
 /// Give one of client id, username and address. All may contain the wildcards `*` and `?`; the address may also be a
 /// network: `10.0.0.0/8`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Block {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -18,7 +18,7 @@ pub struct Block {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     username: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     ip: Option<Addresses>,
     /// `*` and `?` in `username` and `client_id` are ordinary characters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -81,7 +81,7 @@ mod tests {
     fn a_rule_names_one_thing_and_ends_when_it_says() {
         let rule = |text: &str| serde_json::from_str::<Block>(text).expect("a rule");
         let address = "::ffff:10.0.0.9".parse().expect("an address");
-        let attributes = [&crate::access::NO_ATTRIBUTES; 3];
+        let attributes = [&crate::NO_ATTRIBUTES; 3];
         let who = Who {
             client_id: "pump-7",
             username: Some("eve"),

@@ -11,22 +11,23 @@ pub mod verification;
 use std::collections::HashSet;
 use std::net::IpAddr;
 
+use rollcall_outbound::web;
+use rollcall_util::text::hex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use utoipa::ToSchema;
 use x509_parser::prelude::{
     CertificateRevocationList, FromDer as _, GeneralName, ParsedExtension, X509Certificate, X509Name,
 };
 
 use super::policy::Attributes;
-use crate::common::web;
 
 /// The access method that stands for an OCSP responder [RFC 5280 §4.2.2.1].
 const OCSP: &str = "1.3.6.1.5.5.7.48.1";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
     Active,
@@ -49,7 +50,8 @@ impl Status {
 }
 
 /// An authority that issues certificates to devices, as it is stored in the registry under its serial number.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Authority {
     /// PEM.
     pub certificate: String,
@@ -65,7 +67,8 @@ pub struct Authority {
 }
 
 /// How a device's certificate came into the registry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Source {
     Api,
@@ -74,7 +77,8 @@ pub enum Source {
 }
 
 /// The certificate of a device, as it is stored in the registry under its serial number.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Device {
     /// SHA-256 of the certificate, in hexadecimal.
     pub fingerprint: String,
@@ -148,10 +152,6 @@ pub fn serial(certificate: &X509Certificate<'_>) -> String {
 fn hex_serial(raw: &[u8]) -> String {
     let bytes = raw.strip_prefix(&[0]).filter(|rest| !rest.is_empty()).unwrap_or(raw);
     hex(bytes)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 pub fn fingerprint(der: &[u8]) -> String {

@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use utoipa::ToSchema;
 
 use super::certificate::Shown;
 use super::policy::Attributes;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum ClientState {
     #[default]
     Enabled,
@@ -25,7 +25,8 @@ impl ClientState {
 }
 
 /// Which part of a client's certificate must match its name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Scheme {
     SubjectMatchesAuthenticationName,
     DnsMatchesAuthenticationName,
@@ -36,7 +37,8 @@ pub enum Scheme {
     ThumbprintMatch,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ClientCertificate {
     pub validation_scheme: Scheme,
@@ -45,14 +47,15 @@ pub struct ClientCertificate {
     pub allowed_thumbprints: Vec<String>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Client {
     #[serde(default)]
     pub state: ClientState,
     /// For groups and topic spaces. Values are texts, whole numbers and lists of texts; 4 KiB in all.
     #[serde(default)]
-    #[schema(value_type = Object)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     pub attributes: Map<String, Value>,
     /// The certificate that the client must show. Left out: it proves its name by a password or a token.
     #[serde(default, skip_serializing_if = "Option::is_none")]

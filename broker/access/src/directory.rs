@@ -11,8 +11,10 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rollcall_cluster::roster::{Entered, Roster};
-use rollcall_cluster::{Cluster, wall_ms};
+use rollcall_cluster::Cluster;
+use rollcall_config as config;
+use rollcall_state::roster::{Entered, Roster};
+use rollcall_util::clock::wall_ms;
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -20,18 +22,15 @@ use tokio::time::sleep;
 use super::certificate::ocsp::Responders;
 use super::certificate::trust::Trust;
 use super::client::{ClientState, Entry, key_of};
-use super::device::ticket::Tickets;
-use super::device::{Device, DeviceId};
 use super::files::current::Current;
 use super::files::stored::FILES;
 use super::space::grants;
 use super::{
-    Account, BLOCK_RULES, Block, CA_CERTIFICATES, CLIENT_GROUPS, CLIENTS, DEVICE_CERTIFICATES, DEVICES, Decision,
-    NO_ATTRIBUTES, PERMISSION_BINDINGS, POLICIES, Policy, Refusal, Rights, Rules, Shown, TOPIC_SPACES, USERS, Who,
-    Wish,
+    Account, BLOCK_RULES, Block, CA_CERTIFICATES, CLIENT_GROUPS, CLIENTS, DEVICE_CERTIFICATES, Decision, NO_ATTRIBUTES,
+    PERMISSION_BINDINGS, POLICIES, Policy, Refusal, Rights, Rules, Shown, TOPIC_SPACES, USERS, Who, Wish,
 };
-use crate::common::registry::{entries, entry, parsed};
-use crate::config;
+use crate::DeviceRegistry;
+use crate::registry::{entries, entry, parsed};
 use changes::Changes;
 
 /// Changes are collected for this long before connections are looked at again.
@@ -70,21 +69,25 @@ pub struct Directory {
     /// Thumbprints that clients in the registry may use instead of a certificate from a known authority, with the names of
     /// these clients; `None` until needed.
     thumbprints: Mutex<Option<HashMap<String, String>>>,
-    /// `None` until it is needed.
-    tickets: Mutex<Option<Tickets>>,
+    pub(super) devices: Option<Arc<dyn DeviceRegistry>>,
     changes: Mutex<Changes>,
     changed: Notify,
 }
 
 impl Directory {
-    pub fn new(config: &config::Access) -> Self {
+    pub fn new(config: &config::Access, devices: Option<Arc<dyn DeviceRegistry>>) -> Self {
         let responders = (config.ocsp != config::Ocsp::Off).then(|| Responders::new(config));
-        Directory { responders, ..Directory::default() }
+        Directory { responders, devices, ..Directory::default() }
     }
 
     /// A random number from the cluster's formation, which only operators know.
     pub(super) fn cluster_id(&self) -> u64 {
         self.cluster.get().map_or(0, |cluster| cluster.roster().cluster_id())
+    }
+
+    /// `None` until the node has joined its cluster.
+    pub fn cluster(&self) -> Option<&Cluster> {
+        self.cluster.get()
     }
 
     pub fn attach(&self, cluster: Cluster) {
@@ -111,18 +114,6 @@ impl Directory {
                     self.rules_changed();
                     changes.everybody = true;
                 }
-                DEVICES => {
-                    if let Some(tickets) = &mut *self.tickets.lock() {
-                        tickets.update(&entered.name, entered.after.is_some());
-                    }
-                    // Other fields do not matter to a connection.
-                    let of_connections = |value: &Option<Bytes>| {
-                        value.as_ref().and_then(parsed::<Device>).map(|device| (device.device_secret, device.state))
-                    };
-                    if of_connections(&entered.before) != of_connections(&entered.after) {
-                        changes.devices.extend(DeviceId::of_entry(&entered.name));
-                    }
-                }
                 DEVICE_CERTIFICATES => drop(changes.certificates.insert(entered.name.clone())),
                 POLICIES => {
                     self.rules_changed();
@@ -136,7 +127,11 @@ impl Directory {
                     *self.trust.lock() = None;
                     changes.everybody = true;
                 }
-                _ => return,
+                _ => {
+                    let device = self.devices.as_ref().and_then(|devices| devices.on_entry_changed(entered));
+                    let Some(username) = device else { return };
+                    changes.devices.insert(username);
+                }
             }
         }
         self.changed.notify_one();
@@ -146,7 +141,9 @@ impl Directory {
     pub fn everything_changed(&self) {
         *self.trust.lock() = None;
         *self.thumbprints.lock() = None;
-        *self.tickets.lock() = None;
+        if let Some(devices) = &self.devices {
+            devices.on_registry_replaced();
+        }
         self.files_changed();
     }
 
@@ -204,7 +201,7 @@ impl Directory {
     }
 
     /// The client in the registry that may show the certificate with this thumbprint.
-    pub(super) fn client_with_thumbprint(&self, thumbprint: &str) -> Option<String> {
+    pub fn client_with_thumbprint(&self, thumbprint: &str) -> Option<String> {
         let cluster = self.cluster.get()?;
         let mut known = self.thumbprints.lock();
         let known = known.get_or_insert_with(|| {
@@ -232,18 +229,8 @@ impl Directory {
         trust.insert(Arc::new(Trust::new(&roster))).clone()
     }
 
-    /// The device that was given this `iotId`.
-    pub(super) fn device_of_ticket(&self, iot_id: &str) -> Option<DeviceId> {
-        let cluster = self.cluster.get()?;
-        let mut tickets = self.tickets.lock();
-        let tickets = tickets.get_or_insert_with(|| {
-            let roster = cluster.roster().clone();
-            Tickets::new(&roster)
-        });
-        tickets.device(iot_id)
-    }
-
-    pub(super) fn entry<T: DeserializeOwned>(&self, section: &str, name: &str) -> Option<T> {
+    /// An entry of the registry. One that cannot be parsed counts as missing.
+    pub fn entry<T: DeserializeOwned>(&self, section: &str, name: &str) -> Option<T> {
         let value = self.cluster.get()?.roster().entry(section, name).cloned()?;
         entry(section, name, &value)
     }

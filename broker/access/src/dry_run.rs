@@ -2,21 +2,20 @@
 //! changed.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rollcall_cluster::roster::{Roster, Session, SessionFilter};
-use rollcall_cluster::wall_ms;
 use rollcall_proto::packet::QoS;
+use rollcall_state::roster::{Roster, Session, SessionFilter};
+use rollcall_util::clock::wall_ms;
 use serde::Serialize;
-use utoipa::ToSchema;
 
+use super::DeviceRegistry;
 use super::client::{ClientState, Entry, key_of};
-use super::device::{DeviceId, what_devices_may};
 use super::directory::rules_of;
-use super::files::current::Current;
 use super::{BLOCK_RULES, Block, CLIENTS, Directory, Effect, NO_ATTRIBUTES, POLICIES, Policy, Rules, USERS, Who};
-use crate::common::registry::{entry, parsed};
+use crate::registry::{entry, parsed};
 
 /// An entry of the registry that would change.
 pub struct Change {
@@ -27,7 +26,8 @@ pub struct Change {
 }
 
 /// The clients that a change would disconnect.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Disconnects {
     /// How many clients there are.
     pub count: u64,
@@ -53,7 +53,7 @@ impl Directory {
         let Some(cluster) = self.cluster.get() else { return found };
         // A copy is cheap, and does not hold the lock.
         let roster = cluster.roster().clone();
-        let Some(judge) = Judge::new(&roster, &self.files, change, allows) else { return found };
+        let Some(judge) = Judge::new(&roster, self, change, allows) else { return found };
         let online = SessionFilter { online: Some(true), ..SessionFilter::default() };
         let (began, mut looked_at, mut after) = (Instant::now(), 0, None);
         loop {
@@ -153,13 +153,13 @@ struct Judge {
 }
 
 impl Judge {
-    fn new(roster: &Roster, files: &Current, change: Change, allows: bool) -> Option<Self> {
+    fn new(roster: &Roster, directory: &Directory, change: Change, allows: bool) -> Option<Self> {
         let concerned = Concerned::new(roster.entry(change.section, &change.name), &change)?;
         let after = roster.clone().with_entry(change.section, &change.name, change.value);
         Some(Judge {
             concerned,
-            before: Registry::new(roster.clone(), files),
-            after: Registry::new(after, files),
+            before: Registry::new(roster.clone(), directory),
+            after: Registry::new(after, directory),
             allows,
         })
     }
@@ -201,12 +201,13 @@ impl Judge {
 struct Registry {
     roster: Roster,
     rules: Rules,
+    devices: Option<Arc<dyn DeviceRegistry>>,
 }
 
 impl Registry {
-    fn new(roster: Roster, files: &Current) -> Self {
-        let rules = rules_of(&roster, files).quiet();
-        Registry { roster, rules }
+    fn new(roster: Roster, directory: &Directory) -> Self {
+        let rules = rules_of(&roster, &directory.files).quiet();
+        Registry { roster, rules, devices: directory.devices.clone() }
     }
 
     /// Whether the client may be connected, and have all its subscriptions.
@@ -220,7 +221,7 @@ impl Registry {
         }
         let client = client.filter(|_| session.registered);
         let variables = client.as_ref().map(Entry::variables).unwrap_or_default();
-        let device = DeviceId::of_username(name).filter(|_| session.device).map(|id| what_devices_may(&id));
+        let device = self.devices.as_ref().filter(|_| session.device).and_then(|devices| devices.grants(name));
         let (own, policies) = device.as_ref().map_or((&NO_ATTRIBUTES, &[][..]), |(own, policies)| (own, &**policies));
         let attributes = [&variables, own, &NO_ATTRIBUTES];
         let who = Who { attributes, client: client.as_ref(), policies, ..who };

@@ -2,7 +2,7 @@
 //!
 //! - `authentication`: how a client proves who it is: by password, token or signature, or by the operator's own HTTP
 //!   server
-//! - `device`: the same for devices of products, as Alibaba Cloud's IoT platform has them
+//! - `plugin`: the traits by which other crates add an [`Authenticator`], an [`Authorizer`] or a [`DeviceRegistry`]
 //! - `certificate`: the certificates of clients and of the authorities that issue them
 //! - `client`: clients in the registry, with `group` and `space` for what they may do by their attributes
 //! - `policy` and `block`: one rule each; `rules`: all of them, applied to one client
@@ -20,41 +20,42 @@ mod block;
 pub(crate) mod buckets;
 pub mod certificate;
 pub mod client;
-pub mod device;
 mod directory;
 mod dry_run;
 pub mod files;
 mod group;
 pub mod hash;
+pub mod keys;
 pub mod mosquitto;
+mod plugin;
 mod policy;
 mod proof;
 pub mod quota;
 mod refusal;
 pub mod refusal_events;
+pub mod registry;
 mod rules;
 mod sections;
 pub mod space;
 mod who;
 
 pub use authentication::password::Account;
-pub use authentication::remote::permissions::Permissions;
 pub use authentication::scram::Exchange;
 pub use authentication::{Access, Authenticators, SetupError, Step};
 pub use block::Block;
 pub use certificate::Shown;
 pub use certificate::verification::{Judged, Rejected, judged_by_file, registration};
-pub use device::{registration, ticket};
 pub use directory::Directory;
 pub use directory::changes::Changes;
 pub use dry_run::{Change, Disconnects};
 pub use mosquitto::LineError;
+pub use plugin::{AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, Device, DeviceRegistry, Login};
 pub use policy::{Action, Attributes, Effect, NO_ATTRIBUTES, Policy};
 pub use proof::Proof;
 pub use refusal::Refusal;
 pub use rules::{Decision, Rights, Rules, Wish};
 pub use sections::{
-    BLOCK_RULES, CA_CERTIFICATES, CLIENT_GROUPS, CLIENTS, DEVICE_CERTIFICATES, DEVICES, LONGEST_NAME,
-    PERMISSION_BINDINGS, POLICIES, PRODUCTS, TOPIC_SPACES, USERS,
+    BLOCK_RULES, CA_CERTIFICATES, CLIENT_GROUPS, CLIENTS, DEVICE_CERTIFICATES, LONGEST_NAME, PERMISSION_BINDINGS,
+    POLICIES, TOPIC_SPACES, USERS,
 };
 pub use who::Who;

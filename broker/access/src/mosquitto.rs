@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, HashSet};
 
 use rollcall_proto::topic;
+use rollcall_util::glob;
 
 use super::certificate::fingerprint;
 use super::{Account, Action, Effect, Policy};
-use crate::common::glob;
 
 /// What is wrong in a file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

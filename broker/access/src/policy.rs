@@ -5,24 +5,24 @@ pub(super) mod applied;
 use std::collections::BTreeMap;
 
 use rollcall_proto::topic;
+use rollcall_util::addresses::Addresses;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-use crate::common::addresses::Addresses;
 
 /// What else is known about a client, for variables in policies: `Claim.site` → `berlin`.
 pub type Attributes = BTreeMap<String, String>;
 
 pub static NO_ATTRIBUTES: Attributes = Attributes::new();
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Effect {
     Allow,
     Deny,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Action {
     #[serde(rename = "connect")]
     Connect,
@@ -36,7 +36,8 @@ pub enum Action {
 }
 
 /// How a topic or a filter is compared with the resources of a policy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Match {
     /// It is the same text as a resource: wildcards stand only for themselves.
@@ -47,7 +48,8 @@ pub enum Match {
 
 /// A rule about what some clients may do. A field that is left out restricts nothing. Policies are tried by priority,
 /// then by name, and the first that fits decides.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Policy {
     /// Policies with lower numbers come first.
@@ -79,7 +81,7 @@ pub struct Policy {
     pub(super) matching: Option<Match>,
     /// An address, a network or a pattern: `10.0.0.0/8`, `10.0.*`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub(super) ip: Option<Addresses>,
     /// Only these QoS, of publishes and subscriptions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -99,7 +101,12 @@ const CLIENT_ID: &str = "ClientId";
 const ATTRIBUTES: [&str; 4] = ["Certificate.Subject.", "Claim.", "client.", "Device."];
 
 impl Policy {
-    pub(super) fn of(effect: Effect, action: Action, resources: Vec<String>) -> Self {
+    /// A policy that allows these actions on these topics, without further conditions.
+    pub fn allowing(actions: &[Action], resources: Vec<String>) -> Self {
+        Policy { actions: actions.to_vec(), ..Policy::of(Effect::Allow, Action::Connect, resources) }
+    }
+
+    pub fn of(effect: Effect, action: Action, resources: Vec<String>) -> Self {
         Policy {
             priority: 0,
             effect,

@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::device::ShownDevice;
-use super::device::behind::Behind;
-use super::{Attributes, Policy};
+use super::{Attributes, Device, Policy};
 
 #[derive(Clone, Debug, Default)]
 pub struct Proof {
@@ -19,9 +17,7 @@ pub struct Proof {
     pub username: Option<String>,
     pub attributes: Attributes,
     pub policies: Arc<[Policy]>,
-    pub device: Option<Box<ShownDevice>>,
-    /// The devices that a gateway speaks for.
-    pub behind: Option<Box<Behind>>,
+    pub device: Option<Arc<dyn Device>>,
     /// For a client that does not know its own yet.
     pub client_id: Option<String>,
     /// Topic and payload of a message that this client gets before any other.
@@ -31,8 +27,14 @@ pub struct Proof {
 }
 
 impl Proof {
-    pub(super) fn of_bearer() -> Self {
+    /// A client that an authenticator vouches for, without a username.
+    pub fn of_bearer() -> Self {
         Proof { is_bearer: true, ..Proof::default() }
+    }
+
+    /// A client that an authenticator vouches for as this user. The registry needs no entry for the user.
+    pub fn of_user(username: impl Into<String>) -> Self {
+        Proof { username: Some(username.into()), ..Proof::of_bearer() }
     }
 
     pub(super) fn of_password(username: &str, account: Bytes) -> Self {

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rollcall_config::Rates;
 use rollcall_proto::message::Message;
 use rollcall_proto::time::BootTime;
-
-use crate::config::Rates;
 
 /// A token bucket that may go below zero. Then the next taker has to wait until the debt is paid.
 #[derive(Debug)]

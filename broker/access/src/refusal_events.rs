@@ -4,13 +4,14 @@
 use std::net::{IpAddr, SocketAddr};
 
 use metrics::Counter;
-use rollcall_cluster::{Cluster, boottime};
+use rollcall_cluster::Cluster;
+use rollcall_config as config;
 use rollcall_proto::schema::roster::TurnedAway;
+use rollcall_util::clock::boottime;
 use tokio::sync::Semaphore;
 
 use super::Rejected;
 use super::buckets::{Buckets, Rate};
-use crate::config;
 
 /// Events that are sent to the roster at the same time.
 const AT_ONCE: usize = 4;

@@ -1,7 +1,7 @@
 //! Entries of the cluster's registry: JSON values, each in a section and under a name.
 
 use bytes::Bytes;
-use rollcall_cluster::roster::Roster;
+use rollcall_state::roster::Roster;
 use serde::de::DeserializeOwned;
 
 /// `None` for a value that is not a `T`.

@@ -6,9 +6,6 @@ pub const BLOCK_RULES: &str = "block-rules";
 pub const CA_CERTIFICATES: &str = "ca-certificates";
 pub const DEVICE_CERTIFICATES: &str = "device-certificates";
 pub const CLIENTS: &str = "clients";
-pub const PRODUCTS: &str = "products";
-/// Entries are named `PRODUCT_KEY/DEVICE_NAME`.
-pub const DEVICES: &str = "devices";
 pub const CLIENT_GROUPS: &str = "client-groups";
 pub const TOPIC_SPACES: &str = "topic-spaces";
 pub const PERMISSION_BINDINGS: &str = "permission-bindings";

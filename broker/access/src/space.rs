@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::client::Entry;
 use super::group::Query;
@@ -16,14 +15,16 @@ pub const ALL: &str = "$all";
 const TEMPLATES: usize = 10;
 
 /// Clients in the registry, chosen by their attributes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ClientGroup {
     /// For example `attributes.type = "pump" and attributes.floor IN [1, 2]`.
     pub query: String,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TopicSpace {
     /// Up to ten topic filters. `${client.authenticationName}` and `${client.attributes.NAME}` in them are replaced by
@@ -31,14 +32,16 @@ pub struct TopicSpace {
     pub templates: Vec<String>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Permission {
     Publisher,
     Subscriber,
 }
 
 /// Lets a group publish or subscribe in a topic space. Policies come first, and may deny it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PermissionBinding {
     /// `$all` stands for all clients in the registry.

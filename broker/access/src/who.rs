@@ -2,9 +2,10 @@
 
 use std::net::IpAddr;
 
+use rollcall_util::glob;
+
 use super::client::Entry;
 use super::{Attributes, Policy};
-use crate::common::glob;
 
 /// What is known about one client.
 #[derive(Clone, Copy, Debug)]

@@ -16,8 +16,9 @@ use axum::{
 };
 use futures_util::future::join_all;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use rollcall_cluster::{Cluster, wall_ms};
+use rollcall_cluster::Cluster;
 use rollcall_proto::schema::roster::NodeState;
+use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use tokio::{task::spawn_blocking, time::timeout};
 use utoipa::{IntoParams, ToSchema};

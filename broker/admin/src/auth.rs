@@ -15,6 +15,7 @@ use axum::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 
 use super::{audit::Record, problem::Problem, state::AdminState};
+use crate::page;
 use credentials::{API_KEY, Credentials, Session};
 use role::{Role, is_emqx, is_harmless};
 
@@ -98,7 +99,9 @@ fn may_come_from_another_site(request: &Request, who: &Who) -> bool {
 pub(super) async fn check(State(state): State<AdminState>, mut request: Request, next: Next) -> Response {
     let who = state.who(&request);
     let record = (!is_harmless(request.method())).then(|| Record::new(&state.audit, &request, who.as_ref()));
-    let refused = match (Role::needed(request.method(), request.uri().path()), &who) {
+    let is_public = page::is_file_request(state.static_files, request.method(), request.uri().path());
+    let needed = if is_public { None } else { Role::needed(request.method(), request.uri().path()) };
+    let refused = match (needed, &who) {
         (_, Some(who)) if may_come_from_another_site(&request, who) => Some(Problem::foreign_page()),
         (None, _) => None,
         (Some(_), None) => Some(Problem::unauthorized()),

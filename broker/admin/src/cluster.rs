@@ -9,9 +9,10 @@ pub(super) mod nodes;
 use std::io;
 
 use axum::{Json, extract::State};
-use rollcall_cluster::roster::Roster;
 use rollcall_cluster::{Cluster, GroupStatus};
+use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
 use rollcall_proto::schema::roster::Limits;
+use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -23,7 +24,6 @@ use super::{
     warnings::{self, Warning},
 };
 use nodes::name_of;
-use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
 
 /// The cluster as the node that answers sees it.
 #[derive(Debug, Serialize, ToSchema)]

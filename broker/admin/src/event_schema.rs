@@ -1,9 +1,8 @@
 //! The shapes of events as a JSON Schema, for programs that check events or generate code from it.
 
+use rollcall_core::events::Shape;
 use serde_json::{Value, json};
 use utoipa::{PartialSchema as _, ToSchema as _};
-
-use super::Shape;
 
 /// The values of `event` in each shape.
 const NAMES: &[(&str, &[&str])] = &[
@@ -50,7 +49,7 @@ mod tests {
 
     #[test]
     fn the_schema_in_docs_is_the_one_the_program_has() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/events.schema.json");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/events.schema.json");
         let schema = format!("{:#}\n", schema());
         if std::env::var_os("UPDATE").is_some() {
             fs::write(&path, &schema).unwrap();

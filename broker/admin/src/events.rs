@@ -10,10 +10,10 @@ use axum::{
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt as _, stream};
-use rollcall_cluster::{
-    Cluster,
-    feed::{EventFeed, Recorded},
-};
+use rollcall_cluster::Cluster;
+use rollcall_cluster::feed::{EventFeed, Recorded};
+use rollcall_config::EventNode;
+use rollcall_core::events;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::schema::roster::{Event, event};
 use serde::{Deserialize, Serialize};
@@ -21,8 +21,6 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{extract::QueryOf, paging, problem::Problem, state::AdminState};
-use crate::config::EventNode;
-use crate::integrations::events;
 
 /// The most events on one page.
 const MOST: usize = 10_000;

@@ -9,31 +9,31 @@ mod auth;
 mod cluster;
 mod condition;
 mod emqx;
+#[cfg(test)]
+mod event_schema;
 mod events;
-mod extract;
+pub mod extract;
 mod health;
-mod message;
+pub mod message;
 mod messages;
-pub(crate) mod metrics;
+mod metrics;
 mod openapi;
 mod page;
-mod paging;
+pub mod paging;
 mod problem;
-mod products;
 mod publish;
 mod pull;
 mod reasons;
-mod registry;
+pub mod registry;
 mod relay;
 pub mod reloader;
 mod retained;
 mod sessions;
 mod signin;
-pub mod spreadsheet;
 mod state;
 mod warnings;
 
-use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use axum::{
     Json, Router,
@@ -47,23 +47,24 @@ use rollcall_cluster::Cluster;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 use cluster::{activity, backup, changes, inside, nodes};
-use products::{campaigns, devices, firmware, rrpc};
 use registry::{access, ca_certificates, check, clients, device_certificates, dry_run, sinks};
 use sessions::{connection, many, packets};
 
 pub use problem::Problem;
 pub use state::AdminState;
 
-use crate::integrations::system::census::{FIGURES, Figures};
-use crate::listener::web_server::WebServer;
+use rollcall_core::system_topics::census::{FIGURES, Figures};
+use rollcall_http::server::WebServer;
 
-/// Serves until `stop` is done. Requests and streams that are still open then end with the process.
-pub async fn serve(server: WebServer, state: AdminState, stop: impl Future<Output = ()>) {
+/// Routes that another crate adds to the API. They get the same access control, audit log and documentation as all others.
+pub type ApiRoutes = OpenApiRouter<AdminState>;
+
+/// Serves until the future is dropped. Requests and streams that are still open then end with the runtime.
+pub async fn serve(server: WebServer, state: AdminState, extra: ApiRoutes) -> Infallible {
     let metrics = state.metrics.clone();
     tokio::select! {
-        never = server.serve(router(state)) => match never {},
-        () = stop => {}
-        never = upkeep(metrics) => match never {},
+        never = server.serve(router(state, extra)) => never,
+        never = upkeep(metrics) => never,
     }
 }
 
@@ -78,16 +79,16 @@ async fn upkeep(metrics: PrometheusHandle) -> Infallible {
 }
 
 /// From now on this node answers what others relay to it. Call it once, when the node has started.
-pub fn answer_others(state: &AdminState, cluster: &Cluster) {
+pub fn answer_others(state: &AdminState, cluster: &Cluster, extra: ApiRoutes) {
     let figures = async |State(state): State<AdminState>| state.cluster().map(Figures::own).map(Json);
-    cluster.answer_with(relay::answering(state.clone(), documented().0.route(FIGURES, get(figures))));
+    cluster.answer_with(relay::answering(state.clone(), documented(extra).0.route(FIGURES, get(figures))));
 }
 
 /// All routes, and the live page.
-pub fn router(state: AdminState) -> Router {
-    let (routes, document) = documented();
+pub fn router(state: AdminState, extra: ApiRoutes) -> Router {
+    let (routes, document) = documented(extra);
     let document: Arc<str> = document.to_json().unwrap_or_default().into();
-    signin::add(page::add(emqx::add(routes)))
+    signin::add(page::add(emqx::add(routes), state.static_files))
         .fallback(async |uri: Uri| Problem::unknown_route(uri.path()))
         .method_not_allowed_fallback(async |method: Method, uri: Uri| {
             Problem::method_not_allowed(method.as_str(), uri.path())
@@ -101,18 +102,18 @@ pub fn router(state: AdminState) -> Router {
 }
 
 /// The routes, and the OpenAPI document about them.
-fn documented() -> (Router<AdminState>, utoipa::openapi::OpenApi) {
-    let (routes, mut document) = routes().split_for_parts();
+fn documented(extra: ApiRoutes) -> (Router<AdminState>, utoipa::openapi::OpenApi) {
+    let (routes, mut document) = routes(extra).split_for_parts();
     openapi::complete(&mut document);
     (routes, document)
 }
 
 /// The paths of all routes, with parameters as `{name}`.
-pub fn paths() -> Vec<String> {
-    documented().1.paths.paths.into_keys().chain(emqx::routes().map(|(path, _)| path.to_owned())).collect()
+pub fn paths(extra: ApiRoutes) -> Vec<String> {
+    documented(extra).1.paths.paths.into_keys().chain(emqx::routes().map(|(path, _)| path.to_owned())).collect()
 }
 
-fn routes() -> OpenApiRouter<AdminState> {
+fn routes(extra: ApiRoutes) -> OpenApiRouter<AdminState> {
     OpenApiRouter::with_openapi(openapi::base())
         .routes(routes!(health::healthz))
         .routes(routes!(health::readyz))
@@ -171,19 +172,7 @@ fn routes() -> OpenApiRouter<AdminState> {
         .routes(routes!(device_certificates::device, device_certificates::remove_device))
         .routes(routes!(device_certificates::change_device))
         .merge(sink_routes())
-        // Products, their devices and firmware.
-        .routes(routes!(products::products))
-        .routes(routes!(products::product, products::set_product, products::remove_product))
-        .routes(routes!(devices::devices))
-        .routes(routes!(devices::import))
-        .routes(routes!(devices::device, devices::set_device, devices::remove_device))
-        .routes(routes!(firmware::all_firmware))
-        .routes(routes!(firmware::firmware, firmware::upload, firmware::remove_firmware))
-        .routes(routes!(campaigns::campaigns))
-        .routes(routes!(campaigns::campaign, campaigns::set_campaign, campaigns::remove_campaign))
-        .routes(routes!(campaigns::upgrades))
-        .routes(routes!(campaigns::change_campaign))
-        .routes(routes!(rrpc::call))
+        .merge(extra)
 }
 
 fn sink_routes() -> OpenApiRouter<AdminState> {

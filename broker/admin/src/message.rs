@@ -4,11 +4,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use bytestring::ByteString;
-use rollcall_cluster::boottime;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::topic;
+use rollcall_util::clock::boottime;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -28,14 +28,14 @@ pub enum Encoding {
 
 impl Encoding {
     /// Text stays text; anything else becomes Base64.
-    pub(super) fn encode(payload: &[u8]) -> (String, Self) {
+    pub fn encode(payload: &[u8]) -> (String, Self) {
         match std::str::from_utf8(payload) {
             Ok(text) => (text.to_owned(), Encoding::Plain),
             Err(_) => (BASE64_STANDARD.encode(payload), Encoding::Base64),
         }
     }
 
-    pub(super) fn decode(self, payload: String) -> Result<Bytes, Problem> {
+    pub fn decode(self, payload: String) -> Result<Bytes, Problem> {
         let refuse = |error| Problem::invalid(format!("payload: this is not Base64: {error}"));
         match self {
             Encoding::Plain => Ok(payload.into()),

@@ -11,10 +11,12 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use bytestring::ByteString;
 use futures_util::stream;
 use parking_lot::Mutex;
-use rollcall_cluster::wall_ms;
+use rollcall_core::connection::reader::{self, Retained, Wanted};
+use rollcall_core::router::own_session::OwnSession;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::topic::{self, Filter};
+use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio::task::JoinSet;
@@ -28,8 +30,6 @@ use super::{
     problem::Problem,
     state::{AdminState, MOST_READERS},
 };
-use crate::connection::reader::{self, Retained, Wanted};
-use crate::router::own_session::OwnSession;
 
 const MOST_FILTERS: usize = 100;
 /// Bytes of a payload that are sent.
@@ -86,12 +86,12 @@ pub(super) async fn messages(
     QueryOf(query): QueryOf<Vec<(String, String)>>,
 ) -> Result<Response, Problem> {
     let wanted = wanted(&query)?;
-    let platform = state.platform()?;
-    platform.cluster.readiness().map_err(|why| Problem::not_ready(why.to_string()))?;
+    let cluster = state.cluster()?;
+    cluster.readiness().map_err(|why| Problem::not_ready(why.to_string()))?;
     let permit = state.readers.clone().try_acquire_owned();
     let permit = permit.map_err(|_| Problem::too_many_readers(MOST_READERS))?;
     let peername = peer.map(|Extension(ConnectInfo(peer))| peer.to_string()).unwrap_or_default();
-    let (session, retained) = reader::open(&platform.cluster, &platform.router, peername, wanted).await?;
+    let (session, retained) = reader::open(cluster, state.router()?, peername, wanted).await?;
     let waiting = Arc::new(Waiting::default());
     let mut reading = JoinSet::new();
     reading.spawn(read(session, retained, waiting.clone()));

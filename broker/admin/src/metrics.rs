@@ -2,20 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use rollcall_access::registry::parsed;
 use rollcall_cluster::{Cluster, GroupStatus, NotReady};
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::{Node, NodeState};
-
-use crate::common::registry::parsed;
-use crate::integrations::sink::progress::Progress;
-use crate::integrations::sink::{Entry, SINKS};
-use crate::telemetry::page::Page;
-use crate::telemetry::{Metric, process, table, traffic};
+use rollcall_sinks::progress::Progress;
+use rollcall_sinks::{Entry, SINKS};
+use rollcall_telemetry::page::Page;
+use rollcall_telemetry::{Metric, process, table, traffic};
 
 /// The state of this node now. `cluster` is `None` until the node has opened its disk.
 pub fn render(cluster: Option<&Cluster>, followers: usize) -> String {
     let mut page = Page::default();
-    page.all(&table::BUILD_INFO, [([crate::common::version::version()], 1.0)]);
+    page.all(&table::BUILD_INFO, [([rollcall_config::version()], 1.0)]);
     let readiness = cluster.map(Cluster::readiness);
     page.one(&table::READY, flag(matches!(readiness, Some(Ok(())))));
     page.one(&table::DISK_FAILED, flag(matches!(readiness, Some(Err(NotReady::Disk(_))))));

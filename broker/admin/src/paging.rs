@@ -1,5 +1,6 @@
 //! Lists that are answered page by page.
 
+use rollcall_util::text::hex;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -14,12 +15,12 @@ pub(super) const MOST: usize = 1_000;
 #[into_params(parameter_in = Query)]
 pub struct ListQuery {
     /// Entries on one page: 1 to 1000, 100 by default.
-    pub(super) limit: Option<usize>,
+    pub limit: Option<usize>,
     /// The `next` of the previous page.
-    pub(super) cursor: Option<String>,
+    pub cursor: Option<String>,
     /// Only entries that have this text in their name or in one of their values, in upper or lower case. Pages may be short or
     /// even empty: if few of many entries match, one request searches only some of them.
-    pub(super) search: Option<String>,
+    pub search: Option<String>,
 }
 
 /// As [`ListQuery`], where nothing can be searched for.
@@ -36,7 +37,7 @@ pub struct PageQuery {
 /// One page of a list, sorted by name.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct List<T> {
-    pub(super) items: Vec<T>,
+    pub items: Vec<T>,
     /// Send it as `cursor` to get the next page; null on the last page.
     pub(super) next: Option<String>,
 }
@@ -53,7 +54,7 @@ pub(super) fn limit(wanted: Option<usize>, most: usize) -> Result<usize, Problem
 
 /// Where the next page begins: after this key, in hexadecimal, so that any can be part of a URL.
 pub(super) fn cursor(after: &str) -> String {
-    after.bytes().map(|byte| format!("{byte:02x}")).collect()
+    hex(after.as_bytes())
 }
 
 /// The key that a cursor stands for.

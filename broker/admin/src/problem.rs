@@ -32,6 +32,11 @@ pub struct Problem {
 }
 
 impl Problem {
+    /// For requests that arrive before the node has opened its disk.
+    pub fn starting() -> Self {
+        Self::not_ready("the node is still starting: try again in a moment")
+    }
+
     fn new(status: StatusCode, kind: &str, title: &'static str, detail: impl Into<String>) -> Self {
         Self { kind: format!("urn:rollcall:problem:{kind}"), title, status, detail: detail.into(), change: None }
     }
@@ -107,7 +112,7 @@ impl Problem {
         Self::new(StatusCode::GATEWAY_TIMEOUT, "too-late", "There was no answer in time", detail)
     }
 
-    pub(super) fn detail(&self) -> &str {
+    pub fn detail(&self) -> &str {
         &self.detail
     }
 

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use axum::{Json, extract::State};
 use bytestring::ByteString;
-use rollcall_cluster::boottime;
+use rollcall_core::router::Router;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::topic;
+use rollcall_util::clock::boottime;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use utoipa::ToSchema;
@@ -20,7 +21,6 @@ use super::{
     sessions::no_session,
     state::AdminState,
 };
-use crate::router::Router;
 
 /// How long the cluster may take. HTTP clients usually wait longer for an answer.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -80,7 +80,7 @@ pub(super) async fn publish(
     State(state): State<AdminState>,
     BodyOf(body): BodyOf<Publication>,
 ) -> Result<Json<Published>, Problem> {
-    let router = state.platform()?.router.clone();
+    let router = state.router()?.clone();
     state.cluster()?.readiness().map_err(|why| Problem::not_ready(why.to_string()))?;
     let (client_id, message) = body.read(state.max_message)?;
     deliver(router, client_id, message).await.map(Json)

@@ -12,13 +12,13 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
+use rollcall_sinks::cloudevents::{CloudEvent, Source};
+use rollcall_sinks::pull::{Failure, PullError, Received, Settled, Step, Subscription};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::problem::Problem;
 use super::state::AdminState;
-use crate::integrations::sink::cloudevents::{CloudEvent, Source};
-use crate::integrations::sink::pull::{Failure, PullError, Received, Settled, Step, Subscription};
 
 /// The last part is `NAME:OPERATION`, with the name of a sink. There is only one log of events, so any topic will do.
 pub(super) const PATH: &str = "/topics/{topic}/eventsubscriptions/{subscription}";

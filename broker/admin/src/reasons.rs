@@ -205,7 +205,7 @@ More: [who may do what](operations.md#who-may-do-what), [keys](configuration.md)
 
     #[test]
     fn the_reasons_in_docs_are_those_that_the_program_has() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reasons.md");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reasons.md");
         if std::env::var_os("UPDATE").is_some() {
             fs::write(&path, reference()).unwrap();
         }

@@ -11,8 +11,9 @@ pub(super) mod sinks;
 use axum::{Json, http::StatusCode};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use rollcall_cluster::roster::Roster;
+use rollcall_access::registry::below;
 use rollcall_proto::schema::roster::Register;
+use rollcall_state::roster::Roster;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
@@ -21,10 +22,9 @@ use super::{
     problem::Problem,
     state::AdminState,
 };
-use crate::common::registry::below;
 
 /// One page of a section; `view` makes of an entry's name and value what is shown.
-pub(super) fn list<T: Serialize>(
+pub fn list<T: Serialize>(
     state: &AdminState,
     section: &str,
     query: &ListQuery,
@@ -34,7 +34,7 @@ pub(super) fn list<T: Serialize>(
 }
 
 /// Like [`list`], but only entries whose names begin with `prefix`; `view` gets the rest of the name.
-pub(super) fn list_below<T: Serialize>(
+pub fn list_below<T: Serialize>(
     state: &AdminState,
     section: &str,
     prefix: &str,
@@ -83,22 +83,22 @@ pub(super) fn show<T>(
 }
 
 /// The value of an entry as it is now.
-pub(super) fn find(state: &AdminState, section: &str, name: &str) -> Result<Bytes, Problem> {
+pub fn find(state: &AdminState, section: &str, name: &str) -> Result<Bytes, Problem> {
     state.cluster()?.roster().entry(section, name).cloned().ok_or_else(|| missing(section, name))
 }
 
-pub(super) fn missing(section: &str, name: &str) -> Problem {
+pub fn missing(section: &str, name: &str) -> Problem {
     Problem::not_found(format!("there is no {name:?}; see /api/v1/{section}"))
 }
 
 /// Reads the value of an entry.
-pub(super) fn decode<T: DeserializeOwned>(name: &str, value: &Bytes) -> Result<T, Problem> {
+pub fn decode<T: DeserializeOwned>(name: &str, value: &Bytes) -> Result<T, Problem> {
     let entry = serde_json::from_slice(value);
     entry.map_err(|error| Problem::internal(format!("{name} cannot be read ({error}): enter it again")))
 }
 
 /// The value that is stored for an entry.
-pub(super) fn encode(entry: &impl Serialize) -> Result<Option<Bytes>, Problem> {
+pub fn encode(entry: &impl Serialize) -> Result<Option<Bytes>, Problem> {
     let value = serde_json::to_vec(entry).map_err(|error| Problem::internal(error.to_string()))?;
     Ok(Some(value.into()))
 }
@@ -111,18 +111,13 @@ pub(super) fn check_name(name: &str, longest: usize) -> Result<(), Problem> {
 }
 
 /// Stores an entry, or removes it if `value` is `None`. Returns whether there was one with this name.
-pub(super) async fn write(
-    state: &AdminState,
-    section: &str,
-    name: &str,
-    value: Option<Bytes>,
-) -> Result<bool, Problem> {
+pub async fn write(state: &AdminState, section: &str, name: &str, value: Option<Bytes>) -> Result<bool, Problem> {
     let register = Register { section: section.into(), name: name.into(), value, ..Register::default() };
     Ok(state.cluster()?.register(register).await?)
 }
 
 /// Writes all entries at once: there may be thousands, and one after the other would take long.
-pub(super) async fn write_all(
+pub async fn write_all(
     state: &AdminState,
     section: &str,
     entries: Vec<(String, Option<Bytes>)>,

@@ -3,9 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use rollcall_config::{Changes, Config, Effective, Problems, SettingView, Sources};
 use tokio::{task::spawn_blocking, time::interval};
-
-use crate::config::{Changes, Config, Effective, Problems, SettingView, Sources};
 
 type Apply = dyn Fn(&Config) -> Result<(), Problems> + Send + Sync;
 

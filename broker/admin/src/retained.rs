@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use axum::{Json, extract::State};
 use futures_util::future::try_join_all;
-use rollcall_cluster::{Cluster, Most, RetainedMessages, boottime};
+use rollcall_cluster::{Cluster, Most, RetainedMessages};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::topic::Filter;
+use rollcall_util::clock::boottime;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -124,7 +125,7 @@ pub(super) async fn clear(
     State(state): State<AdminState>,
     QueryOf(query): QueryOf<ClearQuery>,
 ) -> Result<Json<Cleared>, Problem> {
-    let (cluster, router, began) = (state.cluster()?, &state.platform()?.router, Instant::now());
+    let (cluster, router, began) = (state.cluster()?, state.router()?, Instant::now());
     let (mut cleared, mut after) = (0, None);
     loop {
         let page = page(cluster, &query.filter, after.as_deref(), paging::MOST).await?;

@@ -7,12 +7,11 @@ pub(super) mod packets;
 mod search;
 
 use axum::{Json, extract::State, http::StatusCode};
-use rollcall_cluster::{
-    Cluster,
-    roster::{NEVER, Roster, Session, SessionFilter, SessionOrder, SortKey},
-};
+use rollcall_cluster::Cluster;
+use rollcall_core::events::reason_name;
 use rollcall_proto::ids::{Epoch, NodeId};
 use rollcall_proto::schema::roster::event;
+use rollcall_state::roster::{NEVER, Roster, Session, SessionFilter, SessionOrder, SortKey};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -23,7 +22,6 @@ use super::{
     problem::Problem,
     state::AdminState,
 };
-use crate::integrations::events::reason_name;
 use search::{Found, Search};
 
 #[derive(Debug, Deserialize, IntoParams)]

@@ -13,7 +13,7 @@ use axum::{
     routing::get,
 };
 use bytes::Bytes;
-use rollcall_cluster::wall_ms;
+use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 use tokio::task::spawn_blocking;

@@ -6,7 +6,16 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use metrics_exporter_prometheus::PrometheusHandle;
+use rollcall_access::Directory;
 use rollcall_cluster::Cluster;
+use rollcall_config::{self as config, AccessDefault, Config, EventNode, Problems};
+use rollcall_core::listener::transport::tls::Identity;
+use rollcall_core::node::Node;
+use rollcall_core::router::Router;
+use rollcall_http::StaticFile;
+use rollcall_sinks::pull::Pull;
+use rollcall_sinks::seal::Seal;
+use rollcall_sinks::{Sinks, url_of};
 use tokio::sync::Semaphore;
 
 use super::audit::journal::Journal;
@@ -15,24 +24,27 @@ use super::problem::Problem;
 use super::reloader::Reloader;
 use super::signin::provider::Provider;
 use super::warnings::{self, Warning};
-use crate::access::Directory;
-use crate::config::{self, AccessDefault, Config, EventNode, Problems};
-use crate::integrations::platform::Platform;
-use crate::integrations::sink::{Sinks, pull::Pull, seal::Seal, url_of};
-use crate::listener::transport::tls::Identity;
-use crate::node::Node;
 
 /// Streams of messages that one node has at the same time.
 pub(super) const MOST_READERS: usize = 32;
 
-/// Each with the name of its listener.
-type Certificates = Vec<(String, Arc<Identity>)>;
+/// What exists once the node has started.
+struct NodeParts {
+    cluster: Cluster,
+    router: Arc<Router>,
+    directory: Arc<Directory>,
+    sinks: Arc<Sinks>,
+    /// Each with the name of its listener.
+    certificates: Vec<(String, Arc<Identity>)>,
+}
 
 /// Cheap to clone. HTTP is served before the node has opened its disk: until then the parts of the node are missing, and
 /// handlers that need them answer 503.
 #[derive(Clone)]
 pub struct AdminState {
-    platform: Arc<OnceLock<Arc<Platform>>>,
+    node: Arc<OnceLock<NodeParts>>,
+    /// The live page and the runbooks.
+    pub(super) static_files: &'static [StaticFile],
     pub(super) metrics: PrometheusHandle,
     pub(super) credentials: Arc<ArcSwap<Credentials>>,
     /// Where people sign in, if that is configured.
@@ -52,9 +64,6 @@ pub struct AdminState {
     pub(super) max_message: u64,
     /// Warnings about the configuration in force.
     pub(super) warnings: Arc<ArcSwap<Vec<Warning>>>,
-    certificates: Arc<OnceLock<Certificates>>,
-    sinks: Arc<OnceLock<Arc<Sinks>>>,
-    directory: Arc<OnceLock<Arc<Directory>>>,
     /// `access.default`
     allows_by_default: Arc<AtomicBool>,
     /// Serves the consumers of sinks of the type `pull`.
@@ -72,9 +81,14 @@ pub struct AdminState {
 impl AdminState {
     /// # Errors
     /// If the API keys cannot be used.
-    pub fn new(config: &Config, metrics: PrometheusHandle) -> Result<Self, Problems> {
+    pub fn new(
+        config: &Config,
+        metrics: PrometheusHandle,
+        static_files: &'static [StaticFile],
+    ) -> Result<Self, Problems> {
         Ok(Self {
-            platform: Arc::default(),
+            node: Arc::default(),
+            static_files,
             metrics,
             credentials: Arc::new(ArcSwap::from_pointee(Credentials::new(&config.http)?)),
             provider: Arc::new(ArcSwapOption::from_pointee(provider(&config.http))),
@@ -87,9 +101,6 @@ impl AdminState {
             event_node: config.events.node,
             max_message: config.inbox.max_bytes,
             warnings: Arc::new(ArcSwap::from_pointee(logged_warnings(config))),
-            certificates: Arc::default(),
-            sinks: Arc::default(),
-            directory: Arc::default(),
             allows_by_default: Arc::new(AtomicBool::new(config.access.default == AccessDefault::Allow)),
             pull: Arc::new(Pull::new(config)),
             history: config.http.history,
@@ -100,19 +111,20 @@ impl AdminState {
     }
 
     /// Call it once, when the node has started.
-    pub fn attach(&self, node: &Node) {
-        // A second node would be a mistake of the caller; the first one stays.
-        let _ = self.platform.set(node.platform.clone());
-        let _ = self.certificates.set(node.certificates());
-        let _ = self.sinks.set(node.sinks.clone());
-        let _ = self.directory.set(node.directory.clone());
+    pub fn attach(&self, node: &Node, sinks: Arc<Sinks>) {
+        self.node.get_or_init(|| NodeParts {
+            cluster: node.cluster.clone(),
+            router: node.router.clone(),
+            directory: node.directory.clone(),
+            certificates: node.certificates(),
+            sinks,
+        });
         self.audit.open();
     }
 
     /// From now on the configuration can be reloaded.
     pub fn attach_reloader(&self, reloader: Arc<Reloader>) {
-        // As with the node.
-        let _ = self.reloader.set(reloader);
+        self.reloader.get_or_init(|| reloader);
     }
 
     /// Applies what may change while the node runs.
@@ -127,12 +139,18 @@ impl AdminState {
         Ok(())
     }
 
-    pub(super) fn platform(&self) -> Result<&Arc<Platform>, Problem> {
-        self.platform.get().ok_or_else(starting)
+    fn node(&self) -> Result<&NodeParts, Problem> {
+        self.node.get().ok_or_else(Problem::starting)
     }
 
-    pub(super) fn cluster(&self) -> Result<&Cluster, Problem> {
-        self.platform().map(|platform| &platform.cluster)
+    /// # Errors
+    /// While the node is starting.
+    pub fn cluster(&self) -> Result<&Cluster, Problem> {
+        self.node().map(|node| &node.cluster)
+    }
+
+    pub(super) fn router(&self) -> Result<&Arc<Router>, Problem> {
+        self.node().map(|node| &node.router)
     }
 
     pub(super) fn seal(&self) -> Result<&Seal, Problem> {
@@ -140,11 +158,11 @@ impl AdminState {
     }
 
     pub(super) fn sinks(&self) -> Result<&Arc<Sinks>, Problem> {
-        self.sinks.get().ok_or_else(starting)
+        self.node().map(|node| &node.sinks)
     }
 
     pub(super) fn directory(&self) -> Result<&Directory, Problem> {
-        self.directory.get().map(|directory| &**directory).ok_or_else(starting)
+        self.node().map(|node| &*node.directory)
     }
 
     /// Whether clients may do what no policy is about.
@@ -153,20 +171,16 @@ impl AdminState {
     }
 
     pub(super) fn reloader(&self) -> Result<&Arc<Reloader>, Problem> {
-        self.reloader.get().ok_or_else(starting)
+        self.reloader.get().ok_or_else(Problem::starting)
     }
 
     pub(super) fn certificates(&self) -> &[(String, Arc<Identity>)] {
-        self.certificates.get().map_or(&[], Vec::as_slice)
+        self.node.get().map_or(&[], |node| &node.certificates)
     }
 }
 
 fn provider(http: &config::Http) -> Option<Provider> {
     Provider::new(&http.oidc, &url_of(http))
-}
-
-fn starting() -> Problem {
-    Problem::not_ready("the node is still starting: try again in a moment")
 }
 
 fn logged_warnings(config: &Config) -> Vec<Warning> {

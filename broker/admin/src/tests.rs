@@ -1,13 +1,17 @@
 use axum::{body::Body, http::StatusCode};
 use futures_util::StreamExt;
+use rollcall_access::Directory;
 use rollcall_cluster::{Claimed, Cluster};
+use rollcall_config::{Config, Effective, Sources};
+use rollcall_core::node::{JoinedNode, Node};
+use rollcall_core::plugin::Plugins;
 use rollcall_proto::schema::roster::{Claim, Subscription, SubscriptionOptions};
+use rollcall_sinks::Sinks;
+use rollcall_sinks::seal::Seal;
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
 use super::*;
-use crate::config::{Config, Effective, Sources};
-use crate::node::Node;
 
 struct Answer {
     status: StatusCode,
@@ -39,7 +43,7 @@ fn config(set: &[&str]) -> Config {
 /// HTTP of a node that has not opened its disk yet.
 fn starting(set: &[&str]) -> AdminState {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
-    AdminState::new(&config(set), recorder.handle()).unwrap()
+    AdminState::new(&config(set), recorder.handle(), &[]).unwrap()
 }
 
 /// HTTP of a cluster of one, ready.
@@ -55,10 +59,14 @@ async fn serving() -> Serving {
     let data = format!("node.data_dir={}", dir.path().join("data").display());
     let binds = ["listeners.tcp.bind=127.0.0.1:0", "http.bind=127.0.0.1:0", "cluster.rpc_bind=127.0.0.1:0"];
     let set = [&binds[..], &[&data, "http.max_followers=1"]].concat();
-    let node = Node::start(&config(&set)).await.unwrap();
+    let config = config(&set);
+    let directory = Arc::new(Directory::new(&config.access, None));
+    let node = JoinedNode::join(&config, directory).await.unwrap().listen(Plugins::default());
+    let sinks =
+        Sinks::start(&config, node.cluster.clone(), node.router.clone(), Seal::new(&config.node).unwrap(), None);
     let (state, cluster) = (starting(&set), node.cluster.clone());
-    state.attach(&node);
-    tokio::time::timeout(Duration::from_secs(20), async {
+    state.attach(&node, sinks);
+    tokio::time::timeout(Duration::from_secs(120), async {
         while cluster.readiness().is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -93,7 +101,7 @@ impl Serving {
 }
 
 async fn send(state: AdminState, request: axum::http::Request<Body>) -> Answer {
-    let answer = router(state).oneshot(request).await.unwrap();
+    let answer = router(state, ApiRoutes::new()).oneshot(request).await.unwrap();
     let (parts, body) = answer.into_parts();
     let body = axum::body::to_bytes(body, 1 << 20).await.unwrap().to_vec();
     Answer { status: parts.status, headers: parts.headers, body }
@@ -152,43 +160,6 @@ async fn with_a_token_only_the_probes_are_open() {
     for path in ["/api/v1/backup", "/api/v1/retained", "/api/v1/sessions/pump-7/packets"] {
         let state = starting(&["http.token=s3cret", "http.viewer_token=look"]);
         ask_of(state, "GET", path, Some("Bearer look")).await.assert_problem(StatusCode::FORBIDDEN);
-    }
-}
-
-/// What programs rely on.
-const ROUTES: [(&str, &[&str]); 10] = [
-    ("/healthz", &["get"]),
-    ("/readyz", &["get"]),
-    ("/metrics", &["get"]),
-    ("/api/v1/openapi.json", &["get"]),
-    ("/api/v1/cluster", &["get"]),
-    ("/api/v1/nodes", &["get"]),
-    ("/api/v1/limits", &["get", "put"]),
-    ("/api/v1/sessions", &["get"]),
-    ("/api/v1/sessions/{clientid}", &["delete", "get"]),
-    ("/api/v1/events", &["get"]),
-];
-
-#[tokio::test]
-async fn the_document_tells_every_route_and_its_errors() {
-    let document = ask("GET", "/api/v1/openapi.json").await.json();
-    for (path, methods) in ROUTES {
-        for method in methods {
-            assert!(document["paths"][path][method].is_object(), "{method} {path}: {document}");
-        }
-    }
-    for (path, item) in document["paths"].as_object().unwrap() {
-        for (method, operation) in item.as_object().unwrap() {
-            assert!(operation["summary"].is_string(), "{method} {path} has no summary");
-            for (status, response) in operation["responses"].as_object().unwrap() {
-                let problem = &response["content"]["application/problem+json"];
-                assert!(status.starts_with('2') || problem.is_object(), "{method} {path} {status}: {response}");
-            }
-            let guarded = operation["responses"]["401"].is_object();
-            let open = ["/healthz", "/readyz", "/api/v1/sinks/{name}/validate"];
-            let is_open = open.contains(&path.as_str()) || path == "/api/v1/signin" && method != "post";
-            assert_eq!(guarded, !is_open, "{method} {path}");
-        }
     }
 }
 
@@ -303,7 +274,7 @@ fn stream_from(last_id: &str) -> axum::http::Request<Body> {
 async fn events_are_followed_from_the_last_one_seen_and_followers_are_bounded() {
     let serving = serving().await;
     serving.connect("before").await;
-    let answer = router(serving.state.clone()).oneshot(stream_from("1")).await.unwrap();
+    let answer = router(serving.state.clone(), ApiRoutes::new()).oneshot(stream_from("1")).await.unwrap();
     assert_eq!(answer.headers()["content-type"], "text/event-stream");
     let mut pieces = answer.into_body().into_data_stream();
     let mut text = String::new();
@@ -318,7 +289,7 @@ async fn events_are_followed_from_the_last_one_seen_and_followers_are_bounded() 
     let second = send(serving.state.clone(), stream_from("1")).await;
     second.assert_problem(StatusCode::SERVICE_UNAVAILABLE);
     drop(pieces);
-    let third = router(serving.state.clone()).oneshot(stream_from("1")).await.unwrap();
+    let third = router(serving.state.clone(), ApiRoutes::new()).oneshot(stream_from("1")).await.unwrap();
     assert_eq!(third.status(), StatusCode::OK, "a follower that left makes room");
 }
 

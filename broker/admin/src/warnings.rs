@@ -2,17 +2,17 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rollcall_cluster::roster::Roster;
-use rollcall_cluster::{Cluster, wall_ms};
+use rollcall_access::files;
+use rollcall_cluster::Cluster;
+use rollcall_config::Config;
+use rollcall_core::listener::transport::tls::Identity;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::{NodeState, Placement};
+use rollcall_sinks::{SINKS, journal};
+use rollcall_state::roster::Roster;
+use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use utoipa::ToSchema;
-
-use crate::access::files;
-use crate::config::Config;
-use crate::integrations::sink::{SINKS, journal};
-use crate::listener::transport::tls::Identity;
 
 /// What a warning is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]

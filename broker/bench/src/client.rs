@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
+use rollcall_outbound::dial::{Stream, dial};
 use rollcall_proto::codec::{self, Decoder};
 use rollcall_proto::packet::{Connect, Disconnect, Packet, PacketId, QoS, Subscribe, SubscribeOptions, Version};
 use rollcall_proto::properties::{ConnectProperties, DisconnectProperties, SubscribeProperties};
@@ -14,7 +15,6 @@ use tokio::time::timeout;
 
 use super::error::Error;
 use super::target::Target;
-use crate::common::dial::{Stream, dial};
 
 const VERSION: Version = Version::V311;
 /// Bytes.

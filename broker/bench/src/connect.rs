@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use rollcall_terminal::{bar, duration};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -12,7 +13,6 @@ use super::client::Client;
 use super::error::Error;
 use super::figures::{Latencies, rate, seconds};
 use super::target::Target;
-use crate::cli::terminal::{bar, duration};
 
 #[derive(Debug, Args)]
 pub struct Connects {

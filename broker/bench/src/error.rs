@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use rollcall_cluster::pem::PemError;
+use rollcall_util::pem::PemError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -10,6 +10,7 @@ use bytestring::ByteString;
 use clap::{Args, ValueEnum};
 use rollcall_proto::packet::{Ack, Packet, PacketId, Publish, QoS};
 use rollcall_proto::reason::ReasonCode;
+use rollcall_terminal::{bar, duration};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -20,7 +21,6 @@ use super::error::Error;
 use super::figures::{rate, seconds};
 use super::payload::{LEAST, Seen, payload};
 use super::target::Target;
-use crate::cli::terminal::{bar, duration};
 
 #[derive(Debug, Args)]
 pub struct Publishes {

@@ -7,6 +7,7 @@ use bytestring::ByteString;
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rollcall_proto::packet::QoS;
+use rollcall_terminal::bar;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -16,7 +17,6 @@ use super::figures::{rate, seconds};
 use super::payload::{LEAST, Seen};
 use super::publish::{Source, take};
 use super::target::Target;
-use crate::cli::terminal::bar;
 
 const FOR_EVER: Duration = Duration::from_secs(1 << 32);
 

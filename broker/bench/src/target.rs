@@ -6,10 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use clap::Args;
-use rollcall_cluster::pem::{Contents, PemError};
+use rollcall_terminal::duration;
+use rollcall_util::pem::{Contents, PemError};
 use rustls::ClientConfig;
-
-use crate::cli::terminal::duration;
 
 /// The broker, and how clients connect to it.
 #[derive(Debug, Args)]

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::time::Duration;
+use std::time::SystemTime;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -9,7 +10,6 @@ use rcgen::{
 };
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
-use time::OffsetDateTime;
 
 use super::error::Error;
 use super::file::{Certificate, Subject, Use};
@@ -27,14 +27,14 @@ pub struct Pair {
 
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    ends: OffsetDateTime,
+    ends: SystemTime,
 }
 
 impl Authority {
     /// The certificate and the key of a new one.
     pub fn create() -> Result<Pair, Error> {
         let key = KeyPair::generate()?;
-        let mut params = named("Rollcall authority", Vec::new(), OffsetDateTime::now_utc() + AUTHORITY_LASTS)?;
+        let mut params = named("Rollcall authority", Vec::new(), SystemTime::now() + AUTHORITY_LASTS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         Ok(Pair { cert: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
@@ -46,8 +46,8 @@ impl Authority {
     }
 
     /// When a new certificate expires: no later than the authority itself.
-    pub fn end(&self, lasts: Duration) -> OffsetDateTime {
-        (OffsetDateTime::now_utc() + lasts).min(self.ends)
+    pub fn end(&self, lasts: Duration) -> SystemTime {
+        (SystemTime::now() + lasts).min(self.ends)
     }
 
     /// With a new key.
@@ -62,7 +62,7 @@ impl Authority {
     }
 }
 
-fn params_for(subject: &Subject, ends: OffsetDateTime) -> Result<CertificateParams, Error> {
+fn params_for(subject: &Subject, ends: SystemTime) -> Result<CertificateParams, Error> {
     let mut params = named(&subject.name, subject.hosts.clone(), ends)?;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     let uses = subject.uses.iter().map(|one| match one {
@@ -74,12 +74,12 @@ fn params_for(subject: &Subject, ends: OffsetDateTime) -> Result<CertificatePara
     Ok(params)
 }
 
-fn named(name: &str, hosts: Vec<String>, ends: OffsetDateTime) -> Result<CertificateParams, Error> {
+fn named(name: &str, hosts: Vec<String>, ends: SystemTime) -> Result<CertificateParams, Error> {
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    params.not_before = OffsetDateTime::now_utc() - BACKDATED;
-    params.not_after = ends;
+    params.not_before = (SystemTime::now() - BACKDATED).into();
+    params.not_after = ends.into();
     // Every certificate gets its own number, even if the key stays the same. The first bit makes it positive, the second
     // gives it its full length.
     let mut serial: [u8; 16] = rand::random();

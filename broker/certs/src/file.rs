@@ -4,10 +4,10 @@ use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, chown};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
-use rollcall_cluster::pem::{Contents, PemError};
+use rollcall_util::pem::{Contents, PemError};
 use rustls::pki_types::CertificateDer;
-use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use super::error::Error;
@@ -43,7 +43,7 @@ pub struct Certificate {
     pub path: PathBuf,
     pub der: CertificateDer<'static>,
     pub subject: Subject,
-    pub ends: OffsetDateTime,
+    pub ends: SystemTime,
     pub is_authority: bool,
 }
 
@@ -70,7 +70,7 @@ impl Certificate {
             path: path.into(),
             der: first.clone(),
             subject: Subject { name: name.to_owned(), hosts, uses: uses.into_iter().flatten().collect() },
-            ends: parsed.validity().not_after.to_datetime(),
+            ends: parsed.validity().not_after.to_datetime().into(),
             is_authority: parsed.is_ca(),
         })
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rcgen::KeyPair;
-use rollcall_cluster::text;
+use rollcall_util::text;
 
 use super::authority::{Authority, Pair, key_of};
 use super::error::Error;

@@ -8,16 +8,16 @@ mod folder;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
+use std::time::SystemTime;
 
+pub use authority::{Authority, key_of};
+use chrono::{DateTime, Utc};
 use clap::{Args, Subcommand};
-use time::OffsetDateTime;
-
-use super::terminal::Table;
-use crate::config::parse_duration;
-pub(super) use authority::{Authority, key_of};
 pub use error::Error;
-pub(super) use file::{Certificate, Readers, Subject, Use, write};
+pub use file::{Certificate, Readers, Subject, Use, write};
 use folder::Folder;
+use rollcall_config::parse_duration;
+use rollcall_terminal::Table;
 
 /// Certificates that expire sooner are renewed.
 const SOON: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -92,7 +92,7 @@ pub fn run(options: &Options) -> Result<(), Error> {
 }
 
 fn renew(options: &Options, all: bool) -> Result<(), Error> {
-    let soon = OffsetDateTime::now_utc() + SOON;
+    let soon = SystemTime::now() + SOON;
     let due: Vec<Certificate> = file::all(&options.folder)?
         .into_iter()
         .filter(|certificate| !certificate.is_authority && (all || certificate.ends < soon))
@@ -117,7 +117,7 @@ fn list(options: &Options) -> Result<(), Error> {
             file,
             certificate.subject.name,
             certificate.subject.hosts.join(", "),
-            certificate.ends.date().to_string(),
+            DateTime::<Utc>::from(certificate.ends).date_naive().to_string(),
         ]);
     }
     print!("{table}");
@@ -125,7 +125,7 @@ fn list(options: &Options) -> Result<(), Error> {
 }
 
 /// Accepts names and addresses that a certificate can contain.
-pub(super) fn host(text: &str) -> Result<String, &'static str> {
+pub fn host(text: &str) -> Result<String, &'static str> {
     let is_name = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._*".contains(&byte));
     if is_name || text.parse::<IpAddr>().is_ok() {
         Ok(text.to_owned())

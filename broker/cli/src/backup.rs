@@ -1,5 +1,6 @@
 //! `rollcall backup`: writes a backup of the whole cluster to a file, to object storage, or to another program.
 
+#[cfg_attr(not(feature = "s3"), path = "backup/without_s3.rs")]
 mod bucket;
 mod place;
 
@@ -15,9 +16,9 @@ use clap::{
     builder::{PathBufValueParser, TypedValueParser as _},
 };
 use rollcall_cluster::backup::{Records, Unreadable};
+use rollcall_ctl::{self as ctl, Access, Node};
+use rollcall_terminal::spinner;
 
-use super::ctl::{self, Access, Node};
-use super::terminal::spinner;
 use bucket::Upload;
 pub(super) use place::Place;
 

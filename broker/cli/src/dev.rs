@@ -10,13 +10,13 @@ use std::{
     time::Duration,
 };
 
+use rollcall_terminal::Table;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::watch,
     task::JoinSet,
 };
 
-use super::terminal::Table;
 use child::{Child, Order, Output};
 pub use error::Error;
 use plan::NodePlan;

@@ -9,9 +9,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use rollcall_certs::host;
+use rollcall_ctl::{Access, Node};
 
-use super::certs::host;
-use super::ctl::{Access, Node};
 use api::{Api, STATEFUL_SETS};
 pub use error::Error;
 use secrets::{Certified, Tokens};

@@ -1,28 +1,25 @@
-//! The command line: one file for each command of `rollcall`, and [`terminal`] for what they share.
+//! The command line of `rollcall`. Larger commands have crates of their own; the others are the modules here.
 
-pub mod backup;
-pub mod bench;
-pub(crate) mod certs;
-pub mod ctl;
-pub mod dev;
-mod import;
-pub mod kube;
-pub mod recover;
-pub mod restore;
-pub mod serve;
-mod terminal;
-pub mod top;
+mod backup;
+mod dev;
+mod kube;
+mod recover;
+mod restore;
+mod serve;
 
 use std::{fmt::Display, fs, path::PathBuf, process::ExitCode};
 
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use clap_complete::Shell;
+use rollcall_config::{Effective, Sources, schema};
+use rollcall_http::StaticFile;
+use rollcall_server::ServerOptions;
+use rollcall_telemetry::LogFormat;
 
-use crate::config::{Effective, Sources, schema};
-use crate::telemetry::LogFormat;
+const ABOUT: &str = "A clustered MQTT broker that always knows who is connected.";
 
 #[derive(Debug, Parser)]
-#[command(name = "rollcall", version = crate::common::version::version(), about, long_about = None, arg_required_else_help = true)]
+#[command(name = "rollcall", version = rollcall_config::version(), about = ABOUT, long_about = None, arg_required_else_help = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -37,11 +34,12 @@ enum Command {
     /// Print the effective configuration and where each value comes from
     Config(Show),
     /// Ask or control a running cluster
-    Ctl(ctl::Options),
+    Ctl(rollcall_ctl::Options),
     /// Watch the cluster live: its nodes, their load, and the latest events
-    Top(top::Options),
+    #[cfg(feature = "tui")]
+    Top(rollcall_ctl::top::Options),
     /// Put load on an MQTT broker, and measure what the clients see
-    Bench(bench::Options),
+    Bench(rollcall_bench::Options),
     /// Write a backup of the whole cluster to a file, to object storage or to standard output
     Backup(backup::Options),
     /// Create a cluster of one node from a backup, in an empty data directory
@@ -49,9 +47,9 @@ enum Command {
     /// Create a cluster of one node from this node's data, if the majority of the nodes is lost for good
     Recover(Recover),
     /// Take over the configuration, users, rules and messages of Mosquitto or EMQX
-    Import(import::Options),
+    Import(rollcall_import::Options),
     /// Create TLS certificates: your own authority, and certificates for nodes, listeners and clients
-    Certs(certs::Options),
+    Certs(rollcall_certs::Options),
     /// Prepare Kubernetes for pods that start or go. The Helm chart runs this
     Kube(kube::Options),
     /// Print shell completions for this program. To use them: `source <(rollcall completions bash)`
@@ -115,7 +113,7 @@ struct Configuration {
 }
 
 impl Configuration {
-    fn load(self) -> Result<Effective, crate::config::Problems> {
+    fn load(self) -> Result<Effective, rollcall_config::Problems> {
         Effective::load(&self.sources())
     }
 
@@ -145,14 +143,17 @@ fn end_quietly_on_broken_pipe() {
     }));
 }
 
-/// Runs the program.
-pub fn run() -> ExitCode {
+/// Runs the program. `static_files` are the live page and the runbooks, which `serve` offers.
+pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
     end_quietly_on_broken_pipe();
     match Cli::parse().command {
         Command::Serve(Serve { configuration, log, exit_with_parent }) => {
             let sources = configuration.sources();
             match Effective::load(&sources) {
-                Ok(effective) => exit_code(serve::run(sources, effective, log, exit_with_parent)),
+                Ok(effective) => {
+                    let options = ServerOptions { sources, static_files, ..ServerOptions::default() };
+                    exit_code(serve::run(effective, options, log, exit_with_parent))
+                }
                 Err(problems) => refused(&problems),
             }
         }
@@ -172,11 +173,12 @@ pub fn run() -> ExitCode {
             }
             Err(problems) => refused(&problems),
         },
-        Command::Ctl(options) => exit_code(ctl::run(options)),
-        Command::Top(options) => exit_code(top::run(&options)),
-        Command::Bench(options) => exit_code(bench::run(options)),
-        Command::Import(options) => exit_code(import::run(options)),
-        Command::Certs(options) => exit_code(certs::run(&options)),
+        Command::Ctl(options) => exit_code(rollcall_ctl::run(options)),
+        #[cfg(feature = "tui")]
+        Command::Top(options) => exit_code(rollcall_ctl::top::run(&options)),
+        Command::Bench(options) => exit_code(rollcall_bench::run(options)),
+        Command::Import(options) => exit_code(rollcall_import::run(options)),
+        Command::Certs(options) => exit_code(rollcall_certs::run(&options)),
         Command::Kube(options) => exit_code(kube::run(&options)),
         Command::Completions { shell } => {
             // Printed by `print!`, because only that ends quietly on a broken pipe.

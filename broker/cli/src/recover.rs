@@ -6,10 +6,9 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
 
 use rollcall_cluster::recover::{RecoverError, Remains, Survivor, recover, remains};
+use rollcall_config::{Config, Effective};
 use rollcall_proto::ids::GroupId;
-
-use super::terminal::Table;
-use crate::config::{Config, Effective};
+use rollcall_terminal::Table;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

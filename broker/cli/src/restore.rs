@@ -6,15 +6,13 @@ use std::{
 };
 
 use indicatif::HumanDuration;
-use rollcall_cluster::{
-    backup::Records,
-    restore::{RestoreError, restore},
-};
+use rollcall_cluster::backup::Records;
+use rollcall_cluster::restore::{RestoreError, restore};
+use rollcall_config::Effective;
+use rollcall_terminal::{bar, spinner};
 
 use super::backup::Place;
 use super::recover::{NotHandedOver, hand_over, survivor};
-use super::terminal::{bar, spinner};
-use crate::config::Effective;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -1,37 +1,21 @@
 //! `rollcall serve`: runs one node.
 
-use std::{
-    io::{self, Read},
-    sync::Arc,
-};
+use std::io::{self, Read};
+use std::sync::Arc;
 
-use metrics_exporter_prometheus::PrometheusHandle;
-use tokio::{
-    signal::unix::{Signal, SignalKind, signal},
-    sync::{oneshot, watch},
-};
-
-use crate::admin::reloader::Reloader;
-use crate::admin::{self, AdminState};
-use crate::config::{Config, Effective, Problems, Sources};
-use crate::listener::web_server::{WebError, WebServer};
-use crate::node::{self, Node};
-use crate::telemetry::{self, LogFormat};
+use rollcall_admin::reloader::Reloader;
+use rollcall_config::Effective;
+use rollcall_server::{Server, ServerOptions, StartError};
+use rollcall_telemetry::LogFormat;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::{oneshot, watch};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("cannot start the runtime: {0}")]
-    Runtime(io::Error),
     #[error("cannot install signal handlers: {0}")]
     Signals(io::Error),
-    #[error("cannot start metrics: {0}")]
-    Metrics(#[from] metrics_exporter_prometheus::BuildError),
     #[error(transparent)]
-    Node(#[from] node::Error),
-    #[error(transparent)]
-    Web(#[from] WebError),
-    #[error(transparent)]
-    Configuration(#[from] Problems),
+    Start(#[from] StartError),
 }
 
 /// Returns when the node has stopped.
@@ -39,70 +23,28 @@ pub enum Error {
 /// # Errors
 /// If the node cannot start, or fails while it runs.
 pub fn run(
-    sources: Sources,
     effective: Effective,
+    options: ServerOptions,
     log: Option<LogFormat>,
     exit_with_parent: bool,
 ) -> Result<(), Error> {
-    telemetry::start_logging(log);
-    let metrics = telemetry::start_metrics()?;
+    rollcall_telemetry::start_logging(log);
     if effective.is_default() {
         tracing::info!(
             "no configuration: running a cluster of one node on loopback, with data in ./rollcall-data, and anonymous clients \
              allowed; see rollcall config"
         );
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(Error::Runtime)?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(StartError::Runtime)?;
     runtime.block_on(async {
-        let stop = stop_signal(exit_with_parent).map_err(Error::Signals)?;
-        run_node(sources, effective, metrics, stop).await
-    })
-}
-
-async fn run_node(
-    sources: Sources,
-    effective: Effective,
-    metrics: PrometheusHandle,
-    mut stop: watch::Receiver<bool>,
-) -> Result<(), Error> {
-    let hangup = signal(SignalKind::hangup()).map_err(Error::Signals)?;
-    let config = &effective.config;
-    let http = &config.http;
-    let server = WebServer::bind("http", http.bind, &http.tls, http.max_connections)?;
-    tracing::info!(node = config.node.name, version = crate::common::version::version(), http = %config.http.bind, "starting");
-    let state = AdminState::new(config, metrics)?;
-    let (ended, end) = oneshot::channel::<()>();
-    let admin = state.clone();
-    // HTTP is served before the node has started, so that it can answer that the node is starting.
-    let serving = admin::serve(server, state, async move { drop(end.await) });
-    let running = async move {
-        // Dropped when this future ends, however that happens: then HTTP ends too.
-        let _ended = ended;
-        let node = Arc::new(Node::start(&effective.config).await?);
-        let reload_every = effective.config.node.reload;
-        admin.attach(&node);
-        admin::answer_others(&admin, &node.cluster);
-        let (running, http) = (node.clone(), admin.clone());
-        let apply = move |config: &Config| {
-            http.apply(config)?;
-            running.take_up(config);
-            Ok(())
-        };
-        let reloader = Reloader::new(sources, effective, Box::new(apply));
-        tokio::spawn(reload_on_hangup(hangup, reloader.clone()));
-        tokio::spawn(reloader.clone().watch(reload_every));
-        admin.attach_reloader(reloader);
-        let mut drain_asked = node.cluster.drain_asked();
+        let mut stop = stop_signal(exit_with_parent).map_err(Error::Signals)?;
+        let hangup = signal(SignalKind::hangup()).map_err(Error::Signals)?;
+        let server = Server::start(effective, options).await?;
+        tokio::spawn(reload_on_hangup(hangup, server.reloader.clone()));
         // An error means that the sender is gone, which also means to stop.
-        tokio::select! {
-            _ = stop.wait_for(|stop| *stop) => {}
-            _ = drain_asked.wait_for(|asked| *asked) => tracing::info!("an operator has asked this node to drain"),
-        }
-        node.drain().await;
-        Ok::<(), node::Error>(())
-    };
-    let ((), ended) = tokio::join!(serving, running);
-    Ok(ended?)
+        server.run_until(async { drop(stop.wait_for(|stop| *stop).await) }).await;
+        Ok(())
+    })
 }
 
 async fn reload_on_hangup(mut hangup: Signal, reloader: Arc<Reloader>) {

@@ -2,14 +2,14 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use rollcall_outbound::web;
+use rollcall_util::addresses::Addresses;
 use toml::Value;
 
 use super::{
     grace::KeepAliveGrace,
     units::{format_duration, format_size, parse_duration, parse_size},
 };
-use crate::common::addresses::Addresses;
-use crate::common::web;
 
 /// A value before it is checked. In a file it has a type; from the environment or `--set` it is always text.
 #[derive(Clone, Debug, PartialEq)]

@@ -24,6 +24,7 @@ mod source;
 mod table;
 mod typed;
 mod units;
+mod version;
 
 pub use change::Changes;
 pub use error::{Problem, Problems};
@@ -41,6 +42,7 @@ pub use typed::{
     Session, Sinks, SystemTopics, WhenLow, access,
 };
 pub use units::{format_duration, format_size, parse_duration, parse_size};
+pub use version::version;
 
 #[cfg(test)]
 mod tests;

@@ -126,7 +126,7 @@ pub(super) fn at_a_glance() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::telemetry::table::SECTIONS;
+    use rollcall_telemetry::table::SECTIONS;
 
     #[test]
     fn every_key_and_every_metric_that_is_named_is_there() {

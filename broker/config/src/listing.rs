@@ -2,7 +2,6 @@
 
 use serde::Serialize;
 use serde_json::Value;
-use utoipa::ToSchema;
 
 use super::kind::Kind;
 use super::resolve::{Effective, Setting};
@@ -10,7 +9,8 @@ use super::source::Origin;
 use super::table::SECTIONS;
 
 /// A configuration key and its value.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SettingView {
     /// The full name, with the names of listeners.
     key: String,
@@ -70,7 +70,7 @@ fn without_credentials(url: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Sources;
+    use crate::Sources;
 
     #[test]
     fn no_secret_is_listed_and_everything_else_is() {

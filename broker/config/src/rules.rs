@@ -5,6 +5,8 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use rollcall_outbound::web;
+
 use super::{
     error::{Problem, Problems},
     kind::REDACTED,
@@ -12,7 +14,6 @@ use super::{
     source::Origin,
     typed::{ClientAuth, Config, Listener, Oidc, ProxyProtocol},
 };
-use crate::common::web;
 
 type Settings = BTreeMap<String, Setting>;
 

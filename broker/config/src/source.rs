@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rollcall_cluster::text;
+use rollcall_util::text;
 use toml::{
     Spanned,
     de::{DeTable, DeValue},

@@ -301,7 +301,7 @@ fn a_refused_secret_is_not_shown() {
 
 #[test]
 fn the_reference_in_docs_is_the_one_the_program_has() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
     if std::env::var_os("UPDATE").is_some() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, reference()).unwrap();

@@ -4,18 +4,17 @@
 //! floods. It writes everything that has gathered in one call. While nothing happens it holds no buffers.
 //!
 //! This file has the loop. State is in types of its own (`framed`, `authorization`, `publishing`, `inbox`, `events`,
-//! `retained`, `requests`), and what is done with it in `connect`, `subscribe`, `publish`, `device`, `deliver`,
-//! `asking` and `end`.
+//! `retained`, `requests`), and what is done with it in `connect`, `subscribe`, `publish`, `deliver`, `asking` and
+//! `end`. Plug-ins use a connection through `client_handle`, and publish without one through `sessionless`.
 
 mod asking;
 mod authorization;
+mod client_handle;
 mod connect;
 mod deliver;
-mod device;
 pub mod end;
 mod events;
 mod framed;
-pub mod http_publish;
 mod inbox;
 mod lazy_queue;
 mod publish;
@@ -25,6 +24,7 @@ pub mod recorder;
 mod requests;
 mod restricted;
 mod retained;
+mod sessionless;
 mod subscribe;
 mod system;
 mod traffic;
@@ -35,25 +35,28 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 
-use rollcall_cluster::{Cluster, Guest, boottime};
+use rollcall_access::quota::Quota;
+use rollcall_access::refusal_events::Refusals;
+use rollcall_access::{Access, quota};
+use rollcall_cluster::{Cluster, Guest};
+use rollcall_config::{Excess, Rates, WhenLow};
 use rollcall_proto::codec::{DecodeError, Oversized};
+use rollcall_proto::ids::Epoch;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::{Packet, QoS};
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::session::{Action, Close, DropReason, Session, SessionConfig};
+use rollcall_proto::time::BootTime;
+use rollcall_telemetry::meters::Meters;
+use rollcall_util::clock::boottime;
 use tokio::time::{Instant, sleep_until};
 
-use crate::access::Access;
-use crate::access::quota::{self, Quota};
-use crate::access::refusal_events::Refusals;
-use crate::config::{Excess, Rates, WhenLow};
-use crate::integrations::platform::Platform;
-use crate::integrations::system::SystemTopics;
 use crate::listener::handshake::Established;
-use crate::listener::transport::Ready;
-use crate::router::mailbox::{self, Mailbox, MailboxLimits};
-use crate::router::{Batch, Router};
-use crate::telemetry::meters::Meters;
+use crate::listener::transport::{Ready, Transport};
+use crate::plugin::{Dialect, LoopDetector, StatusFormat};
+use crate::router::mailbox::{Mailbox, MailboxLimits};
+use crate::router::{Batch, Router, mailbox};
+use crate::system_topics::SystemTopics;
 use authorization::Authorization;
 use events::EventCursor;
 use framed::{EndOfStream, Framed};
@@ -61,14 +64,14 @@ use inbox::InboxCursor;
 use publishing::{Deferred, Publication, Publishing, Resume, Unacknowledged};
 use requests::{PendingRequests, Response};
 use retained::RetainedQueries;
-use rollcall_proto::ids::Epoch;
-use rollcall_proto::time::BootTime;
+
+pub use client_handle::ClientHandle;
+pub use sessionless::{AdmissionError, SessionlessClient};
 
 /// What all connections of a listener share.
 pub struct ListenerContext {
     pub cluster: Cluster,
     pub router: Arc<Router>,
-    pub platform: Arc<Platform>,
     pub access: Access,
     pub quotas: quota::Shared,
     pub client_rates: Rates,
@@ -79,15 +82,17 @@ pub struct ListenerContext {
     pub mailbox: MailboxLimits,
     /// Bytes of written but unsent packets beyond which the client counts as slow.
     pub write_buffer: usize,
-    pub event_node: crate::config::EventNode,
+    pub event_node: rollcall_config::EventNode,
     pub system_topics: Arc<SystemTopics>,
     /// Subscriptions that one session may have.
     pub max_filters: usize,
     pub when_disk_low: WhenLow,
     /// A PUBLISH that is too large is dropped; otherwise it ends the connection.
     pub drops_oversized: bool,
-    /// Messages on `TOPIC/p2p/CLIENT` are for that client alone.
-    pub has_p2p: bool,
+    /// `None` for standard MQTT.
+    pub dialect: Option<Arc<dyn Dialect>>,
+    pub loop_detector: Option<Arc<dyn LoopDetector>>,
+    pub status_format: Option<Arc<dyn StatusFormat>>,
 }
 
 /// Packets that are handled in one turn. What follows from them is written before the next turn, so that nobody waits
@@ -96,12 +101,12 @@ const PACKETS_PER_TURN: usize = 256;
 /// The time of a timer that is not set.
 const NEVER: BootTime = BootTime::from_nanos(u64::MAX);
 
-/// A client that can send its CONNECT now.
-pub struct NewConnection {
+/// A client that can send its CONNECT, or its first HTTP request.
+pub struct NewConnection<T = Transport> {
     pub shared: Arc<ListenerContext>,
     /// The connection's number on this node.
     pub number: u64,
-    pub established: Established,
+    pub established: Established<T>,
     pub guest: Guest,
 }
 

@@ -1,23 +1,21 @@
 //! Lifecycle events as JSON objects, as they are on `$events/…` and over HTTP.
 
-#[cfg(test)]
-mod schema;
-
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rollcall_cluster::Cluster;
 use rollcall_cluster::feed::Recorded;
+use rollcall_config::EventNode;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::schema::roster::{
     Certificate, CertificateStep, ClientChange, Connected, Disconnected, Event, Reason, Subscription, event,
 };
 use serde::Serialize;
 use serde_json::Value;
-use utoipa::ToSchema;
 
-use crate::config::EventNode;
+/// The `detail` of a disconnect whose cause is a block rule for the client's address.
+pub const ADDRESS_BLOCKED: &str = "address blocked";
 
 /// The topic an event is published on.
 pub fn topic(event: &Event) -> &'static str {
@@ -86,7 +84,8 @@ pub fn render(event: &Event, node: EventNode) -> Bytes {
 
 /// The shapes of events. The first fields are those that consumers of other brokers know; `seq`, `epoch` and others
 /// follow.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 pub enum Shape<'a> {
     Connected(ConnectedShape<'a>),
@@ -97,7 +96,8 @@ pub enum Shape<'a> {
     Unknown(UnknownShape<'a>),
 }
 
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConnectedShape<'a> {
     clientid: &'a str,
     clean_start: bool,
@@ -120,7 +120,8 @@ pub struct ConnectedShape<'a> {
     sockname: &'a str,
 }
 
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DisconnectedShape<'a> {
     clientid: &'a str,
     event: &'static str,
@@ -137,7 +138,8 @@ pub struct DisconnectedShape<'a> {
     detail: &'a str,
 }
 
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SubscriptionShape<'a> {
     clientid: &'a str,
     event: &'static str,
@@ -153,7 +155,8 @@ pub struct SubscriptionShape<'a> {
 }
 
 /// Serial numbers are in lowercase hexadecimal.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct CertificateShape<'a> {
     event: &'static str,
@@ -176,7 +179,8 @@ pub struct CertificateShape<'a> {
 }
 
 /// A client in the registry was created, changed or removed.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClientShape<'a> {
     event: &'static str,
     timestamp: u64,
@@ -184,7 +188,7 @@ pub struct ClientShape<'a> {
     name: &'a str,
     /// Enabled or Disabled.
     state: &'a str,
-    #[schema(value_type = Object)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     attributes: Value,
     created_at: u64,
     updated_at: u64,
@@ -192,7 +196,8 @@ pub struct ClientShape<'a> {
 }
 
 /// An event that only a newer version of the program knows.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct UnknownShape<'a> {
     clientid: &'a str,
     event: &'static str,

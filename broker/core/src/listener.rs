@@ -1,6 +1,5 @@
-//! Everything before MQTT: sockets, the PROXY protocol, TLS, WebSocket and HTTP.
+//! Everything before MQTT: sockets, the PROXY protocol, TLS and WebSocket.
 
 pub mod handshake;
 pub mod socket;
 pub mod transport;
-pub mod web_server;

@@ -20,22 +20,21 @@ use std::sync::{Arc, OnceLock, Weak};
 use arc_swap::ArcSwap;
 use bytestring::ByteString;
 use dashmap::DashMap;
+use rollcall_access::{Changes, Directory};
 use rollcall_cluster::Cluster;
 use rollcall_cluster::forward::{Link, Parcel};
-use rollcall_cluster::roster::Owner;
+use rollcall_config as config;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
+use rollcall_state::roster::Owner;
+use rollcall_telemetry::activity::History;
+use rollcall_telemetry::meters::Meters;
+use rollcall_telemetry::probe::Source;
 
-use crate::access::{Changes, Directory};
-use crate::config;
 use crate::router::mailbox::Mailbox;
-use crate::telemetry::activity::History;
-use crate::telemetry::meters::Meters;
-use crate::telemetry::probe::Source;
 pub use batch::Batch;
 use batch::UsedLinks;
 use destinations::{Destination, Destinations};
-pub use direct::addressee;
 use matched::Matched;
 use recordings::Recordings;
 use rollcall_proto::ids::{Epoch, GroupId};
@@ -154,7 +153,7 @@ impl Router {
         {
             let roster = cluster.roster();
             let owners = changes.clients().filter_map(|client| roster.session(client)?.owner);
-            let of_devices = changes.devices().filter_map(|id| roster.session_of_device(&id.username())?.1.owner);
+            let of_devices = changes.devices().filter_map(|username| roster.session_of_device(username)?.1.owner);
             let owners = owners.chain(of_devices);
             mailboxes.extend(owners.filter(|owner| owner.node == me).filter_map(mailbox));
         }

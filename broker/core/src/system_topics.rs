@@ -8,6 +8,7 @@ mod mosquitto;
 use std::sync::Arc;
 
 use rollcall_cluster::Cluster;
+use rollcall_config::{self as config, Config};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::roster::Event;
@@ -15,7 +16,6 @@ use rollcall_proto::topic::overlap;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-use crate::config::{self, Config};
 use census::Census;
 use mosquitto::Counters;
 

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rollcall_cluster::wall_ms;
+use rollcall_terminal::{cell, duration};
+use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::error::Error;
 use super::input::{read_entry, settable};
 use super::node::{Node, encoded, parameters};
-use crate::cli::terminal::{cell, duration};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Policies {

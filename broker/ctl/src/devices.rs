@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
+use rollcall_terminal::{bar, cell, duration, print_fields};
+use rollcall_util::spreadsheet::{TITLE, plain};
 use serde_json::{Value, json};
 
 use super::error::Error;
 use super::input::{read, secret_line};
 use super::node::{Node, encoded};
-use crate::admin::spreadsheet::{TITLE, plain};
-use crate::cli::terminal::{bar, cell, duration, print_fields};
 
 /// Lines of an import in one request.
 const PART: usize = 2_000;

@@ -3,11 +3,11 @@
 use std::io::{BufRead, BufReader, ErrorKind, IsTerminal as _};
 
 use clap::Args;
+use rollcall_terminal::{cell, field};
 use serde_json::Value;
 
 use super::error::Error;
 use super::node::{Node, PAGE, parameters};
-use crate::cli::terminal::{cell, field};
 
 #[derive(Debug, Args)]
 pub(super) struct Selection {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use console::Term;
-use rollcall_cluster::text::decoded;
+use rollcall_util::text::decoded;
 use serde_json::Value;
 
 use super::error::Error;

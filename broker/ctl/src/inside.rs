@@ -1,11 +1,11 @@
 //! What is inside one node: its log, and its configuration.
 
 use clap::Args;
+use rollcall_terminal::{Table, cell, field};
 use serde_json::Value;
 
 use super::error::Error;
 use super::node::{Node, encoded, parameters};
-use crate::cli::terminal::{Table, cell, field};
 
 #[derive(Debug, Args)]
 pub(super) struct LogSelection {

@@ -18,21 +18,23 @@ mod retained;
 mod sessions;
 mod sinks;
 mod status;
+#[cfg(feature = "tui")]
+pub mod top;
 mod users;
 
 use std::io::Write as _;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use rollcall_terminal::{cell, duration};
 use serde_json::Value;
 
-use super::terminal::{cell, duration};
 use node::parameters;
 
-pub(super) use error::Error;
-pub(super) use events::line as event_line;
-pub(super) use node::{Access, Node, url};
-pub(super) use status::{RECENT_ACTIVITY, condition, rate, rates};
+pub use error::Error;
+pub(crate) use events::line as event_line;
+pub use node::{Access, Node, url};
+pub(crate) use status::{RECENT_ACTIVITY, condition, rate, rates};
 
 #[derive(Debug, Args)]
 pub struct Options {

@@ -4,12 +4,12 @@ use std::io::{BufRead as _, BufReader, ErrorKind};
 use std::num::NonZeroUsize;
 
 use clap::Args;
+use rollcall_terminal::cell;
 use serde_json::Value;
 
 use super::error::Error;
 use super::node::{Node, encoded};
 use super::retained::shortened;
-use crate::cli::terminal::cell;
 
 #[derive(Debug, Args)]
 pub(super) struct Watched {

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use rollcall_cluster::text;
+use rollcall_outbound::web;
+use rollcall_terminal::{Table, print_all};
+use rollcall_util::text;
 use serde_json::Value;
 use ureq::http::{Request, Response, request};
 use ureq::{Agent, AsSendBody, Body, SendBody};
 
 use super::error::Error;
-use crate::cli::terminal::{Table, print_all};
-use crate::common::web;
 
 /// A node sends a comment on a quiet stream more often than this.
 const SILENCE: Duration = Duration::from_secs(60);
@@ -40,13 +40,13 @@ pub struct Access {
 }
 
 impl Access {
-    pub(crate) fn new(url: String, token: Option<String>, ca_file: Option<PathBuf>) -> Self {
+    pub fn new(url: String, token: Option<String>, ca_file: Option<PathBuf>) -> Self {
         Self { url, token, ca_file }
     }
 }
 
 /// A node, and how its answers are printed.
-pub(crate) struct Node<'a> {
+pub struct Node<'a> {
     pub(super) agent: Agent,
     pub(super) access: &'a Access,
     pub(super) url: String,
@@ -59,7 +59,7 @@ pub(crate) struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    pub(crate) fn new(access: &'a Access) -> Self {
+    pub fn new(access: &'a Access) -> Self {
         // If the file cannot be read, no certificate is trusted; `check` then reports the file.
         let issuer = access.ca_file.as_ref().map(|file| text::read(file).unwrap_or_default());
         let agent = Agent::config_builder()
@@ -80,7 +80,7 @@ impl<'a> Node<'a> {
         format!("{}{below}{path}", self.url.trim_end_matches('/'))
     }
 
-    pub(crate) fn send(&self, method: &str, path: &str, accept: &str) -> Result<Response<Body>, Error> {
+    pub fn send(&self, method: &str, path: &str, accept: &str) -> Result<Response<Body>, Error> {
         self.exchange(method, path, accept, None)
     }
 
@@ -104,7 +104,7 @@ impl<'a> Node<'a> {
     }
 
     /// Sends JSON that the cluster may need long for, and returns the JSON answer.
-    pub(crate) fn post(&self, path: &str, json: &str) -> Result<Value, Error> {
+    pub fn post(&self, path: &str, json: &str) -> Result<Value, Error> {
         self.refuse_changes("POST")?;
         let request = self.request("POST", path, JSON).header("content-type", JSON);
         self.read(path, self.send_slowly(path, request, json)?)
@@ -178,7 +178,7 @@ impl<'a> Node<'a> {
         Err(Error::Refused { status, detail })
     }
 
-    pub(crate) fn get(&self, path: &str) -> Result<Value, Error> {
+    pub fn get(&self, path: &str) -> Result<Value, Error> {
         self.ask("GET", path)
     }
 
@@ -280,7 +280,7 @@ fn is_untrusted(cause: &ureq::Error) -> bool {
 }
 
 /// People often leave out `http://`.
-pub(crate) fn url(text: &str) -> Result<String, &'static str> {
+pub fn url(text: &str) -> Result<String, &'static str> {
     let url = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
     if web::is_url(&url) { Ok(url) } else { Err("an address such as http://127.0.0.1:8080") }
 }

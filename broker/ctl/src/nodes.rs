@@ -4,11 +4,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use rollcall_terminal::{bar, cell, spinner};
 use serde_json::{Value, json};
 
 use super::error::Error;
 use super::node::{Node, encoded};
-use crate::cli::terminal::{bar, cell, spinner};
 
 /// Between two requests for the progress.
 const POLL: Duration = Duration::from_millis(200);
@@ -113,7 +113,7 @@ impl Node<'_> {
     }
 
     /// Removes this node and those with higher numbers, one after the other.
-    pub(crate) fn remove_from(&self, lowest: &str) -> Result<(), Error> {
+    pub fn remove_from(&self, lowest: &str) -> Result<(), Error> {
         let (stem, lowest) = numbered(lowest).ok_or_else(|| Error::NoNumber(lowest.to_owned()))?;
         let nodes = self.get("nodes")?;
         let names = nodes["items"].as_array().into_iter().flatten().filter_map(|node| node["name"].as_str());

@@ -6,12 +6,12 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use rollcall_terminal::{bar, cell, print_all};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::error::Error;
 use super::node::{Node, encoded};
-use crate::cli::terminal::{bar, cell, print_all};
 
 /// Between two requests for the progress of a campaign.
 const POLL: Duration = Duration::from_millis(500);

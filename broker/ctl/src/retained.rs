@@ -1,11 +1,11 @@
 //! Retained messages.
 
 use clap::Subcommand;
+use rollcall_terminal::Table;
 use serde_json::{Value, json};
 
 use super::error::Error;
 use super::node::{Node, encoded, parameters};
-use crate::cli::terminal::Table;
 
 /// Characters of a message that a table shows.
 const SHOWN: usize = 60;

@@ -3,12 +3,12 @@
 use std::io::{BufRead as _, BufReader};
 use std::time::Duration;
 
+use rollcall_terminal::{print_fields, print_items};
 use serde_json::json;
 
 use super::error::Error;
 use super::events::{HEADER, line};
 use super::node::{Node, encoded};
-use crate::cli::terminal::{print_fields, print_items};
 
 /// How many events are shown with a session.
 const LATEST: usize = 10;

@@ -3,11 +3,11 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use rollcall_terminal::{Table, cell, field, print_fields, print_items};
 use serde_json::{Value, json};
 
 use super::error::Error;
 use super::node::{Node, parameters};
-use crate::cli::terminal::{Table, cell, field, print_fields, print_items};
 
 /// Between two requests while waiting.
 const POLL: Duration = Duration::from_millis(500);

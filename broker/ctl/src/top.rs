@@ -12,7 +12,7 @@ use clap::Args;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use serde_json::Value;
 
-use super::ctl::{Access, Error, Node, RECENT_ACTIVITY, rate};
+use crate::{Access, Error, Node, RECENT_ACTIVITY, rate};
 
 #[derive(Debug, Args)]
 pub struct Options {

@@ -9,14 +9,14 @@ use std::thread;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
+use rollcall_access::{LineError, hash, mosquitto};
+use rollcall_terminal::bar;
+use rollcall_util::spreadsheet::{Row, Table};
 use serde_json::{Value, json};
 
 use super::error::Error;
 use super::input::{read, secret_line};
 use super::node::{Node, encoded};
-use crate::access::{LineError, hash, mosquitto};
-use crate::admin::spreadsheet::{Row, Table};
-use crate::cli::terminal::bar;
 
 /// How many users are sent at once. The cluster decides on them together.
 const AT_ONCE: usize = 32;

@@ -15,16 +15,15 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use rollcall_cluster::{Guest, Guests};
+use rollcall_config::ServerTls;
+use rollcall_core::listener::socket;
+use rollcall_core::listener::transport::tls::{self, TlsError};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt as _;
-
-use crate::config::ServerTls;
-use crate::listener::socket;
-use crate::listener::transport::tls::{self, TlsError};
 
 /// Pause after a failed accept: file descriptors may have run out.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);

@@ -3,8 +3,9 @@
 use std::fmt::Display;
 use std::path::PathBuf;
 
-use crate::cli::{certs, ctl};
-use crate::config::Problems;
+use rollcall_certs as certs;
+use rollcall_config::Problems;
+use rollcall_ctl as ctl;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

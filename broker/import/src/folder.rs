@@ -5,10 +5,11 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use rollcall_certs::{self as certs, Readers};
+use rollcall_config::{Effective, Sources};
+
 use super::error::Error;
 use super::plan::Plan;
-use crate::cli::certs::{self, Readers};
-use crate::config::{Effective, Sources};
 
 const CONFIGURATION: &str = "rollcall.toml";
 const HEADER: &str = "# Written by `rollcall import`. For a cluster, add `node.name` and `[cluster]` on each node.\n";

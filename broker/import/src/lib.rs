@@ -17,9 +17,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use rollcall_ctl::{self as ctl, Access, Node};
+use rollcall_terminal::duration;
 
-use super::ctl::{self, Access, Node};
-use super::terminal::duration;
 use error::Error;
 use source::Root;
 

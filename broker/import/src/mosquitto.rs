@@ -9,11 +9,12 @@ mod security;
 
 use std::path::Path;
 
+use rollcall_config::format_size;
+
 use super::error::Error;
 use super::plan::Plan;
 use super::report::Verdict::{Differs, LeftOut, Same, Wider};
 use super::source::Root;
-use crate::config::format_size;
 use conf::{Conf, Line, Lines};
 
 pub fn read(file: &Path, root: &Root) -> Result<Plan, Error> {

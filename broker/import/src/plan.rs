@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::rc::Rc;
 
+use rollcall_access::{Account, Block, LONGEST_NAME, Policy};
+use rollcall_config::{Effective, Problem, Sources, format_size, parse_size};
 use rollcall_proto::topic;
+use rollcall_util::glob;
 use serde_json::{Value, json};
 
 use super::report::{Report, Verdict};
 use super::stored::{Message, Session};
-use crate::access::{Account, Block, LONGEST_NAME, Policy};
-use crate::common::glob;
-use crate::config::{Effective, Problem, Sources, format_size, parse_size};
 
 /// The priority of imported rules, which their names keep in order. Those of an ACL file come after them.
 const RULES: u32 = 500;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::cli::terminal::cell;
+use rollcall_terminal::cell;
 
 /// In the order in which they are printed: what matters most comes last, and stays on the screen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rollcall_cluster::text;
+use rollcall_util::text;
 
 use super::error::Error;
 

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use rollcall_ctl::{self as ctl, Node};
+use rollcall_terminal::{cell, spinner};
 use serde_json::{Value, json};
 
 use super::error::Error;
 use super::plan::{LAST, Plan};
-use crate::cli::ctl::{self, Node};
-use crate::cli::terminal::{cell, spinner};
 
 /// Items and bytes of one request; a larger item is sent alone. The cluster recognises a request that it has had, so
 /// other numbers would make it import again what has been removed since.

@@ -19,6 +19,7 @@ pub mod trail;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -26,6 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::outcome::{Backoff, Outcome, SharedIntake};
 use super::record::Record;
+use crate::destination::{Attempt, Batching, Destination, send_async};
 pub use configured::configured;
 pub use incoming::Incoming;
 use link::Link;
@@ -60,7 +62,7 @@ impl Bridge {
         Bridge { _task: JoinSet::from_iter([stay_connected(incoming, slot.clone())]), outgoing, slot, intake }
     }
 
-    pub async fn send(&self, records: &[Arc<Record>]) -> Result<(), Outcome> {
+    async fn send_batch(&self, records: &[Arc<Record>]) -> Result<(), Outcome> {
         let Ok(mut link) = timeout(LINK_WAIT, self.slot.take()).await else {
             return Err(Outcome::down(self.intake.lock().error.as_deref().unwrap_or("it is not connected yet")));
         };
@@ -81,6 +83,16 @@ impl Bridge {
             sent = outgoing.send(&mut link, &records) => sent,
             why = running => Err(Outcome::Down(why)),
         }
+    }
+}
+
+impl Destination for Bridge {
+    fn batching(&self, _config: &rollcall_config::Sinks) -> Batching {
+        Batching::ORDERED
+    }
+
+    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
+        send_async(async move { self.send_batch(&attempt.records).await })
     }
 }
 

@@ -3,18 +3,13 @@
 //! `$events/…`.
 
 use bytes::Bytes;
-use rollcall_cluster::roster::SESSION_OVERFLOW;
+use chrono::DateTime;
+use rollcall_config::EventNode;
+use rollcall_core::events::{self, ADDRESS_BLOCKED, Shape, attributes};
 use rollcall_proto::schema::roster::{CertificateStep, ClientChange, Disconnected, Event, Reason, event};
+use rollcall_state::roster::SESSION_OVERFLOW;
 use serde::Serialize;
 use serde_json::Value;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
-
-use crate::config::EventNode;
-use crate::integrations::events::{self, Shape, attributes};
-
-/// The detail of a `not_authorized` that follows from a block rule for the client's address.
-pub const ADDRESS_BLOCKED: &str = "address blocked";
 
 /// All types of events.
 pub const TYPES: [&str; 10] = [
@@ -256,10 +251,11 @@ fn disconnection_reason(end: &Disconnected) -> &'static str {
     }
 }
 
-/// `time` is in milliseconds since 1970.
+/// Formats milliseconds since 1970 in UTC, without trailing zeros in the fraction.
 pub fn rfc3339(time: u64) -> String {
-    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time) * 1_000_000);
-    time.ok().and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default()
+    let Some(time) = i64::try_from(time).ok().and_then(DateTime::from_timestamp_millis) else { return String::new() };
+    let text = time.format("%Y-%m-%dT%H:%M:%S%.3f").to_string();
+    format!("{}Z", text.trim_end_matches('0').trim_end_matches('.'))
 }
 
 #[cfg(test)]
@@ -280,6 +276,15 @@ mod tests {
     fn of_session(body: event::Body) -> Event {
         let (client_id, username) = ("session1".into(), Some("client1".into()));
         Event { seq: 7, time: 1_690_593_829_645, client_id, username, epoch: 3, body: Some(body), ..Event::default() }
+    }
+
+    #[test]
+    fn times_have_no_trailing_zeros_in_the_fraction() {
+        let formatted = [0, 10_000, 10_100, 10_120, 10_003].map(rfc3339);
+        assert_eq!(
+            formatted,
+            ["00Z", "10Z", "10.1Z", "10.12Z", "10.003Z"].map(|end| format!("1970-01-01T00:00:{end}"))
+        );
     }
 
     #[test]

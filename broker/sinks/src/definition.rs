@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::cloudevents::{subject_of, type_of};
-use crate::integrations::status;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -301,12 +300,9 @@ impl Sink {
         self
     }
 
-    /// Whether the sink gets this event.
+    /// Whether the event passes the sink's filters.
     pub fn wants(&self, event: &Event) -> bool {
         let Some(kind) = type_of(event) else { return false };
-        if self.mode == Mode::Status && status::topic(event).is_none() {
-            return false;
-        }
         let fits = |wanted: &Option<String>, fits: &dyn Fn(&str) -> bool| wanted.as_deref().is_none_or(fits);
         let of_subject = self.subject_begins_with.is_some() || self.subject_ends_with.is_some();
         let subject = if of_subject { subject_of(event) } else { String::new() };

@@ -1,50 +1,70 @@
-//! Where the records of a sink go.
+//! The trait for the places to which a sink sends its records.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::bridge::Bridge;
-use super::file::File;
-use super::kafka::{Producer, Publisher};
 use super::outcome::Outcome;
-use super::postgres::Postgres;
 use super::record::Record;
-use super::topic::Topic;
-use super::webhook::Webhook;
 
-#[derive(Clone)]
-pub enum Destination {
-    Webhook(Arc<Webhook>),
-    Topic(Arc<Topic>),
-    File(Arc<File>),
-    Kafka(Arc<Producer>),
-    Postgres(Arc<Postgres>),
-    Bridge(Arc<Bridge>),
-    /// The subscribers of a Kafka source.
-    Subscribers(Arc<Publisher>),
+/// The most records in one batch of a sink that keeps them all in order. After a crash, about so many are sent again.
+const MAX_ORDERED_BATCH: usize = 1_000;
+
+/// Where the records of a sink go.
+///
+/// The sink's worker owns order, retries, dead letters and the stored position. A destination only makes one attempt at a
+/// time for a batch, and reports how it ended.
+pub trait Destination: Send + Sync + 'static {
+    /// How the worker must group records for this destination.
+    fn batching(&self, config: &rollcall_config::Sinks) -> Batching;
+
+    /// Sends a batch, in order. [`Outcome::Arrived`] means that the other side has accepted all of it for good: the worker
+    /// then forgets the records. After any other outcome, or when the future is dropped, they may be sent again.
+    ///
+    /// The future must end even if the other side never answers.
+    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome>;
 }
 
-impl Destination {
-    /// Sends records in one request. `attempts`: how often the first one was sent before. `limit` is `sinks.timeout`.
-    pub async fn send(self, records: Vec<Arc<Record>>, attempts: u32, limit: Duration) -> Outcome {
-        let sent = match self {
-            Destination::Webhook(webhook) => return blocking(move || webhook.send(&records, attempts)).await,
-            Destination::File(file) => return blocking(move || file.send(&records)).await,
-            Destination::Topic(topic) => topic.send(&records).await,
-            Destination::Kafka(producer) => within(limit, producer.send(&records)).await,
-            Destination::Postgres(postgres) => within(limit, postgres.send(&records)).await,
-            Destination::Bridge(bridge) => bridge.send(&records).await,
-            Destination::Subscribers(publisher) => publisher.send(&records).await,
-        };
-        sent.err().unwrap_or(Outcome::Arrived)
-    }
+/// One attempt to send a batch.
+pub struct Attempt {
+    pub records: Vec<Arc<Record>>,
+    /// How often the first record was sent before.
+    pub earlier_attempts: u32,
+    /// `sinks.timeout`
+    pub timeout: Duration,
 }
 
-async fn blocking(send: impl FnOnce() -> Outcome + Send + 'static) -> Outcome {
-    spawn_blocking(send).await.unwrap_or_else(Outcome::later)
+/// The limits on a destination's batches.
+#[derive(Clone, Copy, Debug)]
+pub struct Batching {
+    /// Batches that may be under way at once. Records with the same key are never in two of them.
+    pub max_concurrent: usize,
+    pub max_records: usize,
+    /// The shortest time between two batches, in which the next one fills.
+    pub linger: Duration,
+}
+
+impl Batching {
+    /// One large batch at a time, which keeps all records in order.
+    pub const ORDERED: Batching =
+        Batching { max_concurrent: 1, max_records: MAX_ORDERED_BATCH, linger: Duration::ZERO };
+
+    /// As [`Self::ORDERED`], for stores where each request has a high fixed cost.
+    #[cfg(any(feature = "kafka", feature = "postgres"))]
+    pub const ORDERED_WITH_LINGER: Batching = Batching { linger: Duration::from_millis(5), ..Self::ORDERED };
+}
+
+/// Runs an attempt that blocks on a thread of its own.
+pub fn send_blocking(send: impl FnOnce() -> Outcome + Send + 'static) -> BoxFuture<'static, Outcome> {
+    Box::pin(async move { spawn_blocking(send).await.unwrap_or_else(Outcome::later) })
+}
+
+/// Turns an attempt whose error is its outcome into the future that [`Destination::send`] returns.
+pub fn send_async(sending: impl Future<Output = Result<(), Outcome>> + Send + 'static) -> BoxFuture<'static, Outcome> {
+    Box::pin(async move { sending.await.err().unwrap_or(Outcome::Arrived) })
 }
 
 pub async fn within(limit: Duration, sending: impl Future<Output = Result<(), Outcome>>) -> Result<(), Outcome> {

@@ -1,11 +1,11 @@
 //! Sinks in the registry.
 
 use bytes::Bytes;
+use rollcall_access::registry::parsed;
 use serde::{Deserialize, Serialize};
 
 use super::definition::{Kind, Sink};
 use super::seal::Seal;
-use crate::common::registry::parsed;
 
 /// The section with all sinks, by their names.
 pub const SINKS: &str = "sinks";

@@ -68,8 +68,8 @@ mod tests {
     use rollcall_proto::schema::roster::{Connected, Event, event};
 
     use super::*;
-    use crate::config::EventNode;
-    use crate::integrations::sink::cloudevents::Source;
+    use crate::cloudevents::Source;
+    use rollcall_config::EventNode;
 
     #[test]
     fn an_event_is_the_one_in_azure_s_documentation() {

@@ -5,9 +5,12 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+
 use super::format::Format;
 use super::outcome::Outcome;
 use super::record::Record;
+use crate::destination::{Attempt, Batching, Destination, send_blocking};
 
 pub struct File {
     path: PathBuf,
@@ -24,7 +27,7 @@ impl File {
     }
 
     /// This blocks.
-    pub fn send(&self, records: &[Arc<Record>]) -> Outcome {
+    fn send_batch(&self, records: &[Arc<Record>]) -> Outcome {
         match self.write(records) {
             Ok(()) => Outcome::Arrived,
             Err(error) => Outcome::later(format!("{}: {error}", self.path.display())),
@@ -65,25 +68,36 @@ impl File {
     }
 }
 
+impl Destination for File {
+    fn batching(&self, config: &rollcall_config::Sinks) -> Batching {
+        // One at a time, so that the lines of the file are in order.
+        Batching { max_records: config.batch, ..Batching::ORDERED }
+    }
+
+    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
+        send_blocking(move || self.send_batch(&attempt.records))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use rollcall_cluster::feed::Recorded;
     use rollcall_proto::schema::roster::Event;
 
     use super::*;
-    use crate::config::EventNode;
-    use crate::integrations::sink::cloudevents::Source;
-    use crate::integrations::sink::definition::{Mode, Sink};
+    use crate::cloudevents::Source;
+    use crate::definition::{Mode, Sink};
+    use rollcall_config::EventNode;
 
     #[test]
     fn a_large_file_makes_room_and_so_many_are_kept() {
         let folder = tempfile::tempdir().expect("a folder");
         let source = Arc::new(Source::new(None, "rollcall", 1, EventNode::Name));
-        let format = Format { sink: Sink { mode: Mode::Native, ..Sink::default() }, source };
+        let format = Format { sink: Sink { mode: Mode::Native, ..Sink::default() }, source, status: None };
         let file = File::new(folder.path().join("a.ndjson"), 10, 2, format.clone());
         for seq in 1..=5 {
             let record = format.record_of(&Recorded::new(Event { seq, ..Event::default() }));
-            assert!(matches!(file.send(&[record.into()]), Outcome::Arrived));
+            assert!(matches!(file.send_batch(&[record.into()]), Outcome::Arrived));
         }
         let seq = |name: &str| {
             let text = fs::read_to_string(folder.path().join(name)).expect("it is there");

@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use rollcall_cluster::feed::Recorded;
+use rollcall_core::events;
+use rollcall_core::plugin::StatusFormat;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
+use rollcall_proto::schema::roster::Event;
 use serde::Serialize;
 
 use super::cloudevents::{Source, rfc3339};
@@ -12,7 +15,6 @@ use super::definition::{Mode, Sink};
 use super::eventgrid::GridEvent;
 use super::published::{Data, Published};
 use super::record::Record;
-use crate::integrations::{events, status};
 
 const STRUCTURED: &str = "application/cloudevents+json; charset=utf-8";
 pub const GRID: &str = "application/json; charset=utf-8";
@@ -22,6 +24,8 @@ const JSON: &str = "application/json";
 pub struct Format {
     pub sink: Sink,
     pub source: Arc<Source>,
+    /// For [`Mode::Status`]. Without it, a sink in that mode gets nothing.
+    pub status: Option<Arc<dyn StatusFormat>>,
 }
 
 pub struct Formatted {
@@ -56,6 +60,12 @@ impl Formatted {
 }
 
 impl Format {
+    /// Whether the event passes the sink's filters, and can be written in its mode.
+    pub fn wants(&self, event: &Event) -> bool {
+        let has_status = || self.status.as_ref().is_some_and(|status| status.topic(event).is_some());
+        self.sink.wants(event) && (self.sink.mode != Mode::Status || has_status())
+    }
+
     /// An event as the message that subscribers of `$events/…` get.
     pub fn record_of(&self, recorded: &Arc<Recorded>) -> Record {
         let event = &recorded.event;
@@ -79,7 +89,10 @@ impl Format {
                 Formatted { attributes: attributes.into(), ..Formatted::new(self.source.data_json(event), Some(JSON)) }
             }
             Mode::Native | Mode::Raw | Mode::Json => Formatted::new(record.message.payload.to_vec(), Some(JSON)),
-            Mode::Status => Formatted::new(status::render(event).into(), Some(JSON)),
+            Mode::Status => {
+                let payload = self.status.as_ref().map(|status| status.payload(event)).unwrap_or_default();
+                Formatted::new(payload.into(), Some(JSON))
+            }
         }
     }
 

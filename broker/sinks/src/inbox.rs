@@ -4,17 +4,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-use rollcall_cluster::{Answer, Cluster, InboxMessage, InboxReader, Refused, Unavailable, wall_ms};
+use rollcall_cluster::{Answer, Cluster, InboxMessage, InboxReader, Refused, Unavailable};
+use rollcall_core::router::own_session::OwnSession;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::schema::shard::Acknowledge;
+use rollcall_util::clock::wall_ms;
 
 use super::format::Format;
 use super::journal::{Content, InboxPosition, Journal, Kept, number_of};
 use super::queue::{Item, Letter, Queue};
 use super::record::Record;
 use super::worker::Backlog;
-use crate::router::own_session::OwnSession;
 
 /// Messages that are read at once, and that are acknowledged at once.
 const PAGE: usize = 100;

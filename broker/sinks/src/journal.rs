@@ -8,10 +8,12 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use prost::Message as _;
-use rollcall_cluster::roster::Roster;
-use rollcall_cluster::{Cluster, Refused, wall_ms};
+use rollcall_access::registry::{below, parsed};
+use rollcall_cluster::{Cluster, Refused};
 use rollcall_proto::ids::Seq;
 use rollcall_proto::schema::roster::{Event, Register};
+use rollcall_state::roster::Roster;
+use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -19,7 +21,6 @@ use super::format::Format;
 use super::published::Published;
 use super::queue::Letter;
 use super::record::Record;
-use crate::common::registry::{below, parsed};
 
 /// The section with the positions of all sinks, by their names.
 pub const POSITIONS: &str = "sink-positions";

@@ -11,7 +11,7 @@
 //!   registry); `outcome`: what an attempt comes to
 //! - `log`: the events that a sink has still to get; `inbox`: the same for messages, for which `messages` has a session.
 //!   Both are sent as a `record`
-//! - `destination`: `webhook` (with its `permission`), `topic`, `file`, `kafka`, `postgres` or `bridge`; `tls` for the last three
+//! - `destination`: the trait for `webhook` (with its `permission`), `topic`, `file`, `kafka`, `postgres` or `bridge`; `tls` for the last three
 //! - `pull`: serves consumers that ask for events
 //! - `format`, with `cloudevents`, `eventgrid` and `published`; `template`: topics, keys and columns
 
@@ -25,12 +25,14 @@ mod file;
 mod format;
 mod inbox;
 pub mod journal;
+#[cfg(feature = "kafka")]
 mod kafka;
 pub mod listed;
 mod log;
 pub mod messages;
 mod outcome;
 pub mod permission;
+#[cfg(feature = "postgres")]
 mod postgres;
 pub mod progress;
 mod published;
@@ -47,6 +49,5 @@ mod topic;
 mod webhook;
 mod worker;
 
-pub use crate::config::is_name;
 pub use entry::{Entry, SINKS};
 pub use sinks::{EnterError, Sinks, url_of};

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_cluster::{next_tick, text};
+use rollcall_cluster::next_tick;
+use rollcall_config::{Config, is_name};
+use rollcall_util::text;
 use tokio::task::spawn_blocking;
 
 use super::bridge::configured;
 use super::definition::Sink;
 use super::sinks::{EnterError, Sinks};
-use crate::config::{Config, is_name};
 
 /// Between two looks at the files.
 const LOOK: Duration = Duration::from_secs(2);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rollcall_cluster::feed::Recorded;
 use rollcall_cluster::{Cluster, Refused};
+use rollcall_core::events;
 use rollcall_proto::ids::Seq;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -14,7 +15,6 @@ use super::journal::{Content, Journal, Kept, name_of};
 use super::queue::{Item, Letter, Queue};
 use super::record::Record;
 use super::worker::Backlog;
-use crate::integrations::events;
 
 /// Events that are read from the log at once.
 const PAGE: usize = 1_000;
@@ -91,7 +91,7 @@ impl Backlog for Log {
             journal.position.missed += missed;
         }
         for record in records {
-            let is_wanted = self.format.sink.wants(&record.event);
+            let is_wanted = self.format.wants(&record.event);
             queue.take(record, is_wanted);
         }
         self.after = queue.after();

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use rollcall_cluster::{Cluster, InboxReader, Most, Unavailable};
+use rollcall_core::router::Router;
+use rollcall_core::router::mailbox::MailboxLimits;
+use rollcall_core::router::own_session::OwnSession;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::roster::{Claim, Subscription, SubscriptionOptions};
 
 use super::bridge::mapping::Mapping;
 use super::definition::{Kind, Sink};
-use crate::router::Router;
-use crate::router::mailbox::MailboxLimits;
-use crate::router::own_session::OwnSession;
 
 /// Never expires [MQTT 5.0 §3.1.2.11.2].
 const FOR_EVER: u32 = u32::MAX;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ring::digest::{SHA256, digest};
+use rollcall_access::registry::parsed;
 use rollcall_cluster::{Cluster, Refused};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq as _;
@@ -13,7 +14,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::webhook::{NotAllowed, Webhook};
-use crate::common::registry::parsed;
 
 /// The section with the links, by the names of sinks.
 pub const PERMISSIONS: &str = "sink-permissions";

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_postgres::config::SslMode;
@@ -17,6 +18,7 @@ use super::outcome::Outcome;
 use super::record::Record;
 use super::template::Template;
 use super::tls;
+use crate::destination::{Attempt, Batching, Destination, send_async, within};
 
 /// If a sink names no columns, those of its table that have these names are filled.
 const USUAL: [(&str, &str); 8] = [
@@ -99,7 +101,7 @@ impl Postgres {
     }
 
     /// All of them or none.
-    pub async fn send(&self, records: &[Arc<Record>]) -> Result<(), Outcome> {
+    async fn send_batch(&self, records: &[Arc<Record>]) -> Result<(), Outcome> {
         let open = self.connection.lock().take().filter(|connection| !connection.client.is_closed());
         let connection = match open {
             Some(connection) => connection,
@@ -144,6 +146,16 @@ impl Postgres {
              ORDER BY n ON CONFLICT DO NOTHING"
         );
         Ok(Connection { client, insert, columns, _task: task })
+    }
+}
+
+impl Destination for Postgres {
+    fn batching(&self, _config: &rollcall_config::Sinks) -> Batching {
+        Batching::ORDERED_WITH_LINGER
+    }
+
+    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
+        send_async(async move { within(attempt.timeout, self.send_batch(&attempt.records)).await })
     }
 }
 

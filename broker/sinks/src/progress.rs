@@ -1,7 +1,9 @@
 //! How far a sink is. The API, the page and the metrics all show this, on every node alike.
 
-use rollcall_cluster::roster::Roster;
-use rollcall_cluster::{Cluster, InboxDepth, wall_ms};
+use rollcall_cluster::{Cluster, InboxDepth};
+use rollcall_core::events;
+use rollcall_state::roster::Roster;
+use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -9,7 +11,6 @@ use super::definition::Sink;
 use super::journal::{self, Depth, InboxPosition, Journal, Position};
 use super::messages::session_of;
 use super::pull;
-use crate::integrations::events;
 
 /// How far a sink is.
 #[derive(Debug, Serialize, ToSchema)]

@@ -3,16 +3,15 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use rollcall_cluster::message::{from_body, to_body};
+use chrono::DateTime;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
+use rollcall_state::message::{from_body, to_body};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::cloudevents::{Source, rfc3339};
 use super::definition::{Payload, Sink};
@@ -125,8 +124,7 @@ impl Published {
             let message = Message::from_server(attribute("subject"), Bytes::new(), QoS::AtLeastOnce);
             Message { properties, publisher: self.publisher.clone().into(), ..message }
         });
-        let time =
-            OffsetDateTime::parse(attribute("time"), &Rfc3339).map_or(0, |it| it.unix_timestamp_nanos() / 1_000_000);
+        let time = DateTime::parse_from_rfc3339(attribute("time")).map_or(0, |time| time.timestamp_millis());
         Record::new(self.id.clone(), None, time as u64, Message { payload: self.payload.clone(), ..head }.into())
     }
 
@@ -157,7 +155,7 @@ fn is_json(content_type: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::EventNode;
+    use rollcall_config::EventNode;
 
     /// The part of the event that follows from the payload.
     fn data(payload: &[u8], content_type: Option<&'static str>, is_text: bool) -> String {

@@ -15,12 +15,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rollcall_cluster::feed::Recorded;
 use rollcall_cluster::{Refused, Unavailable};
+use rollcall_config::Config;
+use rollcall_core::events;
 use rollcall_proto::ids::{LogTime, Seq};
+use rollcall_telemetry::table;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use crate::config::Config;
-use crate::integrations::events;
-use crate::telemetry::table;
 use cursor::Cursor;
 use subscription::Stored;
 pub use subscription::{Subscription, received};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use rollcall_cluster::feed::Recorded;
-use rollcall_cluster::wall_ms;
 use rollcall_proto::message::Message;
+use rollcall_util::clock::wall_ms;
 
 #[derive(Debug)]
 pub struct Record {

@@ -7,11 +7,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::digest::{SHA256, digest};
-use rollcall_cluster::roster::level::LAST_WORD;
-use rollcall_cluster::text;
+use rollcall_config as config;
+use rollcall_state::roster::level::LAST_WORD;
+use rollcall_util::text;
 
 use super::definition::{HIDDEN, Sink};
-use crate::config;
 
 /// What an encrypted text begins with.
 const MARK: &str = "sealed:";

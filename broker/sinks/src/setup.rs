@@ -2,42 +2,38 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rollcall_cluster::{Cluster, Refused, Unavailable};
+use rollcall_config::{self as config, Config};
+use rollcall_core::plugin::StatusFormat;
+use rollcall_core::router::Router;
+use rollcall_core::router::mailbox::MailboxLimits;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::PacketId;
 
 use super::bridge::{Bridge, Incoming, Receipts, Remote};
 use super::cloudevents::Source;
-use super::definition::{Kind, Mode, Sink};
-use super::destination::{Destination, within};
+use super::definition::{Kind, Sink};
+use super::destination::{Attempt, Batching, Destination, within};
 use super::file::File;
 use super::format::Format;
 use super::inbox::Inbox;
 use super::journal::Journal;
+#[cfg(feature = "kafka")]
 use super::kafka::{Consumer, Producer, Publisher, Topics};
 use super::log::Log;
-use super::messages::{self, session_of};
+use super::messages;
 use super::outcome::{Outcome, SharedIntake};
 use super::permission::Asker;
+#[cfg(feature = "postgres")]
 use super::postgres::Postgres;
 use super::queue::{Item, Patience, Queue};
 use super::record::Record;
 use super::topic::Topic;
 use super::webhook::Webhook;
 use super::worker::{Backlog, Parts, Stop, Worker};
-use crate::config::{self, Config};
-use crate::router::Router;
-use crate::router::mailbox::MailboxLimits;
 
-/// Events for a topic that are published at once.
-const TOPIC_BATCH: usize = 64;
-/// Records in one batch of a sink that keeps them all in order. After a crash, about so many are sent again.
-const BATCH: usize = 1_000;
-/// The shortest time between two batches for Kafka or PostgreSQL, in which the next one fills.
-const LINGER: Duration = Duration::from_millis(5);
 /// By how many percent a retry may be later than `sinks.retry` says.
 const JITTER: u64 = 10;
 
@@ -52,6 +48,7 @@ pub struct Setup {
     /// The URL of this node's HTTP interface.
     url: String,
     events: config::Events,
+    status: Option<Arc<dyn StatusFormat>>,
     /// For messages that wait in memory.
     limits: MailboxLimits,
     /// Bytes that a message from outside may have: as many as some listener accepts.
@@ -61,15 +58,35 @@ pub struct Setup {
 /// A sink whose definition is good. Nothing is connected yet.
 pub enum Plan {
     /// It gets events or messages.
-    Send(Destination),
+    Send(Target),
     Bridge(Box<Remote>),
-    KafkaSource(Box<Topics>, Destination),
+    #[cfg(feature = "kafka")]
+    KafkaSource(Box<Topics>, Target),
     /// Consumers ask for what is in it.
     Pull,
 }
 
+/// A destination, and what must agree before anything is sent to it.
+pub struct Target {
+    destination: Arc<dyn Destination>,
+    /// Only webhooks are asked for permission.
+    asker: Option<Asker>,
+}
+
+impl Target {
+    fn new(destination: impl Destination) -> Self {
+        Target { destination: Arc::new(destination), asker: None }
+    }
+}
+
 impl Setup {
-    pub fn new(config: &Config, cluster: Cluster, router: Arc<Router>, url: String) -> Self {
+    pub fn new(
+        config: &Config,
+        cluster: Cluster,
+        router: Arc<Router>,
+        url: String,
+        status: Option<Arc<dyn StatusFormat>>,
+    ) -> Self {
         Setup {
             cluster,
             router,
@@ -77,6 +94,7 @@ impl Setup {
             directory: config.sinks.directory.clone().unwrap_or_else(|| config.node.data_dir.join("sinks")),
             origin: config.cluster.name.clone(),
             url,
+            status,
             events: config.events.clone(),
             limits: MailboxLimits { messages: config.inbox.max_messages, bytes: config.inbox.max_bytes as usize },
             largest: config.listeners.values().map(|listener| listener.max_packet as usize).max().unwrap_or_default(),
@@ -89,21 +107,30 @@ impl Setup {
         let (format, router, config) = (self.format(sink), self.router.clone(), &self.config);
         Ok(match sink.r#type {
             Kind::Webhook => {
-                Plan::Send(Destination::Webhook(Webhook::new(name, format, &self.origin, config.timeout).into()))
+                let webhook = Arc::new(Webhook::new(name, format, &self.origin, config.timeout));
+                let asker = Asker::new(&self.cluster, name, &webhook, &self.url);
+                Plan::Send(Target { destination: webhook, asker: Some(asker) })
             }
-            Kind::Topic => Plan::Send(Destination::Topic(Topic { format, router }.into())),
+            Kind::Topic => Plan::Send(Target::new(Topic { format, router })),
             Kind::File => {
                 let path = self.directory.join(format!("{name}.ndjson"));
-                Plan::Send(Destination::File(File::new(path, config.file_size, config.files, format).into()))
+                Plan::Send(Target::new(File::new(path, config.file_size, config.files, format)))
             }
-            Kind::Kafka => Plan::Send(Destination::Kafka(Producer::new(format)?.into())),
-            Kind::Postgres => Plan::Send(Destination::Postgres(Postgres::new(sink)?.into())),
             Kind::Bridge => Plan::Bridge(Remote::new(name, sink, self.cluster_id())?.into()),
-            Kind::KafkaSource => {
-                let publisher = Publisher::new(session_of(name), sink, router, self.largest)?;
-                Plan::KafkaSource(Topics::new(sink)?.into(), Destination::Subscribers(publisher.into()))
-            }
             Kind::Pull => Plan::Pull,
+            #[cfg(feature = "kafka")]
+            Kind::Kafka => Plan::Send(Target::new(Producer::new(format)?)),
+            #[cfg(feature = "kafka")]
+            Kind::KafkaSource => {
+                let publisher = Publisher::new(messages::session_of(name), sink, router, self.largest)?;
+                Plan::KafkaSource(Topics::new(sink)?.into(), Target::new(publisher))
+            }
+            #[cfg(not(feature = "kafka"))]
+            Kind::Kafka | Kind::KafkaSource => return Err("this program was built without the feature kafka".into()),
+            #[cfg(feature = "postgres")]
+            Kind::Postgres => Plan::Send(Target::new(Postgres::new(sink)?)),
+            #[cfg(not(feature = "postgres"))]
+            Kind::Postgres => return Err("this program was built without the feature postgres".into()),
         })
     }
 
@@ -132,15 +159,16 @@ impl Setup {
         let open = || messages::open(&self.cluster, &self.router, self.limits, name, sink);
         let (session, reader, destination, intake) = match plan {
             Plan::Pull => return Ok(()),
+            #[cfg(feature = "kafka")]
             Plan::KafkaSource(topics, destination) => {
                 let mut queue = self.queue(sink, Seq(0));
                 let consumer = Consumer::start(*topics, format, intake.clone(), &mut queue, &journal);
-                return self.worker(sink, consumer, queue, journal, destination, Some(intake)).run(stop).await;
+                return self.worker(consumer, queue, journal, destination, Some(intake)).run(stop).await;
             }
             Plan::Send(destination) if sink.gets_events() => {
                 let mut queue = self.queue(sink, Seq(journal.position.after));
                 let log = Log::open(format, self.cluster.clone(), &mut queue, &journal);
-                return self.worker(sink, log, queue, journal, destination, None).run(stop).await;
+                return self.worker(log, queue, journal, destination, None).run(stop).await;
             }
             Plan::Send(destination) => {
                 let (session, reader) = open().await?;
@@ -156,13 +184,13 @@ impl Setup {
                     largest: self.largest,
                     held: reader.state().held.iter().copied().filter_map(PacketId::new).collect(),
                 });
-                (session, reader, Destination::Bridge(bridge.into()), Some(intake))
+                (session, reader, Target::new(bridge), Some(intake))
             }
         };
         let (mut inbox, mut queue) =
             (Inbox::new(self.cluster.clone(), format, session, reader), self.queue(sink, Seq(0)));
         inbox.restore(&mut queue, &journal).await?;
-        self.worker(sink, inbox, queue, journal, destination, intake).run(stop).await
+        self.worker(inbox, queue, journal, destination, intake).run(stop).await
     }
 
     /// Sends one message from this node, past all that waits. A Kafka source only looks whether it can reach its topics.
@@ -173,15 +201,16 @@ impl Setup {
         let (record, limit) = (Arc::new(Record::live(message.into())), self.config.timeout);
         let failure = match self.plan(name, sink)? {
             Plan::Pull => return Err("nothing is sent to a sink of type pull: its consumers ask".into()),
+            #[cfg(feature = "kafka")]
             Plan::KafkaSource(topics, _) => {
                 within(limit, async { topics.open().await.map(drop).map_err(Outcome::Down) }).await.err()
             }
             Plan::Bridge(remote) => within(limit, Bridge::test(*remote, record)).await.err(),
-            Plan::Send(destination) => {
-                if let Some(asker) = self.asker(name, &destination) {
+            Plan::Send(Target { destination, asker }) => {
+                if let Some(asker) = asker {
                     asker.ask().await.map_err(|error| error.to_string())?.map_err(|refusal| refusal.why)?;
                 }
-                Some(destination.send(vec![record], 0, limit).await)
+                Some(destination.send(Attempt { records: vec![record], earlier_attempts: 0, timeout: limit }).await)
             }
         };
         failure.and_then(Outcome::error).map_or(Ok(()), Err)
@@ -193,12 +222,7 @@ impl Setup {
 
     fn format(&self, sink: &Sink) -> Format {
         let source = Source::new(self.events.source.as_deref(), &self.origin, self.cluster_id(), self.events.node);
-        Format { sink: sink.clone(), source: source.into() }
-    }
-
-    fn asker(&self, name: &str, destination: &Destination) -> Option<Asker> {
-        let Destination::Webhook(webhook) = destination else { return None };
-        Some(Asker::new(&self.cluster, name, webhook, &self.url))
+        Format { sink: sink.clone(), source: source.into(), status: self.status.clone() }
     }
 
     fn queue<T: Item>(&self, sink: &Sink, after: Seq) -> Queue<T> {
@@ -216,23 +240,16 @@ impl Setup {
 
     fn worker<B: Backlog>(
         &self,
-        sink: &Sink,
         backlog: B,
         queue: Queue<B::Item>,
         journal: Journal,
-        destination: Destination,
+        target: Target,
         intake: Option<SharedIntake>,
     ) -> Worker<B> {
-        let config::Sinks { at_once, batch, timeout, dead_letters: most_dead, .. } = self.config;
-        let (at_once, together, pace) = match destination {
-            Destination::Webhook(_) => (at_once, if sink.mode == Mode::Batch { batch } else { 1 }, Duration::ZERO),
-            Destination::Topic(_) => (at_once, TOPIC_BATCH, Duration::ZERO),
-            // One at a time, so that the lines of a file are in order.
-            Destination::File(_) => (1, batch, Duration::ZERO),
-            Destination::Kafka(_) | Destination::Postgres(_) => (1, BATCH, LINGER),
-            Destination::Bridge(_) | Destination::Subscribers(_) => (1, BATCH, Duration::ZERO),
-        };
-        let asker = self.asker(journal.sink(), &destination);
+        let config::Sinks { timeout, dead_letters: most_dead, .. } = self.config;
+        let Target { destination, asker } = target;
+        let Batching { max_concurrent: at_once, max_records: together, linger: pace } =
+            destination.batching(&self.config);
         Worker::new(Parts {
             backlog,
             queue,

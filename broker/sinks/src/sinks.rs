@@ -5,9 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rollcall_cluster::roster::level::BRIDGES;
+use rollcall_access::registry::parsed;
 use rollcall_cluster::{Cluster, Refused, next_tick};
+use rollcall_config::{self as config, Config};
+use rollcall_core::listener::socket::reachable;
+use rollcall_core::plugin::StatusFormat;
+use rollcall_core::router::Router;
 use rollcall_proto::message::Message;
+use rollcall_state::roster::level::BRIDGES;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -19,10 +24,6 @@ use super::progress;
 use super::seal::Seal;
 use super::setup::Setup;
 use super::worker::Stop;
-use crate::common::registry::parsed;
-use crate::config::{self, Config};
-use crate::listener::socket::reachable;
-use crate::router::Router;
 
 /// How often a node checks which sinks there are, and whether it leads.
 const LOOK: Duration = Duration::from_millis(200);
@@ -67,8 +68,15 @@ pub fn url_of(http: &config::Http) -> String {
 }
 
 impl Sinks {
-    pub fn start(config: &Config, cluster: Cluster, router: Arc<Router>, seal: Seal) -> Arc<Self> {
-        let sinks = Arc::new(Sinks { setup: Setup::new(config, cluster, router, url_of(&config.http)), seal });
+    /// `status` is the format of sinks with the mode `status`.
+    pub fn start(
+        config: &Config,
+        cluster: Cluster,
+        router: Arc<Router>,
+        seal: Seal,
+        status: Option<Arc<dyn StatusFormat>>,
+    ) -> Arc<Self> {
+        let sinks = Arc::new(Sinks { setup: Setup::new(config, cluster, router, url_of(&config.http), status), seal });
         tokio::spawn(sinks.clone().serve_all());
         tokio::spawn(sinks.clone().measure());
         sinks

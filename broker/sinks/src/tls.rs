@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use rollcall_cluster::pem::Contents;
+use rollcall_outbound::web::SYSTEM_AUTHORITIES;
+use rollcall_util::pem::Contents;
 use rustls::crypto::ring;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore};
 
 use super::definition::Sink;
-use crate::common::web::SYSTEM_AUTHORITIES;
 
 /// # Errors
 /// What is wrong with the sink's `ca`, `cert` or `cert_key`.

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use chrono::DateTime;
+use futures_util::future::BoxFuture;
 use ring::hmac;
-use rollcall_cluster::wall_ms;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc2822;
+use rollcall_outbound::web;
+use rollcall_util::clock::wall_ms;
 use ureq::http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use ureq::http::{Response, StatusCode};
 use ureq::typestate::WithBody;
@@ -22,7 +23,7 @@ use super::format::{Format, Formatted, GRID};
 use super::outcome::Outcome;
 use super::record::Record;
 use super::secret;
-use crate::common::web;
+use crate::destination::{Attempt, Batching, Destination, send_blocking};
 
 /// Why a webhook may not be called yet.
 #[derive(Debug)]
@@ -126,7 +127,7 @@ impl Webhook {
     }
 
     /// Sends records, of which the first was sent `attempts` times before. This blocks.
-    pub fn send(&self, records: &[Arc<Record>], attempts: u32) -> Outcome {
+    fn send_batch(&self, records: &[Arc<Record>], attempts: u32) -> Outcome {
         let Some(first) = records.first() else { return Outcome::Arrived };
         let Formatted { body, content_type, attributes } = if self.format.sink.mode == Mode::Batch {
             let each: Vec<_> = records.iter().map(|record| self.format.apply(record).body).collect();
@@ -187,6 +188,17 @@ impl Webhook {
     }
 }
 
+impl Destination for Webhook {
+    fn batching(&self, config: &rollcall_config::Sinks) -> Batching {
+        let max_records = if self.format.sink.mode == Mode::Batch { config.batch } else { 1 };
+        Batching { max_concurrent: config.at_once, max_records, linger: Duration::ZERO }
+    }
+
+    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
+        send_blocking(move || self.send_batch(&attempt.records, attempt.earlier_attempts))
+    }
+}
+
 /// A client may choose any text as content type, also one that a header cannot have.
 fn header_or_bytes(content_type: Option<&str>) -> &str {
     content_type.filter(|kind| HeaderValue::from_str(kind).is_ok()).unwrap_or(BYTES)
@@ -217,8 +229,8 @@ fn wait_of(value: &str, now: u64) -> Option<u64> {
     let wait = match value.trim().parse::<u64>() {
         Ok(seconds) => seconds.saturating_mul(1_000),
         Err(_) => {
-            let date = OffsetDateTime::parse(&value.trim().replace("GMT", "+0000"), &Rfc2822).ok()?;
-            u64::try_from(date.unix_timestamp()).ok()?.saturating_mul(1_000).saturating_sub(now)
+            let date = DateTime::parse_from_rfc2822(value.trim()).ok()?;
+            u64::try_from(date.timestamp()).ok()?.saturating_mul(1_000).saturating_sub(now)
         }
     };
     Some(wait.min(LONGEST_WAIT))

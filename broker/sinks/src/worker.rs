@@ -8,19 +8,20 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use metrics::Counter;
-use rollcall_cluster::{Cluster, Refused, wall_ms};
+use rollcall_cluster::{Cluster, Refused};
 use rollcall_proto::ids::Seq;
+use rollcall_telemetry::table;
+use rollcall_util::clock::wall_ms;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use super::destination::Destination;
+use super::destination::{Attempt, Destination};
 use super::entry::SINKS;
 use super::journal::Journal;
 use super::outcome::{Backoff, Outcome, SharedIntake};
 use super::permission::Asker;
 use super::queue::{Item, Letter, Queue};
 use super::record::Record;
-use crate::telemetry::table;
 
 /// How often the progress of a sink is stored. After a crash, what has arrived since then is sent again.
 const SAVE: Duration = Duration::from_secs(1);
@@ -99,7 +100,7 @@ struct Meters {
 /// What a [`Worker`] needs.
 pub struct Parts<B: Backlog> {
     pub backlog: B,
-    pub destination: Destination,
+    pub destination: Arc<dyn Destination>,
     /// If it also brings messages in.
     pub intake: Option<SharedIntake>,
     /// If the sink has to be asked first.
@@ -216,7 +217,7 @@ impl<B: Backlog> Worker<B> {
             let attempts = queue.letter(first.seq()).map_or(0, |letter| letter.attempts);
             let seqs = items.iter().map(Item::seq).collect();
             let records = items.into_iter().map(|item| backlog.record(item)).collect();
-            let sending = destination.clone().send(records, attempts, *timeout);
+            let sending = destination.clone().send(Attempt { records, earlier_attempts: attempts, timeout: *timeout });
             self.next_at = Instant::now() + self.parts.pace;
             self.sending.push(Box::pin(async move { (seqs, sending.await) }));
         }

@@ -12,12 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rollcall_cluster::wall_ms;
+use rollcall_platform::{process_cpu_time, process_status};
 use rollcall_proto::schema::node::ActivitySample;
+use rollcall_util::clock::wall_ms;
 use tokio::task::spawn_blocking;
 use tokio::time::interval;
 
-use crate::telemetry::{process, traffic};
+use crate::traffic;
 pub use kept::thinned;
 use kept::{Change, Kept, MINUTE, TIERS};
 
@@ -114,8 +115,8 @@ fn look(connections: u64) -> ActivitySample {
         messages_sent: sent.messages,
         bytes_received: received.bytes,
         bytes_sent: sent.bytes,
-        cpu: process::cpu().as_millis() as u64,
-        memory: process::resident().unwrap_or_default(),
+        cpu: process_cpu_time().as_millis() as u64,
+        memory: process_status().resident_bytes.unwrap_or_default(),
     }
 }
 

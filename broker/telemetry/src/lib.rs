@@ -26,12 +26,14 @@ use std::sync::LazyLock;
 
 use clap::ValueEnum;
 use metrics::{describe_counter, describe_gauge, describe_histogram};
-use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use parking_lot::Mutex;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
 
 pub use metric::{Kind, Metric, Values};
+pub use metrics_exporter_prometheus::BuildError as MetricsError;
 pub use reference::reference;
 
 /// The format of the log.
@@ -60,13 +62,24 @@ pub fn start_logging(format: Option<LogFormat>) {
     let _ = tracing_subscriber::registry().with(logs).with(log_tail::layer()).with(filter).try_init();
 }
 
-/// Installs the recorder for the `metrics` macros, with the descriptions in the table.
+/// Installs the recorder for the `metrics` macros, with the descriptions in the table. Later calls return the same one.
+///
+/// If the program that embeds the broker has installed a recorder of its own, counters and histograms go to that one.
 ///
 /// # Errors
-/// If another recorder is already installed.
-pub fn start_metrics() -> Result<PrometheusHandle, BuildError> {
+/// If a histogram in the table has no buckets.
+pub fn start_metrics() -> Result<PrometheusHandle, MetricsError> {
+    static INSTALLED: Mutex<Option<PrometheusHandle>> = Mutex::new(None);
+    let mut installed = INSTALLED.lock();
+    if let Some(handle) = &*installed {
+        return Ok(handle.clone());
+    }
     LazyLock::force(&process::STARTED);
-    let handle = recorder()?.install_recorder()?;
+    let recorder = recorder()?.build_recorder();
+    let handle = installed.insert(recorder.handle()).clone();
+    if metrics::set_global_recorder(recorder).is_err() {
+        tracing::info!("another metrics recorder is installed: /metrics will lack counters and histograms");
+    }
     totals::begin(handle.clone());
     for metric in table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics) {
         match metric.kind {
@@ -78,7 +91,7 @@ pub fn start_metrics() -> Result<PrometheusHandle, BuildError> {
     Ok(handle)
 }
 
-fn recorder() -> Result<PrometheusBuilder, BuildError> {
+fn recorder() -> Result<PrometheusBuilder, MetricsError> {
     let mut builder = PrometheusBuilder::new();
     for metric in table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics) {
         if let Kind::Histogram(buckets) = metric.kind {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 
 use parking_lot::Mutex;
-use rollcall_cluster::wall_ms;
+use rollcall_util::clock::wall_ms;
 use tracing::{Level, Metadata, Subscriber};
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::registry::LookupSpan;

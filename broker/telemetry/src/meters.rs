@@ -5,8 +5,8 @@ use metrics::{Counter, Gauge, Histogram};
 use rollcall_cluster::meters::GroupMeters;
 use rollcall_proto::reason::DisconnectReason;
 
-use crate::telemetry::probe::Probe;
-use crate::telemetry::{Metric, table};
+use crate::probe::Probe;
+use crate::{Metric, table};
 
 pub struct Meters {
     pub dropped: Dropped,

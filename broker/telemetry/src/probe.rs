@@ -94,7 +94,7 @@ mod tests {
     use metrics_exporter_prometheus::PrometheusBuilder;
 
     use super::*;
-    use crate::telemetry::table::DELIVER_SECONDS;
+    use crate::table::DELIVER_SECONDS;
 
     fn message() -> Arc<Message> {
         let (topic, payload, publisher) = ("t".into(), "p".into(), "".into());

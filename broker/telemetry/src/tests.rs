@@ -10,7 +10,7 @@ fn all() -> impl Iterator<Item = &'static Metric> {
 
 #[test]
 fn the_reference_in_docs_is_the_one_the_program_has() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/metrics.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/metrics.md");
     if std::env::var_os("UPDATE").is_some() {
         fs::write(&path, reference()).unwrap();
     }

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use chrono::{DateTime, Local};
 use indicatif::{ProgressBar, ProgressStyle};
+use rollcall_config::parse_duration;
 use serde_json::{Map, Value};
-
-use crate::config::parse_duration;
 
 /// A duration as an argument, such as `30s`.
 pub fn duration(text: &str) -> Result<Duration, &'static str> {

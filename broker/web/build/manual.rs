@@ -1,17 +1,16 @@
 //! Makes pages of the runbooks and of the documents that they lead to. Alerts link to them, and every node serves them.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
 use std::path::Path;
 use std::{fs, io};
 
 use pulldown_cmark::{CowStr, Event, Options, Parser, Tag, TagEnd, html};
 
-const DOCUMENTS: &str = "../docs";
+const DOCUMENTS: &str = "../../docs";
 const RUNBOOKS: &str = "runbooks";
 
-/// Writes the pages into a folder, and beside them `manual.rs`: a list of files for the program.
-pub fn make(folder: &Path) -> io::Result<()> {
+/// Writes the pages into a folder as `NAME.html`, and returns their names.
+pub fn make(folder: &Path) -> io::Result<BTreeSet<String>> {
     fs::create_dir_all(folder)?;
     let runbooks = read(RUNBOOKS)?;
     let linked = events(&runbooks).filter_map(|event| match event {
@@ -19,13 +18,10 @@ pub fn make(folder: &Path) -> io::Result<()> {
         _ => None,
     });
     let names: BTreeSet<String> = linked.chain([RUNBOOKS.to_owned()]).collect();
-    let mut list = String::from("&[\n");
     for name in &names {
         fs::write(folder.join(format!("{name}.html")), page(&read(name)?, &names))?;
-        // Writing to a String cannot fail.
-        let _ = writeln!(list, "File {{ path: \"/docs/{name}\", kind: HTML, text: built!(\"manual/{name}.html\") }},");
     }
-    fs::write(folder.join("manual.rs"), list + "]\n")
+    Ok(names)
 }
 
 fn read(name: &str) -> io::Result<String> {

@@ -6,6 +6,8 @@ use std::time::Duration;
 use rollcall_proto::ids::{Epoch, LogIndex, NodeId};
 use rollcall_proto::schema::node::TakeOverRequest;
 use rollcall_proto::schema::roster::{Claim, Command, Granted, Reason, Release, Will, command, outcome};
+use rollcall_state::roster::level::{DEVICES, LAST_WORD};
+use rollcall_state::roster::{Replaced, Session};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Cluster, unexpected};
@@ -13,8 +15,6 @@ use crate::consensus::reach::end_of_lease;
 use crate::consensus::unavailable::Unavailable;
 use crate::replica::pending::{Answer, Ticket};
 use crate::shard::InboxReader;
-use crate::state::roster::level::{DEVICES, LAST_WORD};
-use crate::state::roster::{Replaced, Session};
 
 /// How often a claim finds that yet another connection was first, before it takes the session without asking that one.
 const ATTEMPTS: usize = 4;

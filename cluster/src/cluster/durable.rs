@@ -10,6 +10,8 @@ use rollcall_proto::schema::node::{ReadRetained, RetainedChunk};
 use rollcall_proto::schema::shard::{
     Acknowledge, Enqueue, Open, Receive, Retain, ShardTargets, Target, command, outcome,
 };
+use rollcall_state::message::{self, from_wire, to_body, to_dated_body};
+use rollcall_state::roster::Session;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
@@ -17,8 +19,6 @@ use crate::consensus::unavailable::Unavailable;
 use crate::node::clock::{boottime, wall_ms};
 use crate::shard::reader::Address;
 use crate::shard::{Answer, InboxDepth, InboxReader, Mark, Most, Retained, RetainedMessages};
-use crate::state::message::{self, from_wire, to_body, to_dated_body};
-use crate::state::roster::Session;
 
 /// Before a shard that cannot be read is tried again.
 const RETRY: Duration = Duration::from_millis(100);

@@ -7,13 +7,13 @@ use futures_util::future::join_all;
 use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::schema::node::{ActivityRequest, ActivitySample, Destination, DrainRequest, SendAwayRequest};
 use rollcall_proto::schema::roster::{Node, NodeLeaving, NodeState, command, outcome};
+use rollcall_state::roster::Roster;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::Cluster;
 use crate::consensus::unavailable::Unavailable;
 use crate::membership::balance::{Move, moves};
-use crate::state::roster::Roster;
 use crate::transport::relay::{Answering, Relay, RelayError, Relayed};
 
 /// Why a node is not asked to drain, or may not leave.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use rollcall_proto::ids::{GroupId, LogIndex, NodeEpoch, NodeId};
-use rollcall_proto::schema::node::node_server::NodeServer;
+use rollcall_rpc::node_server::NodeServer;
 use rollcall_storage::DataDir;
 use tokio::net::TcpListener;
 use tokio::sync::watch;

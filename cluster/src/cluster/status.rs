@@ -7,12 +7,12 @@ use std::time::Duration;
 use openraft::{Instant as _, ServerState};
 use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
 use rollcall_proto::schema::roster::NodeState;
+use rollcall_state::roster::Roster;
 
 use super::Cluster;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::raft::LogId;
 use crate::node::clock::boottime;
-use crate::state::roster::Roster;
 
 /// What this node knows of one Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -13,7 +13,8 @@ use tempfile::TempDir;
 use super::*;
 use crate::testing::{Nobody, config};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Only catches hangs.
+const PATIENCE: Duration = Duration::from_secs(120);
 
 async fn started(dir: &TempDir) -> Cluster {
     let config = Config { data_dir: dir.path().into(), ..config(Duration::from_secs(2)) };

@@ -13,6 +13,7 @@ use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId};
 use rollcall_proto::schema::node::Behind;
 use rollcall_proto::schema::roster::{Batch, NodeState, command};
 use rollcall_proto::schema::shard;
+use rollcall_state::roster::level::LAST_WORD;
 use tokio::sync::{Notify, watch};
 
 use crate::consensus::calendar::Calendar;
@@ -22,7 +23,6 @@ use crate::consensus::lease::LeaseTable;
 use crate::consensus::log_writer::NotLeader;
 use crate::node::clock::boottime;
 use crate::replica::Replica;
-use crate::state::roster::level::LAST_WORD;
 
 /// What became of a batch.
 #[derive(Debug, Clone, PartialEq)]

@@ -10,6 +10,7 @@ use prost::Message as _;
 use rollcall_proto::ids::{GroupId, NodeEpoch};
 use rollcall_proto::schema::roster::{Batch, Command, command, outcome};
 use rollcall_proto::time::BootTime;
+use rollcall_state::roster::level::LAST_WORD;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
@@ -21,7 +22,6 @@ use crate::node::clock::boottime;
 use crate::node::config::Config;
 use crate::replica::Replica;
 use crate::replica::pending::{Answer, Asked};
-use crate::state::roster::level::LAST_WORD;
 use crate::transport::peers::PART;
 
 /// The commands that wait for one group, and how they are carried there.

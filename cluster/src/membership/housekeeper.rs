@@ -7,6 +7,7 @@ use std::time::Duration;
 use metrics::Counter;
 use rollcall_proto::ids::{LogTime, NodeEpoch};
 use rollcall_proto::schema::roster::{Expire, NodeDown, Reap, command};
+use rollcall_state::pages::PAGES;
 use tokio::time::sleep;
 
 use crate::consensus::leader_service::LeaderService;
@@ -19,7 +20,6 @@ use crate::membership::upgrade::Upgrade;
 use crate::node::clock::next_tick;
 use crate::node::config::Config;
 use crate::replica::Replica;
-use crate::state::pages::PAGES;
 
 /// Between two looks at what there is to clean up.
 const HOUSEKEEPING: Duration = Duration::from_millis(250);

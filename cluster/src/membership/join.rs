@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rollcall_proto::schema::node::{self as wire, JoinReply, JoinRequest, Joined, NotLeader, join_reply};
 use rollcall_proto::schema::roster::{NodeLeaving, NodeState, command, outcome};
+use rollcall_state::roster::level::FIRST;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -11,7 +12,6 @@ use crate::consensus::context::NodeContext;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::propose::Proposals;
 use crate::consensus::raft::Member;
-use crate::state::roster::level::FIRST;
 use crate::transport::protocol::PROTOCOL;
 
 /// The members' side.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use openraft::errors::{Fatal, RaftError};
 use rollcall_proto::schema::roster::Placement;
+use rollcall_state::roster::Roster;
 use tokio::time::Instant;
 
 use crate::consensus::context::NodeContext;
@@ -22,7 +23,6 @@ use crate::replica::spill::Spill;
 use crate::shard::hand_on::HandOn;
 use crate::shard::janitor::Janitor;
 use crate::shard::{ShardReplica, Shards};
-use crate::state::roster::Roster;
 
 pub(crate) use planner::Planner;
 use rollcall_proto::ids::{GroupId, NodeEpoch, NodeId};

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::{RaiseLevel, command};
+use rollcall_state::roster::level::{FIRST, LEVEL};
 
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::propose::Proposals;
 use crate::consensus::raft::Member;
-use crate::state::roster::level::{FIRST, LEVEL};
 
 /// The roster's leader asks at one in so many of its looks.
 const LOOKS: u32 = 4;

@@ -21,8 +21,6 @@ const NOTE: &str = "clock";
 const EVERY: Duration = Duration::from_secs(10);
 /// Between two looks at whether the log has begun.
 const SOON: Duration = Duration::from_millis(50);
-/// Where the kernel names this boot.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// One moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,7 +37,7 @@ struct Moment {
 
 impl Moment {
     fn now(log: u64) -> Moment {
-        let boot_id = std::fs::read_to_string(BOOT_ID).unwrap_or_default().trim().to_owned();
+        let boot_id = rollcall_platform::boot_id().unwrap_or_default();
         Moment { log, wall: wall_ms(), boot: boottime().as_millis(), boot_id }
     }
 

@@ -5,7 +5,7 @@ use std::io;
 /// # Errors
 /// When it panicked, or the runtime is stopping.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
-    #[cfg(test)]
+    #[cfg(all(test, target_os = "linux"))]
     if crate::simulation::is_on() {
         return Ok(work());
     }

@@ -1,37 +1,21 @@
-//! The clocks: one that measures and never jumps, the log's, which goes on by it, and one that names a date.
+//! The log's clock, and the machine's clocks as this crate reads them: in its tests, the simulation can replace those.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rollcall_proto::ids::LogTime;
-use rollcall_proto::time::BootTime;
-use rustix::time::{ClockId, clock_gettime};
+#[cfg(not(all(test, target_os = "linux")))]
+pub(crate) use rollcall_util::clock::{boottime, wall_ms};
 
-/// What leases are measured by (CLOCK_BOOTTIME): a machine that slept must not believe that its lease still runs.
-pub fn boottime() -> BootTime {
-    #[cfg(test)]
-    if let Some(simulated) = crate::simulation::boottime() {
-        return simulated;
-    }
-    let now = clock_gettime(ClockId::Boottime);
-    BootTime::default() + Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
-}
+#[cfg(all(test, target_os = "linux"))]
+pub(crate) use crate::simulation::{boottime, wall_ms};
 
 /// Waits for the next multiple of `every`. All who look regularly do so at the same moments: else an idle node would wake up for each
 /// of them.
 pub async fn next_tick(every: Duration) {
     let every = every.as_nanos() as u64;
     tokio::time::sleep(Duration::from_nanos(every - boottime().as_nanos() % every)).await;
-}
-
-/// Milliseconds since 1970, for dates that people read. Nothing expires by it.
-pub fn wall_ms() -> u64 {
-    #[cfg(test)]
-    if let Some(simulated) = crate::simulation::wall_ms() {
-        return simulated;
-    }
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 /// The time of a log between its entries: that of one of the last, and what this node has counted since. No clock that anybody

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use rollcall_proto::schema::roster::Limits;
 use rollcall_proto::schema::shard::{InboxLimits, RetainedLimits};
+use rollcall_state::roster::Roster;
+use rollcall_state::roster::level::LAST_WORD;
 
 use crate::node::meters::Meters;
 use crate::node::tls::NodeTls;
-use crate::state::roster::Roster;
-use crate::state::roster::level::LAST_WORD;
 
 #[derive(Debug, Clone)]
 pub struct Config {

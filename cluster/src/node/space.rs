@@ -183,7 +183,7 @@ pub(crate) fn log_file_size(room: Room) -> u64 {
 
 /// How much room the disk has that a node's data are on.
 fn room_of(data_dir: &Path) -> io::Result<Room> {
-    #[cfg(test)]
+    #[cfg(all(test, target_os = "linux"))]
     if let Some(simulated) = crate::simulation::room(data_dir) {
         return simulated;
     }

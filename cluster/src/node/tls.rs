@@ -8,6 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use metrics::Gauge;
 use parking_lot::Mutex;
+use rollcall_util::pem::{Contents, Looked, PemError, expires_at, keep_fresh};
 use rustls::client::Resumption;
 use rustls::crypto::ring;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -15,8 +16,6 @@ use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-
-use crate::node::pem::{Contents, Looked, PemError, expires_at, keep_fresh};
 
 /// `cluster.tls.*`
 #[derive(Debug, Clone)]

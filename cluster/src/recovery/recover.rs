@@ -13,6 +13,7 @@ use openraft::{EntryPayload, Membership, RaftLogReader as _};
 use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogTime, NodeId};
 use rollcall_proto::schema::roster::{Batch, Command, Recovered, command};
+use rollcall_state::roster::SLOTS;
 use rollcall_storage::{DataDir, DataDirError, GroupState, Identity, LogError, RaftLog, SnapshotError, Snapshots};
 
 use crate::consensus::raft::log::LogStore;
@@ -21,7 +22,6 @@ use crate::consensus::raft::wire::from_entry;
 use crate::consensus::raft::{Entry, LogId, Member, Stamped, Vote};
 use crate::node::clock::wall_ms;
 use crate::node::disk::raft_log_options;
-use crate::state::roster::SLOTS;
 
 type LeaderId = openraft::type_config::alias::LeaderIdOf<crate::consensus::raft::TypeConfig>;
 

@@ -7,8 +7,10 @@ use bytes::Bytes;
 use openraft::storage::RaftLogStorage as _;
 use prost::Message as _;
 use rollcall_proto::ids::GroupId;
-use rollcall_proto::schema::backup::{Events, Group, record::Kind};
+use rollcall_proto::schema::backup::record::Kind;
+use rollcall_proto::schema::backup::{Events, Group};
 use rollcall_proto::schema::node as wire;
+use rollcall_state::roster::level::LEVEL;
 use rollcall_storage::{
     DataDir, DataDirError, EventLog, EventLogError, EventLogOptions, LogError, RaftLog, SnapshotError, SnapshotWriter,
     Snapshots,
@@ -19,7 +21,6 @@ use crate::consensus::raft::wire::{from_membership, to_log_id};
 use crate::node::disk::raft_log_options;
 use crate::recovery::backup::{Records, Unreadable};
 use crate::recovery::recover::{Disk, RecoverError, Survivor, alone, identity, new_identity};
-use crate::state::roster::level::LEVEL;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {

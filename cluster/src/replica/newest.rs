@@ -48,7 +48,7 @@ mod tests {
     use rollcall_proto::schema::message as wire;
 
     use super::*;
-    use crate::state::message::from_wire;
+    use rollcall_state::message::from_wire;
 
     fn message(topic: &'static str, retained_at: u64) -> Message {
         from_wire(wire::Message { topic: topic.into(), retained_at, ..wire::Message::default() }, None).unwrap()

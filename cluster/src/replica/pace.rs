@@ -42,8 +42,8 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn a_task_rests_unless_it_has_work_or_an_entry_is_applied() {
+    #[tokio::test(start_paused = true)]
+    async fn a_task_does_not_rest_while_it_has_work_or_entries_are_applied() {
         let (applied, watching) = watch::channel(LogIndex(0));
         let mut pace = Pace::new(Duration::from_millis(2), watching);
         let began = Instant::now();
@@ -51,8 +51,14 @@ mod tests {
             pace.next_look(true).await;
             tokio::join!(biased; pace.next_look(false), async { applied.send_replace(LogIndex(index)) });
         }
-        assert!(began.elapsed() < AT_REST * 5, "{:?}", began.elapsed());
+        assert!(began.elapsed() < AT_REST, "{:?}", began.elapsed());
+    }
 
+    /// In real time, because ticks are aligned to the machine's clock. A slow machine can only make the wait longer.
+    #[tokio::test]
+    async fn an_idle_task_rests() {
+        let (_applied, watching) = watch::channel(LogIndex(0));
+        let mut pace = Pace::new(Duration::from_millis(2), watching);
         let began = Instant::now();
         for _ in 0..2 {
             pace.next_look(false).await;

@@ -11,6 +11,7 @@ use prost::Message as _;
 use rollcall_proto::ids::{Epoch, GroupId, LogIndex, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_proto::schema::node::Behind;
 use rollcall_proto::schema::shard::{Batch, Outcome, Stale, outcome};
+use rollcall_state::inbox::{BodyRef, Effects, Shard};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 
@@ -18,7 +19,6 @@ use super::spill::{Kept, Space, Spill};
 use super::writers::Writers;
 use crate::node::clock::LogClock;
 use crate::replica::replicated::{Frozen, Replicated};
-use crate::state::inbox::{BodyRef, Effects, Shard};
 
 /// Where this node's own batches come from: it is told what became of them.
 pub(crate) trait Submitter: Send + Sync + 'static {

@@ -5,12 +5,12 @@ use parking_lot::Mutex;
 use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::roster::{Claim, Command, NodeUp, RaiseLevel, Release, Will, command};
+use rollcall_state::message::to_body;
+use rollcall_state::roster::level::FIRST;
 use rollcall_storage::{EventLog, EventLogOptions};
 use tempfile::TempDir;
 
 use super::*;
-use crate::state::message::to_body;
-use crate::state::roster::level::FIRST;
 
 const ME: NodeId = NodeId(1);
 
@@ -24,7 +24,7 @@ impl Observer for Heard {
     fn fenced(&self) {}
     fn replaced(&self, _: &Roster) {}
     fn forwarded(&self, _: Vec<crate::transport::forward::Parcel>) {}
-    fn registered(&self, _: &crate::state::roster::Entered) {}
+    fn registered(&self, _: &rollcall_state::roster::Entered) {}
 
     fn will(&self, message: Arc<Message>) {
         self.0.lock().push(message);

@@ -11,6 +11,10 @@ use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeEpoch};
 use rollcall_proto::schema::node::Behind;
 use rollcall_proto::schema::shard::{Batch, Command, Outcome, command, outcome};
 use rollcall_proto::time::BootTime;
+use rollcall_state::inbox::is_of_client;
+use rollcall_state::message::from_body;
+use rollcall_state::roster::Owner;
+use rollcall_state::roster::level::LAST_WORD;
 use tokio::sync::{Notify, oneshot};
 
 use super::answer::ShardAnswer;
@@ -24,10 +28,6 @@ use crate::consensus::unavailable::Unavailable;
 use crate::node::clock::{LogClock, boottime};
 use crate::replica::pending::Flight;
 use crate::replica::shard::Submitter;
-use crate::state::inbox::is_of_client;
-use crate::state::message::from_body;
-use crate::state::roster::Owner;
-use crate::state::roster::level::LAST_WORD;
 
 pub(crate) struct ShardClient {
     number: GroupId,

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use rollcall_proto::ids::LogTime;
 use rollcall_proto::schema::shard::{Enqueue, HandedOn, command};
+use rollcall_state::inbox::Handing;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::{Answer, ShardReplica, Shards};
 use crate::consensus::unavailable::Unavailable;
-use crate::state::inbox::Handing;
 
 /// Hand-ons that may be on their way at once.
 const WINDOW: usize = 256;

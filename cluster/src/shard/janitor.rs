@@ -9,14 +9,14 @@ use std::time::Duration;
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::schema::roster::{self, Overflowed};
 use rollcall_proto::schema::shard::{Close, Forget, OriginKind, Sweep, command};
+use rollcall_state::inbox::Source;
+use rollcall_state::pages::PAGES;
 use tokio::sync::watch;
 
 use super::{ShardReplica, Shards};
 use crate::consensus::propose::Proposals;
 use crate::node::clock::next_tick;
 use crate::replica::Replica;
-use crate::state::inbox::Source;
-use crate::state::pages::PAGES;
 
 /// Between two looks.
 const LOOK: Duration = Duration::from_millis(250);
@@ -64,7 +64,7 @@ impl Janitor {
             let ended = shard.inboxes(pages).filter(|(client_id, inbox)| {
                 inbox.roster_index() <= roster_index.0 && !lives(client_id, inbox.incarnation())
             });
-            let close = |(client_id, inbox): (&str, &crate::state::inbox::Inbox)| Close {
+            let close = |(client_id, inbox): (&str, &rollcall_state::inbox::Inbox)| Close {
                 client_id: client_id.to_owned(),
                 incarnation: inbox.incarnation().0,
                 roster_index: roster_index.0,

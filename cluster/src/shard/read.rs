@@ -8,11 +8,11 @@ use rollcall_proto::ids::{Epoch, LogIndex, LogTime};
 use rollcall_proto::message::{Message, SubscriptionIds};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::time::BootTime;
+use rollcall_state::inbox::{BodyRef, RetainedItem, Waiting};
+use rollcall_state::message;
 
 use crate::node::clock::boottime;
 use crate::replica::shard::ShardReplica;
-use crate::state::inbox::{BodyRef, RetainedItem, Waiting};
-use crate::state::message;
 use crate::transport::peers::PART;
 
 /// How often what has gone meanwhile is looked up again.

@@ -13,6 +13,7 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::message::Message as Body;
 use rollcall_proto::schema::node as wire;
 use rollcall_proto::time::BootTime;
+use rollcall_state::message;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
@@ -23,7 +24,6 @@ use super::Shards;
 use super::read::{InboxMessage, InboxState};
 use crate::node::clock::boottime;
 use crate::replica::shard::{ShardReplica, Watch};
-use crate::state::message;
 use crate::transport::peers::Peers;
 
 /// Messages that a stream may be ahead of its reader.

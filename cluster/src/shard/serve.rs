@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use rollcall_proto::schema::node as wire;
+use rollcall_state::message;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
@@ -11,7 +12,6 @@ use super::read::Most;
 use super::reader::{Address, InboxReader, to_wire};
 use crate::node::clock::boottime;
 use crate::replica::shard::ShardReplica;
-use crate::state::message;
 
 /// Messages in one chunk.
 const CHUNK: usize = 64;

@@ -8,6 +8,10 @@ use rollcall_proto::ids::{GroupId, LogIndex, LogTime};
 use rollcall_proto::message::Message;
 use rollcall_proto::schema::roster::{DeliveredWills, DropWills, FireWills, MatchWills, WillId, command};
 use rollcall_proto::schema::shard::{self, Enqueue, Origin, OriginKind, Retain, ShardTargets};
+use rollcall_state::message::from_body;
+use rollcall_state::roster::PendingWill;
+use rollcall_state::roster::level::LAST_WORD;
+use rollcall_state::targets::{Gathering, add};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -17,10 +21,6 @@ use crate::consensus::unavailable::Unavailable;
 use crate::node::config::Config;
 use crate::replica::Replica;
 use crate::shard::Shards;
-use crate::state::message::from_body;
-use crate::state::roster::PendingWill;
-use crate::state::roster::level::LAST_WORD;
-use crate::state::targets::{Gathering, add};
 
 /// Between two looks at what is due.
 const LOOK: Duration = Duration::from_millis(100);

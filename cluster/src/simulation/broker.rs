@@ -10,23 +10,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rollcall_proto::ids::GroupId;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::roster::{Claim, Release, Will};
+use rollcall_state::message::to_body;
+use rollcall_state::roster::{Lost, Roster};
+use rollcall_state::targets::Gathering;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
-
-use rollcall_proto::ids::GroupId;
-use session::Session;
 
 use super::chance;
 use crate::cluster::{Claimed, Cluster};
 use crate::replica::Observer;
-use crate::state::message::to_body;
-use crate::state::roster::{Lost, Roster};
-use crate::state::targets::Gathering;
 use crate::transport::forward::Parcel;
 use crate::{Answer, Unavailable};
+use session::Session;
 
 /// What a client says.
 pub(super) enum Says {
@@ -180,7 +179,7 @@ impl Observer for Connections {
 
     fn send_away(&self, _: Vec<(String, u64)>) {}
 
-    fn registered(&self, _: &crate::state::roster::Entered) {}
+    fn registered(&self, _: &rollcall_state::roster::Entered) {}
 
     fn will(&self, message: Arc<Message>) {
         self.deliver_here(&message);

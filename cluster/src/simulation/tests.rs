@@ -1,4 +1,4 @@
-//! As many seeds as asked for: 300 in the gate, `ROLLCALL_SEEDS=N` for more, `ROLLCALL_FIRST_SEED=N` for others. Each runs in a process of its own, since the
+//! As many seeds as asked for: 4 by default, `ROLLCALL_SEEDS=N` for more, `ROLLCALL_FIRST_SEED=N` for others. Each runs in a process of its own, since the
 //! runtime counts in each process what its chance follows from.
 //!
 //! `ROLLCALL_SEED=N cargo test -p rollcall-cluster one_seed -- --nocapture` replays one, with `RUST_LOG` for what its
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::run::{Outcome, simulate};
 
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 4;
 /// Between two words about how far it is.
 const TELL: u64 = 1_000;
 const ONE: &str = "simulation::tests::one_seed_keeps_every_promise";

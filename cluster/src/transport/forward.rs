@@ -12,6 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::node::{ForwardAck, ForwardFrame, ForwardOpen, Forwarded};
 use rollcall_proto::time::BootTime;
+use rollcall_state::message;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
@@ -20,7 +21,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::node::clock::boottime;
 use crate::node::config::Config;
 use crate::replica::Replica;
-use crate::state::message;
 use crate::transport::peers::Peers;
 
 pub use link::Link;

@@ -100,7 +100,7 @@ impl AsyncWrite for Wire {
 
 /// Connects to `address`, a host and a port. Over TLS the host is the name that the other's certificate must bear.
 pub(crate) async fn connect(address: String, tls: Option<Arc<Tls>>, patience: Duration) -> io::Result<Wire> {
-    #[cfg(test)]
+    #[cfg(all(test, target_os = "linux"))]
     if crate::simulation::is_on() {
         return crate::simulation::connect(address).await;
     }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use rollcall_cluster::inbox::Shard;
 use rollcall_proto::ids::{GroupId, LogTime};
 use rollcall_proto::schema::message::Message;
 use rollcall_proto::schema::shard::{Acknowledge, Batch, Command, Enqueue, InboxLimits, Open, Retain, Target, command};
+use rollcall_state::inbox::Shard;
 
 /// As the broker has it.
 #[global_allocator]

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use rollcall_cluster::roster::Roster;
 use rollcall_proto::ids::LogTime;
 use rollcall_proto::schema::roster::{Batch, Claim, Command, NodeDown, NodeUp, Reap, command};
+use rollcall_state::roster::Roster;
 use rustix::time::{ClockId, clock_gettime};
 
 /// As the broker has it.

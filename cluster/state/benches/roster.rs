@@ -8,11 +8,11 @@ use std::io::{BufReader, BufWriter, Write as _};
 use std::ops::Range;
 use std::time::Duration;
 
-use rollcall_cluster::roster::Roster;
 use rollcall_proto::ids::LogTime;
 use rollcall_proto::schema::roster::{
     Batch, Claim, Command, NodeUp, Release, Subscribe, Subscription, SubscriptionOptions, command,
 };
+use rollcall_state::roster::Roster;
 use rustix::time::{ClockId, clock_gettime};
 
 /// As the broker has it.

@@ -40,8 +40,8 @@ use origins::Origins;
 use rollcall_proto::ids::{GroupId, LogTime};
 use topics::Topics;
 
-use crate::state::pages::PageMap;
-use crate::state::sorted::SortedMap;
+use crate::pages::PageMap;
+use crate::sorted::SortedMap;
 
 #[derive(Debug, Clone)]
 pub struct Shard {

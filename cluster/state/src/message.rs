@@ -11,7 +11,7 @@ use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::schema::message as wire;
 use rollcall_proto::time::BootTime;
 
-pub(crate) fn to_wire(message: &Message) -> wire::Message {
+pub fn to_wire(message: &Message) -> wire::Message {
     let properties = message.properties.as_deref().map(|properties| wire::Properties {
         payload_format: properties.payload_format,
         response_topic: properties.response_topic.as_ref().map(ToString::to_string),
@@ -36,17 +36,17 @@ pub(crate) fn to_wire(message: &Message) -> wire::Message {
 }
 
 /// How many milliseconds a message still has at `now`; `None` if it never expires.
-pub(crate) fn expires_in(message: &Message, now: BootTime) -> Option<u64> {
+pub fn expires_in(message: &Message, now: BootTime) -> Option<u64> {
     message.expires_at.map(|at| at.since(now).as_millis() as u64)
 }
 
 /// When a message expires that has so many milliseconds left at `now`.
-pub(crate) fn expires_at(expires_in: Option<u64>, now: BootTime) -> Option<BootTime> {
+pub fn expires_at(expires_in: Option<u64>, now: BootTime) -> Option<BootTime> {
     expires_in.map(|left| now + Duration::from_millis(left))
 }
 
 /// `None` if it is not UTF-8 where it must be.
-pub(crate) fn from_wire(message: wire::Message, expires_at: Option<BootTime>) -> Option<Message> {
+pub fn from_wire(message: wire::Message, expires_at: Option<BootTime>) -> Option<Message> {
     let text = |bytes: Bytes| ByteString::try_from(bytes).ok();
     let properties = message.properties.map(|properties| {
         Box::new(PublishProperties {
@@ -81,12 +81,12 @@ pub fn from_body(body: Bytes, expires_at: Option<BootTime>) -> Option<Message> {
 }
 
 /// As [`to_body`], for an inbox. `queued_at` is in milliseconds since 1970.
-pub(crate) fn to_dated_body(message: &Message, queued_at: u64) -> Bytes {
+pub fn to_dated_body(message: &Message, queued_at: u64) -> Bytes {
     wire::Message { queued_at, ..to_wire(message) }.encode_to_vec().into()
 }
 
 /// As [`from_body`], with the date of [`to_dated_body`], or 0.
-pub(crate) fn from_dated_body(body: Bytes, expires_at: Option<BootTime>) -> Option<(Message, u64)> {
+pub fn from_dated_body(body: Bytes, expires_at: Option<BootTime>) -> Option<(Message, u64)> {
     let message = wire::Message::decode(body).ok()?;
     let queued_at = message.queued_at;
     Some((from_wire(message, expires_at)?, queued_at))

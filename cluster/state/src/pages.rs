@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::state::flat::{grow, shrink};
+use crate::flat::{grow, shrink};
 
 /// Enough that the first write to a page after a snapshot copies few records, even at millions of keys.
 pub const PAGES: usize = 32_768;

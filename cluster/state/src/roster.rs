@@ -44,8 +44,8 @@ pub use sorted::{SessionOrder, SortKey, SortedPage};
 pub use subscription::is_to_events;
 pub use will::PendingWill;
 
-pub use crate::state::pages::PageMap;
-use crate::state::sorted::SortedMap;
+pub use crate::pages::PageMap;
+use crate::sorted::SortedMap;
 use effects::{Proposer, conflict, done, outcome_of, stale, unknown};
 use index::{DeviceSessions, SessionsOfClients};
 use own::OwnConnections;

@@ -13,9 +13,9 @@ use rollcall_proto::schema::shard::Target;
 use rollcall_proto::topic::Filter;
 use rollcall_proto::trie::Trie;
 
-use crate::state::roster::{Owner, RouteChange};
+use crate::roster::{Owner, RouteChange};
 
-pub use crate::state::roster::is_to_events;
+pub use crate::roster::is_to_events;
 
 /// One filter's subscribers.
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::state::flat::{grow, shrink};
+use crate::flat::{grow, shrink};
 
 /// Most keys of a chunk: what the first write after a clone copies.
 const CHUNK: usize = 64;

@@ -8,8 +8,8 @@ use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::shard::{ShardTargets, Target};
 
-use crate::state::routes::Route;
-use crate::state::wanted::{Matching, Wanted};
+use crate::routes::Route;
+use crate::wanted::{Matching, Wanted};
 
 /// One persistent session, all its matching subscriptions taken together.
 #[derive(Debug, Clone)]

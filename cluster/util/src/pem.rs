@@ -10,12 +10,12 @@ use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::node::blocking::blocking;
-use crate::node::clock::wall_ms;
-use crate::node::text::{NotText, decoded};
+use crate::clock::wall_ms;
+use crate::text::{NotText, decoded};
 
 #[derive(Debug, thiserror::Error)]
 pub enum PemError {
@@ -163,7 +163,7 @@ pub async fn keep_fresh<E: std::error::Error + Send + 'static>(
     let (mut told, mut expired) = (None, None);
     loop {
         ticks.tick().await;
-        let Looked { reloaded, expires_at } = match blocking(look.clone()).await {
+        let Looked { reloaded, expires_at } = match spawn_blocking(look.clone()).await {
             Ok(looked) => looked,
             Err(error) => {
                 tracing::error!(of, %error, "the certificates could not be looked at");

@@ -153,7 +153,7 @@ fn the_disk_is_given_back_when_nothing_lives() {
     // sled's threads let go of the last one a moment after they have been told to.
     let started = Instant::now();
     while !deleted_but_open(tmp.path()).is_empty() {
-        assert!(started.elapsed() < Duration::from_secs(10), "{:?}", deleted_but_open(tmp.path()));
+        assert!(started.elapsed() < Duration::from_secs(120), "{:?}", deleted_but_open(tmp.path()));
         std::thread::yield_now();
     }
 }

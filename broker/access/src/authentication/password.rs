@@ -10,17 +10,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use argon2::Argon2;
 use argon2::password_hash::{Error, PasswordHasher as _};
 use parking_lot::Mutex;
-use rollcall_cluster::boottime;
+use rollcall_config as config;
+use rollcall_util::clock::boottime;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 use super::scram::Verifier;
-use crate::access::buckets::{Buckets, Rate};
-use crate::access::certificate::fingerprint;
-use crate::access::{Refusal, hash};
-use crate::config;
+use crate::buckets::{Buckets, Rate};
+use crate::certificate::fingerprint;
+use crate::{Refusal, hash};
 
 /// Right passwords that are remembered, so that they need no hashing the next time. When there are more, all are
 /// forgotten.

@@ -7,8 +7,8 @@ use rollcall_cluster::Cluster;
 use tokio::sync::mpsc;
 
 use super::password::{Account, Passwords};
-use crate::access::{USERS, hash};
-use crate::common::registry::parsed;
+use crate::registry::parsed;
+use crate::{USERS, hash};
 
 /// Logins that wait for their turn. Further users keep their hashes until they log in again.
 const MOST_WAITING: usize = 1_024;

@@ -10,15 +10,15 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rollcall_cluster::wall_ms;
+use rollcall_config as config;
+use rollcall_config::access::{GoAuthResponse, HttpFormat, HttpMethod};
+use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
 use sha2::{Digest as _, Sha256};
 use ureq::http::Request;
 
-use crate::access::{Attributes, Policy, Proof, Refusal};
-use crate::config;
-use crate::config::access::{GoAuthResponse, HttpFormat, HttpMethod};
+use crate::{Attributes, Policy, Proof, Refusal};
 use server::Server;
 use template::{Settings, Template};
 

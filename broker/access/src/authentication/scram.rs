@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq as _;
 
 use super::password::Account;
-use crate::access::Refusal;
+use crate::Refusal;
 
 pub const METHOD: &str = "SCRAM-SHA-256";
 

@@ -8,10 +8,10 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use percent_encoding::percent_decode_str;
 use ring::hmac::{self, HMAC_SHA256};
-use rollcall_cluster::wall_ms;
+use rollcall_config as config;
+use rollcall_util::clock::wall_ms;
 
-use crate::access::{Proof, Refusal};
-use crate::config;
+use crate::{Proof, Refusal};
 
 const PREFIX: &str = "SharedAccessSignature ";
 

@@ -7,15 +7,16 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header};
-use rollcall_cluster::{text, wall_ms};
+use rollcall_config::{self as config, JwtFrom};
+use rollcall_outbound::web::{self, WebError};
+use rollcall_util::clock::wall_ms;
+use rollcall_util::text;
 use serde_json::{Map, Value};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::access::{Attributes, Policy, Proof, Refusal};
-use crate::common::keys::{EDWARDS, ELLIPTIC, HMAC, Key, KeySet, RSA};
-use crate::common::web::{self, WebError};
-use crate::config::{self, JwtFrom};
+use crate::keys::{EDWARDS, ELLIPTIC, HMAC, Key, KeySet, RSA};
+use crate::{Attributes, Policy, Proof, Refusal};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {

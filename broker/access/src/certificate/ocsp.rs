@@ -5,6 +5,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use rollcall_config as config;
+use rollcall_outbound::web::{self, WebError};
 use tokio::task::spawn_blocking;
 use ureq::Agent;
 use x509_cert::der::asn1::{ObjectIdentifier, OctetString};
@@ -17,8 +19,6 @@ use x509_parser::verify::verify_signature;
 use x509_parser::x509::AlgorithmIdentifier;
 
 use super::{Responder, Shown, parse};
-use crate::common::web::{self, WebError};
-use crate::config;
 
 /// Authorities are identified by this hash, the only one that all responders know.
 const SHA1: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.14.3.2.26");

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use rollcall_cluster::roster::Roster;
+use rollcall_state::roster::Roster;
 use rustls::RootCertStore;
 use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
@@ -11,8 +11,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 
 use super::{Authority, Status, from_pem, parse, revoked};
-use crate::access::CA_CERTIFICATES;
-use crate::common::registry::entries;
+use crate::CA_CERTIFICATES;
+use crate::registry::entries;
 
 /// One active authority.
 pub struct Trusted {

@@ -1,15 +1,16 @@
 //! Whether the certificate that a client shows is good, by the authorities and certificates in the registry.
 
-use rollcall_cluster::{Refused, wall_ms};
+use rollcall_cluster::Refused;
+use rollcall_config as config;
 use rollcall_proto::schema::roster::{Certificate, CertificateRejected, CertificateStep, Expected, Register};
+use rollcall_util::clock::wall_ms;
 use rustls::CertificateError as Invalid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::ocsp::OcspError;
 use super::{Device, Shown, Source, Status};
-use crate::access::{DEVICE_CERTIFICATES, Directory, Refusal};
-use crate::common::registry::parsed;
-use crate::config;
+use crate::registry::parsed;
+use crate::{DEVICE_CERTIFICATES, Directory, Refusal};
 
 /// The verdict about a certificate.
 #[derive(Clone, Debug)]

@@ -3,9 +3,8 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use crate::access::client::key_of;
-use crate::access::device::DeviceId;
-use crate::access::who::Named;
+use crate::client::key_of;
+use crate::who::Named;
 
 /// What has changed since the last time that connections were looked at.
 #[derive(Debug, Default)]
@@ -18,7 +17,8 @@ pub struct Changes {
     pub(super) registered: HashSet<Arc<str>>,
     /// Serial numbers.
     pub(super) certificates: HashSet<Arc<str>>,
-    pub(super) devices: HashSet<DeviceId>,
+    /// Usernames of devices.
+    pub(super) devices: HashSet<String>,
 }
 
 impl Changes {
@@ -39,7 +39,7 @@ impl Changes {
         self.clients.iter()
     }
 
-    pub fn devices(&self) -> impl Iterator<Item = &DeviceId> {
+    pub fn devices(&self) -> impl Iterator<Item = &String> {
         self.devices.iter()
     }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use toml::Spanned;
 
-use crate::access::{Account, LineError, Policy, hash, mosquitto};
+use crate::{Account, LineError, Policy, hash, mosquitto};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {

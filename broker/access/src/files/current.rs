@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rollcall_cluster::Cluster;
-use rollcall_cluster::roster::Roster;
+use rollcall_state::roster::Roster;
 
 use super::content::Kind;
 use super::stored::{FILES, entries_of};
-use crate::access::{Account, Policy};
-use crate::common::registry::entry;
+use crate::registry::entry;
+use crate::{Account, Policy};
 
 /// This node's own file. It counts while the registry holds none: at the first start, and beside nodes of earlier versions.
 #[derive(Default)]

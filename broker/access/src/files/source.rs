@@ -1,14 +1,13 @@
 //! A file on the disk, which is read when it has changed and its writer has finished.
 
 use std::fs::{self, Metadata};
-use std::mem::MaybeUninit;
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
-use rollcall_cluster::{text, wall_ms};
-use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+use rollcall_platform::WriteWatcher;
+use rollcall_util::clock::wall_ms;
+use rollcall_util::text;
 
 use super::content::{Content, Kind};
 
@@ -25,15 +24,13 @@ pub struct Source {
     /// At the last look.
     stamp: Stamp,
     is_read: bool,
-    writers: Option<Writers>,
+    /// The first lines of a file look like a whole one, so it is not read while a program is writing it.
+    writers: WriteWatcher,
 }
 
 impl Source {
     pub fn new(kind: Kind, path: PathBuf) -> Self {
-        // Without inotify, a writer counts as finished when the file has stopped changing.
-        let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok();
-        let writers = events.map(|events| Writers { events, watch: None, is_writing: false });
-        let mut source = Source { kind, path, stamp: None, is_read: false, writers };
+        let mut source = Source { kind, path, stamp: None, is_read: false, writers: WriteWatcher::default() };
         source.has_changed();
         source
     }
@@ -43,7 +40,7 @@ impl Source {
         if self.has_changed() || self.is_read {
             return None;
         }
-        let read = if self.writers.as_mut().is_some_and(Writers::is_writing) {
+        let read = if self.writers.is_being_written() {
             Err("a program is still writing it".to_owned())
         } else {
             self.is_read = true;
@@ -59,13 +56,7 @@ impl Source {
             return false;
         }
         (self.stamp, self.is_read) = (now, false);
-        if let Some(writers) = &mut self.writers {
-            let watch =
-                inotify::add_watch(&writers.events, &self.path, WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE).ok();
-            // The writer of a file that was replaced no longer matters.
-            writers.is_writing &= watch == writers.watch;
-            writers.watch = watch;
-        }
+        self.writers.watch(&self.path);
         true
     }
 
@@ -80,25 +71,5 @@ impl Source {
         let text = text::decoded(&bytes.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
         let modified = file.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
         Content::parse(self.kind, &text, wall_ms().min(modified.as_millis() as u64))
-    }
-}
-
-/// Knows whether a program has written to the file and not closed it yet. The first lines of a file look like a whole one.
-struct Writers {
-    events: OwnedFd,
-    watch: Option<i32>,
-    is_writing: bool,
-}
-
-impl Writers {
-    fn is_writing(&mut self) -> bool {
-        let mut buffer = [MaybeUninit::uninit(); 1_024];
-        let mut events = inotify::Reader::new(&self.events, &mut buffer);
-        while let Ok(event) = events.next() {
-            if Some(event.wd()) == self.watch || event.events().contains(ReadFlags::QUEUE_OVERFLOW) {
-                self.is_writing = event.events().contains(ReadFlags::MODIFY);
-            }
-        }
-        self.is_writing
     }
 }

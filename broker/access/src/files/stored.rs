@@ -1,11 +1,11 @@
 //! What the registry holds about a file: the content that is in force, what came before it, and what each node has.
 
 use bytes::Bytes;
-use rollcall_cluster::roster::Roster;
+use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 
 use super::content::{Content, Kind, logins};
-use crate::common::registry::parsed;
+use crate::registry::parsed;
 
 /// By the file's key: a [`History`] as one line of JSON, and then the entries.
 pub const FILES: &str = "access-files";

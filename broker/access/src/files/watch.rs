@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rollcall_cluster::roster::level::MIGRATION;
 use rollcall_cluster::{Cluster, Refused};
+use rollcall_config::Config;
+use rollcall_state::roster::level::MIGRATION;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::content::{Content, Kind};
 use super::source::Source;
 use super::stored::{FILES, History, REPORTS, Report, report_name, reports};
-use crate::access::Directory;
-use crate::common::registry::parsed;
-use crate::config::Config;
+use crate::Directory;
+use crate::registry::parsed;
 
 /// The pause between two looks at a file. A change is read at the second look after it.
 const LOOK_AGAIN: Duration = Duration::from_millis(150);

@@ -4,8 +4,8 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::topic;
 
 use super::{Action, CLIENT_ID, DOLLAR, Effect, Match, Policy, USERNAME, filled_in};
-use crate::access::Who;
-use crate::access::who::{Named, is_called};
+use crate::Who;
+use crate::who::{Named, is_called};
 
 /// A policy with its variables replaced for one client.
 #[derive(Clone, Debug)]

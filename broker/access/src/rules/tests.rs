@@ -1,5 +1,5 @@
 use super::*;
-use crate::access::{Attributes, NO_ATTRIBUTES};
+use crate::{Attributes, NO_ATTRIBUTES};
 
 fn rules(policies: &[(&str, &str)]) -> Rules {
     let policies = policies.iter().map(|(name, text)| {

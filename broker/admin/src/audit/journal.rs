@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use rollcall_config as config;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use utoipa::ToSchema;
 
-use crate::admin::auth::role::Role;
-use crate::config;
+use crate::auth::role::Role;
 
 /// A request that may have changed something.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -146,7 +146,7 @@ impl Change {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Effective, Sources};
+    use rollcall_config::{Effective, Sources};
 
     fn change(time: u64, user: &str) -> Change {
         let (path, what) = ("/api/v1/users/Eve".into(), "save the user Eve".into());

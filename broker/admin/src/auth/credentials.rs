@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation, decode, decode_header, encode};
 use ring::hmac;
-use rollcall_cluster::wall_ms;
+use rollcall_config::{self as config, Problem, Problems, Secret};
+use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
 use super::keys::{ApiKey, ApiKeys};
 use super::role::Role;
-use crate::config::{self, Problem, Problems, Secret};
 
 /// The signer of sessions of people who have signed in at the provider. Other sessions are signed by a role's token.
 const PROVIDER: &str = "provider";
@@ -148,7 +148,7 @@ fn api_keys(config: &config::Http) -> Result<ApiKeys, Problems> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Effective, Sources};
+    use rollcall_config::{Effective, Sources};
 
     fn credentials(set: &[&str]) -> Credentials {
         let set = set.iter().map(ToString::to_string).collect();

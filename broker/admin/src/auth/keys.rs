@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use rollcall_cluster::{text, wall_ms};
+use rollcall_util::clock::wall_ms;
+use rollcall_util::text::{self, hex};
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
@@ -58,8 +59,7 @@ fn salted(hash: &str) -> Option<(u32, String)> {
 }
 
 fn digest(salt: u32, secret: &str) -> String {
-    let digest = Sha256::new().chain_update(salt.to_be_bytes()).chain_update(secret).finalize();
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(&Sha256::new().chain_update(salt.to_be_bytes()).chain_update(secret).finalize())
 }
 
 /// By name.

@@ -6,8 +6,6 @@ use axum::http::Method;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::admin::page;
-
 /// Orchestrators probe the first two without credentials. The others are for people who are not signed in yet.
 const OPEN: [&str; 5] = ["/healthz", "/readyz", "/api/v1/signin", "/api/v1/signin/start", "/api/v1/signin/callback"];
 /// These contain what clients have published, or name their topics: viewers may not read them. `*` stands for one segment.
@@ -53,7 +51,7 @@ impl Role {
     pub fn needed(method: &Method, path: &str) -> Option<Self> {
         let is_link = is_link(path);
         match (is_harmless(method), path) {
-            (true, path) if OPEN.contains(&path) || page::is_part(path) || is_link => None,
+            (true, path) if OPEN.contains(&path) || is_link => None,
             (true, "/metrics") => Some(Role::Metrics),
             (true, path) if EVERYTHING.contains(&path) => Some(Role::Admin),
             (true, path) if MESSAGES.iter().any(|of| fits(of, path)) => Some(Role::Operator),

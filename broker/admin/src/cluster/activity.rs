@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use axum::{Json, extract::State};
+use rollcall_config::parse_duration;
 use rollcall_proto::schema::node::ActivitySample;
+use rollcall_telemetry::activity::{EVERY, finest, thinned};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::admin::{extract::QueryOf, problem::Problem, state::AdminState, warnings::ago};
-use crate::config::parse_duration;
-use crate::telemetry::activity::{EVERY, finest, thinned};
+use crate::extract::QueryOf;
+use crate::problem::Problem;
+use crate::state::AdminState;
+use crate::warnings::ago;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

@@ -11,7 +11,8 @@ use axum::{
 use futures_util::stream;
 use tokio::sync::mpsc;
 
-use crate::admin::{problem::Problem, state::AdminState};
+use crate::problem::Problem;
+use crate::state::AdminState;
 
 /// Pieces, mostly of up to 256 KiB, that may wait for a slow client.
 const AHEAD: usize = 4;

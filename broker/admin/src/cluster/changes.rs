@@ -5,7 +5,9 @@ use rollcall_cluster::Decision;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::admin::{extract::PathOf, problem::Problem, state::AdminState};
+use crate::extract::PathOf;
+use crate::problem::Problem;
+use crate::state::AdminState;
 
 /// What became of a change.
 #[derive(Debug, Serialize, ToSchema)]

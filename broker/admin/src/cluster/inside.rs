@@ -3,22 +3,19 @@
 use axum::http::Uri;
 use axum::response::{IntoResponse as _, Response};
 use axum::{Json, extract::State};
+use rollcall_config::SettingView;
 use rollcall_proto::ids::NodeId;
+use rollcall_telemetry::log_tail::{Line, MOST_LINES, TAIL};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use tracing::Level;
 use utoipa::{IntoParams, ToSchema};
 
 use super::nodes::id_of;
-use crate::admin::{
-    extract::{PathOf, QueryOf},
-    paging,
-    problem::Problem,
-    relay,
-    state::AdminState,
-};
-use crate::config::SettingView;
-use crate::telemetry::log_tail::{Line, MOST_LINES, TAIL};
+use crate::extract::{PathOf, QueryOf};
+use crate::problem::Problem;
+use crate::state::AdminState;
+use crate::{paging, relay};
 
 /// The node with this name; `None` if it is the one that answers.
 fn other_node(state: &AdminState, name: &str) -> Result<Option<NodeId>, Problem> {

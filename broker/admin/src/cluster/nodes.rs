@@ -3,14 +3,17 @@
 use axum::{Json, extract::State, http::StatusCode};
 use rollcall_cluster::Cluster;
 use rollcall_cluster::balance::Move;
-use rollcall_cluster::roster::Roster;
+use rollcall_config::Changes;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::{Node, NodeState};
+use rollcall_state::roster::Roster;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::admin::{extract::PathOf, problem::Problem, state::AdminState, warnings::ago};
-use crate::config::Changes;
+use crate::extract::PathOf;
+use crate::problem::Problem;
+use crate::state::AdminState;
+use crate::warnings::ago;
 
 /// All nodes.
 #[derive(Debug, Serialize, ToSchema)]

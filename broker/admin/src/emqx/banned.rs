@@ -9,18 +9,23 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use ipnet::IpNet;
-use rollcall_cluster::{roster::Roster, wall_ms};
+use rollcall_access::registry::parsed;
+use rollcall_access::{BLOCK_RULES, Block};
+use rollcall_core::system_topics::emqx::date;
+use rollcall_state::roster::Roster;
+use rollcall_util::clock::wall_ms;
+use rollcall_util::glob::has_wildcard;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::errors::failure;
 use super::listing::{Page, Parameters, moment, search};
-use crate::access::{BLOCK_RULES, Block};
-use crate::admin::extract::{BodyOf, PathOf, QueryOf};
-use crate::admin::registry::{access::store_block, write_all};
-use crate::admin::{audit::Detail, problem::Problem, state::AdminState};
-use crate::common::{glob::has_wildcard, registry::parsed};
-use crate::integrations::system::emqx::date;
+use crate::audit::Detail;
+use crate::extract::{BodyOf, PathOf, QueryOf};
+use crate::problem::Problem;
+use crate::registry::access::store_block;
+use crate::registry::write_all;
+use crate::state::AdminState;
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -10,19 +10,21 @@ use axum::{
 };
 use futures_util::{StreamExt as _, stream};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use rollcall_cluster::roster::{Roster, Session, SessionFilter};
+use rollcall_core::system_topics::census::home_of_offline;
+use rollcall_core::system_topics::emqx::{address, date, protocol_name};
 use rollcall_proto::schema::roster::SubscriptionOptions;
 use rollcall_proto::topic::{self, Filter};
+use rollcall_state::roster::{Roster, Session, SessionFilter};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::errors::{body_of, failure};
 use super::listing::{Page, Parameters, moment, search};
-use crate::admin::cluster::nodes::name_of;
-use crate::admin::extract::{PathOf, QueryOf};
-use crate::admin::{problem::Problem, sessions::connection::connection, state::AdminState};
-use crate::integrations::system::census::home_of_offline;
-use crate::integrations::system::emqx::{address, date, protocol_name};
+use crate::cluster::nodes::name_of;
+use crate::extract::{PathOf, QueryOf};
+use crate::problem::Problem;
+use crate::sessions::connection::connection;
+use crate::state::AdminState;
 
 /// Only a client's own node knows its traffic. It is asked for so many clients of a page, so many at a time, for so long.
 const MOST_ASKED: usize = 1_000;

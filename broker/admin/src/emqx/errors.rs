@@ -10,7 +10,8 @@ use axum::{
 };
 use serde_json::{Value, json};
 
-use crate::admin::{auth::role::is_emqx, problem};
+use crate::auth::role::is_emqx;
+use crate::problem;
 
 /// Bytes of an answer that is translated.
 const LARGEST: usize = 1 << 20;

@@ -3,12 +3,13 @@
 use std::str::FromStr;
 
 use chrono::DateTime;
-use rollcall_cluster::roster::Roster;
+use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
-use crate::admin::{problem::Problem, state::AdminState};
+use crate::problem::Problem;
+use crate::state::AdminState;
 
 /// Items on a page.
 const DEFAULT: usize = 100;

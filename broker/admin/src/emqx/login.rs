@@ -6,12 +6,15 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
+use rollcall_config::version;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::errors::failure;
-use crate::admin::{audit::Detail, auth::role::Role, extract::BodyOf, state::AdminState};
-use crate::common::version::version;
+use crate::audit::Detail;
+use crate::auth::role::Role;
+use crate::extract::BodyOf;
+use crate::state::AdminState;
 
 #[derive(Deserialize)]
 pub struct Login {

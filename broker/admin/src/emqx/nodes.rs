@@ -1,13 +1,14 @@
 //! The nodes and their statistics.
 
 use axum::{Json, extract::State};
+use rollcall_core::system_topics::census::{Census, Member};
+use rollcall_core::system_topics::emqx;
 use serde_json::{Value, json};
 
 use super::listing::Parameters;
-use crate::admin::extract::{PathOf, QueryOf};
-use crate::admin::{problem::Problem, state::AdminState};
-use crate::integrations::system::census::{Census, Member};
-use crate::integrations::system::emqx;
+use crate::extract::{PathOf, QueryOf};
+use crate::problem::Problem;
+use crate::state::AdminState;
 
 fn view(member: &Member) -> Value {
     let mut node = json!({

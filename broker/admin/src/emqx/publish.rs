@@ -12,8 +12,11 @@ use rollcall_proto::reason::ReasonCode;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::admin::publish::{Publication, deliver};
-use crate::admin::{extract::BodyOf, message::Encoding, problem::Problem, state::AdminState};
+use crate::extract::BodyOf;
+use crate::message::Encoding;
+use crate::problem::Problem;
+use crate::publish::{Publication, deliver};
+use crate::state::AdminState;
 
 /// Messages in one request.
 const MOST: usize = 10_000;
@@ -54,7 +57,7 @@ impl Given {
 async fn publish(state: &AdminState, message: Arc<Message>) -> (StatusCode, Value) {
     let publishing = async {
         state.cluster()?.readiness().map_err(|why| Problem::not_ready(why.to_string()))?;
-        deliver(state.platform()?.router.clone(), None, message).await
+        deliver(state.router()?.clone(), None, message).await
     };
     let reason = |code: ReasonCode, message: &str| json!({ "reason_code": code.byte(), "message": message });
     match publishing.await {

@@ -6,18 +6,18 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
+use rollcall_access::{Account, USERS};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::errors::failure;
 use super::listing::{Page, Parameters, search};
-use crate::access::{Account, USERS};
-use crate::admin::extract::{BodyOf, PathOf, QueryOf};
-use crate::admin::registry::{
-    self,
-    access::{hashed, store_user},
-};
-use crate::admin::{audit::Detail, problem::Problem, state::AdminState};
+use crate::audit::Detail;
+use crate::extract::{BodyOf, PathOf, QueryOf};
+use crate::problem::Problem;
+use crate::registry;
+use crate::registry::access::{hashed, store_user};
+use crate::state::AdminState;
 
 const AUTHENTICATOR: &str = "password_based:built_in_database";
 

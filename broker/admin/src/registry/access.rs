@@ -2,22 +2,22 @@
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
-use rollcall_cluster::roster::level::MIGRATION;
+use rollcall_access::registry::parsed;
+use rollcall_access::space::{ClientGroup, PermissionBinding, TopicSpace};
+use rollcall_access::{
+    Account, BLOCK_RULES, Block, CLIENT_GROUPS, LONGEST_NAME, PERMISSION_BINDINGS, POLICIES, Policy, TOPIC_SPACES,
+    USERS, hash,
+};
+use rollcall_state::roster::level::MIGRATION;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::task::spawn_blocking;
 use utoipa::ToSchema;
 
 use super::{check_name, decode, encode, list, remove, show, write};
-use crate::access::space::{ClientGroup, PermissionBinding, TopicSpace};
-use crate::access::{
-    Account, BLOCK_RULES, Block, CLIENT_GROUPS, LONGEST_NAME, PERMISSION_BINDINGS, POLICIES, Policy, TOPIC_SPACES,
-    USERS, hash,
-};
-use crate::admin::extract::{BodyOf, PathOf, QueryOf};
-use crate::admin::paging::{List, ListQuery};
-use crate::admin::problem::Problem;
-use crate::admin::state::AdminState;
-use crate::common::registry::parsed;
+use crate::extract::{BodyOf, PathOf, QueryOf};
+use crate::paging::{List, ListQuery};
+use crate::problem::Problem;
+use crate::state::AdminState;
 
 /// A user.
 #[derive(Debug, Serialize, ToSchema)]

@@ -2,20 +2,19 @@
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
-use rollcall_cluster::{Refused, wall_ms};
+use rollcall_access::certificate::{Authority, Status};
+use rollcall_access::{CA_CERTIFICATES, certificate};
+use rollcall_cluster::Refused;
 use rollcall_proto::schema::roster::{Expected, Register};
+use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{decode, encode, find, list, remove, show};
-use crate::access::{
-    CA_CERTIFICATES,
-    certificate::{self, Authority, Status},
-};
-use crate::admin::extract::{BodyOf, PathOf, QueryOf};
-use crate::admin::paging::{List, ListQuery};
-use crate::admin::problem::Problem;
-use crate::admin::state::AdminState;
+use crate::extract::{BodyOf, PathOf, QueryOf};
+use crate::paging::{List, ListQuery};
+use crate::problem::Problem;
+use crate::state::AdminState;
 
 /// The registry section of the registration code, its only entry.
 const REGISTRATION: &str = "ca-registration";

@@ -3,15 +3,15 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use axum::{Json, extract::State};
+use rollcall_access::{Action, Decision, Wish};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::topic;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::access::{Action, Decision, Wish};
-use crate::admin::extract::QueryOf;
-use crate::admin::problem::Problem;
-use crate::admin::state::AdminState;
+use crate::extract::QueryOf;
+use crate::problem::Problem;
+use crate::state::AdminState;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

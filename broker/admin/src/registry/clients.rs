@@ -3,21 +3,20 @@
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use rollcall_cluster::roster::{Session, SessionFilter};
-use rollcall_cluster::{Cluster, wall_ms};
+use rollcall_access::CLIENTS;
+use rollcall_access::client::{Client, Entry, key_of};
+use rollcall_cluster::Cluster;
 use rollcall_proto::schema::roster::{ClientChange, Expected, Register};
+use rollcall_state::roster::{Session, SessionFilter};
+use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{check_name, decode, encode, find, list, show};
-use crate::access::{
-    CLIENTS,
-    client::{Client, Entry, key_of},
-};
-use crate::admin::extract::{BodyOf, PathOf, QueryOf};
-use crate::admin::paging::{List, ListQuery};
-use crate::admin::problem::Problem;
-use crate::admin::state::AdminState;
+use crate::extract::{BodyOf, PathOf, QueryOf};
+use crate::paging::{List, ListQuery};
+use crate::problem::Problem;
+use crate::state::AdminState;
 
 /// Characters of a name.
 const LONGEST: usize = 128;

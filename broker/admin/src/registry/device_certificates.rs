@@ -2,20 +2,17 @@
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
+use rollcall_access::certificate::{Authority, Device, Source, Status};
+use rollcall_access::{CA_CERTIFICATES, DEVICE_CERTIFICATES, Shown, certificate, registration};
 use rollcall_proto::schema::roster::{Certificate, CertificateStep, Expected, Register};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{decode, encode, find, list, show};
-use crate::access::{
-    CA_CERTIFICATES, DEVICE_CERTIFICATES, Shown,
-    certificate::{self, Authority, Device, Source, Status},
-    registration,
-};
-use crate::admin::extract::{BodyOf, PathOf, QueryOf};
-use crate::admin::paging::{List, ListQuery};
-use crate::admin::problem::Problem;
-use crate::admin::state::AdminState;
+use crate::extract::{BodyOf, PathOf, QueryOf};
+use crate::paging::{List, ListQuery};
+use crate::problem::Problem;
+use crate::state::AdminState;
 
 /// A device certificate to register.
 // The name in the released OpenAPI document, which client code is generated from.

@@ -2,21 +2,21 @@
 
 use axum::{Json, extract::State};
 use bytes::Bytes;
+use rollcall_access::client::{Client, Entry, key_of};
+use rollcall_access::space::{ClientGroup, PermissionBinding, TopicSpace};
+use rollcall_access::{
+    BLOCK_RULES, Block, CLIENT_GROUPS, CLIENTS, Change, Disconnects, PERMISSION_BINDINGS, POLICIES, Policy,
+    TOPIC_SPACES, USERS,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use utoipa::{IntoParams, ToSchema};
 
 use super::encode;
-use crate::access::client::{Client, Entry, key_of};
-use crate::access::space::{ClientGroup, PermissionBinding, TopicSpace};
-use crate::access::{
-    BLOCK_RULES, Block, CLIENT_GROUPS, CLIENTS, Change, Disconnects, PERMISSION_BINDINGS, POLICIES, Policy,
-    TOPIC_SPACES, USERS,
-};
-use crate::admin::extract::QueryOf;
-use crate::admin::problem::Problem;
-use crate::admin::state::AdminState;
+use crate::extract::QueryOf;
+use crate::problem::Problem;
+use crate::state::AdminState;
 
 /// The part of the registry that changes.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]

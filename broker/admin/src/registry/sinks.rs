@@ -8,27 +8,25 @@ use axum::{
     http::{HeaderMap, StatusCode},
 };
 use bytes::Bytes;
-use rollcall_cluster::roster::Roster;
+use rollcall_config::is_name;
+use rollcall_core::events::Shape;
+use rollcall_sinks::definition::Sink;
+use rollcall_sinks::journal::{Content, DEPTHS, LETTERS, POSITIONS, letter_name};
+use rollcall_sinks::messages::session_of;
+use rollcall_sinks::permission::{PERMISSIONS, Permission};
+use rollcall_sinks::progress::Progress;
+use rollcall_sinks::seal::Seal;
+use rollcall_sinks::{EnterError, Entry, SINKS, journal};
+use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{decode, encode, find, list, missing, write, write_all};
-use crate::admin::extract::{BodyOf, PathOf, QueryOf};
-use crate::admin::paging::{self, List, ListQuery, PageQuery};
-use crate::admin::problem::Problem;
-use crate::admin::state::AdminState;
-use crate::integrations::events::Shape;
-use crate::integrations::sink::{
-    EnterError, Entry, SINKS,
-    definition::Sink,
-    is_name,
-    journal::{self, Content, DEPTHS, LETTERS, POSITIONS, letter_name},
-    messages::session_of,
-    permission::{PERMISSIONS, Permission},
-    progress::Progress,
-    seal::Seal,
-};
+use crate::extract::{BodyOf, PathOf, QueryOf};
+use crate::paging::{self, List, ListQuery, PageQuery};
+use crate::problem::Problem;
+use crate::state::AdminState;
 
 /// A sink, and how far it is. Secrets are shown as `…`; if you send `…` back, the secret stays the same.
 #[derive(Debug, Serialize, ToSchema)]

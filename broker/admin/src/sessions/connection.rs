@@ -6,12 +6,16 @@ use axum::{
     http::Uri,
     response::{IntoResponse as _, Response},
 };
+use rollcall_access::Shown;
+use rollcall_telemetry::traffic::Counted;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::access::Shown;
-use crate::admin::{cluster::nodes::name_of, extract::PathOf, problem::Problem, relay, state::AdminState};
-use crate::telemetry::traffic::Counted;
+use crate::cluster::nodes::name_of;
+use crate::extract::PathOf;
+use crate::problem::Problem;
+use crate::relay;
+use crate::state::AdminState;
 
 /// The connection of a client.
 #[derive(Debug, Serialize, ToSchema)]
@@ -89,7 +93,7 @@ pub async fn connection(
     if owner.node != cluster.me() {
         return relay::to(&state, owner.node, uri.path()).await;
     }
-    let mailbox = state.platform()?.router.mailbox_of(&client_id).ok_or_else(away)?;
+    let mailbox = state.router()?.mailbox_of(&client_id).ok_or_else(away)?;
     let connection = ConnectionView {
         node: name_of(&cluster.roster(), owner.node),
         received: (&mailbox.traffic.received).into(),

@@ -13,16 +13,19 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use ring::digest::{SHA256, digest};
-use rollcall_cluster::roster::level::MIGRATION;
+use rollcall_access::{Account, BLOCK_RULES, Block, LONGEST_NAME, POLICIES, Policy, USERS};
 use rollcall_cluster::{Cluster, Refused};
+use rollcall_state::roster::level::MIGRATION;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use crate::access::{Account, BLOCK_RULES, Block, LONGEST_NAME, POLICIES, Policy, USERS};
-use crate::admin::registry::{check_name, encode, write};
-use crate::admin::{extract::BodyOf, paging, problem::Problem, state::AdminState};
+use crate::extract::BodyOf;
+use crate::paging;
+use crate::problem::Problem;
+use crate::registry::{check_name, encode, write};
+use crate::state::AdminState;
 use session::ImportedSession;
 use stored::{ImportedMessage, Outcome};
 
@@ -138,7 +141,7 @@ impl ImportedItem {
         let (section, name, value) = match self {
             Self::Retained(message) => return Ok(stored::retain(cluster, message.read(state.max_message)?).boxed()),
             Self::Session(session) => {
-                return Ok(session.read(&cluster)?.store(cluster, state.platform()?.router.clone()).boxed());
+                return Ok(session.read(&cluster)?.store(cluster, state.router()?.clone()).boxed());
             }
             Self::User { name, password_hash, superuser } => {
                 let mut account = Account::with_hash(&password_hash).map_err(Problem::invalid)?;

@@ -2,17 +2,15 @@
 
 use axum::{Json, extract::State};
 use futures_util::future::try_join_all;
+use rollcall_access::{BLOCK_RULES, Block};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::access::{BLOCK_RULES, Block};
-use crate::admin::{
-    extract::BodyOf,
-    paging,
-    problem::Problem,
-    registry::{check_name, encode, write_all},
-    state::AdminState,
-};
+use crate::extract::BodyOf;
+use crate::paging;
+use crate::problem::Problem;
+use crate::registry::{check_name, encode, write_all};
+use crate::state::AdminState;
 
 /// Characters of the name of a block rule.
 const LONGEST_NAME: usize = 256;

@@ -12,6 +12,7 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt as _, select_all};
+use rollcall_core::router::recordings::{MOST_RECORDINGS, Reader};
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::NodeState;
 use serde::{Deserialize, Serialize};
@@ -19,14 +20,11 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::admin::{
-    events::{EVENT_STREAM, KEEP_ALIVE, STILL_HERE, streamed},
-    extract::{PathOf, QueryOf},
-    problem::Problem,
-    relay,
-    state::AdminState,
-};
-use crate::router::recordings::{MOST_RECORDINGS, Reader};
+use crate::events::{EVENT_STREAM, KEEP_ALIVE, STILL_HERE, streamed};
+use crate::extract::{PathOf, QueryOf};
+use crate::problem::Problem;
+use crate::relay;
+use crate::state::AdminState;
 
 /// Seconds.
 const DEFAULT: u64 = 300;
@@ -89,7 +87,7 @@ pub async fn packets(
     if !(1..=LONGEST).contains(&seconds) {
         return Err(Problem::bad_request(format!("seconds={seconds}: it must be from 1 to {LONGEST}")));
     }
-    let router = &state.platform()?.router;
+    let router = state.router()?;
     let reader = router.recordings.begin(&client_id).ok_or_else(|| Problem::too_many_recordings(MOST_RECORDINGS))?;
     // One that connects from now on finds the recording by itself.
     if let Some(mailbox) = router.mailbox_of(&client_id) {

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use rollcall_cluster::Cluster;
-use rollcall_cluster::roster::{SessionFilter, SessionOrder};
+use rollcall_state::roster::{SessionFilter, SessionOrder};
 
 use super::SessionView;
-use crate::admin::paging::cursor;
+use crate::paging::cursor;
 
 /// How long one request may search for matching sessions, if they are not sorted.
 const SEARCH_TIME: Duration = Duration::from_millis(100);

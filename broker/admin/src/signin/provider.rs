@@ -11,16 +11,16 @@ use jsonwebtoken::{Validation, decode, decode_header};
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::{digest, hmac};
-use rollcall_cluster::text;
+use rollcall_access::keys::{HMAC, Key, KeySet};
+use rollcall_config as config;
+use rollcall_outbound::web::{self, WebError};
+use rollcall_util::text;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 use ureq::Agent;
 
-use crate::admin::auth::role::Role;
-use crate::common::keys::{HMAC, Key, KeySet};
-use crate::common::web::{self, WebError};
-use crate::config;
+use crate::auth::role::Role;
 
 /// How long each request to the provider may take.
 const PATIENCE: Duration = Duration::from_secs(10);

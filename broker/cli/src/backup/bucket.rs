@@ -5,12 +5,11 @@ use std::io::{self, Read, Write};
 use std::thread::sleep;
 use std::time::Duration;
 
+use rollcall_outbound::web;
 use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
 use rusty_s3::{Credentials, S3Action, UrlStyle};
 use ureq::http::{Request, Response, header::ETAG};
 use ureq::{Agent, Body};
-
-use crate::common::web;
 
 /// Bytes that are uploaded at once, and held in memory until then. Object storage takes 10,000 such parts for one object.
 const PART: usize = 16 << 20;

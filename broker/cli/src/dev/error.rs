@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use crate::config::Problems;
+use rollcall_config::Problems;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -7,9 +7,9 @@ use std::{
 };
 
 use clap::Args;
+use rollcall_config::{Effective, Sources, key_of};
 
 use super::error::Error;
-use crate::config::{Effective, Sources, key_of};
 
 #[derive(Debug, Args)]
 pub struct Options {

@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use rollcall_cluster::text;
+use rollcall_outbound::web;
+use rollcall_util::text;
 use serde_json::Value;
 use ureq::Agent;
 use ureq::http::Request;
 
 use super::error::Error;
-use crate::common::web;
 
 /// For one request.
 const ANSWER: Duration = Duration::from_secs(10);

@@ -3,9 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use rollcall_cluster::pem::PemError;
-
-use crate::cli::{certs, ctl};
+use rollcall_certs as certs;
+use rollcall_ctl as ctl;
+use rollcall_util::pem::PemError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

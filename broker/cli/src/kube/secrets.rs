@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
+use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rand::distr::{Alphanumeric, SampleString as _};
-use rollcall_cluster::pem::Contents;
+use rollcall_certs::{self as certs, Authority, Certificate, Subject, Use, key_of};
+use rollcall_util::pem::Contents;
 use serde_json::{Value, json};
-use time::OffsetDateTime;
 
 use super::api::{Api, SECRETS};
 use super::error::Error;
-use crate::cli::certs::{self, Authority, Certificate, Subject, Use, key_of};
 
 /// How long a certificate is valid: as long as its authority, because it is only replaced when the release changes.
 const LASTS: Duration = Duration::from_secs(3_650 * DAY);
@@ -71,7 +71,7 @@ impl Certified {
     /// For the same hosts, and valid for a while, or for as long as a new one would be.
     fn is_good(&self, known: &Certificate, authority: &Authority) -> bool {
         let hosts = |hosts: &[String]| hosts.iter().cloned().collect::<BTreeSet<_>>();
-        let end = (OffsetDateTime::now_utc() + SOON).min(authority.end(LASTS));
+        let end = (SystemTime::now() + SOON).min(authority.end(LASTS));
         hosts(&known.subject.hosts) == hosts(&self.hosts) && known.ends >= end
     }
 

@@ -1,26 +1,61 @@
 //! Products: kinds of devices that authenticate like those of Alibaba Cloud's IoT platform. The files below are about their
 //! devices and firmware.
 
-pub(super) mod campaigns;
-pub(super) mod devices;
-pub(super) mod firmware;
-pub(super) mod rrpc;
+mod campaigns;
+mod devices;
+mod firmware;
+mod rrpc;
 
+use std::sync::{Arc, OnceLock};
+
+use axum::Extension;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use bytes::Bytes;
+use rollcall_access::registry::below;
+use rollcall_admin::extract::{BodyOf, PathOf, QueryOf};
+use rollcall_admin::paging::{List, ListQuery};
+use rollcall_admin::registry::{decode, encode, find, list, write};
+use rollcall_admin::{AdminState, ApiRoutes, Problem};
 use serde::Serialize;
 use utoipa::ToSchema;
+use utoipa_axum::routes;
 
-use super::extract::{BodyOf, PathOf, QueryOf};
-use super::paging::{List, ListQuery};
-use super::problem::Problem;
-use super::registry::{decode, encode, find, list, write};
-use super::state::AdminState;
-use crate::access::device::{Product, Registration, is_product_key};
-use crate::access::{DEVICES, PRODUCTS};
-use crate::common::registry::below;
+use crate::device::{DEVICES, PRODUCTS, Product, Registration, is_product_key};
+use crate::platform::Platform;
+
+/// The node's [`Platform`], once it has started. The admin API is served before that.
+#[derive(Clone, Default)]
+pub struct PlatformSlot(Arc<OnceLock<Arc<Platform>>>);
+
+impl PlatformSlot {
+    pub fn set(&self, platform: Arc<Platform>) {
+        self.0.get_or_init(|| platform);
+    }
+
+    fn get(&self) -> Result<&Arc<Platform>, Problem> {
+        self.0.get().ok_or_else(Problem::starting)
+    }
+}
+
+/// All routes about products, their devices and firmware.
+pub fn routes(platform: PlatformSlot) -> ApiRoutes {
+    ApiRoutes::new()
+        .routes(routes!(products))
+        .routes(routes!(product, set_product, remove_product))
+        .routes(routes!(devices::devices))
+        .routes(routes!(devices::import))
+        .routes(routes!(devices::device, devices::set_device, devices::remove_device))
+        .routes(routes!(firmware::all_firmware))
+        .routes(routes!(firmware::firmware, firmware::upload, firmware::remove_firmware))
+        .routes(routes!(campaigns::campaigns))
+        .routes(routes!(campaigns::campaign, campaigns::set_campaign, campaigns::remove_campaign))
+        .routes(routes!(campaigns::upgrades))
+        .routes(routes!(campaigns::change_campaign))
+        .routes(routes!(rrpc::call))
+        .layer(Extension(platform))
+}
 
 /// Characters of a secret.
 const LONGEST_SECRET: usize = 128;

@@ -1,27 +1,30 @@
 //! Devices of products, as Alibaba Cloud's IoT platform has them: what the registry holds about each, and how it signs.
 //!
+//! - `registry`: looks them up; `connected`: one that is online
 //! - `login`: a CONNECT, by the device's secret, by a certificate or by a `ticket`
 //! - `ticket`: what `POST /auth/devicename` gives to a device
 //! - `behind`: the devices that a gateway speaks for
 //! - `registration`: how a device that only has the secret of its product gets its own
 
 pub mod behind;
+mod connected;
 mod login;
 pub mod registration;
+mod registry;
 pub mod ticket;
 
 use std::fmt;
 
+pub use connected::ConnectedDevice;
 use hmac::{Hmac, KeyInit, Mac};
 use md5::Md5;
+pub use registry::{DEVICES, DeviceIndex, Devices, PRODUCTS};
+use rollcall_access::Refusal;
+use rollcall_access::client::ClientState;
 use serde::{Deserialize, Serialize};
 use sha1::Sha1;
 use sha2::Sha256;
 use utoipa::ToSchema;
-
-use super::Refusal;
-use super::client::ClientState;
-pub(super) use login::what_devices_may;
 
 /// The name of a device and the key of its product; together they are unique.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -23,13 +23,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rollcall_cluster::Cluster;
-use rollcall_cluster::roster::Roster;
+use rollcall_config::{self as config, Config, DeviceHttp};
+use rollcall_core::listener::socket::reachable;
+use rollcall_core::router::Router;
+use rollcall_state::roster::Roster;
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
-use crate::config::{self, Config, DeviceHttp};
-use crate::listener::socket::reachable;
-use crate::router::Router;
 use reports::Reports;
 
 pub struct Platform {

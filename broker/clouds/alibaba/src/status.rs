@@ -5,12 +5,13 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use chrono::{DateTime, Local, Utc};
+use rollcall_core::plugin::StatusFormat;
 use rollcall_proto::schema::roster::{Event, Reason, event};
 use rollcall_proto::topic::EVENTS;
 use serde::Serialize;
 
-use crate::access::device::DeviceId;
-use crate::access::ticket::iot_id;
+use crate::device::DeviceId;
+use crate::device::ticket::iot_id;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -53,14 +54,22 @@ fn code_of(reason: Reason) -> u16 {
     }
 }
 
-/// `None` if the event is not about a device.
-pub fn topic(event: &Event) -> Option<String> {
-    let [_, status] = EVENTS;
-    of_device(event).map(|(device, ..)| format!("{status}/{device}"))
+/// The status message for each connect and disconnect of a device.
+pub struct DeviceStatus;
+
+impl StatusFormat for DeviceStatus {
+    fn topic(&self, event: &Event) -> Option<String> {
+        let [_, status] = EVENTS;
+        of_device(event).map(|(device, ..)| format!("{status}/{device}"))
+    }
+
+    fn payload(&self, event: &Event) -> Bytes {
+        render(event)
+    }
 }
 
 /// Empty if the event is not about a device.
-pub fn render(event: &Event) -> Bytes {
+fn render(event: &Event) -> Bytes {
     let Some((device, is_online, heard_at)) = of_device(event) else { return Bytes::new() };
     let peer = event.peername.parse::<SocketAddr>();
     let reason = match &event.body {
@@ -119,7 +128,7 @@ mod tests {
         let (heard_at, reason) = (Some(1_535_700_748_195), Reason::Takeovered.into());
         let gone = Disconnected { device: true, heard_at, reason, ..Disconnected::default() };
         let gone = event(event::Body::Disconnected(gone));
-        assert_eq!(topic(&gone).as_deref(), Some("/as/mqtt/status/a1B2/dev01"));
+        assert_eq!(DeviceStatus.topic(&gone).as_deref(), Some("/as/mqtt/status/a1B2/dev01"));
         let told: Value = serde_json::from_slice(&render(&gone)).expect("JSON");
         assert_eq!(
             (&told["status"], &told["utcTime"], &told["utcLastTime"], &told["clientIp"]),
@@ -141,6 +150,6 @@ mod tests {
 
     #[test]
     fn who_is_no_device_has_no_status_whatever_it_is_called() {
-        assert_eq!(topic(&event(event::Body::Connected(Connected::default()))), None);
+        assert_eq!(DeviceStatus.topic(&event(event::Body::Connected(Connected::default()))), None);
     }
 }

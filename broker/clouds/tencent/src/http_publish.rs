@@ -18,23 +18,23 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use bytestring::ByteString;
 use parking_lot::Mutex;
-use rollcall_cluster::{Guest, Unavailable, boottime};
+use rollcall_access::Shown;
+use rollcall_access::quota::Quota;
+use rollcall_cluster::Unavailable;
+use rollcall_core::connection::{AdmissionError, ListenerContext, NewConnection, SessionlessClient};
+use rollcall_core::listener::handshake::Established;
+use rollcall_core::listener::transport::Layers;
+use rollcall_http::server::{Conversation, converse};
 use rollcall_proto::message::Message;
-use rollcall_proto::packet::{Connect, Packet, Publish, QoS, Version};
+use rollcall_proto::packet::{Connect, Publish, QoS, Version};
 use rollcall_proto::properties::{ConnectProperties, PublishProperties, UserProperties};
 use rollcall_proto::reason::DisconnectReason;
-use rollcall_proto::session::{Action, Session, SessionConfig};
+use rollcall_proto::session::SessionConfig;
 use rollcall_proto::topic;
+use rollcall_util::clock::boottime;
 use tokio::time::{sleep, timeout};
 
-use super::ListenerContext;
-use super::authorization::Authorization;
-use crate::access::quota::Quota;
-use crate::access::{Refusal, Shown, Wish};
-use crate::listener::handshake::Established;
-use crate::listener::transport::Layers;
-use crate::listener::web_server::{Conversation, converse};
-use crate::router::addressee;
+use crate::p2p_recipient;
 
 /// How long the cluster may take. HTTP clients usually wait longer for an answer.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -62,7 +62,8 @@ fn refused(status: StatusCode) -> Refused {
 }
 
 /// Serves the client until it closes its connection.
-pub async fn serve(shared: Arc<ListenerContext>, number: u64, established: Established<Box<dyn Layers>>, guest: Guest) {
+pub async fn serve(connection: NewConnection<Box<dyn Layers>>) {
+    let NewConnection { shared, number, established, guest } = connection;
     let Established { transport, peername, accepted_at, certificate, .. } = established;
     let quota = Mutex::new(Quota::new(&shared.client_rates, accepted_at));
     let largest = DefaultBodyLimit::max(shared.session.max_packet as usize);
@@ -100,20 +101,15 @@ impl Publisher {
         payload: Bytes,
     ) -> Result<(), Refused> {
         let connect = self.connect(fields, headers)?;
-        let (session, mut authorization) = self.admit(connect).await?;
-        let mut message = fields.message(topic, payload, session.client_id().clone(), &self.shared.session)?;
-        let wish = Wish::to_publish(&message);
-        let unanswered = |_| refused(StatusCode::SERVICE_UNAVAILABLE);
-        if topic::is_closed(&message.topic)
-            || !authorization.may_publish(&message)
-            || !authorization.verdict(wish).settle(wish).await.map_err(unanswered)?
-        {
+        let mut client = self.admit(connect).await?;
+        let mut message = fields.message(topic, payload, client.client_id().clone(), &self.shared.session)?;
+        if !client.may_publish(&message).await.map_err(|_| refused(StatusCode::SERVICE_UNAVAILABLE))? {
             self.shared.meters.dropped.forbidden.increment(1);
             return Err(refused(StatusCode::FORBIDDEN));
         }
         let own = self.quota.lock().as_mut().map_or(0, |quota| quota.publish(&message, boottime()));
         sleep(Duration::from_millis(own.max(self.shared.quotas.publish(&message, boottime())))).await;
-        let client_id = addressee(&message.topic).map(str::to_owned);
+        let client_id = p2p_recipient(&message.topic).map(str::to_owned);
         message.retain &= client_id.is_none();
         let router = self.shared.router.clone();
         let publishing = async move {
@@ -159,38 +155,27 @@ impl Publisher {
     }
 
     /// Finds out who the client is, and what it may do.
-    async fn admit(&self, connect: Connect) -> Result<(Session, Authorization), Refused> {
-        let (shared, source) = (&*self.shared, self.peername.ip());
-        let unready = |why: String| (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
-        shared.cluster.readiness().map_err(|why| unready(why.to_string()))?;
-        if !shared.quotas.admit(boottime()) {
-            return Err(refused(StatusCode::TOO_MANY_REQUESTS));
-        }
-        let mut session = Session::new(shared.session.clone(), boottime());
-        session.handle_packet(Packet::Connect(Box::new(connect)), boottime());
-        let mut actions = std::iter::from_fn(|| session.poll_action());
-        let claim = actions.find_map(|action| if let Action::Claim(request) = action { Some(request) } else { None });
-        let mut request = claim.ok_or_else(|| invalid("client_id", "the listener does not accept it"))?;
-        // As for an MQTT client: without a route lease, this node may not know a user that was just added.
-        let lease = timeout(shared.cluster.config().claim_timeout, shared.cluster.leases().route()).await;
-        lease.map_err(|_| unready("the node is out of touch with the others".into()))?;
-        let mut authorization = Authorization::new(self.certificate.clone(), None);
-        let proof = shared.access.authenticate(&request, self.certificate.as_deref(), None, source).await;
-        let admitted = proof
-            .and_then(|proof| authorization.admit(proof, &mut request, &mut session, &shared.access, source))
-            .and_then(|()| if authorization.is_expired() { Err(Refusal::Expired) } else { Ok(()) });
-        admitted.map_err(|refusal| {
-            tracing::debug!(peername = %self.peername, %refusal, "a publish over HTTP was refused");
-            refused(match refusal.reason() {
-                DisconnectReason::NotAuthenticated | DisconnectReason::AuthenticationExpired => {
-                    StatusCode::UNAUTHORIZED
-                }
-                DisconnectReason::TooManyConnections => StatusCode::TOO_MANY_REQUESTS,
-                DisconnectReason::ServerInternalError => StatusCode::SERVICE_UNAVAILABLE,
-                _ => StatusCode::FORBIDDEN,
-            })
-        })?;
-        Ok((session, authorization))
+    async fn admit(&self, connect: Connect) -> Result<SessionlessClient, Refused> {
+        let admitted =
+            SessionlessClient::admit(&self.shared, connect, self.certificate.clone(), self.peername.ip()).await;
+        admitted.map_err(|error| match error {
+            AdmissionError::NotReady(_) | AdmissionError::NoLease => {
+                (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
+            }
+            AdmissionError::RateLimited => refused(StatusCode::TOO_MANY_REQUESTS),
+            AdmissionError::InvalidClientId => invalid("client_id", "the listener does not accept it"),
+            AdmissionError::Refused(refusal) => {
+                tracing::debug!(peername = %self.peername, %refusal, "a publish over HTTP was refused");
+                refused(match refusal.reason() {
+                    DisconnectReason::NotAuthenticated | DisconnectReason::AuthenticationExpired => {
+                        StatusCode::UNAUTHORIZED
+                    }
+                    DisconnectReason::TooManyConnections => StatusCode::TOO_MANY_REQUESTS,
+                    DisconnectReason::ServerInternalError => StatusCode::SERVICE_UNAVAILABLE,
+                    _ => StatusCode::FORBIDDEN,
+                })
+            }
+        })
     }
 }
 

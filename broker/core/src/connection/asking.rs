@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::future::maybe_done;
-use rollcall_cluster::boottime;
+use rollcall_access::{Refusal, Wish};
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
 use rollcall_proto::session::{Close, ConnectRequest, SubscribeRequest};
 use rollcall_proto::time::BootTime;
+use rollcall_util::clock::boottime;
 
 use super::Connection;
 use super::publishing::{Answered, Deferred, Publication};
 use super::requests::Response;
 use super::restricted::Verdict;
-use crate::access::{Refusal, Wish};
 
 impl Connection {
     /// Claims the session once it is known whether the client may have its will.
@@ -39,7 +39,7 @@ impl Connection {
             Verdict::Known(false) => self.forbid(&publication),
             Verdict::Ask(server) => {
                 let asking = async move {
-                    let answer = server.ask(Wish::to_publish(&publication.message)).await;
+                    let answer = server.authorize(Wish::to_publish(&publication.message)).await;
                     Answered::Publish(publication, answer)
                 };
                 self.defer(Deferred::Question(Box::pin(maybe_done(asking.boxed()))));
@@ -106,7 +106,7 @@ impl Connection {
             Verdict::Ask(server) => {
                 let message = message.clone();
                 self.requests
-                    .push(async move { Response::DeliveryJudged(server.ask(Wish::to_receive(&message)).await) });
+                    .push(async move { Response::DeliveryJudged(server.authorize(Wish::to_receive(&message)).await) });
                 None
             }
         }

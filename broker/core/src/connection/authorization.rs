@@ -5,20 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rollcall_cluster::{Cluster, boottime, wall_ms};
+use rollcall_access::client::Entry;
+use rollcall_access::registry::parsed;
+use rollcall_access::{
+    Access, Account, Attributes, Device, Exchange, NO_ATTRIBUTES, Proof, Refusal, Rights, Shown, Who, Wish,
+};
+use rollcall_cluster::Cluster;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{QoS, Will};
 use rollcall_proto::session::{ConnectRequest, Session};
 use rollcall_proto::time::BootTime;
+use rollcall_util::clock::{boottime, wall_ms};
 
 use super::restricted::{Granted, Held, Restricted, Verdict};
-use crate::access::client::Entry;
-use crate::access::device::ShownDevice;
-use crate::access::device::behind::Behind;
-use crate::access::{
-    Access, Account, Attributes, Directory, Exchange, NO_ATTRIBUTES, Proof, Refusal, Rights, Shown, Who, Wish,
-};
-use crate::common::registry::parsed;
 
 /// Takes little memory for an anonymous client that may do everything.
 pub(super) struct Authorization {
@@ -88,13 +87,8 @@ impl Authorization {
         self.client.is_some()
     }
 
-    pub(super) fn device(&self) -> Option<&ShownDevice> {
-        self.proof.as_ref()?.device.as_deref()
-    }
-
-    /// The devices for which this one speaks, as their gateway.
-    pub(super) fn behind(&mut self) -> &mut Behind {
-        self.proof.get_or_insert_default().behind.get_or_insert_default()
+    pub(super) fn device(&self) -> Option<&Arc<dyn Device>> {
+        self.proof.as_ref()?.device.as_ref()
     }
 
     /// A message that the client's authentication has for it: topic and payload.
@@ -153,13 +147,11 @@ impl Authorization {
         self.restricted.as_mut().map(|restricted| &mut restricted.held)
     }
 
-    /// Whether a gateway may publish the message for a device behind it. If so, the device.
-    pub(super) fn speaks_for(&self, message: &Message, directory: &Directory) -> Option<&ShownDevice> {
-        let (behind, restricted) = (self.proof.as_ref()?.behind.as_ref()?, self.restricted.as_ref()?);
-        let (device, own) = behind.as_own(&message.topic, &self.device()?.id)?;
-        let may = restricted.rights.may_publish(&own, message.qos, message.retain);
-        // Its entry may have changed, and nobody tells the gateway.
-        (may && directory.still_knows(device).is_ok()).then_some(device)
+    /// Whether the client is a gateway that may publish the message for a device behind it.
+    pub(super) fn may_publish_as_gateway(&self, message: &Message) -> bool {
+        let Some(restricted) = &self.restricted else { return false };
+        let own_topic = self.device().and_then(|device| device.delegated_topic(&message.topic));
+        own_topic.is_some_and(|topic| restricted.rights.may_publish(&topic, message.qos, message.retain))
     }
 
     pub(super) fn may_log_refusal(&mut self) -> bool {
@@ -173,7 +165,7 @@ impl Authorization {
     /// A gateway may subscribe for the devices behind it, too.
     fn do_rights_allow(&self, rights: &Rights, filter: &str, qos: QoS) -> bool {
         let for_other = || {
-            let (_, own) = self.proof.as_ref()?.behind.as_ref()?.as_own(filter, &self.device()?.id)?;
+            let own = self.device()?.delegated_filter(filter)?;
             Some(rights.may_subscribe(&own, qos))
         };
         rights.may_subscribe(filter, qos) || for_other().unwrap_or(false)
@@ -248,7 +240,7 @@ impl Authorization {
         cluster: &Cluster,
         source: IpAddr,
     ) -> Result<Vec<String>, Refusal> {
-        self.check_device(access)?;
+        self.check_device()?;
         self.look_up_client(session, access)?;
         let is_current = self.generation == access.directory.generation();
         if !is_current || self.certificate.is_some() {
@@ -271,7 +263,7 @@ impl Authorization {
         if self.has_another_account(session, access) && !self.follow_account(access) {
             return Err(Refusal::NotAuthenticated);
         }
-        self.check_device(access)?;
+        self.check_device()?;
         let was_registered = self.is_registered();
         self.look_up_client(session, access)?;
         if was_registered && !self.is_registered() {
@@ -317,8 +309,8 @@ impl Authorization {
     }
 
     /// A device's secret may have been changed, or the device disabled or removed.
-    fn check_device(&self, access: &Access) -> Result<(), Refusal> {
-        self.device().map_or(Ok(()), |device| access.directory.still_knows(device))
+    fn check_device(&self) -> Result<(), Refusal> {
+        self.device().map_or(Ok(()), |device| device.revalidate())
     }
 
     /// Finds the client's entry in the registry. The session has its username as it is written there.

@@ -3,9 +3,8 @@
 
 use bytestring::ByteString;
 use futures_util::FutureExt as _;
-use rollcall_cluster::message::to_body;
-use rollcall_cluster::routes::is_to_events;
-use rollcall_cluster::{Claimed, InboxReader, InboxState, NotReady, Unavailable, boottime};
+use rollcall_access::{Proof, Refusal, Step};
+use rollcall_cluster::{Claimed, InboxReader, InboxState, NotReady, Unavailable};
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet, PacketId, QoS, Will};
@@ -13,6 +12,9 @@ use rollcall_proto::reason::{DisconnectReason, ReasonCode};
 use rollcall_proto::schema::roster::{self as logged, Claim};
 use rollcall_proto::session::ConnectRequest;
 use rollcall_proto::time::BootTime;
+use rollcall_state::message::to_body;
+use rollcall_state::routes::is_to_events;
+use rollcall_util::clock::boottime;
 use tokio::time::{Instant, timeout};
 
 use super::authorization::EnhancedAuthentication;
@@ -20,8 +22,6 @@ use super::events::EventCursor;
 use super::inbox::InboxCursor;
 use super::requests::Response;
 use super::{Connection, ListenerContext};
-use crate::access::{Proof, Refusal, Step};
-use crate::integrations::sink::bridge::trail;
 
 impl Connection {
     /// A packet that may be recorded. The CONNECT tells whether it is.
@@ -55,9 +55,10 @@ impl Connection {
         if self.shared.access.is_secret(request.username.as_deref()) {
             self.session.set_username(None);
         }
-        if request.user.iter().any(|(name, _)| name == trail::CLUSTER) {
-            self.session
-                .greet_with(trail::CLUSTER.into(), trail::cluster_name(self.shared.cluster.roster().cluster_id()));
+        if let Some(detector) = &self.shared.loop_detector
+            && let Some((name, value)) = detector.connack_property(&request)
+        {
+            self.session.greet_with(name, value);
         }
         if let Some(begun) = request.authentication.take() {
             let enhanced = Box::new(EnhancedAuthentication { request: Some(request), exchange: None });
@@ -204,20 +205,28 @@ impl Connection {
         if let Some(events) = &mut self.events {
             filters.iter().for_each(|filter| events.unfollow(filter));
         }
-        let (cluster, client_id, epoch) = (cluster.clone(), self.session.client_id().clone(), self.epoch);
+        self.withdraw(filters);
+    }
+
+    /// Unsubscribes the session from filters that it may no longer have.
+    pub(super) fn withdraw(&mut self, filters: Vec<String>) {
+        let cluster = self.shared.cluster.clone();
+        let client_id = self.session.client_id().clone();
+        let epoch = self.epoch;
         self.requests.push(async move { Response::Withdrawn(cluster.unsubscribe(&client_id, epoch, filters).await) });
     }
 
-    /// A device has connected for the first time, or has asked for a secret or its own name, which it is sent.
+    /// Sends the message that the authenticator has for the client, and tells the dialect about a device.
     fn greet_device(&mut self) {
         if let Some((topic, payload)) = self.authorization.take_first_message() {
             // A device that stays may have an inbox, which numbers all messages above QoS 0.
             let qos = if self.authorization.device().is_some() { QoS::AtMostOnce } else { QoS::AtLeastOnce };
             self.tell(ByteString::from_static(topic), payload, qos);
         }
-        if let Some(device) = self.authorization.device().filter(|device| device.is_new) {
-            let (directory, id) = (self.shared.access.directory.clone(), device.id.clone());
-            tokio::spawn(async move { directory.activate(&id).await });
+        if let Some(device) = self.authorization.device()
+            && let Some(dialect) = &self.shared.dialect
+        {
+            dialect.on_device_connected(&**device);
         }
     }
 

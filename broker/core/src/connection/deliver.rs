@@ -2,19 +2,20 @@
 //! messages. And the record of what it has acknowledged.
 
 use futures_util::future::join_all;
-use rollcall_cluster::{RetainedMessages, Unavailable, boottime};
+use rollcall_access::Wish;
+use rollcall_cluster::{RetainedMessages, Unavailable};
 use rollcall_proto::message::{Delivery, Outgoing};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::session::{Close, Delivered, DropReason};
 use rollcall_proto::time::BootTime;
+use rollcall_util::clock::boottime;
 
 use super::Connection;
 use super::inbox::InboxCursor;
 use super::requests::Response;
 use super::restricted::Verdict;
 use super::retained::RetainedQuery;
-use crate::access::Wish;
 
 impl Connection {
     /// Takes everything out of the mailbox. Messages for a session whose CONNACK is still to come stay there.
@@ -136,13 +137,15 @@ impl Connection {
         let keeps_up = self.keeps_up();
         let Some(events) = self.events.as_mut().filter(|events| keeps_up && events.is_active()) else { return };
         let room = self.inbox.as_ref().map(|_| self.session.room());
-        let messages = match events.next_messages(self.shared.cluster.events(), self.shared.event_node, room) {
-            Ok(messages) => messages,
-            Err(error) => {
-                tracing::error!(%error, "the event log cannot be read");
-                return self.session.disconnect(DisconnectReason::ServerInternalError, None);
-            }
-        };
+        let status_format = self.shared.status_format.as_deref();
+        let messages =
+            match events.next_messages(self.shared.cluster.events(), self.shared.event_node, status_format, room) {
+                Ok(messages) => messages,
+                Err(error) => {
+                    tracing::error!(%error, "the event log cannot be read");
+                    return self.session.disconnect(DisconnectReason::ServerInternalError, None);
+                }
+            };
         let now = boottime();
         for (id, delivery) in messages {
             match id {

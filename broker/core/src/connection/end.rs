@@ -5,18 +5,19 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::Either;
-use rollcall_cluster::{Claimed, boottime, wall_ms};
+use rollcall_access::Refusal;
+use rollcall_cluster::Claimed;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::roster::{Reason, Release, TurnedAway};
 use rollcall_proto::session::{Close, CloseStage};
+use rollcall_util::clock::{boottime, wall_ms};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::requests::{PendingRequests, Response};
 use super::retained::OfflineSession;
 use super::{Connection, Woken};
-use crate::access::Refusal;
-use crate::integrations::sink::cloudevents::ADDRESS_BLOCKED;
+use crate::events::ADDRESS_BLOCKED;
 use crate::listener::transport::Transport;
 
 /// How long the client's input is still handled when others want the connection to end. The client may never fall silent,

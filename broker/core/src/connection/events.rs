@@ -1,5 +1,5 @@
 //! A connection's place in the event log: subscriptions to events are read from there, not routed. When a device
-//! connects or disconnects, there are two messages, one on `$events/…` and one on `/as/mqtt/status/…`.
+//! connects or disconnects, there are two messages, one on `$events/…` and one in the [`StatusFormat`].
 
 pub(super) mod system;
 
@@ -10,15 +10,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use bytestring::ByteString;
 use rollcall_cluster::feed::EventFeed;
-use rollcall_cluster::inbox::PACKET_IDS;
+use rollcall_config::EventNode;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_proto::topic;
+use rollcall_state::inbox::PACKET_IDS;
 use tokio::sync::watch;
 
-use crate::config::EventNode;
-use crate::integrations::{events, status};
+use crate::events;
+use crate::plugin::StatusFormat;
 use system::SystemCursor;
 
 /// The QoS of events, unless the subscription's own is lower. Each event has a `seq`, by which a subscriber knows one
@@ -160,6 +161,7 @@ impl EventCursor {
         &mut self,
         feed: &EventFeed,
         node: EventNode,
+        status_format: Option<&dyn StatusFormat>,
         room: Option<usize>,
     ) -> io::Result<Vec<EventMessage>> {
         let mut due = Vec::new();
@@ -181,9 +183,12 @@ impl EventCursor {
                     break;
                 }
             }
-            if follows_devices && let Some(topic) = status::topic(event) {
+            if follows_devices
+                && let Some(status) = status_format
+                && let Some(topic) = status.topic(event)
+            {
                 self.is_half_sent = true;
-                if !self.add_message(event.seq(), 1, topic.into(), || status::render(event), room, &mut due) {
+                if !self.add_message(event.seq(), 1, topic.into(), || status.payload(event), room, &mut due) {
                     break;
                 }
             }

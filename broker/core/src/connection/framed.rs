@@ -7,11 +7,11 @@ use bytes::{Buf as _, BytesMut};
 use rollcall_proto::codec::{self, DecodeError, Decoder, EncodeError, Oversized};
 use rollcall_proto::message::{Message, Outgoing};
 use rollcall_proto::packet::{Packet, Version};
+use rollcall_telemetry::traffic::{OwnTraffic, RECEIVED, SENT};
 
 use super::recorder::Recorder;
 use super::traffic::UncountedTraffic;
 use crate::listener::transport::{Ready, Transport, release};
-use crate::telemetry::traffic::{OwnTraffic, RECEIVED, SENT};
 
 /// Bytes of the first read. Most CONNECTs are shorter, and when all clients connect at once, each of them takes this
 /// much memory.

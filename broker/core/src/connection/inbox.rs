@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
 
-use rollcall_cluster::inbox::{PACKET_IDS, packet_id};
 use rollcall_cluster::{InboxMessage, InboxReader};
 use rollcall_proto::ids::{Epoch, GroupId};
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::schema::shard::Acknowledge;
+use rollcall_state::inbox::{PACKET_IDS, packet_id};
 
 /// Messages that are read in one turn.
 const PER_TURN: usize = 64;

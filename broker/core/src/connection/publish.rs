@@ -3,19 +3,20 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_cluster::{Turn, Unavailable, boottime};
+use rollcall_cluster::{Turn, Unavailable};
+use rollcall_config::WhenLow;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{PacketId, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::schema::shard::{Complete, command};
 use rollcall_proto::session::PublishToken;
+use rollcall_util::clock::boottime;
 
-use super::Connection;
 use super::publishing::{Charge, Commit, Deferred, Publication, Resume, code_for, code_for_error};
 use super::requests::Response;
-use crate::config::WhenLow;
-use crate::integrations::sink::bridge::trail::{Hop, Trail};
-use crate::router::{Hold, Receipt, Routed, addressee};
+use super::{ClientHandle, Connection};
+use crate::plugin::PublishAction;
+use crate::router::{Hold, Receipt, Routed};
 
 impl Connection {
     pub(super) fn publish(&mut self, publication: Publication) {
@@ -37,17 +38,18 @@ impl Connection {
 
     #[inline]
     pub(super) fn publish_allowed(&mut self, mut publication: Publication) {
-        if self.answer_device(&publication.message) || self.has_looped(&publication.message) {
-            return self.acknowledge(publication.token, ReasonCode::Success);
-        }
+        let commit = match self.run_publish_hooks(&publication.message) {
+            PublishAction::Route => None,
+            PublishAction::RouteAfter(done) => Some(Commit::Dialect(done)),
+            PublishAction::Consume => return self.acknowledge(publication.token, ReasonCode::Success),
+        };
         if publication.message.retain && self.addressee(&publication.message).is_some() {
             // Nobody else may find it later.
             Arc::make_mut(&mut publication.message).retain = false;
         }
-        let report = self.submit_report(&publication.message);
         if publication.message.retain {
             self.retain(publication);
-        } else if let Some(commit) = report {
+        } else if let Some(commit) = commit {
             self.defer(Deferred::Publish(publication, commit));
         } else if self.publishing.is_idle() {
             self.route(publication);
@@ -56,20 +58,25 @@ impl Connection {
         }
     }
 
-    /// Whether the client is a bridge that brings back a message from here.
-    fn has_looped(&self, message: &Message) -> bool {
-        let here = || Hop::of_cluster(self.shared.cluster.roster().cluster_id());
-        message.properties.is_some() && Trail::of(message).is_some_and(|trail| trail.rules_out(&here()))
+    #[inline]
+    fn run_publish_hooks(&mut self, message: &Arc<Message>) -> PublishAction {
+        if message.properties.is_some()
+            && let Some(detector) = &self.shared.loop_detector
+            && detector.has_looped(message)
+        {
+            return PublishAction::Consume;
+        }
+        let Some(dialect) = self.shared.dialect.clone() else { return PublishAction::Route };
+        dialect.on_publish(ClientHandle(self), message)
     }
 
     /// The only client that gets the message, if there is such a one.
     fn addressee<'a>(&self, message: &'a Message) -> Option<&'a str> {
-        if self.shared.has_p2p { addressee(&message.topic) } else { None }
+        self.shared.dialect.as_ref()?.direct_recipient(&message.topic)
     }
 
     fn may_publish(&mut self, message: &Message) -> bool {
-        self.authorization.may_publish(message)
-            || self.authorization.speaks_for(message, &self.shared.access.directory).is_some()
+        self.authorization.may_publish(message) || self.authorization.may_publish_as_gateway(message)
     }
 
     /// The client may not publish this. It is told so, or disconnected.

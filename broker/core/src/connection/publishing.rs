@@ -8,19 +8,20 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, MaybeDone, OptionFuture};
-use rollcall_cluster::{Cluster, Retained, Turn, Unavailable, boottime};
+use rollcall_access::quota::Quota;
+use rollcall_access::{Refusal, quota};
+use rollcall_cluster::{Cluster, Retained, Turn, Unavailable};
+use rollcall_config::Excess;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Packet, PacketId};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::session::{PublishToken, Session, SubscribeRequest};
+use rollcall_util::clock::boottime;
 use tokio::sync::oneshot;
 use tokio::time::{Sleep, sleep};
 
 use super::framed::EndOfStream;
 use super::lazy_queue::LazyQueue;
-use crate::access::Refusal;
-use crate::access::quota::{self, Quota};
-use crate::config::Excess;
 use crate::router::Routed;
 
 /// Packets that may be deferred before no more are read.
@@ -62,8 +63,8 @@ pub(super) enum Commit {
     /// published elsewhere since. Once it has a lease, it knows whether it still has the session.
     NotSubmitted,
     Submitted(Retained),
-    /// A device's report about its firmware. The channel closes when the platform has handled it.
-    Report(oneshot::Receiver<()>),
+    /// The listener's dialect is still handling the message. The channel closes when it is done.
+    Dialect(oneshot::Receiver<()>),
 }
 
 /// What a publish costs its client.
@@ -238,7 +239,7 @@ async fn first_ready(first: Option<&mut Deferred>, cluster: &Cluster) -> Result<
             Ok(None)
         }
         Some(Deferred::Publish(_, Commit::NotNeeded) | Deferred::Packet(_) | Deferred::EndOfStream(_)) => Ok(None),
-        Some(Deferred::Publish(_, Commit::Report(handled))) => {
+        Some(Deferred::Publish(_, Commit::Dialect(handled))) => {
             let _ = handled.await;
             Ok(None)
         }

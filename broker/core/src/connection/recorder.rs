@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use rollcall_cluster::wall_ms;
 use rollcall_proto::codec::PublishParts;
 use rollcall_proto::message::Outgoing;
 use rollcall_proto::packet::{Ack, ConnAck, Connect, Packet, PacketType, SubAck, Subscribe, Will};
 use rollcall_proto::properties::{PublishProperties, UserProperties};
 use rollcall_proto::reason::ReasonCode;
+use rollcall_util::clock::wall_ms;
 use serde_json::{Map, Value, json};
 
 use crate::router::recordings::{Recording, Recordings};

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use rollcall_access::{Proof, Refusal};
 use rollcall_cluster::{Claimed, RetainedMessages, Subscribed, Unavailable};
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::session::{ConnectRequest, SubscribeRequest};
 use tokio::time::Instant;
 
 use super::retained::RetainedQuery;
-use crate::access::{Proof, Refusal};
 
 pub(super) enum Response {
     Authenticated(Box<ConnectRequest>, Result<Proof, Refusal>),

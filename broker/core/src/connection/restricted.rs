@@ -4,11 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rollcall_access::{ClientAuthorizer, Refusal, Rights, Wish};
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::{PacketId, QoS};
 use tokio::time::Instant;
-
-use crate::access::{Permissions, Refusal, Rights, Wish};
 
 /// Pause between two log lines about publishes that one client may not make.
 const LOG_AGAIN: Duration = Duration::from_secs(1);
@@ -18,12 +17,12 @@ const LOG_AGAIN: Duration = Duration::from_secs(1);
 pub(super) type Held = VecDeque<(Option<PacketId>, Delivery)>;
 
 /// What the policies allow, and who is asked where none of them fits.
-pub(super) type Granted = (Rights, Option<Arc<Permissions>>);
+pub(super) type Granted = (Rights, Option<Arc<dyn ClientAuthorizer>>);
 
 pub(super) struct Restricted {
     pub rights: Rights,
     /// Decides where no policy fits.
-    pub server: Option<Arc<Permissions>>,
+    pub server: Option<Arc<dyn ClientAuthorizer>>,
     pub held: Held,
     /// The last publish that was allowed. Most clients publish to few topics, and it is not looked up again.
     last: Option<(String, QoS, bool)>,
@@ -34,14 +33,14 @@ pub(super) struct Restricted {
 /// Whether something is allowed, or who knows it.
 pub(super) enum Verdict {
     Known(bool),
-    Ask(Arc<Permissions>),
+    Ask(Arc<dyn ClientAuthorizer>),
 }
 
 impl Verdict {
     pub(super) async fn settle(self, wish: Wish<'_>) -> Result<bool, Refusal> {
         match self {
             Verdict::Known(may) => Ok(may),
-            Verdict::Ask(server) => server.ask(wish).await,
+            Verdict::Ask(server) => server.authorize(wish).await,
         }
     }
 }
@@ -50,7 +49,7 @@ impl Restricted {
     /// `None` if nothing has to be checked. The server's answers and what waits for them are taken over from `before`.
     pub(super) fn new((rights, server): Granted, before: Option<Box<Self>>) -> Option<Box<Self>> {
         let (known, held) = before.map(|before| (before.server, before.held)).unwrap_or_default();
-        let server = server.map(|server| known.filter(|known| known.is_like(&server)).unwrap_or(server));
+        let server = server.map(|server| known.filter(|known| known.is_equivalent(&*server)).unwrap_or(server));
         let is_needed = !rights.are_unlimited() || server.is_some() || !held.is_empty();
         is_needed.then(|| Box::new(Restricted { rights, server, held, last: None, logged_at: None }))
     }
@@ -58,7 +57,7 @@ impl Restricted {
     /// The policies come first, and then the server. `access.default` is not looked at here.
     pub(super) fn verdict(&self, wish: Wish<'_>) -> Verdict {
         match (self.rights.say(wish), &self.server) {
-            (None, Some(server)) => server.known(wish).map_or_else(|| Verdict::Ask(server.clone()), Verdict::Known),
+            (None, Some(server)) => server.cached(wish).map_or_else(|| Verdict::Ask(server.clone()), Verdict::Known),
             (said, _) => Verdict::Known(said.unwrap_or(true)),
         }
     }

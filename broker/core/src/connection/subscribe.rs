@@ -1,12 +1,12 @@
 //! SUBSCRIBE and UNSUBSCRIBE: asked of the roster, and answered once every node knows of the change.
 
 use bytestring::ByteString;
-use rollcall_cluster::routes::is_to_events;
 use rollcall_cluster::{Subscribed, Unavailable};
 use rollcall_proto::packet::{PacketId, QoS, SubscribeOptions};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::schema::roster::{Subscription, SubscriptionOptions};
 use rollcall_proto::session::{SubscribeRequest, UnsubscribeRequest};
+use rollcall_state::routes::is_to_events;
 use tokio::time::Instant;
 
 use super::Connection;

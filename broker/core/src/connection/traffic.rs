@@ -3,8 +3,7 @@
 
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-
-use crate::telemetry::traffic::{Counted, OwnTraffic, RECEIVED, SENT, Traffic};
+use rollcall_telemetry::traffic::{Counted, OwnTraffic, RECEIVED, SENT, Traffic};
 
 #[derive(Default)]
 pub(super) struct UncountedTraffic {

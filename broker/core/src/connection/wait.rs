@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::Poll;
 
 use futures_util::future::OptionFuture;
-use rollcall_cluster::boottime;
+use rollcall_util::clock::boottime;
 use tokio::time::{Instant, Sleep};
 
 use super::{Connection, NEVER, Woken};

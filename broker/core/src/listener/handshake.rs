@@ -7,19 +7,19 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_cluster::boottime;
+use rollcall_access::{Directory, Judged, Rejected, Shown};
+use rollcall_config::{Listener, ListenerType, ProxyProtocol};
 use rollcall_proto::time::BootTime;
+use rollcall_util::addresses::Addresses;
+use rollcall_util::clock::boottime;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use crate::access::{Directory, Judged, Rejected, Shown};
-use crate::common::addresses::Addresses;
-use crate::config::{Dialect, Listener, ListenerType, ProxyProtocol};
 use crate::listener::transport::begun::Begun;
-use crate::listener::transport::proxy_protocol::{self, ProxyError};
-use crate::listener::transport::tls::{self, Identity, TlsError, TlsStream};
-use crate::listener::transport::{Layers, Transport, websocket};
+use crate::listener::transport::proxy_protocol::ProxyError;
+use crate::listener::transport::tls::{Identity, TlsError, TlsStream};
+use crate::listener::transport::{Layers, Transport, proxy_protocol, tls, websocket};
 
 /// How a listener shakes hands with its clients.
 pub struct Handshake {
@@ -31,10 +31,6 @@ pub struct Handshake {
     max_packet: usize,
     timeout: Duration,
     directory: Arc<Directory>,
-    /// Clients are authenticated by the host name that they connect to, too.
-    has_hosts: bool,
-    /// WebSocket clients share their port with clients that publish over HTTP.
-    has_publishers: bool,
 }
 
 /// What is known of a client from its TLS handshake.
@@ -66,8 +62,7 @@ pub struct Established<T = Transport> {
     pub accepted_at: BootTime,
     /// The client's certificate, if it has shown a good one.
     pub certificate: Option<Arc<Shown>>,
-    /// The host name that it has connected to. Only known with TLS, and only needed where clients are devices of
-    /// products.
+    /// The host name that it has connected to. Only known with TLS.
     pub host: Option<Box<str>>,
 }
 
@@ -122,8 +117,6 @@ impl Handshake {
             max_packet: listener.max_packet as usize,
             timeout,
             directory,
-            has_hosts: listener.dialect == Dialect::Alibaba,
-            has_publishers: listener.dialect == Dialect::Tencent,
         }
     }
 
@@ -132,9 +125,16 @@ impl Handshake {
         self.tls.as_ref().map(|(_, identity)| identity)
     }
 
+    /// With `accepts_http`, a WebSocket listener also accepts connections that begin with a POST.
+    ///
     /// # Errors
     /// [`HandshakeError`]: the socket is closed.
-    pub async fn run(&self, stream: TcpStream, peername: SocketAddr) -> Result<Arrived, HandshakeError> {
+    pub async fn run(
+        &self,
+        stream: TcpStream,
+        peername: SocketAddr,
+        accepts_http: bool,
+    ) -> Result<Arrived, HandshakeError> {
         stream.set_nodelay(true)?;
         let (sockname, accepted_at) = (stream.local_addr()?, boottime());
         if self.proxy_protocol == ProxyProtocol::Off && self.tls.is_none() && self.websocket.is_none() {
@@ -143,7 +143,8 @@ impl Handshake {
             return Ok(Arrived::Mqtt(established));
         }
         // Boxed: otherwise the task of a plain connection would reserve memory for handshakes as long as it lives.
-        let handshake = tokio::time::timeout(self.timeout, Box::pin(self.shake_hands(stream, peername))).await;
+        let handshake =
+            tokio::time::timeout(self.timeout, Box::pin(self.shake_hands(stream, peername, accepts_http))).await;
         let (opened, peername, TlsClient { certificate, host }) = handshake.unwrap_or(Err(HandshakeError::TooSlow))?;
         Ok(match opened {
             Opened::Mqtt(transport) => {
@@ -159,6 +160,7 @@ impl Handshake {
         &self,
         mut stream: TcpStream,
         mut peername: SocketAddr,
+        accepts_http: bool,
     ) -> Result<(Opened, SocketAddr, TlsClient), HandshakeError> {
         if self.proxy_protocol != ProxyProtocol::Off {
             if !self.trusted.iter().any(|trusted| trusted.contains(peername.ip())) {
@@ -174,21 +176,21 @@ impl Handshake {
                 (encrypted, client) = self.encrypt(acceptor, stream, peername).await?;
                 Opened::Mqtt(Transport::layered(encrypted))
             }
-            (None, Some(path)) => self.open_websocket(stream, path).await?,
+            (None, Some(path)) => self.open_websocket(stream, path, accepts_http).await?,
             (Some((acceptor, _)), Some(path)) => {
                 let encrypted;
                 (encrypted, client) = self.encrypt(acceptor, stream, peername).await?;
-                self.open_websocket(encrypted, path).await?
+                self.open_websocket(encrypted, path, accepts_http).await?
             }
         };
         Ok((opened, peername, client))
     }
 
-    async fn open_websocket<S>(&self, stream: S, path: &str) -> Result<Opened, HandshakeError>
+    async fn open_websocket<S>(&self, stream: S, path: &str, accepts_http: bool) -> Result<Opened, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + AsFd + Send + Unpin + 'static,
     {
-        if !self.has_publishers {
+        if !accepts_http {
             let accepted = websocket::accept(stream, path, self.max_packet).await;
             return Ok(Opened::Mqtt(Transport::layered(accepted.map_err(HandshakeError::WebSocket)?)));
         }
@@ -209,7 +211,7 @@ impl Handshake {
         peername: SocketAddr,
     ) -> Result<(TlsStream, TlsClient), HandshakeError> {
         let (accepted, presented) = tls::accept(acceptor, stream).await;
-        let host = presented.host.filter(|_| self.has_hosts);
+        let host = presented.host;
         let (encrypted, judged) = match (accepted, presented.judged) {
             (Err(_), Some(Judged::Rejected(rejected))) => {
                 return Err(HandshakeError::Certificate(Box::new(rejected), peername));

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use rollcall_cluster::{Guest, Guests};
+use rollcall_telemetry::table;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use crate::connection::{Connection, ListenerContext, NewConnection, http_publish};
+use crate::connection::{Connection, ListenerContext, NewConnection};
 use crate::listener::handshake::{Arrived, Handshake, HandshakeError};
-use crate::telemetry::table;
 
 /// Pause after a failed accept: file descriptors may have run out.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
@@ -112,9 +112,10 @@ async fn shake_hands(
     guest: Guest,
     refused: metrics::Counter,
 ) -> Option<Box<NewConnection>> {
-    match settings.handshake.run(stream, peername).await {
+    let http_handler = settings.shared.dialect.as_ref().and_then(|dialect| dialect.http_handler());
+    match settings.handshake.run(stream, peername, http_handler.is_some()).await {
         Ok(Arrived::Http(established)) => {
-            Box::pin(http_publish::serve(settings.shared.clone(), number, established, guest)).await;
+            http_handler?.serve(NewConnection { shared: settings.shared.clone(), number, established, guest }).await;
             None
         }
         Ok(Arrived::Mqtt(established)) => {

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use rollcall_cluster::forward::{Link, Parcel};
-use rollcall_cluster::targets;
 use rollcall_proto::ids::GroupId;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::schema::node::Addressee;
 use rollcall_proto::schema::shard::{ShardTargets, Target};
+use rollcall_state::targets;
 
 use crate::router::mailbox::Mailbox;
 

@@ -3,24 +3,17 @@
 use std::sync::Arc;
 
 use rollcall_cluster::forward::Parcel;
-use rollcall_cluster::routes::Member;
 use rollcall_cluster::{Cluster, Unavailable};
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::node::Addressee;
 use rollcall_proto::schema::roster::SubscriptionOptions;
+use rollcall_state::routes::Member;
 
 use super::destinations::Destinations;
 use super::shared::Candidate;
 use super::{Batch, Hold, Receipt, Routed, Router};
-
-/// The client that a point-to-point topic is for: `TOPIC/p2p/CLIENT`, as in Tencent Cloud's TDMQ for MQTT. A client id
-/// may contain slashes.
-pub fn addressee(topic: &str) -> Option<&str> {
-    let (first, client_id) = topic.split_once("/p2p/")?;
-    (!first.is_empty() && !client_id.is_empty()).then_some(client_id)
-}
 
 impl Router {
     /// Publishes a message as a client does, and waits until it can be routed. With a `client_id` it is for that
@@ -164,25 +157,5 @@ impl Router {
             destinations.add(destination, message);
         }
         Ok(Some(destinations))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::addressee;
-
-    #[test]
-    fn a_point_to_point_topic_names_its_client() {
-        for (topic, client_id) in [
-            ("home/p2p/VIN-1", Some("VIN-1")),
-            ("home/room/p2p/hub/7", Some("hub/7")),
-            ("/p2p/VIN-1", None),
-            ("home/p2p/", None),
-            ("home/p2p", None),
-            ("p2p/VIN-1", None),
-            ("home/VIN-1", None),
-        ] {
-            assert_eq!(addressee(topic), client_id, "{topic}");
-        }
     }
 }

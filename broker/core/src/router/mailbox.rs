@@ -9,14 +9,13 @@ use std::task::{Context, Poll};
 use bytestring::ByteString;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
+use rollcall_access::Shown;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::roster::Release;
+use rollcall_telemetry::traffic::OwnTraffic;
 use tokio::sync::oneshot;
-
-use crate::access::Shown;
-use crate::telemetry::traffic::OwnTraffic;
 
 /// Why a connection is told to end.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use dashmap::DashMap;
 use rollcall_cluster::Cluster;
-use rollcall_cluster::routes::Local;
-use rollcall_cluster::targets::{Gathering, Targets};
-use rollcall_cluster::wanted::{Matching, Wanted};
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
+use rollcall_state::routes::Local;
+use rollcall_state::targets::{Gathering, Targets};
+use rollcall_state::wanted::{Matching, Wanted};
 
 use super::shared::SharedGroup;
 use crate::router::mailbox::Mailbox;

@@ -6,11 +6,11 @@ use std::sync::atomic::Ordering;
 use bytestring::ByteString;
 use rollcall_cluster::Observer;
 use rollcall_cluster::forward::Parcel;
-use rollcall_cluster::roster::{Entered, Lost, Roster};
 use rollcall_proto::message::Message;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::node::ActivitySample;
 use rollcall_proto::schema::roster::Release;
+use rollcall_state::roster::{Entered, Lost, Roster};
 use tokio::sync::oneshot;
 
 use super::{Batch, Router, shared};

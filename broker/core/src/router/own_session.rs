@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use rollcall_cluster::roster::CLUSTERS_OWN;
 use rollcall_cluster::{Claimed, Cluster, InboxReader, Subscribed, Unavailable};
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::schema::roster::{Claim, Reason, Release, Subscription};
+use rollcall_state::roster::CLUSTERS_OWN;
 
 use super::Router;
 use super::mailbox::{Mailbox, MailboxLimits};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_cluster::boottime;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
+use rollcall_util::clock::boottime;
 use tokio::time::timeout;
 
 use super::destinations::Destinations;

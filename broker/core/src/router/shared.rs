@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use dashmap::DashMap;
 use rollcall_cluster::Cluster;
 use rollcall_cluster::forward::Link;
-use rollcall_cluster::routes::{self, Member};
 use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::node::Addressee;
+use rollcall_state::routes::{self, Member};
 
 use super::destinations::Destination;
 use crate::router::mailbox::Mailbox;

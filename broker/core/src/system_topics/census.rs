@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, future::join_all};
 use rollcall_cluster::Cluster;
-use rollcall_cluster::roster::Roster;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::{Node, NodeState};
 use rollcall_proto::topic::SHARE_PREFIX;
+use rollcall_state::roster::Roster;
+use rollcall_telemetry::traffic::{RECEIVED, SENT};
+use rollcall_telemetry::{process, table, totals};
 use serde::{Deserialize, Serialize};
 use tokio::{task::spawn_blocking, time::timeout};
-
-use crate::telemetry::traffic::{RECEIVED, SENT};
-use crate::telemetry::{process, table, totals};
 
 /// Where a node gives its [`Figures`] to other nodes. It is not served over HTTP.
 pub const FIGURES: &str = "/figures";
@@ -66,7 +65,7 @@ impl Figures {
         Figures {
             started: (*process::STARTED * 1000.0) as u64,
             uptime: totals::uptime().as_millis() as u64,
-            memory: process::resident().unwrap_or_default(),
+            memory: rollcall_platform::process_status().resident_bytes.unwrap_or_default(),
             retained: queues.retained as u64,
             stored: queues.messages as u64,
             stored_bytes: queues.bytes,

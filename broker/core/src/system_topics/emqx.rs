@@ -3,14 +3,15 @@
 use std::net::SocketAddr;
 
 use chrono::{DateTime, SecondsFormat};
-use rollcall_cluster::wall_ms;
-use rollcall_proto::schema::roster::{Event, Reason, event::Body};
+use rollcall_config as config;
+use rollcall_proto::schema::roster::event::Body;
+use rollcall_proto::schema::roster::{Event, Reason};
 use rollcall_proto::topic::validate_name;
+use rollcall_util::clock::wall_ms;
 use serde_json::json;
 
 use super::census::{Census, Member};
-use crate::config;
-use crate::integrations::events::reason_name;
+use crate::events::reason_name;
 
 pub(super) const VALUES: [&str; 4] =
     ["$SYS/brokers", "$SYS/brokers/+/+", "$SYS/brokers/+/stats/#", "$SYS/brokers/+/metrics/#"];

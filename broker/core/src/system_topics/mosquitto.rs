@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use rollcall_config::version;
 use rollcall_proto::ids::NodeId;
+use rollcall_telemetry::totals;
 
 use super::census::{Census, Figures};
-use crate::common::version::version;
-use crate::telemetry::totals;
 
 pub(super) const VALUES: &str = "$SYS/broker/#";
 

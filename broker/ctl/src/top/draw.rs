@@ -5,11 +5,11 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Style, Stylize as _};
 use ratatui::text::{Line, Text};
 use ratatui::widgets::{Block, Cell, Paragraph, Row, Sparkline, Table};
+use rollcall_terminal::cell;
 use serde_json::Value;
 
 use super::{Snapshot, View};
-use crate::cli::ctl::{condition, event_line, rates};
-use crate::cli::terminal::cell;
+use crate::{condition, event_line, rates};
 
 const COLUMNS: [(&str, u16); 9] = [
     ("NODE", 16),

@@ -7,10 +7,10 @@ use sha2::{Digest as _, Sha512};
 use super::export::Export;
 use super::http;
 use super::section::{Section, Unit};
-use crate::cli::import::error::Error;
-use crate::cli::import::plan::Plan;
-use crate::cli::import::report::Verdict::{Differs, LeftOut, Same, Wider};
-use crate::cli::import::source::Root;
+use crate::error::Error;
+use crate::plan::Plan;
+use crate::report::Verdict::{Differs, LeftOut, Same, Wider};
+use crate::source::Root;
 
 /// How the passwords of the built-in database are hashed. Its records do not say so.
 struct Hashing {

@@ -6,10 +6,10 @@ use super::export::Export;
 use super::section::Section;
 use super::term::Term;
 use super::{http, rule};
-use crate::cli::import::error::Error;
-use crate::cli::import::plan::{LAST, Plan};
-use crate::cli::import::report::Verdict::{Differs, LeftOut, Same, Wider};
-use crate::cli::import::source::Root;
+use crate::error::Error;
+use crate::plan::{LAST, Plan};
+use crate::report::Verdict::{Differs, LeftOut, Same, Wider};
+use crate::source::Root;
 
 /// What a new installation refuses.
 const USUAL_RULES: &str = r##"{deny, all, subscribe, ["$SYS/#", {eq, "#"}, {eq, "+/#"}]}."##;

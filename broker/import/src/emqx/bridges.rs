@@ -2,8 +2,8 @@
 //! templates decide where their messages go, so they are only described.
 
 use super::section::Section;
-use crate::cli::import::plan::Plan;
-use crate::cli::import::report::Verdict::LeftOut;
+use crate::plan::Plan;
+use crate::report::Verdict::LeftOut;
 
 pub fn translate(all: &mut Section, plan: &mut Plan) {
     let sources = all.section("sources.mqtt").children();

@@ -7,12 +7,12 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
-use rollcall_cluster::text;
+use rollcall_util::text;
 use serde_json::{Value, json};
 
 use super::{hocon, term::Term};
-use crate::cli::import::error::Error;
-use crate::cli::import::source::{self, number, take};
+use crate::error::Error;
+use crate::source::{self, number, take};
 
 /// Bytes of an archive when it is unpacked.
 const LARGEST: u64 = 4 << 30;

@@ -1,8 +1,8 @@
 //! A server that EMQX asks who a client is, or what it may do.
 
 use super::section::{Section, Unit};
-use crate::cli::import::plan::Plan;
-use crate::cli::import::report::Verdict::Same;
+use crate::plan::Plan;
+use crate::report::Verdict::Same;
 
 const TOKEN: &str = "access.http.token";
 

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 
 use super::section::{Section, Unit};
-use crate::cli::import::error::Error;
-use crate::cli::import::plan::Plan;
-use crate::cli::import::report::Verdict::{Differs, LeftOut, Wider};
-use crate::cli::import::source::Root;
+use crate::error::Error;
+use crate::plan::Plan;
+use crate::report::Verdict::{Differs, LeftOut, Wider};
+use crate::source::Root;
 
 pub fn translate(listeners: Section, root: &Root, plan: &mut Plan) -> Result<(), Error> {
     for (kind, all) in listeners.children() {

@@ -1,11 +1,11 @@
 //! One of EMQX's rules, as policies. Where they cannot say the same, they allow less.
 
+use rollcall_access::mosquitto::literal;
 use serde_json::{Value, json};
 
 use super::term::Term;
-use crate::access::mosquitto::literal;
-use crate::cli::import::plan::{Plan, exactly, joined};
-use crate::cli::import::report::Verdict::Differs;
+use crate::plan::{Plan, exactly, joined};
+use crate::report::Verdict::Differs;
 
 /// Combinations that one `and` may have.
 const MOST_CASES: usize = 1_000;

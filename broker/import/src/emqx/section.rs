@@ -2,13 +2,13 @@
 
 use std::fmt;
 
+use rollcall_config::{format_size, parse_duration, parse_size};
 use serde_json::Value;
 
-use crate::cli::import::error::Error;
-use crate::cli::import::plan::Plan;
-use crate::cli::import::report::Verdict::{Differs, LeftOut};
-use crate::cli::import::source::{self, Root};
-use crate::config::{format_size, parse_duration, parse_size};
+use crate::error::Error;
+use crate::plan::Plan;
+use crate::report::Verdict::{Differs, LeftOut};
+use crate::source::{self, Root};
 
 pub struct Section {
     path: String,

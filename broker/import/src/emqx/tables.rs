@@ -6,17 +6,17 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use rollcall_proto::properties::PublishProperties;
+use rollcall_util::text::hex;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::export::Export;
 use super::rule::glob;
 use super::term::Term;
-use crate::cli::import::error::Error;
-use crate::cli::import::plan::{Plan, exactly, joined};
-use crate::cli::import::report::Verdict::{Differs, LeftOut, Same, Wider};
-use crate::cli::import::stored::Message;
-use crate::integrations::platform::firmware::hex;
+use crate::error::Error;
+use crate::plan::{Plan, exactly, joined};
+use crate::report::Verdict::{Differs, LeftOut, Same, Wider};
+use crate::stored::Message;
 
 pub fn translate(mut export: Export, plan: &mut Plan) -> Result<(), Error> {
     for table in ["emqx_banned", "emqx_banned_rules"] {

@@ -1,7 +1,7 @@
 //! Erlang's values: in its binary format, as in tables, and as text, as in `acl.conf`.
 
 use super::hocon::quoted;
-use crate::cli::import::source::{number, take};
+use crate::source::{number, take};
 
 /// Levels of tuples, lists and maps.
 const DEEPEST: usize = 64;

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use rollcall_sinks::bridge::mapping::{Mapping, words};
+
 use super::conf::{Line, Lines};
-use crate::cli::import::error::Error;
-use crate::cli::import::plan::Plan;
-use crate::cli::import::report::Verdict::{Differs, LeftOut, Same};
-use crate::cli::import::source::{self, Root};
-use crate::cli::import::stored::Session;
-use crate::integrations::sink::bridge::mapping::{Mapping, words};
+use crate::error::Error;
+use crate::plan::Plan;
+use crate::report::Verdict::{Differs, LeftOut, Same};
+use crate::source::{self, Root};
+use crate::stored::Session;
 
 /// Characters of Mosquitto's name that are kept. A number may follow.
 const LONGEST_NAME: usize = 60;

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
-use crate::cli::import::error::Error;
-use crate::cli::import::source::{self, Root};
+use crate::error::Error;
+use crate::source::{self, Root};
 
 /// The keys that belong to the last `listener` before them.
 const OF_LISTENERS: &str = "accept_protocol_versions bind_interface cafile capath certfile ciphers ciphers_tls1.3 crlfile \

@@ -15,11 +15,11 @@ use rollcall_proto::topic::Filter;
 use serde_json::json;
 
 use super::conf::Lines;
-use crate::cli::import::error::Error;
-use crate::cli::import::plan::Plan;
-use crate::cli::import::report::Verdict::{Differs, LeftOut, Same};
-use crate::cli::import::source::{self, Root, number, take};
-use crate::cli::import::stored::{MOST_BYTES, Message, Queued, Session};
+use crate::error::Error;
+use crate::plan::Plan;
+use crate::report::Verdict::{Differs, LeftOut, Same};
+use crate::source::{self, Root, number, take};
+use crate::stored::{MOST_BYTES, Message, Queued, Session};
 
 const MAGIC: &[u8] = b"\0\xB5\0mosquitto db";
 

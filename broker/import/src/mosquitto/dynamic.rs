@@ -5,14 +5,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use rollcall_access::mosquitto::{literal, pattern};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::access::mosquitto::{literal, pattern};
-use crate::cli::import::error::Error;
-use crate::cli::import::plan::{LAST, Plan, exactly, joined};
-use crate::cli::import::report::Verdict::{Differs, LeftOut, Wider};
-use crate::cli::import::source;
+use crate::error::Error;
+use crate::plan::{LAST, Plan, exactly, joined};
+use crate::report::Verdict::{Differs, LeftOut, Wider};
+use crate::source;
 
 /// The types of rules with our action and way to match. Literal subscriptions are tried before patterns.
 const TYPES: [(&str, &str, Option<&str>); 4] = [

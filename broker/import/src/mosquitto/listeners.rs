@@ -3,10 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::conf::{Line, Lines, files_in};
-use crate::cli::import::error::Error;
-use crate::cli::import::plan::Plan;
-use crate::cli::import::report::Verdict::{Differs, LeftOut, Same, Wider};
-use crate::cli::import::source::{self, Root};
+use crate::error::Error;
+use crate::plan::Plan;
+use crate::report::Verdict::{Differs, LeftOut, Same, Wider};
+use crate::source::{self, Root};
 
 pub fn translate(
     first: &Line,

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use rollcall_access::mosquitto;
 use serde_json::json;
 
 use super::conf::{Conf, Line, Lines};
 use super::{dynamic, listeners};
-use crate::access::mosquitto;
-use crate::cli::import::error::Error;
-use crate::cli::import::plan::{LAST, Plan};
-use crate::cli::import::report::Verdict::{Differs, LeftOut, Same, Wider};
-use crate::cli::import::source::{self, Root};
+use crate::error::Error;
+use crate::plan::{LAST, Plan};
+use crate::report::Verdict::{Differs, LeftOut, Same, Wider};
+use crate::source::{self, Root};
 
 /// Takes the lines that say who may do what. Each of Mosquitto's listeners may have its own, but a cluster has one set: that
 /// of the strictest listener.

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use rollcall_cluster::text;
+use rollcall_config as config;
+use rollcall_util::text;
 
 use super::remote::Remote;
-use crate::config;
-use crate::integrations::sink::definition::{Kind, Protocol, Sink};
+use crate::definition::{Kind, Protocol, Sink};
 
 /// Reads its certificates, which blocks.
 ///

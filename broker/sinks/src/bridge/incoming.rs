@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rollcall_cluster::{Unavailable, boottime};
+use rollcall_cluster::Unavailable;
+use rollcall_core::router::Router;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{
     Ack, Packet, PacketId, Publish, QoS, RetainHandling, SubAck, Subscribe, SubscribeOptions,
@@ -11,12 +12,12 @@ use rollcall_proto::packet::{
 use rollcall_proto::properties::SubscribeProperties;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::topic;
+use rollcall_util::clock::boottime;
 
 use super::receipts::Receipts;
 use super::remote::Remote;
 use super::trail::{Hop, Trail};
-use crate::integrations::sink::outcome::SharedIntake;
-use crate::router::Router;
+use crate::outcome::SharedIntake;
 
 pub struct Incoming {
     pub remote: Arc<Remote>,

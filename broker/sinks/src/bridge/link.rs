@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use rollcall_outbound::dial::Stream;
 use rollcall_proto::codec::{self, Decoder};
 use rollcall_proto::packet::{Ack, Packet, Version};
 use rollcall_proto::properties::ConnAckProperties;
@@ -15,7 +16,6 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::incoming::Incoming;
 use super::remote::{Connected, KEEP_ALIVE};
 use super::trail::Hop;
-use crate::common::dial::Stream;
 
 /// The most messages that go out before their acknowledgements are awaited.
 const WINDOW: u16 = 1_000;

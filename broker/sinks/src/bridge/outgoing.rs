@@ -7,20 +7,20 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rollcall_cluster::boottime;
-use rollcall_cluster::inbox::{PACKET_IDS, packet_id};
-use rollcall_cluster::roster::CLUSTERS_OWN;
 use rollcall_proto::codec;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Ack, Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
+use rollcall_state::inbox::{PACKET_IDS, packet_id};
+use rollcall_state::roster::CLUSTERS_OWN;
+use rollcall_util::clock::boottime;
 
 use super::link::Link;
 use super::receipts::Receipts;
 use super::remote::Remote;
 use super::trail::{Hop, Trail};
-use crate::integrations::sink::outcome::Outcome;
-use crate::integrations::sink::record::Record;
+use crate::outcome::Outcome;
+use crate::record::Record;
 
 /// How far a record has come.
 #[derive(Clone, Copy, PartialEq)]

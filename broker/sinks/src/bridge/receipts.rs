@@ -2,12 +2,11 @@
 
 use futures_util::future::try_join_all;
 use rollcall_cluster::{Cluster, InboxReader, Unavailable};
+use rollcall_core::router::Receipt;
+use rollcall_core::router::own_session::OwnSession;
 use rollcall_proto::ids::{Epoch, GroupId};
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::schema::shard::{Acknowledge, Complete, command};
-
-use crate::router::Receipt;
-use crate::router::own_session::OwnSession;
 
 #[derive(Clone)]
 pub struct Receipts {

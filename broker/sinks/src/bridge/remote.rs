@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use rollcall_outbound::dial::{Stream, dial};
 use rollcall_proto::codec::{self, Decoder};
 use rollcall_proto::packet::{ConnAck, Connect, Packet, Version};
 use rollcall_proto::properties::ConnectProperties;
@@ -15,9 +16,8 @@ use tokio::time::timeout;
 
 use super::mapping::Mapping;
 use super::trail::{self, Hop};
-use crate::common::dial::{Stream, dial};
-use crate::integrations::sink::definition::{Protocol, Sink};
-use crate::integrations::sink::tls;
+use crate::definition::{Protocol, Sink};
+use crate::tls;
 
 /// In seconds.
 pub const KEEP_ALIVE: u16 = 30;

@@ -4,7 +4,11 @@
 //! user properties.
 
 use bytestring::ByteString;
+use rollcall_cluster::Cluster;
+use rollcall_core::plugin::LoopDetector;
 use rollcall_proto::message::Message;
+use rollcall_proto::session::ConnectRequest;
+use rollcall_util::text::hex;
 use sha2::{Digest as _, Sha256};
 
 const PROPERTY: &str = "rollcall-trail";
@@ -36,7 +40,7 @@ pub fn cluster_name(id: u64) -> ByteString {
 
 /// The first 12 hexadecimal digits of the text's SHA-256.
 fn short_hash(text: &str) -> String {
-    Sha256::digest(text)[..6].iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(&Sha256::digest(text)[..6])
 }
 
 /// Bridges change the beginning of a topic, so only its last level counts.
@@ -75,6 +79,20 @@ impl Trail {
         let user = &mut message.properties.get_or_insert_default().user;
         user.retain(|(name, _)| name != PROPERTY);
         user.push((ByteString::from_static(PROPERTY), value.into()));
+    }
+}
+
+/// Applies trails to what clients publish here, since a client may be another broker's bridge.
+pub struct TrailLoopDetector(pub Cluster);
+
+impl LoopDetector for TrailLoopDetector {
+    fn connack_property(&self, request: &ConnectRequest) -> Option<(ByteString, ByteString)> {
+        let is_requested = request.user.iter().any(|(name, _)| name == CLUSTER);
+        is_requested.then(|| (CLUSTER.into(), cluster_name(self.0.roster().cluster_id())))
+    }
+
+    fn has_looped(&self, message: &Message) -> bool {
+        Trail::of(message).is_some_and(|trail| trail.rules_out(&Hop::of_cluster(self.0.roster().cluster_id())))
     }
 }
 

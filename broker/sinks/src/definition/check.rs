@@ -1,12 +1,12 @@
 //! Whether the fields of a sink fit together.
 
+use rollcall_outbound::web;
 use rollcall_proto::topic;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use super::{HIDDEN, Kind, Mode, Sink, topic_for};
-use crate::common::web;
-use crate::integrations::sink::cloudevents::TYPES;
+use crate::cloudevents::TYPES;
 
 /// Attributes that every CloudEvent has, so that enrichments cannot use their names.
 const ATTRIBUTES: [&str; 9] =

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use rollcall_outbound::web;
 use rskafka::BackoffConfig;
 use rskafka::client::{Client, ClientBuilder, Credentials, OauthBearerCredentials, OauthCallback, SaslConfig};
 use rustls::ClientConfig;
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
 
-use crate::common::web;
-use crate::integrations::sink::definition::{Sasl, Sink};
-use crate::integrations::sink::tls;
+use crate::definition::{Sasl, Sink};
+use crate::tls;
 
 /// Connections are opened anew after this time, to find new partitions and to show a new token.
 pub const RENEW: Duration = Duration::from_secs(300);

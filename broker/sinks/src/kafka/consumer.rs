@@ -20,13 +20,13 @@ use tokio::time::{sleep, timeout};
 
 use super::brokers::{self, Brokers, RENEW, check_topic, described};
 use super::publisher::KAFKA_TOPIC;
-use crate::integrations::sink::definition::{Sink, Start};
-use crate::integrations::sink::format::Format;
-use crate::integrations::sink::journal::{Content, Depth, Journal, Kept, Offsets};
-use crate::integrations::sink::outcome::{Backoff, SharedIntake};
-use crate::integrations::sink::queue::{Item, Letter, Queue};
-use crate::integrations::sink::record::Record;
-use crate::integrations::sink::worker::Backlog;
+use crate::definition::{Sink, Start};
+use crate::format::Format;
+use crate::journal::{Content, Depth, Journal, Kept, Offsets};
+use crate::outcome::{Backoff, SharedIntake};
+use crate::queue::{Item, Letter, Queue};
+use crate::record::Record;
+use crate::worker::Backlog;
 
 /// Bytes that one fetch asks for. Kafka sends a larger record all the same.
 const FETCH_BYTES: i32 = 1 << 20;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rskafka::chrono::DateTime;
@@ -15,12 +16,13 @@ use tokio::time::Instant;
 
 use super::brokers::{self, Brokers, RENEW, check_topic, described, is_topic_byte};
 use super::publisher::came_from;
-use crate::integrations::sink::cloudevents::rfc3339;
-use crate::integrations::sink::definition::Compression;
-use crate::integrations::sink::format::{Format, Formatted};
-use crate::integrations::sink::outcome::Outcome;
-use crate::integrations::sink::record::Record;
-use crate::integrations::sink::template::Template;
+use crate::cloudevents::rfc3339;
+use crate::definition::Compression;
+use crate::destination::{Attempt, Batching, Destination, send_async, within};
+use crate::format::{Format, Formatted};
+use crate::outcome::Outcome;
+use crate::record::Record;
+use crate::template::Template;
 
 /// Bytes of records in one request. Kafka takes a batch of 1 MiB by default.
 const REQUEST_BYTES: usize = 900 << 10;
@@ -79,7 +81,7 @@ impl Producer {
         })
     }
 
-    pub async fn send(&self, records: &[Arc<Record>]) -> Result<(), Outcome> {
+    async fn send_batch(&self, records: &[Arc<Record>]) -> Result<(), Outcome> {
         let is_fresh = |open: &Connection| open.opened_at.elapsed() < RENEW && open.leaders.len() <= MOST_CONNECTIONS;
         let open = self.connection.lock().take().filter(is_fresh);
         let mut connection = match open {
@@ -167,6 +169,16 @@ impl Producer {
             headers: attributes.chain(own).chain(properties).map(|(name, value)| (name, value.into_bytes())).collect(),
             timestamp: DateTime::from_timestamp_millis(record.time as i64).unwrap_or_default(),
         }
+    }
+}
+
+impl Destination for Producer {
+    fn batching(&self, _config: &rollcall_config::Sinks) -> Batching {
+        Batching::ORDERED_WITH_LINGER
+    }
+
+    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
+        send_async(async move { within(attempt.timeout, self.send_batch(&attempt.records)).await })
     }
 }
 

@@ -3,15 +3,17 @@
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use rollcall_cluster::roster::CLUSTERS_OWN;
+use futures_util::future::BoxFuture;
+use rollcall_core::router::Router;
 use rollcall_proto::message::Message;
 use rollcall_proto::topic;
+use rollcall_state::roster::CLUSTERS_OWN;
 
-use crate::integrations::sink::definition::Sink;
-use crate::integrations::sink::outcome::Outcome;
-use crate::integrations::sink::record::Record;
-use crate::integrations::sink::template::Template;
-use crate::router::Router;
+use crate::definition::Sink;
+use crate::destination::{Attempt, Batching, Destination, send_async};
+use crate::outcome::Outcome;
+use crate::record::Record;
+use crate::template::Template;
 
 /// The user property that names the Kafka topic of a message.
 pub const KAFKA_TOPIC: &str = "kafka_topic";
@@ -41,7 +43,7 @@ impl Publisher {
     }
 
     /// Returns when a client would get its PUBACKs.
-    pub async fn send(&self, records: &[Arc<Record>]) -> Result<(), Outcome> {
+    async fn send_batch(&self, records: &[Arc<Record>]) -> Result<(), Outcome> {
         let messages: Result<Vec<_>, _> = records.iter().map(|record| Ok((self.message(record)?, None))).collect();
         self.router.publish_all(messages.map_err(Outcome::Refused)?).await.map_err(Outcome::down)
     }
@@ -55,6 +57,16 @@ impl Publisher {
         }
         let (topic, publisher) = (ByteString::from(&*topic), self.client_id.clone());
         Ok(Message { topic, publisher, retain: self.retain, ..Message::clone(&record.message) })
+    }
+}
+
+impl Destination for Publisher {
+    fn batching(&self, _config: &rollcall_config::Sinks) -> Batching {
+        Batching::ORDERED
+    }
+
+    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
+        send_async(async move { self.send_batch(&attempt.records).await })
     }
 }
 

@@ -4,7 +4,7 @@
 use rollcall_proto::ids::{LogTime, Seq};
 use serde::{Deserialize, Serialize};
 
-use crate::integrations::sink::journal::Position;
+use crate::journal::Position;
 
 /// How many events consumers may have at the same time: all of them are stored with every change.
 pub const MOST: usize = 1_000;

@@ -5,21 +5,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use rollcall_access::registry::parsed;
 use rollcall_cluster::feed::Recorded;
-use rollcall_cluster::roster::Roster;
 use rollcall_cluster::{Cluster, Refused, Unavailable};
+use rollcall_core::events;
 use rollcall_proto::ids::{LogTime, Seq};
+use rollcall_state::roster::Roster;
 use subtle::ConstantTimeEq as _;
 
 use super::PullError;
 use super::cursor::{Cursor, Delivery};
-use crate::common::registry::parsed;
-use crate::integrations::events;
-use crate::integrations::sink::definition::{Kind, Sink};
-use crate::integrations::sink::entry::{Entry, SINKS};
-use crate::integrations::sink::journal::{self, Content, Journal, Kept, LETTERS, POSITIONS, letter_of, name_of};
-use crate::integrations::sink::queue::Letter;
-use crate::integrations::sink::seal::{Seal, Sealed};
+use crate::definition::{Kind, Sink};
+use crate::entry::{Entry, SINKS};
+use crate::journal::{self, Content, Journal, Kept, LETTERS, POSITIONS, letter_of, name_of};
+use crate::queue::Letter;
+use crate::seal::{Seal, Sealed};
 
 /// A pull sink, for a consumer that has shown its key.
 pub struct Subscription {

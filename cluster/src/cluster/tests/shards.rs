@@ -7,11 +7,11 @@ use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::shard::{Enqueue, Retain, command as shard_command, outcome as shard_outcome};
+use rollcall_state::message::to_body;
 use tokio::time::{Instant, sleep};
 
 use super::*;
 use crate::shard::ShardAnswer;
-use crate::state::message::to_body;
 
 const SHARDS: u32 = 4;
 

@@ -14,7 +14,8 @@ use openraft::raft::{
 };
 use openraft::{AnyError, OptionalSend, RaftNetworkV2};
 use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::node::{self as wire, append_reply, node_client::NodeClient};
+use rollcall_proto::schema::node::{self as wire, append_reply};
+use rollcall_rpc::node_client::NodeClient;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::schema::roster::{Place, Placement, command};
+use rollcall_state::roster::plan;
 use tokio::time::Instant;
 
 use super::roster_membership::RosterMembership;
@@ -12,7 +13,6 @@ use crate::consensus::context::NodeContext;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::propose::Proposals;
-use crate::state::roster::plan;
 
 /// Shards looked at in one go to see whether their members have settled.
 const LOOKS: usize = 8;

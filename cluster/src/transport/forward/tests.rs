@@ -6,6 +6,7 @@ use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::schema::node::Addressee;
 use rollcall_proto::schema::roster::{Batch, Command, NodeUp, command};
 use rollcall_proto::time::BootTime;
+use rollcall_state::roster::{Lost, Roster};
 use rollcall_storage::{EventLog, EventLogOptions};
 use tempfile::TempDir;
 
@@ -14,7 +15,6 @@ use super::*;
 use crate::replica::Observer;
 use crate::replica::feed::EventFeed;
 use crate::replica::replicated::Replicated as _;
-use crate::state::roster::{Lost, Roster};
 use crate::testing::{WINDOW, config};
 
 const ME: NodeId = NodeId(1);
@@ -161,7 +161,7 @@ impl Observer for Heard {
 
     fn fenced(&self) {}
     fn replaced(&self, _: &Roster) {}
-    fn registered(&self, _: &crate::state::roster::Entered) {}
+    fn registered(&self, _: &rollcall_state::roster::Entered) {}
 
     fn will(&self, _: Arc<Message>) {}
     fn forwarded(&self, parcels: Vec<Parcel>) {

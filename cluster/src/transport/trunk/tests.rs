@@ -63,7 +63,7 @@ fn why(reply: Result<AppendReply, Broken>) -> String {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lane_without_answers_stops_at_its_bound_and_holds_up_no_other() {
     let (trunk, mut other) = connected().await;
     let mut slow = Box::pin(trunk.carry(GroupId(1), endless()));
@@ -81,7 +81,7 @@ async fn a_lane_without_answers_stops_at_its_bound_and_holds_up_no_other() {
     assert_eq!(more, [IN_FLIGHT as u64 + 1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lane_is_bounded_by_bytes_too_but_one_request_may_always_go() {
     let (trunk, mut other) = connected().await;
     let large = |term| {
@@ -94,7 +94,7 @@ async fn a_lane_is_bounded_by_bytes_too_but_one_request_may_always_go() {
     assert_eq!(came.iter().map(term).collect::<Vec<_>>(), [1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_heartbeat_goes_before_what_waits() {
     let (trunk, mut other) = connected().await;
     let _busy = Box::pin(trunk.carry(GroupId(1), endless()));
@@ -117,7 +117,7 @@ async fn a_heartbeat_goes_before_what_waits() {
     assert_eq!(why(asking.await.unwrap()), "heard");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_broken_stream_ends_every_lane_with_an_error() {
     let (trunk, other) = connected().await;
     let mut lane = Box::pin(trunk.carry(GroupId(1), endless()));
@@ -130,7 +130,7 @@ async fn a_broken_stream_ends_every_lane_with_an_error() {
     assert_eq!(Box::pin(trunk.carry(GroupId(1), endless())).next().await, Some(Err(Broken)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_other_side_is_told_of_a_lane_that_is_given_up() {
     let (trunk, mut other) = connected().await;
     let mut lane = Box::pin(trunk.carry(GroupId(1), stream::iter([request(1)]).chain(stream::pending().boxed())));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rollcall_proto::ids::LogTime;
 
 use super::effects::Effects;
-use crate::state::sorted::SortedMap;
+use crate::sorted::SortedMap;
 
 /// A message as some holder refers to it.
 #[derive(Debug, Clone, PartialEq, Eq)]

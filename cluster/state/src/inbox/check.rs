@@ -10,7 +10,7 @@ use super::queue::Inbox;
 
 impl Shard {
     /// Panics if something does not hold that must hold between any two batches.
-    pub(crate) fn check(&self) {
+    pub fn check(&self) {
         let mut holders: BTreeMap<u64, u32> = BTreeMap::new();
         for entry in self.inboxes.iter() {
             let inbox = &entry.value;

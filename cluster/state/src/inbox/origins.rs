@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rollcall_proto::ids::{Epoch, LogTime};
 use rollcall_proto::schema::shard::{Forget, Origin, OriginKind, OriginMark};
 
-use crate::state::sorted::SortedMap;
+use crate::sorted::SortedMap;
 
 /// Whose messages are numbered together.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -10,7 +10,7 @@ use rollcall_proto::schema::shard::{InboxLimits, Overflow, Target};
 
 use super::bodies::Bodies;
 use super::effects::Effects;
-use crate::state::sorted::SortedMap;
+use crate::sorted::SortedMap;
 
 /// Packet ids that inboxes give out: 1 to this. Those above are for what does not come out of an inbox.
 pub const PACKET_IDS: u64 = 32_767;

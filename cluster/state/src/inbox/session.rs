@@ -8,7 +8,7 @@ use super::bodies::Parcel;
 use super::effects::{Effects, done, stale};
 use super::origins::Use;
 use super::queue::{Inbox, Queued};
-use crate::state::pages::Entry;
+use crate::pages::Entry;
 
 impl Shard {
     pub(super) fn open(&mut self, open: &Open, effects: &mut Effects) -> outcome::Kind {

@@ -13,7 +13,7 @@ use super::bodies::{Bodies, Body, BodyRef};
 use super::origins::Origins;
 use super::queue::{Inbox, Queued, to_qos};
 use super::topics::Topics;
-use crate::state::records::{SnapshotError, read_record, write_record};
+use crate::records::{SnapshotError, read_record, write_record};
 
 /// Messages of one inbox in one record, which has a largest size.
 const QUEUED_PER_RECORD: usize = 65_536;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rollcall_proto::ids::LogTime;
 
 use super::bodies::{Bodies, Body};
-use crate::state::sorted::SortedMap;
+use crate::sorted::SortedMap;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Topics {

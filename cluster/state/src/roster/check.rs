@@ -10,7 +10,7 @@ use super::own::OwnConnections;
 
 impl Roster {
     /// Panics if something does not hold that must hold between any two batches.
-    pub(crate) fn check(&self) {
+    pub fn check(&self) {
         self.check_connections();
         let (mut clients, mut devices, mut own) =
             (SessionsOfClients::default(), DeviceSessions::default(), OwnConnections::default());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::session::Session;
-use crate::state::sorted::SortedMap;
+use crate::sorted::SortedMap;
 
 /// How many sessions each client of the registry has.
 #[derive(Debug, Clone, Default, PartialEq)]

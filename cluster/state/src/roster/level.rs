@@ -12,11 +12,11 @@ use super::effects::{done, unknown};
 /// The level of clusters whose log was begun before there were levels: all commands up to `Recovered`.
 pub const FIRST: u32 = 1;
 /// From which on there is a registry.
-pub(crate) const REGISTRY: u32 = 3;
+pub const REGISTRY: u32 = 3;
 /// From which on sessions belong to clients of the registry, and changes of these are events.
-pub(crate) const CLIENTS: u32 = 4;
+pub const CLIENTS: u32 = 4;
 /// From which on a device of the registry has one session, and its events say that it is one.
-pub(crate) const DEVICES: u32 = 5;
+pub const DEVICES: u32 = 5;
 /// From which on the last word stands: how a connection ended is known before the next one is granted, published wills are
 /// told of when all inboxes have them, what comes too late changes nothing, and the date is set apart from the log's time.
 pub const LAST_WORD: u32 = 6;

@@ -8,7 +8,7 @@ use rollcall_proto::schema::roster::{
 use super::Roster;
 use super::effects::{Effects, Proposer, conflict, done, stale};
 use super::session::{Ending, Owner};
-use crate::state::pages::PAGES;
+use crate::pages::PAGES;
 
 impl Roster {
     /// The same boot asking again gets the same epoch; another boot ends the earlier epoch.

@@ -7,7 +7,7 @@ use rollcall_proto::schema::roster::{Found, Place, Placement, outcome};
 
 use super::Roster;
 use super::effects::{Effects, conflict, done};
-use crate::state::pages::fnv1a;
+use crate::pages::fnv1a;
 
 /// Client ids and retained topics fall into so many slots, and slots onto shards in equal runs.
 pub const SLOTS: u32 = 4_096;

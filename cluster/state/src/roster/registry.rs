@@ -9,7 +9,7 @@ use rollcall_proto::schema::roster::{CertificateRejected, Event, Register, Regis
 
 use super::effects::{Effects, Entered, Proposer, conflict, done, unknown};
 use super::{Roster, level};
-use crate::state::sorted::SortedMap;
+use crate::sorted::SortedMap;
 
 /// Between a section and a name: no section has it.
 const BETWEEN: char = '/';

@@ -7,7 +7,7 @@ use rollcall_proto::schema::roster::{Expire, Kick, NotFound, Overflowed, Reason,
 use super::Roster;
 use super::effects::{Effects, Lost, Proposer, RouteChange, done, stale};
 use super::session::{Ending, SESSION_OVERFLOW, Session};
-use crate::state::pages::Entry;
+use crate::pages::Entry;
 
 impl Roster {
     pub(super) fn release(&mut self, proposer: &Proposer, release: &Release, effects: &mut Effects) -> outcome::Kind {

@@ -8,7 +8,7 @@ use rollcall_proto::schema::roster::{Claim, Reason, Release, SubscriptionOptions
 
 use super::effects::{Proposer, RouteChange};
 use super::peer::Peer;
-use crate::state::flat::FlatMap;
+use crate::flat::FlatMap;
 
 /// Never expires [MQTT 5.0 §3.1.2.11.2].
 pub const NEVER: u32 = u32::MAX;

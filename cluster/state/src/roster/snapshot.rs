@@ -10,10 +10,10 @@ use super::index::{DeviceSessions, SessionsOfClients};
 use super::own::OwnConnections;
 use super::will::Wills;
 use super::{Owner, Peer, Roster, Session, registry};
-use crate::state::flat::FlatMap;
-use crate::state::pages::PageMap;
-use crate::state::records::{SnapshotError, read_record, write_record};
-use crate::state::sorted::SortedMap;
+use crate::flat::FlatMap;
+use crate::pages::PageMap;
+use crate::records::{SnapshotError, read_record, write_record};
+use crate::sorted::SortedMap;
 
 impl Roster {
     pub fn write_to(&self, out: &mut impl Write) -> io::Result<()> {

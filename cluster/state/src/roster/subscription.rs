@@ -12,7 +12,7 @@ use super::effects::{Effects, Proposer, RouteChange, stale};
 use super::event::of_session;
 use super::session::{Owner, Session};
 use super::{Roster, level};
-use crate::state::pages::Entry;
+use crate::pages::Entry;
 
 /// Whether a filter is to events alone: they are read from the log by each subscriber, and never routed.
 pub fn is_to_events(filter: &str) -> bool {

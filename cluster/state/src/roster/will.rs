@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rollcall_proto::ids::{Epoch, LogTime};
 use rollcall_proto::schema::roster::{self as wire, Will, WillId, WillState};
 
-use crate::state::sorted::SortedMap;
+use crate::sorted::SortedMap;
 
 /// What one connection left.
 #[derive(Debug, Clone, PartialEq)]

@@ -1,7 +1,7 @@
 use rollcall_proto::ids::{Epoch, NodeEpoch, NodeId};
 
 use super::*;
-use crate::state::roster::Owner;
+use crate::roster::Owner;
 
 const ME: NodeId = NodeId(1);
 

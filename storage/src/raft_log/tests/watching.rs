@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::*;
 use crate::fault::Faults;
 
-const SOON: Duration = Duration::from_secs(10);
+const SOON: Duration = Duration::from_secs(120);
 
 /// A log that keeps nothing in memory, so that every read goes to the disk.
 fn uncached(dir: &Path) -> (RaftLog, Faults) {

@@ -1,12 +1,12 @@
 //! The answers of servers that were written for EMQX 5 or for mosquitto-go-auth.
 
+use rollcall_config::access::GoAuthResponse;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::server::Reply;
-use crate::access::policy::Match;
-use crate::access::{Action, Effect, Policy, Proof, mosquitto};
-use crate::config::access::GoAuthResponse;
+use crate::policy::Match;
+use crate::{Action, Effect, Policy, Proof, mosquitto};
 
 type Fields = Map<String, Value>;
 

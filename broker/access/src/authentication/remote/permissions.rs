@@ -1,24 +1,26 @@
 //! Asks the operator's server what a client may do (`access.http.acl_url`), and remembers the answers for a while.
 
+use std::any::Any;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use rollcall_config as config;
+use rollcall_config::access::{GoAuthResponse, HttpFormat};
 use sha2::{Digest as _, Sha256};
 
 use super::foreign;
 use super::server::Server;
 use super::template::{Settings, Template};
-use crate::access::rules::without_group;
-use crate::access::{Attributes, Refusal, Who, Wish};
-use crate::config;
-use crate::config::access::{GoAuthResponse, HttpFormat};
+use crate::rules::without_group;
+use crate::{Attributes, Authorizer, ClientAuthorizer, Refusal, Who, Wish};
 
 /// Answers that one connection remembers. When there are more, it forgets them all.
 const MOST: usize = 4_096;
 
-pub struct Authorizer {
+pub struct HttpAuthorizer {
     server: Server,
     template: Template,
     /// `None`: the server answers as for EMQX.
@@ -26,7 +28,7 @@ pub struct Authorizer {
     keep: Duration,
 }
 
-impl Authorizer {
+impl HttpAuthorizer {
     /// `None` if no URL is configured.
     ///
     /// # Errors
@@ -44,13 +46,24 @@ impl Authorizer {
             usual: &["username", "clientid", "topic", if go_auth.is_some() { "acc" } else { "action" }],
             special: &["topic", "action", "qos", "retain", "access", "acc", "client_attrs."],
         })?;
-        Ok(Some(Arc::new(Authorizer { server: Server::new(config, false), template, go_auth, keep: config.acl_cache })))
+        Ok(Some(Arc::new(HttpAuthorizer {
+            server: Server::new(config, false),
+            template,
+            go_auth,
+            keep: config.acl_cache,
+        })))
+    }
+}
+
+impl Authorizer for HttpAuthorizer {
+    fn for_client(self: Arc<Self>, client: Who<'_>, allows_by_default: bool) -> Arc<dyn ClientAuthorizer> {
+        Arc::new(Permissions::new(self, client, allows_by_default))
     }
 }
 
 /// What the server says about one connection.
-pub struct Permissions {
-    authorizer: Arc<Authorizer>,
+struct Permissions {
+    authorizer: Arc<HttpAuthorizer>,
     /// The values of placeholders.
     client: Attributes,
     /// Decides where the server answers `ignore`.
@@ -60,7 +73,7 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    pub(in crate::access) fn new(authorizer: Arc<Authorizer>, who: Who<'_>, allows: bool) -> Self {
+    fn new(authorizer: Arc<HttpAuthorizer>, who: Who<'_>, allows: bool) -> Self {
         let mut client = Attributes::from([
             ("clientid".into(), who.client_id.into()),
             ("peerhost".into(), who.address.to_canonical().to_string()),
@@ -77,22 +90,10 @@ impl Permissions {
         Permissions { authorizer, client, allows, known: Mutex::default() }
     }
 
-    /// Whether the server would be asked the same for both.
-    pub fn is_like(&self, other: &Permissions) -> bool {
-        self.client == other.client
-    }
-
-    /// The answer, if the server need not be asked for it.
-    pub fn known(&self, wish: Wish<'_>) -> Option<bool> {
-        let Some(values) = self.values(wish) else { return Some(true) };
-        let (at, is_allowed) = *self.known.lock().get(&digest(&values))?;
-        (at.elapsed() < self.authorizer.keep).then_some(is_allowed)
-    }
-
     /// # Errors
     /// [`Refusal::Busy`] if the server does not answer.
-    pub async fn ask(&self, wish: Wish<'_>) -> Result<bool, Refusal> {
-        let Authorizer { server, template, go_auth, .. } = &*self.authorizer;
+    async fn ask(&self, wish: Wish<'_>) -> Result<bool, Refusal> {
+        let HttpAuthorizer { server, template, go_auth, .. } = &*self.authorizer;
         let Some(values) = self.values(wish) else { return Ok(true) };
         let value = |name: &str| {
             let of_wish = values.iter().find(|(known, _)| *known == name).map(|(_, value)| *value);
@@ -128,6 +129,23 @@ impl Permissions {
         };
         let (qos, retain) = (["0", "1", "2"][qos as usize], if retain { "true" } else { "false" });
         Some([("action", action), ("access", access), ("acc", acc), ("qos", qos), ("retain", retain), ("topic", topic)])
+    }
+}
+
+impl ClientAuthorizer for Permissions {
+    fn cached(&self, request: Wish<'_>) -> Option<bool> {
+        let Some(values) = self.values(request) else { return Some(true) };
+        let (at, is_allowed) = *self.known.lock().get(&digest(&values))?;
+        (at.elapsed() < self.authorizer.keep).then_some(is_allowed)
+    }
+
+    fn authorize<'a>(&'a self, request: Wish<'a>) -> BoxFuture<'a, Result<bool, Refusal>> {
+        Box::pin(self.ask(request))
+    }
+
+    /// The server would get the same requests for both.
+    fn is_equivalent(&self, newer: &dyn ClientAuthorizer) -> bool {
+        (newer as &dyn Any).downcast_ref::<Self>().is_some_and(|newer| newer.client == self.client)
     }
 }
 

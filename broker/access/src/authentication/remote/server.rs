@@ -3,15 +3,15 @@
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rollcall_config as config;
+use rollcall_outbound::web::{self, WebError};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use ureq::Agent;
 use ureq::http::{Method, Request, StatusCode};
 
-use crate::access::Refusal;
-use crate::common::web::{self, WebError};
-use crate::config;
+use crate::Refusal;
 
 /// After so many failures in a row, the server is not asked for a while.
 pub const FAILURES: u32 = 5;

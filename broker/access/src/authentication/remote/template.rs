@@ -1,13 +1,13 @@
 //! A request with placeholders such as `${username}` in its URL, its headers and its fields, as EMQX has them.
 
+use rollcall_config::Secret;
+use rollcall_config::access::HttpMethod;
+use rollcall_outbound::web::encoded;
 use serde_json::{Map, Value};
 use ureq::http::header::{AUTHORIZATION, CONTENT_TYPE};
 use ureq::http::{HeaderName, Method, Request};
 
-use crate::access::policy::filled_in;
-use crate::common::web::encoded;
-use crate::config::Secret;
-use crate::config::access::HttpMethod;
+use crate::policy::filled_in;
 
 /// Placeholders of all requests.
 const OF_CLIENTS: [&str; 7] =

@@ -4,17 +4,19 @@ use std::collections::BTreeMap;
 
 use axum::{extract::State, http::StatusCode};
 use rollcall_cluster::{Cluster, Refused};
-use rollcall_proto::{message::Message, packet::QoS, topic};
+use rollcall_proto::message::Message;
+use rollcall_proto::packet::QoS;
+use rollcall_proto::topic;
+use rollcall_sinks::definition::{Kind, Sink};
+use rollcall_sinks::journal::{POSITIONS, Position};
+use rollcall_sinks::{Entry, SINKS};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::admin::extract::{BodyOf, PathOf};
-use crate::admin::problem::Problem;
-use crate::admin::registry::{decode, encode, find};
-use crate::admin::state::AdminState;
-use crate::integrations::sink::definition::{Kind, Sink};
-use crate::integrations::sink::journal::{POSITIONS, Position};
-use crate::integrations::sink::{Entry, SINKS};
+use crate::extract::{BodyOf, PathOf};
+use crate::problem::Problem;
+use crate::registry::{decode, encode, find};
+use crate::state::AdminState;
 
 /// How often a replay is tried while the sink stores a newer position at the same moment.
 const ATTEMPTS: u32 = 5;

@@ -7,23 +7,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use rollcall_cluster::message::to_body;
-use rollcall_cluster::roster::NEVER;
 use rollcall_cluster::{Claimed, Cluster, InboxReader, Unavailable};
+use rollcall_core::events::reason_name;
+use rollcall_core::router::Router;
+use rollcall_core::router::mailbox::{Mailbox, MailboxLimits};
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::schema::roster::{Claim, Reason, Release, Subscription, SubscriptionOptions};
 use rollcall_proto::schema::shard::Acknowledge;
 use rollcall_proto::topic::Filter;
+use rollcall_state::message::to_body;
+use rollcall_state::roster::NEVER;
 use serde::Deserialize;
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
 use super::stored::{ImportedMessage, LAST_SUBSCRIPTION_ID, Outcome, seconds_until};
-use crate::admin::problem::Problem;
-use crate::integrations::events::reason_name;
-use crate::router::Router;
-use crate::router::mailbox::{Mailbox, MailboxLimits};
+use crate::problem::Problem;
 
 /// The address of a session whose own client has not connected yet.
 const NOWHERE: &str = "0.0.0.0:0";

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use rollcall_cluster::{Cluster, Most, Unavailable, boottime, wall_ms};
+use rollcall_cluster::{Cluster, Most, Unavailable};
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::topic;
+use rollcall_util::clock::{boottime, wall_ms};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use crate::admin::message::{Encoding, Properties};
-use crate::admin::problem::Problem;
+use crate::message::{Encoding, Properties};
+use crate::problem::Problem;
 
 /// What became of one item.
 pub(super) enum Outcome {

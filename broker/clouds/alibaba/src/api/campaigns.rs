@@ -1,25 +1,24 @@
 //! Campaigns: each brings a firmware version to the devices of a product.
 
+use axum::Extension;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use rollcall_cluster::roster::Roster;
-use rollcall_cluster::wall_ms;
+use rollcall_access::registry::{below, parsed};
+use rollcall_admin::extract::{BodyOf, PathOf, QueryOf};
+use rollcall_admin::paging::{List, ListQuery};
+use rollcall_admin::registry::{decode, encode, find, list, list_below, write, write_all};
+use rollcall_admin::{AdminState, Problem};
+use rollcall_config::is_name;
+use rollcall_state::roster::Roster;
+use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::admin::extract::{BodyOf, PathOf, QueryOf};
-use crate::admin::paging::{List, ListQuery};
-use crate::admin::problem::Problem;
-use crate::admin::registry::{decode, encode, find, list, list_below, write, write_all};
-use crate::admin::state::AdminState;
-use crate::common::registry::{below, parsed};
-use crate::integrations::platform::campaign::{
-    CAMPAIGNS, Campaign, Counts, Entry, Stage, State as UpgradeState, UPGRADES, Upgrade,
-};
-use crate::integrations::platform::firmware::{firmware, is_spread};
-use crate::integrations::sink::is_name;
+use super::PlatformSlot;
+use crate::platform::campaign::{CAMPAIGNS, Campaign, Counts, Entry, Stage, State as UpgradeState, UPGRADES, Upgrade};
+use crate::platform::firmware::{firmware, is_spread};
 
 /// A campaign, and the progress of its devices.
 #[derive(Debug, Serialize, ToSchema)]
@@ -102,6 +101,7 @@ pub async fn campaign(
 )]
 pub async fn set_campaign(
     State(state): State<AdminState>,
+    Extension(platform): Extension<PlatformSlot>,
     PathOf(name): PathOf<String>,
     BodyOf(campaign): BodyOf<Campaign>,
 ) -> Result<StatusCode, Problem> {
@@ -110,7 +110,7 @@ pub async fn set_campaign(
     }
     campaign.check().map_err(Problem::invalid)?;
     let roster: Roster = state.cluster()?.roster().clone();
-    if !state.platform()?.serves_firmware() {
+    if !platform.get()?.serves_firmware() {
         let why = "devices can only download firmware over HTTPS: set device_http.bind and device_http.tls, or device_http.url";
         return Err(Problem::conflict(why));
     }

@@ -8,24 +8,22 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use rollcall_cluster::roster::Roster;
-use rollcall_cluster::text::decoded;
+use rollcall_access::client::ClientState;
+use rollcall_access::registry::parsed;
+use rollcall_admin::extract::{BodyOf, PathOf, QueryOf};
+use rollcall_admin::paging::{List, ListQuery};
+use rollcall_admin::registry::{decode, find, list_below, missing, write};
+use rollcall_admin::{AdminState, Problem};
+use rollcall_state::roster::Roster;
+use rollcall_util::spreadsheet::Table;
+use rollcall_util::text::decoded;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::check_secret;
-use crate::access::client::ClientState;
-use crate::access::device::{Device, DeviceId};
-use crate::access::registration::new_secret;
-use crate::access::{DEVICES, PRODUCTS};
-use crate::admin::extract::{BodyOf, PathOf, QueryOf};
-use crate::admin::paging::{List, ListQuery};
-use crate::admin::problem::Problem;
-use crate::admin::registry::{decode, find, list_below, missing, write};
-use crate::admin::spreadsheet::Table;
-use crate::admin::state::AdminState;
-use crate::common::registry::parsed;
-use crate::integrations::platform::campaign::{VERSIONS, Version};
+use crate::device::registration::new_secret;
+use crate::device::{DEVICES, Device, DeviceId, PRODUCTS};
+use crate::platform::campaign::{VERSIONS, Version};
 
 /// Devices of an import that are written at once.
 const AT_ONCE: usize = 256;

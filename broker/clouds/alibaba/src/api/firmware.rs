@@ -1,26 +1,25 @@
 //! Firmware files of products.
 
+use axum::Extension;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use rollcall_cluster::roster::Roster;
+use rollcall_access::registry::parsed;
+use rollcall_admin::extract::{PathOf, QueryOf};
+use rollcall_admin::paging::{List, ListQuery};
+use rollcall_admin::registry::{decode, find, list_below, missing, write};
+use rollcall_admin::{AdminState, Problem};
+use rollcall_config::is_name;
+use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::access::PRODUCTS;
-use crate::admin::extract::{PathOf, QueryOf};
-use crate::admin::paging::{List, ListQuery};
-use crate::admin::problem::Problem;
-use crate::admin::registry::{decode, find, list_below, missing, write};
-use crate::admin::state::AdminState;
-use crate::common::registry::parsed;
-use crate::integrations::platform::campaign::{CAMPAIGNS, Entry, Stage};
-use crate::integrations::platform::firmware::{
-    ExpectedFile, FIRMWARE, Firmware, UploadError, holders, is_spread, name_of,
-};
-use crate::integrations::sink::is_name;
+use super::PlatformSlot;
+use crate::device::PRODUCTS;
+use crate::platform::campaign::{CAMPAIGNS, Entry, Stage};
+use crate::platform::firmware::{ExpectedFile, FIRMWARE, Firmware, UploadError, holders, is_spread, name_of};
 
 /// A firmware version of a product.
 #[derive(Debug, Serialize, ToSchema)]
@@ -127,6 +126,7 @@ fn find_firmware(state: &AdminState, product_key: &str, version: &str) -> Result
 )]
 pub async fn upload(
     State(state): State<AdminState>,
+    Extension(platform): Extension<PlatformSlot>,
     PathOf((product_key, version)): PathOf<(String, String)>,
     QueryOf(query): QueryOf<UploadQuery>,
     body: Body,
@@ -137,7 +137,7 @@ pub async fn upload(
     }
     find(&state, PRODUCTS, &product_key)?;
     let expected = ExpectedFile { size, md5, sha256, module: module.filter(|module| module != "default") };
-    let uploaded = state.platform()?.upload(&product_key, &version, expected, body.into_data_stream()).await;
+    let uploaded = platform.get()?.upload(&product_key, &version, expected, body.into_data_stream()).await;
     uploaded.map_err(|error| match error {
         UploadError::TooLarge(_) => Problem::unprocessable(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
         UploadError::Other(_) => Problem::unprocessable(StatusCode::UNPROCESSABLE_ENTITY, error.to_string()),

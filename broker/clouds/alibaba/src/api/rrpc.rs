@@ -2,19 +2,18 @@
 
 use std::time::Duration;
 
+use axum::Extension;
 use axum::Json;
-use axum::extract::State;
+use rollcall_admin::Problem;
+use rollcall_admin::extract::BodyOf;
+use rollcall_admin::message::Encoding;
+use rollcall_admin::registry::missing;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::access::DEVICES;
-use crate::access::device::DeviceId;
-use crate::admin::extract::BodyOf;
-use crate::admin::message::Encoding;
-use crate::admin::problem::Problem;
-use crate::admin::registry::missing;
-use crate::admin::state::AdminState;
-use crate::integrations::platform::calls::CallError;
+use super::PlatformSlot;
+use crate::device::{DEVICES, DeviceId};
+use crate::platform::calls::CallError;
 
 /// The longest timeout, in milliseconds.
 const LONGEST: u64 = 60_000;
@@ -64,9 +63,12 @@ pub struct Answered {
         (status = 504, description = "The device did not answer in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn call(State(state): State<AdminState>, BodyOf(call): BodyOf<Call>) -> Result<Json<Answered>, Problem> {
+pub async fn call(
+    Extension(platform): Extension<PlatformSlot>,
+    BodyOf(call): BodyOf<Call>,
+) -> Result<Json<Answered>, Problem> {
     let Call { product_key, device_name, payload, encoding, topic, timeout } = call;
-    let platform = state.platform()?.clone();
+    let platform = platform.get()?.clone();
     if !(1..=LONGEST).contains(&timeout) {
         return Err(Problem::invalid(format!("timeout: {timeout} is not from 1 to {LONGEST} (milliseconds)")));
     }

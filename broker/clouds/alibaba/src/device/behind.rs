@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 
+use rollcall_access::Refusal;
 use serde_json::{Value, json};
 
 use super::{DeviceId, ShownDevice, SignMethod};
-use crate::access::{Directory, Refusal};
+use crate::device::Devices;
 
 /// Devices that one gateway can speak for at a time.
 const MOST: usize = 1500;
@@ -83,7 +84,7 @@ pub fn meant(said: &Value) -> Result<DeviceId, NotBehind> {
     names.and_then(|(product_key, device_name)| DeviceId::new(product_key, device_name)).ok_or(NotBehind::Malformed)
 }
 
-impl Directory {
+impl Devices {
     /// Whether a device behind a gateway has signed what the gateway says for it. `method` counts for all devices of the
     /// request.
     ///
@@ -116,7 +117,7 @@ fn signed(name: &str, value: &Value) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::device::Device;
+    use crate::device::Device;
 
     #[test]
     fn a_gateway_speaks_for_a_device_where_it_may_speak_itself() {

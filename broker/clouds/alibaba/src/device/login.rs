@@ -2,12 +2,13 @@
 
 use std::sync::{Arc, LazyLock};
 
+use futures_util::future::BoxFuture;
+use rollcall_access::{Action, Attributes, Authenticator, Login, Policy, Proof, Refusal, Shown};
 use rollcall_proto::session::ConnectRequest;
 use serde_json::json;
 
-use super::{Device, DeviceId, Parameters, Product, ShownDevice, SignMethod, registration, ticket};
-use crate::access::policy::Action;
-use crate::access::{Attributes, DEVICES, Directory, Effect, PRODUCTS, Policy, Proof, Refusal, Shown};
+use super::{ConnectedDevice, DeviceId, Parameters, ShownDevice, SignMethod, registration, ticket};
+use crate::device::{Devices, PRODUCTS};
 
 /// The variables that stand for the device in policies.
 const VARIABLES: [&str; 2] = ["Device.ProductKey", "Device.Name"];
@@ -26,10 +27,7 @@ static GRANTS: LazyLock<Arc<[Policy]>> = LazyLock::new(|| {
         let name = |topic: &&str| topic.replace("PK", "${Device.ProductKey}").replace("DN", "${Device.Name}");
         topics.iter().map(name).collect()
     };
-    let allow = |actions: &[Action], topics: &[&str]| Policy {
-        actions: actions.to_vec(),
-        ..Policy::of(Effect::Allow, Action::Connect, own(topics))
-    };
+    let allow = |actions: &[Action], topics: &[&str]| Policy::allowing(actions, own(topics));
     [
         allow(&[Action::Connect], &[]),
         allow(&BOTH, &["/PK/DN/user/#", "/sys/PK/DN/#", "/ext/#"]),
@@ -53,20 +51,12 @@ static GRANTS: LazyLock<Arc<[Policy]>> = LazyLock::new(|| {
 });
 
 /// What stands for a device in policies, and what every device may do.
-pub(in crate::access) fn what_devices_may(id: &DeviceId) -> (Attributes, Arc<[Policy]>) {
+pub(super) fn what_devices_may(id: &DeviceId) -> (Attributes, Arc<[Policy]>) {
     let named = VARIABLES.into_iter().zip([&id.product_key, &id.device_name]);
     (named.map(|(name, value)| (name.to_owned(), value.to_string())).collect(), GRANTS.clone())
 }
 
-impl Directory {
-    pub fn device_of(&self, id: &DeviceId) -> Option<Device> {
-        self.entry(DEVICES, &id.to_string())
-    }
-
-    pub fn product(&self, key: &str) -> Option<Product> {
-        self.entry(PRODUCTS, key)
-    }
-
+impl Devices {
     /// Checks a device's signature over `content`.
     ///
     /// # Errors
@@ -102,7 +92,7 @@ impl Directory {
     ///
     /// # Errors
     /// [`Refusal`]
-    pub async fn judge_device(
+    async fn judge_device(
         &self,
         request: &ConnectRequest,
         parameters: &str,
@@ -129,14 +119,25 @@ impl Directory {
             (_, _) => self.by_signature(&request.client_id, of_username()?, &parameters, password)?,
         };
         self.check_host(host, &shown.id.product_key)?;
-        Ok(Proof::of_device(shown))
+        Ok(self.proof_of(shown))
+    }
+
+    fn proof_of(&self, shown: ShownDevice) -> Proof {
+        let (attributes, policies) = what_devices_may(&shown.id);
+        Proof {
+            username: Some(shown.id.username()),
+            attributes,
+            policies,
+            device: Some(Arc::new(ConnectedDevice::new(self.clone(), shown))),
+            ..Proof::of_bearer()
+        }
     }
 
     /// The device that has shown its certificate: the registry has a client of its name that must show this one.
     fn device_with(&self, shown: &Shown, username: Option<&str>) -> Option<DeviceId> {
         let said = username.filter(|name| !NAMELESS.contains(name)).map(str::to_owned);
-        let name = said.or_else(|| self.client_with_thumbprint(&shown.fingerprint));
-        let entry = self.client(name.as_deref(), Some(shown), false).ok().flatten()?;
+        let name = said.or_else(|| self.directory.client_with_thumbprint(&shown.fingerprint));
+        let entry = self.directory.client(name.as_deref(), Some(shown), false).ok().flatten()?;
         DeviceId::of_username(&entry.name)
     }
 
@@ -148,12 +149,12 @@ impl Directory {
         // As the device calls itself once it knows.
         let client_id = (client_id == NAMELESS_ID).then(|| format!("{product_key}.{device_name}"));
         let first_word = Some((IDENTITY, identity.to_string().into()));
-        Ok(Proof { client_id, first_word, ..Proof::of_device(ShownDevice::new(id, device)?) })
+        Ok(Proof { client_id, first_word, ..self.proof_of(ShownDevice::new(id, device)?) })
     }
 
     /// All devices of a product know its secret: with that alone, none may take over a session that exists.
     fn refuse_takeover(&self, client_id: &str) -> Result<(), Refusal> {
-        let cluster = self.cluster.get().ok_or(Refusal::Busy)?;
+        let cluster = self.directory.cluster().ok_or(Refusal::Busy)?;
         let is_taken = cluster.roster().session(client_id).is_some();
         if is_taken { Err(Refusal::Device) } else { Ok(()) }
     }
@@ -198,7 +199,7 @@ impl Directory {
         if first.eq_ignore_ascii_case(product_key) {
             return Ok(());
         }
-        let cluster = self.cluster.get().ok_or(Refusal::Busy)?;
+        let cluster = self.directory.cluster().ok_or(Refusal::Busy)?;
         let is_product = second == Some(OF_PRODUCTS)
             || cluster.roster().entries(PRODUCTS, None).any(|(key, _)| key.eq_ignore_ascii_case(first));
         // `public.…` is for all products.
@@ -206,16 +207,14 @@ impl Directory {
     }
 }
 
-impl Proof {
-    fn of_device(shown: ShownDevice) -> Self {
-        let (attributes, policies) = what_devices_may(&shown.id);
-        Proof {
-            username: Some(shown.id.username()),
-            attributes,
-            policies,
-            device: Some(Box::new(shown)),
-            ..Proof::of_bearer()
-        }
+impl Authenticator for Devices {
+    fn authenticate<'a>(&'a self, login: Login<'a>) -> BoxFuture<'a, Result<Option<Proof>, Refusal>> {
+        Box::pin(async move {
+            let Login { request, certificate, host, source, is_encrypted } = login;
+            let Some(parameters) = &request.parameters else { return Ok(None) };
+            let is_private = is_encrypted || source.is_loopback();
+            self.judge_device(request, parameters, certificate, host, is_private).await.map(Some)
+        })
     }
 }
 

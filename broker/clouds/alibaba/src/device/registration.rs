@@ -4,13 +4,14 @@ use std::sync::{Arc, LazyLock};
 
 use rand::Rng as _;
 use rand::distr::Alphanumeric;
-use rollcall_cluster::{Cluster, wall_ms};
+use rollcall_access::client::ClientState;
+use rollcall_access::{Action, Policy, Proof, Refusal};
+use rollcall_cluster::Cluster;
+use rollcall_util::clock::wall_ms;
 use serde_json::json;
 
-use super::{Device, DeviceId, Parameters, Registration, SignMethod};
-use crate::access::client::ClientState;
-use crate::access::policy::Action;
-use crate::access::{DEVICES, Directory, Effect, Policy, Proof, Refusal};
+use super::{Device, DeviceId, Parameters, Registration, ShownDevice, SignMethod};
+use crate::device::{DEVICES, Devices};
 
 /// Why a device gets no secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +30,7 @@ pub enum NotRegistered {
 
 /// A device that connects to get its secret may do nothing else.
 static CONNECTING: LazyLock<Arc<[Policy]>> =
-    LazyLock::new(|| [Policy::of(Effect::Allow, Action::Connect, Vec::new())].into());
+    LazyLock::new(|| [Policy::allowing(&[Action::Connect], Vec::new())].into());
 
 /// 32 letters and digits, as on Alibaba Cloud's platform.
 pub fn new_secret() -> String {
@@ -57,7 +58,7 @@ impl Device {
     }
 }
 
-impl Directory {
+impl Devices {
     /// Gives a device its secret. It has signed its name and something random with the secret of its product.
     ///
     /// # Errors
@@ -69,7 +70,7 @@ impl Directory {
         random: &str,
         sign: &str,
     ) -> Result<String, NotRegistered> {
-        let cluster = self.cluster.get().ok_or(NotRegistered::Unavailable)?;
+        let cluster = self.directory.cluster().ok_or(NotRegistered::Unavailable)?;
         let product = self.product(&id.product_key);
         let secret = product.as_ref().and_then(|product| product.product_secret.as_deref());
         let content = format!("deviceName{}productKey{}random{random}", id.device_name, id.product_key);
@@ -90,9 +91,24 @@ impl Directory {
         }
     }
 
+    /// Activates, in the background, those of the devices that have connected for the first time.
+    pub fn activate_new<'a>(&self, connected: impl IntoIterator<Item = &'a ShownDevice>) {
+        let new = connected.into_iter().filter(|device| device.is_new);
+        let ids: Vec<DeviceId> = new.map(|device| device.id.clone()).collect();
+        if ids.is_empty() {
+            return;
+        }
+        let devices = self.clone();
+        tokio::spawn(async move {
+            for id in ids {
+                devices.activate(&id).await;
+            }
+        });
+    }
+
     /// A device has connected for the first time: from now on its secret is no longer given out.
-    pub async fn activate(&self, id: &DeviceId) {
-        let Some(cluster) = self.cluster.get() else { return };
+    async fn activate(&self, id: &DeviceId) {
+        let Some(cluster) = self.directory.cluster() else { return };
         let before = cluster.roster().entry(DEVICES, &id.to_string()).cloned();
         let Some(device) = before.as_ref().and_then(|value| serde_json::from_slice::<Device>(value).ok()) else {
             return;
@@ -107,7 +123,7 @@ impl Directory {
 
 /// Over MQTT: the client may connect, finds its secret in the first message, and is expected to reconnect with it.
 pub(super) async fn by_connect(
-    directory: &Directory,
+    devices: &Devices,
     id: DeviceId,
     parameters: &Parameters<'_>,
     sign: &str,
@@ -118,7 +134,7 @@ pub(super) async fn by_connect(
     }
     let method = SignMethod::parse(parameters.get("signmethod")).ok_or(Refusal::Malformed)?;
     let random = parameters.get("random").ok_or(Refusal::Malformed)?;
-    let secret = directory.register_device(&id, method, random, sign).await.map_err(|error| match error {
+    let secret = devices.register_device(&id, method, random, sign).await.map_err(|error| match error {
         NotRegistered::Unavailable => Refusal::Busy,
         NotRegistered::Signature | NotRegistered::Off | NotRegistered::Unknown | NotRegistered::Activated => {
             Refusal::Device

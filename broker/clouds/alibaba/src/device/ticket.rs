@@ -6,12 +6,12 @@ use std::collections::HashMap;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use ring::hmac;
-use rollcall_cluster::roster::Roster;
-use rollcall_cluster::wall_ms;
+use rollcall_state::roster::Roster;
+use rollcall_util::clock::wall_ms;
 use sha2::{Digest as _, Sha256};
 
 use super::{DeviceId, ShownDevice};
-use crate::access::DEVICES;
+use crate::device::DEVICES;
 
 /// Seconds for which a token is valid.
 const LIFETIME: u64 = 7 * 24 * 3600;

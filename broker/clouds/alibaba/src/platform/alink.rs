@@ -1,12 +1,12 @@
 //! What devices ask by publishing in the platform's own format (Alink), and the replies to it.
 
 use bytes::Bytes;
-use rollcall_cluster::wall_ms;
+use rollcall_util::clock::wall_ms;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::access::device::DeviceId;
-use crate::access::device::behind::{NotBehind, named};
+use crate::device::DeviceId;
+use crate::device::behind::{NotBehind, named};
 
 const SUCCESS: u16 = 200;
 /// The platform's code for what is no JSON.

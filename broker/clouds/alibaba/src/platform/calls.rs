@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rollcall_cluster::{Cluster, Unavailable};
+use rollcall_core::router::Router;
+use rollcall_core::router::mailbox::{Mailbox, MailboxLimits};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use tokio::time::timeout;
 
 use super::Platform;
-use crate::access::device::DeviceId;
-use crate::router::Router;
-use crate::router::mailbox::{Mailbox, MailboxLimits};
+use crate::device::DeviceId;
 
 const CUSTOM: &str = "/ext/rrpc/";
 /// The highest bit is set in the numbers of callers' mailboxes, and not in those of connections.

@@ -1,13 +1,13 @@
 //! Which devices are to get which firmware, and how far each of them is.
 
-use rollcall_cluster::roster::Roster;
-use rollcall_cluster::wall_ms;
+use rollcall_access::registry::{below, parsed};
+use rollcall_state::roster::Roster;
+use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use utoipa::ToSchema;
 
-use crate::access::device::DeviceId;
-use crate::common::registry::{below, parsed};
+use crate::device::DeviceId;
 
 /// The section with all campaigns, by their names.
 pub const CAMPAIGNS: &str = "campaigns";

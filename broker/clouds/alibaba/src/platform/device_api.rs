@@ -13,7 +13,9 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Form, Router};
-use rollcall_cluster::wall_ms;
+use rollcall_config::{Config, Dialect};
+use rollcall_core::listener::socket::reachable;
+use rollcall_util::clock::wall_ms;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use subtle::ConstantTimeEq as _;
@@ -23,16 +25,13 @@ use tower_http::services::ServeFile;
 use super::Platform;
 use super::firmware::{firmware, name_of};
 use super::notice::signature;
-use crate::access::device::{DeviceId, SignMethod};
-use crate::access::registration::NotRegistered;
-use crate::access::{Directory, ticket};
-use crate::config::{Config, Dialect};
-use crate::listener::socket::reachable;
+use crate::device::registration::NotRegistered;
+use crate::device::{DeviceId, Devices, SignMethod, ticket};
 
 #[derive(Clone)]
 pub struct DeviceApi {
     platform: Arc<Platform>,
-    directory: Arc<Directory>,
+    devices: Devices,
     /// The host and port at which devices connect by MQTT.
     mqtt: (Arc<str>, u16),
 }
@@ -72,9 +71,9 @@ fn json_of(answer: &Value) -> Response {
 type Fields = Result<Form<BTreeMap<String, String>>, FormRejection>;
 
 impl DeviceApi {
-    pub fn new(config: &Config, platform: Arc<Platform>, directory: Arc<Directory>) -> Self {
+    pub fn new(config: &Config, platform: Arc<Platform>, devices: Devices) -> Self {
         let (host, port) = mqtt_address(config);
-        DeviceApi { platform, directory, mqtt: (host.into(), port) }
+        DeviceApi { platform, devices, mqtt: (host.into(), port) }
     }
 
     fn mqtt_access(&self) -> Response {
@@ -143,7 +142,7 @@ async fn authenticate(State(api): State<DeviceApi>, fields: Fields) -> Response 
     let signed = fields.iter().filter(|(name, _)| !UNSIGNED.contains(&name.to_lowercase().as_str()));
     let content: String = signed.flat_map(|(name, value)| [name.as_str(), value.as_str()]).collect();
     let shown = DeviceId::new(product_key, device_name)
-        .and_then(|id| api.directory.signed_device(id, method, &content, sign).ok());
+        .and_then(|id| api.devices.signed_device(id, method, &content, sign).ok());
     let Some(shown) = shown else { return Refused::Device.answer("ProductKey, DeviceName or DeviceSecret is wrong") };
     let (iot_id, iot_token) = ticket::issue(&shown);
     let mqtt = json!({ "host": &*api.mqtt.0, "port": api.mqtt.1 });
@@ -159,7 +158,7 @@ async fn register(State(api): State<DeviceApi>, fields: Fields) -> Response {
     let (Some(id), Some(random), Some(sign), Some(method)) = (id, field("random"), field("sign"), method) else {
         return Refused::Parameter.answer("request parameter error");
     };
-    match api.directory.register_device(&id, method, random, sign).await {
+    match api.devices.register_device(&id, method, random, sign).await {
         Ok(secret) => {
             let data =
                 json!({ "deviceName": &*id.device_name, "deviceSecret": secret, "productKey": &*id.product_key });

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rollcall_cluster::roster::Roster;
-use rollcall_cluster::wall_ms;
+use rollcall_access::registry::parsed;
+use rollcall_state::roster::Roster;
+use rollcall_util::clock::wall_ms;
 
 use super::Platform;
 use super::campaign::{CAMPAIGNS, Campaign, Entry, Stage, State, UPGRADES, Upgrade, upgrade_name, versions};
 use super::firmware::{Firmware, firmware};
-use crate::access::device::DeviceId;
-use crate::common::registry::parsed;
+use crate::device::DeviceId;
 
 /// Between two looks at the running campaigns.
 const LOOK: Duration = Duration::from_millis(200);

@@ -8,17 +8,19 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use md5::{Digest as _, Md5};
-use rollcall_cluster::roster::Roster;
-use rollcall_cluster::{FileError, next_tick, wall_ms};
+use rollcall_access::registry::{below, parsed};
+use rollcall_cluster::{FileError, next_tick};
 use rollcall_proto::ids::LogIndex;
 use rollcall_proto::schema::roster::Register;
+use rollcall_state::roster::Roster;
+use rollcall_util::clock::wall_ms;
+use rollcall_util::text::hex;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use super::Platform;
-use crate::access::registration::new_secret;
-use crate::common::registry::{below, parsed};
+use crate::device::registration::new_secret;
 
 /// `PRODUCT_KEY/VERSION`.
 pub const FIRMWARE: &str = "firmware";
@@ -234,8 +236,4 @@ impl Platform {
             }
         }
     }
-}
-
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use ring::hmac;
-use rollcall_cluster::wall_ms;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
+use rollcall_util::clock::wall_ms;
 use serde_json::{Value, json};
 
 use super::Platform;
 use super::firmware::{Firmware, name_of};
-use crate::access::device::DeviceId;
+use crate::device::DeviceId;
 
 /// Bytes of the signature that are used, because URLs have to fit into the buffers of devices.
 const TAG: usize = 16;

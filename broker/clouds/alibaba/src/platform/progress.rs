@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use rollcall_cluster::wall_ms;
+use rollcall_access::registry::parsed;
+use rollcall_util::clock::wall_ms;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -12,8 +13,7 @@ use super::campaign::{
 };
 use super::firmware::{Firmware, firmware};
 use super::reports::{Kind, Report};
-use crate::access::device::DeviceId;
-use crate::common::registry::parsed;
+use crate::device::DeviceId;
 
 /// Characters of a version, and bytes of a module's name.
 const LONGEST: usize = 64;

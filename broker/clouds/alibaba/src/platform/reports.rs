@@ -6,10 +6,10 @@ use std::hash::{BuildHasher as _, RandomState};
 use bytes::Bytes;
 use metrics::Counter;
 use rollcall_proto::message::Message;
+use rollcall_telemetry::table;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::access::device::DeviceId;
-use crate::telemetry::table;
+use crate::device::DeviceId;
 
 /// Queues, and so reports that are handled at the same time.
 const AT_ONCE: usize = 64;

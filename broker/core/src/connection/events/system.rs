@@ -13,7 +13,7 @@ use rollcall_proto::packet::{QoS, SubscribeOptions};
 use rollcall_proto::topic;
 use tokio::sync::watch;
 
-use crate::integrations::system::{SystemTopics, Values};
+use crate::system_topics::{SystemTopics, Values};
 
 pub struct Subscription {
     pub filter: ByteString,

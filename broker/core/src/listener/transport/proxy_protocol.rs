@@ -4,9 +4,8 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use rollcall_config::ProxyProtocol;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
-
-use crate::config::ProxyProtocol;
 
 /// Bytes of the longest header of version 1, its CRLF included.
 const LONGEST_V1: usize = 107;

@@ -11,7 +11,10 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use rollcall_cluster::pem::{Contents, Looked, PemError, expires_at, keep_fresh};
+use rollcall_access::{Directory, Judged, judged_by_file};
+use rollcall_config::{ClientAuth, ListenerTls, ServerTls};
+use rollcall_telemetry::table;
+use rollcall_util::pem::{Contents, Looked, PemError, expires_at, keep_fresh};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{ring, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -21,10 +24,6 @@ use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
-
-use crate::access::{Directory, Judged, judged_by_file};
-use crate::config::{ClientAuth, ListenerTls, ServerTls};
-use crate::telemetry::table;
 
 pub use stream::TlsStream;
 

@@ -3,7 +3,7 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::shard::Forget;
 
 use super::*;
-use crate::state::inbox::{PACKET_IDS, Source, packet_id};
+use crate::inbox::{PACKET_IDS, Source, packet_id};
 
 #[test]
 fn a_message_is_kept_once_for_all_its_inboxes() {

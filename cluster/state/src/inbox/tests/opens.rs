@@ -92,7 +92,7 @@ fn an_inbox_opened_later_or_for_another_session_is_not_closed() {
 fn the_inboxes_can_be_looked_through_page_by_page() {
     let ids: Vec<String> = (0..500).map(|number| format!("c{number}")).collect();
     let bench = Bench::with(&ids.iter().map(String::as_str).collect::<Vec<_>>());
-    let half = crate::state::pages::PAGES / 2;
+    let half = crate::pages::PAGES / 2;
     let mut seen: Vec<&str> = [0..half, half..2 * half]
         .into_iter()
         .flat_map(|pages| bench.shard.inboxes(pages).map(|(client_id, _)| client_id))
@@ -105,5 +105,5 @@ fn the_inboxes_can_be_looked_through_page_by_page() {
 
 #[test]
 fn an_idle_inbox_is_small() {
-    assert!(size_of::<crate::state::inbox::Inbox>() <= 200, "{} bytes", size_of::<crate::state::inbox::Inbox>());
+    assert!(size_of::<crate::inbox::Inbox>() <= 200, "{} bytes", size_of::<crate::inbox::Inbox>());
 }

@@ -2,7 +2,7 @@ use rollcall_proto::ids::{Epoch, LogTime};
 use rollcall_proto::schema::shard::Sweep;
 
 use super::*;
-use crate::state::inbox::RetainedPage;
+use crate::inbox::RetainedPage;
 
 fn keep(topic: &str, payload: &str) -> command::Kind {
     command::Kind::Retain(retain(topic, payload))

@@ -4,7 +4,7 @@ use rollcall_proto::ids::{Epoch, LogTime};
 
 use super::reread::{bytes, reread};
 use super::*;
-use crate::state::records::SnapshotError;
+use crate::records::SnapshotError;
 
 /// Something of everything.
 fn busy() -> Bench {

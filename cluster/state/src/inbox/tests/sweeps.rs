@@ -2,7 +2,7 @@ use rollcall_proto::ids::LogTime;
 use rollcall_proto::schema::shard::Sweep;
 
 use super::*;
-use crate::state::pages::PAGES;
+use crate::pages::PAGES;
 
 fn sweep(client_ids: &[&str]) -> command::Kind {
     let client_ids = client_ids.iter().map(|client_id| client_id.to_string()).collect();

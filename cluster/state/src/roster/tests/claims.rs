@@ -2,7 +2,7 @@ use rollcall_proto::ids::{Epoch, NodeEpoch};
 use rollcall_proto::schema::roster::{Claim, Expire, NodeDraining, Reason, command, event, outcome};
 
 use super::*;
-use crate::state::roster::Owner;
+use crate::roster::Owner;
 
 #[test]
 fn a_fresh_claim_owns_a_new_session_and_says_so_in_one_event() {

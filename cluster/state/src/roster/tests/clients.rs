@@ -1,7 +1,7 @@
 use rollcall_proto::schema::roster::{ClientChange, Expire, Register};
 
 use super::*;
-use crate::state::roster::level::{CLIENTS, REGISTRY};
+use crate::roster::level::{CLIENTS, REGISTRY};
 
 /// A claim for the registry's client `name`, which may have two sessions.
 fn of_client(name: &str, client_id: &str) -> Claim {

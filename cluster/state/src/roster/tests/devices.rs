@@ -1,5 +1,5 @@
 use super::*;
-use crate::state::roster::level::{CLIENTS, DEVICES};
+use crate::roster::level::{CLIENTS, DEVICES};
 
 /// A claim for the registry's device `name`.
 fn of_device(name: &str, client_id: &str) -> Claim {

@@ -1,7 +1,7 @@
 use rollcall_proto::schema::roster::{Conflict, Done, RaiseLevel};
 
 use super::*;
-use crate::state::roster::level::{FIRST, LEVEL};
+use crate::roster::level::{FIRST, LEVEL};
 
 fn raise(bench: &mut Bench, level: u32) -> outcome::Kind {
     bench.run(A, command::Kind::RaiseLevel(RaiseLevel { level })).0

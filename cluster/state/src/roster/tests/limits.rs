@@ -2,8 +2,8 @@ use rollcall_proto::ids::{Epoch, LogTime};
 use rollcall_proto::schema::roster::{Found, Limits, NodeDown, Reason};
 
 use super::*;
-use crate::state::roster::level::LAST_WORD;
-use crate::state::roster::{CLUSTERS_OWN, SessionFilter};
+use crate::roster::level::LAST_WORD;
+use crate::roster::{CLUSTERS_OWN, SessionFilter};
 
 fn at_most(max_connections: u64) -> Limits {
     Limits { max_connections: Some(max_connections), max_connections_per_node: None }

@@ -1,12 +1,11 @@
+use rollcall_proto::ids::{Epoch, LogTime, NodeId};
 use rollcall_proto::schema::roster::{
-    Conflict, Done, NodeDown, NodeDraining, NodeEpoch, NodeLeaving, NodeRemoved, NodeState, NodeStopped, Reap,
+    Conflict, Done, NodeDown, NodeDraining, NodeEpoch, NodeLeaving, NodeRemoved, NodeState, NodeStopped, Reap, Reason,
     Recovered, Stale,
 };
 
 use super::*;
-use crate::state::roster::Lost;
-use rollcall_proto::ids::{Epoch, LogTime, NodeId};
-use rollcall_proto::schema::roster::Reason;
+use crate::roster::Lost;
 
 const DONE: outcome::Kind = outcome::Kind::Done(Done {});
 const STALE: outcome::Kind = outcome::Kind::Stale(Stale {});

@@ -2,7 +2,7 @@ use rollcall_proto::ids::{Epoch, GroupId, NodeId, Slot};
 use rollcall_proto::schema::roster::{Done, Place, Placement};
 
 use super::*;
-use crate::state::roster::{SLOTS, slot_of};
+use crate::roster::{SLOTS, slot_of};
 
 /// Nodes A, B and C in a cluster of that many shards.
 fn founded(shards: u32) -> Bench {

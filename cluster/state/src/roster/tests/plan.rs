@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::Placement;
 
-use crate::state::roster::plan;
+use crate::roster::plan;
 
 fn nodes(ids: Range<u64>) -> Vec<NodeId> {
     ids.map(NodeId).collect()

@@ -4,8 +4,8 @@ use rollcall_proto::schema::roster::{
 };
 
 use super::*;
-use crate::state::roster::Entered;
-use crate::state::roster::level::REGISTRY;
+use crate::roster::Entered;
+use crate::roster::level::REGISTRY;
 
 fn enter(bench: &mut Bench, section: &str, name: &str, value: Option<&'static str>) -> (outcome::Kind, Effects) {
     let value = value.map(|text| Bytes::from_static(text.as_bytes()));

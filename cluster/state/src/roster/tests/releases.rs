@@ -2,7 +2,7 @@ use rollcall_proto::ids::{Epoch, LogTime};
 use rollcall_proto::schema::roster::{Claim, Done, Expire, Kick, NotFound, Reason, Stale, event};
 
 use super::*;
-use crate::state::roster::RouteChange;
+use crate::roster::RouteChange;
 
 const DONE: outcome::Kind = outcome::Kind::Done(Done {});
 const STALE: outcome::Kind = outcome::Kind::Stale(Stale {});
@@ -82,7 +82,7 @@ fn expire_touches_neither_the_online_nor_those_whose_time_has_not_come() {
     bench.granted(A, lasting("online"));
     let epoch = bench.granted(A, lasting("offline"));
     bench.release(A, "offline", epoch);
-    let due = |bench: &Bench| bench.roster.expired(0..crate::state::pages::PAGES, LogTime(bench.now), 10);
+    let due = |bench: &Bench| bench.roster.expired(0..crate::pages::PAGES, LogTime(bench.now), 10);
     bench.now += 3_599_999;
     assert!(due(&bench).is_empty());
     bench.run(B, expire("offline"));

@@ -1,5 +1,5 @@
 use super::*;
-use crate::state::roster::{SessionFilter, SessionOrder, SortKey};
+use crate::roster::{SessionFilter, SessionOrder, SortKey};
 
 /// 30 clients that have connected in the order of their names, each at another time; every third has left again, in the reverse order.
 fn many() -> Bench {

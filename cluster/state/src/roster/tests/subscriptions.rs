@@ -2,7 +2,7 @@ use rollcall_proto::ids::Epoch;
 use rollcall_proto::schema::roster::{Stale, Subscribed, TooMany, Unsubscribe, Unsubscribed};
 
 use super::*;
-use crate::state::roster::RouteChange;
+use crate::roster::RouteChange;
 
 fn unsubscribe(client_id: &str, epoch: Epoch, filters: &[&str]) -> command::Kind {
     let filters = filters.iter().map(|filter| filter.to_string()).collect();

@@ -7,12 +7,12 @@ use rollcall_proto::ids::{Epoch, LogTime};
 use rollcall_proto::schema::roster::{DeliveredWills, DropWills, FireWills, MatchWills, Will, WillId, outcome};
 
 use super::{PendingWill, Wills};
-use crate::state::roster::effects::{Effects, done, unknown};
-use crate::state::roster::{Roster, level};
+use crate::roster::effects::{Effects, done, unknown};
+use crate::roster::{Roster, level};
 
 impl Roster {
     /// The connection of that epoch has ended and left its will; the session goes on for `session_expiry` seconds.
-    pub(in crate::state::roster) fn bequeath(
+    pub(in crate::roster) fn bequeath(
         &mut self,
         client_id: &str,
         epoch: Epoch,
@@ -33,7 +33,7 @@ impl Roster {
 
     /// Another connection takes over, before [`Self::end_session`] where it does not resume the session: then what was
     /// left is published now, with a delay or without.
-    pub(in crate::state::roster) fn supersede_will(
+    pub(in crate::roster) fn supersede_will(
         &mut self,
         client_id: &str,
         (epoch, will): (Epoch, Option<&Arc<Will>>),
@@ -50,7 +50,7 @@ impl Roster {
     }
 
     /// The session has ended: its will waits no longer.
-    pub(in crate::state::roster) fn fire_waiting(&mut self, client_id: &str, effects: &mut Effects) {
+    pub(in crate::roster) fn fire_waiting(&mut self, client_id: &str, effects: &mut Effects) {
         if let Some(will) = self.wills.take_waiting(client_id) {
             self.fire(will, effects);
         }
@@ -74,7 +74,7 @@ impl Roster {
     }
 
     /// Those that are due by the time of the log; the others go on waiting.
-    pub(in crate::state::roster) fn fire_wills(&mut self, fire: &FireWills, effects: &mut Effects) -> outcome::Kind {
+    pub(in crate::roster) fn fire_wills(&mut self, fire: &FireWills, effects: &mut Effects) -> outcome::Kind {
         for id in &fire.wills {
             let waiting = self.wills.waiting.get(&*id.client_id);
             if waiting.is_some_and(|will| will.epoch == id.epoch() && will.due <= self.time) {
@@ -84,11 +84,7 @@ impl Roster {
         done()
     }
 
-    pub(in crate::state::roster) fn match_wills(
-        &mut self,
-        committed: &MatchWills,
-        effects: &mut Effects,
-    ) -> outcome::Kind {
+    pub(in crate::roster) fn match_wills(&mut self, committed: &MatchWills, effects: &mut Effects) -> outcome::Kind {
         for id in &committed.wills {
             if let Some(will) = self.wills.take_firing(&id.client_id, id.epoch()) {
                 self.match_will(will, id.retained_at, effects);
@@ -97,14 +93,14 @@ impl Roster {
         done()
     }
 
-    pub(in crate::state::roster) fn drop_wills(&mut self, everywhere: &DropWills) -> outcome::Kind {
+    pub(in crate::roster) fn drop_wills(&mut self, everywhere: &DropWills) -> outcome::Kind {
         for number in &everywhere.numbers {
             self.wills.drop_matched(*number);
         }
         done()
     }
 
-    pub(in crate::state::roster) fn delivered_wills(&mut self, delivered: &DeliveredWills) -> outcome::Kind {
+    pub(in crate::roster) fn delivered_wills(&mut self, delivered: &DeliveredWills) -> outcome::Kind {
         if self.level() < level::LAST_WORD {
             return unknown();
         }

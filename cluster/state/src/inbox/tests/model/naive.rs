@@ -7,7 +7,7 @@ use rollcall_proto::schema::shard::{Close, Complete, Forget, HandedOn, Sweep};
 use rollcall_proto::topic::matches;
 
 use super::super::*;
-use crate::state::inbox::{Handing, Mark, Source};
+use crate::inbox::{Handing, Mark, Source};
 
 #[derive(Debug, Clone)]
 struct Item {

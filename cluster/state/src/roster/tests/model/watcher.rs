@@ -4,8 +4,8 @@ use std::sync::Arc;
 use rollcall_proto::ids::Seq;
 
 use super::*;
-use crate::state::roster::{Owner, RouteChange};
-use crate::state::routes::Routes;
+use crate::roster::{Owner, RouteChange};
+use crate::routes::Routes;
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Presence {

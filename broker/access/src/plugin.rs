@@ -1,0 +1,110 @@
+//! The traits by which other crates take part in authentication and authorization.
+
+use std::any::Any;
+use std::fmt::Debug;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use rollcall_proto::session::ConnectRequest;
+use rollcall_state::roster::Entered;
+
+use crate::{Attributes, Policy, Proof, Refusal, Shown, Who, Wish};
+
+/// What is added to the configured methods and policies of one listener.
+#[derive(Clone, Default)]
+pub struct AccessPlugins {
+    /// Tried in this order, before the listener's configured methods.
+    pub authenticators: Vec<Arc<dyn Authenticator>>,
+    /// Used instead of the HTTP server in `access.http.acl_url`.
+    pub authorizer: Option<Arc<dyn Authorizer>>,
+    /// Only what a policy allows is allowed: `access.default` and all authorizers are ignored.
+    pub policies_only: bool,
+}
+
+/// A client's attempt to connect.
+#[derive(Clone, Copy)]
+pub struct Login<'a> {
+    pub request: &'a ConnectRequest,
+    /// The client's certificate, already verified.
+    pub certificate: Option<&'a Shown>,
+    /// The server name that the client sent in its TLS handshake.
+    pub host: Option<&'a str>,
+    /// The client's address, from the PROXY header where the listener has one.
+    pub source: IpAddr,
+    /// Whether the listener uses TLS.
+    pub is_encrypted: bool,
+}
+
+/// Verifies the credentials in a CONNECT.
+///
+/// It is called once for each CONNECT without enhanced authentication, and for each publish over HTTP, on the node that
+/// the client reached. Calls run concurrently on the node's runtime, so they must not block. The future is dropped when the
+/// connection ends, and must apply its own timeout to anything that it waits for.
+pub trait Authenticator: Send + Sync + 'static {
+    /// Returns `Ok(None)` if the credentials are not meant for this authenticator. The next method is tried then, and after
+    /// the last one `access.anonymous` decides. Block rules and policies still apply to a client with a [`Proof`].
+    ///
+    /// # Errors
+    /// The client is refused, and no further method is tried. [`Refusal::Busy`] tells it to retry later.
+    fn authenticate<'a>(&'a self, login: Login<'a>) -> BoxFuture<'a, Result<Option<Proof>, Refusal>>;
+}
+
+/// Decides about the publishes, subscriptions and deliveries that no policy allows or denies.
+///
+/// It is not asked about superusers.
+pub trait Authorizer: Send + Sync + 'static {
+    /// Called when a client has authenticated, and again when a change in the registry concerns it. It must not block.
+    /// `allows_by_default` is `access.default`, for requests on which the authorizer has no opinion.
+    fn for_client(self: Arc<Self>, client: Who<'_>, allows_by_default: bool) -> Arc<dyn ClientAuthorizer>;
+}
+
+/// An [`Authorizer`]'s decisions for one connection.
+pub trait ClientAuthorizer: Any + Send + Sync {
+    /// The decision, if it is known without waiting. This runs for every message, so it must be cheap.
+    fn cached(&self, request: Wish<'_>) -> Option<bool>;
+
+    /// Makes a decision that is not [`cached`](Self::cached). The connection's later messages wait for it, in order.
+    ///
+    /// # Errors
+    /// [`Refusal::Busy`] if no decision is possible now. The request is not carried out.
+    fn authorize<'a>(&'a self, request: Wish<'a>) -> BoxFuture<'a, Result<bool, Refusal>>;
+
+    /// Whether `newer` would decide the same. If so, the connection keeps `self` and its cache.
+    fn is_equivalent(&self, _newer: &dyn ClientAuthorizer) -> bool {
+        false
+    }
+}
+
+/// A connected client that an [`Authenticator`] has identified as an entry of the [`DeviceRegistry`].
+///
+/// A device has one session in the cluster under its username, whatever its client id is. It may be a gateway that acts for
+/// other devices.
+pub trait Device: Any + Debug + Send + Sync {
+    /// Checks that the device may stay connected. Called after its claim, and whenever its entry has changed.
+    ///
+    /// # Errors
+    /// The device is disconnected.
+    fn revalidate(&self) -> Result<(), Refusal>;
+
+    /// If `filter` belongs to a device that this gateway acts for, returns the gateway's own equivalent. The subscription
+    /// is allowed if that one is.
+    fn delegated_filter(&self, filter: &str) -> Option<String>;
+
+    /// As [`Self::delegated_filter`], for the topic of a publish.
+    fn delegated_topic(&self, topic: &str) -> Option<String>;
+}
+
+/// Keeps [`Device`]s in sections of the cluster's registry that this crate does not know.
+///
+/// The two notifications are called while the roster applies its log. They must be quick, and must not lock the roster.
+pub trait DeviceRegistry: Send + Sync + 'static {
+    /// An entry of such a section was written or removed. Returns the username of a device that must be revalidated.
+    fn on_entry_changed(&self, change: &Entered) -> Option<String>;
+
+    /// Any entry may have changed, for example because a snapshot was installed.
+    fn on_registry_replaced(&self);
+
+    /// The attributes and policies that the device with this username gets when it connects. Dry runs use them.
+    fn grants(&self, username: &str) -> Option<(Attributes, Arc<[Policy]>)>;
+}

@@ -1,0 +1,53 @@
+//! Takes the place of `bucket.rs` in a build without the feature `s3`. Opening a bucket fails, so no value of these types exists.
+
+use std::io::{self, Read, Write};
+
+fn unsupported() -> io::Error {
+    io::Error::new(io::ErrorKind::Unsupported, "this program was built without the feature s3")
+}
+
+pub enum Bucket {}
+
+impl Bucket {
+    pub fn open(_name: &str) -> io::Result<Self> {
+        Err(unsupported())
+    }
+
+    pub fn read(&self, _key: &str) -> io::Result<(Box<dyn Read>, Option<u64>)> {
+        match *self {}
+    }
+
+    pub fn list(&self, _folder: &str) -> io::Result<Vec<String>> {
+        match *self {}
+    }
+
+    pub fn remove(&self, _key: &str) -> io::Result<()> {
+        match *self {}
+    }
+}
+
+pub enum Upload {}
+
+impl Upload {
+    pub fn begin(_bucket: &str, _key: &str) -> io::Result<Self> {
+        Err(unsupported())
+    }
+
+    pub fn finish(&mut self) -> io::Result<()> {
+        match *self {}
+    }
+
+    pub fn abort(&self) -> io::Result<()> {
+        match *self {}
+    }
+}
+
+impl Write for Upload {
+    fn write(&mut self, _bytes: &[u8]) -> io::Result<usize> {
+        match *self {}
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match *self {}
+    }
+}

@@ -1,0 +1,85 @@
+//! Looks devices and products up in the cluster's registry, and follows their changes.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rollcall_access::registry::parsed;
+use rollcall_access::{Attributes, DeviceRegistry, Directory, Policy};
+use rollcall_state::roster::Entered;
+
+use super::login::what_devices_may;
+use super::ticket::Tickets;
+use super::{Device, DeviceId, Product};
+
+pub const PRODUCTS: &str = "products";
+/// Entries are named `PRODUCT_KEY/DEVICE_NAME`.
+pub const DEVICES: &str = "devices";
+
+/// This node's view of all devices. Cheap to clone.
+#[derive(Clone)]
+pub struct Devices {
+    pub(super) directory: Arc<Directory>,
+    index: Arc<DeviceIndex>,
+}
+
+impl Devices {
+    /// `index` must be the directory's [`DeviceRegistry`].
+    pub fn new(directory: Arc<Directory>, index: Arc<DeviceIndex>) -> Self {
+        Devices { directory, index }
+    }
+
+    pub fn device_of(&self, id: &DeviceId) -> Option<Device> {
+        self.directory.entry(DEVICES, &id.to_string())
+    }
+
+    pub fn product(&self, key: &str) -> Option<Product> {
+        self.directory.entry(PRODUCTS, key)
+    }
+
+    /// The device that was given this `iotId`.
+    pub(super) fn device_of_ticket(&self, iot_id: &str) -> Option<DeviceId> {
+        let cluster = self.directory.cluster()?;
+        let mut tickets = self.index.tickets.lock();
+        let tickets = tickets.get_or_insert_with(|| {
+            // A copy is cheap, and does not hold the roster's lock while the index is built.
+            let roster = cluster.roster().clone();
+            Tickets::new(&roster)
+        });
+        tickets.device(iot_id)
+    }
+}
+
+/// What is derived from the devices' entries, and must be updated when they change.
+#[derive(Default)]
+pub struct DeviceIndex {
+    /// `None` until a device logs in with a ticket.
+    tickets: Mutex<Option<Tickets>>,
+}
+
+impl DeviceRegistry for DeviceIndex {
+    fn on_entry_changed(&self, change: &Entered) -> Option<String> {
+        if &*change.section != DEVICES {
+            return None;
+        }
+        if let Some(tickets) = &mut *self.tickets.lock() {
+            tickets.update(&change.name, change.after.is_some());
+        }
+        // Other fields do not matter to a connection.
+        let credentials = |value: &Option<Bytes>| {
+            value.as_ref().and_then(parsed::<Device>).map(|device| (device.device_secret, device.state))
+        };
+        if credentials(&change.before) == credentials(&change.after) {
+            return None;
+        }
+        DeviceId::of_entry(&change.name).map(|id| id.username())
+    }
+
+    fn on_registry_replaced(&self) {
+        *self.tickets.lock() = None;
+    }
+
+    fn grants(&self, username: &str) -> Option<(Attributes, Arc<[Policy]>)> {
+        DeviceId::of_username(username).map(|id| what_devices_may(&id))
+    }
+}

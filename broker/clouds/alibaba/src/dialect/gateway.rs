@@ -1,0 +1,75 @@
+//! The requests by which a gateway logs its sub-devices in and out.
+
+use rollcall_core::connection::ClientHandle;
+use rollcall_proto::message::Message;
+use serde_json::Value;
+
+use crate::device::behind::{NotBehind, meant};
+use crate::device::{ConnectedDevice, DeviceId, Devices, Parameters};
+use crate::platform::alink::{self, Step};
+
+/// Carries out a gateway's request, and replies to it.
+pub(super) fn handle_request(
+    client: &mut ClientHandle<'_>,
+    devices: &Devices,
+    gateway: &ConnectedDevice,
+    step: Step,
+    message: &Message,
+) {
+    let request: Value = serde_json::from_slice(&message.payload).unwrap_or_default();
+    let (sub_devices, is_single) = alink::devices(&request["params"]);
+    let result = match step {
+        Step::Login => log_in(devices, gateway, &sub_devices, request["params"]["signMethod"].as_str()),
+        Step::Logout => log_out(client, gateway, &sub_devices, true),
+        // The topology is not stored: a sub-device's signature is enough.
+        Step::AddTopology => sub_devices.iter().map(|entry| Ok(devices.device_behind(entry, None)?.id)).collect(),
+        Step::DeleteTopology => log_out(client, gateway, &sub_devices, false),
+        Step::GetTopology => Ok(gateway.sub_devices().ids().cloned().collect()),
+        Step::Register => Err(NotBehind::NoSecrets),
+    };
+    let topic = alink::reply_topic(&message.topic);
+    let reply = alink::reply(&request, &result, is_single && step != Step::GetTopology);
+    let filters = if step == Step::Login && result.is_ok() { requested_filters(&sub_devices) } else { Vec::new() };
+    if filters.is_empty() {
+        client.send(topic, reply);
+    } else {
+        client.subscribe_then_send(filters, topic, reply);
+    }
+}
+
+/// The downstream topics of the sub-devices that have `_ss=1` in their client ids.
+fn requested_filters(sub_devices: &[Value]) -> Vec<String> {
+    let wants_subscriptions = |entry: &&Value| {
+        let client_id = entry["clientId"].as_str().and_then(|id| id.split_once('|'));
+        client_id.is_some_and(|(_, parameters)| Parameters(parameters.trim_end_matches('|')).want_subscriptions())
+    };
+    let ids = sub_devices.iter().filter(wants_subscriptions).filter_map(|entry| meant(entry).ok());
+    ids.flat_map(|id| id.downstream()).collect()
+}
+
+/// Logs in all of the sub-devices, or none.
+fn log_in(
+    devices: &Devices,
+    gateway: &ConnectedDevice,
+    sub_devices: &[Value],
+    sign_method: Option<&str>,
+) -> Result<Vec<DeviceId>, NotBehind> {
+    let verified = sub_devices.iter().map(|entry| devices.device_behind(entry, sign_method));
+    let verified = verified.collect::<Result<Vec<_>, _>>()?;
+    gateway.sub_devices().enter(verified.clone())?;
+    devices.activate_new(&verified);
+    Ok(verified.into_iter().map(|device| device.id).collect())
+}
+
+/// Logs the sub-devices out, and removes the gateway's subscriptions for them.
+fn log_out(
+    client: &mut ClientHandle<'_>,
+    gateway: &ConnectedDevice,
+    sub_devices: &[Value],
+    must_be_logged_in: bool,
+) -> Result<Vec<DeviceId>, NotBehind> {
+    let ids = sub_devices.iter().map(meant).collect::<Result<Vec<_>, _>>()?;
+    let logged_out = ids.iter().filter(|id| gateway.sub_devices().leave(id)).count();
+    client.remove_forbidden_subscriptions();
+    if must_be_logged_in && logged_out < ids.len() { Err(NotBehind::Offline) } else { Ok(ids) }
+}

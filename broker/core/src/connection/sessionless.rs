@@ -1,0 +1,84 @@
+//! Authentication and authorization of a client that publishes without a connection or session, for example over HTTP.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytestring::ByteString;
+use rollcall_access::{Refusal, Shown, Wish};
+use rollcall_cluster::NotReady;
+use rollcall_proto::message::Message;
+use rollcall_proto::packet::{Connect, Packet};
+use rollcall_proto::session::{Action, Session};
+use rollcall_proto::topic;
+use rollcall_util::clock::boottime;
+use tokio::time::timeout;
+
+use super::ListenerContext;
+use super::authorization::Authorization;
+
+/// Why a [`SessionlessClient`] was not admitted.
+#[derive(Debug, thiserror::Error)]
+pub enum AdmissionError {
+    #[error(transparent)]
+    NotReady(#[from] NotReady),
+    #[error("the node is out of touch with the others")]
+    NoLease,
+    #[error("the connect rate is exceeded")]
+    RateLimited,
+    #[error("the listener does not accept the client id")]
+    InvalidClientId,
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
+
+/// A client that has passed the same checks as a CONNECT. It claims no session, so it takes none over and causes no events.
+pub struct SessionlessClient {
+    client_id: ByteString,
+    authorization: Authorization,
+}
+
+impl SessionlessClient {
+    /// # Errors
+    /// [`AdmissionError`]
+    pub async fn admit(
+        listener: &ListenerContext,
+        connect: Connect,
+        certificate: Option<Arc<Shown>>,
+        source: IpAddr,
+    ) -> Result<Self, AdmissionError> {
+        listener.cluster.readiness()?;
+        if !listener.quotas.admit(boottime()) {
+            return Err(AdmissionError::RateLimited);
+        }
+        // The session only validates the CONNECT by the listener's rules.
+        let mut session = Session::new(listener.session.clone(), boottime());
+        session.handle_packet(Packet::Connect(Box::new(connect)), boottime());
+        let mut actions = std::iter::from_fn(|| session.poll_action());
+        let claim = actions.find_map(|action| if let Action::Claim(request) = action { Some(request) } else { None });
+        let mut request = claim.ok_or(AdmissionError::InvalidClientId)?;
+        // Without a route lease, this node may not know a user that was just added.
+        let lease = timeout(listener.cluster.config().claim_timeout, listener.cluster.leases().route()).await;
+        lease.map_err(|_| AdmissionError::NoLease)?;
+        let proof = listener.access.authenticate(&request, certificate.as_deref(), None, source).await?;
+        let mut authorization = Authorization::new(certificate, None);
+        authorization.admit(proof, &mut request, &mut session, &listener.access, source)?;
+        if authorization.is_expired() {
+            return Err(Refusal::Expired.into());
+        }
+        Ok(SessionlessClient { client_id: session.client_id().clone(), authorization })
+    }
+
+    pub fn client_id(&self) -> &ByteString {
+        &self.client_id
+    }
+
+    /// # Errors
+    /// [`Refusal::Busy`] if the authorizer cannot decide now.
+    pub async fn may_publish(&mut self, message: &Message) -> Result<bool, Refusal> {
+        if topic::is_closed(&message.topic) || !self.authorization.may_publish(message) {
+            return Ok(false);
+        }
+        let request = Wish::to_publish(message);
+        self.authorization.verdict(request).settle(request).await
+    }
+}

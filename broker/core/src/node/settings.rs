@@ -1,0 +1,144 @@
+//! Translates the configuration into the settings of the cluster and of sessions.
+
+use std::num::NonZeroU16;
+
+use bytestring::ByteString;
+use rollcall_cluster::tls::NodeTls;
+use rollcall_config::{self as config, Config, Listener};
+use rollcall_proto::packet::QoS;
+use rollcall_proto::schema::roster::Limits;
+use rollcall_proto::schema::shard::{self, InboxLimits, RetainedLimits};
+use rollcall_proto::session::{ClientIdPolicy, KeepAliveGrace, Overflow, SessionConfig};
+use rollcall_telemetry::meters;
+
+use crate::listener::socket::reachable;
+
+pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::Config {
+    let cluster = &config.cluster;
+    let rpc_advertise = cluster.advertised_rpc();
+    let inbox_limits = InboxLimits {
+        max_messages: config.inbox.max_messages as u64,
+        max_bytes: config.inbox.max_bytes,
+        overflow: match config.inbox.overflow {
+            config::Overflow::DropOldest => shard::Overflow::DropOldest,
+            config::Overflow::DropNewest => shard::Overflow::DropNewest,
+            config::Overflow::EndSession => shard::Overflow::EndSession,
+        }
+        .into(),
+    };
+    rollcall_cluster::Config {
+        cluster_name: cluster.name.clone(),
+        node_name: config.node.name.clone(),
+        data_dir: config.node.data_dir.clone(),
+        peers: cluster.peers.clone(),
+        place: config.node.place.clone(),
+        rpc_bind: cluster.rpc_bind,
+        rpc_advertise,
+        tls: node_tls(&cluster.tls),
+        mqtt_address: mqtt_address(config),
+        http_address: reachable(config.http.bind).to_string(),
+        version: rollcall_config::version().to_owned(),
+        limits: Limits {
+            max_connections: config.limits.max_connections,
+            max_connections_per_node: config.limits.max_connections_per_node,
+        },
+        shards: cluster.shards,
+        replicas: cluster.replicas,
+        voters: cluster.voters,
+        heartbeat: cluster.heartbeat,
+        election: cluster.election,
+        route_lease: cluster.route_lease,
+        lease: cluster.lease,
+        node_timeout: cluster.node_timeout,
+        batch_interval: cluster.batch_interval,
+        batch_commands: cluster.batch_commands,
+        queue: cluster.queue,
+        shard_queue: cluster.shard_queue,
+        shard_queue_bytes: cluster.shard_queue_bytes as usize,
+        claim_timeout: cluster.claim_timeout,
+        rpc_timeout: cluster.rpc_timeout,
+        link_window: cluster.link_window,
+        link_window_bytes: cluster.link_window_bytes as usize,
+        snapshot_after: cluster.snapshot_after,
+        reap_batch: cluster.reap_batch,
+        event_retention: config.events.retention,
+        event_memory: config.events.memory,
+        inbox_limits,
+        own_inbox_limits: InboxLimits {
+            max_messages: inbox_limits.max_messages.max(config.sinks.max_messages),
+            max_bytes: inbox_limits.max_bytes.max(config.sinks.max_bytes),
+            ..inbox_limits
+        },
+        inbox_memory: config.inbox.memory,
+        retained_limits: RetainedLimits {
+            max_messages: config.retained.max_messages,
+            max_bytes: config.retained.max_bytes,
+        },
+        disk_reserve: config.disk.reserve,
+        meters: meters::of_cluster(cluster.tls.cert.is_some()),
+    }
+}
+
+/// The configuration was checked: all three files are there, or none.
+fn node_tls(tls: &config::ClusterTls) -> Option<NodeTls> {
+    let (ca, cert, key) = (tls.ca.clone()?, tls.cert.clone()?, tls.key.clone()?);
+    Some(NodeTls { ca, cert, key, reload: tls.reload })
+}
+
+/// `node.advertise_mqtt`, or else the address of the listener `tcp`, or of the first one.
+fn mqtt_address(config: &Config) -> String {
+    if let Some(address) = &config.node.advertise_mqtt {
+        return address.clone();
+    }
+    let listener = config.listeners.get("tcp").or_else(|| config.listeners.values().next());
+    let Some(listener) = listener else { return String::new() };
+    let address = reachable(listener.bind);
+    if address != listener.bind {
+        tracing::info!(%address, "advertising this MQTT address; node.advertise_mqtt sets another");
+    }
+    address.to_string()
+}
+
+pub(super) fn session_config(config: &Config, listener: &Listener) -> SessionConfig {
+    let defaults = SessionConfig::default();
+    SessionConfig {
+        drops_forbidden: config.access.forbidden == config::access::Forbidden::Drop,
+        connect_timeout: config.session.connect_timeout,
+        session_expiry_max: config.session.expiry_max.map_or(u32::MAX, |most| most.as_secs() as u32),
+        keep_alive_min: listener.keep_alive_min.as_secs().min(u16::MAX.into()) as u16,
+        keep_alive_max: listener.keep_alive_max.as_secs().min(u16::MAX.into()) as u16,
+        keep_alive_grace: match listener.keep_alive_grace {
+            config::KeepAliveGrace::Factor(thousandths) => KeepAliveGrace::Percent(thousandths / 10),
+            config::KeepAliveGrace::Plus(extra) => KeepAliveGrace::Plus(extra),
+        },
+        client_id_max_length: listener.client_id_max_length,
+        client_id_policy: match listener.client_id_policy {
+            config::ClientIdPolicy::Any => ClientIdPolicy::Any,
+            config::ClientIdPolicy::Alphanumeric => ClientIdPolicy::Alphanumeric,
+        },
+        client_id_required: listener.client_id_required,
+        assign_client_id,
+        max_packet: u32::try_from(listener.max_packet).unwrap_or(u32::MAX),
+        max_qos: QoS::from_bits(listener.max_qos).unwrap_or(QoS::ExactlyOnce),
+        retain_available: listener.retain,
+        shared_subscriptions: true,
+        max_topic_levels: listener.max_topic_levels,
+        receive_maximum: NonZeroU16::new(config.session.receive_maximum).unwrap_or(defaults.receive_maximum),
+        outbound_window: NonZeroU16::new(config.session.max_inflight).unwrap_or(defaults.outbound_window),
+        topic_alias_maximum: config.session.topic_alias_maximum,
+        topic_aliases_sent: config.session.topic_aliases_sent,
+        outbound_queue: config.inbox.max_messages,
+        outbound_queue_bytes: config.inbox.max_bytes as usize,
+        overflow: match config.inbox.overflow {
+            config::Overflow::DropOldest => Overflow::DropOldest,
+            config::Overflow::DropNewest => Overflow::DropNewest,
+            config::Overflow::EndSession => Overflow::EndSession,
+        },
+        ..defaults
+    }
+}
+
+/// 128 random bits, so that no two client ids are the same.
+fn assign_client_id() -> ByteString {
+    ByteString::from(format!("auto-{:032x}", rand::random::<u128>()))
+}

@@ -1,0 +1,142 @@
+//! Starts a node in two steps: it joins the cluster, and then accepts connections. Plug-ins are created in between,
+//! because they need the cluster and the router.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use arc_swap::ArcSwap;
+use rollcall_access::files::{FileError, Watcher};
+use rollcall_access::refusal_events::Refusals;
+use rollcall_access::{Authenticators, Directory, SetupError, quota};
+use rollcall_cluster::Cluster;
+use rollcall_config::{self as config, Config, Listener};
+use rollcall_telemetry::activity::History;
+use rollcall_telemetry::meters::Meters;
+use rollcall_util::clock::boottime;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use super::Node;
+use super::acceptor::Acceptor;
+use super::settings::cluster_config;
+use crate::listener::handshake::Handshake;
+use crate::listener::socket;
+use crate::listener::transport::tls::TlsError;
+use crate::plugin::Plugins;
+use crate::router::Router;
+use crate::system_topics::SystemTopics;
+
+#[derive(Debug, thiserror::Error)]
+pub enum NodeStartError {
+    #[error(
+        "listeners.{name}.bind {address} cannot be bound: {source}; free the port, or set listeners.{name}.bind to another"
+    )]
+    Bind { name: String, address: SocketAddr, source: io::Error },
+    #[error("listeners.{name}.tls: {source}")]
+    Tls { name: String, source: Box<TlsError> },
+    #[error(transparent)]
+    Authenticators(#[from] SetupError),
+    #[error(transparent)]
+    AccessFile(#[from] FileError),
+    #[error(transparent)]
+    Cluster(#[from] rollcall_cluster::StartError),
+}
+
+/// A node that has bound its listeners and opened its disk, but accepts no connections yet.
+pub struct JoinedNode<'a> {
+    pub cluster: Cluster,
+    pub router: Arc<Router>,
+    config: &'a Config,
+    directory: Arc<Directory>,
+    authenticators: Arc<Authenticators>,
+    meters: Arc<Meters>,
+    drain: Arc<ArcSwap<config::Drain>>,
+    listeners: Vec<BoundListener<'a>>,
+}
+
+struct BoundListener<'a> {
+    name: &'a str,
+    config: &'a Listener,
+    handshake: Handshake,
+    socket: TcpListener,
+}
+
+impl<'a> JoinedNode<'a> {
+    /// Binds the listeners and joins the cluster. Files and ports are checked before anything is written to disk.
+    ///
+    /// # Errors
+    /// [`NodeStartError`], for example if a port is taken or the disk cannot be used.
+    pub async fn join(config: &'a Config, directory: Arc<Directory>) -> Result<Self, NodeStartError> {
+        let authenticators = Authenticators::new(&config.access)?;
+        let watchers = Watcher::both(config, &directory)?;
+        let listeners = bind_listeners(config, &directory)?;
+        let meters = Arc::new(Meters::new());
+        let drain = Arc::new(ArcSwap::from_pointee(config.drain.clone()));
+        let router = Router::new(meters.clone(), drain.clone(), directory.clone(), History::new(config.http.history));
+        let cluster = Cluster::start(cluster_config(config), router.clone()).await?;
+        router.attach(cluster.clone());
+        directory.attach(cluster.clone());
+        tokio::spawn(router.clone().watch_registry());
+        tokio::spawn(router.clone().keep_history(config.node.data_dir.join("activity")));
+        for watcher in watchers {
+            tokio::spawn(watcher.run(cluster.clone()));
+        }
+        tokio::spawn(authenticators.clone().keep_fresh());
+        Ok(JoinedNode { cluster, router, config, directory, authenticators, meters, drain, listeners })
+    }
+
+    /// Starts to accept connections. They are refused until the node is ready.
+    pub fn listen(self, plugins: Plugins) -> Node {
+        let JoinedNode { cluster, router, config, directory, authenticators, meters, drain, listeners } = self;
+        let (closed, stop) = watch::channel(false);
+        let mut node = Node {
+            system_topics: SystemTopics::start(config, cluster.clone()),
+            refusals: Arc::new(Refusals::new(&config.events, meters.refusal_events_dropped.clone())),
+            listeners: BTreeMap::new(),
+            addresses: BTreeMap::new(),
+            cluster,
+            router,
+            directory,
+            authenticators,
+            meters,
+            closed,
+            drain,
+            plugins,
+        };
+        // Random, as the roster may still have connections of an earlier run of this node, and no number may be used
+        // twice.
+        let numbers = Arc::new(AtomicU64::new(rand::random::<u64>() >> 1));
+        let quotas = quota::Shared::default().with(&config.node.rates(), boottime());
+        for BoundListener { name, config: listener, handshake, socket } in listeners {
+            tracing::info!(listener = name, bind = %listener.bind, "listening");
+            if let Some(identity) = handshake.identity() {
+                tokio::spawn(identity.clone().keep(format!("listeners.{name}.tls"), listener.tls.reload));
+            }
+            let settings = Arc::new(ArcSwap::from_pointee(node.settings(handshake, config, listener, &quotas)));
+            node.listeners.insert(name.to_owned(), settings.clone());
+            node.addresses.insert(name.to_owned(), socket.local_addr().unwrap_or(listener.bind));
+            let acceptor = Acceptor { name: name.to_owned(), listener: socket, settings, numbers: numbers.clone() };
+            tokio::spawn(acceptor.run(stop.clone()));
+        }
+        node
+    }
+}
+
+fn bind_listeners<'a>(
+    config: &'a Config,
+    directory: &Arc<Directory>,
+) -> Result<Vec<BoundListener<'a>>, NodeStartError> {
+    let mut bound = Vec::new();
+    for (name, listener) in &config.listeners {
+        let handshake = Handshake::new(listener, config.session.connect_timeout, directory)
+            .map_err(|source| NodeStartError::Tls { name: name.clone(), source: Box::new(source) })?;
+        let address = listener.bind;
+        let socket =
+            socket::bind(address).map_err(|source| NodeStartError::Bind { name: name.clone(), address, source })?;
+        bound.push(BoundListener { name, config: listener, handshake, socket });
+    }
+    Ok(bound)
+}

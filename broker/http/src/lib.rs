@@ -1,0 +1,12 @@
+//! The HTTP server that the admin API and the clouds' HTTP endpoints share.
+
+pub mod server;
+
+/// A file that is compiled into the program, and served without authentication.
+#[derive(Clone, Copy, Debug)]
+pub struct StaticFile {
+    /// The path of its URL.
+    pub path: &'static str,
+    pub content_type: &'static str,
+    pub text: &'static str,
+}

@@ -1,0 +1,116 @@
+//! Handles of the nodes that a [`Builder`](crate::Builder) has started.
+
+use std::net::SocketAddr;
+use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rollcall_config::Effective;
+use rollcall_core::node::Node;
+use tokio::runtime::{self, Runtime};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use crate::{Server, ServerOptions, StartError};
+
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A node in this process. Dropping the handle stops the node without a drain, as a crash would.
+///
+/// The node's data directory stays locked until the process ends.
+#[must_use = "the node stops when its handle is dropped"]
+pub struct NodeHandle {
+    node: Arc<Node>,
+    http_address: SocketAddr,
+    stop: oneshot::Sender<()>,
+    running: JoinHandle<()>,
+    runtime: NodeRuntime,
+}
+
+impl NodeHandle {
+    pub(crate) async fn start(effective: Effective, options: ServerOptions) -> Result<Self, StartError> {
+        let runtime = NodeRuntime::new(&effective.config.node.name)?;
+        let server = finished(runtime.handle.spawn(Server::start(effective, options))).await?;
+        let (stop, stopped) = oneshot::channel();
+        Ok(NodeHandle {
+            node: server.node.clone(),
+            http_address: server.http_address,
+            stop,
+            running: runtime.handle.spawn(server.run_until(async {
+                // The sender is only dropped together with the runtime.
+                let _ = stopped.await;
+            })),
+            runtime,
+        })
+    }
+
+    /// The bound address of the MQTT listener with this name. The default listener is `tcp`.
+    pub fn listener_address(&self, name: &str) -> Option<SocketAddr> {
+        self.node.addresses.get(name).copied()
+    }
+
+    /// The bound address of the admin API and the live page.
+    pub fn http_address(&self) -> SocketAddr {
+        self.http_address
+    }
+
+    /// Waits until the node accepts clients. There is no timeout: without a majority of its cluster, it never does.
+    pub async fn ready(&self) {
+        let cluster = self.node.cluster.clone();
+        finished(self.runtime.handle.spawn(async move {
+            while cluster.readiness().is_err() {
+                tokio::time::sleep(READY_POLL_INTERVAL).await;
+            }
+        }))
+        .await;
+    }
+
+    /// Drains the node as SIGTERM does, and stops it.
+    pub async fn shutdown(self) {
+        // An error means that an operator has drained the node already.
+        let _ = self.stop.send(());
+        finished(self.running).await;
+    }
+}
+
+/// The nodes of a cluster in this process.
+#[must_use = "the nodes stop when their handle is dropped"]
+pub struct ClusterHandle {
+    pub nodes: Vec<NodeHandle>,
+}
+
+impl ClusterHandle {
+    /// Drains all nodes at once, and stops them.
+    pub async fn shutdown(self) {
+        join_all(self.nodes.into_iter().map(NodeHandle::shutdown)).await;
+    }
+}
+
+/// Waits for a task of a runtime that the caller keeps alive. It cannot be cancelled then, so an error is a panic.
+async fn finished<T>(task: JoinHandle<T>) -> T {
+    task.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
+}
+
+/// The threads of one node. Dropping it ends all of the node's tasks, and is allowed inside another runtime.
+struct NodeRuntime {
+    handle: runtime::Handle,
+    runtime: Option<Runtime>,
+}
+
+impl NodeRuntime {
+    fn new(node_name: &str) -> Result<Self, StartError> {
+        let mut builder = runtime::Builder::new_multi_thread();
+        let runtime = builder.thread_name(format!("rollcall-{node_name}")).enable_all().build();
+        let runtime = runtime.map_err(StartError::Runtime)?;
+        Ok(NodeRuntime { handle: runtime.handle().clone(), runtime: Some(runtime) })
+    }
+}
+
+impl Drop for NodeRuntime {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Assembles a complete node from the core, the sinks, the clouds and the admin API.
+//!
+//! [`Server`] runs one node on the caller's runtime, as `rollcall serve` does. [`Builder`] starts nodes inside another
+//! program, each on a runtime of its own.
+
+mod builder;
+mod handle;
+mod server;
+#[cfg(test)]
+mod tests;
+
+pub use builder::Builder;
+pub use handle::{ClusterHandle, NodeHandle};
+pub use server::{Server, ServerOptions, StartError, api_paths};

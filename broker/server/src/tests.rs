@@ -1,0 +1,54 @@
+//! The admin API with the routes of all crates.
+
+use axum::body::{Body, to_bytes};
+use axum::http::Request;
+use rollcall_admin::AdminState;
+use rollcall_alibaba::Alibaba;
+use rollcall_config::{Effective, Sources};
+use serde_json::Value;
+use tower::ServiceExt as _;
+
+async fn openapi_document() -> Value {
+    let config = Effective::load(&Sources::default()).unwrap().config;
+    let state = AdminState::new(&config, rollcall_telemetry::start_metrics().unwrap(), &[]).unwrap();
+    let request = Request::get("/api/v1/openapi.json").body(Body::empty()).unwrap();
+    let response = rollcall_admin::router(state, Alibaba::default().api_routes()).oneshot(request).await.unwrap();
+    serde_json::from_slice(&to_bytes(response.into_body(), usize::MAX).await.unwrap()).unwrap()
+}
+
+/// What programs rely on.
+const ROUTES: [(&str, &[&str]); 10] = [
+    ("/healthz", &["get"]),
+    ("/readyz", &["get"]),
+    ("/metrics", &["get"]),
+    ("/api/v1/openapi.json", &["get"]),
+    ("/api/v1/cluster", &["get"]),
+    ("/api/v1/nodes", &["get"]),
+    ("/api/v1/limits", &["get", "put"]),
+    ("/api/v1/sessions", &["get"]),
+    ("/api/v1/sessions/{clientid}", &["delete", "get"]),
+    ("/api/v1/events", &["get"]),
+];
+
+#[tokio::test]
+async fn the_document_tells_every_route_and_its_errors() {
+    let document = openapi_document().await;
+    for (path, methods) in ROUTES {
+        for method in methods {
+            assert!(document["paths"][path][method].is_object(), "{method} {path}: {document}");
+        }
+    }
+    for (path, item) in document["paths"].as_object().unwrap() {
+        for (method, operation) in item.as_object().unwrap() {
+            assert!(operation["summary"].is_string(), "{method} {path} has no summary");
+            for (status, response) in operation["responses"].as_object().unwrap() {
+                let problem = &response["content"]["application/problem+json"];
+                assert!(status.starts_with('2') || problem.is_object(), "{method} {path} {status}: {response}");
+            }
+            let guarded = operation["responses"]["401"].is_object();
+            let open = ["/healthz", "/readyz", "/api/v1/sinks/{name}/validate"];
+            let is_open = open.contains(&path.as_str()) || path == "/api/v1/signin" && method != "post";
+            assert_eq!(guarded, !is_open, "{method} {path}");
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! The live page and the runbooks as static files. `build.rs` makes them from `page/` and `docs/`.
+//!
+//! Only the top crate depends on this one, so that editing them does not recompile the broker.
+
+use rollcall_http::StaticFile;
+
+/// Every file, with the path of its URL.
+pub static FILES: &[StaticFile] = include!(concat!(env!("OUT_DIR"), "/files.rs"));

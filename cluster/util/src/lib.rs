@@ -1,0 +1,8 @@
+//! Helpers that both the cluster and the broker need, and that know neither of them.
+
+pub mod addresses;
+pub mod clock;
+pub mod glob;
+pub mod pem;
+pub mod spreadsheet;
+pub mod text;

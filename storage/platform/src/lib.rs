@@ -1,0 +1,39 @@
+//! Everything that differs between operating systems.
+//!
+//! [`portable`] needs only POSIX. Linux has a more capable implementation with the same items, and this crate exports the
+//! one that fits. The tests run both on Linux, and the feature `portable` makes the whole broker use the portable one there.
+
+#[cfg(target_os = "linux")]
+pub mod linux;
+pub mod portable;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+use linux as selected;
+#[cfg(any(not(target_os = "linux"), feature = "portable"))]
+use portable as selected;
+pub use selected::{WriteWatcher, boot_id, open_descriptors, preallocate, process_status, time_since_boot};
+
+/// Memory and threads of this process. A value is `None` where the system does not report it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ProcessStatus {
+    pub resident_bytes: Option<u64>,
+    pub virtual_bytes: Option<u64>,
+    pub threads: Option<u64>,
+}
+
+/// The CPU time that this process has used.
+pub fn process_cpu_time() -> Duration {
+    read_clock(ClockId::ProcessCPUTime)
+}
+
+#[inline]
+fn read_clock(clock: ClockId) -> Duration {
+    let time = clock_gettime(clock);
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}

@@ -1,0 +1,103 @@
+//! The implementation for Linux: `CLOCK_BOOTTIME`, `fallocate`, inotify and `/proc`.
+
+use std::fs::{self, File};
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
+use rustix::time::ClockId;
+
+use crate::{ProcessStatus, portable, read_clock};
+
+/// A clock that never jumps, and keeps counting while the machine is suspended.
+#[inline]
+pub fn time_since_boot() -> Duration {
+    read_clock(ClockId::Boottime)
+}
+
+/// An id that changes whenever the machine boots. Readings of [`time_since_boot`] are comparable while it stays the same.
+pub fn boot_id() -> Option<String> {
+    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    Some(id.trim().to_owned())
+}
+
+/// Extends the file with zeros to at least `len` bytes and reserves their blocks, if the file system supports that.
+///
+/// # Errors
+/// If the file cannot be extended, for example because the disk is full.
+pub fn preallocate(file: &File, len: u64) -> io::Result<()> {
+    match fallocate(file, FallocateFlags::empty(), 0, len) {
+        Ok(()) => Ok(()),
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => portable::preallocate(file, len),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// Memory and threads of this process, from `/proc/self/status`.
+pub fn process_status() -> ProcessStatus {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    ProcessStatus {
+        resident_bytes: status_field(&status, "VmRSS").map(|kib| kib << 10),
+        virtual_bytes: status_field(&status, "VmSize").map(|kib| kib << 10),
+        threads: status_field(&status, "Threads"),
+    }
+}
+
+/// The number in a line such as `VmRSS:     1234 kB`.
+fn status_field(status: &str, field: &str) -> Option<u64> {
+    let rest = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?;
+    rest.split_whitespace().next()?.parse().ok()
+}
+
+/// The number of open file descriptors.
+pub fn open_descriptors() -> Option<u64> {
+    // Since Linux 6.2 it is the size of the directory. Listing the directory is slow with a million connections.
+    let size = fs::metadata("/proc/self/fd").ok()?.size();
+    if size > 0 { Some(size) } else { Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64) }
+}
+
+/// Detects whether a program has written to a file and not closed it yet.
+#[derive(Debug)]
+pub struct WriteWatcher {
+    /// `None` if inotify is not available. No writer is detected then.
+    inotify: Option<OwnedFd>,
+    watch_descriptor: Option<i32>,
+    is_being_written: bool,
+}
+
+impl Default for WriteWatcher {
+    fn default() -> Self {
+        let inotify = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok();
+        WriteWatcher { inotify, watch_descriptor: None, is_being_written: false }
+    }
+}
+
+impl WriteWatcher {
+    /// Watches the file that `path` names now. Call it again whenever the file may have been replaced.
+    pub fn watch(&mut self, path: &Path) {
+        let Some(inotify) = &self.inotify else { return };
+        let descriptor = inotify::add_watch(inotify, path, WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE).ok();
+        // The writer of a file that was replaced no longer matters.
+        self.is_being_written &= descriptor == self.watch_descriptor;
+        self.watch_descriptor = descriptor;
+    }
+
+    /// Whether the watched file was modified after a writer last closed it.
+    pub fn is_being_written(&mut self) -> bool {
+        let Some(inotify) = &self.inotify else { return false };
+        let mut buffer = [MaybeUninit::uninit(); 1_024];
+        let mut events = inotify::Reader::new(inotify, &mut buffer);
+        while let Ok(event) = events.next() {
+            if Some(event.wd()) == self.watch_descriptor || event.events().contains(ReadFlags::QUEUE_OVERFLOW) {
+                self.is_being_written = event.events().contains(ReadFlags::MODIFY);
+            }
+        }
+        self.is_being_written
+    }
+}

@@ -1,0 +1,54 @@
+//! The implementation for any Unix. Each item says what it lacks compared with Linux.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::time::ClockId;
+
+use crate::{ProcessStatus, read_clock};
+
+/// A clock that never jumps. POSIX leaves open whether it counts while the machine is suspended; on macOS it does.
+#[inline]
+pub fn time_since_boot() -> Duration {
+    read_clock(ClockId::Monotonic)
+}
+
+/// Always `None`, so the downtime of a restarted node is measured by the wall clock.
+pub fn boot_id() -> Option<String> {
+    None
+}
+
+/// Extends the file with zeros to at least `len` bytes. No blocks are reserved, so a full disk shows only at a later write.
+///
+/// # Errors
+/// If the file cannot be extended.
+pub fn preallocate(file: &File, len: u64) -> io::Result<()> {
+    if file.metadata()?.len() < len {
+        file.set_len(len)?;
+    }
+    Ok(())
+}
+
+/// Reports nothing: POSIX has no interface for the current values.
+pub fn process_status() -> ProcessStatus {
+    ProcessStatus::default()
+}
+
+/// The number of open file descriptors. The cost grows with that number.
+pub fn open_descriptors() -> Option<u64> {
+    Some(fs::read_dir("/dev/fd").ok()?.count() as u64)
+}
+
+/// Never detects a writer. Callers also wait until a file has stopped changing, which is all that is possible here.
+#[derive(Debug, Default)]
+pub struct WriteWatcher(());
+
+impl WriteWatcher {
+    pub fn watch(&mut self, _path: &Path) {}
+
+    pub fn is_being_written(&mut self) -> bool {
+        false
+    }
+}

@@ -1,0 +1,70 @@
+//! What both implementations must do, and what Linux does in addition.
+
+use std::io::{Read as _, Seek as _, Write as _};
+
+macro_rules! common_tests {
+    ($implementation:ident) => {
+        mod $implementation {
+            use super::*;
+            use crate::$implementation as platform;
+
+            #[test]
+            fn the_clock_advances_and_never_goes_back() {
+                let start = platform::time_since_boot();
+                let later = std::iter::repeat_with(platform::time_since_boot).find(|now| *now != start).unwrap();
+                assert!(later > start);
+            }
+
+            #[test]
+            fn preallocation_appends_zeros_and_never_shortens() {
+                let mut file = tempfile::tempfile().unwrap();
+                file.write_all(b"log").unwrap();
+                platform::preallocate(&file, 8).unwrap();
+                platform::preallocate(&file, 2).unwrap();
+                let mut content = Vec::new();
+                file.rewind().unwrap();
+                file.read_to_end(&mut content).unwrap();
+                assert_eq!(content, b"log\0\0\0\0\0");
+            }
+
+            #[test]
+            fn open_files_are_counted() {
+                let files: Vec<_> = (0..50).map(|_| tempfile::tempfile().unwrap()).collect();
+                assert!(platform::open_descriptors().unwrap() >= files.len() as u64);
+            }
+
+            #[test]
+            fn a_closed_file_is_not_being_written() {
+                let folder = tempfile::tempdir().unwrap();
+                let path = folder.path().join("users");
+                std::fs::write(&path, "a").unwrap();
+                let mut watcher = platform::WriteWatcher::default();
+                watcher.watch(&path);
+                std::fs::write(&path, "b").unwrap();
+                assert!(!watcher.is_being_written());
+            }
+        }
+    };
+}
+
+common_tests!(portable);
+#[cfg(target_os = "linux")]
+common_tests!(linux);
+
+#[cfg(target_os = "linux")]
+#[test]
+fn linux_detects_an_unfinished_write() {
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    let mut watcher = crate::linux::WriteWatcher::default();
+    watcher.watch(file.path());
+    file.write_all(b"first line").unwrap();
+    assert!(watcher.is_being_written());
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn linux_reports_memory_and_threads() {
+    let status = crate::linux::process_status();
+    assert!(status.resident_bytes > Some(0) && status.virtual_bytes >= status.resident_bytes, "{status:?}");
+    assert!(status.threads > Some(0), "{status:?}");
+}
