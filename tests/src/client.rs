@@ -23,8 +23,8 @@ pub use exchange::{ack, publication};
 pub use options::Options;
 use wire::Wire;
 
-/// How long an answer may take that nothing should delay: generous, as two busy cores run everything.
-pub const SOON: Duration = Duration::from_secs(10);
+/// How long to wait for something that nothing should delay. It only catches hangs, so it is generous.
+pub const SOON: Duration = Duration::from_secs(30);
 
 /// What came of waiting for a packet.
 #[derive(Debug)]
@@ -41,6 +41,8 @@ pub struct RawClient {
     wire: Wire,
     /// For what a failed test says.
     name: String,
+    /// Empty unless [`Self::try_connect`] sent the CONNECT.
+    client_id: String,
     /// Read while something else was waited for.
     set_aside: VecDeque<Packet>,
     last_packet_id: u16,
@@ -53,7 +55,13 @@ impl RawClient {
     /// The connection was refused or did not come about.
     pub async fn tcp(node: SocketAddr, version: Version) -> io::Result<Self> {
         let wire = Wire::open(node, version).await?;
-        Ok(Self { wire, name: format!("a client of {node}"), set_aside: VecDeque::new(), last_packet_id: 0 })
+        Ok(Self {
+            wire,
+            name: format!("a client of {node}"),
+            client_id: String::new(),
+            set_aside: VecDeque::new(),
+            last_packet_id: 0,
+        })
     }
 
     /// Connects and answers with the CONNACK, whatever it says.
@@ -64,6 +72,7 @@ impl RawClient {
         let connect = connect.into();
         let mut client = Self::tcp(node, connect.version).await?;
         client.name = format!("{} on {node}", connect.client_id);
+        client.client_id = connect.client_id.to_string();
         client.send(&Packet::Connect(Box::new(connect))).await?;
         match client.receive(SOON).await {
             Received::Packet(Packet::ConnAck(ack)) => Ok((client, *ack)),
@@ -83,6 +92,10 @@ impl RawClient {
         };
         assert_eq!(ack.reason, ReasonCode::Success, "{client_id} is refused by {node}");
         client
+    }
+
+    pub fn client_id(&self) -> &str {
+        &self.client_id
     }
 
     pub async fn send(&mut self, packet: &Packet) -> io::Result<()> {

@@ -9,7 +9,8 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::binary::workspace;
+use crate::binary::{rollcall, workspace};
+use crate::cluster::TestCluster;
 
 /// Longer than any of these programs needs on a busy machine.
 pub const PROGRAM_LIMIT: Duration = Duration::from_secs(90);
@@ -43,7 +44,9 @@ pub fn clients_folder() -> PathBuf {
 pub async fn succeed(mut command: Command) -> Output {
     let output = timeout(PROGRAM_LIMIT, command.output()).await;
     let output = output.unwrap_or_else(|_| panic!("{command:?} has not ended within {PROGRAM_LIMIT:?}"));
-    let output = output.unwrap_or_else(|error| panic!("{command:?} does not start ({error}): run tests/clients/setup"));
+    let output = output.unwrap_or_else(|error| {
+        panic!("{command:?} does not start ({error}): `cargo xtask` installs what a suite needs")
+    });
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{command:?} failed with {}\n{out}\n{err}", output.status);
     output
@@ -60,10 +63,9 @@ pub struct Running {
 impl Running {
     pub fn start(mut command: Command) -> Self {
         let what = format!("{command:?}");
-        let mut child = command
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap_or_else(|error| panic!("{what} does not start ({error}): run tests/clients/setup"));
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap_or_else(|error| {
+            panic!("{what} does not start ({error}): `cargo xtask` installs what a suite needs")
+        });
         let output = child.stdout.take().expect("its output is piped");
         Self { lines: BufReader::new(output).lines(), recent: VecDeque::new(), child, what }
     }
@@ -94,4 +96,16 @@ impl Running {
         };
         panic!("{} printed no line with {part:?}: {failure}. Its last lines: {:#?}", self.what, self.recent);
     }
+}
+
+/// Runs `rollcall bench` against all nodes and returns its JSON report.
+pub async fn bench(cluster: &TestCluster, arguments: &[&str]) -> serde_json::Value {
+    /// A million sessions take a few minutes.
+    const TIMEOUT: Duration = Duration::from_secs(1_800);
+    let nodes: Vec<String> = cluster.nodes.iter().map(|node| node.mqtt().to_string()).collect();
+    let mut program = command(&rollcall().display().to_string(), &["bench", "--json", "--to", &nodes.join(",")]);
+    program.args(arguments);
+    let output = timeout(TIMEOUT, program.output()).await.expect("it ends in time").expect("it runs");
+    assert!(output.status.success(), "{arguments:?}: {output:?}");
+    serde_json::from_slice(&output.stdout).expect("JSON")
 }

@@ -1,9 +1,9 @@
 //! The admin HTTP of one node, as a program uses it.
 
-use std::time::Duration;
-
 use reqwest::{Client, Method, Response};
 use serde_json::Value;
+
+use crate::client::SOON;
 
 /// How many events one request asks for.
 const EVENTS_PER_PAGE: usize = 1000;
@@ -18,7 +18,7 @@ pub struct Api {
 
 impl Api {
     pub fn new(port: u16) -> Self {
-        let http = Client::builder().timeout(Duration::from_secs(10)).build().expect("an HTTP client");
+        let http = Client::builder().timeout(SOON).build().expect("an HTTP client");
         Self { http, base: format!("http://127.0.0.1:{port}"), token: None }
     }
 

@@ -1,8 +1,4 @@
-//! `rollcall import`: moving from a real Mosquitto, and from an export of EMQX whose tables Erlang has written.
-
-mod emqx;
-mod mosquitto;
-mod settings;
+//! Helpers for tests of `rollcall import`: the files of the old broker, and the commands of the migration guide.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,40 +6,49 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use rollcall_tests::binary::{rollcall, workspace};
-use rollcall_tests::client::{Options, RawClient};
-use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{PROGRAM_LIMIT, command};
-use rollcall_tests::ports;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use tempfile::TempDir;
 use tokio::process::Command;
 
-const TOKEN: &str = "the-token-of-the-administrator";
+use crate::binary::{rollcall, workspace};
+use crate::client::{Options, RawClient};
+use crate::cluster::TestCluster;
+use crate::external::{PROGRAM_LIMIT, command};
+use crate::ports;
+
+pub const TOKEN: &str = "the-token-of-the-administrator";
 
 /// The files of the machine on which the old broker runs.
-struct Machine(TempDir);
+pub struct Machine(TempDir);
+
+impl Default for Machine {
+    fn default() -> Self {
+        Self::new()
+    }
+}
 
 impl Machine {
-    fn new() -> Self {
+    pub fn new() -> Self {
         Self(tempfile::tempdir().expect("a folder"))
     }
 
-    fn path(&self, path: &str) -> PathBuf {
+    pub fn path(&self, path: &str) -> PathBuf {
         self.0.path().join(path)
     }
 
     /// `ROOT` in the text stands for the machine's folder.
-    fn write(&self, path: &str, text: &str) {
+    pub fn write(&self, path: &str, text: &str) {
         let path = self.path(path);
         fs::create_dir_all(path.parent().expect("a folder")).expect("it is made");
         fs::write(path, text.replace("ROOT", &self.0.path().display().to_string())).expect("it is written");
     }
 
-    fn read(&self, path: &str) -> String {
+    pub fn read(&self, path: &str) -> String {
         fs::read_to_string(self.path(path)).expect("a text file")
     }
 
-    fn command(&self, line: &str) -> Command {
+    pub fn command(&self, line: &str) -> Command {
         let words: Vec<_> = line.split(' ').collect();
         let program = if words[0] == "rollcall" { rollcall() } else { Path::new(words[0]) };
         let mut command = command(&program.display().to_string(), &words[1..]);
@@ -51,7 +56,7 @@ impl Machine {
         command
     }
 
-    async fn run(&self, line: &str) -> String {
+    pub async fn run(&self, line: &str) -> String {
         // An import also waits for its cluster to start.
         let output = tokio::time::timeout(PROGRAM_LIMIT, self.command(line).output()).await;
         let output = output.expect("it ends in time").unwrap_or_else(|error| panic!("{line}: {error}"));
@@ -60,7 +65,7 @@ impl Machine {
     }
 
     /// The error of a command that must fail.
-    async fn error(&self, line: &str) -> String {
+    pub async fn error(&self, line: &str) -> String {
         let output = self.command(line).output().await.expect("it runs");
         let error = String::from_utf8(output.stderr).expect("text");
         assert_eq!(output.status.code(), Some(1), "{line}: {error}");
@@ -68,7 +73,7 @@ impl Machine {
     }
 
     /// Nodes with the written configuration, each with its own ports. They are not ready yet.
-    fn start(&self, count: u16, more_listeners: &[&str], settings: &[&str]) -> TestCluster {
+    pub fn start(&self, count: u16, more_listeners: &[&str], settings: &[&str]) -> TestCluster {
         TestCluster::spawn_changed(count, settings, |spec| {
             spec.file = Some(self.path("etc/rollcall/imported/rollcall.toml"));
             let bind = |name| format!("listeners.{name}.bind=127.0.0.1:{}", ports::consecutive(1));
@@ -77,7 +82,7 @@ impl Machine {
     }
 
     /// Runs the first command of the guide with an empty folder: what it prints, and the files that it writes.
-    async fn write_configuration(&self, broker: &str) -> (String, BTreeMap<PathBuf, String>) {
+    pub async fn write_configuration(&self, broker: &str) -> (String, BTreeMap<PathBuf, String>) {
         let folder = self.path("etc/rollcall/imported");
         let _ = fs::remove_dir_all(&folder);
         let printed = self.run(&documented(broker)[0]).await;
@@ -89,8 +94,18 @@ impl Machine {
         (printed, files.collect())
     }
 
+    /// Writes `settings` into `folder` and packs the folder as `emqx-export.tar.gz`.
+    pub fn export_emqx(&self, folder: &str, settings: &str) {
+        self.write(&format!("{folder}/META.hocon"), "edition = ce\nversion = \"5.8.6\"\n");
+        self.write(&format!("{folder}/cluster.hocon"), settings);
+        let file = fs::File::create(self.path("emqx-export.tar.gz")).expect("the archive is created");
+        let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::fast()));
+        archive.append_dir_all(folder, self.path(folder)).expect("the folder is packed");
+        archive.into_inner().and_then(GzEncoder::finish).expect("the archive is written");
+    }
+
     /// Saves files as editors on Windows do: in turn as UTF-8 and as UTF-16.
-    fn save_on_windows(&self, paths: &[&str]) {
+    pub fn save_on_windows(&self, paths: &[&str]) {
         for (index, path) in paths.iter().enumerate() {
             let text = format!("\u{feff}{}\r\n", self.read(path).replace('\n', " \t\r\n"));
             let wide = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -100,29 +115,29 @@ impl Machine {
 }
 
 /// The two commands of the guide, with paths below the working directory.
-fn documented(broker: &str) -> [String; 2] {
+pub fn documented(broker: &str) -> [String; 2] {
     let guide = fs::read_to_string(workspace().join("docs/migration.md")).expect("the guide");
     let lines = guide.lines().map(str::trim).filter(|line| line.starts_with(&format!("rollcall import {broker} ")));
     lines.map(|line| line.replace(" /", " ")).collect::<Vec<_>>().try_into().expect("two commands")
 }
 
 /// The second command of the guide, for this node.
-fn upload(broker: &str, cluster: &TestCluster, node: usize) -> String {
+pub fn upload(broker: &str, cluster: &TestCluster, node: usize) -> String {
     let [_, line] = documented(broker);
     assert!(line.ends_with("--url http://127.0.0.1:8080"), "{line}");
     line.replace("http://127.0.0.1:8080", cluster.nodes[node].api().base())
 }
 
 #[track_caller]
-fn assert_says(text: &str, parts: &[&str]) {
+pub fn assert_says(text: &str, parts: &[&str]) {
     parts.iter().for_each(|part| assert!(text.contains(part), "{part:?} is not in:\n{text}"));
 }
 
 /// The part of the table below a heading.
-fn below<'a>(printed: &'a str, heading: &str) -> &'a str {
+pub fn below<'a>(printed: &'a str, heading: &str) -> &'a str {
     printed.split("\n\n").find(|part| part.starts_with(heading)).unwrap_or_default()
 }
 
-async fn connects(broker: SocketAddr, options: &Options) -> bool {
+pub async fn connects(broker: SocketAddr, options: &Options) -> bool {
     RawClient::try_connect(broker, options).await.is_ok_and(|(_, answer)| !answer.reason.is_error())
 }

@@ -6,6 +6,8 @@
 //! - [`fleet`]: devices of a product, which sign as those of Alibaba Cloud's IoT platform
 //! - [`authority`], [`tunnel`]: certificates of our own, and the way to a listener that speaks TLS
 //! - [`http`], [`events`]: what the admin HTTP answers, and what must hold of an event stream
+//! - [`profile`]: the small and the full form of a test
+//! - [`access`], [`import`]: helpers for tests of permissions and of `rollcall import`
 //! - [`clauses`]: the statements of MQTT, and the tests that carry their ids
 //! - [`external`]: other people's programs and clients; [`receiver`]: the other end of a webhook
 //! - [`forwarding`]: Kafka, PostgreSQL, and numbered messages for them
@@ -15,6 +17,7 @@
 //! - [`latency`], [`footprint`], [`patience`]: figures, and bounded waiting for a condition
 //! - [`passage`]: figures in documents
 
+pub mod access;
 pub mod alertmanager;
 pub mod authority;
 pub mod backlog;
@@ -29,11 +32,13 @@ pub mod fleet;
 pub mod footprint;
 pub mod forwarding;
 pub mod http;
+pub mod import;
 pub mod latency;
 pub mod node;
 pub mod passage;
 pub mod patience;
 pub mod ports;
+pub mod profile;
 pub mod prometheus;
 pub mod receiver;
 pub mod samples;

@@ -62,6 +62,25 @@ impl RawClient {
         reason
     }
 
+    /// Publishes the messages at QoS 1, many at a time, and waits until the broker has accepted all of them.
+    pub async fn publish_all(&mut self, messages: impl IntoIterator<Item = Publish>) {
+        const WINDOW: usize = 100;
+        let messages: Vec<Publish> = messages.into_iter().collect();
+        for window in messages.chunks(WINDOW) {
+            let mut ids = Vec::new();
+            for message in window {
+                let id = self.next_packet_id();
+                let message = Publish { qos: QoS::AtLeastOnce, packet_id: Some(id), ..message.clone() };
+                self.send(&Packet::Publish(message)).await.expect("PUBLISH is sent");
+                ids.push(id);
+            }
+            for id in ids {
+                let reason = self.puback(id).await.reason;
+                assert!(!reason.is_error(), "{}: a message is refused with {reason:?}", self.name);
+            }
+        }
+    }
+
     /// The PUBACK for that packet id, when it comes.
     pub async fn puback(&mut self, id: PacketId) -> Ack {
         self.answer("PUBACK", |packet| if let Packet::PubAck(ack) = packet { Some(ack) } else { None }, id).await

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::forwarding::{Numbered, set_sink};
 use rollcall_tests::node::Node;
@@ -14,7 +14,7 @@ use rollcall_tests::samples::{samples, sum};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::json;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{Interval, MissedTickBehavior, interval};
 
 /// Clients that stay and do nothing, so that limits near their number mean something.
 pub const STAYING: usize = 300;
@@ -36,6 +36,13 @@ impl Drop for Clients {
     }
 }
 
+/// Limits the rate of a load, without catching up after a delay.
+fn paced(period: Duration) -> Interval {
+    let mut pace = interval(period);
+    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    pace
+}
+
 pub async fn stay(node: SocketAddr) -> Vec<RawClient> {
     let mut staying = Vec::new();
     for number in 0..STAYING {
@@ -52,17 +59,20 @@ pub fn fall_silent(node: SocketAddr) -> Clients {
             for number in 0..SILENT {
                 silent.push(RawClient::connect(node, &Options::v5(format!("silent-{number}")).keep_alive(1)).await);
             }
-            sleep(Duration::from_secs(2)).await;
+            for client in &mut silent {
+                client.closed(SOON).await;
+            }
         }
     })
 }
 
 pub fn are_refused(node: SocketAddr) -> Clients {
     Clients::work(async move {
+        let mut pace = paced(Duration::from_millis(50));
         loop {
             let refused = RawClient::try_connect(node, &Options::v5("x".repeat(200))).await;
             assert!(refused.is_ok(), "it is told so");
-            sleep(Duration::from_millis(50)).await;
+            pace.tick().await;
         }
     })
 }
@@ -74,9 +84,10 @@ pub fn read_nothing(node: SocketAddr) -> Clients {
         subscriber.subscribe("much", QoS::AtMostOnce).await;
         let mut publisher = RawClient::connect(node, &Options::v5("loud")).await;
         let payload = vec![0; 100_000];
+        let mut pace = paced(Duration::from_millis(5));
         loop {
             publisher.publish_without_waiting("much", &payload).await;
-            sleep(Duration::from_millis(5)).await;
+            pace.tick().await;
         }
     })
 }

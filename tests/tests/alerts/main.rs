@@ -1,5 +1,5 @@
 //! The alert rules and dashboards that are shipped: they name what is there, and every alert fires when its cause is.
-//! Needs Prometheus, which the gate installs.
+//! Needs Prometheus, which `cargo xtask` installs, and root.
 
 mod causes;
 mod files;

@@ -11,7 +11,7 @@ use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{Running, clients_folder, command};
 use tokio::time::timeout;
 
-use crate::people::say;
+use crate::page::say;
 
 const LIMIT: Duration = Duration::from_secs(40);
 /// Between two messages of the client that is recorded.

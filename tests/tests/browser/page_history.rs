@@ -10,7 +10,7 @@ use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{Running, clients_folder, command};
 use serde_json::json;
 
-use crate::people::say;
+use crate::page::say;
 
 const LIMIT: Duration = Duration::from_secs(40);
 const MINUTE: u64 = 60_000;

@@ -16,7 +16,7 @@ use rollcall_tests::external::{Running, clients_folder, command};
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
 
-use crate::people::say;
+use crate::page::say;
 use balancer::Balancer;
 use provider::{CLIENT, Fault, PASSWORD, Provider, SECRET};
 

@@ -1,13 +1,8 @@
 //! Other people's clients talk to a three-node cluster, publisher and subscriber on different nodes, at QoS 0, 1 and 2.
-//! `tests/clients/setup` installs them.
+//! `cargo xtask` installs them.
 
 mod compatibility;
 mod devices;
-mod page_clients;
-mod page_forms;
-mod page_history;
-mod page_messages;
-mod page_signin;
 mod people;
 mod pull;
 mod storage;

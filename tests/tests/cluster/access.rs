@@ -6,49 +6,15 @@ use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::{Packet, PacketId, QoS, Subscribe, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
 use rollcall_proto::reason::ReasonCode;
+use rollcall_tests::access::{delete, ended, greeted, is_let_in, put};
 use rollcall_tests::client::{Options, RawClient, Received, SOON};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{of_client, text};
+use rollcall_tests::events::text;
 use rollcall_tests::patience::until;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::sleep;
 
-/// From the answer to a change until whom it concerns is closed at every node: five times what is promised.
-pub const LIVE: Duration = Duration::from_secs(5);
-
-pub async fn put(cluster: &TestCluster, path: &str, body: Value) -> StatusCode {
-    let answer = cluster.nodes[0].api().request(Method::PUT, &format!("/api/v1/{path}"), Some(&body)).await;
-    answer.expect("an answer").status()
-}
-
-pub async fn delete(cluster: &TestCluster, path: &str) -> StatusCode {
-    let answer = cluster.nodes[0].api().request(Method::DELETE, &format!("/api/v1/{path}"), None).await;
-    answer.expect("an answer").status()
-}
-
-pub async fn greeted(cluster: &TestCluster, node: usize, options: &Options) -> ReasonCode {
-    RawClient::try_connect(cluster.nodes[node].mqtt(), options).await.expect("a CONNACK").1.reason
-}
-
-/// Waits until a node that has not taken the change itself lets the client in.
-pub async fn is_let_in(cluster: &TestCluster, node: usize, options: &Options) {
-    until("the client is let in", SOON, || async {
-        let code = greeted(cluster, node, options).await;
-        if code == ReasonCode::Success { Ok(()) } else { Err(format!("{code:?}")) }
-    })
-    .await;
-}
-
-/// The event of the client's end.
-pub async fn ended(cluster: &TestCluster, client_id: &str) -> Value {
-    until(&format!("the end of {client_id}"), SOON, || async {
-        let last = cluster.nodes.last().expect("a node");
-        let events = of_client(&last.api().events_after(0).await, client_id);
-        let last = events.last().filter(|event| text(event, "event") == "client.disconnected");
-        last.cloned().ok_or_else(|| format!("{events:?}"))
-    })
-    .await
-}
+use crate::PROFILE;
 
 async fn ended_as(cluster: &TestCluster, client_id: &str) -> String {
     text(&ended(cluster, client_id).await, "reason").to_owned()
@@ -61,7 +27,7 @@ async fn loses(client: &mut RawClient, filter: &str) -> bool {
     let subscribe = Subscribe { packet_id, filters, properties: SubscribeProperties::default() };
     client.send(&Packet::Subscribe(Box::new(subscribe))).await.expect("it is sent");
     loop {
-        match client.receive(LIVE).await {
+        match client.receive(PROFILE.revocation_deadline()).await {
             Received::Packet(Packet::SubAck(ack)) if ack.reasons == [ReasonCode::NotAuthorized] => return true,
             Received::Packet(Packet::Disconnect(_)) | Received::Closed => return true,
             Received::Packet(_) => {}
@@ -72,9 +38,9 @@ async fn loses(client: &mut RawClient, filter: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_subscribes_just_when_that_is_forbidden_does_not_stay() {
-    let cluster = TestCluster::start_with(3, &[]).await;
+    let cluster = PROFILE.start_with(3, &[]).await;
     // Connections are judged anew a tenth of a second after the change: some of these SUBSCRIBEs are under way then.
-    for round in 0..40 {
+    for round in (0..40).step_by(PROFILE.size(2, 1)) {
         let name = format!("eager-{round}");
         let mut client = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5(&name)).await;
         let deny = json!({ "effect": "deny", "actions": ["sub"], "resources": ["secret/#"], "client_id": name });
@@ -86,8 +52,8 @@ async fn who_subscribes_just_when_that_is_forbidden_does_not_stay() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_policy_counts_for_the_next_client_of_the_node_that_took_it() {
-    let cluster = TestCluster::start_with(1, &["access.default=deny"]).await;
-    for round in 0..100 {
+    let cluster = PROFILE.start_with(1, &["access.default=deny"]).await;
+    for round in 0..PROFILE.size(40, 100) {
         let name = format!("next-{round}");
         let allow = json!({ "effect": "allow", "actions": ["connect"], "client_id": name });
         put(&cluster, &format!("policies/{name}"), allow).await;
@@ -97,7 +63,7 @@ async fn a_policy_counts_for_the_next_client_of_the_node_that_took_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_names_a_user_shows_its_password_and_goes_when_it_changes() {
-    let cluster = TestCluster::start_with(3, &["access.anonymous=false"]).await;
+    let cluster = PROFILE.start_with(3, &["access.anonymous=false"]).await;
     assert_eq!(put(&cluster, "users/eve", json!({ "password": "first" })).await, StatusCode::CREATED);
     let (right, wrong) = (Options::v5("device").user("eve", "first"), Options::v5("device").user("eve", "second"));
     assert_eq!(greeted(&cluster, 1, &wrong).await, ReasonCode::BadUserNameOrPassword);
@@ -109,8 +75,11 @@ async fn who_names_a_user_shows_its_password_and_goes_when_it_changes() {
     let mut device = RawClient::connect(cluster.nodes[1].mqtt(), &right).await;
     let mut older = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v311("older").user("eve", "first")).await;
     assert_eq!(put(&cluster, "users/eve", json!({ "password": "second" })).await, StatusCode::NO_CONTENT);
-    assert_eq!(device.closed(LIVE).await.expect("it is told").reason, ReasonCode::NotAuthorized);
-    assert!(older.closed(LIVE).await.is_none(), "3.1.1 has no words");
+    assert_eq!(
+        device.closed(PROFILE.revocation_deadline()).await.expect("it is told").reason,
+        ReasonCode::NotAuthorized
+    );
+    assert!(older.closed(PROFILE.revocation_deadline()).await.is_none(), "3.1.1 has no words");
     assert_eq!(ended_as(&cluster, "device").await, "not_authenticated");
     assert_eq!(greeted(&cluster, 1, &right).await, ReasonCode::BadUserNameOrPassword);
     assert_eq!(greeted(&cluster, 1, &wrong).await, ReasonCode::Success);
@@ -123,7 +92,7 @@ async fn who_names_a_user_shows_its_password_and_goes_when_it_changes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn policies_say_who_may_connect_publish_and_subscribe() {
-    let cluster = TestCluster::start_with(3, &["access.default=deny"]).await;
+    let cluster = PROFILE.start_with(3, &["access.default=deny"]).await;
     assert_eq!(greeted(&cluster, 1, &Options::v5("pump")).await, ReasonCode::NotAuthorized);
     assert_eq!(ended_as(&cluster, "pump").await, "not_authorized");
     let everybody = json!({ "effect": "allow", "actions": ["connect"] });
@@ -159,21 +128,21 @@ async fn policies_say_who_may_connect_publish_and_subscribe() {
     assert_eq!(ended_as(&cluster, "older").await, "not_authorized");
     // What it follows is no longer its to follow.
     assert_eq!(delete(&cluster, "policies/own").await, StatusCode::NO_CONTENT);
-    assert_eq!(pump.closed(LIVE).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    assert_eq!(pump.closed(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_block_rule_closes_whom_it_names_and_keeps_them_out_until_it_is_gone() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut pump = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("pump-1").persistent()).await;
     let mut valve = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("valve-1")).await;
     assert_eq!(put(&cluster, "block-rules/pumps", json!({ "client_id": "pump-*" })).await, StatusCode::CREATED);
-    assert_eq!(pump.closed(LIVE).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    assert_eq!(pump.closed(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
     valve.ping().await;
     for version in [Version::V311, Version::V5] {
         // 3.1.1 has one code for both.
         let code = if version == Version::V5 { ReasonCode::Banned } else { ReasonCode::NotAuthorized };
-        until("another node keeps pumps out", LIVE, || async {
+        until("another node keeps pumps out", PROFILE.revocation_deadline(), || async {
             let said = greeted(&cluster, 1, &Options::new(version, "pump-2")).await;
             if said == code { Ok(()) } else { Err(format!("{said:?}")) }
         })
@@ -197,7 +166,7 @@ async fn a_block_rule_closes_whom_it_names_and_keeps_them_out_until_it_is_gone()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_stood_still_lets_in_a_user_that_was_entered_meanwhile() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     // The registry is there when all nodes have said that they know it.
     assert_eq!(put(&cluster, "users/old", json!({ "password": "old" })).await, StatusCode::CREATED);
     let paused = cluster.follower().await;
@@ -207,14 +176,12 @@ async fn a_node_that_stood_still_lets_in_a_user_that_was_entered_meanwhile() {
     let user = json!({ "password": "new" });
     let answer = cluster.nodes[asked].api().request(Method::PUT, "/api/v1/users/new", Some(&user)).await;
     assert_eq!(answer.expect("an answer").status(), StatusCode::CREATED);
-    let node = cluster.nodes[paused].mqtt();
-    let coming = tokio::spawn(async move {
-        RawClient::try_connect(node, &Options::v5("device").user("new", "new")).await.expect("a CONNACK")
-    });
-    // The CONNECT lies in its socket before it goes on.
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    // The CONNECT is in the node's socket before the node resumes.
+    let mut device = RawClient::tcp(cluster.nodes[paused].mqtt(), Version::V5).await.expect("a connection");
+    let connect = Options::v5("device").user("new", "new").packet();
+    device.send(&Packet::Connect(Box::new(connect))).await.expect("CONNECT is sent");
     cluster.nodes[paused].resume();
-    let (mut device, greeting) = coming.await.expect("it does not panic");
+    let Received::Packet(Packet::ConnAck(greeting)) = device.receive(SOON).await else { panic!("no CONNACK") };
     assert_eq!(greeting.reason, ReasonCode::Success);
     assert!(!device.is_closed_within(Duration::from_secs(1)).await, "it has shown the right password");
     device.ping().await;

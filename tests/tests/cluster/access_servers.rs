@@ -6,13 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use reqwest::StatusCode;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
+use rollcall_tests::access::{PASSWORD, greeted, may_publish, user};
 use rollcall_tests::client::{Options, RawClient, SOON, publication};
-use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::receiver::{Call, Receiver};
 use serde_json::{Value, json};
 
-use crate::access::greeted;
-use crate::access_hashes::{PASSWORD, may_publish, user};
+use crate::PROFILE;
 
 fn body(call: &Call) -> Value {
     serde_json::from_slice(&call.body).expect("JSON")
@@ -60,7 +59,7 @@ async fn a_server_for_emqx_says_who_may_connect_publish_and_subscribe() {
         &format!("access.http.acl_url={}", acl.url),
         "access.http.acl_body=who=${username}@${client_attrs.site},topic=${topic},action=${action},qos=${qos}",
     ];
-    let cluster = TestCluster::start_with(1, &settings).await;
+    let cluster = PROFILE.start_with(1, &settings).await;
     for (options, code) in [
         (user("brief").will("allow/will", b""), ReasonCode::Success),
         (user("brief").will("deny/will", b""), ReasonCode::NotAuthorized),
@@ -121,7 +120,7 @@ async fn a_server_for_go_auth_is_also_asked_about_each_delivery_and_its_failure_
     let [user_url, superuser_url, acl_url] =
         ["url", "superuser_url", "acl_url"].map(|key| format!("access.http.{key}={}", server.url));
     let settings = ["access.http.format=go-auth", "access.http.response=json", &user_url, &superuser_url, &acl_url];
-    let cluster = TestCluster::start_with(1, &settings).await;
+    let cluster = PROFILE.start_with(1, &settings).await;
     for options in [Options::v5("nobody"), user("eve").user("eve", "guess")] {
         assert_eq!(greeted(&cluster, 0, &options).await, ReasonCode::BadUserNameOrPassword);
     }

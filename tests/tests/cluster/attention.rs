@@ -5,17 +5,15 @@ use std::process::Output;
 use std::time::Duration;
 
 use reqwest::{Method, StatusCode};
+use rollcall_tests::access::put;
 use rollcall_tests::authority::Authority;
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::samples::{samples, sum};
 use serde_json::{Value, json};
 
-use crate::access::put;
-
-/// Longer than `cluster.lease`.
-const LOST: Duration = Duration::from_secs(15);
+use crate::PROFILE;
 
 fn out(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
@@ -27,7 +25,7 @@ fn complaint(output: &Output) -> String {
 
 /// Until `rollcall ctl health` tells of it, or no longer does.
 async fn told_of(cluster: &TestCluster, words: &str, is_told: bool) -> String {
-    until(&format!("health tells of {words}: {is_told}"), LOST, || async {
+    until(&format!("health tells of {words}: {is_told}"), SOON, || async {
         let health = cluster.ctl(0, &["health"], "").await;
         let said = out(&health);
         if said.contains(words) == is_told { Ok(said) } else { Err(format!("{health:?}")) }
@@ -42,7 +40,8 @@ async fn states(cluster: &TestCluster) -> [f64; 2] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_a_majority_says_so_wherever_it_is_asked_and_what_became_of_a_change() {
-    let mut cluster = TestCluster::start(3).await;
+    // A change without a majority is answered after the claim timeout.
+    let mut cluster = PROFILE.start_with(3, &["cluster.claim_timeout=5s"]).await;
     assert!(!out(&cluster.ctl(0, &["status"], "").await).contains("WARNING"));
     assert_eq!(states(&cluster).await, [3.0, 0.0]);
     cluster.nodes[1].kill();
@@ -52,7 +51,7 @@ async fn a_node_without_a_majority_says_so_wherever_it_is_asked_and_what_became_
     told_of(&cluster, "does not answer", false).await;
     let status = out(&cluster.ctl(0, &["status"], "").await);
     assert!(status.starts_with("No majority: nobody can connect") && status.contains("\nWARNING since "), "{status}");
-    let nodes = until("both are shown as silent", LOST, || async {
+    let nodes = until("both are shown as silent", SOON, || async {
         let nodes = cluster.ctl(0, &["nodes"], "").await;
         if out(&nodes).matches("up, silent since").count() == 2 { Ok(nodes) } else { Err(format!("{nodes:?}")) }
     })
@@ -74,7 +73,7 @@ async fn a_node_without_a_majority_says_so_wherever_it_is_asked_and_what_became_
 
     cluster.nodes[1].spawn();
     cluster.nodes[2].spawn();
-    let decided = until("the change is decided", LOST * 2, || async {
+    let decided = until("the change is decided", SOON, || async {
         let told = api.get(&change).await?;
         if told["state"] == "undecided" { Err(told.to_string()) } else { Ok(told) }
     })
@@ -98,7 +97,7 @@ async fn a_failing_sink_an_open_listener_and_an_expired_certificate_are_told_of(
         format!("listeners.old.tls.key={}", old.key.display()),
         "listeners.open.bind=0.0.0.0:0".to_owned(),
     ];
-    let cluster = TestCluster::start_with(1, &tls.each_ref().map(String::as_str)).await;
+    let cluster = PROFILE.start_with(1, &tls.each_ref().map(String::as_str)).await;
     let node = &cluster.nodes[0];
     told_of(&cluster, "the certificate of the listener old has expired", true).await;
     told_of(&cluster, "the listener open at 0.0.0.0:0 is open", true).await;
@@ -116,14 +115,14 @@ async fn a_failing_sink_an_open_listener_and_an_expired_certificate_are_told_of(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clean_stop_logs_no_error() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let mut clients = Vec::new();
     for node in &cluster.nodes {
         clients.push(RawClient::connect(node.mqtt(), &Options::v5(format!("at-{}", node.spec.name))).await);
     }
     for node in &mut cluster.nodes {
         node.terminate();
-        assert!(node.ended(LOST).await.success());
+        assert!(node.ended(SOON).await.success());
         let errors = node.log_lines("\"ERROR\"");
         assert!(errors.is_empty(), "{}", errors.join("\n"));
     }

@@ -7,7 +7,6 @@ use std::path::Path;
 use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use reqwest::Method;
 use rollcall_proto::packet::{Connect, QoS};
@@ -21,6 +20,8 @@ use rollcall_tests::patience::until;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::task::JoinSet;
+
+use crate::PROFILE;
 
 const SESSIONS: usize = 12;
 const PUBLISHERS: usize = 4;
@@ -184,11 +185,11 @@ async fn assert_delivered(cluster: &TestCluster, acknowledged: &[(usize, String)
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everything_acknowledged_before_a_backup_under_load_is_there_when_all_disks_are_wiped() {
-    let mut cluster = TestCluster::start_with(3, &["inbox.memory=1MiB", "inbox.max_messages=100000"]).await;
+    let mut cluster = PROFILE.start_with(3, &["inbox.memory=1MiB", "inbox.max_messages=100000"]).await;
     prepare(&cluster).await;
     let mortal = RawClient::connect(cluster.nodes[1].mqtt(), with_will()).await;
     let load = Load::begin(&cluster).await;
-    until("there is something to lose", Duration::from_secs(20), || async {
+    until("there is something to lose", SOON, || async {
         let count = load.acknowledged().len();
         if count >= MESSAGES { Ok(()) } else { Err(format!("{count} messages")) }
     })
@@ -234,7 +235,7 @@ async fn everything_acknowledged_before_a_backup_under_load_is_there_when_all_di
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_cannot_be_restored_is_refused_and_the_directory_stays_empty() {
     // No node has all groups.
-    let mut cluster = TestCluster::start_with(3, &["cluster.replicas=1"]).await;
+    let mut cluster = PROFILE.start_with(3, &["cluster.replicas=1"]).await;
     prepare(&cluster).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &publisher(1)).await;
     for index in 0..SESSIONS {
@@ -288,7 +289,7 @@ async fn what_cannot_be_restored_is_refused_and_the_directory_stays_empty() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_goes_through_a_pipe_and_whoever_gets_half_of_it_can_tell() {
-    let mut cluster = TestCluster::start(1).await;
+    let mut cluster = PROFILE.start(1).await;
     assert!(cluster.ctl(0, &["limits", "--max-connections", "77"], "").await.status.success());
     let url = cluster.nodes[0].api().base().to_owned();
     let backup = run(&["backup", "--url", &url, "--out", "-"], None).await;

@@ -1,16 +1,17 @@
 //! A malformed packet closes its own connection with the right code, and nothing else.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use rollcall_proto::packet::{Packet, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{Options, RawClient, Received, SOON};
-use rollcall_tests::cluster::TestCluster;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-const CLOSED: Duration = Duration::from_secs(5);
+use crate::PROFILE;
+
+/// Keeps the connect timeout from closing a connection that the broker should have closed for its bytes.
+const NO_CONNECT_TIMEOUT: [&str; 1] = ["session.connect_timeout=10m"];
 
 /// What a connected client sends, and what a 5.0 client is told in the DISCONNECT before it is closed.
 const AFTER_CONNECT: &[(&str, &[u8], &[ReasonCode])] = &[
@@ -80,13 +81,13 @@ const BEFORE_CONNECT: &[(&str, &[u8])] = &[
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_malformed_packet_closes_its_own_connection_with_the_right_code() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
     let mut bystander = RawClient::connect(address, &Options::v5("bystander")).await;
     for (what, bytes, right) in AFTER_CONNECT {
         let mut client = RawClient::connect(address, &Options::v5("clumsy")).await;
         client.send_raw(bytes).await.expect("bytes are sent");
-        let goodbye = client.closed(CLOSED).await.unwrap_or_else(|| panic!("{what}: closed without DISCONNECT"));
+        let goodbye = client.closed(SOON).await.unwrap_or_else(|| panic!("{what}: closed without DISCONNECT"));
         assert!(right.contains(&goodbye.reason), "{what}: {:?} instead of one of {right:?}", goodbye.reason);
         bystander.ping().await;
     }
@@ -94,14 +95,14 @@ async fn each_malformed_packet_closes_its_own_connection_with_the_right_code() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_malformed_packet_of_a_3_x_client_closes_without_a_packet() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
     let mut bystander = RawClient::connect(address, &Options::v311("bystander")).await;
     for options in [Options::v31("clumsy"), Options::v311("clumsy")] {
         for bytes in [&[0x36, 0x06, 0, 1, b'a', 0, 1, b'x'][..], &[0xF0, 0x00], &[0x30, 0x03, 0, 1, b'+']] {
             let mut client = RawClient::connect(address, &options).await;
             client.send_raw(bytes).await.expect("bytes are sent");
-            assert_eq!(client.closed(CLOSED).await, None, "{:?} {bytes:?}", options.version);
+            assert_eq!(client.closed(SOON).await, None, "{:?} {bytes:?}", options.version);
             bystander.ping().await;
         }
     }
@@ -109,13 +110,13 @@ async fn a_malformed_packet_of_a_3_x_client_closes_without_a_packet() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whatever_comes_instead_of_a_connect_is_closed() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
     let mut bystander = RawClient::connect(address, &Options::v5("bystander")).await;
     for (what, bytes) in BEFORE_CONNECT {
         let mut client = RawClient::tcp(address, Version::V311).await.expect("a TCP connection");
         client.send_raw(bytes).await.expect("bytes are sent");
-        match client.receive(CLOSED).await {
+        match client.receive(SOON).await {
             Received::Closed => {}
             other => panic!("{what}: {other:?} instead of a closed connection"),
         }
@@ -136,7 +137,9 @@ async fn silent_sockets(to: SocketAddr, count: usize) -> Vec<TcpStream> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_sockets_from_one_address_leave_room_for_others() {
-    let cluster = TestCluster::start_with(1, &["http.max_connections=8", "listeners.tcp.max_connections=8"]).await;
+    let cluster = PROFILE
+        .start_with(1, &["http.max_connections=8", "listeners.tcp.max_connections=8", NO_CONNECT_TIMEOUT[0]])
+        .await;
     let node = &cluster.nodes[0];
     let _http = silent_sockets(([127, 0, 0, 1], node.spec.http_port).into(), 8).await;
     let _mqtt = silent_sockets(node.mqtt(), 8).await;
@@ -146,30 +149,30 @@ async fn silent_sockets_from_one_address_leave_room_for_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unknown_protocol_name_or_level_is_refused_with_return_code_1() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
     let name = [0x10, 0x0C, 0, 4, b'M', b'Q', b'T', b'X', 4, 2, 0, 0, 0, 0];
     let level = [0x10, 0x0D, 0, 4, b'M', b'Q', b'T', b'T', 6, 2, 0, 0, 0, 1, b'x'];
     for connect in [&name[..], &level] {
         let mut client = RawClient::tcp(address, Version::V311).await.expect("a TCP connection");
         client.send_raw(connect).await.expect("bytes are sent");
-        match client.receive(CLOSED).await {
+        match client.receive(SOON).await {
             Received::Packet(Packet::ConnAck(ack)) => assert_eq!(ack.reason, ReasonCode::UnsupportedProtocolVersion),
             other => panic!("{other:?} instead of a CONNACK"),
         }
-        client.closed(CLOSED).await;
+        client.closed(SOON).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_packet_that_arrives_byte_by_byte_is_understood() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let mut client = RawClient::tcp(cluster.nodes[0].mqtt(), Version::V311).await.expect("a TCP connection");
     let connect_and_ping = b"\x10\x10\x00\x04MQTT\x04\x02\x00\x00\x00\x04slow\xC0\x00";
     for byte in connect_and_ping {
         client.send_raw(&[*byte]).await.expect("a byte is sent");
         tokio::task::yield_now().await;
     }
-    client.wait_for("CONNACK", CLOSED, |packet| matches!(packet, Packet::ConnAck(_)).then_some(())).await;
-    client.wait_for("PINGRESP", CLOSED, |packet| matches!(packet, Packet::PingResp).then_some(())).await;
+    client.wait_for("CONNACK", SOON, |packet| matches!(packet, Packet::ConnAck(_)).then_some(())).await;
+    client.wait_for("PINGRESP", SOON, |packet| matches!(packet, Packet::PingResp).then_some(())).await;
 }

@@ -2,10 +2,12 @@
 //! it (P5, P8).
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use tokio::task::JoinSet;
+
+use crate::PROFILE;
 
 const WORKERS: usize = 4;
 /// Each is at least three entries while nothing else goes on.
@@ -34,7 +36,7 @@ async fn turns(cluster: &TestCluster) {
 /// The hash of the applied state, the same on all nodes.
 async fn one_state(cluster: &TestCluster) -> String {
     let apis: Vec<_> = cluster.nodes.iter().map(|node| node.api()).collect();
-    until("all nodes hold the same state", std::time::Duration::from_secs(20), || {
+    until("all nodes hold the same state", SOON, || {
         let apis = apis.clone();
         async move {
             let mut hashes = Vec::new();
@@ -51,7 +53,7 @@ async fn one_state(cluster: &TestCluster) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_away_for_longer_than_the_log_reaches_takes_over_a_snapshot_and_the_events() {
-    let mut cluster = TestCluster::start_with(3, &["cluster.snapshot_after=64KiB"]).await;
+    let mut cluster = PROFILE.start_with(3, &["cluster.snapshot_after=64KiB"]).await;
     cluster.nodes[2].kill();
     turns(&cluster).await;
     cluster.nodes[2].spawn();

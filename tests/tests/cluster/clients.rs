@@ -1,18 +1,23 @@
 //! Clients of the registry: who they are, what they may do, and why they were disconnected, in the words that a webhook gets.
 
 use reqwest::StatusCode;
+use ring::digest::{SHA256, digest};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
+use rollcall_tests::access::{delete, put};
 use rollcall_tests::authority::Authority;
 use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
+use rollcall_tests::profile::SHORT_LEASES;
 use rollcall_tests::receiver::Receiver;
 use rollcall_tests::{ports, tunnel};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use rustls::version::TLS13;
 use serde_json::{Value, json};
 
-use crate::access::{LIVE, delete, put};
+use crate::PROFILE;
 
 async fn greeted(cluster: &TestCluster, options: &Options) -> ReasonCode {
     RawClient::try_connect(cluster.nodes[0].mqtt(), options).await.expect("a CONNACK").1.reason
@@ -26,7 +31,7 @@ async fn enter(cluster: &TestCluster, entries: &[(&str, Value)]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_may_do_what_its_groups_may_and_goes_when_it_is_disabled() {
-    let cluster = TestCluster::start_with(2, &["access.default=deny", "access.sessions_per_client=2"]).await;
+    let cluster = PROFILE.start_with(2, &["access.default=deny", "access.sessions_per_client=2"]).await;
     let template = "plant/${client.attributes.floor}/${client.authenticationName}/#";
     enter(
         &cluster,
@@ -67,13 +72,13 @@ async fn a_client_may_do_what_its_groups_may_and_goes_when_it_is_disabled() {
 
     let told = cluster.ctl(1, &["clients", "disable", "PUMP"], "").await;
     assert!(told.status.success(), "{told:?}");
-    assert_eq!(pump.closed(LIVE).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    assert_eq!(pump.closed(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
     assert_eq!(greeted(&cluster, &one).await, ReasonCode::BadUserNameOrPassword);
     let away = Options::v5("away").user("fan", "p").persistent();
     RawClient::connect(cluster.nodes[0].mqtt(), &away).await.disconnect().await;
     assert_eq!(delete(&cluster, "clients/fan").await, StatusCode::NO_CONTENT);
     assert!(cluster.nodes[0].api().session("away").await.is_none(), "its sessions go with it");
-    assert_eq!(fan.closed(LIVE).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    assert_eq!(fan.closed(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -91,7 +96,7 @@ async fn a_client_shows_a_certificate_that_fits_its_name_or_has_its_thumbprint()
         &format!("listeners.tls.tls.cert={cert}"),
         &format!("listeners.tls.tls.key={key}"),
     ];
-    let cluster = TestCluster::start_with(1, &settings).await;
+    let cluster = PROFILE.start_with(1, &settings).await;
     let client = authority.client(&TLS13, Some(&own));
     let connects = async |name: &str| {
         let tunnel = tunnel::tls(address, client.clone()).await;
@@ -99,12 +104,8 @@ async fn a_client_shows_a_certificate_that_fits_its_name_or_has_its_thumbprint()
         answered.map(|answered| answered.1.reason).ok()
     };
     assert_eq!(connects("pump").await, None, "nobody has issued it");
-    let der = std::process::Command::new("openssl")
-        .args(["x509", "-noout", "-fingerprint", "-sha256", "-in"])
-        .arg(&own.cert)
-        .output();
-    let text = String::from_utf8(der.expect("openssl").stdout).expect("text");
-    let thumbprint = text.trim().rsplit('=').next().expect("a fingerprint").replace(':', "");
+    let der = CertificateDer::from_pem_file(&own.cert).expect("a certificate");
+    let thumbprint: String = digest(&SHA256, &der).as_ref().iter().map(|byte| format!("{byte:02X}")).collect();
     let certificate = json!({ "validation_scheme": "ThumbprintMatch", "allowed_thumbprints": [thumbprint] });
     enter(&cluster, &[("clients/pump", json!({ "certificate": certificate }))]).await;
     assert_eq!(connects("pump").await, Some(ReasonCode::Success));
@@ -144,23 +145,23 @@ async fn provoke(cluster: &mut TestCluster, reason: &str) {
     match reason {
         "ClientAuthenticationError" => {
             assert_eq!(put(cluster, "clients/ann", json!({ "state": "Disabled" })).await, StatusCode::NO_CONTENT);
-            client.closed(LIVE).await;
+            client.closed(PROFILE.revocation_deadline()).await;
             assert_eq!(put(cluster, "clients/ann", json!({})).await, StatusCode::NO_CONTENT);
         }
         "ClientAuthorizationError" => {
             client.subscribe("secret", QoS::AtMostOnce).await;
             let deny = json!({ "effect": "deny", "actions": ["sub"], "resources": ["secret"] });
             assert_eq!(put(cluster, "policies/secret", deny).await, StatusCode::CREATED);
-            client.closed(LIVE).await;
+            client.closed(PROFILE.revocation_deadline()).await;
         }
         "ClientError" => client.send_raw(&[0x36, 0x07, 0, 1, b'a', 0, 1, 0, b'x']).await.expect("a PUBLISH of QoS 3"),
         "ClientInitiatedDisconnect" => client.disconnect().await,
         "ConnectionLost" => drop(client),
         "IpForbidden" => {
             assert_eq!(put(cluster, "block-rules/here", json!({ "ip": "127.0.0.1" })).await, StatusCode::CREATED);
-            client.closed(LIVE).await;
+            client.closed(PROFILE.revocation_deadline()).await;
             assert_eq!(delete(cluster, "block-rules/here").await, StatusCode::NO_CONTENT);
-            until("it may come again", LIVE, || async {
+            until("it may come again", PROFILE.revocation_deadline(), || async {
                 match greeted(cluster, &Options::v5("another")).await {
                     ReasonCode::Success => Ok(()),
                     other => Err(format!("{other:?}")),
@@ -196,10 +197,8 @@ async fn a_webhook_is_told_each_of_azure_s_reasons_by_its_cause() {
         "inbox.overflow=end_session",
         "listeners.tcp.client_publish_rate=100",
         "listeners.tcp.publish_excess=disconnect",
-        "cluster.lease=3s",
-        "cluster.node_timeout=4s",
     ];
-    let mut cluster = TestCluster::start_with(3, &settings).await;
+    let mut cluster = PROFILE.start_with(3, &[&settings[..], &SHORT_LEASES].concat()).await;
     let receiver = Receiver::start().await;
     enter(
         &cluster,

@@ -1,32 +1,32 @@
 //! No clock is trusted (P12): what is to live for some seconds lives for them, whatever the wall clocks of the nodes say.
 
 use std::sync::Mutex;
-use std::time::Duration;
 
+use futures_util::future::join_all;
 use rollcall_chaos::clock::Clock;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
 use rollcall_tests::client::{Options, RawClient, SOON, publication};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
-use tokio::time::sleep;
+
+use crate::PROFILE;
 
 /// Each goes to either of two nodes; so many never all go to the same one.
 const ELECTIONS: usize = 24;
 const HOUR: i64 = 3_600;
-/// All sessions and inboxes are looked through once in that time.
-const LOOKED_THROUGH: Duration = Duration::from_secs(35);
 
 /// Nodes with a clock of their own each, all wrong by so many seconds at first.
 async fn start(count: u16, wrong: i64) -> (TestCluster, Vec<Clock>) {
     let clocks = Mutex::new(Vec::new());
-    let cluster = TestCluster::start_changed(count, &[], |spec| {
-        let clock = Clock::beside(&spec.data_dir);
-        clock.set(wrong);
-        spec.env.extend(clock.env());
-        clocks.lock().expect("nobody panicked").push(clock);
-    })
-    .await;
+    let cluster = PROFILE
+        .start_changed(count, &[], |spec| {
+            let clock = Clock::beside(&spec.data_dir);
+            clock.set(wrong);
+            spec.env.extend(clock.env());
+            clocks.lock().expect("nobody panicked").push(clock);
+        })
+        .await;
     (cluster, clocks.into_inner().expect("nobody panicked"))
 }
 
@@ -43,6 +43,35 @@ async fn leave_sessions(cluster: &TestCluster) {
         message.properties = Some(Box::new(PublishProperties { message_expiry: Some(600), ..Default::default() }));
         publisher.publish_with(message).await;
     }
+}
+
+/// Waits until the leader has checked nearly every page of the roster for expired sessions, which takes half a minute.
+async fn wait_for_a_full_sweep(cluster: &TestCluster) {
+    // These sessions expire at once, and their ids hash to pages all over the roster.
+    const MARKERS: usize = 100;
+    let api = cluster.nodes[0].api();
+    let markers = (0..MARKERS).map(async |number| {
+        let options = Options { session_expiry: Some(1), ..Options::v5(format!("marker-{number}")) };
+        RawClient::connect(cluster.nodes[0].mqtt(), &options).await.disconnect().await;
+    });
+    join_all(markers).await;
+    for number in 0..MARKERS {
+        until("the marker session is swept", 4 * SOON, || async {
+            api.session(&format!("marker-{number}")).await.map_or(Ok(()), |session| Err(session.to_string()))
+        })
+        .await;
+    }
+}
+
+/// Waits until the cluster's dates are `ahead` seconds ahead of this machine's clock.
+async fn dates_follow(cluster: &TestCluster, ahead: i64) {
+    until("dates follow the clock", SOON, || async {
+        let date = cluster.nodes[0].api().get("cluster").await?["time"].as_i64().unwrap_or_default();
+        let now = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as i64;
+        let expected = now + ahead * 1_000;
+        if date.abs_diff(expected) < 60_000 { Ok(()) } else { Err(format!("{date} instead of {expected}")) }
+    })
+    .await;
 }
 
 async fn find_sessions(cluster: &TestCluster) {
@@ -77,7 +106,7 @@ async fn a_leader_whose_clock_is_ahead_ends_nothing_and_dates_stay_right() {
         cluster.ready(leader).await;
     }
     assert_eq!(cluster.leader().await, wrong);
-    sleep(LOOKED_THROUGH).await;
+    wait_for_a_full_sweep(&cluster).await;
     find_sessions(&cluster).await;
     let told = cluster.nodes[wrong].api().events_after(0).await;
     let last = told.last().and_then(|event| event["timestamp"].as_u64().or(event["disconnected_at"].as_u64()));
@@ -92,7 +121,7 @@ async fn a_clock_that_is_set_passes_no_time_also_where_the_node_starts_again() {
     let clock = &clocks[0];
     for ahead in [0, -24 * HOUR, 0] {
         clock.set(ahead);
-        sleep(Duration::from_millis(500)).await;
+        dates_follow(&cluster, ahead).await;
     }
     find_sessions(&cluster).await;
     leave_sessions(&cluster).await;
@@ -100,12 +129,6 @@ async fn a_clock_that_is_set_passes_no_time_also_where_the_node_starts_again() {
     clock.set(30 * 24 * HOUR);
     cluster.nodes[0].spawn();
     cluster.ready(0).await;
-    sleep(Duration::from_secs(2)).await;
+    dates_follow(&cluster, 30 * 24 * HOUR).await;
     find_sessions(&cluster).await;
-    until("dates follow the clock", SOON, || async {
-        let told = cluster.nodes[0].api().get("cluster").await?["time"].as_u64().unwrap_or_default();
-        let now = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as u64 + 30 * 24 * 3_600_000;
-        if told.abs_diff(now) < 60_000 { Ok(()) } else { Err(format!("{told} instead of {now}")) }
-    })
-    .await;
 }

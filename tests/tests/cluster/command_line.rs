@@ -4,13 +4,13 @@ use std::process::Output;
 
 use reqwest::StatusCode;
 use rollcall_proto::reason::ReasonCode;
+use rollcall_tests::access::{delete, put};
 use rollcall_tests::binary::rollcall;
 use rollcall_tests::client::{Options, RawClient};
-use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::command;
 use rollcall_tests::patience::until;
 
-use crate::access::{LIVE, delete, put};
+use crate::PROFILE;
 
 async fn run(arguments: &[&str]) -> Output {
     command(&rollcall().display().to_string(), arguments).output().await.expect("it runs")
@@ -23,7 +23,7 @@ fn complaint(output: &Output) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_flag_is_told_by_its_name() {
-    let cluster = TestCluster::start_with(1, &["http.token=adm1n-t0ken"]).await;
+    let cluster = PROFILE.start_with(1, &["http.token=adm1n-t0ken"]).await;
     let url = cluster.nodes[0].api().base().to_owned();
     let bare = url.trim_start_matches("http://");
     let token = ["--token", "adm1n-t0ken"];
@@ -39,7 +39,7 @@ async fn a_wrong_flag_is_told_by_its_name() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_and_networks_are_taken_as_people_write_them() {
-    let cluster = TestCluster::start_with(1, &["access.anonymous=false"]).await;
+    let cluster = PROFILE.start_with(1, &["access.anonymous=false"]).await;
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("users.csv");
     let table = "Our users\r\n\r\nUser name;Password;Comment\r\neve;s3cret;of the plant\r\n";
@@ -50,7 +50,7 @@ async fn users_and_networks_are_taken_as_people_write_them() {
 
     let eve = Options::v5("device").user("eve", "s3cret");
     let greeted = async |wanted| {
-        until("the client is met as the rules say", LIVE, || async {
+        until("the client is met as the rules say", PROFILE.revocation_deadline(), || async {
             let said = RawClient::try_connect(cluster.nodes[0].mqtt(), &eve).await.expect("a CONNACK").1.reason;
             if said == wanted { Ok(()) } else { Err(format!("{said:?}")) }
         })

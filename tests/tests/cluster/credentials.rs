@@ -10,12 +10,13 @@ use ring::hmac::{self, HMAC_SHA256};
 use rollcall_proto::packet::{Auth, Connect, Packet};
 use rollcall_proto::properties::AuthProperties;
 use rollcall_proto::reason::ReasonCode;
+use rollcall_tests::access::{ended, put};
 use rollcall_tests::client::{Options, RawClient, Received, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::scram;
 use serde_json::{Value, json};
 
-use crate::access::{LIVE, ended, put};
+use crate::PROFILE;
 
 pub const SECRET: &str = "signing-secret";
 const BY_TOKEN: &str = "OAUTH2-JWT";
@@ -55,11 +56,12 @@ async fn heard(client: &mut RawClient) -> Auth {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_ends_its_connection_when_it_expires_unless_it_is_renewed() {
+    const LIFETIME: Duration = Duration::from_secs(6);
     let settings = ["access.anonymous=false", &format!("access.jwt.secret={SECRET}"), "access.jwt.leeway=0s"];
-    let cluster = TestCluster::start_with(2, &settings).await;
+    let cluster = PROFILE.start_with(2, &settings).await;
     let (node, other) = (cluster.nodes[0].mqtt(), cluster.nodes[1].mqtt());
     let began = Instant::now();
-    let short = token(in_seconds(3), json!({}));
+    let short = token(in_seconds(LIFETIME.as_secs()), json!({}));
     let mut told = RawClient::connect(node, &Options::v5("told").user("whoever", &short)).await;
     let mut closed = RawClient::connect(other, &Options::v311("closed").user("whoever", &short)).await;
     let (mut renewed, greeting) =
@@ -73,7 +75,9 @@ async fn a_token_ends_its_connection_when_it_expires_unless_it_is_renewed() {
 
     assert_eq!(told.closed(SOON).await.expect("it is told").reason, ReasonCode::NotAuthorized);
     let took = began.elapsed();
-    assert!(took >= Duration::from_secs(3) && took < Duration::from_secs(4) + LIVE, "{took:?}");
+    // Tokens expire at whole seconds.
+    let deadline = LIFETIME + Duration::from_secs(1) + PROFILE.revocation_deadline();
+    assert!((LIFETIME..deadline).contains(&took), "{took:?}");
     assert!(closed.closed(SOON).await.is_none(), "3.1.1 has no words");
     for client_id in ["told", "closed"] {
         let event = ended(&cluster, client_id).await;
@@ -103,7 +107,7 @@ async fn a_token_ends_its_connection_when_it_expires_unless_it_is_renewed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_in_the_username_is_told_to_nobody() {
     let settings = [&format!("access.jwt.secret={SECRET}"), "access.jwt.from=username"];
-    let cluster = TestCluster::start_with(1, &settings).await;
+    let cluster = PROFILE.start_with(1, &settings).await;
     let good = token(in_seconds(60), json!({}));
     let forged = format!("{good}x");
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v311("good").username(&good)).await;
@@ -129,7 +133,7 @@ async fn challenge(cluster: &TestCluster, node: usize, username: &str) -> String
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_finds_out_by_scram_which_users_there_are() {
-    let cluster = TestCluster::start_with(2, &["access.anonymous=false"]).await;
+    let cluster = PROFILE.start_with(2, &["access.anonymous=false"]).await;
     put(&cluster, "users/eve", json!({ "password": "pencil", "scram": true })).await;
     for username in ["eve", "nobody"] {
         let [one, other] = [challenge(&cluster, 0, username).await, challenge(&cluster, 1, username).await];
@@ -166,7 +170,7 @@ async fn by_exchange(cluster: &TestCluster, client_id: &str, exchange: scram::Ex
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_password_can_be_shown_without_being_said_and_a_signature_instead_of_one() {
-    let cluster = TestCluster::start_with(2, &["access.anonymous=false", "access.sas.key=for-all"]).await;
+    let cluster = PROFILE.start_with(2, &["access.anonymous=false", "access.sas.key=for-all"]).await;
     put(&cluster, "users/eve", json!({ "password": "pencil", "scram": true })).await;
     put(&cluster, "users/adam", json!({ "password": "pencil" })).await;
     let (mut eve, code) = by_scram(&cluster, "quiet", "eve", "pencil").await;
@@ -180,7 +184,7 @@ async fn a_password_can_be_shown_without_being_said_and_a_signature_instead_of_o
         assert_eq!(code, ReasonCode::BadUserNameOrPassword, "{username} {password}");
     }
     put(&cluster, "users/eve", json!({ "password": "other", "scram": true })).await;
-    assert_eq!(eve.closed(LIVE).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    assert_eq!(eve.closed(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
     assert_eq!(ended(&cluster, "quiet").await["reason"], "not_authenticated");
 
     let sign = |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(HMAC_SHA256, key), text.as_bytes());

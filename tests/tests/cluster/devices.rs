@@ -7,6 +7,7 @@ use ring::digest::{SHA256, digest};
 use ring::hmac;
 use rollcall_proto::packet::{Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
+use rollcall_tests::access::delete;
 use rollcall_tests::authority::Authority;
 use rollcall_tests::client::{Options, RawClient, SOON, publication};
 use rollcall_tests::events::{of_client, text};
@@ -22,7 +23,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::access::{LIVE, delete};
+use crate::PROFILE;
 
 pub fn device(name: &str) -> Device {
     Device(name.to_owned())
@@ -40,7 +41,7 @@ async fn statuses(watcher: &mut RawClient, count: usize) -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_two_devices_with_one_identity_the_first_is_closed_and_its_status_is_told_in_order() {
-    let fleet = Fleet::start(&[]).await;
+    let fleet = PROFILE.start_fleet().await;
     let pump = device("pump");
     fleet.enter(std::slice::from_ref(&pump)).await;
     let mut watcher = RawClient::connect(fleet.cluster.nodes[2].mqtt(), &Options::v5("watcher")).await;
@@ -88,7 +89,7 @@ async fn of_two_devices_with_one_identity_the_first_is_closed_and_its_status_is_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_does_what_its_topics_are_for_and_the_rest_is_taken_and_dropped() {
-    let fleet = Fleet::start(&[]).await;
+    let fleet = PROFILE.start_fleet().await;
     let (pump, fan) = (device("pump"), device("fan"));
     fleet.enter(&[pump.clone(), fan.clone()]).await;
     let mut everything = RawClient::connect(fleet.cluster.nodes[2].mqtt(), &Options::v5("everything")).await;
@@ -132,7 +133,7 @@ async fn a_device_does_what_its_topics_are_for_and_the_rest_is_taken_and_dropped
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_that_is_disabled_or_has_another_secret_is_closed_at_once() {
-    let fleet = Fleet::start(&[]).await;
+    let fleet = PROFILE.start_fleet().await;
     let (pump, fan) = (device("pump"), device("fan"));
     fleet.enter(&[pump.clone(), fan.clone()]).await;
     let (mut one, mut two) = (fleet.connect(1, &pump).await, fleet.connect(2, &fan).await);
@@ -144,9 +145,9 @@ async fn a_device_that_is_disabled_or_has_another_secret_is_closed_at_once() {
     .await;
     one.ping().await;
     fleet.put(&path(&pump), &json!({ "state": "Disabled" })).await;
-    assert!(one.is_closed_within(LIVE).await);
+    assert!(one.is_closed_within(PROFILE.revocation_deadline()).await);
     fleet.put(&path(&fan), &json!({ "device_secret": "another" })).await;
-    assert!(two.is_closed_within(LIVE).await);
+    assert!(two.is_closed_within(PROFILE.revocation_deadline()).await);
     for device in [&pump, &fan] {
         let (_, ack) = RawClient::try_connect(fleet.mqtt(0), &device.options()).await.expect("a CONNACK");
         assert_eq!(ack.reason, ReasonCode::NotAuthorized);
@@ -166,7 +167,7 @@ async fn a_device_that_is_disabled_or_has_another_secret_is_closed_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_answers_a_call_wherever_it_is_and_one_that_is_silent_or_away_is_told_of() {
-    let fleet = Fleet::start(&[]).await;
+    let fleet = PROFILE.start_fleet().await;
     let (pump, fan) = (device("pump"), device("fan"));
     fleet.enter(&[pump.clone(), fan.clone()]).await;
     let mut client = fleet.connect(2, &pump).await;
@@ -208,7 +209,7 @@ fn saying(options: Options, more: &str) -> Options {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_hears_on_its_topics_without_subscribing_also_what_came_while_it_was_away() {
-    let fleet = Fleet::start(&[]).await;
+    let fleet = PROFILE.start_fleet().await;
     let pump = device("pump");
     fleet.enter(std::slice::from_ref(&pump)).await;
     let options = saying(pump.options(), "_ss=1,lan=JS|WX,ext=").persistent();
@@ -245,7 +246,7 @@ async fn a_device_hears_on_its_topics_without_subscribing_also_what_came_while_i
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gateway_speaks_for_the_devices_that_it_has_logged_in() {
-    let fleet = Fleet::start(&[]).await;
+    let fleet = PROFILE.start_fleet().await;
     let (hub, valve) = (device("hub"), device("valve"));
     fleet.enter(&[hub.clone(), valve.clone()]).await;
     let mut backend = RawClient::connect(fleet.cluster.nodes[2].mqtt(), &Options::v5("backend")).await;
@@ -289,7 +290,7 @@ async fn a_gateway_speaks_for_the_devices_that_it_has_logged_in() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_reads_the_answer_over_http_in_the_spelling_that_its_parser_looks_for() {
-    let fleet = Fleet::start(&[]).await;
+    let fleet = PROFILE.start_fleet().await;
     let body = format!("productKey={PRODUCT}&deviceName=pump&clientId={PRODUCT}.pump&resources=mqtt");
     // The request of the platform's C SDK, version 4.
     let request = format!(
@@ -375,7 +376,7 @@ async fn asks_for_its_secret(fleet: &Fleet, device: &str, product_secret: &str) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_secret_that_was_exchanged_never_comes_back_by_a_change_of_something_else() {
-    let fleet = Fleet::start(&[]).await;
+    let fleet = PROFILE.start_fleet().await;
     let path = format!("/api/v1/products/{PRODUCT}");
     for round in 0..20 {
         let secret = format!("secret-{round}");

@@ -11,6 +11,8 @@ use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 
+use crate::PROFILE;
+
 const TOPIC: &str = "to/the/absent";
 /// So many numbers each publisher has to itself: order is promised for what one has published.
 const BY_ONE: u32 = 500;
@@ -74,7 +76,7 @@ async fn publish_until_it_fails(mut client: RawClient, from: u32) -> Vec<u32> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_disk_fails_stops_serving_for_good_and_the_others_go_on() {
-    let mut cluster = TestCluster::start_changed(3, &[], |spec| spec.env = Trouble::over(&spec.data_dir).env()).await;
+    let mut cluster = PROFILE.start_changed(3, &[], |spec| spec.env = Trouble::over(&spec.data_dir).env()).await;
     leave_a_session(&cluster).await;
     let troubles = [
         (Operation::Sync, Errno::Io, "Input/output error"),
@@ -118,7 +120,7 @@ async fn a_node_whose_disk_fails_stops_serving_for_good_and_the_others_go_on() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_finds_its_log_damaged_does_not_start_and_says_where() {
     const MESSAGES: u32 = 50;
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     leave_a_session(&cluster).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
     for number in 0..MESSAGES {

@@ -1,11 +1,17 @@
 //! Whom a change would disconnect is told before it is made, and is what then happens.
 
+use std::time::Duration;
+
 use rollcall_proto::packet::QoS;
+use rollcall_tests::access::{delete, is_let_in, put};
 use rollcall_tests::client::{Options, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use serde_json::{Value, json};
 
-use crate::access::{LIVE, delete, is_let_in, put};
+use crate::PROFILE;
+
+/// How long a client that must stay connected is watched.
+const QUIET: Duration = Duration::from_secs(1);
 
 async fn told(cluster: &TestCluster, section: &str, name: &str, entry: Option<&Value>) -> Value {
     let mut url = reqwest::Url::parse("http://node/").expect("a URL");
@@ -19,7 +25,7 @@ async fn told(cluster: &TestCluster, section: &str, name: &str, entry: Option<&V
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whom_a_change_disconnects_is_told_before_and_nobody_else_goes() {
-    let cluster = TestCluster::start_with(2, &["access.default=deny"]).await;
+    let cluster = PROFILE.start_with(2, &["access.default=deny"]).await;
     let everybody = json!({ "effect": "allow", "actions": ["connect", "pub", "sub"] });
     put(&cluster, "policies/everybody", everybody).await;
     put(&cluster, "users/ann", json!({ "password": "secret" })).await;
@@ -55,18 +61,20 @@ async fn whom_a_change_disconnects_is_told_before_and_nobody_else_goes() {
     put(&cluster, "policies/closer", secret).await;
     let mut gone = Vec::new();
     for (number, client) in clients.iter_mut().enumerate().take(4) {
-        if client.is_closed_within(if number < 3 { LIVE } else { LIVE / 5 }).await {
+        if client.is_closed_within(if number < 3 { PROFILE.revocation_deadline() } else { QUIET }).await {
             gone.push(number);
         }
     }
     assert_eq!(gone, [0, 1, 2]);
     delete(&cluster, "users/ann").await;
-    assert!(clients[4].is_closed_within(LIVE).await && !clients[5].is_closed_within(LIVE / 5).await);
+    assert!(
+        clients[4].is_closed_within(PROFILE.revocation_deadline()).await && !clients[5].is_closed_within(QUIET).await
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_are_found_by_any_of_their_texts_page_by_page() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start(1).await;
     for name in ["a", "b", "c"] {
         put(&cluster, &format!("block-rules/{name}"), json!({ "client_id": format!("Valve-{name}") })).await;
     }

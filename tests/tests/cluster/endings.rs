@@ -11,6 +11,8 @@ use rollcall_tests::events::{number, of_client, text};
 use rollcall_tests::patience::until;
 use serde_json::Value;
 
+use crate::PROFILE;
+
 /// The disconnected event of a client that connected once, as every node tells it, with its connected beside it.
 async fn ending(cluster: &TestCluster, client_id: &str) -> Value {
     let mut told = Vec::new();
@@ -45,7 +47,7 @@ fn assert_fields(event: &Value, reason: &str, node: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_way_of_leaving_has_its_reason() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let (address, name) = (cluster.nodes[1].mqtt(), cluster.nodes[1].event_name());
 
     RawClient::connect(address, &Options::v5("polite").username("ann")).await.disconnect().await;
@@ -78,29 +80,38 @@ async fn each_way_of_leaving_has_its_reason() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_client_is_closed_at_one_and_a_half_times_its_keep_alive() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let (address, name) = (cluster.nodes[2].mqtt(), cluster.nodes[2].event_name());
+    let started = Instant::now();
     let mut silent = RawClient::connect(address, &Options::v5("silent").keep_alive(2)).await;
     let mut silent_311 = RawClient::connect(address, &Options::v311("silent-311").keep_alive(2)).await;
     let mut talking = RawClient::connect(address, &Options::v5("talking").keep_alive(2)).await;
-    let started = Instant::now();
-    for _ in 0..3 {
-        tokio::time::sleep(Duration::from_secs(1)).await;
+    while !silent.is_closed_within(Duration::from_millis(200)).await {
+        assert!(started.elapsed() < SOON, "the silent client is not closed");
         talking.ping().await;
     }
     let goodbye = silent.closed(SOON).await.expect("5.0 clients are told why");
     let took = started.elapsed();
     assert_eq!(goodbye.reason, ReasonCode::KeepAliveTimeout);
     assert_eq!(silent_311.closed(SOON).await, None);
-    assert!(took >= Duration::from_millis(2_900) && took < Duration::from_secs(5), "closed after {took:?}");
+    assert!(
+        took >= Duration::from_millis(2_900) && took < PROFILE.deadline(Duration::from_secs(5)),
+        "closed after {took:?}"
+    );
+    // It outlasts one and a half keep alives of its own.
+    let mut later = RawClient::connect(address, &Options::v5("later").keep_alive(1)).await;
+    while !later.is_closed_within(Duration::from_millis(200)).await {
+        assert!(started.elapsed() < 2 * SOON, "the silent client is not closed");
+        talking.ping().await;
+    }
+    talking.ping().await;
     assert_fields(&ending(&cluster, "silent").await, "keepalive_timeout", &name);
     assert_fields(&ending(&cluster, "silent-311").await, "keepalive_timeout", &name);
-    talking.ping().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_asked_to_stop_says_go_away_to_its_clients_and_ends_cleanly() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let name = cluster.nodes[0].event_name();
     let mut modern = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("sent-away")).await;
     let mut older = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v311("sent-away-311")).await;
@@ -112,7 +123,7 @@ async fn a_node_asked_to_stop_says_go_away_to_its_clients_and_ends_cleanly() {
         other => assert_eq!(other, ReasonCode::ServerShuttingDown),
     }
     assert_eq!(older.closed(SOON).await, None);
-    let status = cluster.nodes[0].ended(Duration::from_secs(20)).await;
+    let status = cluster.nodes[0].ended(SOON).await;
     assert!(status.success(), "a drained node ends with success, not {status}");
     for client in ["sent-away", "sent-away-311"] {
         assert_fields(&ending(&cluster, client).await, "go_away", &name);
@@ -128,11 +139,11 @@ async fn a_node_asked_to_stop_says_go_away_to_its_clients_and_ends_cleanly() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_asked_to_stop_hands_over_and_the_others_serve_on() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
     cluster.nodes[leader].terminate();
-    let status = cluster.nodes[leader].ended(Duration::from_secs(20)).await;
+    let status = cluster.nodes[leader].ended(SOON).await;
     assert!(status.success(), "a drained leader ends with success, not {status}");
     let mut subscriber = RawClient::connect(cluster.nodes[others[0]].mqtt(), &Options::v5("after-sub")).await;
     let mut publisher = RawClient::connect(cluster.nodes[others[1]].mqtt(), &Options::v5("after-pub")).await;

@@ -2,14 +2,15 @@
 
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{Options, RawClient, SOON};
-use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::number;
 use serde_json::Value;
+
+use crate::PROFILE;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_persistent_subscriber_to_events_is_told_every_one_that_happened_while_it_was_away_and_a_leader_died() {
     const CLIENTS: usize = 40;
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let leader = cluster.leader().await;
     let here = cluster.others(leader)[0];
     let watcher = Options::v5("watcher").persistent();

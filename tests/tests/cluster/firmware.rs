@@ -11,11 +11,12 @@ use rollcall_tests::patience::until;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use crate::PROFILE;
 use crate::devices::device;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_version_that_was_acknowledged_outlives_the_node_that_heard_it() {
-    let mut fleet = Fleet::start(&[]).await;
+    let mut fleet = PROFILE.start_fleet().await;
     let pump = device("pump");
     fleet.enter(std::slice::from_ref(&pump)).await;
     let mut client = fleet.connect(1, &pump).await;
@@ -32,18 +33,20 @@ async fn a_version_that_was_acknowledged_outlives_the_node_that_heard_it() {
 
 /// What one device does until it runs the new version, or has failed to get it. It comes back when its node dies.
 async fn upgrade(ports: Ports, number: usize) {
-    let (device, mut node) = (device(&format!("d{number}")), number % 3);
+    let device = device(&format!("d{number}"));
+    let mut nodes = ports.mqtt.into_iter().cycle().skip(number % 3);
     let (old, new) =
         (device.says("inform", &json!({ "version": "1.0" })), device.says("inform", &json!({ "version": "2.0" })));
     let failed = device.says("progress", &json!({ "step": "-2", "desc": "" }));
     // It is repeated until it is acknowledged: the node may die between storing and acknowledging it.
     let mut result: Option<&Publish> = None;
     loop {
-        let Ok((mut client, _)) = RawClient::try_connect(ports.mqtt[node], &device.options()).await else {
-            node = (node + 1) % 3;
-            tokio::time::sleep(Duration::from_millis(200)).await;
-            continue;
-        };
+        let mut client = until("a node accepts the device", 2 * SOON, || {
+            let connecting =
+                RawClient::try_connect(nodes.next().expect("the cycle is endless"), device.options().packet());
+            async { connecting.await.map(|(client, _)| client).map_err(|error| error.to_string()) }
+        })
+        .await;
         let first = result.unwrap_or(&old);
         if !client.try_publish(&first.topic, &first.payload).await {
             continue;
@@ -87,9 +90,9 @@ async fn fetched(ports: &Ports, told: &Value) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_campaign_over_500_devices_ends_with_the_right_numbers_though_the_node_that_drives_it_dies() {
-    const DEVICES: usize = 500;
-    let mut fleet = Fleet::start(&[]).await;
+async fn a_campaign_ends_with_the_right_numbers_though_the_node_that_drives_it_dies() {
+    const DEVICES: usize = PROFILE.size(50, 500);
+    let mut fleet = PROFILE.start_fleet().await;
     let devices: Vec<Device> = (0..DEVICES).map(|number| device(&format!("d{number}"))).collect();
     fleet.enter(&devices).await;
     let leader = fleet.cluster.leader().await;
@@ -106,7 +109,7 @@ async fn a_campaign_over_500_devices_ends_with_the_right_numbers_though_the_node
         if known == DEVICES { Ok(()) } else { Err(format!("{known} have")) }
     })
     .await;
-    let campaign = json!({ "product_key": PRODUCT, "version": "2.0", "rate": 100 });
+    let campaign = json!({ "product_key": PRODUCT, "version": "2.0", "rate": DEVICES / 5 });
     let begun = api.request(Method::PUT, "/api/v1/campaigns/go", Some(&campaign)).await.expect("an answer");
     assert_eq!(begun.status(), 201, "{}", begun.text().await.unwrap_or_default());
     let counts = || async {
@@ -114,7 +117,7 @@ async fn a_campaign_over_500_devices_ends_with_the_right_numbers_though_the_node
     };
     until("some have it", SOON, || async {
         let (_, devices) = counts().await?;
-        if devices["succeeded"].as_u64() > Some(100) { Ok(()) } else { Err(devices.to_string()) }
+        if devices["succeeded"].as_u64() > Some(DEVICES as u64 / 5) { Ok(()) } else { Err(devices.to_string()) }
     })
     .await;
     fleet.cluster.nodes[leader].kill();

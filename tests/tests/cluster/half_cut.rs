@@ -1,16 +1,11 @@
 //! Two nodes that reach the leader and not each other: one of them is fenced until they meet again.
 
-use std::time::Duration;
-
 use rollcall_chaos::net::Condition;
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::patience::until;
 
 use crate::network;
-
-/// `cluster.node_timeout`, then the lease of the node that is set apart, on a busy machine.
-const FENCED: Duration = Duration::from_secs(25);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_two_nodes_that_do_not_reach_each_other_the_emptier_is_fenced_until_they_do() {
@@ -25,7 +20,7 @@ async fn of_two_nodes_that_do_not_reach_each_other_the_emptier_is_fenced_until_t
     }
     let mut losing = RawClient::connect(cluster.nodes[emptier].mqtt(), &Options::v5("losing")).await;
     net.set_pair(fuller, emptier, Condition::CUT);
-    assert!(losing.is_closed_within(FENCED).await, "nobody could tell it what is published on the other");
+    assert!(losing.is_closed_within(SOON).await, "nobody could tell it what is published on the other");
     until("the emptier one says why it does not serve", SOON, || async {
         let readiness = cluster.nodes[emptier].api().ready().await;
         if readiness.as_ref().is_err_and(|why| why.contains("has no lease")) {

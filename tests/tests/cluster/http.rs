@@ -1,21 +1,20 @@
 //! The admin HTTP: sessions page by page with the position they are true at, events read and followed, limits changed,
 //! readiness, metrics, and errors as problem JSON.
 
-use std::time::Duration;
-
 use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{Options, RawClient, SOON};
-use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{number, short, text};
 use rollcall_tests::http::Api;
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
 
+use crate::PROFILE;
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_come_in_pages_each_with_its_seq() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut clients = Vec::new();
     for index in 0..25 {
         let options = Options::v5(format!("paged-{index:02}")).persistent();
@@ -53,7 +52,7 @@ async fn sessions_come_in_pages_each_with_its_seq() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_session_is_told_alike_by_every_node() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut client = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("a/strange id?").username("ann")).await;
     client.subscribe("told/+", QoS::AtLeastOnce).await;
     cluster.agreed_events().await;
@@ -71,7 +70,7 @@ async fn one_session_is_told_alike_by_every_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_are_read_from_a_place_and_followed_as_they_happen() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("before")).await.disconnect().await;
     let events = cluster.agreed_events().await;
     let api = cluster.nodes[1].api();
@@ -131,7 +130,7 @@ impl Followed {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_that_were_dropped_by_retention_are_gone_and_not_silently_skipped() {
-    let cluster = TestCluster::start_with(1, &["events.retention=1000"]).await;
+    let cluster = PROFILE.start_with(1, &["events.retention=1000"]).await;
     for _ in 0..1_000 {
         RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("busy")).await.disconnect().await;
     }
@@ -161,7 +160,7 @@ async fn assert_problem(answer: reqwest::Response, status: StatusCode) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_error_is_problem_json() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start(1).await;
     let api = cluster.nodes[0].api();
     for (method, path, status) in [
         (Method::GET, "/api/v1/nothing-here", StatusCode::NOT_FOUND),
@@ -191,7 +190,7 @@ async fn every_error_is_problem_json() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_limit_set_on_one_node_holds_on_all_at_once() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let api = cluster.nodes[0].api();
     let first = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("first")).await;
     let limits = json!({"max_connections": 1});
@@ -212,7 +211,7 @@ async fn a_limit_set_on_one_node_holds_on_all_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_readiness_nodes_and_metrics_are_told() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let api = cluster.nodes[0].api();
     let _client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("counted")).await;
     let healthy = api.request(Method::GET, "/healthz", None).await.expect("an answer");
@@ -229,7 +228,7 @@ async fn health_readiness_nodes_and_metrics_are_told() {
     // Two of three are gone: the third is alive, but may not serve once its lease has run out.
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
-    until("the node without a quorum says it is not ready", Duration::from_secs(15), || async {
+    until("the node without a quorum says it is not ready", SOON, || async {
         let status = api.request(Method::GET, "/readyz", None).await?.status();
         if status == StatusCode::SERVICE_UNAVAILABLE { Ok(()) } else { Err(status.to_string()) }
     })

@@ -6,6 +6,8 @@ use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use serde_json::{Value, json};
 
+use crate::PROFILE;
+
 async fn publish(cluster: &TestCluster, node: usize, body: Value) -> (u16, Value) {
     let answer = cluster.nodes[node].api().request(Method::POST, "/api/v1/publish", Some(&body)).await;
     let answer = answer.expect("an answer");
@@ -14,7 +16,7 @@ async fn publish(cluster: &TestCluster, node: usize, body: Value) -> (u16, Value
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_over_http_reaches_subscribers_on_every_node_or_one_client_wherever_it_is() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let (matched, unmatched) = ((200, json!({ "matched": true })), (200, json!({ "matched": false })));
     assert_eq!(publish(&cluster, 0, json!({ "topic": "a/b", "payload": "nobody" })).await, unmatched);
     let mut clients = Vec::new();
@@ -64,7 +66,7 @@ async fn a_message_over_http_reaches_subscribers_on_every_node_or_one_client_whe
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_cannot_be_published_is_refused_with_its_reason() {
-    let cluster = TestCluster::start_with(1, &["inbox.max_bytes=64KiB", "listeners.tcp.max_packet=64KiB"]).await;
+    let cluster = PROFILE.start_with(1, &["inbox.max_bytes=64KiB", "listeners.tcp.max_packet=64KiB"]).await;
     for (body, status, says) in [
         (json!({ "topic": "$events/client/connected" }), 422, "only the cluster itself"),
         (json!({ "topic": "a/#" }), 422, "topic: \"a/#\""),

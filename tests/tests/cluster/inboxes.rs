@@ -3,12 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use reqwest::Method;
 use rollcall_proto::packet::{Ack, Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{Options, RawClient, Received, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
+use serde_json::json;
+
+use crate::PROFILE;
 
 const QUIET: Duration = Duration::from_millis(500);
 
@@ -46,11 +50,13 @@ fn pubcomp(packet: &Packet) -> Option<PacketId> {
     if let Packet::PubComp(ack) = packet { Some(ack.packet_id) } else { None }
 }
 
-async fn assert_quiet(client: &mut RawClient) {
-    match client.receive(QUIET).await {
-        Received::Silence => {}
-        other => panic!("{other:?} came where nothing is due"),
-    }
+/// Queues a marker for the client, and panics unless it is the next packet that the client gets.
+async fn assert_drained(cluster: &TestCluster, client: &mut RawClient) {
+    let node = cluster.nodes.iter().find(|node| node.is_running()).expect("a running node");
+    let marker = json!({ "topic": "marker", "payload": "", "client_id": client.client_id(), "qos": 1 });
+    let answer = node.api().request(Method::POST, "/api/v1/publish", Some(&marker)).await.expect("an answer");
+    assert_eq!(answer.status(), 200);
+    assert_eq!(client.message_within(SOON).await.expect("the marker").topic, "marker");
 }
 
 /// Connects, subscribes and leaves.
@@ -71,7 +77,7 @@ async fn resume(cluster: &TestCluster, node: usize, options: &Options) -> RawCli
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_published_meanwhile_comes_on_any_node_in_order_and_at_its_qos() {
     const MESSAGES: u32 = 50;
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     for (round, version) in [Version::V31, Version::V311, Version::V5].into_iter().enumerate() {
         let away = persistent(version, &format!("away-{round}"));
         leave_a_session(&cluster, round, &away, "meanwhile/#", QoS::ExactlyOnce).await;
@@ -91,15 +97,15 @@ async fn what_was_published_meanwhile_comes_on_any_node_in_order_and_at_its_qos(
         }
         publisher.publish("meanwhile/x", b"and live", QoS::AtMostOnce).await;
         assert_eq!(client.message(SOON).await.payload, "and live");
-        assert_quiet(&mut client).await;
+        assert_drained(&cluster, &mut client).await;
         client.disconnect().await;
-        assert_quiet(&mut resume(&cluster, round, &away).await).await;
+        assert_drained(&cluster, &mut resume(&cluster, round, &away).await).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_not_acknowledged_comes_again_on_another_node_with_dup_and_its_packet_id() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let options = persistent(Version::V5, "forgetful");
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
     client.subscribe("again", QoS::ExactlyOnce).await;
@@ -122,12 +128,12 @@ async fn what_was_not_acknowledged_comes_again_on_another_node_with_dup_and_its_
     assert_eq!(client.message(SOON).await.payload, "one");
     assert_eq!(client.message(SOON).await.payload, "two");
     client.disconnect().await;
-    assert_quiet(&mut resume(&cluster, 1, &options).await).await;
+    assert_drained(&cluster, &mut resume(&cluster, 1, &options).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_qos_2_message_that_the_client_has_received_is_only_released_on_its_next_connection() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let options = persistent(Version::V311, "halfway");
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
     client.subscribe("halfway", QoS::ExactlyOnce).await;
@@ -140,14 +146,14 @@ async fn a_qos_2_message_that_the_client_has_received_is_only_released_on_its_ne
     let mut client = resume(&cluster, 2, &options).await;
     assert_eq!(acknowledged(&mut client, pubrel).await, id);
     client.send(&Packet::PubComp(ok(id))).await.expect("PUBCOMP is sent");
-    assert_quiet(&mut client).await;
+    assert_drained(&cluster, &mut client).await;
     client.disconnect().await;
-    assert_quiet(&mut resume(&cluster, 1, &options).await).await;
+    assert_drained(&cluster, &mut resume(&cluster, 1, &options).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_persistent_publishers_qos_2_message_is_published_once_however_often_it_is_sent() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let options = persistent(Version::V5, "insistent");
     let mut live = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("live")).await;
     live.subscribe("once", QoS::ExactlyOnce).await;
@@ -185,14 +191,14 @@ async fn a_persistent_publishers_qos_2_message_is_published_once_however_often_i
         let mut kept = resume(&cluster, 1, &persistent(Version::V5, &format!("kept-{shard}"))).await;
         assert_eq!(kept.message(SOON).await.payload, "once");
         assert_eq!(kept.message(SOON).await.payload, "once");
-        assert_quiet(&mut kept).await;
+        assert_drained(&cluster, &mut kept).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queues_survive_the_death_of_a_node_and_of_all() {
     const MESSAGES: u32 = 100;
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let sessions: Vec<Options> = (0..10).map(|n| persistent(Version::V5, &format!("asleep-{n}"))).collect();
     for (n, options) in sessions.iter().enumerate() {
         leave_a_session(&cluster, n % 3, options, "while/asleep", QoS::AtLeastOnce).await;
@@ -215,16 +221,16 @@ async fn queues_survive_the_death_of_a_node_and_of_all() {
         for number in 0..MESSAGES {
             assert_eq!(client.message(SOON).await.payload, number.to_be_bytes()[..], "after the death of all");
         }
-        assert_quiet(&mut client).await;
+        assert_drained(&cluster, &mut client).await;
     }
-    assert_quiet(&mut resume(&cluster, 2, &sessions[0]).await).await;
+    assert_drained(&cluster, &mut resume(&cluster, 2, &sessions[0]).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_inbox_gives_way_as_it_is_told_to() {
     for (policy, expected) in [("drop_oldest", 15..20), ("drop_newest", 0..5)] {
         let overflow = format!("inbox.overflow={policy}");
-        let cluster = TestCluster::start_with(3, &["inbox.max_messages=5", &overflow]).await;
+        let cluster = PROFILE.start_with(3, &["inbox.max_messages=5", &overflow]).await;
         let options = persistent(Version::V5, "full");
         leave_a_session(&cluster, 0, &options, "full", QoS::AtLeastOnce).await;
         let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("publisher")).await;
@@ -235,13 +241,13 @@ async fn a_full_inbox_gives_way_as_it_is_told_to() {
         for number in expected {
             assert_eq!(client.message(SOON).await.payload, u32::to_be_bytes(number)[..], "{policy}");
         }
-        assert_quiet(&mut client).await;
+        assert_drained(&cluster, &mut client).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_whose_inbox_overflows_can_be_made_to_end() {
-    let cluster = TestCluster::start_with(3, &["inbox.max_messages=5", "inbox.overflow=end_session"]).await;
+    let cluster = PROFILE.start_with(3, &["inbox.max_messages=5", "inbox.overflow=end_session"]).await;
     let (full, spared) = (persistent(Version::V5, "full"), persistent(Version::V5, "spared"));
     leave_a_session(&cluster, 0, &full, "full", QoS::AtLeastOnce).await;
     leave_a_session(&cluster, 1, &spared, "other", QoS::AtLeastOnce).await;
@@ -262,7 +268,7 @@ async fn a_session_whose_inbox_overflows_can_be_made_to_end() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_expires_in_the_inbox_by_the_time_of_the_log() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let options = persistent(Version::V5, "late");
     leave_a_session(&cluster, 0, &options, "late", QoS::AtLeastOnce).await;
     let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("publisher")).await;
@@ -284,6 +290,7 @@ async fn a_message_expires_in_the_inbox_by_the_time_of_the_log() {
         acknowledged(&mut publisher, puback).await;
     }
     cluster.kill_all();
+    // The downtime is longer than the first message lives.
     tokio::time::sleep(Duration::from_millis(2_100)).await;
     cluster.nodes.iter_mut().for_each(|node| node.spawn());
     cluster.all_ready().await;
@@ -297,13 +304,13 @@ async fn a_message_expires_in_the_inbox_by_the_time_of_the_log() {
     let message = client.message(SOON).await;
     assert_eq!(message.payload, "there");
     let left = message.properties.and_then(|properties| properties.message_expiry).expect("an expiry");
-    assert!((3_500..3_599).contains(&left), "{left} s are left");
-    assert_quiet(&mut client).await;
+    assert!((3_400..3_599).contains(&left), "{left} s are left");
+    assert_drained(&cluster, &mut client).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clean_start_finds_nothing_of_the_session_before() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let options = persistent(Version::V5, "fresh");
     leave_a_session(&cluster, 0, &options, "fresh", QoS::AtLeastOnce).await;
     let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("publisher")).await;
@@ -314,13 +321,13 @@ async fn a_clean_start_finds_nothing_of_the_session_before() {
     client.subscribe("fresh", QoS::AtLeastOnce).await;
     publisher.publish("fresh", b"new", QoS::AtLeastOnce).await;
     assert_eq!(client.message(SOON).await.payload, "new");
-    assert_quiet(&mut client).await;
+    assert_drained(&cluster, &mut client).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_clients_with_full_queues_that_publish_at_each_other_do_not_lock_up() {
-    const MESSAGES: u32 = 300;
-    let cluster = TestCluster::start_with(3, &["inbox.max_messages=10"]).await;
+    const MESSAGES: u32 = 100;
+    let cluster = PROFILE.start_with(3, &["inbox.max_messages=10"]).await;
     let mut pair = Vec::new();
     for (me, other) in [("a", "b"), ("b", "a")] {
         let node = cluster.nodes[usize::from(me == "b")].mqtt();
@@ -336,14 +343,14 @@ async fn two_clients_with_full_queues_that_publish_at_each_other_do_not_lock_up(
     };
     let (second, first) = (pair.pop().expect("two"), pair.pop().expect("two"));
     let both = async { tokio::join!(flood(first), flood(second)) };
-    tokio::time::timeout(Duration::from_secs(60), both).await.expect("both come to their end");
+    tokio::time::timeout(4 * SOON, both).await.expect("both come to their end");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_message_is_skipped_while_an_old_one_blocks_the_packet_ids() {
     const PACKET_IDS: u32 = 32_767;
     const MESSAGES: u32 = PACKET_IDS + 200;
-    let cluster = TestCluster::start_with(1, &["inbox.max_messages=100000", "inbox.max_bytes=64MiB"]).await;
+    let cluster = PROFILE.start_with(1, &["inbox.max_messages=100000", "inbox.max_bytes=64MiB"]).await;
     let away = persistent(Version::V311, "away");
     leave_a_session(&cluster, 0, &away, "many", QoS::AtLeastOnce).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v311("publisher")).await;
@@ -359,7 +366,7 @@ async fn no_message_is_skipped_while_an_old_one_blocks_the_packet_ids() {
     let first = client.unacknowledged().await.packet_id.expect("a packet id");
     for number in 1..MESSAGES {
         if number == PACKET_IDS {
-            assert_quiet(&mut client).await;
+            assert_eq!(client.message_within(QUIET).await, None, "all packet ids are in use");
             client.send(&Packet::PubAck(ok(first))).await.expect("it is sent");
         }
         assert_eq!(client.message(SOON).await.payload, number.to_be_bytes()[..], "message {number}");

@@ -10,6 +10,9 @@ use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use serde_json::Value;
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::PROFILE;
 
 /// Long enough for replicas to move one at a time on a busy machine.
 const MOVED: Duration = Duration::from_secs(60);
@@ -42,7 +45,7 @@ async fn agreement(cluster: &TestCluster) -> Result<(), String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fourth_node_joins_under_load_and_every_group_is_equal_on_all_its_members() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     for index in 0..20 {
         let options = Options::v5(format!("asleep-{index}")).persistent();
         let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &options).await;
@@ -54,14 +57,16 @@ async fn a_fourth_node_joins_under_load_and_every_group_is_equal_on_all_its_memb
     let publishing = tokio::spawn(async move {
         let mut publisher = RawClient::connect(node, &Options::v5("publisher")).await;
         let mut count = 0_u32;
+        let mut pace = interval(Duration::from_millis(50));
+        pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !stopped.load(Ordering::Relaxed) {
             publisher.publish("load/x", &count.to_be_bytes(), QoS::AtLeastOnce).await;
             count += 1;
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            pace.tick().await;
         }
         count
     });
-    cluster.join(&["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"]);
+    cluster.join(&PROFILE.prepare(&["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"]));
     cluster.ready(3).await;
     until("the new node holds shards", MOVED, || {
         let api = cluster.nodes[3].api();
@@ -81,7 +86,7 @@ async fn a_fourth_node_joins_under_load_and_every_group_is_equal_on_all_its_memb
     let options = Options::v5("asleep-0").persistent();
     let (mut client, ack) = RawClient::try_connect(cluster.nodes[3].mqtt(), &options).await.expect("a CONNACK");
     assert!(ack.session_present);
-    for number in count.saturating_sub(1000)..count {
+    for number in 0..count {
         assert_eq!(client.message(SOON).await.payload, number.to_be_bytes()[..]);
     }
 }
@@ -90,7 +95,7 @@ async fn a_fourth_node_joins_under_load_and_every_group_is_equal_on_all_its_memb
 async fn a_client_that_stays_connected_gets_its_messages_also_after_its_shard_has_moved_off_its_node() {
     /// Enough for every shard at every node.
     const CLIENTS: usize = 60;
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let mut clients = Vec::new();
     for index in 0..CLIENTS {
         let options = Options::v5(format!("awake-{index}")).persistent();
@@ -98,7 +103,7 @@ async fn a_client_that_stays_connected_gets_its_messages_also_after_its_shard_ha
         client.subscribe(&format!("awake/{index}"), QoS::AtLeastOnce).await;
         clients.push(client);
     }
-    cluster.join(&[]);
+    cluster.join(&PROFILE.prepare(&[]));
     cluster.ready(3).await;
     let moved = &cluster;
     until("the new node holds shards, and the others let them go", MOVED, || agreement(moved)).await;

@@ -17,6 +17,7 @@ use rollcall_tests::patience::until;
 use serde_json::json;
 use tokio::time::sleep;
 
+use crate::PROFILE;
 use crate::network;
 
 /// How long nothing may come behind the last message.
@@ -42,17 +43,22 @@ async fn retained(cluster: &TestCluster, node: usize, topic: &str) -> Bytes {
     message.payload
 }
 
-async fn last_heard(listener: &mut RawClient) -> Bytes {
-    let mut last = listener.message(SOON).await.payload;
-    while let Some(next) = listener.message_within(QUIET).await {
-        last = next.payload;
-    }
-    last
+/// Panics unless the last message that each listener gets is `expected`.
+async fn assert_last_heard(listeners: &mut [RawClient], expected: &[u8]) {
+    let listening = listeners.iter_mut().map(async |listener| {
+        listener.messages_before(expected).await;
+        while let Some(later) = listener.message_within(QUIET).await {
+            if later.payload != expected {
+                listener.messages_before(expected).await;
+            }
+        }
+    });
+    join_all(listening).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_says_goodbye_and_is_back_at_once_was_not_taken_over() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut listeners = listeners(&cluster, "wills/#").await;
     for round in 0..12 {
         let options = Options::v5("hasty").persistent().will("wills/hasty", b"never");
@@ -69,9 +75,14 @@ async fn who_says_goodbye_and_is_back_at_once_was_not_taken_over() {
         let goodbye = Disconnect { reason: ReasonCode::Success, properties };
         brief.send(&Packet::Disconnect(Box::new(goodbye))).await.expect("it is sent");
     }
-    sleep(QUIET).await;
+    until("the last connection has ended", SOON, || async {
+        let session = cluster.nodes[2].api().session("hasty").await.unwrap_or_default();
+        if session["online"] == false { Ok(()) } else { Err(session.to_string()) }
+    })
+    .await;
+    drop(RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("marker").will("wills/marker", b"marker")).await);
     for listener in &mut listeners {
-        assert!(listener.message_within(QUIET).await.is_none(), "a will of one who has said goodbye");
+        assert_eq!(listener.messages_before(b"marker").await, [], "a will of one who has said goodbye");
     }
     let events = cluster.agreed_events().await;
     for client in ["hasty", "brief"] {
@@ -91,7 +102,7 @@ fn device(id: &str) -> Connect {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_will_comes_before_what_the_next_connection_says() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut listeners = listeners(&cluster, "home/device").await;
     let mut last = None;
     for round in 0..12 {
@@ -103,16 +114,14 @@ async fn an_old_will_comes_before_what_the_next_connection_says() {
         let online = format!("online {round}");
         next.retain("home/device", online.as_bytes()).await;
         assert_eq!(retained(&cluster, (round + 1) % 3, "home/device").await, online);
-        for listener in &mut listeners {
-            assert_eq!(last_heard(listener).await, online);
-        }
+        assert_last_heard(&mut listeners, online.as_bytes()).await;
         last = Some(next);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everything_before_a_goodbye_reaches_its_subscribers() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut listeners = listeners(&cluster, "shots/#").await;
     for round in 0..20 {
         let mut client = RawClient::connect(cluster.nodes[round % 3].mqtt(), &Options::v311("one-shot")).await;
@@ -126,7 +135,7 @@ async fn everything_before_a_goodbye_reaches_its_subscribers() {
     }
     for listener in &mut listeners {
         let mut topics = Vec::new();
-        while let Some(message) = listener.message_within(Duration::from_secs(1)).await {
+        while let Some(message) = listener.message_within(if topics.len() < 100 { SOON } else { QUIET }).await {
             topics.push(message.topic.to_string());
         }
         let kept = topics.iter().filter(|topic| topic.starts_with("shots/kept/")).count();
@@ -136,7 +145,7 @@ async fn everything_before_a_goodbye_reaches_its_subscribers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_retained_behind_a_suback_comes_once() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     for round in 0..24 {
         let qos = if round % 2 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
         let topic = format!("doors/{round}/state");
@@ -154,7 +163,7 @@ async fn what_is_retained_behind_a_suback_comes_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_two_that_write_one_topic_at_the_same_time_everybody_hears_the_retained_one_last() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut listeners = listeners(&cluster, "rivals").await;
     let mut one = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("one")).await;
     let mut other = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("other")).await;
@@ -162,9 +171,7 @@ async fn of_two_that_write_one_topic_at_the_same_time_everybody_hears_the_retain
         let (by_one, by_other) = (format!("one {round}"), format!("other {round}"));
         tokio::join!(one.retain("rivals", by_one.as_bytes()), other.retain("rivals", by_other.as_bytes()));
         let kept = retained(&cluster, round % 3, "rivals").await;
-        for (at, listener) in listeners.iter_mut().enumerate() {
-            assert_eq!(last_heard(listener).await, kept, "round {round}, node {at}");
-        }
+        assert_last_heard(&mut listeners, &kept).await;
     }
 }
 
@@ -186,6 +193,24 @@ async fn said_too_late(cluster: &TestCluster, net: &Net, cut: usize) -> (Vec<Str
     (topics, clients)
 }
 
+/// Waits until the node that was cut off has closed the old connections and has nothing left to send for them.
+async fn wait_until_settled(cluster: &TestCluster, cut: usize, old_clients: Vec<RawClient>) {
+    for mut client in old_clients {
+        client.closed(SOON).await;
+    }
+    let node = cluster.nodes[cut].mqtt();
+    let mut client = until("the node accepts clients again", SOON, || async {
+        let (client, ack) =
+            RawClient::try_connect(node, &Options::v5("marker")).await.map_err(|error| error.to_string())?;
+        if ack.reason.is_error() { Err(format!("{ack:?}")) } else { Ok(client) }
+    })
+    .await;
+    // Enough topics to pass through the node's queue for every shard.
+    let marker = |number| Publish { retain: true, ..publication(format!("marker/{number}"), "x", QoS::AtLeastOnce) };
+    client.publish_all((0..64).map(marker)).await;
+    client.disconnect().await;
+}
+
 async fn says_since(cluster: &TestCluster, node: usize, topic: &str) {
     let mut client = RawClient::connect(cluster.nodes[node].mqtt(), &Options::v5(topic).persistent()).await;
     client.retain(topic, b"since").await;
@@ -198,14 +223,14 @@ async fn who_has_moved_just_before_its_old_node_is_back_has_the_last_word() {
     let leader = cluster.leader().await;
     let (cut, rest) = (cluster.others(leader)[0], cluster.others(leader)[1]);
     for _ in 0..3 {
-        let (topics, _clients) = said_too_late(&cluster, &net, cut).await;
+        let (topics, clients) = said_too_late(&cluster, &net, cut).await;
         // Less than `cluster.route_lease`, after which what was said there would count as late.
         let healing = async {
             sleep(Duration::from_millis(850)).await;
             net.heal();
         };
         tokio::join!(join_all(topics.iter().map(|topic| says_since(&cluster, rest, topic))), healing);
-        sleep(Duration::from_secs(1)).await;
+        wait_until_settled(&cluster, cut, clients).await;
         for topic in &topics {
             assert_eq!(retained(&cluster, rest, topic).await, b"since"[..]);
         }
@@ -227,7 +252,7 @@ async fn never_replaces_what_came_since(fenced: bool) {
     let (cluster, net) = network::start(|_| {}).await;
     let leader = cluster.leader().await;
     let (cut, rest) = (cluster.others(leader)[0], cluster.others(leader)[1]);
-    let (topics, _clients) = said_too_late(&cluster, &net, cut).await;
+    let (topics, clients) = said_too_late(&cluster, &net, cut).await;
     let limits = json!({ "max_connections": 77 });
     let refused = cluster.nodes[cut].api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await;
     assert!(refused.is_ok_and(|answer| answer.status() == 503), "nobody can decide it there");
@@ -242,7 +267,7 @@ async fn never_replaces_what_came_since(fenced: bool) {
         .await;
     }
     net.heal();
-    sleep(Duration::from_secs(3)).await;
+    wait_until_settled(&cluster, cut, clients).await;
     for topic in &topics {
         assert_eq!(retained(&cluster, rest, topic).await, b"since"[..]);
     }

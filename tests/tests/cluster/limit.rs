@@ -1,18 +1,18 @@
 //! The cluster never holds more connections than its limit, however many nodes accept at once (P2).
 
-use std::time::Duration;
-
 use rollcall_proto::packet::ConnAck;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{short, text};
 use rollcall_tests::patience::until;
 use tokio::task::JoinSet;
 
-const CLIENTS: usize = 300;
-const LIMIT: usize = 100;
-const ROUNDS: usize = 20;
+use crate::PROFILE;
+
+const CLIENTS: usize = PROFILE.size(90, 300);
+const LIMIT: usize = CLIENTS / 3;
+const ROUNDS: usize = PROFILE.size(3, 20);
 
 /// Every third client speaks 3.1.1, the others 5.0; client `i` goes to node `i % 3`.
 fn options(round: usize, index: usize) -> Options {
@@ -31,8 +31,8 @@ async fn all_at_once(cluster: &TestCluster, round: usize) -> Vec<(RawClient, Con
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exactly_as_many_as_the_limit_are_accepted_of_300_at_once_over_three_nodes_in_20_rounds() {
-    let cluster = TestCluster::start_with(3, &[&format!("limits.max_connections={LIMIT}")]).await;
+async fn exactly_as_many_as_the_limit_are_accepted_when_more_connect_at_once_over_three_nodes() {
+    let cluster = PROFILE.start_with(3, &[&format!("limits.max_connections={LIMIT}")]).await;
     for round in 0..ROUNDS {
         let before = cluster.nodes[0].api().last_seq().await.expect("the log is there");
         let (accepted, refused): (Vec<_>, Vec<_>) =
@@ -42,7 +42,7 @@ async fn exactly_as_many_as_the_limit_are_accepted_of_300_at_once_over_three_nod
             // The client's decoder names return code 3 of 3.x with the one 5.0 reason it stands for.
             let right = [ReasonCode::QuotaExceeded, ReasonCode::ServerUnavailable];
             assert!(right.contains(&ack.reason), "refused with {:?}", ack.reason);
-            client.closed(Duration::from_secs(5)).await;
+            client.closed(SOON).await;
         }
         for (client, _) in accepted {
             client.disconnect().await;
@@ -52,11 +52,11 @@ async fn exactly_as_many_as_the_limit_are_accepted_of_300_at_once_over_three_nod
     cluster.agreed_events().await;
 }
 
-/// 100 connected, as many ends of them, and 200 refusals, since `before`.
+/// Since `before`, each accepted client has connected and disconnected once, and each other one was refused once.
 async fn assert_one_event_each(cluster: &TestCluster, before: u64) {
     let api = cluster.nodes[0].api();
     let expected = (CLIENTS + LIMIT) as u64;
-    until("every event of the round is in the log", Duration::from_secs(10), || async {
+    until("every event of the round is in the log", SOON, || async {
         let got = api.last_seq().await? - before;
         if got >= expected { Ok(()) } else { Err(format!("{got} of {expected}")) }
     })
@@ -76,7 +76,7 @@ async fn assert_one_event_each(cluster: &TestCluster, before: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_holds_no_more_than_its_own_limit_while_the_others_have_room() {
-    let cluster = TestCluster::start_with(3, &["limits.max_connections_per_node=10"]).await;
+    let cluster = PROFILE.start_with(3, &["limits.max_connections_per_node=10"]).await;
     let mut tasks = JoinSet::new();
     for index in 0..30 {
         let node = cluster.nodes[1].mqtt();
@@ -98,10 +98,10 @@ async fn a_node_holds_no_more_than_its_own_limit_while_the_others_have_room() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_takeover_needs_no_free_place_under_the_limit() {
-    let cluster = TestCluster::start_with(3, &["limits.max_connections=1"]).await;
+    let cluster = PROFILE.start_with(3, &["limits.max_connections=1"]).await;
     let mut first = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("only-one")).await;
     let second = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("only-one")).await;
-    let goodbye = first.closed(Duration::from_secs(5)).await.expect("5.0 clients are told why");
+    let goodbye = first.closed(SOON).await.expect("5.0 clients are told why");
     assert_eq!(goodbye.reason, ReasonCode::SessionTakenOver);
     let (_, answer) =
         RawClient::try_connect(cluster.nodes[2].mqtt(), &Options::v5("one-too-many")).await.expect("CONNACK");

@@ -1,8 +1,9 @@
 //! What a cluster of real processes on this machine promises, one file per promise or part.
+//!
+//! These tests need no other program and assert no speed. `timing.rs` runs some of them again at full size, with deadlines.
 
 mod access;
 mod access_files;
-mod access_hashes;
 mod access_servers;
 mod attention;
 mod backlog;
@@ -21,11 +22,9 @@ mod dry_run;
 mod endings;
 mod events_kept;
 mod firmware;
-mod full_disk;
 mod half_cut;
 mod http;
 mod http_publish;
-mod idle;
 mod import;
 mod inboxes;
 mod joining;
@@ -58,8 +57,11 @@ mod spilling;
 mod stopped_nodes;
 mod suback;
 mod tencent;
-mod tour;
 mod transports;
 mod watching;
 mod webhooks;
 mod wills;
+
+use rollcall_tests::profile::Profile;
+
+const PROFILE: Profile = Profile::Functional;

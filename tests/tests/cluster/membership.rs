@@ -14,14 +14,15 @@ use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{of_client, text};
 use rollcall_tests::external::command;
 use rollcall_tests::patience::until;
+use rollcall_tests::profile::SHORT_LEASES;
 use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::PROFILE;
+
 /// Long enough for every replica to move, one at a time, on a busy machine.
 const MOVED: Duration = Duration::from_secs(60);
-/// A death is known soon, so that the tests need not wait long for it.
-const QUICK: [&str; 3] = ["cluster.route_lease=1s", "cluster.lease=2s", "cluster.node_timeout=3s"];
 
 async fn ctl(cluster: &TestCluster, asked: usize, arguments: &[&str]) -> Output {
     cluster.ctl(asked, arguments, "").await
@@ -73,7 +74,7 @@ async fn take_up(cluster: &TestCluster, name: &str, on: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ctl_drains_a_node_through_another_and_its_clients_are_told_where_to_go() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let mut client = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("sent-away")).await;
     let output = ctl(&cluster, 0, &["drain", "node-1"]).await;
     assert!(output.status.success() && said(&output).contains("node-1 has stopped"), "{}", said(&output));
@@ -97,8 +98,8 @@ async fn ctl_drains_a_node_through_another_and_its_clients_are_told_where_to_go(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_is_removed_while_it_serves_and_nothing_is_lost() {
-    let mut cluster = TestCluster::start_with(3, &QUICK).await;
-    cluster.join(&QUICK);
+    let mut cluster = PROFILE.start_with(3, &SHORT_LEASES).await;
+    cluster.join(&PROFILE.prepare(&SHORT_LEASES));
     cluster.ready(3).await;
     for (number, name) in ["a", "b", "c", "d", "e", "f", "g", "h"].into_iter().enumerate() {
         leave_a_session(&cluster, name, number % 4).await;
@@ -130,7 +131,7 @@ async fn a_node_is_removed_while_it_serves_and_nothing_is_lost() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_that_leaves_no_majority_is_refused() {
-    let mut cluster = TestCluster::start_with(3, &QUICK).await;
+    let mut cluster = PROFILE.start_with(3, &SHORT_LEASES).await;
     cluster.nodes[2].kill();
     until("the death is known", MOVED, || async {
         let nodes = cluster.nodes[0].api().get("nodes").await?;
@@ -145,7 +146,7 @@ async fn a_removal_that_leaves_no_majority_is_refused() {
     let output = ctl(&cluster, 0, &["node", "remove", "node-2"]).await;
     assert!(output.status.success(), "{}", said(&output));
     is_led_by(&cluster, 0, &["node-0", "node-1"]).await;
-    let single = TestCluster::start(1).await;
+    let single = PROFILE.start(1).await;
     let output = ctl(&single, 0, &["node", "remove", "node-0"]).await;
     assert!(said(&output).contains("the only node"), "{}", said(&output));
 }
@@ -153,7 +154,7 @@ async fn a_removal_that_leaves_no_majority_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_has_lost_its_disk_takes_the_place_of_what_it_was() {
     const ALL: [&str; 3] = ["node-0", "node-1", "node-2"];
-    let mut cluster = TestCluster::start_with(3, &QUICK).await;
+    let mut cluster = PROFILE.start_with(3, &SHORT_LEASES).await;
     for (number, name) in ["a", "b", "c", "d"].into_iter().enumerate() {
         leave_a_session(&cluster, name, number % 3).await;
     }
@@ -180,7 +181,7 @@ async fn a_node_that_has_lost_its_disk_takes_the_place_of_what_it_was() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_node_sends_its_surplus_to_the_others() {
     const CLIENTS: usize = 90;
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let addresses: BTreeMap<String, SocketAddr> =
         cluster.nodes.iter().map(|node| (node.mqtt().to_string(), node.mqtt())).collect();
     let mut clients = JoinSet::new();
@@ -221,7 +222,7 @@ fn recover(cluster: &TestCluster, node: usize, more: &[&str]) -> tokio::process:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_disk_of_three_is_made_a_cluster_that_fresh_nodes_join_and_the_old_ones_do_not() {
-    let mut cluster = TestCluster::start_with(3, &QUICK).await;
+    let mut cluster = PROFILE.start_with(3, &SHORT_LEASES).await;
     for (number, name) in ["a", "b", "c", "d"].into_iter().enumerate() {
         leave_a_session(&cluster, name, number % 3).await;
     }

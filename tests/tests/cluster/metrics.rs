@@ -6,6 +6,7 @@ use reqwest::StatusCode;
 use rollcall::telemetry::{Kind, Metric, table};
 use rollcall_proto::packet::{QoS, Version};
 use rollcall_proto::reason::ReasonCode;
+use rollcall_tests::access::put;
 use rollcall_tests::authority::Authority;
 use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
@@ -14,7 +15,7 @@ use rollcall_tests::ports;
 use rollcall_tests::samples::{Sample, samples, sum};
 use serde_json::json;
 
-use crate::access::put;
+use crate::PROFILE;
 
 fn all() -> impl Iterator<Item = &'static Metric> {
     table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics)
@@ -82,15 +83,16 @@ async fn odd_clients(cluster: &TestCluster) {
 async fn nodes_export_the_table_and_nothing_else_and_odd_clients_add_no_series() {
     let folder = tempfile::tempdir().expect("a folder");
     let identity = Authority::new(folder.path(), "ca").issue("node");
-    let cluster = TestCluster::start_changed(3, &["limits.max_connections=1000"], |spec| {
-        let tls = [
-            format!("type=tls\nbind=127.0.0.1:{}", ports::consecutive(1)),
-            format!("tls.cert={}\ntls.key={}", identity.cert.display(), identity.key.display()),
-        ];
-        let settings = tls.iter().flat_map(|lines| lines.lines()).map(|line| format!("listeners.tls.{line}"));
-        spec.settings.extend(settings);
-    })
-    .await;
+    let cluster = PROFILE
+        .start_changed(3, &["limits.max_connections=1000"], |spec| {
+            let tls = [
+                format!("type=tls\nbind=127.0.0.1:{}", ports::consecutive(1)),
+                format!("tls.cert={}\ntls.key={}", identity.cert.display(), identity.key.display()),
+            ];
+            let settings = tls.iter().flat_map(|lines| lines.lines()).map(|line| format!("listeners.tls.{line}"));
+            spec.settings.extend(settings);
+        })
+        .await;
     let shards: Vec<String> = (1..=8).map(|shard| format!("shard-{shard}")).collect();
     let version = rollcall::version();
     let names = BTreeMap::from([
@@ -129,7 +131,7 @@ async fn nodes_export_the_table_and_nothing_else_and_odd_clients_add_no_series()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_clients_do_is_counted_once() {
     const MESSAGES: usize = 300;
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start(1).await;
     let (node, api) = (cluster.nodes[0].mqtt(), cluster.nodes[0].api());
     let mut subscriber = RawClient::connect(node, &Options::v5("subscriber")).await;
     subscriber.subscribe("t", QoS::AtLeastOnce).await;

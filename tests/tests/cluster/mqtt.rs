@@ -5,14 +5,15 @@ use rollcall_proto::codec::encode;
 use rollcall_proto::packet::{Packet, Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{Options, RawClient, SOON, publication};
-use rollcall_tests::cluster::TestCluster;
+
+use crate::PROFILE;
 
 const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
 const LEVELS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_version_reaches_every_version_on_another_node_at_every_qos() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     for (i, from) in VERSIONS.into_iter().enumerate() {
         for (j, to) in VERSIONS.into_iter().enumerate() {
             let (here, there) = (cluster.nodes[i].mqtt(), cluster.nodes[(j + 1) % 3].mqtt());
@@ -32,7 +33,7 @@ async fn every_version_reaches_every_version_on_another_node_at_every_qos() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_comes_with_the_lower_of_the_published_and_the_granted_qos() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
     let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("subscriber")).await;
     for granted in LEVELS {
@@ -46,8 +47,8 @@ async fn a_message_comes_with_the_lower_of_the_published_and_the_granted_qos() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_of_one_publisher_stay_in_order_over_nodes() {
-    const MESSAGES: u32 = 2_000;
-    let cluster = TestCluster::start(3).await;
+    const MESSAGES: u32 = PROFILE.size(300, 2_000);
+    let cluster = PROFILE.start(3).await;
     let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("subscriber")).await;
     subscriber.subscribe("ordered", QoS::AtLeastOnce).await;
     let node = cluster.nodes[0].mqtt();
@@ -67,7 +68,7 @@ async fn messages_of_one_publisher_stay_in_order_over_nodes() {
 async fn a_burst_over_topics_and_shared_subscriptions_reaches_everybody_in_order() {
     const MESSAGES: usize = 600;
     const TOPICS: [&str; 8] = ["all/a", "all/a", "all/b", "shared", "shared", "all/kept", "all/b", "all/b"];
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut subscribers = Vec::new();
     for number in 0..6 {
         let options = Options::v5(format!("subscriber-{number}"));
@@ -93,7 +94,7 @@ async fn a_burst_over_topics_and_shared_subscriptions_reaches_everybody_in_order
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_will_is_published_when_the_connection_breaks_and_not_when_it_is_ended() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut heir = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("heir")).await;
     heir.subscribe("wills/#", QoS::AtMostOnce).await;
     let node = cluster.nodes[0].mqtt();
@@ -108,7 +109,7 @@ async fn a_will_is_published_when_the_connection_breaks_and_not_when_it_is_ended
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_persistent_session_keeps_its_subscriptions_when_it_moves_to_another_node() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     for (version, id) in [(Version::V5, "moves-5"), (Version::V311, "moves-311")] {
         let options = Options::new(version, id).persistent();
         let mut first = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
@@ -129,7 +130,7 @@ async fn a_persistent_session_keeps_its_subscriptions_when_it_moves_to_another_n
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn publishing_to_events_is_refused_and_reaches_nobody() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut watcher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("watcher")).await;
     watcher.subscribe("$events/client_connected", QoS::AtMostOnce).await;
     let forged = b"{\"clientid\":\"ghost\"}";

@@ -13,13 +13,13 @@ use rollcall_tests::patience::until;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-const PER_NODE: usize = 300;
+use crate::PROFILE;
+
+const PER_NODE: usize = PROFILE.size(30, 300);
 /// From the kill to the CONNACK elsewhere.
-const TAKEN_IN: Duration = Duration::from_secs(5);
+const TAKEN_IN: Duration = PROFILE.deadline(Duration::from_secs(5));
 /// Clients of the dead node that never come back.
 const LOST: usize = 25;
-/// `cluster.node_timeout` and what the reaper takes.
-const REAPED: Duration = Duration::from_secs(20);
 
 async fn clients(node: SocketAddr, prefix: String, count: usize) -> Vec<RawClient> {
     let mut tasks = JoinSet::new();
@@ -32,16 +32,16 @@ async fn clients(node: SocketAddr, prefix: String, count: usize) -> Vec<RawClien
 
 /// Tries until it is accepted, as a device would: refusals and closed connections are repeated.
 async fn accepted_elsewhere(node: SocketAddr, options: Options, killed: Instant) -> (RawClient, Duration) {
-    loop {
-        if let Ok((client, ack)) = RawClient::try_connect(node, &options).await {
-            if ack.reason == ReasonCode::Success {
-                return (client, killed.elapsed());
-            }
-            assert_eq!(ack.reason, ReasonCode::ServerUnavailable, "{}: the only refusal for now", options.client_id);
+    let client = until(&format!("{} is accepted", options.client_id), 2 * TAKEN_IN, || async {
+        let (client, ack) = RawClient::try_connect(node, &options).await.map_err(|error| error.to_string())?;
+        if ack.reason == ReasonCode::Success {
+            return Ok(client);
         }
-        assert!(killed.elapsed() < 2 * TAKEN_IN, "{} is not taken in", options.client_id);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        assert_eq!(ack.reason, ReasonCode::ServerUnavailable, "{}: the only refusal for now", options.client_id);
+        Err("the server is unavailable".to_owned())
+    })
+    .await;
+    (client, killed.elapsed())
 }
 
 async fn reconnect_elsewhere(cluster: &TestCluster, survivors: &[usize], killed: Instant) -> Vec<RawClient> {
@@ -73,7 +73,7 @@ async fn assert_lost_ones_reaped(cluster: &TestCluster, survivors: &[usize]) {
             |e: &&Value| text(e, "reason") == "server_internal_error" && text(e, "clientid").starts_with("lost-");
         events.iter().filter(reaped).cloned().collect::<Vec<_>>()
     };
-    let ends = until("every lost client's end is in the log", REAPED, || async {
+    let ends = until("every lost client's end is in the log", SOON, || async {
         let ends = ended(&api.events_after(0).await);
         if ends.len() >= LOST { Ok(ends) } else { Err(format!("{} of {LOST}", ends.len())) }
     })
@@ -108,7 +108,7 @@ async fn state_hash(cluster: &TestCluster, index: usize) -> Result<String, Strin
 }
 
 async fn assert_same_state(cluster: &TestCluster) {
-    until("all nodes hold the same state", Duration::from_secs(20), || async {
+    until("all nodes hold the same state", SOON, || async {
         let mut hashes = Vec::new();
         for index in 0..cluster.nodes.len() {
             hashes.push(state_hash(cluster, index).await?);
@@ -154,14 +154,14 @@ async fn survive_the_death_of(cluster: &mut TestCluster, victim: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_follower_loses_no_client_and_comes_back_to_the_same_log() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let victim = cluster.follower().await;
     survive_the_death_of(&mut cluster, victim).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_loses_no_client_and_comes_back_to_the_same_log() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let victim = cluster.leader().await;
     survive_the_death_of(&mut cluster, victim).await;
 }

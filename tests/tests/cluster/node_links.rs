@@ -1,7 +1,5 @@
 //! Nodes that show each other certificates, and those that are refused, which both sides say.
 
-use std::time::Duration;
-
 use rollcall_proto::packet::QoS;
 use rollcall_tests::authority::{Authority, Issued};
 use rollcall_tests::client::{Options, RawClient, SOON};
@@ -11,8 +9,7 @@ use rollcall_tests::patience::until;
 use rollcall_tests::ports;
 use tempfile::TempDir;
 
-/// A node that is refused tries again soon.
-const SAID: Duration = Duration::from_secs(20);
+use crate::PROFILE;
 
 fn tls_of(authority: &str, folder: &TempDir, issued: &Issued) -> [String; 4] {
     [
@@ -25,11 +22,12 @@ fn tls_of(authority: &str, folder: &TempDir, issued: &Issued) -> [String; 4] {
 
 /// Each node with a certificate of its own, `node-0` and so on.
 async fn with_tls(folder: &TempDir, authority: &Authority) -> TestCluster {
-    TestCluster::start_changed(3, &[], |spec| {
-        let issued = authority.issue(&spec.name);
-        spec.settings.extend(tls_of("ca", folder, &issued));
-    })
-    .await
+    PROFILE
+        .start_changed(3, &[], |spec| {
+            let issued = authority.issue(&spec.name);
+            spec.settings.extend(tls_of("ca", folder, &issued));
+        })
+        .await
 }
 
 /// A node beside the cluster, with other settings, that names it as its peers.
@@ -63,7 +61,7 @@ fn newcomer(cluster: &TestCluster, name: &str, settings: &[String]) -> Node {
 }
 
 async fn says(node: &Node, part: &str) {
-    until(&format!("{} says {part:?}", node.spec.name), SAID, || {
+    until(&format!("{} says {part:?}", node.spec.name), SOON, || {
         let lines = node.log_lines(part);
         async move { if lines.is_empty() { Err("not yet".to_owned()) } else { Ok(()) } }
     })
@@ -113,7 +111,7 @@ async fn nodes_with_certificates_of_one_authority_are_a_cluster_and_others_are_r
 async fn a_node_with_tls_and_one_without_say_so() {
     let folder = tempfile::tempdir().expect("a folder");
     let authority = Authority::new(folder.path(), "ca");
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start(1).await;
     let node = newcomer(&cluster, "encrypted", &tls_of("ca", &folder, &authority.issue("encrypted")));
     says(&node, "TLS to 127.0.0.1").await;
     says(&cluster.nodes[0], "it speaks TLS, and this node does not").await;

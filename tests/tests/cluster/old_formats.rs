@@ -1,10 +1,10 @@
 //! What earlier versions left on their disks is opened, and has all that they promised: `tests/data/format-N.tar.gz` is the
 //! data directory of a node that was killed while format N was the newest.
 
+use std::fs::File;
 use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
 
+use flate2::read::GzDecoder;
 use rollcall_proto::packet::{QoS, Version};
 use rollcall_tests::binary::workspace;
 use rollcall_tests::client::{Options, RawClient, SOON};
@@ -12,6 +12,9 @@ use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::assert_gap_free;
 use rollcall_tests::node::NodeSpec;
 use rollcall_tests::patience::until;
+use tar::Archive;
+
+use crate::PROFILE;
 
 /// Formats there have been.
 const FORMATS: u32 = 1;
@@ -21,8 +24,8 @@ const EVENTS: usize = 270;
 fn unpack(format: u32, spec: &mut NodeSpec) {
     let archive = workspace().join(format!("tests/data/format-{format}.tar.gz"));
     std::fs::create_dir_all(&spec.data_dir).expect("a folder");
-    let unpacked = Command::new("tar").arg("xzf").arg(&archive).arg("-C").arg(&spec.data_dir).status();
-    assert!(unpacked.expect("tar runs").success(), "{}", archive.display());
+    let file = File::open(archive).expect("the archive exists");
+    Archive::new(GzDecoder::new(file)).unpack(&spec.data_dir).expect("the archive unpacks");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -31,7 +34,7 @@ async fn a_data_directory_of_every_earlier_format_is_opened_and_has_all_that_was
     assert_eq!(kept, FORMATS as usize, "one directory of each format");
     for format in 1..=FORMATS {
         let cluster =
-            TestCluster::start_changed(1, &["cluster.name=old", "cluster.shards=2"], |spec| unpack(format, spec)).await;
+            PROFILE.start_changed(1, &["cluster.name=old", "cluster.shards=2"], |spec| unpack(format, spec)).await;
         let node = &cluster.nodes[0];
         let limits = node.api().get("limits").await.expect("the limits");
         assert_eq!(limits["max_connections"], 1234);
@@ -49,7 +52,7 @@ async fn a_data_directory_of_every_earlier_format_is_opened_and_has_all_that_was
         client.subscribe("kept/#", QoS::AtLeastOnce).await;
         assert_eq!(client.message(SOON).await.payload, "retained");
 
-        until("the level rises", Duration::from_secs(10), || async {
+        until("the level rises", SOON, || async {
             let cluster = node.api().get("cluster").await?;
             (cluster["level"].as_u64() > Some(1)).then_some(()).ok_or(cluster["level"].to_string())
         })
@@ -66,7 +69,7 @@ async fn a_format_that_this_version_does_not_know_is_refused_untouched() {
         std::fs::write(&meta, text).expect("meta");
     };
     let mut cluster = TestCluster::spawn_changed(1, &["cluster.name=old"], newer);
-    let status = cluster.nodes[0].ended(Duration::from_secs(10)).await;
+    let status = cluster.nodes[0].ended(SOON).await;
     assert!(!status.success());
     assert!(cluster.nodes[0].log_tail(20).contains("format"), "{}", cluster.nodes[0].log_tail(20));
     let wal = cluster.nodes[0].spec.data_dir.join("raft-log/00000000000000000001.wal");

@@ -1,24 +1,24 @@
 //! A client id has one owner (P1), however often and wherever it connects again.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use rand::Rng;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient};
-use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::events::{assert_alternating, of_client, short};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-const IDS: usize = 200;
-const RECONNECTS: usize = 20;
+use crate::PROFILE;
+
+const IDS: usize = PROFILE.size(30, 200);
+const RECONNECTS: usize = PROFILE.size(8, 20);
 /// Connects under way at one moment.
 const AT_ONCE: usize = 60;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_200_ids_that_reconnect_20_times_anywhere_each_has_one_connection_and_an_alternating_history() {
-    let cluster = TestCluster::start(3).await;
+async fn an_id_that_reconnects_anywhere_has_one_connection_and_an_alternating_history() {
+    let cluster = PROFILE.start(3).await;
     let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.mqtt()).collect();
     let permits = Arc::new(Semaphore::new(AT_ONCE));
     let mut tasks = JoinSet::new();
@@ -41,7 +41,7 @@ async fn of_200_ids_that_reconnect_20_times_anywhere_each_has_one_connection_and
         let mut last = connections.pop().expect("it connected");
         last.ping().await;
         for mut older in connections {
-            let goodbye = older.closed(Duration::from_secs(5)).await.expect("5.0 clients are told why");
+            let goodbye = older.closed(SOON).await.expect("5.0 clients are told why");
             assert_eq!(goodbye.reason, ReasonCode::SessionTakenOver);
         }
         newest.push(last);

@@ -5,6 +5,8 @@ use rollcall_tests::client::{Options, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use serde_json::{Value, json};
 
+use crate::PROFILE;
+
 /// What programs rely on; `{…}` as in the document.
 const ROUTES: &[(&str, &str)] = &[
     ("get", "/healthz"),
@@ -109,7 +111,7 @@ fn operations(document: &Value) -> Vec<(String, String, Value)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_route_is_in_the_document_and_answers_as_documented() {
-    let cluster = TestCluster::start_with(1, &["device_http.bind=127.0.0.1:0"]).await;
+    let cluster = PROFILE.start_with(1, &["device_http.bind=127.0.0.1:0"]).await;
     let api = cluster.nodes[0].api();
     let _client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("documented").persistent()).await;
     let document = api.get("openapi.json").await.expect("the document");
@@ -188,7 +190,7 @@ fn required_fields(response: &Value) -> Option<Vec<String>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_operation_documents_its_errors_as_problem_json() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start(1).await;
     let document = cluster.nodes[0].api().get("openapi.json").await.expect("the document");
     for (method, path, operation) in operations(&document) {
         for (status, response) in operation["responses"].as_object().expect("responses") {

@@ -11,10 +11,12 @@ use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
 
+use crate::PROFILE;
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_token_opens_what_its_role_may_do_and_what_it_changes_is_noted_once() {
     let tokens = ["http.token=adm1n", "http.viewer_token=v1ewer", "http.metrics_token=scr4per"];
-    let cluster = TestCluster::start_with(1, &tokens).await;
+    let cluster = PROFILE.start_with(1, &tokens).await;
     let node = &cluster.nodes[0];
     let limits = json!({ "max_connections": 9_876_543_210_u64 });
     let requests = [
@@ -70,7 +72,7 @@ async fn greeted(cluster: &TestCluster, options: &Options) -> ReasonCode {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_policies_and_block_rules_are_entered_from_the_command_line() {
-    let cluster = TestCluster::start_with(1, &["access.anonymous=false", "access.default=deny"]).await;
+    let cluster = PROFILE.start_with(1, &["access.anonymous=false", "access.default=deny"]).await;
     let ctl = async |arguments: &[&str], input: &str| cluster.ctl(0, arguments, input).await;
     assert_eq!(said(&ctl(&["users", "set", "eve"], "first\n").await), "eve was created\n");
     assert_eq!(said(&ctl(&["users", "set", "eve", "--scram"], "second\n").await), "eve was changed\n");

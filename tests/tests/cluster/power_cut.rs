@@ -1,7 +1,6 @@
 //! What was acknowledged survives a power cut that takes away whatever was not synced (P8).
 
 use std::path::Path;
-use std::time::Duration;
 
 use rollcall_chaos::disk::{Lost, PowerCut};
 use rollcall_proto::packet::QoS;
@@ -10,16 +9,16 @@ use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::node::Node;
 
-/// After which nothing more is expected.
-const QUIET: Duration = Duration::from_secs(1);
+use crate::PROFILE;
 
 /// Nodes whose disks lose at a power cut what was not synced; or, to show that these tests can fail, all there ever was.
 async fn start(count: u16, disks_sync: bool) -> TestCluster {
-    TestCluster::start_changed(count, &[], |spec| {
-        let power = PowerCut::over(&spec.data_dir);
-        spec.env = if disks_sync { power.env() } else { power.env_ignoring_syncs() };
-    })
-    .await
+    PROFILE
+        .start_changed(count, &[], |spec| {
+            let power = PowerCut::over(&spec.data_dir);
+            spec.env = if disks_sync { power.env() } else { power.env_ignoring_syncs() };
+        })
+        .await
 }
 
 /// Cuts the power of all nodes at one moment.
@@ -89,14 +88,17 @@ async fn three_nodes_that_lose_power_at_once_keep_every_persistent_subscription(
     assert_kept(&cluster, 30).await;
 }
 
-/// The number of each message that came to a session, until it is quiet for a while.
+/// The number of each message that waits for a session.
 async fn drained(cluster: &TestCluster, node: usize, index: usize) -> Vec<u32> {
     let connected = RawClient::try_connect(cluster.nodes[node].mqtt(), &persistent(index)).await;
     let (mut client, _) = connected.expect("a CONNACK");
-    let mut numbers = Vec::new();
-    while let Some(message) = client.message_within(QUIET).await {
-        numbers.push(u32::from_be_bytes(message.payload[..].try_into().expect("a number")));
-    }
+    client.subscribe("marker", QoS::AtLeastOnce).await;
+    // At QoS 2 the marker follows the messages that the publisher's own shard still has to hand on.
+    let mut publisher = RawClient::connect(cluster.nodes[node].mqtt(), &Options::v5("publisher").persistent()).await;
+    publisher.publish("marker", b"marker", QoS::ExactlyOnce).await;
+    let messages = client.messages_before(b"marker").await;
+    let numbers =
+        messages.iter().map(|message| u32::from_be_bytes(message.payload[..].try_into().expect("a number"))).collect();
     client.disconnect().await;
     numbers
 }

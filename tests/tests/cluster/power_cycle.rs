@@ -3,8 +3,9 @@
 use rollcall_proto::packet::{QoS, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{Options, RawClient, SOON};
-use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{assert_alternating, of_client, short};
+
+use crate::PROFILE;
 
 const SESSIONS: usize = 30;
 
@@ -15,7 +16,7 @@ fn persistent(index: usize) -> Options {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_power_cut_of_all_three_nodes_persistent_subscriptions_and_every_event_are_there() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let mut clients = Vec::new();
     for index in 0..SESSIONS {
         let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &persistent(index)).await;

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use reqwest::{Client, StatusCode};
+use rollcall_tests::access::put;
 use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::access::put;
+use crate::PROFILE;
 
 const CONNECTED: &str = "Microsoft.EventGrid.MQTTClientSessionConnected";
 const KEY: &str = "key-of-the-back-end";
@@ -60,7 +61,7 @@ fn names(received: &[(String, u64, String)]) -> Vec<(&str, u64)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_consumers_have_acknowledged_or_locked_outlives_the_node_that_they_asked() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let sink = json!({ "type": "pull", "secret": KEY, "types": [CONNECTED] });
     assert_eq!(put(&cluster, "sinks/backend", sink).await, StatusCode::CREATED);
     let leader = cluster.leader().await;
@@ -101,20 +102,24 @@ async fn progress(cluster: &TestCluster, node: usize) -> [u64; 3] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_event_comes_again_when_its_lock_has_expired_until_it_is_a_dead_letter() {
-    let cluster = TestCluster::start_with(1, &["sinks.lock=1s", "sinks.attempts=2"]).await;
+    let cluster = PROFILE.start_with(1, &["sinks.lock=4s", "sinks.attempts=2"]).await;
     let sink = json!({ "type": "pull", "secret": KEY, "types": [CONNECTED] });
     assert_eq!(put(&cluster, "sinks/backend", sink).await, StatusCode::CREATED);
     connect(&cluster, 0, "device").await;
     let first = receive(&cluster, 0, 1, 10).await;
-    sleep(Duration::from_millis(500)).await;
+    assert!(receive(&cluster, 0, 1, 1).await.is_empty(), "the event is locked");
     let renewed_at = Instant::now();
     assert_eq!(settle(&cluster, 0, "renewLock", &[&first[0].2]).await, 1);
-    let second = receive(&cluster, 0, 1, 10).await;
-    assert!(renewed_at.elapsed() >= Duration::from_millis(950), "{:?}", renewed_at.elapsed());
+    let second = receive(&cluster, 0, 1, 30).await;
+    assert!(renewed_at.elapsed() >= Duration::from_millis(3_950), "{:?}", renewed_at.elapsed());
     assert_eq!((names(&second), progress(&cluster, 0).await), (vec![("device", 2)], [0, 1, 0]));
     assert_eq!(settle(&cluster, 0, "acknowledge", &[&first[0].2]).await, 0, "it came too late");
-    assert!(receive(&cluster, 0, 1, 2).await.is_empty());
-    assert_eq!(progress(&cluster, 0).await, [0, 0, 1]);
+    until("the event is a dead letter", SOON, || async {
+        assert!(receive(&cluster, 0, 1, 1).await.is_empty(), "there is no third attempt");
+        let progress = progress(&cluster, 0).await;
+        if progress == [0, 0, 1] { Ok(()) } else { Err(format!("{progress:?}")) }
+    })
+    .await;
 
     // An operator gives it to them once more, and they reject it.
     for _ in 0..2 {
@@ -134,7 +139,7 @@ async fn an_event_comes_again_when_its_lock_has_expired_until_it_is_a_dead_lette
 async fn many_consumers_share_the_events_and_each_gets_its_own() {
     const CONSUMERS: usize = 12;
     const CLIENTS: usize = 40;
-    let cluster = TestCluster::start(2).await;
+    let cluster = PROFILE.start(2).await;
     let made = cluster.ctl(0, &["sinks", "set", "backend", "--pull", "--only", CONNECTED], &format!("{KEY}\n")).await;
     assert!(made.status.success(), "{made:?}");
     let (cluster, count) = (&cluster, &AtomicUsize::new(0));
@@ -162,7 +167,7 @@ async fn many_consumers_share_the_events_and_each_gets_its_own() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_key_and_bad_requests_are_refused_as_azure_s_libraries_read_it() {
-    let cluster = TestCluster::start_with(1, &["http.token=of-the-operator"]).await;
+    let cluster = PROFILE.start_with(1, &["http.token=of-the-operator"]).await;
     let api = cluster.nodes[0].api();
     let operator = api.clone().showing("of-the-operator");
     for (name, kind) in [("backend", json!({ "type": "pull", "secret": KEY })), ("audit", json!({ "type": "file" }))] {

@@ -4,13 +4,15 @@
 use reqwest::Method;
 use rollcall_proto::packet::{Packet, Version};
 use rollcall_proto::reason::ReasonCode;
+use rollcall_tests::access::put;
 use rollcall_tests::client::{Options, RawClient, Received, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{number, text};
 use rollcall_tests::patience::until;
+use rollcall_tests::profile::SHORT_LEASES;
 use serde_json::{Value, json};
 
-use crate::access::put;
+use crate::PROFILE;
 use crate::credentials::{SECRET, token};
 
 type Code = Option<ReasonCode>;
@@ -135,13 +137,8 @@ async fn told(cluster: &TestCluster, after: u64, client_id: &str, reason: &str, 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_of_the_sixteen_reasons_is_told_as_its_table_says() {
-    let settings = [
-        "cluster.lease=4s",
-        "cluster.node_timeout=5s",
-        "listeners.tcp.client_id_required=true",
-        &format!("access.jwt.secret={SECRET}"),
-    ];
-    let mut cluster = TestCluster::start_with(3, &settings).await;
+    let settings = ["listeners.tcp.client_id_required=true", &format!("access.jwt.secret={SECRET}")];
+    let mut cluster = PROFILE.start_with(3, &[&settings[..], &SHORT_LEASES].concat()).await;
     put(&cluster, "users/eve", json!({ "password": "right" })).await;
     put(&cluster, "policies/none", json!({ "effect": "deny", "actions": ["connect"], "client_id": "not_authorized*" }))
         .await;

@@ -8,6 +8,8 @@ use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{number, text};
 use serde_json::Value;
 
+use crate::PROFILE;
+
 const BOTH: [Version; 2] = [Version::V311, Version::V5];
 const CLEAN: u8 = 0x02;
 const WITH_WILL: u8 = 0x04;
@@ -61,7 +63,7 @@ async fn told(cluster: &TestCluster, watcher: &mut RawClient, reason: &str) -> V
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_is_refused_is_told_why_and_a_subscriber_elsewhere_as_well() {
-    let cluster = TestCluster::start(2).await;
+    let cluster = PROFILE.start(2).await;
     let mut watcher = watcher(&cluster).await;
     let too_long = "x".repeat(129);
     let cases = [
@@ -92,7 +94,7 @@ async fn a_client_that_is_refused_is_told_why_and_a_subscriber_elsewhere_as_well
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn where_a_client_has_to_name_itself_it_is_refused_without_a_name() {
-    let cluster = TestCluster::start_with(2, &["listeners.tcp.client_id_required=true"]).await;
+    let cluster = PROFILE.start_with(2, &["listeners.tcp.client_id_required=true"]).await;
     let mut watcher = watcher(&cluster).await;
     for version in BOTH {
         let client = raw(&cluster, version, &connect(version, CLEAN, "", None)).await;
@@ -103,7 +105,7 @@ async fn where_a_client_has_to_name_itself_it_is_refused_without_a_name() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_of_3_1_1_that_is_to_last_needs_a_name() {
-    let cluster = TestCluster::start(2).await;
+    let cluster = PROFILE.start(2).await;
     let mut watcher = watcher(&cluster).await;
     let client = raw(&cluster, Version::V311, &connect(Version::V311, 0, "", None)).await;
     assert_eq!(refused(client).await, Some(ReasonCode::ClientIdentifierNotValid));
@@ -112,7 +114,7 @@ async fn a_session_of_3_1_1_that_is_to_last_needs_a_name() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ping_before_the_connect_and_what_is_no_connect_are_told_and_silence_is_not() {
-    let cluster = TestCluster::start(2).await;
+    let cluster = PROFILE.start(2).await;
     let mut watcher = watcher(&cluster).await;
     drop(RawClient::tcp(cluster.nodes[1].mqtt(), Version::V5).await.expect("a TCP connection"));
     for version in BOTH {
@@ -128,7 +130,7 @@ async fn a_ping_before_the_connect_and_what_is_no_connect_are_told_and_silence_i
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_anonymous_clients_everyone_is_refused_and_told_of() {
-    let cluster = TestCluster::start_with(2, &["access.anonymous=false"]).await;
+    let cluster = PROFILE.start_with(2, &["access.anonymous=false"]).await;
     let api = cluster.nodes[0].api();
     for version in BOTH {
         let client = raw(&cluster, version, &connect(version, CLEAN, "anybody", None)).await;
@@ -145,7 +147,7 @@ async fn without_anonymous_clients_everyone_is_refused_and_told_of() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_publishes_an_event_is_told_it_may_not_or_thrown_out() {
     const FORGED: &str = "$events/client_connected";
-    let cluster = TestCluster::start(2).await;
+    let cluster = PROFILE.start(2).await;
     let mut watcher = watcher(&cluster).await;
     for (version, qos) in
         [(Version::V311, QoS::AtMostOnce), (Version::V311, QoS::AtLeastOnce), (Version::V5, QoS::AtMostOnce)]
@@ -173,7 +175,7 @@ async fn who_publishes_an_event_is_told_it_may_not_or_thrown_out() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_protocol_error_after_the_connect_is_told_with_a_detail() {
-    let cluster = TestCluster::start(2).await;
+    let cluster = PROFILE.start(2).await;
     let mut watcher = watcher(&cluster).await;
     for version in BOTH {
         let mut client = RawClient::connect(cluster.nodes[1].mqtt(), &Options::new(version, "clumsy")).await;
@@ -187,7 +189,7 @@ async fn a_protocol_error_after_the_connect_is_told_with_a_detail() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_refusals_makes_a_bounded_number_of_events() {
-    let cluster = TestCluster::start_with(2, &["events.refusal_burst=20", "events.refusal_rate=1"]).await;
+    let cluster = PROFILE.start_with(2, &["events.refusal_burst=20", "events.refusal_rate=1"]).await;
     for _ in 0..100 {
         assert_eq!(refused(raw(&cluster, Version::V5, &[0xC0, 0x00]).await).await, None);
     }
@@ -203,12 +205,12 @@ async fn a_flood_of_refusals_makes_a_bounded_number_of_events() {
 async fn a_publish_that_is_too_large_ends_the_connection_or_by_setting_is_dropped() {
     let limit = "listeners.tcp.max_packet=4KiB";
     let large = vec![b'x'; 100 << 10];
-    let cluster = TestCluster::start_with(1, &[limit]).await;
+    let cluster = PROFILE.start_with(1, &[limit]).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("client")).await;
     client.publish_without_waiting("t", &large).await;
     assert_eq!(client.closed(SOON).await.map(|goodbye| goodbye.reason), Some(ReasonCode::PacketTooLarge));
 
-    let cluster = TestCluster::start_with(1, &[limit, "listeners.tcp.oversize=drop"]).await;
+    let cluster = PROFILE.start_with(1, &[limit, "listeners.tcp.oversize=drop"]).await;
     for version in BOTH {
         let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::new(version, "client")).await;
         client.subscribe("t", QoS::ExactlyOnce).await;

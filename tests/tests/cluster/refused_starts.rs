@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
-use std::time::Duration;
 
 use rollcall_tests::binary::rollcall;
+use rollcall_tests::client::SOON;
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::node::{Node, NodeSpec};
 use rollcall_tests::{external, ports};
+
+use crate::PROFILE;
 
 /// Runs it until it ends, which a refused start does by itself and not with success; answers with all it printed.
 async fn refusal(command: Command) -> String {
@@ -123,9 +125,9 @@ async fn a_port_in_use_is_named() {
 
 /// A data directory that a node has used and left cleanly, and what that node was started with.
 async fn used_by_a_node() -> (TestCluster, NodeSpec) {
-    let mut cluster = TestCluster::start(1).await;
+    let mut cluster = PROFILE.start(1).await;
     cluster.nodes[0].terminate();
-    cluster.nodes[0].ended(Duration::from_secs(20)).await;
+    cluster.nodes[0].ended(SOON).await;
     let spec = cluster.nodes[0].spec.clone();
     (cluster, spec)
 }
@@ -150,7 +152,7 @@ async fn a_data_directory_of_another_cluster_or_node_is_refused_untouched() {
     // The right node still starts on it.
     let mut node = Node::start(spec);
     let api = node.api();
-    rollcall_tests::patience::until("the node is ready", Duration::from_secs(20), || async { api.ready().await }).await;
+    rollcall_tests::patience::until("the node is ready", SOON, || async { api.ready().await }).await;
     node.kill();
     drop(cluster);
 }
@@ -176,7 +178,7 @@ async fn a_folder_with_somebody_elses_files_is_refused_untouched() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_data_directory_in_use_is_refused() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start(1).await;
     let folder = cluster.nodes[0].spec.data_dir.clone();
     let said = refusal(serve(&folder, &[])).await;
     assert!(said.contains(&folder.display().to_string()), "{said}");

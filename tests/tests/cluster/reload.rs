@@ -19,8 +19,8 @@ use rollcall_tests::ports;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::sleep;
 
+use crate::PROFILE;
 use crate::clients::MESSAGE;
 
 /// One node with a file that changes, and a client that is there all the time.
@@ -36,13 +36,14 @@ struct Live {
 
 impl Live {
     async fn start(settings: &[&str]) -> Self {
-        let cluster = TestCluster::start_changed(1, settings, |spec| {
-            let file = spec.data_dir.with_extension("toml");
-            std::fs::write(&file, "http.open = true\n").expect("the file is written");
-            spec.file = Some(file);
-            spec.settings.push(format!("http.bind=0.0.0.0:{}", spec.http_port));
-        })
-        .await;
+        let cluster = PROFILE
+            .start_changed(1, settings, |spec| {
+                let file = spec.data_dir.with_extension("toml");
+                std::fs::write(&file, "http.open = true\n").expect("the file is written");
+                spec.file = Some(file);
+                spec.settings.push(format!("http.bind=0.0.0.0:{}", spec.http_port));
+            })
+            .await;
         let file = cluster.nodes[0].spec.file.clone().expect("it has a file");
         let witness = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("witness")).await;
         let (api, values) = (cluster.nodes[0].api(), BTreeMap::from([("http.open".into(), "true".into())]));
@@ -177,14 +178,19 @@ async fn what_a_connection_may_do(live: &mut Live) {
 
     live.set(&[("session.connect_timeout", "\"500ms\"")]).await;
     let mut mute = RawClient::tcp(live.mqtt(), Version::V5).await.expect("a connection");
-    assert!(mute.is_closed_within(Duration::from_secs(5)).await, "it would be closed after 10 s");
+    assert!(mute.is_closed_within(PROFILE.deadline(Duration::from_secs(5))).await, "it would be closed after 10 s");
+    live.unset(&["session.connect_timeout"]).await;
 
     live.set(&[("session.expiry_max", "\"1s\"")]).await;
     let stay = [Options::v311("stays-3").persistent(), Options::v5("stays-5").persistent()];
     for options in &stay {
         RawClient::connect(live.mqtt(), options).await.disconnect().await;
     }
-    sleep(Duration::from_millis(1_500)).await;
+    // This will is published when its session ends, which is after the other two have ended.
+    live.witness.subscribe("expired", QoS::AtMostOnce).await;
+    let marker = Options::v5("marker").persistent().will("expired", b"").will_delay(3_600);
+    drop(RawClient::connect(live.mqtt(), &marker).await);
+    assert_eq!(live.witness.message(2 * SOON).await.topic, "expired");
     for options in &stay {
         let (client, ack) = RawClient::try_connect(live.mqtt(), options).await.expect("a CONNACK");
         assert!(!ack.session_present, "it was to last for ever, and may last a second");
@@ -216,26 +222,23 @@ async fn what_a_connection_may_do(live: &mut Live) {
     live.unset(&["listeners.tcp.max_connections"]).await;
 }
 
-async fn refusals(live: &mut Live, each: Duration) -> usize {
+/// Causes 50 refusals, and counts their events once there are `at_least` of them.
+async fn refusals(live: &mut Live, at_least: usize) -> usize {
     let api = live.cluster.nodes[0].api();
     let before = api.last_seq().await.expect("a position");
     for _ in 0..50 {
         let mut client = RawClient::tcp(live.mqtt(), Version::V5).await.expect("a connection");
         client.send_raw(&[0xC0, 0x00]).await.expect("a PINGREQ is sent");
         client.closed(SOON).await;
-        tokio::time::sleep(each).await;
     }
-    // Events follow what they tell of: they have all come when no more do.
-    let mut known = usize::MAX;
-    loop {
+    // This client's events follow those of the refusals in the log.
+    live.client().await.disconnect().await;
+    until("the refusals are in the log", SOON, || async {
         let events = api.events_after(before).await;
-        let told = events.iter().filter(|event| event["reason"] == "ping_without_connect").count();
-        if told == known {
-            return told;
-        }
-        known = told;
-        tokio::time::sleep(Duration::from_millis(300)).await;
-    }
+        let count = events.iter().filter(|event| event["reason"] == "ping_without_connect").count();
+        if count >= at_least { Ok(count) } else { Err(format!("{count} events")) }
+    })
+    .await
 }
 
 /// Who names a user need not show its password where nobody looks at passwords.
@@ -317,10 +320,10 @@ async fn every_key_that_may_change_does_and_no_connection_is_dropped() {
     how_fast_clients_may_be(&mut live).await;
 
     live.set(&[("events.refusal_burst", "5"), ("events.refusal_rate", "1")]).await;
-    let few = refusals(&mut live, Duration::ZERO).await;
+    let few = refusals(&mut live, 1).await;
     assert!((1..=25).contains(&few), "{few} events of 50");
     live.set(&[("events.refusal_rate", "1000000")]).await;
-    let all = refusals(&mut live, Duration::from_millis(2)).await;
+    let all = refusals(&mut live, 50).await;
     assert_eq!(all, 50, "as many as are refused");
 
     assert!(upgraded(ws, "/mqtt").await && !upgraded(ws, "/elsewhere").await);
@@ -412,7 +415,7 @@ async fn drains_slowly_and_not_for_long(mut live: Live) {
     live.cluster.nodes[0].terminate();
     assert!(live.cluster.nodes[0].ended(SOON).await.success());
     let took = began.elapsed();
-    assert!((Duration::from_millis(1_500)..Duration::from_secs(8)).contains(&took), "{took:?}");
+    assert!((Duration::from_millis(1_500)..PROFILE.deadline(Duration::from_secs(8))).contains(&took), "{took:?}");
     let mut told = usize::from(live.witness.closed(SOON).await.is_some());
     for client in &mut clients {
         told += usize::from(client.closed(SOON).await.is_some());

@@ -6,11 +6,16 @@ use bytes::Bytes;
 use reqwest::Method;
 use rollcall_proto::packet::{Packet, Publish, QoS, RetainHandling, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
-use rollcall_tests::client::{Options, RawClient, Received, SOON};
-use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::client::{Options, RawClient, Received, SOON, publication};
 use serde_json::{Value, json};
 
+use crate::PROFILE;
+
 const QUIET: Duration = Duration::from_millis(500);
+
+fn retained(topic: &str, payload: &str) -> Publish {
+    Publish { retain: true, ..publication(topic, payload, QoS::AtLeastOnce) }
+}
 
 async fn assert_quiet(client: &mut RawClient) {
     match client.receive(QUIET).await {
@@ -21,7 +26,7 @@ async fn assert_quiet(client: &mut RawClient) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whoever_subscribes_anywhere_after_the_puback_gets_the_retained_message() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
     for round in 0..60 {
         let topic = format!("state/{}", round % 7);
@@ -40,11 +45,11 @@ async fn whoever_subscribes_anywhere_after_the_puback_gets_the_retained_message(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retained_messages_survive_a_power_cut_and_come_to_wildcards_until_they_are_removed() {
     const TOPICS: usize = 200;
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start(3).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
-    for number in 0..TOPICS {
-        publisher.retain(&format!("kept/{number}/state"), number.to_string().as_bytes()).await;
-    }
+    publisher
+        .publish_all((0..TOPICS).map(|number| retained(&format!("kept/{number}/state"), &number.to_string())))
+        .await;
     publisher.retain("kept/0/state", b"").await;
     cluster.kill_all();
     cluster.nodes.iter_mut().for_each(|node| node.spawn());
@@ -70,16 +75,14 @@ async fn retained_messages_survive_a_power_cut_and_come_to_wildcards_until_they_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_persistent_session_gets_all_that_is_retained_although_its_inbox_holds_far_less() {
     const TOPICS: usize = 600;
-    let cluster = TestCluster::start_with(3, &["inbox.max_messages=50"]).await;
+    let cluster = PROFILE.start_with(3, &["inbox.max_messages=50"]).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
-    for number in 0..TOPICS {
-        publisher.retain(&format!("many/{number}"), b"kept").await;
-    }
+    publisher.publish_all((0..TOPICS).map(|number| retained(&format!("many/{number}"), "kept"))).await;
     let options = Options::v311("durable").persistent();
     let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &options).await;
     subscriber.subscribe("many/+", QoS::AtLeastOnce).await;
     let mut found = Vec::new();
-    while let Some(message) = subscriber.message_within(QUIET).await {
+    while let Some(message) = subscriber.message_within(if found.len() < TOPICS { SOON } else { QUIET }).await {
         found.push(message.topic.to_string());
     }
     let came = found.len();
@@ -90,7 +93,7 @@ async fn a_persistent_session_gets_all_that_is_retained_although_its_inbox_holds
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_subscription_says_whether_it_wants_what_is_retained() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
     publisher.retain("wanted", b"now").await;
     let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("subscriber")).await;
@@ -108,7 +111,7 @@ async fn a_subscription_says_whether_it_wants_what_is_retained() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_later_message_of_a_publisher_overtakes_its_retained_one() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("subscriber")).await;
     subscriber.subscribe("order", QoS::AtMostOnce).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
@@ -134,12 +137,10 @@ async fn no_later_message_of_a_publisher_overtakes_its_retained_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_sees_everything_that_is_retained_in_order_and_clears_it_by_filter() {
     const TOPICS: usize = 300;
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
     let mut expected: Vec<String> = (0..TOPICS).map(|number| format!("room/{number}/state")).collect();
-    for topic in &expected {
-        publisher.retain(topic, topic.as_bytes()).await;
-    }
+    publisher.publish_all(expected.iter().map(|topic| retained(topic, topic))).await;
     publisher.retain("roof", b"\xff\x00").await;
     expected.sort_unstable();
     let (api, mut found, mut cursor) = (cluster.nodes[1].api(), Vec::new(), String::new());

@@ -3,42 +3,45 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{Options, RawClient, SOON};
-use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::patience::until;
+
+use crate::PROFILE;
 
 const TOPIC: &str = "while/we/restart";
-/// Longer than a drain may take on a busy machine.
-const DRAINED: Duration = Duration::from_secs(30);
+const MIN_MESSAGES: u32 = 50;
 
 /// Publishes number after number, each until some node has acknowledged it; how many those were.
 async fn publish_on_any(nodes: Vec<SocketAddr>, over: Arc<AtomicBool>) -> u32 {
     let mut number: u32 = 0;
-    for node in nodes.iter().cycle() {
-        // A node that is stopping or not there yet is no reason to give up.
-        let Ok((mut client, ack)) = RawClient::try_connect(*node, &Options::v5("publisher").persistent()).await else {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            continue;
-        };
-        if ack.reason != ReasonCode::Success {
-            continue;
-        }
-        while !over.load(Ordering::Relaxed) && client.try_publish(TOPIC, &number.to_be_bytes()).await {
+    let mut nodes = nodes.into_iter().cycle();
+    loop {
+        let mut client = until("a node accepts the publisher", 2 * SOON, || {
+            let node = nodes.next().expect("the cycle is endless");
+            async move {
+                let connected = RawClient::try_connect(node, &Options::v5("publisher").persistent()).await;
+                let (client, ack) = connected.map_err(|error| error.to_string())?;
+                if ack.reason == ReasonCode::Success { Ok(client) } else { Err(format!("{ack:?}")) }
+            }
+        })
+        .await;
+        while (number < MIN_MESSAGES || !over.load(Ordering::Relaxed))
+            && client.try_publish(TOPIC, &number.to_be_bytes()).await
+        {
             number += 1;
         }
-        if over.load(Ordering::Relaxed) {
+        if number >= MIN_MESSAGES && over.load(Ordering::Relaxed) {
             return number;
         }
     }
-    unreachable!("a cycle has no end")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_is_away_through_a_rolling_restart_gets_everything_on_another_node() {
-    let mut cluster = TestCluster::start_with(3, &["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"]).await;
+    let mut cluster = PROFILE.start_with(3, &["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"]).await;
     let away = Options::v5("away").persistent();
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &away).await;
     client.subscribe(TOPIC, QoS::AtLeastOnce).await;
@@ -49,15 +52,14 @@ async fn a_client_that_is_away_through_a_rolling_restart_gets_everything_on_anot
     for node in 0..3 {
         let mut there = RawClient::connect(cluster.nodes[node].mqtt(), &Options::v5(format!("there-{node}"))).await;
         cluster.nodes[node].terminate();
-        let told = there.closed(DRAINED).await.expect("a DISCONNECT");
+        let told = there.closed(2 * SOON).await.expect("a DISCONNECT");
         assert!([ReasonCode::UseAnotherServer, ReasonCode::ServerShuttingDown].contains(&told.reason), "{told:?}");
-        assert!(cluster.nodes[node].ended(DRAINED).await.success(), "node-{node} drains cleanly");
+        assert!(cluster.nodes[node].ended(2 * SOON).await.success(), "node-{node} drains cleanly");
         cluster.nodes[node].spawn();
         cluster.all_ready().await;
     }
     over.store(true, Ordering::Relaxed);
     let acknowledged = publishing.await.expect("the publisher ends");
-    assert!(acknowledged > 50, "only {acknowledged} messages say little");
     let (mut client, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &away).await.expect("a CONNACK");
     assert!(ack.session_present);
     let mut expected = 0;
@@ -71,16 +73,14 @@ async fn a_client_that_is_away_through_a_rolling_restart_gets_everything_on_anot
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_waits_for_the_lease_of_a_node_that_has_stopped() {
-    const LEASE: Duration = Duration::from_secs(8);
-    let leases = ["cluster.route_lease=8s", "cluster.lease=10s", "cluster.node_timeout=20s"];
-    let mut cluster = TestCluster::start_with(3, &leases).await;
+    // The route lease is longer than the claim timeout, so a SUBSCRIBE that waited for it would be refused.
+    let leases = ["cluster.route_lease=1m", "cluster.lease=90s", "cluster.node_timeout=2m"];
+    let mut cluster = PROFILE.start_with(3, &leases).await;
     for node in 1..3 {
         cluster.nodes[node].terminate();
-        assert!(cluster.nodes[node].ended(DRAINED).await.success(), "node-{node} drains cleanly");
-        let stopped = Instant::now();
+        assert!(cluster.nodes[node].ended(2 * SOON).await.success(), "node-{node} drains cleanly");
         let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("client")).await;
-        client.subscribe(&format!("after/{node}"), QoS::AtLeastOnce).await;
-        assert!(stopped.elapsed() < LEASE / 2, "the SUBACK came after {:?}", stopped.elapsed());
+        assert_eq!(client.subscribe(&format!("after/{node}"), QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
         cluster.nodes[node].spawn();
         cluster.all_ready().await;
     }

@@ -6,10 +6,12 @@ use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{assert_alternating, assert_gap_free, assert_identical, short};
 use tokio::task::JoinSet;
 
+use crate::PROFILE;
+
 /// Each turn is connected, subscribed, unsubscribed, disconnected.
 const TRANSITIONS_PER_TURN: usize = 4;
-const WORKERS: usize = 60;
-const TURNS: usize = 84;
+const WORKERS: usize = PROFILE.size(20, 60);
+const TURNS: usize = PROFILE.size(14, 84);
 
 async fn turns(cluster: &TestCluster) {
     let mut tasks = JoinSet::new();
@@ -29,13 +31,12 @@ async fn turns(cluster: &TestCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_tell_20000_transitions_alike_and_each_alone() {
-    let mut cluster = TestCluster::start(3).await;
+async fn three_nodes_tell_all_transitions_alike_and_each_alone() {
+    let mut cluster = PROFILE.start(3).await;
     turns(&cluster).await;
     let events = cluster.agreed_events().await;
     assert_alternating(&events);
     let transitions = WORKERS * TURNS * TRANSITIONS_PER_TURN;
-    assert!(transitions >= 20_000);
     assert_eq!(events.len(), transitions, "one event for each transition");
     for what in ["client.connected", "client.subscribed", "client.unsubscribed", "client.disconnected(normal)"] {
         assert_eq!(events.iter().filter(|event| short(event) == what).count(), WORKERS * TURNS, "{what}");

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, Received, SOON};
+use rollcall_tests::client::{Options, RawClient, Received, SOON, publication};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
+use rollcall_tests::profile::SHORT_LEASES;
+
+use crate::PROFILE;
 
 const JOBS: &str = "$share/workers/jobs/+";
 
@@ -40,7 +43,7 @@ fn numbered(range: std::ops::Range<usize>) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_message_reaches_one_member_and_all_members_take_their_turns() {
     const EACH: usize = 60;
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut members = Vec::new();
     for index in 0..6 {
         let version = [Version::V5, Version::V311, Version::V31][index % 3];
@@ -70,13 +73,13 @@ async fn every_message_reaches_one_member_and_all_members_take_their_turns() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_member_has_not_acknowledged_or_not_been_sent_when_it_leaves_goes_to_another() {
     const MESSAGES: usize = 600;
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut leaving = member(&cluster, 0, &Options::v5("leaving")).await;
     let mut staying = member(&cluster, 1, &Options::v5("staying")).await;
     let mut publisher = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("publisher")).await;
-    for number in 0..MESSAGES {
-        publisher.publish("jobs/left", number.to_string().as_bytes(), QoS::AtLeastOnce).await;
-    }
+    publisher
+        .publish_all((0..MESSAGES).map(|number| publication("jobs/left", number.to_string(), QoS::AtLeastOnce)))
+        .await;
     // It acknowledges three, and then no more.
     let mut kept = Vec::new();
     for _ in 0..3 {
@@ -94,10 +97,10 @@ async fn what_a_member_has_not_acknowledged_or_not_been_sent_when_it_leaves_goes
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_stuck_member_does_not_take_goes_to_one_that_does() {
-    const MESSAGES: usize = 4_000;
+    const MESSAGES: usize = PROFILE.size(1_500, 4_000);
     /// What the stuck one was sent before it was seen to be stuck.
     const LOST_TO_IT: usize = 300;
-    let cluster = TestCluster::start_with(3, &["inbox.max_messages=1000"]).await;
+    let cluster = PROFILE.start_with(3, &["inbox.max_messages=1000"]).await;
     let live = member(&cluster, 0, &Options::v5("stuck")).await;
     let durable = member(&cluster, 2, &Options::v311("stuck-for-long").persistent()).await;
     let mut working = member(&cluster, 1, &Options::v5("working")).await;
@@ -116,7 +119,7 @@ async fn what_a_stuck_member_does_not_take_goes_to_one_that_does() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_qos_2_message_in_flight_goes_to_nobody_else() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut leaving = member(&cluster, 0, &Options::v5("leaving")).await;
     let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("publisher")).await;
     publisher.publish("jobs/once", b"in flight", QoS::ExactlyOnce).await;
@@ -138,7 +141,7 @@ async fn a_qos_2_message_in_flight_goes_to_nobody_else() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_persistent_member_that_is_away_gets_what_nobody_else_is_there_for() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let away = Options::v5("away").persistent();
     member(&cluster, 0, &away).await.disconnect().await;
     let mut there = member(&cluster, 1, &Options::v311("there")).await;
@@ -160,7 +163,7 @@ async fn a_persistent_member_that_is_away_gets_what_nobody_else_is_there_for() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_groups_and_an_ordinary_subscription_each_get_their_message() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start(1).await;
     let node = cluster.nodes[0].mqtt();
     let mut client = RawClient::connect(node, &Options::v5("client")).await;
     for filter in ["$share/one/t/#", "$share/two/+/x", "t/x"] {
@@ -177,7 +180,7 @@ async fn two_groups_and_an_ordinary_subscription_each_get_their_message() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shared_subscription_gets_nothing_retained_and_nothing_of_events() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start(1).await;
     let node = cluster.nodes[0].mqtt();
     let mut client = RawClient::connect(node, &Options::v5("client")).await;
     client.retain("jobs/old", b"retained").await;
@@ -190,7 +193,7 @@ async fn a_shared_subscription_gets_nothing_retained_and_nothing_of_events() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_local_on_a_shared_subscription_is_a_protocol_error() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start(1).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("client")).await;
     // No Local is the third bit of the options.
     let filter = [&[0, 1, 0, 0, JOBS.len() as u8], JOBS.as_bytes(), &[0b101]].concat();
@@ -203,7 +206,7 @@ async fn no_local_on_a_shared_subscription_is_a_protocol_error() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_will_reaches_one_member() {
     const WILLS: usize = 12;
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut members = Vec::new();
     for (index, options) in [Options::v5("a"), Options::v311("b"), Options::v5("c").persistent()].iter().enumerate() {
         members.push(member(&cluster, index, options).await);
@@ -231,14 +234,14 @@ async fn a_will_reaches_one_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_of_a_killed_node_are_passed_over() {
-    let mut cluster = TestCluster::start(3).await;
+    let mut cluster = PROFILE.start_with(3, &SHORT_LEASES).await;
     let mut staying = member(&cluster, 0, &Options::v5("staying")).await;
     let mut dying = member(&cluster, 1, &Options::v5("dying")).await;
     cluster.nodes[1].kill();
     assert!(matches!(dying.receive(SOON).await, Received::Closed));
     let api = cluster.nodes[2].api();
     let mut publisher = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("publisher")).await;
-    until("the dead node's members are gone", Duration::from_secs(40), || async {
+    until("the dead node's members are gone", SOON, || async {
         match api.session("dying").await {
             None => Ok(()),
             Some(session) => Err(session.to_string()),

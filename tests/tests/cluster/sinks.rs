@@ -5,9 +5,11 @@ use std::path::Path;
 use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use reqwest::StatusCode;
 use rollcall_proto::packet::QoS;
+use rollcall_tests::access::{delete, put};
 use rollcall_tests::authority::Authority;
 use rollcall_tests::binary::rollcall;
 use rollcall_tests::client::{Options, RawClient, SOON};
@@ -19,7 +21,7 @@ use rollcall_tests::receiver::Receiver;
 use rollcall_tests::tunnel;
 use serde_json::{Value, json};
 
-use crate::access::{delete, put};
+use crate::PROFILE;
 
 const CONNECTED: &str = "Microsoft.EventGrid.MQTTClientSessionConnected";
 const DISCONNECTED: &str = "Microsoft.EventGrid.MQTTClientSessionDisconnected";
@@ -63,7 +65,7 @@ fn has(path: &Path, text: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn secrets_of_sinks_are_nowhere_in_clear_once_the_nodes_have_a_key() {
-    let mut cluster = TestCluster::start(1).await;
+    let mut cluster = PROFILE.start(1).await;
     let receiver = Receiver::start().await;
     let sink = |bearer: &str| json!({ "type": "webhook", "url": receiver.url, "headers": { "authorization": bearer } });
     assert_eq!(put(&cluster, "sinks/before", sink("Bearer bef0re-hush")).await, StatusCode::CREATED);
@@ -94,7 +96,7 @@ async fn backup_into(cluster: &TestCluster, file: &Path) -> Output {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_webhook_gets_each_event_in_the_shape_and_order_that_consumers_know() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let (structured, batch) = (Receiver::start().await, Receiver::start().await);
     let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
     let sink = json!({ "type": "webhook", "url": structured.url, "types": [CONNECTED, DISCONNECTED], "secret": secret,
@@ -132,7 +134,7 @@ async fn a_webhook_gets_each_event_in_the_shape_and_order_that_consumers_know() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_not_taken_is_sent_again_as_documented_and_then_kept_as_a_dead_letter() {
-    let cluster = TestCluster::start_with(1, &["sinks.retry=100ms,300ms", "sinks.attempts=4"]).await;
+    let cluster = PROFILE.start_with(1, &["sinks.retry=100ms,300ms", "sinks.attempts=4"]).await;
     let mended = Arc::new(AtomicBool::new(false));
     let is_mended = Arc::clone(&mended);
     let receiver = Receiver::answering(move |call| match call.header("ce-subject") {
@@ -162,7 +164,8 @@ async fn what_is_not_taken_is_sent_again_as_documented_and_then_kept_as_a_dead_l
     let calls = receiver.calls();
     let first: Vec<_> = calls.iter().filter(|call| call.header("ce-subject").contains("poison")).take(4).collect();
     let gaps: Vec<u128> = first.windows(2).map(|pair| (pair[1].at - pair[0].at).as_millis()).collect();
-    let as_documented = gaps.iter().zip([100, 300, 300]).all(|(gap, wait)| (wait..wait + 1_000).contains(gap));
+    let slack = PROFILE.deadline(Duration::from_secs(1)).as_millis();
+    let as_documented = gaps.iter().zip([100, 300, 300]).all(|(gap, wait)| (wait..wait + slack).contains(gap));
     assert!(as_documented, "{gaps:?}");
     assert_eq!(calls.iter().filter(|call| call.header("ce-subject").contains("good")).count(), 2, "none is held up");
     mended.store(true, Ordering::Relaxed);
@@ -184,7 +187,7 @@ async fn what_is_not_taken_is_sent_again_as_documented_and_then_kept_as_a_dead_l
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sink_misses_nothing_when_the_node_that_gives_dies() {
-    let mut cluster = TestCluster::start_with(3, &["sinks.retry=50ms"]).await;
+    let mut cluster = PROFILE.start_with(3, &["sinks.retry=50ms"]).await;
     let count = AtomicUsize::new(0);
     let receiver = Receiver::answering(move |_| match count.fetch_add(1, Ordering::Relaxed) % 7 {
         3 => StatusCode::TOO_MANY_REQUESTS,
@@ -236,7 +239,7 @@ async fn a_sink_misses_nothing_when_the_node_that_gives_dies() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_go_to_topics_and_files_too_as_a_file_of_sinks_says() {
-    let cluster = TestCluster::start_changed(1, &[], |spec| {
+    let cluster = PROFILE.start_changed(1, &[], |spec| {
         let file = spec.data_dir.with_extension("sinks.toml");
         let sinks = "[presence]\ntype = \"topic\"\ntopic = \"presence/${ClientId}\"\nretain = true\nmode = \"native\"\n\
                      types = [\"Microsoft.EventGrid.MQTTClientSessionConnected\"]\n\n[audit]\ntype = \"file\"\n";
@@ -267,7 +270,7 @@ async fn events_go_to_topics_and_files_too_as_a_file_of_sinks_says() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_go_to_a_webhook_that_asks_for_them_also_when_it_comes_later() {
-    let cluster = TestCluster::start_with(2, &["sinks.retry=100ms"]).await;
+    let cluster = PROFILE.start_with(2, &["sinks.retry=100ms"]).await;
     let listens = Arc::new(AtomicBool::new(false));
     let is_there = Arc::clone(&listens);
     let receiver = Receiver::answering(move |_| match is_there.load(Ordering::Relaxed) {
@@ -310,7 +313,7 @@ async fn messages_go_to_a_webhook_that_asks_for_them_also_when_it_comes_later() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_webhook_is_called_as_often_as_it_allows_and_over_tls_by_who_knows_its_authority() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start(1).await;
     let folder = tempfile::tempdir().expect("a folder");
     let authority = Authority::new(folder.path(), "backend");
     let (receiver, stranger) = (Receiver::allowing(300).await, Receiver::start().await);
@@ -322,13 +325,14 @@ async fn a_webhook_is_called_as_often_as_it_allows_and_over_tls_by_who_knows_its
     let sink = |address, ca: Option<&str>| json!({ "type": "webhook", "url": format!("https://{address}/"), "ca": ca, "types": [CONNECTED] });
     assert_eq!(put(&cluster, "sinks/known", sink(encrypted, Some(&ca))).await, StatusCode::CREATED);
     assert_eq!(put(&cluster, "sinks/unknown", sink(unknown, None)).await, StatusCode::CREATED);
+    let started = Instant::now();
     for number in 0..6 {
         come_and_go(&cluster, 0, &format!("device-{number}"), 1).await;
     }
     taken(&receiver, 6).await;
     let calls = receiver.calls();
-    let took = calls[5].at - calls[0].at;
-    assert!(took >= std::time::Duration::from_millis(900), "{took:?} for six of 300 in a minute");
+    let took = calls[5].at - started;
+    assert!(took >= Duration::from_millis(900), "{took:?} for six of 300 in a minute");
     let told = until("nobody vouches for the other", SOON, || async {
         let shown = position(&cluster, "unknown").await;
         shown["position"]["error"].as_str().map(str::to_owned).ok_or_else(|| shown.to_string())

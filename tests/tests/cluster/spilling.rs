@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{Options, RawClient, SOON};
-use rollcall_tests::cluster::TestCluster;
+
+use crate::PROFILE;
 
 const MESSAGES: u32 = 600;
 const SESSIONS: usize = 6;
@@ -22,7 +23,7 @@ fn payload(number: u32) -> Bytes {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_spilled_comes_back_whatever_becomes_of_the_files_of_a_node_that_died() {
     let settings = ["inbox.memory=1MiB", "inbox.max_messages=10000", "inbox.max_bytes=1GiB"];
-    let mut cluster = TestCluster::start_with(3, &settings).await;
+    let mut cluster = PROFILE.start_with(3, &settings).await;
     for index in 0..SESSIONS {
         let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &asleep(index)).await;
         client.subscribe(&format!("to/{index}"), QoS::AtLeastOnce).await;

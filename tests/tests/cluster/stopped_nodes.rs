@@ -4,12 +4,16 @@
 use std::time::{Duration, Instant};
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::latency::Latencies;
 use tokio::task::JoinSet;
 
-const SUBSCRIBERS: usize = 40;
+use crate::PROFILE;
+
+const SUBSCRIBERS: usize = PROFILE.size(10, 40);
+/// On a busy machine a stop may last longer than the default lease, after which the node would close its connections.
+const SETTINGS: &[&str] = PROFILE.size(&["cluster.lease=1m", "cluster.node_timeout=2m"], &[]);
 
 /// Stops `victim` and subscribes elsewhere; at each SUBACK a message is written to a connection of the stopped node.
 /// The stop ends as soon as the last SUBACK is there, well before the node would have to fence itself. Answers with how
@@ -41,29 +45,31 @@ async fn subscribe_while_stopped(cluster: &mut TestCluster, victim: usize, limit
     let mut latencies = Latencies::default();
     for (took, topic, mut subscriber, _publisher) in subscribed {
         latencies.add(took);
-        let message = subscriber.message(Duration::from_secs(10)).await;
+        let message = subscriber.message(SOON).await;
         assert_eq!(message.topic, topic);
     }
     latencies
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_a_follower_stopped_each_suback_comes_within_3_s_and_nothing_is_missed_after_it() {
-    let mut cluster = TestCluster::start(3).await;
+async fn with_a_follower_stopped_each_suback_comes_and_nothing_is_missed_after_it() {
+    let mut cluster = PROFILE.start_with(3, SETTINGS).await;
     for round in 0..3 {
         let victim = cluster.follower().await;
-        let subacks = subscribe_while_stopped(&mut cluster, victim, Duration::from_secs(3), round).await;
+        let subacks =
+            subscribe_while_stopped(&mut cluster, victim, PROFILE.deadline(Duration::from_secs(3)), round).await;
         println!("SUBACK with a follower stopped: {subacks}");
         cluster.all_ready().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_the_leader_stopped_each_suback_comes_within_5_s_and_nothing_is_missed_after_it() {
-    let mut cluster = TestCluster::start(3).await;
+async fn with_the_leader_stopped_each_suback_comes_and_nothing_is_missed_after_it() {
+    let mut cluster = PROFILE.start_with(3, SETTINGS).await;
     for round in 0..3 {
         let victim = cluster.leader().await;
-        let subacks = subscribe_while_stopped(&mut cluster, victim, Duration::from_secs(5), round).await;
+        let subacks =
+            subscribe_while_stopped(&mut cluster, victim, PROFILE.deadline(Duration::from_secs(5)), round).await;
         println!("SUBACK with the leader stopped: {subacks}");
         cluster.all_ready().await;
     }

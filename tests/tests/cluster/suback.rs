@@ -11,9 +11,11 @@ use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::latency::Latencies;
 use tokio::task::{JoinHandle, JoinSet};
 
-const ROUNDS: usize = 2_000;
+use crate::PROFILE;
+
+const ROUNDS: usize = PROFILE.size(120, 2_000);
 /// The round's p99 with the cluster idle, with room for a machine that does other things besides.
-const IDLE_P99: Duration = Duration::from_millis(250);
+const IDLE_P99: Duration = PROFILE.deadline(Duration::from_millis(250));
 /// Rounds that run at the same time in the test under load.
 const AT_ONCE: usize = 8;
 
@@ -50,8 +52,8 @@ impl Pair {
 const PAIRS: [(usize, usize); 6] = [(0, 1), (1, 2), (2, 0), (1, 0), (2, 1), (0, 2)];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_published_elsewhere_at_the_suback_arrives_2000_times_of_2000_when_idle() {
-    let cluster = TestCluster::start(3).await;
+async fn a_message_published_elsewhere_at_the_suback_always_arrives_when_idle() {
+    let cluster = PROFILE.start(3).await;
     let mut pairs = Vec::new();
     for (subscriber, publisher) in PAIRS {
         pairs.push(Pair::connect(&cluster, format!("{subscriber}{publisher}"), subscriber, publisher).await);
@@ -84,8 +86,8 @@ fn load(cluster: &TestCluster, node: usize, worker: usize, stop: Arc<AtomicBool>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_published_elsewhere_at_the_suback_arrives_2000_times_of_2000_under_load() {
-    let cluster = TestCluster::start(3).await;
+async fn a_message_published_elsewhere_at_the_suback_always_arrives_under_load() {
+    let cluster = PROFILE.start(3).await;
     let stop = Arc::new(AtomicBool::new(false));
     let loads: Vec<_> = (0..6).map(|worker| load(&cluster, worker % 3, worker, Arc::clone(&stop))).collect();
     let mut tasks = JoinSet::new();
@@ -114,7 +116,7 @@ async fn a_message_published_elsewhere_at_the_suback_arrives_2000_times_of_2000_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_published_elsewhere_after_the_unsuback_arrives() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     for (subscriber, publisher) in PAIRS {
         let mut pair = Pair::connect(&cluster, format!("un{subscriber}{publisher}"), subscriber, publisher).await;
         for round in 0..50 {

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use rollcall_proto::packet::QoS;
+use rollcall_tests::access::put;
 use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::ports;
@@ -10,7 +11,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::access::put;
+use crate::PROFILE;
 use crate::transports::websocket;
 
 /// Three nodes, each with a WebSocket listener more.
@@ -24,11 +25,12 @@ async fn cluster() -> (TestCluster, [SocketAddr; 3]) {
         "listeners.other.dialect=tencent",
         "listeners.other.max_packet=64KiB",
     ];
-    let cluster = TestCluster::start_changed(3, &settings, |spec| {
-        let index: usize = spec.name.trim_start_matches("node-").parse().expect("a number");
-        spec.settings.push(format!("listeners.other.bind={}", addresses[index]));
-    })
-    .await;
+    let cluster = PROFILE
+        .start_changed(3, &settings, |spec| {
+            let index: usize = spec.name.trim_start_matches("node-").parse().expect("a number");
+            spec.settings.push(format!("listeners.other.bind={}", addresses[index]));
+        })
+        .await;
     put(&cluster, "users/user0", json!({ "password": "secret0" })).await;
     (cluster, addresses)
 }

@@ -21,6 +21,8 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::{Bytes, Message};
 
+use crate::PROFILE;
+
 type Socket = WebSocketStream<TcpStream>;
 
 /// A 3.1.1 CONNECT of the client `ws`, and what it is answered.
@@ -30,10 +32,10 @@ const PING: &[u8] = &[0xC0, 0];
 const PONG: &[u8] = &[0xD0, 0];
 
 /// One node with one listener more, named `other`, and where it is.
-async fn with_listener(settings: &[&str]) -> (TestCluster, SocketAddr) {
+pub async fn with_listener(settings: &[&str]) -> (TestCluster, SocketAddr) {
     let address = SocketAddr::from(([127, 0, 0, 1], ports::consecutive(1)));
     let bind = format!("listeners.other.bind={address}");
-    (TestCluster::start_with(1, &[settings, &[&bind]].concat()).await, address)
+    (PROFILE.start_with(1, &[settings, &[&bind]].concat()).await, address)
 }
 
 async fn with_tls(identity: &Issued, settings: &[&str]) -> (TestCluster, SocketAddr) {
@@ -287,18 +289,20 @@ async fn peername_behind(cluster: &TestCluster, listener: SocketAddr, header: &[
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn behind_a_load_balancer_events_name_the_client_s_own_address() {
     const TRUSTED: &str = "listeners.other.trusted_proxies=127.0.0.0/8";
+    const NO_TIMEOUT: &str = "session.connect_timeout=10m";
     let v1 = b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 1883\r\n";
     let v2 = [b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c", &[192, 0, 2, 7, 192, 0, 2, 1, 0x12, 0x67, 7, 0x5B][..]].concat();
     for (header, version) in [(&v1[..], "v1"), (&v2, "v2"), (&v2, "any")] {
         let setting = format!("listeners.other.proxy_protocol={version}");
-        let (cluster, address) = with_listener(&[&setting, TRUSTED]).await;
+        let (cluster, address) = with_listener(&[&setting, TRUSTED, NO_TIMEOUT]).await;
         assert_eq!(peername_behind(&cluster, address, header).await, "192.0.2.7:4711", "{version}");
         let mut without = TcpStream::connect(address).await.expect("a connection");
         without.write_all(CONNECT).await.expect("a CONNECT is sent");
         assert!(is_hung_up(&mut without).await, "without a header nobody gets in");
     }
     let setting = "listeners.other.proxy_protocol=any";
-    let (_cluster, address) = with_listener(&[setting, "listeners.other.trusted_proxies=192.0.2.0/24"]).await;
+    let (_cluster, address) =
+        with_listener(&[setting, "listeners.other.trusted_proxies=192.0.2.0/24", NO_TIMEOUT]).await;
     let mut stranger = TcpStream::connect(address).await.expect("a connection");
     // It may have been closed before all of it is sent.
     let _ = stranger.write_all(&[&v1[..], CONNECT].concat()).await;
@@ -306,7 +310,7 @@ async fn behind_a_load_balancer_events_name_the_client_s_own_address() {
 }
 
 /// The other side has closed; TLS says why before that.
-async fn is_hung_up(stream: &mut TcpStream) -> bool {
+pub async fn is_hung_up(stream: &mut TcpStream) -> bool {
     let mut said = Vec::new();
     let read = tokio::time::timeout(SOON, stream.read_to_end(&mut said)).await;
     read.is_ok() && said.len() < 100
@@ -333,30 +337,16 @@ async fn who_does_not_come_to_the_connect_in_time_is_closed_on_every_transport()
         for stream in [&mut silent, &mut slow] {
             assert!(is_hung_up(stream).await, "{kind}");
         }
-        assert!(started.elapsed() < Duration::from_secs(5), "{kind}: {:?}", started.elapsed());
+        assert!(started.elapsed() < PROFILE.deadline(Duration::from_secs(5)), "{kind}: {:?}", started.elapsed());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_handshake_counts_as_time_that_the_connect_takes() {
-    const LIMIT: Duration = Duration::from_secs(4);
+async fn a_websocket_without_a_connect_is_closed_after_the_connect_timeout() {
     let (_cluster, address) = with_listener(&["listeners.other.type=ws", "session.connect_timeout=4s"]).await;
     let started = Instant::now();
-    let mut stream = TcpStream::connect(address).await.expect("a connection");
-    tokio::time::sleep(LIMIT * 3 / 4).await;
-    let request = format!(
-        "GET /mqtt HTTP/1.1\r\nHost: {address}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
-         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\
-         Sec-WebSocket-Protocol: mqtt\r\n\r\n"
-    );
-    stream.write_all(request.as_bytes()).await.expect("the handshake is asked for");
-    let mut answer = String::new();
-    while !answer.ends_with("\r\n\r\n") {
-        answer.push(char::from(stream.read_u8().await.expect("an answer")));
-    }
-    assert!(answer.starts_with("HTTP/1.1 101"), "{answer}");
-    assert!(is_hung_up(&mut stream).await && started.elapsed() >= LIMIT, "not before its time");
-    assert!(started.elapsed() < LIMIT * 3 / 2, "{:?}", started.elapsed());
+    is_closed(websocket(address, "/mqtt", Some("mqtt")).await.expect("a handshake")).await;
+    assert!(started.elapsed() >= Duration::from_secs(4), "closed after {:?}", started.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,11 +3,12 @@
 use reqwest::{Method, Response};
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{Options, RawClient, SOON};
-use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::http::Api;
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
 use tokio::time::timeout;
+
+use crate::PROFILE;
 
 /// Streams that a node has at the same time.
 const MOST: usize = 32;
@@ -54,7 +55,7 @@ async fn publish(api: &Api, body: Value) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_watches_sees_the_messages_of_all_nodes_with_everything_that_belongs_to_them() {
-    let cluster = TestCluster::start_with(3, &["limits.max_connections=1"]).await;
+    let cluster = PROFILE.start_with(3, &["limits.max_connections=1"]).await;
     let mut device = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("device")).await;
     device.retain("plant/7/mode", b"auto").await;
     let (api, other) = (cluster.nodes[0].api(), cluster.nodes[1].api());
@@ -89,7 +90,7 @@ async fn who_watches_sees_the_messages_of_all_nodes_with_everything_that_belongs
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watcher_that_is_too_slow_is_told_how_many_messages_it_missed() {
     const MESSAGES: u64 = 40;
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start(1).await;
     let api = cluster.nodes[0].api();
     let mut stream = Stream::open(&api, "filter=large").await;
     let size = (1 << 20) + 1;
@@ -112,7 +113,7 @@ async fn a_watcher_that_is_too_slow_is_told_how_many_messages_it_missed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_has_only_so_many_watchers_and_forgets_those_that_have_gone() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start(1).await;
     let api = cluster.nodes[0].api();
     let mut streams = Vec::new();
     for _ in 0..MOST {

@@ -10,13 +10,15 @@ use axum::response::{IntoResponse as _, Response};
 use reqwest::StatusCode;
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
+use rollcall_tests::access::put;
 use rollcall_tests::client::{Options, RawClient, SOON, publication};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
+use rollcall_tests::profile::SHORT_LEASES;
 use rollcall_tests::receiver::{Call, Consent, Receiver};
 use serde_json::{Value, json};
 
-use crate::access::put;
+use crate::PROFILE;
 
 const CONNECTED: &str = "Microsoft.EventGrid.MQTTClientSessionConnected";
 /// What Azure calls itself. Functions with its trigger allow nobody else.
@@ -63,11 +65,11 @@ fn number(event: &Value) -> usize {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_message_that_is_never_accepted_costs_no_other_though_the_node_that_sends_them_dies() {
     // `ROLLCALL_MESSAGES=10000` takes a minute.
-    let messages = std::env::var("ROLLCALL_MESSAGES").map_or(600, |count| count.parse().expect("a number"));
+    let messages =
+        std::env::var("ROLLCALL_MESSAGES").map_or(PROFILE.size(300, 600), |count| count.parse().expect("a number"));
     let poison = messages * 2 / 3;
-    let settings =
-        ["sinks.retry=50ms", "sinks.attempts=3", "sinks.batch=25", "cluster.lease=3s", "cluster.node_timeout=4s"];
-    let mut cluster = TestCluster::start_with(3, &settings).await;
+    let settings = ["sinks.retry=50ms", "sinks.attempts=3", "sinks.batch=25"];
+    let mut cluster = PROFILE.start_with(3, &[&settings[..], &SHORT_LEASES].concat()).await;
     // So slow that the node dies half-way.
     let rate = messages * 60 / (2 + messages / 400);
     let refused = Arc::new(AtomicUsize::new(poison));
@@ -81,16 +83,16 @@ async fn one_message_that_is_never_accepted_costs_no_other_though_the_node_that_
     let leader = cluster.leader().await;
     let survivor = cluster.others(leader)[0];
     let mut pump = RawClient::connect(cluster.nodes[survivor].mqtt(), &Options::v5("pump")).await;
-    for number in 0..messages {
-        pump.publish_without_waiting(&format!("plant/{number}"), b"on").await;
-    }
+    let message = |number| publication(format!("plant/{number}"), "on", QoS::AtLeastOnce);
+    // The rest is published after the kill, so the node dies before the poison message however slow this test runs.
+    pump.publish_all((0..poison).map(message)).await;
     until("some have arrived", 2 * SOON, || async {
         let came = [&of_single, &of_batch].map(|accepted| numbers(accepted).len());
         if came.iter().all(|came| *came >= messages / 6) { Ok(()) } else { Err(format!("{came:?}")) }
     })
     .await;
     cluster.nodes[leader].kill();
-    assert!([&of_single, &of_batch].iter().all(|accepted| numbers(accepted).len() < poison), "it died too late");
+    pump.publish_all((poison..messages).map(message)).await;
     for (name, accepted, outcome) in [("single", &of_single, "500"), ("batch", &of_batch, "413")] {
         until("all others arrive", 6 * SOON + Duration::from_millis(5 * messages as u64), || async {
             let came = numbers(accepted).len();
@@ -118,18 +120,21 @@ async fn one_message_that_is_never_accepted_costs_no_other_though_the_node_that_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_webhook_that_is_busy_gets_nothing_until_the_time_that_it_has_said() {
-    let cluster = TestCluster::start_with(1, &["sinks.retry=10ms"]).await;
+    let cluster = PROFILE.start_with(1, &["sinks.retry=10ms"]).await;
     let is_first = AtomicBool::new(true);
     let receiver = Receiver::answering(move |_| match is_first.swap(false, Ordering::Relaxed) {
-        true => (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "1")]).into_response(),
+        true => (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "3")]).into_response(),
         false => StatusCode::OK.into_response(),
     })
     .await;
     let sink = json!({ "type": "webhook", "url": receiver.url, "types": [CONNECTED] });
     assert_eq!(put(&cluster, "sinks/busy", sink).await, StatusCode::CREATED);
     let _first = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("first")).await;
-    until("it is called", SOON, || async { if receiver.calls().is_empty() { Err(String::new()) } else { Ok(()) } })
-        .await;
+    until("the sink has seen the refusal", SOON, || async {
+        let sink = cluster.nodes[0].api().get("sinks/busy").await?;
+        if sink["position"]["error"].is_string() || receiver.calls().len() > 1 { Ok(()) } else { Err(sink.to_string()) }
+    })
+    .await;
     let _second = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("second")).await;
     let calls = until("both arrive", SOON, || async {
         let calls = receiver.calls();
@@ -137,7 +142,7 @@ async fn a_webhook_that_is_busy_gets_nothing_until_the_time_that_it_has_said() {
     })
     .await;
     let pause = calls[1].at - calls[0].at;
-    assert!(pause >= Duration::from_millis(950), "{pause:?}");
+    assert!(pause >= Duration::from_millis(2_950), "{pause:?}");
 }
 
 /// As Azure Functions answer that have a trigger for Event Grid: see `HttpRequestProcessor` in Azure's SDK for .NET.
@@ -162,7 +167,7 @@ async fn notification(receiver: &Receiver) -> Call {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_function_for_event_grid_permits_the_cluster_to_call_it_and_knows_its_requests() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start(1).await;
     let start = async || Receiver::with(Consent::Only(AZURE), function).await;
     let (grid, cloud, messages) = (start().await, start().await, start().await);
     let sink = |receiver: &Receiver, more: Value| {
@@ -200,7 +205,7 @@ async fn a_function_for_event_grid_permits_the_cluster_to_call_it_and_knows_its_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_webhook_that_must_permit_it_is_called_when_somebody_has_opened_the_link_that_it_got() {
-    let cluster = TestCluster::start_with(1, &["http.token=hush"]).await;
+    let cluster = PROFILE.start_with(1, &["http.token=hush"]).await;
     let (grid, messages) = (Receiver::start().await, Receiver::with(Consent::Silent, |_| StatusCode::OK).await);
     let api = cluster.nodes[0].api().showing("hush");
     let enter = async |path: &str, sink: Value| {
@@ -235,7 +240,7 @@ async fn a_webhook_that_must_permit_it_is_called_when_somebody_has_opened_the_li
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_content_type_that_no_header_can_have_does_not_stop_a_sink() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = PROFILE.start(1).await;
     let receiver = Receiver::start().await;
     let sink = json!({ "type": "webhook", "url": receiver.url, "mode": "binary", "messages": ["plant/#"] });
     assert_eq!(put(&cluster, "sinks/binary", sink).await, StatusCode::CREATED);

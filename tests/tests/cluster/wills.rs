@@ -1,19 +1,15 @@
 //! A will is published once however the connection ended, also when its node died; who comes back in time takes it back
 //! (P7).
 
-use std::time::Duration;
-
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{of_client, text};
 use rollcall_tests::patience::until;
+use rollcall_tests::profile::SHORT_LEASES;
 
-/// Nodes that are quickly declared down.
-const IMPATIENT: [&str; 3] = ["cluster.route_lease=1s", "cluster.lease=2s", "cluster.node_timeout=3s"];
-/// `cluster.node_timeout`, what the reaper takes, and the longest delay here.
-const REAPED: Duration = Duration::from_secs(20);
+use crate::PROFILE;
 
 async fn heirs(cluster: &TestCluster, nodes: &[usize]) -> Vec<RawClient> {
     let mut heirs = Vec::new();
@@ -29,7 +25,7 @@ async fn heirs(cluster: &TestCluster, nodes: &[usize]) -> Vec<RawClient> {
 async fn topics_until(heir: &mut RawClient, last: &str) -> Vec<String> {
     let mut topics = Vec::new();
     loop {
-        let message = heir.message(REAPED).await;
+        let message = heir.message(SOON).await;
         topics.push(message.topic.to_string());
         if message.topic == last {
             return topics;
@@ -40,7 +36,7 @@ async fn topics_until(heir: &mut RawClient, last: &str) -> Vec<String> {
 /// Waits until the end of the client's connection is in the log.
 async fn ended(cluster: &TestCluster, teller: usize, client_id: &str) {
     let api = cluster.nodes[teller].api();
-    until("the connection's end is in the log", REAPED, || async {
+    until("the connection's end is in the log", SOON, || async {
         let events = of_client(&api.events_after(0).await, client_id);
         let ended = events.iter().any(|event| text(event, "event") == "client.disconnected");
         if ended { Ok(()) } else { Err(format!("{events:?}")) }
@@ -50,7 +46,7 @@ async fn ended(cluster: &TestCluster, teller: usize, client_id: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_wills_of_a_killed_node_are_published_once_by_survivors_unless_their_clients_come_back() {
-    let mut cluster = TestCluster::start_with(3, &IMPATIENT).await;
+    let mut cluster = PROFILE.start_with(3, &SHORT_LEASES).await;
     let victim = cluster.follower().await;
     let survivors = cluster.others(victim);
     let mut heirs = heirs(&cluster, &survivors).await;
@@ -86,7 +82,7 @@ async fn the_wills_of_a_killed_node_are_published_once_by_survivors_unless_their
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delayed_will_is_published_after_its_delay_though_its_node_has_restarted_meanwhile() {
-    let mut cluster = TestCluster::start_with(3, &IMPATIENT).await;
+    let mut cluster = PROFILE.start_with(3, &SHORT_LEASES).await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
     let mut heirs = heirs(&cluster, &others).await;
@@ -103,7 +99,7 @@ async fn a_delayed_will_is_published_after_its_delay_though_its_node_has_restart
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_takeover_publishes_a_will_without_delay_and_takes_a_delayed_one_back() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     let mut heirs = heirs(&cluster, &[0, 1, 2]).await;
     for (id, delay) in [("patient", 1), ("hasty", 0)] {
         let options = Options::v5(id).persistent().will(&format!("wills/{id}"), b"taken over").will_delay(delay);

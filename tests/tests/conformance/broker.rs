@@ -11,6 +11,7 @@ use rollcall_proto::packet::{ConnAck, Connect, Packet, Version};
 use rollcall_tests::client::{Options, RawClient, Received, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::ports;
+use rollcall_tests::profile::Profile;
 use serde_json::json;
 
 pub const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
@@ -54,7 +55,7 @@ const LISTENERS: [Listener; 3] = [Listener::Open, Listener::Narrow, Listener::Sm
 const NARROW: [&str; 3] = ["max_qos=1", "retain=false", "keep_alive_max=60s"];
 const SMALL: [&str; 3] = ["max_packet=1KiB", "client_id_policy=alphanumeric", "client_id_max_length=23"];
 
-/// The one cluster.
+/// A cluster that all cases share.
 pub struct Stage {
     cluster: TestCluster,
     /// The addresses of each node, by listener.
@@ -62,20 +63,20 @@ pub struct Stage {
 }
 
 impl Stage {
-    pub async fn start() -> Self {
-        let count: u16 =
-            std::env::var("CONFORMANCE_NODES").map_or(1, |nodes| nodes.parse().expect("a number of nodes"));
+    pub async fn start(count: u16) -> Self {
         let first = ports::consecutive(count * 2);
         let port = |node: u16, listener: u16| first + 2 * node + listener;
-        let cluster = TestCluster::start_changed(count, &[], |spec| {
-            let node = spec.name.trim_start_matches("node-").parse().expect("a node's number");
-            for (listener, (name, settings)) in [("narrow", NARROW), ("small", SMALL)].into_iter().enumerate() {
-                let bind = format!("bind=127.0.0.1:{}", port(node, listener as u16));
-                let settings = settings.into_iter().chain([&*bind]);
-                spec.settings.extend(settings.map(|setting| format!("listeners.{name}.{setting}")));
-            }
-        })
-        .await;
+        // The connect timeout must not close a connection that the broker should have closed for its bytes.
+        let cluster = Profile::Functional
+            .start_changed(count, &["session.connect_timeout=10m"], |spec| {
+                let node = spec.name.trim_start_matches("node-").parse().expect("a node's number");
+                for (listener, (name, settings)) in [("narrow", NARROW), ("small", SMALL)].into_iter().enumerate() {
+                    let bind = format!("bind=127.0.0.1:{}", port(node, listener as u16));
+                    let settings = settings.into_iter().chain([&*bind]);
+                    spec.settings.extend(settings.map(|setting| format!("listeners.{name}.{setting}")));
+                }
+            })
+            .await;
         let user = json!({ "password": PASSWORD, "scram": true });
         let entered = cluster.nodes[0].api().request(Method::PUT, &format!("/api/v1/users/{USER}"), Some(&user)).await;
         assert!(entered.expect("an answer").status().is_success());

@@ -1,12 +1,10 @@
-//! What time does to messages and sessions. Where a case waits, time itself is what it is about.
-
-use std::time::Duration;
+//! What time does to messages and sessions.
 
 use rollcall_proto::packet::{Connect, Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{RawClient, SOON, ack, publication};
-use tokio::time::{Instant, sleep};
+use rollcall_tests::client::{Options, RawClient, SOON, ack, publication};
+use tokio::time::Instant;
 
 use crate::broker::Broker;
 use crate::sessions::{leave_a_session, resume};
@@ -20,17 +18,24 @@ crate::cases![
     a_session_lasts_as_long_as_its_connection,
 ];
 
-/// What is made to expire within a case, and a little more than that.
-const SHORT: u32 = 2;
-const LONGER_THAN_SHORT: Duration = Duration::from_millis(2_300);
-/// How long the cluster may take to see that a session's time is over.
-const GRACE: Duration = Duration::from_millis(1_500);
+/// Seconds after which something expires within a case. A busy machine gets the steps before that done in time.
+const SHORT: u32 = 4;
 /// What does not expire within a case.
 const LONG: u32 = 1_000;
 
 fn expiring(topic: &str, payload: &str, qos: QoS, seconds: u32) -> Publish {
     let properties = PublishProperties { message_expiry: Some(seconds), ..PublishProperties::default() };
     Publish { properties: Some(Box::new(properties)), ..publication(topic, payload, qos) }
+}
+
+/// Waits until more than [`SHORT`] has passed on the broker's own clock, which it shows by publishing a delayed will.
+async fn outlast_short(broker: &Broker) {
+    let topic = broker.topic("timer");
+    let mut watcher = broker.connect(broker.v5("watcher")).await;
+    watcher.subscribe(&topic, QoS::AtMostOnce).await;
+    let timer = Options::v5(broker.id("timer")).persistent().will(&topic, b"").will_delay(SHORT + 1);
+    drop(broker.connect(&timer).await);
+    watcher.message(SOON).await;
 }
 
 fn left(message: &Publish) -> Option<u32> {
@@ -54,7 +59,7 @@ async fn a_message_that_has_expired_is_not_delivered_and_another_says_what_is_le
     }
     publisher.publish_with(publication(topic.clone(), "end", QoS::AtLeastOnce)).await;
     assert_eq!(live.messages_before(b"end").await.len(), 4, "who is there gets them all");
-    sleep(LONGER_THAN_SHORT).await;
+    outlast_short(&broker).await;
     for stays in [&v5, &v311] {
         let came = resume(&broker, stays).await.messages_before(b"end").await;
         assert!(came.iter().all(|message| message.payload == "long"), "{came:?}");
@@ -76,7 +81,7 @@ async fn a_retained_message_expires_too(broker: Broker) {
         let message = Publish { retain: true, ..expiring(topic, payload, QoS::AtLeastOnce, seconds) };
         publisher.publish_with(message).await;
     }
-    sleep(LONGER_THAN_SHORT).await;
+    outlast_short(&broker).await;
     let mut client = broker.connect(broker.v5("client")).await;
     for topic in [&short, &long, &end] {
         client.subscribe(topic, QoS::AtMostOnce).await;
@@ -96,7 +101,7 @@ async fn a_message_that_was_sent_once_does_not_expire(broker: Broker) {
     publisher.publish_with(expiring(&topic, "sent", QoS::ExactlyOnce, SHORT)).await;
     let mut client = resume(&broker, &stays).await;
     let id = client.unacknowledged().await.packet_id;
-    sleep(LONGER_THAN_SHORT).await;
+    outlast_short(&broker).await;
     // Its client comes back for it, and then acknowledges it after it would have expired.
     client.ping().await;
     drop(client);
@@ -119,7 +124,7 @@ async fn a_qos_2_exchange_goes_on_though_the_message_has_expired(broker: Broker)
         let message = Publish { packet_id: Some(id), ..expiring(&topic, "x", QoS::ExactlyOnce, SHORT) };
         publisher.send(&Packet::Publish(message.clone())).await.expect("PUBLISH is sent");
         publisher.pubrec(id).await;
-        sleep(LONGER_THAN_SHORT).await;
+        outlast_short(&broker).await;
         publisher.send(&Packet::Publish(Publish { dup: true, ..message })).await.expect("PUBLISH is sent again");
         publisher.pubrec(id).await;
         publisher.send(&Packet::PubRel(ack(id))).await.expect("PUBREL is sent");
@@ -149,7 +154,7 @@ async fn a_session_is_discarded_when_its_expiry_has_passed(broker: Broker) {
     }
     drop(broker.connect(broken.clone()).await);
     assert!(is_present(&broker, long.clone()).await);
-    sleep(LONGER_THAN_SHORT + GRACE).await;
+    outlast_short(&broker).await;
     assert!(!is_present(&broker, short).await, "its time is over");
     assert!(!is_present(&broker, broken).await, "its time is over, too");
     assert!(is_present(&broker, long).await);
@@ -166,7 +171,7 @@ async fn a_session_lasts_as_long_as_its_connection(broker: Broker) {
         client.subscribe(&topic, QoS::AtLeastOnce).await;
         clients.push(client);
     }
-    sleep(LONGER_THAN_SHORT + GRACE).await;
+    outlast_short(&broker).await;
     broker.connect(broker.v5("publisher")).await.publish(&topic, b"still", QoS::AtLeastOnce).await;
     for client in &mut clients {
         assert_eq!(client.message(SOON).await.payload, "still");

@@ -1,6 +1,6 @@
-//! MQTT 3.1, 3.1.1 and 5.0, clause by clause, over real sockets: one cluster, and all cases against it at once.
+//! MQTT 3.1, 3.1.1 and 5.0, clause by clause, over real sockets.
 //!
-//! `CONFORMANCE_NODES` (1, or 3) says how many nodes it has. The cases are the same and so is what they expect: each
+//! Every case runs against a shared cluster of one node (`one_node::`) and of three (`three_nodes::`), and expects the same. Each
 //! connection of a case comes to the node after that of the one before, so with three nodes a publisher, its subscriber
 //! and whoever comes back are never on the same node.
 //!
@@ -39,44 +39,41 @@ use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 
 use libtest_mimic::{Arguments, Trial};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 
 use broker::{Case, Stage};
 
 /// Cases that run at the same time, unless `--test-threads` says otherwise: most of them wait most of the time.
-const AT_ONCE: usize = 8;
+const AT_ONCE: usize = 16;
 
-/// What all cases share; brought up by the first one, so that a list of them costs nothing.
-struct Shared {
-    runtime: Runtime,
+/// A cluster under test. Its first case starts it, so that listing or filtering cases costs nothing.
+struct Target {
+    name: &'static str,
+    nodes: u16,
     stage: OnceLock<Stage>,
-}
-
-impl Shared {
-    fn stage(&self) -> &Stage {
-        self.stage.get_or_init(|| self.runtime.block_on(Stage::start()))
-    }
 }
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
     arguments.test_threads.get_or_insert(AT_ONCE);
-    let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
-    let shared = Arc::new(Shared { runtime, stage: OnceLock::new() });
-    let cases = cases().into_iter().enumerate();
-    let trials = cases.map(|(number, case)| {
-        let shared = shared.clone();
-        Trial::test(case.name, move || {
-            let broker = shared.stage().broker(number);
-            shared.runtime.block_on((case.run)(broker));
-            Ok(())
-        })
-    });
-    let conclusion = libtest_mimic::run(&arguments, trials.collect());
-    if conclusion.has_failed()
-        && let Some(stage) = shared.stage.get()
-    {
-        stage.print_logs();
+    let runtime = Arc::new(Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime"));
+    let targets = [("one_node", 1), ("three_nodes", 3)]
+        .map(|(name, nodes)| Arc::new(Target { name, nodes, stage: OnceLock::new() }));
+    let mut trials = Vec::new();
+    for (number, case) in cases().into_iter().enumerate() {
+        for target in &targets {
+            let target = target.clone();
+            let runtime = runtime.clone();
+            trials.push(Trial::test(format!("{}::{}", target.name, case.name), move || {
+                let stage = target.stage.get_or_init(|| runtime.block_on(Stage::start(target.nodes)));
+                runtime.block_on((case.run)(stage.broker(number)));
+                Ok(())
+            }));
+        }
+    }
+    let conclusion = libtest_mimic::run(&arguments, trials);
+    if conclusion.has_failed() {
+        targets.iter().filter_map(|target| target.stage.get()).for_each(Stage::print_logs);
     }
     conclusion.exit_code()
 }

@@ -152,7 +152,7 @@ async fn a_client_that_breaks_the_rules_leaves_its_will(broker: Broker) {
 /// [MQTT-3.1.3-9], [MQTT-3.1.2-8]
 async fn who_comes_back_within_the_delay_takes_the_will_back(broker: Broker) {
     let mut heir = heir(&broker).await;
-    let delayed = |name| delayed(2, will(broker.topic("will/delayed"), name, QoS::AtLeastOnce));
+    let delayed = |name| delayed(4, will(broker.topic("will/delayed"), name, QoS::AtLeastOnce));
     let stays = broker.stays(Version::V5, "back");
     drop(broker.connect(with_will(stays.clone(), delayed("no"))).await);
     let mut back = broker.connect(stays).await;

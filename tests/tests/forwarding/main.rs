@@ -1,5 +1,5 @@
 //! Messages go to Kafka, PostgreSQL and other brokers, and come back, while nodes and servers fail.
-//! `tests/forwarding` runs the long forms.
+//! `cargo xtask` also runs the long forms.
 
 mod bridges;
 mod control;

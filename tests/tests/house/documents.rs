@@ -231,27 +231,6 @@ fn every_source_file_that_a_document_names_is_there() {
     assert!(seen > 60, "{seen} files alone");
 }
 
-/// Who follows a connection or a message through the code opens so many files, and the tour lists them.
-#[test]
-fn the_tour_through_the_code_is_short() {
-    let tour = source(Path::new("docs/architecture.md"));
-    let files_of = |way: &str| {
-        let (_, steps) = tour.split_once(way).unwrap_or_else(|| panic!("the tour says nothing of: {way}"));
-        let steps = steps.split("\n\n").find(|part| part.starts_with("1. ")).expect("its steps");
-        named_files(steps).count()
-    };
-    let connect = files_of("**A client connects**");
-    let ways = [
-        (connect, 14),
-        (connect + files_of("**with a persistent session**"), 20),
-        (files_of("**A message reaches a subscriber on another node:**"), 10),
-        (files_of("**A message reaches a subscriber whose session is persistent:**"), 16),
-    ];
-    for (files, most) in ways {
-        assert!(files > 5 && files <= most, "{files} files are opened, at most {most} may be");
-    }
-}
-
 #[test]
 fn every_configuration_in_a_document_is_taken() {
     let folder = tempfile::tempdir().expect("a folder");

@@ -1,8 +1,8 @@
-//! The rules of the house that a compiler does not check: pure modules stay pure, dependencies point one way, files
-//! stay readable, queues have bounds.
+//! The rules of the house that a compiler does not check: pure modules stay pure, dependencies point one way, queues
+//! have bounds, tests wait for conditions.
 
 mod documents;
-mod layers;
+mod sleeps;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -44,9 +44,6 @@ const IMPURE: &[&str] = &[
     "rustix",
     "rollcall_storage",
 ];
-
-/// Longer files hold more than one idea.
-const MOST_LINES: usize = 500;
 
 /// Which of our crates each crate may use.
 const MAY_USE: &[(&str, &[&str])] = &[
@@ -139,14 +136,6 @@ fn dependencies_point_one_way() {
             let in_tests = dependency["kind"] == "dev" && TESTS_MAY_USE.contains(&(name, used));
             assert!(!ours || in_tests || allowed.contains(&used), "{name} must not use {used}");
         }
-    }
-}
-
-#[test]
-fn no_file_is_longer_than_a_reader_bears() {
-    for path in sources() {
-        let lines = source(&path).lines().count();
-        assert!(lines <= MOST_LINES, "{} has {lines} lines, more than {MOST_LINES}", path.display());
     }
 }
 

@@ -3,19 +3,16 @@
 use std::path::Path;
 
 use reqwest::StatusCode;
-use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, SOON, publication};
-use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::access::{BCRYPT, PASSWORD, greeted, may_publish, put, user};
+use rollcall_tests::client::{RawClient, SOON};
 use rollcall_tests::external::{command, succeed};
 use rollcall_tests::patience::until;
 use serde_json::json;
 
-use crate::access::{LIVE, greeted, put};
+use crate::PROFILE;
 
-pub const PASSWORD: &str = "secret";
-// Hashes of it, made with Python's `crypt` and `hashlib`.
-pub const BCRYPT: &str = "$2b$04$6pR11ENG7uX1Qhjf1IJUeOwngbmbl8npgyL2tdskSF19vzQRrGZfq";
+/// Hashes of [`PASSWORD`], made with Python's `crypt` and `hashlib`.
 const OTHERS: [(&str, &str); 4] = [
     ("bcrypt", BCRYPT),
     ("pbkdf2", "$pbkdf2-sha1$50$MDEyMzQ1Njc4OWFi$mvZVljbdoHSHDi+H9IwCBHUc3rcyRbvJExzU7Ebxc9o="),
@@ -24,10 +21,6 @@ const OTHERS: [(&str, &str); 4] = [
 ];
 const EMQX: &str = "user_id,password_hash,salt,is_superuser\n\
                     root,354419ffb41f54259c90c15b4f8201301a2c6ed9343133b3ec39ce52a4574a96,0123456789ab,true\n";
-
-pub fn user(name: &str) -> Options {
-    Options::v5(name).user(name, PASSWORD)
-}
 
 /// The users get `$7$` and `$6$` in turn.
 pub async fn mosquitto_passwd(file: &Path, names: &[&str]) {
@@ -39,7 +32,7 @@ pub async fn mosquitto_passwd(file: &Path, names: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hashes_of_other_brokers_stay_valid_and_are_replaced_without_disconnecting_anybody() {
-    let cluster = TestCluster::start_with(1, &["access.anonymous=false", "access.rehash=true"]).await;
+    let cluster = PROFILE.start_with(1, &["access.anonymous=false", "access.rehash=true"]).await;
     let file = cluster.scratch("passwd");
     mosquitto_passwd(&file, &["seven", "six"]).await;
     let enter = async || {
@@ -69,15 +62,11 @@ async fn hashes_of_other_brokers_stay_valid_and_are_replaced_without_disconnecti
     put(&cluster, "policies/silence", json!({ "effect": "deny", "actions": ["pub"] })).await;
     put(&cluster, "users/pbkdf2", json!({ "password_hash": OTHERS[1].1, "superuser": true })).await;
     put(&cluster, "users/bcrypt", json!({ "password": "another" })).await;
-    clients.remove(0).1.closed(LIVE).await;
+    clients.remove(0).1.closed(PROFILE.revocation_deadline()).await;
     for (name, mut client) in clients {
         client.ping().await;
         assert_eq!(may_publish(&mut client, "t").await, ["root", "pbkdf2"].contains(&name), "{name}");
         assert_eq!(is_replaced(name).await, Ok(()));
         assert_eq!(greeted(&cluster, 0, &user(name)).await, ReasonCode::Success);
     }
-}
-
-pub async fn may_publish(client: &mut RawClient, topic: &str) -> bool {
-    !client.publish_with(publication(topic, "", QoS::AtLeastOnce)).await.is_error()
 }

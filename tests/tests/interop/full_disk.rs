@@ -10,15 +10,14 @@ use rollcall_tests::client::{Options, RawClient, Received, SOON, publication};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{of_client, short};
 use rollcall_tests::patience::until;
-use tokio::time::sleep;
+
+use crate::PROFILE;
 
 const MIB: u32 = 128;
 const PAYLOAD: &[u8] = &[b'z'; 100_000];
 /// More than any of the disks holds.
 const MESSAGES: usize = 2_000;
 const ROOM_AGAIN: Duration = Duration::from_secs(40);
-/// In which every node hears that the disk of one is almost full.
-const SEEN: Duration = Duration::from_secs(2);
 
 fn retained(number: usize, payload: &[u8]) -> Publish {
     Publish { retain: true, ..publication(format!("r/{number:05}"), payload, QoS::AtLeastOnce) }
@@ -64,10 +63,14 @@ async fn a_disconnect_counts(cluster: &TestCluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_fills_all_disks_is_refused_before_they_are_full_and_nobody_else_is() {
     let disks = Mutex::new(Vec::new());
-    let mut cluster = TestCluster::start_changed(3, &["inbox.memory=32MiB"], |spec| {
-        disks.lock().expect("nobody panicked").push(SmallDisk::mount(&spec.data_dir, MIB).expect("this runs as root"));
-    })
-    .await;
+    let mut cluster = PROFILE
+        .start_changed(3, &["inbox.memory=32MiB"], |spec| {
+            disks
+                .lock()
+                .expect("nobody panicked")
+                .push(SmallDisk::mount(&spec.data_dir, MIB).expect("mounting a small disk needs root"));
+        })
+        .await;
     // They go before the folder that they are in.
     let disks = disks.into_inner().expect("nobody panicked");
     let asleep = Options::v5("asleep").persistent();
@@ -91,7 +94,18 @@ async fn a_client_that_fills_all_disks_is_refused_before_they_are_full_and_nobod
     assert!(cluster.nodes[0].api().metric("rollcall_messages_dropped_total{reason=\"disk_low\"}").await > 0.0);
     // Others fill one of the disks as well, so that no snapshot makes enough room.
     disks[2].fill(8 << 20);
-    sleep(SEEN).await;
+    until("the node sees that its disk is low", SOON, || async {
+        if cluster.nodes[2].api().metric("rollcall_disk_low").await > 0.0 { Ok(()) } else { Err("not yet".to_owned()) }
+    })
+    .await;
+    for node in &cluster.nodes {
+        until("the node refuses what it would have to store", SOON, || async {
+            let mut probe = RawClient::connect(node.mqtt(), &Options::v5("probe")).await;
+            let reason = probe.publish_with(publication("stored", "probe", QoS::AtLeastOnce)).await;
+            if reason == ReasonCode::QuotaExceeded { Ok(()) } else { Err(format!("{reason:?}")) }
+        })
+        .await;
+    }
     let stored = client.publish_with(publication("stored", "for later", QoS::AtLeastOnce)).await;
     assert_eq!(stored, ReasonCode::QuotaExceeded);
     // A 3.1.1 client cannot be told: it waits.

@@ -4,6 +4,8 @@ use rollcall_proto::packet::{Connect, Publish, QoS, Version};
 use rollcall_tests::client::{Options, RawClient, SOON, publication};
 use rollcall_tests::cluster::TestCluster;
 
+use crate::PROFILE;
+
 /// Payload and RETAIN of the next message.
 async fn next(client: &mut RawClient) -> (String, bool) {
     let message = client.message(SOON).await;
@@ -40,7 +42,7 @@ async fn check(cluster: &TestCluster, version: Version, clean_start: bool, qos: 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bridge_sees_the_retain_flag_and_never_its_own_messages() {
-    let cluster = TestCluster::start(3).await;
+    let cluster = PROFILE.start(3).await;
     for version in [Version::V31, Version::V311] {
         for clean_start in [true, false] {
             for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {

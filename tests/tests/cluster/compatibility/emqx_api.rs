@@ -9,6 +9,7 @@ use rollcall_tests::patience::until;
 use serde_json::{Value, json};
 
 use super::assert_has;
+use crate::PROFILE;
 
 /// As an editor on Windows saves it. The hash is the salt `9f3a`, then `printf 9f3aexported-secret | sha256sum`.
 const KEYS: &str = "\u{feff}boss:b0ss \r\n# others\r\nreader:r3ad:viewer\r\nsender:s3nd:publisher\r\nold:0ld:viewer:expires=1\r\n\
@@ -65,7 +66,7 @@ async fn a_script_for_emqx_manages_the_cluster_within_its_role_and_leaves_a_trai
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, KEYS).expect("it is written");
     let keys = format!("http.api_keys_file={}", file.path().display());
-    let cluster = TestCluster::start_with(3, &["http.token=adm1n", &keys]).await;
+    let cluster = PROFILE.start_with(3, &["http.token=adm1n", &keys]).await;
     let boss = Script::new(&cluster, 0, "boss:b0ss");
     clients(&cluster, &boss).await;
     publishing(&cluster).await;

@@ -7,15 +7,16 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::topic;
 use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::profile::SHORT_LEASES;
 use serde_json::{Value, json};
 
-const ALL: [&str; 6] = [
+use crate::PROFILE;
+
+const ALL: [&str; 4] = [
     "system_topics.emqx=true",
     "system_topics.emqx_connected=true",
     "system_topics.emqx_disconnected=true",
     "system_topics.interval=1s",
-    "cluster.lease=3s",
-    "cluster.node_timeout=4s",
 ];
 
 async fn subscriber(cluster: &TestCluster, node: usize, options: Options, filter: &str) -> RawClient {
@@ -42,7 +43,7 @@ async fn announced(client: &mut RawClient, filter: &str, fields: Value) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn by_default_a_subscriber_gets_mosquitto_s_counters_at_once_and_nothing_about_other_clients() {
-    let cluster = TestCluster::start_with(1, &["system_topics.interval=1h"]).await;
+    let cluster = PROFILE.start_with(1, &["system_topics.interval=1h"]).await;
     for name in ["first", "second"] {
         let mut client = subscriber(&cluster, 0, Options::v311(name), "#").await;
         client.subscribe("$SYS/brokers/#", QoS::AtMostOnce).await;
@@ -58,7 +59,7 @@ async fn by_default_a_subscriber_gets_mosquitto_s_counters_at_once_and_nothing_a
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn system_topics_tell_of_the_whole_cluster_also_when_a_node_dies() {
-    let mut cluster = TestCluster::start_with(3, &ALL).await;
+    let mut cluster = PROFILE.start_with(3, &[&ALL[..], &SHORT_LEASES].concat()).await;
     let dying = cluster.follower().await;
     let (node, others) = (format!("node-{dying}"), cluster.others(dying));
     let exporter = Options::v311("exporter").persistent();

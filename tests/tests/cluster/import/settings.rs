@@ -1,6 +1,6 @@
 //! What the table says about Mosquitto's settings, and what happens with wrong ones.
 
-use super::{Machine, assert_says, below};
+use rollcall_tests::import::{Machine, assert_says, below};
 
 const IMPORT: &str = "rollcall import mosquitto mosquitto.conf --root . --write out";
 

@@ -2,11 +2,11 @@
 
 use reqwest::{Method, StatusCode};
 use rollcall_proto::reason::ReasonCode;
+use rollcall_tests::access::{delete, put};
 use rollcall_tests::client::{Options, RawClient};
 use serde_json::json;
 
 use super::Live;
-use crate::access::{delete, put};
 
 pub(super) async fn what_becomes_of_a_forbidden_will(live: &mut Live) {
     let policy = json!({ "effect": "deny", "actions": ["pub"], "resources": ["closed"] });

@@ -7,15 +7,8 @@ use rollcall_proto::packet::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
 use rollcall_tests::authority::Authority;
 use rollcall_tests::client::{Options, RawClient, SOON, publication};
 use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::import::{Machine, TOKEN, assert_says, below, connects, upload};
 use rollcall_tests::tunnel;
-
-use super::{Machine, TOKEN, assert_says, below, connects, documented, upload};
-
-async fn export(machine: &Machine, folder: &str, settings: &str) {
-    machine.write(&format!("{folder}/META.hocon"), "edition = ce\nversion = \"5.8.6\"\n");
-    machine.write(&format!("{folder}/cluster.hocon"), settings);
-    machine.run(&format!("tar czf emqx-export.tar.gz {folder}")).await;
-}
 
 fn client(client_id: &str, user: &str) -> Options {
     Options::v5(client_id).user(user, "secret")
@@ -30,7 +23,7 @@ async fn after_two_commands_the_clients_of_emqx_have_their_passwords_rights_and_
     let issued = authority.issue("localhost");
     let [cert, key] = [issued.cert, issued.key].map(|path| fs::read_to_string(path).expect("PEM"));
     let tls = format!("listeners.ssl.default.ssl_options {{certfile = {cert:?}, keyfile = \"\"\"~\n{key}~\"\"\"}}\n");
-    export(&machine, "export", &(tls + include_str!("cluster.hocon"))).await;
+    machine.export_emqx("export", &(tls + include_str!("cluster.hocon")));
 
     let written = machine.write_configuration("emqx").await;
     assert_says(below(&written.0, "TAKEN OVER"), &["users: 4", "block rules: 6", "connect_rate = 500", "\"8MiB\""]);
@@ -72,7 +65,7 @@ async fn after_two_commands_the_clients_of_emqx_have_their_passwords_rights_and_
         let hashing = format!("password_hash_algorithm {{name = {name}, {more}}}");
         let settings =
             format!("authentication = [{{mechanism = password_based, backend = built_in_database, {hashing}}}]");
-        export(&machine, name, &settings).await;
+        machine.export_emqx(name, &settings);
         machine.run(&import).await;
         assert!(connects(node.mqtt(), &client("c", name)).await, "{name}");
     }
@@ -118,48 +111,4 @@ async fn messages_are_the_same(cluster: &TestCluster) {
         let message = bob.message(SOON).await;
         assert!(missing.remove(&(message.topic.to_string(), message.payload.to_vec())), "{message:?}");
     }
-}
-
-#[tokio::test]
-async fn servers_and_tokens_are_taken_over_and_missing_rules_allow_nothing() {
-    let machine = Machine::new();
-    let sources = r#"authorization.sources = [
-        {type = redis}, {type = http, url = "http://auth.example.org/acl"}, {type = file, rules = "{allow, all}."}]"#;
-    export(&machine, "export", sources).await;
-    let chain = r#"authentication = [
-        {mechanism = jwt, secret = "aHVudGVyMg==", secret_base64_encoded = true, verify_claims {id = "${clientid}"}}
-        {mechanism = password_based, backend = http, method = get, url = "http://auth.example.org/${clientid}"
-         headers {authorization = "Basic hunter2"}, body {name = "${username}"}}]"#;
-    machine.write("emqx.conf", chain);
-    let printed = machine.run("rollcall import emqx emqx-export.tar.gz --with emqx.conf --write out").await;
-    assert_says(below(&printed, "LEFT OUT"), &["denies everything in its place", "what it ignores is denied"]);
-    assert!(!printed.contains("hunter2"), "{printed}");
-    let expected = [
-        "default = \"deny\"",
-        "[\"jwt\", \"http\"]",
-        "secret = \"hunter2\"",
-        "client_id = \"id\"",
-        "Basic ${token}",
-        "name=${username}",
-        "acl_url",
-    ];
-    assert_says(&machine.read("out/rollcall.toml"), &expected);
-}
-
-#[tokio::test]
-async fn a_damaged_export_is_named_and_nothing_is_written() {
-    let (machine, [import, _]) = (Machine::new(), documented("emqx"));
-    machine.write("export/mnesia/emqx_banned", "\x01\x02\x03\x04cXM\x0b\x7f\0\0\0bWLA");
-    for (settings, expected) in [
-        ("a = 1\nb = }", "cluster.hocon in emqx-export.tar.gz: line 2"),
-        (&format!("a = {}", "[".repeat(100_000)), "too many levels"),
-        (r#"authorization.sources = [{type = file, rules = "\n{deny, all"}]"#, "line 2: this is not a rule"),
-        ("", "mnesia/emqx_banned in emqx-export.tar.gz"),
-    ] {
-        export(&machine, "export", settings).await;
-        assert_says(&machine.error(&import).await, &[expected]);
-    }
-    machine.run("truncate --size -5 emqx-export.tar.gz").await;
-    assert_says(&machine.error(&import).await, &["not a complete .tar.gz"]);
-    assert!(!machine.path("etc").exists());
 }

@@ -9,18 +9,18 @@ use reqwest::Method;
 use rollcall_proto::packet::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
 use rollcall_proto::packet::{Publish, SubscribeOptions};
 use rollcall_proto::properties::{PublishProperties, SubscribeProperties};
+use rollcall_tests::access::{delete, put};
 use rollcall_tests::authority::Authority;
 use rollcall_tests::client::{Options, RawClient, SOON, publication};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::Running;
+use rollcall_tests::import::{Machine, assert_says, below, connects, documented, upload};
 use rollcall_tests::patience::until;
 use rollcall_tests::{ports, tunnel};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::process::Child;
-
-use super::{Machine, assert_says, below, connects, documented, upload};
 
 const RETAINED: usize = 1_000;
 const SESSIONS: usize = 100;
@@ -41,7 +41,11 @@ fn install(lines: &str) -> (Machine, SocketAddr) {
 }
 
 async fn start(machine: &Machine, address: SocketAddr) -> Child {
-    let child = machine.command(&format!("mosquitto -c {MAIN}")).stderr(Stdio::null()).spawn().expect("it starts");
+    let child = machine
+        .command(&format!("mosquitto -c {MAIN}"))
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("mosquitto must be installed");
     until("Mosquitto listens", SOON, || async { TcpStream::connect(address).await.map_err(|e| e.to_string()) }).await;
     child
 }
@@ -206,7 +210,7 @@ async fn a_second_run_changes_nothing(machine: &Machine, cluster: &TestCluster) 
     let mut hub = RawClient::connect(node.mqtt(), &hub("hub")).await;
     hub.retain("state/1", b"newer").await;
     hub.retain("state/2", b"").await;
-    assert!(crate::access::delete(cluster, "sessions/device-3?purge=true").await.is_success());
+    assert!(delete(cluster, "sessions/device-3?purge=true").await.is_success());
     assert!(!machine.run(&documented("mosquitto")[0]).await.contains("was written"));
     assert_says(&machine.run(&upload("mosquitto", cluster, 1)).await, &["sessions: 0 added, 100 imported before"]);
     assert_eq!([retained(cluster, "state/1").await, retained(cluster, "state/2").await], [json!("newer"), Value::Null]);
@@ -331,7 +335,7 @@ async fn a_cluster_without_files_gets_users_and_rules_into_its_registry() {
     for (topic, is_refused) in [("of/hub/a", false), ("of/ann/a", true)] {
         assert_eq!(client.publish_with(publication(topic, "", AtLeastOnce)).await.is_error(), is_refused);
     }
-    crate::access::put(&cluster, "users/hub", json!({ "password": "changed" })).await;
+    put(&cluster, "users/hub", json!({ "password": "changed" })).await;
     machine.run("mosquitto_passwd -b passwd ann ann-secret").await;
     assert_says(&machine.run(&upload).await, &["users: 1 added", "hub is left out"]);
     assert!(!connects(node, &hub("hub")).await);

@@ -1,0 +1,103 @@
+//! Runs one test in two forms: small and tolerant of a busy machine, or at full size with deadlines.
+//!
+//! Each test target defines a constant `PROFILE`. The `timing` target compiles some modules of `cluster` and `browser` a second
+//! time with [`Profile::Timing`].
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::client::SOON;
+use crate::cluster::TestCluster;
+use crate::fleet::Fleet;
+use crate::node::NodeSpec;
+
+/// Settings under which a slow machine causes no refusals. A test's own settings override them.
+const TOLERANT_SETTINGS: &[&str] = &["cluster.claim_timeout=20s", "cluster.rpc_timeout=3s"];
+
+/// Enough for the sockets of all tests that run at the same time, and below the maximum of macOS.
+const MIN_OPEN_FILES: u64 = 10_000;
+
+/// Settings for tests that wait until a node is declared down. They are shorter than the defaults, but a busy machine does not
+/// exceed them.
+pub const SHORT_LEASES: [&str; 2] = ["cluster.lease=4s", "cluster.node_timeout=5s"];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Profile {
+    /// Checks behaviour only. Many tests run at the same time, and timeouts only catch hangs.
+    Functional,
+    /// Also checks speed. One test runs at a time, and nodes have their default settings.
+    Timing,
+}
+
+impl Profile {
+    /// Selects the size of a load.
+    pub const fn size<T: Copy>(self, functional: T, timing: T) -> T {
+        match self {
+            Self::Functional => functional,
+            Self::Timing => timing,
+        }
+    }
+
+    /// Returns how long to wait for something that is promised within `promised`.
+    pub const fn deadline(self, promised: Duration) -> Duration {
+        self.size(promised.saturating_add(SOON), promised)
+    }
+
+    /// Returns how long to wait until a change of users, policies or certificates has disconnected a client.
+    pub const fn revocation_deadline(self) -> Duration {
+        // Five times what is promised.
+        self.deadline(Duration::from_secs(5))
+    }
+
+    /// [`TestCluster::start`] with this profile's settings.
+    pub async fn start(self, count: u16) -> TestCluster {
+        self.start_with(count, &[]).await
+    }
+
+    /// [`TestCluster::start_with`] with this profile's settings.
+    pub async fn start_with(self, count: u16, settings: &[&str]) -> TestCluster {
+        self.start_changed(count, settings, |_| {}).await
+    }
+
+    /// [`TestCluster::start_changed`] with this profile's settings.
+    pub async fn start_changed(self, count: u16, settings: &[&str], change: impl Fn(&mut NodeSpec)) -> TestCluster {
+        TestCluster::start_changed(count, &self.prepare(settings), change).await
+    }
+
+    /// [`Fleet::start`] with this profile's settings.
+    pub async fn start_fleet(self) -> Fleet {
+        Fleet::start(&self.prepare(&[])).await
+    }
+
+    /// Prepares this process for a cluster, and returns this profile's settings followed by `settings`.
+    pub fn prepare<'a>(self, settings: &[&'a str]) -> Vec<&'a str> {
+        raise_open_file_limit();
+        match self {
+            Self::Functional => [TOLERANT_SETTINGS, settings].concat(),
+            Self::Timing => {
+                wait_for_exclusive_use();
+                settings.to_vec()
+            }
+        }
+    }
+}
+
+/// Blocks until no other test of this process runs a cluster. libtest gives each test a thread, whose end releases the lock.
+fn wait_for_exclusive_use() {
+    static MACHINE: Mutex<()> = Mutex::new(());
+    thread_local! {
+        static GUARD: MutexGuard<'static, ()> = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
+    }
+    GUARD.with(|_| ());
+}
+
+/// The usual soft limits, 256 or 1,024, are too low for a process that runs many tests.
+fn raise_open_file_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    let wanted = limit.maximum.map_or(MIN_OPEN_FILES, |maximum| maximum.min(MIN_OPEN_FILES));
+    if limit.current.is_some_and(|current| current < wanted) {
+        setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit }).expect("the soft limit can be raised");
+    }
+}

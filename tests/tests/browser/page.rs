@@ -1,0 +1,121 @@
+//! The overview and the session list of the live page, in a browser.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::process::Stdio;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rollcall_proto::packet::QoS;
+use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::external::{Running, bench, clients_folder, command, succeed};
+use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::ChildStdin;
+use tokio::time::interval;
+
+use crate::PROFILE;
+
+const TOKEN: &str = "let-me-in";
+
+/// Until the page shows a change: five times what is promised.
+const UPDATE_DEADLINE: Duration = PROFILE.deadline(Duration::from_secs(5));
+
+const LIMIT: Duration = Duration::from_secs(90);
+
+pub async fn say(script: &mut ChildStdin, line: &str) {
+    script.write_all(format!("{line}\n").as_bytes()).await.expect("the script listens");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operator_sees_in_a_browser_who_comes_and_goes_and_acts_on_it() {
+    let mut cluster = PROFILE.start_with(3, &[&format!("http.token={TOKEN}")]).await;
+    let mut script = command("node", &[]);
+    script.arg(clients_folder().join("page.js")).arg(cluster.scratch("browser")).stdin(Stdio::piped());
+    let mut script = Running::start(script);
+    let mut answers = script.child.stdin.take().expect("it is piped");
+    let urls: Vec<String> = cluster.nodes.iter().map(|node| node.api().base().to_owned()).collect();
+    say(&mut answers, &json!({ "urls": urls, "token": TOKEN }).to_string()).await;
+    let (mut complaints, mut seen, mut clients) = (Vec::new(), 0, Vec::new());
+    loop {
+        let line = script.line(LIMIT).await;
+        println!("{line}");
+        let (word, rest) = line.split_once(' ').unwrap_or((&line, ""));
+        match word {
+            "connect" | "takeover" => {
+                let node = &cluster.nodes[if word == "connect" { 1 } else { 2 }];
+                let mut client = RawClient::connect(node.mqtt(), &Options::v5(rest)).await;
+                client.subscribe("plant/7/#", QoS::AtLeastOnce).await;
+                clients.push(client);
+                say(&mut answers, "done").await;
+            }
+            "burst" => {
+                for number in 0..rest.parse().expect("a number") {
+                    let client = Options::v5(format!("burst-{number}"));
+                    RawClient::connect(cluster.nodes[0].mqtt(), &client).await.disconnect().await;
+                }
+                say(&mut answers, "done").await;
+            }
+            "lose" | "restore" => {
+                let node = &mut cluster.nodes[rest.parse::<usize>().expect("a number")];
+                if word == "lose" {
+                    node.kill()
+                } else {
+                    node.spawn()
+                }
+                say(&mut answers, "done").await;
+            }
+            "seen" => {
+                let (took, what) = rest.split_once(' ').expect("how long it took, and what");
+                let took: u64 = took.parse().expect("milliseconds");
+                // What clients or nodes have to wait for takes its time.
+                if Duration::from_millis(took) > UPDATE_DEADLINE && !what.starts_with("at last") {
+                    complaints.push(format!("{what}: seen after {took} ms"));
+                }
+                seen += 1;
+            }
+            "complaint" => complaints.push(rest.to_owned()),
+            _ => break,
+        }
+    }
+    assert!(complaints.is_empty(), "{}", complaints.join("\n"));
+    assert!(seen > 10, "it has seen {seen} things alone");
+}
+
+/// A thousand events a second: clients that come and go.
+async fn come_and_go(node: SocketAddr) -> Infallible {
+    let mut turns = interval(Duration::from_millis(20));
+    loop {
+        turns.tick().await;
+        let passing = (0..10).map(async |number| {
+            let client = Options::v5(format!("passer-{number}"));
+            RawClient::connect(node, &client).await.disconnect().await;
+        });
+        join_all(passing).await;
+    }
+}
+
+/// `SESSIONS=1000000` for as many as are promised; fewer have five times the time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_sessions_are_found_at_once_however_many_there_are() {
+    let strict = std::env::var("SESSIONS").ok();
+    let count = strict.as_deref().unwrap_or("10000");
+    let deadline = PROFILE.deadline(Duration::from_millis(if strict.is_some() { 200 } else { 1_000 }));
+    let cluster = PROFILE.start(1).await;
+    let made = bench(&cluster, &["connect", "--clients", count, "--leave-sessions"]).await;
+    println!("{made}");
+    let mut looking = command("node", &[]);
+    looking.arg(clients_folder().join("page_sessions.js")).arg(cluster.scratch("browser"));
+    looking.args([cluster.nodes[0].api().base(), count]);
+    let output = tokio::select! {
+        output = succeed(looking) => output,
+        never = come_and_go(cluster.nodes[0].mqtt()) => match never {},
+    };
+    let text = String::from_utf8_lossy(&output.stdout);
+    println!("{text}");
+    let took = text.lines().filter_map(|line| line.split_once(' ')?.0.parse().ok());
+    let mut took: Vec<u64> = took.collect();
+    took.sort_unstable();
+    let p95 = Duration::from_millis(took[took.len() * 95 / 100]);
+    assert!(took.len() >= 40 && p95 <= deadline, "p95 {p95:?}, allowed are {deadline:?}: {took:?}");
+}

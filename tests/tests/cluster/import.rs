@@ -1,0 +1,4 @@
+//! `rollcall import` with files that the tests write themselves. `interop` imports from real brokers.
+
+mod emqx;
+mod settings;

@@ -1,0 +1,47 @@
+//! Tests wait for conditions, not for time to pass.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use rollcall_tests::binary::{source, sources};
+
+/// The sleeps that remain, by file. Each is an input of its test, such as the length of an outage, or a window of observation.
+/// None stands for "the broker should be done by now".
+const ALLOWED: &[(&str, usize)] = &[
+    // The window in which a second notification would arrive.
+    ("alerts/notifications.rs", 1),
+    // The offset that aims a SUBSCRIBE at a race.
+    ("cluster/access.rs", 1),
+    // The downtime of a whole cluster.
+    ("cluster/inboxes.rs", 1),
+    // The length of a partition.
+    ("cluster/last_word.rs", 1),
+    // A window of measurement and a slow handshake, both only in the `timing` target.
+    ("cluster/measurements.rs", 2),
+    // Clients that reconnect slowly.
+    ("cluster/membership.rs", 1),
+    // The schedule of kills.
+    ("forwarding/kafka.rs", 1),
+    // The length of an outage.
+    ("forwarding/postgres.rs", 1),
+];
+
+fn count_sleeps(text: &str) -> usize {
+    let calls = text.match_indices('(').map(|(at, _)| &text[..at]);
+    let names = calls.filter_map(|before| before.rsplit(|c: char| !c.is_alphanumeric() && c != '_').next());
+    names.filter(|name| ["sleep", "sleep_until"].contains(name)).count()
+}
+
+#[test]
+fn integration_tests_sleep_only_where_time_is_an_input() {
+    let mut found = BTreeMap::new();
+    for path in sources() {
+        let Ok(name) = path.strip_prefix("tests/tests") else { continue };
+        let count = count_sleeps(&source(&path));
+        if count > 0 {
+            found.insert(name.to_owned(), count);
+        }
+    }
+    let allowed: BTreeMap<PathBuf, usize> = ALLOWED.iter().map(|(name, count)| (name.into(), *count)).collect();
+    assert_eq!(found, allowed, "wait for a condition with `until`, or for a marker message");
+}

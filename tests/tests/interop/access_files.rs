@@ -1,0 +1,147 @@
+//! An ACL file grants the same permissions as it does in Mosquitto.
+
+use std::collections::BTreeSet;
+use std::fs::{self, Permissions};
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+
+use rollcall_proto::packet::QoS;
+use rollcall_proto::reason::ReasonCode;
+use rollcall_tests::access::{BCRYPT, PASSWORD, from_windows, is_warned, may_publish, user};
+use rollcall_tests::bench::Broker;
+use rollcall_tests::client::{Options, RawClient};
+
+use crate::PROFILE;
+use crate::access_hashes::mosquitto_passwd;
+
+const ACL: &str = "\
+# For clients without a username.
+topic read public/#
+topic read $end
+user admin
+topic #
+topic $end
+user alice
+topic readwrite plant/#
+topic deny plant/secret
+topic write with a blank
+topic read home/alice/locked
+topic raw/%u/${Username}
+pattern home/%u/#
+pattern deny home/%u/locked
+pattern deny public/%u
+pattern write state/id-%c
+pattern read news/+
+pattern deny news/%u
+pattern read $end
+user a*
+topic read star
+user alice
+topic deny news/late
+topic read $end
+";
+
+const TOPICS: [&str; 16] = [
+    "public/x",
+    "plant",
+    "plant/x",
+    "plant/secret",
+    "with a blank",
+    "home/alice/x",
+    "home/alice/locked",
+    "home/bob/x",
+    "home/bob/locked",
+    "raw/%u/${Username}",
+    "raw/alice/alice",
+    "state/id-bob",
+    "news/bob",
+    "news/late",
+    "star",
+    "other",
+];
+
+/// Everything that each client could publish, and all that it got through `#`.
+async fn observe(broker: SocketAddr) -> BTreeSet<String> {
+    let mut seen = BTreeSet::new();
+    let mut admin = RawClient::connect(broker, &user("admin")).await;
+    let publish_all = async |admin: &mut RawClient| {
+        for topic in TOPICS.into_iter().chain(["$end"]) {
+            admin.retain(topic, topic.as_bytes()).await;
+        }
+    };
+    let all =
+        [user("alice"), user("bob"), user("a*"), Options::v5("nobody"), Options::v5("a+").user("alice", PASSWORD)];
+    let all = all.map(|options| if options.client_id == "bob" { options } else { options.persistent() });
+    for options in &all {
+        let mut client = RawClient::connect(broker, &options.clone().will("other", b"gone")).await;
+        for topic in TOPICS {
+            if may_publish(&mut client, topic).await {
+                seen.insert(format!("{} writes {topic}", options.client_id));
+            }
+        }
+        client.publish("other", b"dropped", QoS::AtMostOnce).await;
+        client.ping().await;
+        client.disconnect().await;
+    }
+    publish_all(&mut admin).await;
+    for options in &all {
+        let mut read = async |client: &mut RawClient, how: &str| {
+            let messages = client.messages_before(b"$end").await;
+            seen.extend(messages.iter().map(|message| format!("{} reads {how} {}", options.client_id, message.topic)));
+        };
+        let mut client = RawClient::connect(broker, options).await;
+        for filter in ["#", "$end"] {
+            assert_eq!(client.subscribe(filter, QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
+        }
+        read(&mut client, "retained").await;
+        publish_all(&mut admin).await;
+        read(&mut client, "live").await;
+        client.disconnect().await;
+        if !options.clean_start {
+            publish_all(&mut admin).await;
+            read(&mut RawClient::connect(broker, options).await, "queued").await;
+        }
+    }
+    seen
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_acl_file_means_what_it_means_to_mosquitto() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [users, acl] = ["passwd", "acl"].map(|name| folder.path().join(name));
+    mosquitto_passwd(&users, &["admin", "alice", "bob", "a*"]).await;
+    fs::write(&acl, ACL).expect("a file");
+    for path in [folder.path(), &users, &acl] {
+        fs::set_permissions(path, Permissions::from_mode(0o755)).expect("Mosquitto's own user may read it");
+    }
+    let (users_at, acl_at) = (users.display(), acl.display());
+    let mosquitto = Broker::mosquitto(&[
+        &format!("password_file {users_at}"),
+        &format!("acl_file {acl_at}"),
+        "set_tcp_nodelay true",
+        // Without a limit, some versions close the connection after a publish that they refuse.
+        "max_queued_messages 1000",
+    ])
+    .await;
+    let expected = observe(mosquitto.node(0)).await;
+    assert!(expected.contains("alice reads queued plant/x") && !expected.contains("alice reads live plant/secret"));
+    for path in [&users, &acl] {
+        fs::write(path, from_windows(&fs::read_to_string(path).expect("text"))).expect("a file");
+    }
+    let settings =
+        [&format!("access.users_file={users_at}"), &format!("access.acl_file={acl_at}"), "access.forbidden=drop"];
+    let cluster = PROFILE.start_with(1, &settings).await;
+    assert_eq!(observe(cluster.nodes[0].mqtt()).await, expected);
+
+    // Our own formats take their place, also for a client that is connected.
+    let mut bob = RawClient::connect(cluster.nodes[0].mqtt(), &user("bob")).await;
+    bob.subscribe("quiet", QoS::AtMostOnce).await;
+    fs::write(&acl, "[policies.none]\neffect = 'deny'\nactions = ['write']\n").expect("a file");
+    is_warned(&cluster, &["acl: line 3"]).await;
+    fs::write(&acl, from_windows("[policies.none]\neffect = 'deny'\nactions = ['pub', 'sub']\n")).expect("a file");
+    bob.closed(PROFILE.revocation_deadline()).await;
+    let mut alice = RawClient::connect(cluster.nodes[0].mqtt(), &user("alice")).await;
+    fs::write(&users, format!("[users.root]\npassword_hash = '{BCRYPT}'\nsuperuser = true\n")).expect("a file");
+    alice.closed(PROFILE.revocation_deadline()).await;
+    assert!(may_publish(&mut RawClient::connect(cluster.nodes[0].mqtt(), &user("root")).await, "other").await);
+}

@@ -1,0 +1,136 @@
+//! Device certificates issued by OpenSSL, and OpenSSL's OCSP responder.
+
+#[path = "../cluster/certificates/lifecycle.rs"]
+mod lifecycle;
+
+use std::path::Path;
+use std::process::Command;
+
+use rollcall_tests::authority::{Authority, Issued};
+use rollcall_tests::client::SOON;
+use rollcall_tests::patience::until;
+use rollcall_tests::ports;
+use rustls::version::TLS13;
+use serde_json::json;
+
+use lifecycle::{connects, lives, pem, trust, with_registry};
+
+/// The serial number as OpenSSL prints it, in lowercase.
+fn serial_number(file: &Path) -> String {
+    let output = Command::new("openssl")
+        .args(["x509", "-noout", "-serial", "-in"])
+        .arg(file)
+        .output()
+        .expect("openssl must be installed");
+    let text = String::from_utf8(output.stdout).expect("text").to_lowercase();
+    text.trim().trim_start_matches("serial=").to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_certificate_from_openssl_is_seen_activated_and_revoked() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Authority::new(folder.path(), "server");
+    let (cluster, addresses) = with_registry(&server.issue("node")).await;
+    let (authority, prove, device) = by_openssl(folder.path());
+    lives(&cluster, addresses, &server, &authority, prove, &device).await;
+}
+
+/// An authority, what it signs a code with, and a device.
+fn by_openssl(folder: &Path) -> (std::path::PathBuf, impl FnOnce(&str) -> String + use<>, Issued) {
+    let folder = folder.to_owned();
+    let run = {
+        let folder = folder.clone();
+        move |arguments: &str| {
+            let output = Command::new("openssl")
+                .args(arguments.split(' '))
+                .current_dir(&folder)
+                .output()
+                .expect("openssl must be installed");
+            assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
+        }
+    };
+    run("req -x509 -newkey rsa:2048 -nodes -keyout root.key -out root.pem -days 2 -subj /O=Plant/CN=Root");
+    let issue = move |name: &str, file: &str| {
+        run(&format!(
+            "req -newkey rsa:2048 -nodes -keyout {file}.key -out {file}.csr -subj /O=Plant/CN={name} -addext subjectAltName=DNS:{name}"
+        ));
+        run(&format!(
+            "x509 -req -in {file}.csr -CA root.pem -CAkey root.key -CAcreateserial -copy_extensions copy -days 1 -out {file}.pem"
+        ));
+        Issued { cert: folder.join(format!("{file}.pem")), key: folder.join(format!("{file}.key")) }
+    };
+    let device = issue("VIN-1234-5678", "device");
+    let authority = device.cert.with_file_name("root.pem");
+    (authority, move |code: &str| pem(&issue(code, "proof").cert), device)
+}
+
+/// `openssl ocsp` over what `openssl ca` would write; killed when dropped.
+struct Responder(std::process::Child);
+
+impl Drop for Responder {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+impl Responder {
+    /// `revoked`: whether the certificate is.
+    async fn start(folder: &Path, port: u16, device: &Path, revoked: bool) -> Self {
+        let (sn, index) = (serial_number(device).to_uppercase(), folder.join("index.txt"));
+        let state = if revoked { "R\t491231235959Z\t250101000000Z" } else { "V\t491231235959Z\t" };
+        std::fs::write(&index, format!("{state}\t{sn}\tunknown\t/CN=device\n")).expect("it is written");
+        let (port, log) = (port.to_string(), folder.join("responder.log"));
+        let mut command = Command::new("openssl");
+        command.args(["ocsp", "-index", "index.txt", "-port", &port, "-CA", "root.pem"]);
+        command.args(["-rsigner", "root.pem", "-rkey", "root.key"]).current_dir(folder);
+        let output = std::fs::File::create(&log).expect("a file");
+        let errors = output.try_clone().expect("it has another handle");
+        let child = Responder(command.stdout(output).stderr(errors).spawn().expect("openssl must be installed"));
+        // Who only connects to see whether it listens is its last client.
+        until("the responder listens", SOON, || async {
+            let told = std::fs::read_to_string(&log).unwrap_or_default();
+            if told.contains("ACCEPT") { Ok(()) } else { Err(told) }
+        })
+        .await;
+        child
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_responder_that_a_certificate_names_is_asked_whether_it_was_revoked() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let server = Authority::new(folder.path(), "server");
+    let (cluster, addresses) = with_registry(&server.issue("node")).await;
+    let (authority, prove, _) = by_openssl(folder.path());
+    trust(&cluster, &authority, prove, true).await;
+    let port = ports::consecutive(1);
+    let issue = |name: &str| {
+        let run = |arguments: &str| {
+            let output = Command::new("openssl").args(arguments.split(' ')).current_dir(folder.path()).output();
+            assert!(output.expect("openssl must be installed").status.success(), "{arguments}");
+        };
+        run(&format!(
+            "req -newkey rsa:2048 -nodes -keyout {name}.key -out {name}.csr -subj /CN={name} -addext authorityInfoAccess=OCSP;URI:http://127.0.0.1:{port}"
+        ));
+        run(&format!(
+            "x509 -req -in {name}.csr -CA root.pem -CAkey root.key -CAcreateserial -copy_extensions copy -days 1 -out {name}.pem"
+        ));
+        Issued { cert: folder.path().join(format!("{name}.pem")), key: folder.path().join(format!("{name}.key")) }
+    };
+    let [good, revoked, unasked] = ["good", "revoked", "unasked"].map(issue);
+    let client = |device: &Issued| server.client(&TLS13, Some(device));
+    connects(addresses[0], &client(&unasked), "unasked").await.expect("nobody can say that it was revoked");
+    let responder = Responder::start(folder.path(), port, &good.cert, false).await;
+    connects(addresses[0], &client(&good), "good").await.expect("it was not");
+    drop(responder);
+    let _responder = Responder::start(folder.path(), port, &revoked.cert, true).await;
+    assert!(connects(addresses[1], &client(&revoked), "revoked").await.is_err());
+    let event = until("it is told", SOON, || async {
+        let events = cluster.nodes[0].api().events_after(0).await;
+        let found = events.iter().rfind(|event| event["event"] == "certificate.rejected").cloned();
+        found.ok_or_else(|| format!("{events:?}"))
+    })
+    .await;
+    assert_eq!((&event["status"], &event["commonName"]), (&json!("revoked"), &json!("revoked")));
+    connects(addresses[0], &client(&good), "good").await.expect("the answer counts for a while");
+}

@@ -1,0 +1,4 @@
+//! `rollcall import` from a real Mosquitto, and from an EMQX export whose tables Erlang has written.
+
+mod emqx;
+mod mosquitto;

@@ -1,0 +1,117 @@
+//! The data directories of three nodes that a release wrote, and what its lists returned before it was killed.
+
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+
+use rollcall_proto::packet::{Packet, PacketId, QoS};
+use rollcall_proto::reason::ReasonCode;
+use rollcall_tests::client::{Options, RawClient, SOON, ack};
+use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::external::{command, succeed};
+use rollcall_tests::patience::until;
+use serde_json::Value;
+
+use crate::{files_ending_with, read_json, released};
+
+/// The stored roster names these ports.
+const RPC_PORTS: [u16; 3] = [21_200, 21_201, 21_202];
+/// The stored webhook calls this port.
+const WEBHOOK_PORT: u16 = 21_999;
+
+/// Fields of sinks that change with every attempt to deliver.
+const VOLATILE_FIELDS: [&str; 5] = ["position", "lag_seconds", "waiting", "dead_letters", "last_error"];
+
+/// Whether `new` has every field of `old` with the same value, and every item of its lists.
+fn contains(new: &Value, old: &Value) -> bool {
+    match (new, old) {
+        (Value::Object(_), Value::Object(fields)) => {
+            fields.iter().all(|(name, value)| VOLATILE_FIELDS.contains(&name.as_str()) || contains(&new[name], value))
+        }
+        (Value::Array(new), Value::Array(old)) => old.iter().all(|old| new.iter().any(|new| contains(new, old))),
+        _ => new == old,
+    }
+}
+
+async fn start_on(folder: &Path) -> TestCluster {
+    let addresses = RPC_PORTS.map(|port| format!("127.0.0.1:{port}"));
+    TestCluster::start_changed(3, &[], |spec| {
+        let index: usize = spec.name.trim_start_matches("node-").parse().expect("a node's number");
+        spec.data_dir = folder.join(&spec.name);
+        spec.settings.push(format!("node.data_dir={}", spec.data_dir.display()));
+        spec.settings.push(format!("cluster.rpc_bind={}", addresses[index]));
+        spec.settings.push(format!("cluster.peers={}", addresses.join(",")));
+    })
+    .await
+}
+
+async fn resume(node: SocketAddr, client_id: &str) -> RawClient {
+    let options = Options::v5(client_id).persistent();
+    let (client, connack) = RawClient::try_connect(node, &options).await.expect("a CONNACK");
+    assert!(connack.session_present, "{client_id}: {connack:?}");
+    client
+}
+
+/// Takes the messages that wait for a session, and returns their payloads.
+async fn queued(node: SocketAddr, client_id: &str) -> Vec<String> {
+    let mut client = resume(node, client_id).await;
+    client.subscribe("marker", QoS::AtLeastOnce).await;
+    client.publish("marker", b"marker", QoS::AtLeastOnce).await;
+    let messages = client.messages_before(b"marker").await;
+    client.unsubscribe("marker").await;
+    client.disconnect().await;
+    messages.iter().map(|message| String::from_utf8_lossy(&message.payload).into_owned()).collect()
+}
+
+async fn assert_messages_are_kept(cluster: &TestCluster, lists: &Value) {
+    let node = cluster.nodes[1].mqtt();
+    let retained = cluster.nodes[1].api().get("retained?limit=1000").await.expect("the retained messages");
+    assert_eq!(retained["items"].as_array().map(Vec::len), Some(50));
+
+    // Every third of these sessions has subscribed at QoS 0, so nothing waits for it.
+    for number in (0..20).filter(|number| number % 3 != 0) {
+        let payloads = queued(node, &format!("keep-{number:02}")).await;
+        println!("{number} {} {payloads:?}", payloads.len());
+    }
+    if lists["sessions?limit=100"].to_string().contains("member-0") {
+        let mut jobs = queued(node, "member-0").await;
+        jobs.extend(queued(node, "member-1").await);
+        assert_eq!(jobs.len(), 40, "{jobs:?}");
+    }
+
+    let mut writer = resume(node, "writer").await;
+    let mut open_exchanges = 0;
+    for id in (1..=1_000).filter_map(PacketId::new) {
+        writer.send(&Packet::PubRel(ack(id))).await.expect("PUBREL is sent");
+        if writer.pubcomp(id).await.reason == ReasonCode::Success {
+            println!("ID {id:?}");
+            open_exchanges += 1;
+        }
+    }
+    assert_eq!(open_exchanges, 5, "QoS 2 messages between PUBREC and PUBREL");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_released_data_directory_is_opened_with_all_its_contents() {
+    for archive in files_ending_with(&released(""), ".tar.xz") {
+        println!("{}", archive.display());
+        for port in RPC_PORTS.into_iter().chain([WEBHOOK_PORT]) {
+            TcpListener::bind(("127.0.0.1", port)).unwrap_or_else(|error| panic!("port {port} must be free: {error}"));
+        }
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut tar = command("tar", &["-xJf"]);
+        tar.arg(&archive).arg("-C").arg(folder.path());
+        succeed(tar).await;
+
+        let cluster = start_on(folder.path()).await;
+        let lists = read_json(&archive.with_extension("").with_extension("json"));
+        let api = cluster.nodes[0].api();
+        for (path, old) in lists.as_object().expect("lists by their paths") {
+            until(&format!("{path} is as before"), SOON, || async {
+                let new = api.get(path).await?;
+                if contains(&new, old) { Ok(()) } else { Err(format!("{new}\ninstead of\n{old}")) }
+            })
+            .await;
+        }
+        assert_messages_are_kept(&cluster, &lists).await;
+    }
+}

@@ -1,0 +1,141 @@
+//! Routes, fields, configuration keys, flags and metrics may be added, but none may disappear.
+
+use std::collections::BTreeSet;
+
+use rollcall_tests::binary::{rollcall, workspace};
+use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::external::{command, succeed};
+use serde_json::Value;
+
+use crate::{files_ending_with, read_json, read_text, released};
+
+/// Deeper than any schema that does not refer to itself.
+const MAX_SCHEMA_DEPTH: usize = 24;
+
+#[track_caller]
+fn assert_none_removed(old: &BTreeSet<String>, new: &BTreeSet<String>) {
+    assert!(!old.is_empty(), "the released file lists nothing");
+    let removed: Vec<_> = old.difference(new).collect();
+    assert!(removed.is_empty(), "released, but no longer offered: {removed:#?}");
+}
+
+async fn run(arguments: &[&str]) -> String {
+    let output = succeed(command(&rollcall().display().to_string(), arguments)).await;
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    value.as_object().into_iter().flatten()
+}
+
+fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+/// Adds the path of every field and enum value of a JSON Schema, however its definitions are named or arranged.
+fn collect_fields(document: &Value, schema: &Value, path: &str, depth: usize, found: &mut BTreeSet<String>) {
+    if depth > MAX_SCHEMA_DEPTH || !schema.is_object() {
+        return;
+    }
+    let referenced = schema["$ref"].as_str().and_then(|target| document.pointer(target.trim_start_matches('#')));
+    let variants = ["oneOf", "anyOf", "allOf"].into_iter().flat_map(|key| items(&schema[key]));
+    for part in variants.chain(referenced).chain([&schema["items"], &schema["additionalProperties"]]) {
+        collect_fields(document, part, path, depth + 1, found);
+    }
+    found.extend(items(&schema["enum"]).map(|value| format!("{path} = {value}")));
+    for (name, field) in entries(&schema["properties"]) {
+        let path = format!("{path}.{name}");
+        collect_fields(document, field, &path, depth + 1, found);
+        found.insert(path);
+    }
+}
+
+fn schema_fields(document: &Value) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    collect_fields(document, document, "", 0, &mut found);
+    found
+}
+
+fn http_interface(document: &Value) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for (path, methods) in entries(&document["paths"]) {
+        for (method, operation) in entries(methods) {
+            let route = format!("{method} {path}");
+            found.extend(items(&operation["parameters"]).map(|parameter| format!("{route} ? {}", parameter["name"])));
+            let responses = entries(&operation["responses"]).map(|(status, body)| (status.as_str(), body));
+            for (part, body) in responses.chain([("request", &operation["requestBody"])]) {
+                for (media_type, content) in entries(&body["content"]) {
+                    let path = format!("{route} {part} {media_type} ");
+                    collect_fields(document, &content["schema"], &path, 0, &mut found);
+                }
+            }
+            found.insert(route);
+        }
+    }
+    found
+}
+
+#[tokio::test]
+async fn every_released_route_parameter_and_field_exists() {
+    let old = read_json(&released("openapi.json"));
+    let cluster = TestCluster::start(1).await;
+    let new = cluster.nodes[0].api().get("openapi.json").await.expect("the OpenAPI document");
+    assert_none_removed(&http_interface(&old), &http_interface(&new));
+}
+
+#[tokio::test]
+async fn every_released_configuration_key_is_accepted() {
+    run(&["config", "--config", &released("config.toml").display().to_string()]).await;
+    let new = serde_json::from_str(&run(&["config", "--schema"]).await).expect("a JSON Schema");
+    assert_none_removed(&schema_fields(&read_json(&released("config.schema.json"))), &schema_fields(&new));
+}
+
+#[test]
+fn every_released_event_field_exists() {
+    let old = read_json(&released("events.schema.json"));
+    let new = read_json(&workspace().join("docs/events.schema.json"));
+    assert_none_removed(&schema_fields(&old), &schema_fields(&new));
+}
+
+#[test]
+fn every_released_metric_keeps_its_type_unit_and_labels() {
+    let metrics = |text: String| -> BTreeSet<String> {
+        let rows = text.lines().map(|line| line.split('|').map(str::trim).skip(1).take(4).collect::<Vec<_>>());
+        let rows = rows.filter(|row| row.get(1).is_some_and(|kind| ["counter", "gauge", "histogram"].contains(kind)));
+        rows.map(|row| row.join(" | ")).collect()
+    };
+    // A test of `cluster` checks that nodes export the table from which this document is generated.
+    let new = read_text(&workspace().join("docs/metrics.md"));
+    assert_none_removed(&metrics(read_text(&released("metrics.md.txt"))), &metrics(new));
+}
+
+/// The subcommands and flags in a help text.
+fn options(command: &str, help: &str) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    let mut section = "";
+    for line in help.lines().filter(|line| !line.is_empty()) {
+        let indent = line.len() - line.trim_start().len();
+        let words = line.split([' ', ',', '[', '=']).filter(|word| !word.is_empty());
+        let names: Vec<&str> = match (section, indent) {
+            (_, 0) => {
+                section = line;
+                continue;
+            }
+            ("Commands:", 2) => words.take(1).collect(),
+            (_, 2 | 6) => words.take_while(|word| word.starts_with('-')).collect(),
+            _ => continue,
+        };
+        found.extend(names.iter().map(|name| format!("{command} {name}")));
+    }
+    found
+}
+
+#[tokio::test]
+async fn every_released_command_and_flag_exists() {
+    for file in files_ending_with(&released("help"), ".txt") {
+        let name = file.file_stem().and_then(|stem| stem.to_str()).expect("a file name");
+        let mut arguments: Vec<&str> = name.splitn(2, '-').filter(|word| *word != "rollcall").collect();
+        arguments.push("--help");
+        assert_none_removed(&options(name, &read_text(&file)), &options(name, &run(&arguments).await));
+    }
+}
