@@ -37,17 +37,23 @@ pub struct Arguments {
 pub async fn run(arguments: &Arguments) -> Result<(), String> {
     let settings = arguments.options.settings(&SETTINGS);
     let setup = arguments.options.setup(&settings);
-    let (bare, full) = (Cluster::start(&setup).await?, Cluster::start(&setup).await?);
-    registry::fill(&full, arguments.users, arguments.policies).await?;
+    let bare = Cluster::start(&setup).await?;
+    let full = Cluster::start(&setup).await?;
+    let outcome = compare(&bare, &full, arguments).await;
+    full.finish(bare.finish(outcome))
+}
+
+async fn compare(bare: &Cluster, full: &Cluster, arguments: &Arguments) -> Result<(), String> {
+    registry::fill(full, arguments.users, arguments.policies).await?;
     let mut rounds = Vec::new();
     for round in 0..=arguments.rounds {
         // Whoever comes second finds another machine.
         let measured = if round % 2 == 0 {
-            let bare = arguments.load.measure(&bare).await?;
-            [bare, arguments.load.measure(&full).await?]
+            let bare = arguments.load.measure(bare).await?;
+            [bare, arguments.load.measure(full).await?]
         } else {
-            let full = arguments.load.measure(&full).await?;
-            [arguments.load.measure(&bare).await?, full]
+            let full = arguments.load.measure(full).await?;
+            [arguments.load.measure(bare).await?, full]
         };
         eprintln!("access: {round} of {} rounds", arguments.rounds);
         // In the first one passwords are hashed and caches filled.

@@ -1,37 +1,24 @@
-//! The cluster that is broken: its processes, their ports, signals and logs.
+//! The cluster under test: its node processes, and the disks, clocks and network into which faults are injected.
 
-use std::fs::File;
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use rollcall_harness::node::{NodePorts, NodeProcess, NodeSpec, Signal};
+use rollcall_harness::ports::PortBlock;
+use serde_json::Value;
+use tempfile::TempDir;
 
 use crate::clock::Clock;
 use crate::cpu;
 use crate::disk::{Lost, PowerCut, SmallDisk, Trouble};
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
-use tempfile::TempDir;
-
 use crate::net::Net;
 
-/// Longer than any start, rejoin or fence on a busy machine, and than an empty disk waits for the death of what it was.
-const READY: Duration = Duration::from_secs(60);
 /// Longer than a drain may take by default.
-const DRAINED: Duration = Duration::from_secs(40);
-/// Below the range of outgoing connections' ports, so that a restarted node finds its own free.
-const PORTS: std::ops::Range<u16> = 21_000..30_000;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Seconds by which clocks that can be made to jump are behind at first, as in gateways that ask the network for the time later.
 const WITHOUT_BATTERY: i64 = -400 * 86_400;
-
-/// Which of its ports comes first; there are as many of each as nodes.
-const MQTT: usize = 0;
-const HTTP: usize = 1;
-const RPC: usize = 2;
-/// Where the other nodes reach a node when what passes between them can be held up.
-const FRONT: usize = 3;
 
 /// The nodes' disks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -48,14 +35,10 @@ pub enum Disks {
 }
 
 struct Node {
-    settings: Vec<String>,
-    data_dir: PathBuf,
-    env: Vec<(String, String)>,
+    process: NodeProcess,
     power: Option<PowerCut>,
     trouble: Option<Trouble>,
     clock: Option<Clock>,
-    log: PathBuf,
-    child: Option<Child>,
 }
 
 /// What a cluster is started as.
@@ -85,11 +68,9 @@ impl Setup<'_> {
 }
 
 pub struct Cluster {
-    rollcall: PathBuf,
     /// The last one may be the guest.
     nodes: Vec<Node>,
     size: usize,
-    first_port: u16,
     http: reqwest::Client,
     net: Option<Net>,
     lost: Lost,
@@ -97,6 +78,7 @@ pub struct Cluster {
     disks: Vec<SmallDisk>,
     /// Removes itself when dropped, unless it is to be kept.
     folder: Option<TempDir>,
+    _ports: PortBlock,
 }
 
 impl Cluster {
@@ -104,22 +86,32 @@ impl Cluster {
     pub async fn start(setup: &Setup<'_>) -> Result<Self, String> {
         let size = setup.size;
         let folder = tempfile::Builder::new().prefix("rollcall-chaos-").tempdir().map_err(|error| error.to_string())?;
-        let places = setup.places();
-        let first_port = free_ports(places)?;
-        let port = |group: usize, node: usize| first_port + (group * places + node) as u16;
-        let ports = |group: usize| (0..places).map(|node| port(group, node)).collect::<Vec<_>>();
-        let net = if setup.net { Some(Net::start(&ports(FRONT), &ports(RPC)).await?) } else { None };
+        let places = setup.places() as u16;
+        let mut ports = PortBlock::reserve();
+        let node_ports = NodePorts::allocate(&mut ports, places);
+        let rpc_ports: Vec<u16> = node_ports.iter().map(|ports| ports.rpc).collect();
+        let (net, advertised_ports) = if setup.net {
+            let relay_ports: Vec<u16> = (0..places).map(|_| ports.take(1)).collect();
+            (Some(Net::start(&relay_ports, &rpc_ports).await?), relay_ports)
+        } else {
+            (None, rpc_ports)
+        };
         let mut disks = Vec::new();
-        if let Some(mib) = setup.disk_mib {
-            for index in 0..places {
-                disks.push(SmallDisk::mount(&data_dir(folder.path(), index), mib)?);
+        let mut nodes = Vec::new();
+        for (index, ports) in node_ports.into_iter().enumerate() {
+            let mut spec = NodeSpec::new(folder.path(), index, ports);
+            spec.settings.push(format!("cluster.rpc_advertise=127.0.0.1:{}", advertised_ports[index]));
+            // The guest lists itself and the permanent nodes. They do not list the guest.
+            spec.set_peers(&advertised_ports[..size.max(index + 1)]);
+            if let Some(mib) = setup.disk_mib {
+                disks.push(SmallDisk::mount(&spec.data_dir, mib)?);
             }
+            nodes.push(Node::new(spec, setup));
         }
-        let nodes = (0..places).map(|index| node(folder.path(), first_port, index, setup)).collect();
         let http = reqwest::Client::builder().timeout(Duration::from_secs(10)).build();
         let http = http.map_err(|error| error.to_string())?;
-        let (rollcall, lost) = (setup.rollcall.to_owned(), Lost::default());
-        let mut cluster = Self { rollcall, nodes, size, first_port, http, net, lost, disks, folder: Some(folder) };
+        let mut cluster =
+            Self { nodes, size, http, net, lost: Lost::default(), disks, folder: Some(folder), _ports: ports };
         if setup.keep {
             cluster.keep_folder();
         }
@@ -128,6 +120,24 @@ impl Cluster {
         }
         cluster.all_ready().await?;
         Ok(cluster)
+    }
+
+    /// Stops all nodes and returns the run's result: `outcome`, plus an error for each node that has panicked.
+    ///
+    /// After a failure, it prints the end of each log and keeps the nodes' directories.
+    pub fn finish(mut self, outcome: Result<(), String>) -> Result<(), String> {
+        let mut errors: Vec<String> = outcome.err().into_iter().collect();
+        for node in &mut self.nodes {
+            errors.extend(node.process.stop().err().map(|error| error.to_string()));
+        }
+        if errors.is_empty() {
+            return Ok(());
+        }
+        for node in &self.nodes {
+            node.process.print_log_tail();
+        }
+        self.keep_folder();
+        Err(errors.join("\n"))
     }
 
     /// How many nodes it has, the guest not counted.
@@ -142,7 +152,7 @@ impl Cluster {
 
     /// Ports of all nodes, and last that of the guest, if there may be one.
     pub fn mqtt_ports(&self) -> Arc<[u16]> {
-        (0..self.nodes.len()).map(|index| self.first_port + index as u16).collect()
+        self.nodes.iter().map(|node| node.process.spec.mqtt_port).collect()
     }
 
     /// In the same order.
@@ -166,7 +176,7 @@ impl Cluster {
     }
 
     /// The nodes' folders and logs outlive this program.
-    pub fn keep_folder(&mut self) {
+    fn keep_folder(&mut self) {
         if let Some(folder) = self.folder.take() {
             println!("chaos: the nodes' folders stay in {}", folder.keep().display());
             if !self.disks.is_empty() {
@@ -177,28 +187,15 @@ impl Cluster {
     }
 
     pub fn spawn(&mut self, index: usize) -> Result<(), String> {
-        let node = &mut self.nodes[index];
-        let log = File::options().create(true).append(true).open(&node.log).map_err(|error| error.to_string())?;
-        let errors = log.try_clone().map_err(|error| error.to_string())?;
-        let mut command = Command::new(&self.rollcall);
-        command
-            .arg("serve")
-            .args(&node.settings)
-            .envs(node.env.iter().cloned())
-            .stdin(Stdio::null())
-            .stdout(log)
-            .stderr(errors);
-        let child = command.spawn().map_err(|error| format!("{}: {error}", self.rollcall.display()))?;
+        let pid = self.nodes[index].process.spawn().map_err(|error| error.to_string())?;
         if let Some(net) = &self.net {
-            net.born(index, child.id());
+            net.born(index, pid);
         }
-        node.child = Some(child);
         Ok(())
     }
 
     pub fn kill(&mut self, index: usize) -> Result<(), String> {
-        let mut child = self.nodes[index].child.take().ok_or("a dead node cannot be killed")?;
-        child.kill().and_then(|()| child.wait()).map_err(|error| error.to_string())?;
+        self.nodes[index].process.kill().map_err(|error| error.to_string())?;
         if let Some(power) = &self.nodes[index].power {
             self.lost.add(power.cut());
         }
@@ -216,24 +213,16 @@ impl Cluster {
     /// It does not, or not with success.
     pub async fn drain(&mut self, index: usize) -> Result<(), String> {
         self.signal(index, Signal::TERM)?;
-        self.ended(index, DRAINED).await
+        self.ended(index, DRAIN_TIMEOUT).await
     }
 
     /// Waits until a node that was told to has ended.
     ///
     /// # Errors
     /// It does not, or not with success.
-    pub async fn ended(&mut self, index: usize, limit: Duration) -> Result<(), String> {
-        let mut child = self.nodes[index].child.take().ok_or("a dead node does not end")?;
-        let started = Instant::now();
-        while started.elapsed() < limit {
-            if let Some(status) = child.try_wait().map_err(|error| error.to_string())? {
-                return if status.success() { Ok(()) } else { Err(format!("node-{index} ended by {status}")) };
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        self.nodes[index].child = Some(child);
-        Err(format!("node-{index} has not ended {limit:?} after it was told to"))
+    pub async fn ended(&mut self, index: usize, timeout: Duration) -> Result<(), String> {
+        let status = self.nodes[index].process.wait_for_exit(timeout).await.map_err(|error| error.to_string())?;
+        if status.success() { Ok(()) } else { Err(format!("node-{index} exited with {status}")) }
     }
 
     pub fn pause(&self, index: usize) -> Result<(), String> {
@@ -245,9 +234,7 @@ impl Cluster {
     }
 
     fn signal(&self, index: usize, signal: Signal) -> Result<(), String> {
-        let child = self.nodes[index].child.as_ref().ok_or("a dead node gets no signal")?;
-        let pid = Pid::from_raw(child.id() as i32).ok_or("a process id is not zero")?;
-        kill_process(pid, signal).map_err(|error| error.to_string())
+        self.nodes[index].process.signal(signal).map_err(|error| error.to_string())
     }
 
     pub async fn all_ready(&mut self) -> Result<(), String> {
@@ -258,24 +245,13 @@ impl Cluster {
     }
 
     pub async fn ready(&mut self, index: usize) -> Result<(), String> {
-        let started = Instant::now();
-        let url = format!("http://127.0.0.1:{}/readyz", self.http_port(index));
-        loop {
-            self.still_runs(index)?;
-            if self.http.get(&url).send().await.is_ok_and(|answer| answer.status().is_success()) {
-                return Ok(());
-            }
-            if started.elapsed() > READY {
-                return Err(format!("node-{index} is not ready within {READY:?}"));
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        self.nodes[index].process.wait_until_ready().await.map_err(|error| error.to_string())
     }
 
     /// All that a node that is not running had on its disk is gone.
     pub fn wipe(&self, index: usize) -> Result<(), String> {
         // The folder itself may be where its disk is mounted.
-        let entries = match std::fs::read_dir(&self.nodes[index].data_dir) {
+        let entries = match std::fs::read_dir(&self.nodes[index].process.spec.data_dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
             entries => entries.map_err(|error| error.to_string())?,
         };
@@ -289,11 +265,7 @@ impl Cluster {
 
     /// A node that ended unasked is a finding of its own.
     pub fn still_runs(&mut self, index: usize) -> Result<(), String> {
-        let child = self.nodes[index].child.as_mut().ok_or_else(|| format!("node-{index} was left dead"))?;
-        match child.try_wait().map_err(|error| error.to_string())? {
-            Some(status) => Err(format!("node-{index} ended unasked: {status}")),
-            None => Ok(()),
-        }
+        self.nodes[index].process.ensure_running().map_err(|error| error.to_string())
     }
 
     /// What a GET of `/api/v1/{path}` on one node answers.
@@ -323,7 +295,7 @@ impl Cluster {
 
     /// CPU time that all nodes have used since they were started.
     pub fn cpu(&self) -> Result<Duration, String> {
-        self.nodes.iter().filter_map(|node| node.child.as_ref()).map(|child| cpu::used(child.id())).sum()
+        self.nodes.iter().filter_map(|node| node.process.pid()).map(cpu::used).sum()
     }
 
     /// Resident, of each node, in MiB.
@@ -331,7 +303,7 @@ impl Cluster {
     /// # Errors
     /// One has ended.
     pub fn memory(&self) -> Result<Vec<u64>, String> {
-        self.nodes.iter().filter_map(|node| node.child.as_ref()).map(|child| cpu::memory(child.id())).collect()
+        self.nodes.iter().filter_map(|node| node.process.pid()).map(cpu::memory).collect()
     }
 
     /// A POST of `/api/v1/{path}` on one node, without a body.
@@ -359,71 +331,35 @@ impl Cluster {
     }
 
     fn http_port(&self, index: usize) -> u16 {
-        self.first_port + (HTTP * self.nodes.len() + index) as u16
-    }
-
-    pub fn print_logs(&self) {
-        for node in &self.nodes {
-            let text = std::fs::read(&node.log).unwrap_or_default();
-            let text = String::from_utf8_lossy(&text);
-            let lines: Vec<&str> = text.lines().collect();
-            eprintln!("--- the end of {} ---", node.log.display());
-            eprintln!("{}", lines[lines.len().saturating_sub(30)..].join("\n"));
-        }
+        self.nodes[index].process.spec.http_port
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for child in self.nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
-            // One that has ended already needs no killing.
-            let _ = child.kill();
-            let _ = child.wait();
+impl Node {
+    /// Adds the run's settings to `spec`, and preloads the libraries that inject disk and clock faults.
+    fn new(mut spec: NodeSpec, setup: &Setup<'_>) -> Self {
+        let (power, trouble, env) = match setup.disks {
+            Disks::Kept => (None, None, Vec::new()),
+            Disks::LosePower | Disks::NeverSync => {
+                let power = PowerCut::over(&spec.data_dir);
+                let env = if setup.disks == Disks::NeverSync { power.env_ignoring_syncs() } else { power.env() };
+                (Some(power), None, env)
+            }
+            Disks::MayFail => {
+                let trouble = Trouble::over(&spec.data_dir);
+                let env = trouble.env();
+                (None, Some(trouble), env)
+            }
+        };
+        let clock = setup.clocks.then(|| Clock::beside(&spec.data_dir));
+        if let Some(clock) = &clock {
+            clock.set(WITHOUT_BATTERY);
         }
+        spec.env = together(env, clock.as_ref().map(Clock::env).unwrap_or_default());
+        spec.program = Some(setup.rollcall.to_owned());
+        spec.settings.extend_from_slice(setup.settings);
+        Self { process: NodeProcess::new(spec), power, trouble, clock }
     }
-}
-
-fn data_dir(folder: &Path, index: usize) -> PathBuf {
-    folder.join(format!("node-{index}"))
-}
-
-fn node(folder: &Path, first_port: u16, index: usize, setup: &Setup<'_>) -> Node {
-    let port = |group, index| format!("127.0.0.1:{}", first_port as usize + group * setup.places() + index);
-    let reached = if setup.net { FRONT } else { RPC };
-    // The guest names itself beside those that are there; they do not know of it.
-    let peers: Vec<String> = (0..setup.size.max(index + 1)).map(|peer| port(reached, peer)).collect();
-    let data_dir = data_dir(folder, index);
-    let (power, trouble, env) = match setup.disks {
-        Disks::Kept => (None, None, Vec::new()),
-        Disks::LosePower | Disks::NeverSync => {
-            let power = PowerCut::over(&data_dir);
-            let env = if setup.disks == Disks::NeverSync { power.env_ignoring_syncs() } else { power.env() };
-            (Some(power), None, env)
-        }
-        Disks::MayFail => {
-            let trouble = Trouble::over(&data_dir);
-            let env = trouble.env();
-            (None, Some(trouble), env)
-        }
-    };
-    let clock = setup.clocks.then(|| Clock::beside(&data_dir));
-    if let Some(clock) = &clock {
-        clock.set(WITHOUT_BATTERY);
-    }
-    let env = together(env, clock.as_ref().map(Clock::env).unwrap_or_default());
-    let own = [
-        format!("node.name=node-{index}"),
-        format!("node.data_dir={}", data_dir.display()),
-        format!("listeners.tcp.bind={}", port(MQTT, index)),
-        format!("http.bind={}", port(HTTP, index)),
-        format!("cluster.rpc_bind={}", port(RPC, index)),
-        format!("cluster.rpc_advertise={}", peers[index]),
-        format!("cluster.peers={}", peers.join(",")),
-    ];
-    let log = folder.join(format!("node-{index}.log"));
-    let all = own.iter().chain(setup.settings);
-    let settings = all.flat_map(|setting| ["--set".to_owned(), setting.clone()]).collect();
-    Node { settings, data_dir, env, power, trouble, clock, log, child: None }
 }
 
 /// Both preload a library of their own.
@@ -435,13 +371,4 @@ fn together(mut env: Vec<(String, String)>, other: Vec<(String, String)>) -> Vec
         }
     }
     env
-}
-
-fn free_ports(size: usize) -> Result<u16, String> {
-    let count = (FRONT + 1) as u16 * size as u16;
-    let free = |first: &u16| (*first..*first + count).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
-    let blocks: Vec<u16> = PORTS.step_by(count as usize).filter(|first| first + count <= PORTS.end).collect();
-    // Where the search begins differs from process to process, so that two runs at once seldom meet.
-    let start = std::process::id() as usize % blocks.len().max(1);
-    blocks.iter().cycle().skip(start).take(blocks.len()).copied().find(free).ok_or_else(|| "no free ports".to_owned())
 }

@@ -120,10 +120,7 @@ pub async fn run(arguments: &Arguments) -> Result<(), String> {
         let lost = cluster.lost();
         println!("chaos: power cuts took {} writes and {} changes of names", lost.writes, lost.names);
     }
-    if verdict.is_err() {
-        cluster.print_logs();
-    }
-    verdict
+    cluster.finish(verdict)
 }
 
 async fn attempt(

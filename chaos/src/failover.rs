@@ -49,14 +49,19 @@ pub async fn run(arguments: &Arguments) -> Result<(), String> {
         keep: false,
     };
     let mut cluster = Cluster::start(&setup).await?;
+    let outcome = measure(&mut cluster, arguments).await;
+    cluster.finish(outcome)
+}
+
+async fn measure(cluster: &mut Cluster, arguments: &Arguments) -> Result<(), String> {
     let mut taken_in = Vec::new();
     for round in 0..arguments.times {
-        taken_in.push(kill_leader(&mut cluster, round).await?);
+        taken_in.push(kill_leader(cluster, round).await?);
         eprintln!("failover: {} of {}: {:.2?}", round + 1, arguments.times, taken_in[usize::from(round)]);
     }
     let mut healed = Vec::new();
     for round in 0..arguments.partitions {
-        healed.push(cut_off_leader(&mut cluster).await?);
+        healed.push(cut_off_leader(cluster).await?);
         eprintln!("failover: partition {} of {}: {:.2?}", round + 1, arguments.partitions, healed[usize::from(round)]);
     }
     tell("the leader is killed, a client of it is taken in elsewhere", &taken_in);

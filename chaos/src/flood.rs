@@ -47,14 +47,13 @@ pub struct Arguments {
 /// Others feel it, somebody was let in, or the log has more of it than it should.
 pub async fn run(arguments: &Arguments) -> Result<(), String> {
     let settings = arguments.options.settings(&[]);
-    let mut cluster = Cluster::start(&arguments.options.setup(&settings)).await?;
-    let broken = measure(&cluster, arguments).await?;
-    if broken.is_empty() {
-        return Ok(());
-    }
-    cluster.print_logs();
-    cluster.keep_folder();
-    Err(broken.join("\n"))
+    let cluster = Cluster::start(&arguments.options.setup(&settings)).await?;
+    let outcome = match measure(&cluster, arguments).await {
+        Ok(broken) if broken.is_empty() => Ok(()),
+        Ok(broken) => Err(broken.join("\n")),
+        Err(error) => Err(error),
+    };
+    cluster.finish(outcome)
 }
 
 async fn measure(cluster: &Cluster, arguments: &Arguments) -> Result<Vec<String>, String> {

@@ -77,12 +77,7 @@ pub async fn run(arguments: &Arguments) -> Result<(), String> {
             Err(error) => broken.push(error),
         }
     }
-    if broken.is_empty() {
-        return Ok(());
-    }
-    cluster.print_logs();
-    cluster.keep_folder();
-    Err(broken.join("\n"))
+    cluster.finish(if broken.is_empty() { Ok(()) } else { Err(broken.join("\n")) })
 }
 
 /// One death, and what it breaks.

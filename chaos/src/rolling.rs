@@ -69,11 +69,7 @@ pub async fn run(arguments: &Arguments) -> Result<(), String> {
         Ok((history, backs)) => judge::judge(&history, &backs, arguments.most),
         Err(error) => Err(error),
     };
-    if verdict.is_err() {
-        cluster.print_logs();
-        cluster.keep_folder();
-    }
-    verdict
+    cluster.finish(verdict)
 }
 
 async fn attempt(cluster: &mut Cluster, arguments: &Arguments) -> Result<(History, Vec<Duration>), String> {

@@ -114,11 +114,7 @@ pub async fn run(arguments: &Arguments) -> Result<(), String> {
             Err(error)
         }
     };
-    if verdict.is_err() {
-        cluster.print_logs();
-        cluster.keep_folder();
-    }
-    verdict
+    cluster.finish(verdict)
 }
 
 fn kinds(arguments: &Arguments) -> Vec<Fault> {

@@ -19,7 +19,7 @@ use crate::load::visit::clean;
 use crate::mqtt::link::{Link, Lost};
 use crate::mqtt::wire::{self, Packet, Version};
 use crate::options::Options;
-use receiver::{Mood, Receiver};
+use receiver::{FaultyReceiver, ReceiverMode};
 
 /// The schedule of attempts, a hundred times as fast; and nothing is given up for being late.
 const SETTINGS: [&str; 5] = [
@@ -66,16 +66,12 @@ pub async fn run(arguments: &Arguments) -> Result<(), String> {
     } else {
         fail(&mut cluster, arguments).await
     };
-    if outcome.is_err() {
-        cluster.print_logs();
-        cluster.keep_folder();
-    }
-    outcome
+    cluster.finish(outcome)
 }
 
-async fn enter(cluster: &Cluster, receiver: &Receiver, mode: &str) -> Result<u64, String> {
+async fn enter(cluster: &Cluster, receiver: &FaultyReceiver, mode: &str) -> Result<u64, String> {
     let after = cluster.get(0, "cluster").await?["seq"].as_u64().ok_or("the cluster has no position")?;
-    let url = format!("http://127.0.0.1:{}/", receiver.port);
+    let url = format!("http://127.0.0.1:{}/", receiver.port());
     cluster.put(0, "sinks/hook", &json!({ "type": "webhook", "url": url, "mode": mode, "after": after })).await?;
     Ok(after)
 }
@@ -83,7 +79,8 @@ async fn enter(cluster: &Cluster, receiver: &Receiver, mode: &str) -> Result<u64
 async fn fail(cluster: &mut Cluster, arguments: &Arguments) -> Result<(), String> {
     let seed = arguments.seed.unwrap_or_else(rand::random);
     println!("sinks: seed {seed}, {} transitions, {} kills", arguments.transitions, arguments.kills);
-    let (receiver, mut rng) = (Receiver::start(Mood::Fine).await?, SmallRng::seed_from_u64(seed));
+    let mut receiver = FaultyReceiver::start(ReceiverMode::Accept).await;
+    let mut rng = SmallRng::seed_from_u64(seed);
     let after = enter(cluster, &receiver, "structured").await?;
     let done = Arc::new(AtomicU64::new(0));
     let mut clients = JoinSet::new();
@@ -93,22 +90,22 @@ async fn fail(cluster: &mut Cluster, arguments: &Arguments) -> Result<(), String
     }
     let (began, mut told, mut killed) = (Instant::now(), Instant::now(), 0);
     while !clients.is_empty() {
-        let mood = match rng.random_range(0..9) {
-            0 => Mood::Answers(500),
-            1 => Mood::Answers(429),
-            2 => Mood::Answers(400),
-            3 => Mood::Silent,
-            4 => Mood::Away,
-            _ => Mood::Fine,
+        let mode = match rng.random_range(0..9) {
+            0 => ReceiverMode::Reject(500),
+            1 => ReceiverMode::Reject(429),
+            2 => ReceiverMode::Reject(400),
+            3 => ReceiverMode::NeverRespond,
+            4 => ReceiverMode::Offline,
+            _ => ReceiverMode::Accept,
         };
-        receiver.mood.send_replace(mood);
+        receiver.set_mode(mode).await;
         tokio::time::sleep(Duration::from_millis(rng.random_range(100..1_500))).await;
         let part = done.load(Ordering::Relaxed) * 2;
         if told.elapsed() > TELL {
             eprintln!(
                 "sinks: {part} of {} transitions, {} events came",
                 arguments.transitions,
-                receiver.book.lock().came
+                receiver.deliveries.lock().total
             );
             told = Instant::now();
         }
@@ -122,7 +119,7 @@ async fn fail(cluster: &mut Cluster, arguments: &Arguments) -> Result<(), String
             finished.map_err(|error| error.to_string())?;
         }
     }
-    receiver.mood.send_replace(Mood::Fine);
+    receiver.set_mode(ReceiverMode::Accept).await;
     // What was just answered 400 is not among the dead letters yet.
     until_none(cluster, &["lag", "waiting"]).await?;
     let dead = dead_letters(cluster).await?;
@@ -190,18 +187,24 @@ async fn until_none(cluster: &Cluster, figures: &[&str]) -> Result<(), String> {
     }
 }
 
-async fn judge(cluster: &Cluster, receiver: &Receiver, after: u64, dead: &[u64], began: Instant) -> Result<(), String> {
+async fn judge(
+    cluster: &Cluster,
+    receiver: &FaultyReceiver,
+    after: u64,
+    dead: &[u64],
+    began: Instant,
+) -> Result<(), String> {
     let log = gather::events_after(cluster, 0, after).await?;
-    let book = receiver.book.lock();
+    let deliveries = receiver.deliveries.lock();
     let seqs = log.iter().filter_map(|event: &Value| event["seq"].as_u64());
-    let missing: Vec<u64> = seqs.filter(|seq| !book.seen.contains(seq)).collect();
-    let late: Vec<_> = book.late.iter().filter(|(_, seq)| !dead.contains(seq)).collect();
+    let missing: Vec<u64> = seqs.filter(|seq| !deliveries.seen.contains(seq)).collect();
+    let late: Vec<_> = deliveries.late.iter().filter(|(_, seq)| !dead.contains(seq)).collect();
     println!(
         "{} events in {:.0} s: {} came, {} of them again; {} were refused for good and sent again; {} missing, {} out of order",
         log.len(),
         began.elapsed().as_secs_f64(),
-        book.came,
-        book.came - book.seen.len() as u64,
+        deliveries.total,
+        deliveries.total - deliveries.seen.len() as u64,
         dead.len(),
         missing.len(),
         late.len()
@@ -213,7 +216,7 @@ async fn judge(cluster: &Cluster, receiver: &Receiver, after: u64, dead: &[u64],
 }
 
 async fn catch_up(cluster: &Cluster, events: u64) -> Result<(), String> {
-    let receiver = Receiver::start(Mood::Away).await?;
+    let mut receiver = FaultyReceiver::start(ReceiverMode::Offline).await;
     let after = enter(cluster, &receiver, "batch").await?;
     let began = Instant::now();
     let (stream, _) = Link::dial(cluster.mqtt_ports()[0]).await.map_err(|lost| format!("{lost:?}"))?;
@@ -237,7 +240,7 @@ async fn catch_up(cluster: &Cluster, events: u64) -> Result<(), String> {
         "{events} events in {:.0} s while nobody listened; the nodes have {gathered:?} MiB",
         began.elapsed().as_secs_f64()
     );
-    receiver.mood.send_replace(Mood::Fine);
+    receiver.set_mode(ReceiverMode::Accept).await;
     let began = Instant::now();
     tokio::select! {
         given = until_none(cluster, &["lag", "waiting", "dead_letters"]) => given?,

@@ -1,8 +1,8 @@
 //! A whole cluster of processes on this machine, in a folder of its own.
 
 use std::process::{Output, Stdio};
-use std::time::Duration;
 
+use rollcall_harness::node::{NodePorts, READY_TIMEOUT};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
@@ -13,18 +13,17 @@ use crate::external::command;
 use crate::http::Api;
 use crate::node::{Node, NodeSpec};
 use crate::patience::until;
-use crate::ports;
+use crate::ports::PortBlock;
 
-/// Longer than any start of three nodes on two busy cores.
-const START_LIMIT: Duration = Duration::from_secs(30);
-/// What of each node's log a failed test shows.
-const LOG_LINES: usize = 40;
-
-/// Nodes `node-0`, `node-1`, … that form one cluster. Dropping it kills them all; a panicking test first prints the end
-/// of every node's log.
+/// Nodes `node-0`, `node-1`, … that form one cluster.
+///
+/// Dropping it kills the nodes, and fails the test if one of them has panicked. If the test is already failing, it prints
+/// the end of every node's log.
 pub struct TestCluster {
+    // Declared first, so that the nodes are killed before their directory and ports are released.
     pub nodes: Vec<Node>,
     folder: TempDir,
+    ports: PortBlock,
 }
 
 impl TestCluster {
@@ -38,7 +37,7 @@ impl TestCluster {
         Self::start_changed(count, settings, |_| {}).await
     }
 
-    /// As [`TestCluster::start_with`], after `change` has had its way with what each node is started with.
+    /// As [`TestCluster::start_with`], but `change` can modify each node's spec first.
     pub async fn start_changed(count: u16, settings: &[&str], change: impl Fn(&mut NodeSpec)) -> Self {
         let mut cluster = Self::spawn_changed(count, settings, change);
         cluster.all_ready().await;
@@ -48,14 +47,20 @@ impl TestCluster {
     /// As [`TestCluster::start_changed`], without waiting for anything.
     pub fn spawn_changed(count: u16, settings: &[&str], change: impl Fn(&mut NodeSpec)) -> Self {
         let folder = tempfile::Builder::new().prefix("rollcall-test-").tempdir().expect("a temporary folder");
-        let first_port = ports::consecutive(count * 3);
-        let start = |index| {
-            let mut spec = spec(&folder, first_port, count, index, settings);
+        let mut ports = PortBlock::reserve();
+        let node_ports = NodePorts::allocate(&mut ports, count);
+        let rpc_ports: Vec<u16> = node_ports.iter().map(|ports| ports.rpc).collect();
+        let mut cluster = Self { nodes: Vec::new(), folder, ports };
+        for (index, ports) in node_ports.into_iter().enumerate() {
+            let mut spec = NodeSpec::new(cluster.folder.path(), index, ports);
+            if count > 1 {
+                spec.set_peers(&rpc_ports);
+            }
+            spec.settings.extend(settings.iter().map(ToString::to_string));
             change(&mut spec);
-            Node::start(spec)
-        };
-        let nodes = (0..count).map(start).collect();
-        Self { nodes, folder }
+            cluster.nodes.push(Node::start(spec));
+        }
+        cluster
     }
 
     /// Starts one more node, with an empty disk, that joins through the others.
@@ -63,21 +68,14 @@ impl TestCluster {
         self.join_changed(settings, |_| {});
     }
 
-    /// As [`TestCluster::join`], after `change` has had its way with what it is started with.
+    /// As [`TestCluster::join`], but `change` can modify the node's spec first.
     pub fn join_changed(&mut self, settings: &[&str], change: impl FnOnce(&mut NodeSpec)) {
-        let first_port = ports::consecutive(3);
-        let mut spec = spec(&self.folder, first_port, 1, 0, settings);
-        let name = format!("node-{}", self.nodes.len());
-        spec.data_dir = self.folder.path().join(&name);
-        spec.log = self.folder.path().join(format!("{name}.log"));
-        let known = |node: &Node| node.spec.setting("cluster.rpc_bind").expect("a setting").to_owned();
-        let own = spec.setting("cluster.rpc_bind").expect("a setting").to_owned();
-        let peers: Vec<String> = self.nodes.iter().map(known).chain([own]).collect();
-        let place = [("node.name", name.clone()), ("node.data_dir", spec.data_dir.display().to_string())];
-        spec.settings.retain(|setting| !place.iter().any(|(key, _)| setting.starts_with(key)));
-        spec.settings.extend(place.map(|(key, value)| format!("{key}={value}")));
+        let ports = NodePorts::allocate(&mut self.ports, 1)[0];
+        let mut spec = NodeSpec::new(self.folder.path(), self.nodes.len(), ports);
+        spec.settings.extend(settings.iter().map(ToString::to_string));
+        let specs = self.nodes.iter().map(|node| &node.spec).chain([&spec]);
+        let peers: Vec<&str> = specs.map(|spec| spec.setting("cluster.rpc_bind").expect("an RPC address")).collect();
         spec.settings.push(format!("cluster.peers={}", peers.join(",")));
-        spec.name = name;
         change(&mut spec);
         self.nodes.push(Node::start(spec));
     }
@@ -93,21 +91,13 @@ impl TestCluster {
 
     /// Waits until node `index` says it may serve.
     pub async fn ready(&mut self, index: usize) {
-        let api = self.nodes[index].api();
-        let node = &mut self.nodes[index];
-        let name = node.spec.name.clone();
-        until(&format!("{name} is ready"), START_LIMIT, || {
-            node.assert_alive();
-            let api = api.clone();
-            async move { api.ready().await }
-        })
-        .await;
+        self.nodes[index].ready().await;
     }
 
     /// The index of the node that leads the roster.
     pub async fn leader(&self) -> usize {
         let asked = self.reachable();
-        let name = until("all nodes name one leader", Duration::from_secs(10), || {
+        let name = until("all nodes name one leader", READY_TIMEOUT, || {
             let asked = asked.clone();
             async move {
                 let mut names = Vec::new();
@@ -136,7 +126,7 @@ impl TestCluster {
     /// Waits until all running nodes have applied the same events, and so everything before the last of them: its `seq`.
     pub async fn same_position(&self) -> u64 {
         let apis = self.reachable();
-        until("all nodes hold the same number of events", Duration::from_secs(20), || {
+        until("all nodes hold the same number of events", READY_TIMEOUT, || {
             let apis = apis.clone();
             async move {
                 let mut heads = Vec::new();
@@ -191,33 +181,11 @@ impl TestCluster {
     }
 }
 
-fn spec(folder: &TempDir, first_port: u16, count: u16, index: u16, extra: &[&str]) -> NodeSpec {
-    let mqtt_port = first_port + index;
-    let http_port = first_port + count + index;
-    let rpc_port = |i: u16| first_port + 2 * count + i;
-    let data_dir = folder.path().join(format!("node-{index}"));
-    let mut settings = vec![
-        format!("node.name=node-{index}"),
-        format!("node.data_dir={}", data_dir.display()),
-        format!("listeners.tcp.bind=127.0.0.1:{mqtt_port}"),
-        format!("http.bind=127.0.0.1:{http_port}"),
-    ];
-    settings.push(format!("cluster.rpc_bind=127.0.0.1:{}", rpc_port(index)));
-    if count > 1 {
-        let peers: Vec<String> = (0..count).map(|i| format!("127.0.0.1:{}", rpc_port(i))).collect();
-        settings.push(format!("cluster.peers={}", peers.join(",")));
-    }
-    settings.extend(extra.iter().map(|setting| setting.to_string()));
-    let log = folder.path().join(format!("node-{index}.log"));
-    let name = format!("node-{index}");
-    NodeSpec { name, mqtt_port, http_port, data_dir, log, settings, file: None, env: Vec::new(), program: None }
-}
-
 impl Drop for TestCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for node in &self.nodes {
-                eprintln!("--- the end of {}'s log ---\n{}", node.spec.name, node.log_tail(LOG_LINES));
+                node.print_log_tail();
             }
         }
     }

@@ -32,10 +32,9 @@ pub mod http;
 pub mod latency;
 pub mod node;
 pub mod passage;
-pub mod patience;
-pub mod ports;
 pub mod prometheus;
-pub mod receiver;
 pub mod samples;
 pub mod scram;
 pub mod tunnel;
+
+pub use rollcall_harness::{ports, receiver, wait as patience};

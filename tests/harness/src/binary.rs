@@ -1,64 +1,138 @@
-//! The broker program under test, and the repository it comes from.
+//! Locates the `rollcall` binary under test, and builds it if it is missing or stale.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// The `rollcall` program: `ROLLCALL_BIN` when it is set, else this workspace's, brought up to date by cargo once per
-/// test process. The profile is the one these tests were built with.
+use crate::repository::workspace;
+
+/// A small test target of this crate. Selecting any test target makes cargo enable the features of dev-dependencies.
+const SMALL_TEST_TARGET: &str = "node_process";
+/// Prefixes of the variables that cargo sets for the program that it runs.
+const CARGO_RUN_VARIABLES: [&str; 4] = ["CARGO_MANIFEST_", "CARGO_PKG_", "CARGO_BIN_", "OUT_DIR"];
+
+/// Returns the path of the `rollcall` binary.
+///
+/// This is `ROLLCALL_BIN` if it is set. Otherwise it is the workspace's binary in the profile of the running program,
+/// and the first call lets cargo bring it up to date. After `cargo test` at the root, that compiles nothing.
 pub fn rollcall() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     PATH.get_or_init(|| match std::env::var_os("ROLLCALL_BIN") {
         Some(path) => PathBuf::from(path),
-        None => build(),
+        None => build(workspace(), &executable_dir()),
     })
 }
 
-fn build() -> PathBuf {
-    let profile_dir = profile_dir();
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.current_dir(workspace()).args(["build", "--quiet", "--package", "rollcall", "--bin", "rollcall"]);
-    if profile_dir.ends_with("release") {
-        cargo.arg("--release");
+/// Returns the output directory of the running program's profile, such as `target/debug`.
+pub fn profile_dir() -> PathBuf {
+    profile_dir_of(&executable_dir()).to_owned()
+}
+
+fn executable_dir() -> PathBuf {
+    let executable = std::env::current_exe().expect("the running program has a path");
+    executable.parent().expect("the running program is in a directory").to_owned()
+}
+
+/// Cargo puts test executables in `deps`, and programs directly in the profile's directory.
+fn holds_tests(executable_dir: &Path) -> bool {
+    executable_dir.ends_with("deps")
+}
+
+fn profile_dir_of(executable_dir: &Path) -> &Path {
+    if holds_tests(executable_dir) {
+        executable_dir.parent().expect("deps is in a profile directory")
+    } else {
+        executable_dir
     }
-    let status = cargo.status().expect("cargo must start to build the broker");
-    assert!(status.success(), "the broker does not build");
+}
+
+/// Builds the binary for a program that runs from `executable_dir`, and returns its path.
+///
+/// Only cargo knows whether the binary is stale: `cargo test` does not write the dep-info file `rollcall.d`.
+fn build(workspace: &Path, executable_dir: &Path) -> PathBuf {
+    let profile_dir = profile_dir_of(executable_dir);
+    let target_dir = profile_dir.parent().expect("a profile directory is in the target directory");
+
+    let mut command = cargo(workspace);
+    command.args(["build", "--quiet", "--bin", "rollcall", "--target-dir"]).arg(target_dir);
+    if let Some(profile) = profile_dir.file_name().filter(|name| *name != "debug") {
+        command.arg("--profile").arg(profile);
+    }
+    if holds_tests(executable_dir) {
+        // Resolves the same features as `cargo test` at the root, so that its build is reused.
+        command.args(["--workspace", "--test", SMALL_TEST_TARGET]);
+    } else {
+        // Benchmarks measure the binary as it is released.
+        command.args(["--package", "rollcall"]);
+    }
+
+    let output = command.output().expect("failed to run cargo");
+    assert!(output.status.success(), "failed to build rollcall:\n{}", String::from_utf8_lossy(&output.stderr));
     profile_dir.join("rollcall")
 }
 
-/// `target/debug` or `target/release`: the first folder above the running program that is not `deps` or `examples`.
-pub fn profile_dir() -> PathBuf {
-    let program = std::env::current_exe().expect("a running program has a path");
-    let folder = program.parent().expect("a program lies in a folder");
-    if folder.ends_with("deps") {
-        folder.parent().expect("deps lies in a profile's folder").into()
-    } else {
-        folder.into()
+fn cargo(workspace: &Path) -> Command {
+    let mut command = Command::new(env!("CARGO"));
+    command.current_dir(workspace);
+    // Some build scripts, such as ring's, rerun when one of these changes. Everything above them would be recompiled.
+    for (name, _) in std::env::vars_os() {
+        if CARGO_RUN_VARIABLES.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
     }
+    command
 }
 
-/// All Rust files, as [`files`] lists them.
-pub fn sources() -> Vec<PathBuf> {
-    files("*.rs")
-}
+#[cfg(test)]
+mod tests {
+    use std::fs;
 
-/// All files of that pattern under version control, or about to be, from the root of the repository.
-pub fn files(pattern: &str) -> Vec<PathBuf> {
-    let listed = Command::new("git")
-        .current_dir(workspace())
-        .args(["ls-files", "--cached", "--others", "--exclude-standard", pattern])
-        .output()
-        .expect("git lists the files");
-    let names = String::from_utf8(listed.stdout).expect("file names are UTF-8");
-    names.lines().map(PathBuf::from).filter(|path| workspace().join(path).exists()).collect()
-}
+    use super::*;
 
-/// The text of such a file.
-pub fn source(path: &Path) -> String {
-    std::fs::read_to_string(workspace().join(path)).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
+    fn write(root: &Path, path: &str, text: &str) {
+        let path = root.join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
 
-/// The root of the repository.
-pub fn workspace() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ lies in the workspace")
+    /// Creates a workspace in which another member's dev-dependency enables a feature of the binary's dependency.
+    fn create_workspace(root: &Path) {
+        let package = |name: &str, rest: &str| {
+            let manifest = format!("[package]\nname = '{name}'\nedition = '2024'\n{rest}");
+            write(root, &format!("{name}/Cargo.toml"), &manifest);
+        };
+        write(root, "Cargo.toml", "[workspace]\nresolver = '3'\nmembers = ['rollcall', 'shared', 'harness']");
+        package("shared", "[features]\nextra = []");
+        write(root, "shared/src/lib.rs", "pub const VERSION: u8 = 1;");
+        package("rollcall", "[dependencies]\nshared.path = '../shared'");
+        write(root, "rollcall/src/main.rs", r#"fn main() { print!("{}", shared::VERSION) }"#);
+        write(root, "rollcall/tests/binary.rs", "");
+        package("harness", "[dev-dependencies]\nshared = { path = '../shared', features = ['extra'] }");
+        write(root, &format!("harness/tests/{SMALL_TEST_TARGET}.rs"), "");
+    }
+
+    #[test]
+    fn binary_of_cargo_test_is_reused_until_a_source_changes() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        create_workspace(root);
+        let output = cargo(root).args(["test", "--no-run", "--target-dir", "target"]).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let deps = root.join("target/debug/deps");
+        let artifacts = || fs::read_dir(&deps).unwrap().count();
+        let artifacts_before = artifacts();
+
+        let binary = build(root, &deps);
+        assert_eq!(artifacts(), artifacts_before, "nothing is compiled with other features");
+        assert_eq!(Command::new(&binary).output().unwrap().stdout, b"1");
+
+        write(root, "shared/src/lib.rs", "pub const VERSION: u8 = 2;");
+        let binary = build(root, &deps);
+        assert_eq!(Command::new(&binary).output().unwrap().stdout, b"2");
+    }
+
+    #[test]
+    fn small_test_target_exists() {
+        assert!(Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/{SMALL_TEST_TARGET}.rs")).exists());
+    }
 }

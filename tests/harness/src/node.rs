@@ -1,41 +1,121 @@
-//! One node as a process: `rollcall serve` with its own data directory and log file.
+//! Runs one node as a `rollcall serve` process with its own data directory and log file.
 
 use std::fs::File;
-use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+pub use rustix::process::Signal;
+use rustix::process::{Pid, kill_process};
 
 use crate::binary;
-use crate::http::Api;
+use crate::ports::PortBlock;
+use crate::wait::Deadline;
 
-/// What a node is started with, and started with again after it died.
+/// Only catches hangs: far longer than any start, rejoin or election on an overloaded machine.
+pub const READY_TIMEOUT: Duration = Duration::from_secs(180);
+const READY_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// What the Rust runtime prints when any thread or task panics or overflows its stack.
+const PANIC_MARKERS: [&str; 2] = ["panicked at ", "has overflowed its stack"];
+/// How many lines of a log an error shows.
+pub const LOG_EXCERPT_LINES: usize = 40;
+
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    #[error("failed to start {node} with {}: {source}", program.display())]
+    Spawn { node: String, program: PathBuf, source: io::Error },
+    #[error("failed to {action} {node}: {source}")]
+    Io { node: String, action: &'static str, source: io::Error },
+    #[error("{node} is already running")]
+    AlreadyRunning { node: String },
+    #[error("{node} is not running")]
+    NotRunning { node: String },
+    #[error("{node} exited unexpectedly ({status}):\n{log_tail}")]
+    UnexpectedExit { node: String, status: ExitStatus, log_tail: String },
+    #[error("{node} did not exit within {timeout:?}")]
+    ExitTimeout { node: String, timeout: Duration },
+    #[error("{node} is not ready after {READY_TIMEOUT:?}: {last_response}")]
+    ReadyTimeout { node: String, last_response: String },
+    #[error("{node} panicked:\n{excerpt}")]
+    Panicked { node: String, excerpt: String },
+}
+
+/// The ports that one node listens on.
+#[derive(Debug, Clone, Copy)]
+pub struct NodePorts {
+    pub mqtt: u16,
+    pub http: u16,
+    pub rpc: u16,
+}
+
+impl NodePorts {
+    /// Takes the ports of `count` nodes from `block`. Ports of the same kind are consecutive.
+    pub fn allocate(block: &mut PortBlock, count: u16) -> Vec<Self> {
+        let mqtt = block.take(count);
+        let http = block.take(count);
+        let rpc = block.take(count);
+        (0..count).map(|index| Self { mqtt: mqtt + index, http: http + index, rpc: rpc + index }).collect()
+    }
+}
+
+/// Everything needed to start or restart a node.
 #[derive(Debug, Clone)]
 pub struct NodeSpec {
     pub name: String,
     pub mqtt_port: u16,
     pub http_port: u16,
     pub data_dir: PathBuf,
+    /// The file to which stdout and stderr are appended.
     pub log: PathBuf,
-    /// `key=value`, as after `--set`.
+    /// Arguments of `--set`, as `key=value`. The last one for a key wins.
     pub settings: Vec<String>,
-    /// A file with more of them, weaker.
+    /// A configuration file. `settings` override it.
     pub file: Option<PathBuf>,
-    /// What its environment has besides ours.
+    /// Additional environment variables.
     pub env: Vec<(String, String)>,
-    /// Instead of the program under test.
+    /// The binary to run instead of [`binary::rollcall`].
     pub program: Option<PathBuf>,
 }
 
 impl NodeSpec {
-    /// What a key is set to.
+    /// Describes `node-{index}`, with its data directory and log in `dir` and without peers.
+    pub fn new(dir: &Path, index: usize, ports: NodePorts) -> Self {
+        let name = format!("node-{index}");
+        let data_dir = dir.join(&name);
+        let log = dir.join(format!("{name}.log"));
+        let settings = vec![
+            format!("node.name={name}"),
+            format!("node.data_dir={}", data_dir.display()),
+            format!("listeners.tcp.bind=127.0.0.1:{}", ports.mqtt),
+            format!("http.bind=127.0.0.1:{}", ports.http),
+            format!("cluster.rpc_bind=127.0.0.1:{}", ports.rpc),
+        ];
+        Self {
+            name,
+            mqtt_port: ports.mqtt,
+            http_port: ports.http,
+            data_dir,
+            log,
+            settings,
+            file: None,
+            env: Vec::new(),
+            program: None,
+        }
+    }
+
+    /// Sets `cluster.peers` to these ports of 127.0.0.1.
+    pub fn set_peers(&mut self, rpc_ports: &[u16]) {
+        let peers: Vec<String> = rpc_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        self.settings.push(format!("cluster.peers={}", peers.join(",")));
+    }
+
+    /// Returns the value of `key` in `settings`.
     pub fn setting(&self, key: &str) -> Option<&str> {
         self.settings.iter().rev().find_map(|setting| setting.strip_prefix(key)?.strip_prefix('='))
     }
 
-    /// `rollcall serve` with every setting.
+    /// Returns the `rollcall serve` command with all settings.
     pub fn command(&self) -> Command {
         let program = self.program.as_deref().unwrap_or_else(|| binary::rollcall());
         let mut command = Command::new(program);
@@ -50,137 +130,186 @@ impl NodeSpec {
     }
 }
 
-/// A node's process, alive, paused or dead. Dropping it kills it.
+/// A node that can be started, signalled, killed and restarted. Dropping it kills the process.
+///
+/// Whenever a process ends, its output is searched for a panic. The method that saw it end then returns
+/// [`NodeError::Panicked`], and `drop` panics. A panic in a background task therefore fails a test that would otherwise
+/// pass, and a restart cannot hide it.
 #[derive(Debug)]
-pub struct Node {
+pub struct NodeProcess {
+    /// Changes take effect at the next [`NodeProcess::spawn`].
     pub spec: NodeSpec,
-    child: Option<Child>,
-    paused: bool,
+    running: Option<RunningProcess>,
 }
 
-impl Node {
-    pub fn start(spec: NodeSpec) -> Self {
-        let mut node = Self { spec, child: None, paused: false };
-        node.spawn();
-        node
+#[derive(Debug)]
+struct RunningProcess {
+    child: Child,
+    /// The log, positioned at this process's first output. It stays readable if its directory is removed first.
+    output: File,
+}
+
+impl NodeProcess {
+    /// Creates the node without starting it.
+    pub fn new(spec: NodeSpec) -> Self {
+        Self { spec, running: None }
     }
 
-    /// Starts the process (again) on its data directory. Its output is appended to its log file.
-    pub fn spawn(&mut self) {
-        assert!(self.child.is_none(), "{} runs already", self.spec.name);
-        let log = File::options().create(true).append(true).open(&self.spec.log).expect("the log file opens");
-        let errors = log.try_clone().expect("the log file opens twice");
-        let child = self.spec.command().stdin(Stdio::null()).stdout(log).stderr(errors).spawn();
-        self.child = Some(child.expect("the broker program starts"));
+    /// Starts or restarts the process on its data directory, and returns its pid.
+    pub fn spawn(&mut self) -> Result<u32, NodeError> {
+        if self.running.is_some() {
+            return Err(NodeError::AlreadyRunning { node: self.name() });
+        }
+        let mut command = self.spec.command();
+        let output = redirect_output(&mut command, &self.spec.log);
+        let output = output.map_err(|source| self.io_error("open the log of", source))?;
+        let child = command.spawn().map_err(|source| NodeError::Spawn {
+            node: self.name(),
+            program: command.get_program().into(),
+            source,
+        })?;
+        let pid = child.id();
+        self.running = Some(RunningProcess { child, output });
+        Ok(pid)
     }
 
-    pub fn mqtt(&self) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, 1], self.spec.mqtt_port))
+    /// Returns the pid, unless the process has been killed or was seen to exit.
+    pub fn pid(&self) -> Option<u32> {
+        self.running.as_ref().map(|running| running.child.id())
     }
 
-    /// The address as lifecycle events name this node.
-    pub fn event_name(&self) -> String {
-        self.mqtt().to_string()
+    pub fn signal(&self, signal: Signal) -> Result<(), NodeError> {
+        let running = self.running.as_ref().ok_or_else(|| self.not_running())?;
+        kill_process(Pid::from_child(&running.child), signal).map_err(|errno| self.io_error("signal", errno.into()))
     }
 
-    pub fn api(&self) -> Api {
-        Api::new(self.spec.http_port)
+    /// Sends SIGKILL and waits until the process is gone.
+    pub fn kill(&mut self) -> Result<(), NodeError> {
+        let mut running = self.running.take().ok_or_else(|| self.not_running())?;
+        running.child.kill().map_err(|source| self.io_error("kill", source))?;
+        running.child.wait().map_err(|source| self.io_error("wait for", source))?;
+        self.check_for_panic(running.output)
     }
 
-    pub fn is_running(&self) -> bool {
-        self.child.is_some()
+    /// Kills the process if it is running.
+    pub fn stop(&mut self) -> Result<(), NodeError> {
+        if self.running.is_some() { self.kill() } else { Ok(()) }
     }
 
-    pub fn is_paused(&self) -> bool {
-        self.paused
-    }
-
-    /// The process id.
-    pub fn pid(&self) -> u32 {
-        self.child.as_ref().expect("the node runs").id()
-    }
-
-    /// SIGKILL, and waits until the process is gone.
-    pub fn kill(&mut self) {
-        let mut child = self.child.take().expect("only a running node can be killed");
-        child.kill().expect("SIGKILL reaches the node");
-        child.wait().expect("a killed node is waited for");
-        self.paused = false;
-    }
-
-    /// SIGSTOP: the process keeps its sockets and does nothing.
-    pub fn pause(&mut self) {
-        self.signal(Signal::STOP);
-        self.paused = true;
-    }
-
-    /// SIGCONT.
-    pub fn resume(&mut self) {
-        self.signal(Signal::CONT);
-        self.paused = false;
-    }
-
-    /// SIGTERM: asks the node to drain.
-    pub fn terminate(&self) {
-        self.signal(Signal::TERM);
-    }
-
-    /// SIGHUP: asks the node to read its configuration anew.
-    pub fn hang_up(&self) {
-        self.signal(Signal::HUP);
-    }
-
-    /// Waits until the process has ended by itself.
-    pub async fn ended(&mut self, limit: Duration) -> ExitStatus {
-        let started = Instant::now();
+    /// Waits until the process exits by itself.
+    pub async fn wait_for_exit(&mut self, timeout: Duration) -> Result<ExitStatus, NodeError> {
+        let deadline = Deadline::after(timeout);
         loop {
-            let child = self.child.as_mut().expect("the node runs");
-            if let Some(status) = child.try_wait().expect("a child can be waited for") {
-                self.child = None;
-                return status;
+            if let Some(status) = self.try_wait()? {
+                return Ok(status);
             }
-            assert!(started.elapsed() < limit, "{} has not ended within {limit:?}", self.spec.name);
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            if !deadline.next_poll().await {
+                return Err(NodeError::ExitTimeout { node: self.name(), timeout });
+            }
         }
     }
 
-    /// Panics with the end of the log if the process has ended unasked.
-    pub fn assert_alive(&mut self) {
-        let Some(child) = self.child.as_mut() else { return };
-        if let Some(status) = child.try_wait().expect("a child can be waited for") {
-            self.child = None;
-            panic!("{} ended unasked ({status}):\n{}", self.spec.name, self.log_tail(40));
+    /// Waits until `/readyz` succeeds. Fails at once if the process exits.
+    pub async fn wait_until_ready(&mut self) -> Result<(), NodeError> {
+        let client = reqwest::Client::builder().no_proxy().timeout(READY_REQUEST_TIMEOUT).build();
+        let client = client.map_err(|error| self.io_error("create an HTTP client for", io::Error::other(error)))?;
+        let url = format!("http://127.0.0.1:{}/readyz", self.spec.http_port);
+        let deadline = Deadline::after(READY_TIMEOUT);
+        loop {
+            self.ensure_running()?;
+            let last_response = match client.get(&url).send().await {
+                Ok(response) if response.status().is_success() => return Ok(()),
+                Ok(response) => response.text().await.unwrap_or_else(|error| error.to_string()),
+                Err(error) => error.to_string(),
+            };
+            if !deadline.next_poll().await {
+                return Err(NodeError::ReadyTimeout { node: self.name(), last_response });
+            }
         }
     }
 
-    /// The lines with that in them of what the node logged.
-    pub fn log_lines(&self, part: &str) -> Vec<String> {
-        self.log().lines().filter(|line| line.contains(part)).map(str::to_owned).collect()
+    /// Fails if the process is not running.
+    pub fn ensure_running(&mut self) -> Result<(), NodeError> {
+        let Some(status) = self.try_wait()? else { return Ok(()) };
+        Err(NodeError::UnexpectedExit { node: self.name(), status, log_tail: self.log_tail(LOG_EXCERPT_LINES) })
     }
 
-    fn log(&self) -> String {
+    /// Returns the log lines that contain `text`, from all runs of this node.
+    pub fn log_lines(&self, text: &str) -> Vec<String> {
+        self.read_log().lines().filter(|line| line.contains(text)).map(str::to_owned).collect()
+    }
+
+    /// Returns the last `count` lines of the log.
+    pub fn log_tail(&self, count: usize) -> String {
+        let log = self.read_log();
+        let lines: Vec<&str> = log.lines().collect();
+        lines[lines.len().saturating_sub(count)..].join("\n")
+    }
+
+    /// Prints the end of the log to stderr, to explain a failure.
+    pub fn print_log_tail(&self) {
+        eprintln!("--- end of {} ---\n{}", self.spec.log.display(), self.log_tail(LOG_EXCERPT_LINES));
+    }
+
+    fn read_log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.spec.log).unwrap_or_default()).into_owned()
     }
 
-    /// The last lines of what the node logged.
-    pub fn log_tail(&self, lines: usize) -> String {
-        let text = self.log();
-        let all: Vec<&str> = text.lines().collect();
-        all[all.len().saturating_sub(lines)..].join("\n")
+    fn try_wait(&mut self) -> Result<Option<ExitStatus>, NodeError> {
+        let Some(running) = &mut self.running else { return Err(self.not_running()) };
+        let status = running.child.try_wait().map_err(|source| self.io_error("wait for", source))?;
+        if let Some(exited) = self.running.take_if(|_| status.is_some()) {
+            self.check_for_panic(exited.output)?;
+        }
+        Ok(status)
     }
 
-    fn signal(&self, signal: Signal) {
-        let pid = Pid::from_raw(self.pid() as i32).expect("a process id is not zero");
-        kill_process(pid, signal).expect("the signal reaches the node");
+    fn check_for_panic(&self, mut output: File) -> Result<(), NodeError> {
+        let mut bytes = Vec::new();
+        output.read_to_end(&mut bytes).map_err(|source| self.io_error("read the log of", source))?;
+        match find_panic(&String::from_utf8_lossy(&bytes)) {
+            Some(excerpt) => Err(NodeError::Panicked { node: self.name(), excerpt }),
+            None => Ok(()),
+        }
+    }
+
+    fn name(&self) -> String {
+        self.spec.name.clone()
+    }
+
+    fn not_running(&self) -> NodeError {
+        NodeError::NotRunning { node: self.name() }
+    }
+
+    fn io_error(&self, action: &'static str, source: io::Error) -> NodeError {
+        NodeError::Io { node: self.name(), action, source }
     }
 }
 
-impl Drop for Node {
+impl Drop for NodeProcess {
     fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // The process may have ended by itself a moment ago: nothing is left to be done then.
-            let _ = child.kill();
-            let _ = child.wait();
+        let Err(error) = self.stop() else { return };
+        // A second panic while unwinding would abort all tests in this process.
+        if std::thread::panicking() {
+            eprintln!("{error}");
+        } else {
+            panic!("{error}");
         }
     }
+}
+
+/// Returns the first panic in a process's output, with the lines that follow it.
+pub fn find_panic(output: &str) -> Option<String> {
+    let is_panic = |line: &str| PANIC_MARKERS.iter().any(|marker| line.contains(marker));
+    let excerpt: Vec<&str> = output.lines().skip_while(|line| !is_panic(line)).take(LOG_EXCERPT_LINES).collect();
+    (!excerpt.is_empty()).then(|| excerpt.join("\n"))
+}
+
+/// Appends the command's output to `log`, and returns a handle that reads this output.
+fn redirect_output(command: &mut Command, log: &Path) -> io::Result<File> {
+    let writer = File::options().create(true).append(true).open(log)?;
+    command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
+    let mut reader = File::open(log)?;
+    reader.seek(SeekFrom::End(0))?;
+    Ok(reader)
 }

@@ -1,45 +1,128 @@
-//! TCP ports for the processes under test.
+//! Reserves TCP ports of 127.0.0.1 for the processes under test.
+//!
+//! Ports are reserved in blocks. The lock on a block is the UDP port with its first number, so it works across threads,
+//! processes and users, and the kernel releases it when its owner dies.
 
-use std::net::{TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, UdpSocket};
 use std::ops::Range;
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 
-/// Below the range from which the kernel takes the source ports of outgoing connections (32768 and up on Linux): a
-/// restarted node must find its port free although thousands of clients came and went meanwhile.
-const FIRST: u16 = 12_000;
-const LAST: u16 = 31_000;
-/// Ports that a process reserves at once.
-const BLOCK: u16 = 50;
+use tokio::net::TcpSocket;
 
-/// The first of `count` consecutive ports of 127.0.0.1 that nobody listens on. No other test gets them while this
-/// process runs, not even while the node that they are for is down.
-pub fn consecutive(count: u16) -> u16 {
-    static UNUSED: Mutex<Range<u16>> = Mutex::new(0..0);
-    assert!(count <= BLOCK, "at most {BLOCK} consecutive ports");
-    let mut unused = UNUSED.lock().expect("there were free ports so far");
-    if unused.len() < count.into() {
-        *unused = reserve_block();
-    }
-    unused.start += count;
-    unused.start - count
+/// Below the ephemeral ports (32768 and up on Linux), so that no client takes the port of a node while it restarts.
+const PORT_RANGE: Range<u16> = 12_000..31_000;
+const BLOCK_SIZE: u16 = 50;
+const BLOCK_COUNT: usize = ((PORT_RANGE.end - PORT_RANGE.start) / BLOCK_SIZE) as usize;
+
+/// A block of consecutive ports that nobody else gets until it is dropped, even while nothing listens on them.
+#[derive(Debug)]
+pub struct PortBlock {
+    unused: Range<u16>,
+    _lock: UdpSocket,
 }
 
-/// The UDP port with the block's first number serves as a lock, which the kernel releases when the process ends.
-fn reserve_block() -> Range<u16> {
-    let blocks = (FIRST..LAST).step_by(BLOCK.into());
-    // Not the block of the test that has just ended: its programs may still be connecting.
-    let start = std::process::id() as usize % blocks.len();
-    for first in blocks.clone().skip(start).chain(blocks.take(start)) {
-        if let Ok(lock) = UdpSocket::bind(("127.0.0.1", first))
-            && (first..first + BLOCK).all(is_free)
-        {
-            std::mem::forget(lock);
-            return first..first + BLOCK;
-        }
+impl PortBlock {
+    /// Reserves a block in which nothing listens. Panics if all blocks are taken.
+    pub fn reserve() -> Self {
+        // The search continues after the previous block. A released block is therefore reused last, when the clients
+        // of its test have long stopped reconnecting.
+        static CURSOR: AtomicUsize = AtomicUsize::new(0);
+        let offset = std::process::id() as usize;
+        let block = (0..2 * BLOCK_COUNT).find_map(|_| {
+            let index = (offset + CURSOR.fetch_add(1, Ordering::Relaxed)) % BLOCK_COUNT;
+            Self::try_reserve(PORT_RANGE.start + index as u16 * BLOCK_SIZE)
+        });
+        block.unwrap_or_else(|| panic!("no block of {BLOCK_SIZE} free ports in {PORT_RANGE:?}"))
     }
-    panic!("no {BLOCK} free ports between {FIRST} and {LAST}");
+
+    fn try_reserve(first: u16) -> Option<Self> {
+        let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?;
+        let unused = first..first + BLOCK_SIZE;
+        unused.clone().all(is_free).then_some(Self { unused, _lock: lock })
+    }
+
+    /// Takes `count` consecutive ports from the block and returns the first. Panics if fewer are left.
+    pub fn take(&mut self, count: u16) -> u16 {
+        assert!(self.has(count), "{count} ports requested, but only {} are left in the block", self.unused.len());
+        let first = self.unused.start;
+        self.unused.start += count;
+        first
+    }
+
+    fn has(&self, count: u16) -> bool {
+        self.unused.len() >= usize::from(count)
+    }
+}
+
+/// Reserves `count` consecutive ports until this process exits, and returns the first.
+///
+/// Clusters use a [`PortBlock`] instead, which is released with them.
+pub fn consecutive(count: u16) -> u16 {
+    static BLOCKS: Mutex<Vec<PortBlock>> = Mutex::new(Vec::new());
+    let mut blocks = BLOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(block) = blocks.iter_mut().find(|block| block.has(count)) {
+        return block.take(count);
+    }
+    let mut block = PortBlock::reserve();
+    let first = block.take(count);
+    blocks.push(block);
+    first
 }
 
 fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
+    // The probe must not listen. A process that another thread spawns at this moment holds a copy of the socket until
+    // its exec, and a listening copy would make the node's own bind fail.
+    let socket = TcpSocket::new_v4().expect("failed to create a socket");
+    socket.set_reuseaddr(true).expect("failed to set SO_REUSEADDR");
+    socket.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn concurrent_reservations_never_overlap_and_never_run_out() {
+        const THREADS: usize = 8;
+        let in_use = Mutex::new(HashSet::new());
+        let reserve_many = || {
+            for _ in 0..2 * BLOCK_COUNT / THREADS {
+                let mut block = PortBlock::reserve();
+                let first = block.take(BLOCK_SIZE);
+                assert!(in_use.lock().unwrap().insert(first), "{first} is reserved twice");
+                std::thread::yield_now();
+                in_use.lock().unwrap().remove(&first);
+            }
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..THREADS {
+                scope.spawn(reserve_many);
+            }
+        });
+    }
+
+    #[test]
+    fn reserved_block_cannot_be_reserved_again() {
+        let mut block = PortBlock::reserve();
+        assert!(PortBlock::try_reserve(block.take(1)).is_none());
+    }
+
+    #[test]
+    fn port_with_a_listener_is_not_free() {
+        let mut block = PortBlock::reserve();
+        let port = block.take(1);
+        assert!(is_free(port));
+        let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+        assert!(!is_free(port));
+    }
+
+    #[test]
+    fn consecutive_ranges_are_disjoint_across_blocks() {
+        let ports: HashSet<u16> = (0..20).map(|_| consecutive(9)).flat_map(|first| first..first + 9).collect();
+        assert_eq!(ports.len(), 20 * 9);
+    }
 }

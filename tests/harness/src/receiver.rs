@@ -1,137 +1,172 @@
-//! The other end of a webhook: writes down what it is sent, and answers as the test wants.
+//! A fake webhook endpoint that records its requests and responds as the test decides.
 
+use std::future::ready;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use axum::Router;
 use axum::body::Bytes;
-use axum::extract::State;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde_json::Value;
-use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
 
-const ALLOWED: HeaderName = HeaderName::from_static("webhook-allowed-origin");
-const RATE: HeaderName = HeaderName::from_static("webhook-allowed-rate");
+use crate::http_server::{HttpServer, Request};
 
-/// A request as it came.
+const REQUEST_ORIGIN_HEADER: &str = "webhook-request-origin";
+const ALLOWED_ORIGIN_HEADER: &str = "webhook-allowed-origin";
+const ALLOWED_RATE_HEADER: &str = "webhook-allowed-rate";
+
+/// A recorded request.
 #[derive(Debug, Clone)]
 pub struct Call {
     pub at: Instant,
     pub headers: HeaderMap,
     pub body: Bytes,
-    /// What it was answered.
+    /// The status of the response.
     pub status: StatusCode,
 }
 
 impl Call {
+    /// Returns the header's value, or an empty string if it is missing.
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
 
-    /// The events in it: one, or those of a batch.
+    /// Returns the events in the body. Panics if it is not JSON.
     pub fn events(&self) -> Vec<Value> {
-        match serde_json::from_slice(&self.body).expect("JSON") {
-            Value::Array(events) => events,
-            event => vec![event],
-        }
+        parse_events(&self.body).expect("the body is JSON")
     }
 }
 
-type Judge = Box<dyn Fn(&Call) -> Response + Send + Sync>;
+/// Parses the body of a webhook request: one event, or a batch.
+pub fn parse_events(body: &[u8]) -> serde_json::Result<Vec<Value>> {
+    Ok(match serde_json::from_slice(body)? {
+        Value::Array(events) => events,
+        event => vec![event],
+    })
+}
 
-/// Who may call it, as it says when it is asked.
+/// How the receiver responds to the CloudEvents validation request (`OPTIONS`).
 #[derive(Debug, Clone, Copy)]
 pub enum Consent {
+    /// Allows any origin.
     Everybody,
-    /// So many requests in a minute.
+    /// Allows any origin, with this many requests per minute.
     Rate(u32),
-    /// The sender with this name, whoever asks.
+    /// Allows only this origin.
     Only(&'static str),
-    /// It does not say.
+    /// Responds without the validation headers.
     Silent,
 }
 
-struct Book {
-    consent: Consent,
-    /// The headers of requests for permission.
-    asked: Mutex<Vec<HeaderMap>>,
-    calls: Mutex<Vec<Call>>,
-    judge: Judge,
-}
-
-pub struct Receiver {
-    pub url: String,
-    book: Arc<Book>,
-    serving: JoinHandle<()>,
-}
-
-impl Drop for Receiver {
-    fn drop(&mut self) {
-        self.serving.abort();
+impl Consent {
+    fn response_headers(self, request_headers: &HeaderMap) -> HeaderMap {
+        let origin = match self {
+            Self::Everybody | Self::Rate(_) => request_headers.get(REQUEST_ORIGIN_HEADER).cloned(),
+            Self::Only(origin) => Some(HeaderValue::from_static(origin)),
+            Self::Silent => None,
+        };
+        let mut headers = HeaderMap::new();
+        if let Some(origin) = origin {
+            headers.insert(ALLOWED_ORIGIN_HEADER, origin);
+        }
+        if let Self::Rate(rate) = self {
+            headers.insert(ALLOWED_RATE_HEADER, rate.into());
+        }
+        headers
     }
 }
 
+#[derive(Default)]
+struct RequestLog {
+    validations: Mutex<Vec<HeaderMap>>,
+    calls: Mutex<Vec<Call>>,
+}
+
+impl RequestLog {
+    fn handle(&self, request: Request, consent: Consent, respond: impl Fn(&Call) -> Response) -> Response {
+        let (head, body) = request.into_parts();
+        if head.method == Method::OPTIONS {
+            let response = consent.response_headers(&head.headers).into_response();
+            self.validations.lock().unwrap_or_else(PoisonError::into_inner).push(head.headers);
+            return response;
+        }
+        let mut call = Call { at: Instant::now(), headers: head.headers, body, status: StatusCode::OK };
+        let response = respond(&call);
+        call.status = response.status();
+        self.calls.lock().unwrap_or_else(PoisonError::into_inner).push(call);
+        response
+    }
+}
+
+/// A webhook endpoint on loopback. It stops when it is dropped.
+pub struct Receiver {
+    pub url: String,
+    log: Arc<RequestLog>,
+    _server: HttpServer,
+}
+
 impl Receiver {
-    /// Takes everything.
+    /// Starts a receiver that accepts every request.
     pub async fn start() -> Self {
         Self::answering(|_| StatusCode::OK).await
     }
 
-    pub async fn answering<A: IntoResponse>(judge: impl Fn(&Call) -> A + Send + Sync + 'static) -> Self {
-        Self::with(Consent::Everybody, judge).await
+    /// Starts a receiver that responds with the result of `respond`.
+    pub async fn answering<A: IntoResponse>(respond: impl Fn(&Call) -> A + Send + Sync + 'static) -> Self {
+        Self::with(Consent::Everybody, respond).await
     }
 
-    /// Takes everything, so many requests in a minute.
+    /// Starts a receiver that accepts every request, and announces a limit of `rate` requests per minute.
     pub async fn allowing(rate: u32) -> Self {
         Self::with(Consent::Rate(rate), |_| StatusCode::OK).await
     }
 
-    pub async fn with<A: IntoResponse>(consent: Consent, judge: impl Fn(&Call) -> A + Send + Sync + 'static) -> Self {
-        let judge: Judge = Box::new(move |call| judge(call).into_response());
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let url = format!("http://{}/events", listener.local_addr().expect("an address"));
-        let book = Arc::new(Book { consent, asked: Mutex::default(), calls: Mutex::default(), judge });
-        let router = Router::new().fallback(take).with_state(Arc::clone(&book));
-        let serving = tokio::spawn(async move {
-            // It ends with the test.
-            let _ = axum::serve(listener, router).await;
-        });
-        Self { url, book, serving }
+    /// Starts a receiver that responds to validation requests with `consent`, and to all others with `respond`.
+    pub async fn with<A: IntoResponse>(consent: Consent, respond: impl Fn(&Call) -> A + Send + Sync + 'static) -> Self {
+        let log = Arc::new(RequestLog::default());
+        let server_log = Arc::clone(&log);
+        let handler = move |request| ready(server_log.handle(request, consent, |call| respond(call).into_response()));
+        let server = HttpServer::start(handler).await;
+        Self { url: format!("http://127.0.0.1:{}/events", server.port()), log, _server: server }
     }
 
+    /// Returns all requests except validation requests, in order of arrival.
     pub fn calls(&self) -> Vec<Call> {
-        self.book.calls.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.log.calls.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The headers of the requests for permission.
+    /// Returns the headers of the validation requests.
     pub fn asked(&self) -> Vec<HeaderMap> {
-        self.book.asked.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.log.validations.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What was taken, in the order in which it came.
+    /// Returns the events of all accepted requests, in order of arrival.
     pub fn taken(&self) -> Vec<Value> {
         self.calls().iter().filter(|call| call.status.is_success()).flat_map(Call::events).collect()
     }
 }
 
-async fn take(State(book): State<Arc<Book>>, method: Method, headers: HeaderMap, body: Bytes) -> Response {
-    if method == Method::OPTIONS {
-        let origin = headers.get("webhook-request-origin").cloned();
-        let allowed = match book.consent {
-            Consent::Everybody | Consent::Rate(_) => origin,
-            Consent::Only(origin) => Some(HeaderValue::from_static(origin)),
-            Consent::Silent => None,
-        };
-        let rate = if let Consent::Rate(rate) = book.consent { Some((RATE, rate.into())) } else { None };
-        let allowed: HeaderMap = allowed.map(|origin| (ALLOWED, origin)).into_iter().chain(rate).collect();
-        book.asked.lock().unwrap_or_else(PoisonError::into_inner).push(headers);
-        return (StatusCode::OK, allowed).into_response();
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn receiver_validates_the_origin_and_takes_only_accepted_events() {
+        let respond = |call: &Call| if call.header("reject").is_empty() { StatusCode::OK } else { StatusCode::GONE };
+        let receiver = Receiver::with(Consent::Rate(60), respond).await;
+        let client = reqwest::Client::builder().no_proxy().build().unwrap();
+
+        let validation = client.request(Method::OPTIONS, &receiver.url).header(REQUEST_ORIGIN_HEADER, "broker");
+        let response = validation.send().await.unwrap();
+        assert_eq!(response.headers()[ALLOWED_ORIGIN_HEADER], "broker");
+        assert_eq!(response.headers()[ALLOWED_RATE_HEADER], "60");
+
+        client.post(&receiver.url).body("[1, 2]").send().await.unwrap();
+        client.post(&receiver.url).header("reject", "yes").body("3").send().await.unwrap();
+        assert_eq!(receiver.asked().len(), 1);
+        assert_eq!(receiver.calls().len(), 2);
+        assert_eq!(receiver.taken(), [json!(1), json!(2)]);
     }
-    let mut call = Call { at: Instant::now(), headers, body, status: StatusCode::OK };
-    let answer = (book.judge)(&call);
-    call.status = answer.status();
-    book.calls.lock().unwrap_or_else(PoisonError::into_inner).push(call);
-    answer
 }
