@@ -57,8 +57,11 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let clock = Clock::beside(&folder.path().join("node"));
         let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs() as i64;
-        assert!((told(&clock) - now()).abs() < 60);
-        clock.set(-3600);
-        assert!((told(&clock) - now() + 3600).abs() < 60);
+        for offset in [0, -3600] {
+            clock.set(offset);
+            let before = now();
+            let reported = told(&clock);
+            assert!((before..=now()).contains(&(reported - offset)), "{reported} with an offset of {offset}");
+        }
     }
 }

@@ -17,10 +17,11 @@ use tempfile::TempDir;
 /// Names the script that this program runs when it is a child of its own.
 const SCRIPT: &str = "POWERCUT_TEST_SCRIPT";
 const FOLDER: &str = "POWERCUT_TEST_FOLDER";
+/// The test that a child process is started with. It calls [`run_script_if_child`] first.
+const CHILD_ENTRY_TEST: &str = "a_process_without_the_layer_is_left_alone";
 
-/// Not a test: what the children do, before the power is cut.
-#[test]
-fn child() {
+/// In a child process, runs its script and then dies by SIGKILL. Otherwise does nothing.
+fn run_script_if_child() {
     let Some(script) = std::env::var_os(SCRIPT) else { return };
     let folder = std::env::var_os(FOLDER).expect("a folder to work in");
     let dir = Path::new(&folder);
@@ -36,7 +37,7 @@ fn child() {
 
 fn spawn(script: &str, dir: &Path, env: Vec<(String, String)>) -> Child {
     let mut command = Command::new(std::env::current_exe().expect("a running program has a path"));
-    command.args(["--exact", "child", "--nocapture"]).env(SCRIPT, script).env(FOLDER, dir).envs(env);
+    command.args(["--exact", CHILD_ENTRY_TEST, "--nocapture"]).env(SCRIPT, script).env(FOLDER, dir).envs(env);
     command.stdout(Stdio::piped()).spawn().expect("the child starts")
 }
 
@@ -196,6 +197,7 @@ fn what_a_killed_process_left_unsynced_stays_so_in_the_next_one() {
 
 #[test]
 fn a_process_without_the_layer_is_left_alone() {
+    run_script_if_child();
     let (_folder, dir, power) = prepared();
     run("names", &dir, Vec::new());
     assert_eq!(power.cut(), Lost::default());

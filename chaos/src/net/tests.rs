@@ -1,69 +1,110 @@
+use rollcall_harness::ports::PortBlock;
+use rollcall_harness::wait::until;
+
 use super::*;
 
-/// A net of two nodes, both this process; node 1 sends back what it receives.
-async fn net() -> (Net, TcpStream) {
-    let free = || std::net::TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("a port").port();
-    let echo = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let back = echo.local_addr().expect("bound").port();
-    let fronts = [free(), free()];
-    let net = Net::start(&fronts, &[back, back]).await.expect("free ports");
-    net.born(0, std::process::id());
-    tokio::spawn(async move {
-        while let Ok((mut stream, _)) = echo.accept().await {
-            tokio::spawn(async move {
-                let (mut input, mut output) = stream.split();
-                tokio::io::copy(&mut input, &mut output).await
-            });
+const HANG_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A network of three nodes. Node 0 is this process, and nodes 1 and 2 echo what they receive.
+struct EchoNet {
+    net: Net,
+    relay_ports: [u16; 3],
+    _ports: PortBlock,
+}
+
+impl EchoNet {
+    async fn start() -> Self {
+        let echo = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let echo_port = echo.local_addr().expect("bound").port();
+        let mut ports = PortBlock::reserve();
+        let relay_ports = std::array::from_fn(|_| ports.take(1));
+        let net = Net::start(&relay_ports, &[echo_port; 3]).await.expect("free ports");
+        net.born(0, std::process::id());
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = echo.accept().await {
+                tokio::spawn(async move {
+                    let (mut input, mut output) = stream.split();
+                    tokio::io::copy(&mut input, &mut output).await
+                });
+            }
+        });
+        Self { net, relay_ports, _ports: ports }
+    }
+
+    async fn connect(&self, node: usize) -> TcpStream {
+        TcpStream::connect(("127.0.0.1", self.relay_ports[node])).await.expect("the relay listens")
+    }
+
+    /// Asserts that nothing arrives on `stream` while later bytes make several round trips to node 2.
+    async fn assert_silent(&self, stream: &TcpStream) {
+        let mut control = self.connect(2).await;
+        for _ in 0..10 {
+            assert_echoes(&mut control).await;
         }
-    });
-    let stream = TcpStream::connect(("127.0.0.1", fronts[1])).await.expect("a front");
-    (net, stream)
+        assert_eq!(stream.try_read(&mut [0]).map_err(|error| error.kind()), Err(std::io::ErrorKind::WouldBlock));
+    }
 }
 
-async fn echoed(stream: &mut TcpStream) -> bool {
-    stream.write_all(b"x").await.expect("the kernel takes it");
-    back(stream).await
+async fn send(stream: &mut TcpStream) {
+    stream.write_all(b"x").await.expect("the connection is open");
 }
 
-async fn back(stream: &mut TcpStream) -> bool {
-    let mut byte = [0];
-    let read = tokio::time::timeout(Duration::from_millis(300), stream.read_exact(&mut byte));
-    read.await.is_ok_and(|read| read.is_ok())
+/// Returns the next byte, or `None` if the connection is closed.
+async fn receive(stream: &mut TcpStream) -> Option<u8> {
+    tokio::time::timeout(HANG_TIMEOUT, stream.read_u8()).await.expect("a byte or the end arrives").ok()
+}
+
+async fn assert_echoes(stream: &mut TcpStream) {
+    send(stream).await;
+    assert_eq!(receive(stream).await, Some(b'x'));
 }
 
 #[tokio::test]
-async fn bytes_pass_until_one_way_is_cut_and_come_when_it_is_open_again() {
-    let (net, mut stream) = net().await;
-    assert!(echoed(&mut stream).await);
+async fn bytes_are_held_while_one_direction_is_cut_and_arrive_after_healing() {
+    let echo = EchoNet::start().await;
+    let mut stream = echo.connect(1).await;
+    assert_echoes(&mut stream).await;
     for (from, to) in [(0, 1), (1, 0)] {
-        net.set(from, to, Condition::CUT);
-        assert!(!echoed(&mut stream).await);
-        net.heal();
-        assert!(back(&mut stream).await, "nothing is lost");
+        echo.net.set(from, to, Condition::CUT);
+        send(&mut stream).await;
+        echo.assert_silent(&stream).await;
+        echo.net.heal();
+        assert_eq!(receive(&mut stream).await, Some(b'x'));
     }
 }
 
 #[tokio::test]
-async fn a_connection_begun_while_cut_off_is_silent_and_closed_when_the_way_is_open() {
-    let (net, mut first) = net().await;
-    assert!(echoed(&mut first).await);
-    net.set_around(0, Condition::CUT);
-    let mut late = TcpStream::connect(first.peer_addr().expect("connected")).await.expect("the kernel accepts");
-    assert!(!echoed(&mut late).await);
-    net.heal();
-    let mut byte = [0];
-    let end = tokio::time::timeout(Duration::from_secs(5), late.read(&mut byte)).await.expect("it ends");
-    assert!(!end.is_ok_and(|length| length > 0));
-    assert!(echoed(&mut first).await, "the older one goes on");
+async fn connection_opened_during_a_cut_is_silent_and_closed_after_healing() {
+    let echo = EchoNet::start().await;
+    let mut older = echo.connect(1).await;
+    assert_echoes(&mut older).await;
+    echo.net.set_around(1, Condition::CUT);
+
+    // The relay subscribes to the link's condition when it has identified the new connection.
+    let link = &echo.net.ways[1];
+    let subscribers_before = link.receiver_count();
+    let mut newer = echo.connect(1).await;
+    send(&mut newer).await;
+    until("the relay has seen the connection", HANG_TIMEOUT, || async {
+        if link.receiver_count() > subscribers_before { Ok(()) } else { Err("not yet".to_owned()) }
+    })
+    .await;
+    echo.assert_silent(&newer).await;
+
+    echo.net.heal();
+    assert_eq!(receive(&mut newer).await, None);
+    assert_echoes(&mut older).await;
 }
 
 #[tokio::test]
-async fn a_slow_way_takes_its_time() {
-    let (net, mut stream) = net().await;
-    net.set(0, 1, Condition { delay: Duration::from_millis(100), ..Condition::GOOD });
+async fn slow_link_delays_bytes() {
+    let delay = Duration::from_millis(100);
+    let echo = EchoNet::start().await;
+    let mut stream = echo.connect(1).await;
+    echo.net.set(0, 1, Condition { delay, ..Condition::GOOD });
     let started = Instant::now();
-    assert!(echoed(&mut stream).await);
-    assert!(started.elapsed() >= Duration::from_millis(100));
+    assert_echoes(&mut stream).await;
+    assert!(started.elapsed() >= delay);
 }
 
 #[test]

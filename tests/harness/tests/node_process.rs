@@ -31,6 +31,8 @@ fn main() -> ExitCode {
         block_on(fake_node());
         return ExitCode::SUCCESS;
     }
+    // Keeps the expected panics out of the output. libtest-mimic still reports the message of a failed test.
+    std::panic::set_hook(Box::new(|_| {}));
     let trials = trials![
         healthy_node_can_be_restarted_and_dropped,
         panic_in_thread_or_task_fails_a_passing_test,
@@ -78,7 +80,7 @@ impl Fixture {
 }
 
 fn spawn(node: &mut NodeProcess, behavior: &str) {
-    node.spec.env = vec![(BEHAVIOR_VARIABLE.into(), behavior.into())];
+    node.spec.env = vec![(BEHAVIOR_VARIABLE.into(), behavior.into()), ("RUST_BACKTRACE".into(), "0".into())];
     node.spawn().expect("the node starts");
 }
 
