@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use rollcall_chaos::{access, durable, failover, flood, mass, rolling, run, sinks};
+use rollcall_chaos::{access, failover, flood, mass, rolling, run, sinks};
 
 #[derive(Debug, Parser)]
 #[command(about = "Breaks a cluster for a while and checks its promises afterwards.")]
@@ -16,10 +16,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Everything at once: all kinds of clients, all kinds of faults, all promises.
+    /// Runs clients while faults are injected, and checks all promises. `--profile` selects the clients and faults.
     Run(run::Arguments),
-    /// Persistent sessions: whether every acknowledged QoS 1 and 2 message comes, in order, and at QoS 2 once.
-    Durable(durable::Arguments),
     /// How soon clients are taken in elsewhere when the leader dies, measured many times.
     Failover(failover::Arguments),
     /// Node after node is restarted below thousands of clients: nothing is lost, and all of them are told.
@@ -42,7 +40,6 @@ async fn main() -> ExitCode {
     let cli = Cli::parse();
     let outcome = match &cli.what {
         What::Run(arguments) => run::run(arguments).await,
-        What::Durable(arguments) => durable::run(arguments).await,
         What::Failover(arguments) => failover::run(arguments).await,
         What::Rolling(arguments) => rolling::run(arguments).await,
         What::Mass(arguments) => mass::run(arguments).await,

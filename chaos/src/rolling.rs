@@ -17,8 +17,7 @@ use tokio::task::JoinSet;
 use crate::cluster::Cluster;
 use crate::durable::crew::Crew;
 use crate::durable::plan::Plan;
-use crate::durable::tally::Tally;
-use crate::history::{Drained, History, Queues, Recorder};
+use crate::history::{Drained, History, Recorder};
 use crate::load::Scene;
 use crate::options::Options;
 use crate::rolling::device::{Device, Presence};
@@ -97,12 +96,11 @@ async fn attempt(cluster: &mut Cluster, arguments: &Arguments) -> Result<(Histor
     eprintln!("rolling: {} clients are there after {:.1?}", arguments.connections, started.elapsed());
     let mut rng = SmallRng::seed_from_u64(seed);
     let plan = Plan { root: "queues".into(), publishers: PUBLISHERS, topics: TOPICS, subscribers: SUBSCRIBERS };
-    let (plan, tally) = (Arc::new(plan), Arc::new(Tally::default()));
-    let mut crew = Crew::new(&plan, &scene.ports, &tally, &mut rng);
+    let mut crew = Crew::new(plan, Arc::clone(&scene.ports), &mut rng);
     crew.introduce().await?;
     crew.start(f64::from(arguments.rate), WINDOW, &mut rng);
     roll(cluster, arguments, &recorder, &presence).await?;
-    let queues = crew.finish().await?;
+    crew.finish(&recorder).await?;
     over.send_replace(true);
     let leaving = async { while devices.join_next().await.is_some() {} };
     tokio::time::timeout(LEFT, leaving).await.map_err(|_| format!("clients have not left within {LEFT:?}"))?;
@@ -110,10 +108,6 @@ async fn attempt(cluster: &mut Cluster, arguments: &Arguments) -> Result<(Histor
     let (events, logs) = gather::logs(cluster).await?;
     gather::same_state_everywhere(cluster).await?;
     let mut history = recorder.take();
-    let started = recorder.at(queues.started);
-    let (plan, open) = ((*plan).clone(), queues.open);
-    history.queues = Some(Queues { started, plan, sent: queues.sent, received: queues.received, open });
-    history.findings.extend(tally.findings());
     (history.events, history.logs) = (events, logs);
     Ok((history, presence.backs()))
 }

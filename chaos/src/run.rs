@@ -1,11 +1,12 @@
-//! The run: every kind of client at once on a cluster that is hurt in every way, and every promise checked by what was
-//! written down meanwhile.
+//! The `run` command: clients use a cluster while faults are injected, then the recorded history is checked against every
+//! promise. A [`Profile`] selects the clients and the faults.
 
 pub mod clients;
 mod clocks;
 mod inject;
 mod membership;
 mod presence;
+mod profile;
 mod recovery;
 mod report;
 pub mod schedule;
@@ -14,21 +15,24 @@ mod svg;
 mod timeline;
 
 use std::path::PathBuf;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::{Args, ValueEnum, value_parser};
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 
+pub use profile::Profile;
 pub use recovery::{percentile, shown};
 
 use crate::cluster::{Cluster, Disks, Setup};
-use crate::disk::SmallDisk;
+use crate::durable::crew::Crew;
 use crate::history::{History, Recorder};
 use crate::options::Options;
 use crate::run::clients::Clients;
 use crate::run::inject::Injector;
 use crate::run::presence::Presence;
+use crate::run::profile::Scenario;
 use crate::run::schedule::{Fault, Schedule};
 use crate::run::stage::Stage;
 use crate::{check, gather};
@@ -51,18 +55,33 @@ const PARTS: u32 = 4;
 const TELL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
+#[command(mut_arg("nodes", |nodes| nodes.value_parser(value_parser!(u16).range(1..=9))))]
 pub struct Arguments {
     #[command(flatten)]
     options: Options,
-    /// For how long faults are injected; parts of a minute are allowed.
-    #[arg(long, default_value_t = 3.0)]
-    minutes: f64,
+    /// Selects the defaults for the clients, the faults and the load.
+    #[arg(long, value_enum, default_value_t = Profile::Full)]
+    profile: Profile,
+    /// For how long faults are injected; fractions are allowed [full: 3, durable: 0.75]
+    #[arg(long)]
+    minutes: Option<f64>,
     /// Chooses the faults and what each client does; who is faster than whom stays open.
     #[arg(long)]
     seed: Option<u64>,
     /// Only these kinds of faults.
     #[arg(long, value_enum, value_delimiter = ',')]
     faults: Vec<Fault>,
+    /// How many times all nodes are killed at once, in addition to the other faults.
+    #[arg(long, default_value_t = 0, value_name = "TIMES")]
+    all_at_once: u32,
+    /// Killed nodes lose what they had not synced. Needs a C compiler.
+    #[arg(long)]
+    power_cuts: bool,
+    /// Killed nodes lose all they wrote, as on disks that ignore syncs. This shows that a run can fail.
+    ///
+    /// A single node that has lost its identity does not come back, so use it with `--faults pause --all-at-once 1`.
+    #[arg(long, conflicts_with = "power_cuts")]
+    ignore_syncs: bool,
     /// Only these kinds of clients.
     #[arg(long, value_enum, value_delimiter = ',')]
     clients: Vec<Clients>,
@@ -75,38 +94,53 @@ pub struct Arguments {
     /// Where to write the timeline: throughput, latency and faults, as SVG.
     #[arg(long, value_name = "FILE.svg")]
     out: Option<PathBuf>,
-}
-
-impl Arguments {
-    fn time(&self) -> Result<Duration, String> {
-        Duration::try_from_secs_f64(self.minutes * 60.0).map_err(|error| error.to_string())
-    }
+    /// Runs only the streams, without faults, against brokers that already listen on these MQTT ports of 127.0.0.1.
+    ///
+    /// The sessions stay in those brokers.
+    #[arg(long, value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["faults", "clients", "all_at_once", "power_cuts", "ignore_syncs", "settings", "keep"])]
+    ports: Vec<u16>,
+    #[command(flatten)]
+    streams: profile::StreamArguments,
 }
 
 /// # Errors
-/// A promise that was broken, or a run that says nothing.
+/// A promise was broken, a node panicked, or too little happened to prove anything.
 pub async fn run(arguments: &Arguments) -> Result<(), String> {
+    let scenario = Scenario::new(arguments).map_err(|error| error.to_string())?;
     let seed = arguments.seed.unwrap_or_else(rand::random);
-    let time = arguments.time()?;
-    println!("chaos: seed {seed}, {:.0} s of faults, {} nodes", time.as_secs_f64(), arguments.options.nodes);
-    let kinds = kinds(arguments);
-    let clients = clients(arguments);
-    let own =
-        if clients.contains(&Clients::Streams) { [&SETTINGS[..], &LARGE_INBOXES].concat() } else { SETTINGS.into() };
-    let settings = arguments.options.settings(&own);
-    let disks = if kinds.contains(&Fault::DiskFull) { Disks::MayFail } else { Disks::Kept };
-    let clocks = kinds.contains(&Fault::ClockJump);
-    let guest = kinds.contains(&Fault::Join);
-    let disk_mib = clients.contains(&Clients::Fillers).then_some(arguments.disk);
-    let setup = Setup { disks, disk_mib, net: true, clocks, guest, ..arguments.options.setup(&settings) };
-    let size = setup.size;
+    let time = scenario.duration;
+    if !arguments.ports.is_empty() {
+        println!("chaos: seed {seed}, {:.0} s without faults", time.as_secs_f64());
+        return run_on_external_brokers(arguments, &scenario, seed).await;
+    }
+    println!("chaos: seed {seed}, {:.0} s of faults, {} nodes", time.as_secs_f64(), scenario.nodes);
+
+    let mut own_settings = SETTINGS.to_vec();
+    if scenario.clients.contains(&Clients::Streams) {
+        own_settings.extend(LARGE_INBOXES);
+    }
+    let settings = arguments.options.settings(&own_settings);
+    let setup = Setup {
+        disks: scenario.disks,
+        disk_mib: scenario.clients.contains(&Clients::Fillers).then_some(arguments.disk),
+        net: scenario.faults.iter().any(|fault| fault.needs_relay()),
+        clocks: scenario.faults.contains(&Fault::ClockJump),
+        guest: scenario.faults.contains(&Fault::Join),
+        ..arguments.options.setup(&settings)
+    };
     let mut cluster = Cluster::start(&setup).await?;
-    let schedule = Schedule::new(seed, &kinds, size, time / PARTS);
+    let schedule = Schedule::new(seed, &scenario.faults, scenario.nodes, time / PARTS);
+    let schedule = schedule.with_kills_of_all(arguments.all_at_once, time);
     tell_what_is_left_out(&schedule);
     let recorder = Arc::new(Recorder::default());
-    let outcome = attempt(&mut cluster, arguments, &clients, schedule, seed, &recorder).await;
+    let outcome = attempt(&mut cluster, arguments, &scenario, schedule, seed, &recorder).await;
+    if matches!(scenario.disks, Disks::LosePower | Disks::NeverSync) {
+        let lost = cluster.lost();
+        println!("chaos: power cuts discarded {} writes and {} directory changes", lost.writes, lost.names);
+    }
     let verdict = match outcome {
-        Ok(history) => judge(arguments, &history, time),
+        Ok(history) => judge(arguments, &scenario, &history).and_then(|()| report::says_something(&history, time)),
         Err(error) => {
             // What was seen so far may say why.
             let history = recorder.take();
@@ -117,23 +151,18 @@ pub async fn run(arguments: &Arguments) -> Result<(), String> {
     cluster.finish(verdict)
 }
 
-fn kinds(arguments: &Arguments) -> Vec<Fault> {
-    if !arguments.faults.is_empty() {
-        return arguments.faults.clone();
-    }
-    let compiler = Command::new("cc").arg("--version").output().is_ok_and(|told| told.status.success());
-    Fault::value_variants().iter().copied().filter(|kind| compiler || !kind.needs_compiler()).collect()
-}
-
-fn clients(arguments: &Arguments) -> Vec<Clients> {
-    if !arguments.clients.is_empty() {
-        return arguments.clients.clone();
-    }
-    let small_disks = SmallDisk::can_be_made();
-    if !small_disks {
-        println!("chaos: nobody fills the disks: only root can make small ones");
-    }
-    Clients::value_variants().iter().copied().filter(|kind| small_disks || *kind != Clients::Fillers).collect()
+async fn run_on_external_brokers(arguments: &Arguments, scenario: &Scenario, seed: u64) -> Result<(), String> {
+    let mut rng = SmallRng::seed_from_u64(seed);
+    let mut plan = scenario.streams.plan.clone();
+    // The sessions of earlier runs are still there.
+    plan.root = format!("{}-{:08x}", plan.root, rand::random::<u32>());
+    let recorder = Recorder::default();
+    let mut crew = Crew::new(plan, Arc::from(arguments.ports.as_slice()), &mut rng);
+    crew.introduce().await?;
+    crew.start(scenario.streams.rate.into(), scenario.streams.max_in_flight.into(), &mut rng);
+    tokio::time::sleep(scenario.duration).await;
+    crew.finish(&recorder).await?;
+    judge(arguments, scenario, &recorder.take())
 }
 
 fn tell_what_is_left_out(schedule: &Schedule) {
@@ -147,20 +176,20 @@ fn tell_what_is_left_out(schedule: &Schedule) {
 async fn attempt(
     cluster: &mut Cluster,
     arguments: &Arguments,
-    clients: &[Clients],
+    scenario: &Scenario,
     schedule: Schedule,
     seed: u64,
     recorder: &Arc<Recorder>,
 ) -> Result<History, String> {
-    let limit = Stage::limit(clients, cluster.size());
+    let limit = Stage::limit(scenario);
     cluster.put(0, "limits", &serde_json::json!({ "max_connections": limit })).await?;
     let slack = Duration::try_from_secs_f64(arguments.slack).map_err(|error| format!("--slack: {error}"))?;
     let revoked_within = REVOKED + slack;
     recorder.add(|history| (history.limit, history.revoked_within) = (limit, revoked_within));
-    let stage = Stage::open(cluster, clients, seed, recorder).await?;
+    let stage = Stage::open(cluster, scenario, seed, recorder).await?;
     let presence = Presence::start(cluster)?;
     let injector = Injector::new(recorder, stage.storm(), stage.nodes());
-    let time = arguments.time()?;
+    let time = scenario.duration;
     let hurt = {
         let progress = stage.tell(TELL, time, injector.current());
         tokio::select! {
@@ -193,7 +222,7 @@ async fn attempt(
     Ok(history)
 }
 
-fn judge(arguments: &Arguments, history: &History, time: Duration) -> Result<(), String> {
+fn judge(arguments: &Arguments, scenario: &Scenario, history: &History) -> Result<(), String> {
     let verdicts = check::all(history);
     print!("{}", report::table(history, &verdicts));
     if let Some(path) = &arguments.out {
@@ -205,7 +234,7 @@ fn judge(arguments: &Arguments, history: &History, time: Duration) -> Result<(),
         verdict.examples.iter().for_each(|example| println!("chaos: {}: {example}", verdict.promise));
     }
     match broken {
-        0 => report::says_something(history, time),
+        0 => report::enough_acknowledged(history, scenario.min_acknowledged),
         _ => Err(format!("{broken} violations, told above")),
     }
 }

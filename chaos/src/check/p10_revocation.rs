@@ -179,6 +179,7 @@ fn touches(span: &Span, node: usize) -> bool {
         | Fault::RollingRestart
         | Fault::DiskFull
         | Fault::Join
+        | Fault::Drain
         | Fault::Replace => span.nodes.contains(&node),
     }
 }

@@ -1,5 +1,5 @@
 //! P4: what was acknowledged at QoS 1 or 2 comes to every persistent session that subscribed: at least once, at QoS 2
-//! exactly once, in its publisher's order per topic and QoS. The judgement is the durable run's.
+//! exactly once, in its publisher's order per topic and QoS.
 
 use crate::check::verdict::Verdict;
 use crate::durable::check::Judgement;

@@ -143,19 +143,6 @@ impl Judgement {
             (&self.ghosts, "that nobody sent there"),
         ]
     }
-
-    /// # Errors
-    /// What was promised otherwise.
-    pub fn verdict(&self) -> Result<(), String> {
-        let all = self.broken();
-        if all.iter().all(|(broken, _)| broken.count == 0) {
-            return Ok(());
-        }
-        for example in all.iter().flat_map(|(broken, _)| broken.examples()) {
-            eprintln!("chaos: {example}");
-        }
-        Err(format!("P4: {}", all.map(|(broken, what)| format!("{} {what}", broken.count)).join(", ")))
-    }
 }
 
 #[cfg(test)]
@@ -164,6 +151,12 @@ mod tests {
 
     const QOS_1: Stream = Stream { publisher: 0, topic: 0, qos: 1 };
     const QOS_2: Stream = Stream { publisher: 0, topic: 0, qos: 2 };
+
+    impl Judgement {
+        fn passes(&self) -> bool {
+            self.broken().iter().all(|(broken, _)| broken.count == 0)
+        }
+    }
 
     /// One subscriber, which hears everything.
     fn plan() -> Plan {
@@ -183,9 +176,9 @@ mod tests {
     #[test]
     fn what_was_owed_and_came_in_order_passes() {
         let judgement = judge(QOS_2, &[true, true, true], &[0, 1, 2]);
-        assert!(judgement.verdict().is_ok());
+        assert!(judgement.passes());
         assert_eq!((judgement.acknowledged, judgement.owed, judgement.delivered), (3, 3, 3));
-        assert!(judge(QOS_1, &[true, true, true], &[0, 1, 2]).verdict().is_ok());
+        assert!(judge(QOS_1, &[true, true, true], &[0, 1, 2]).passes());
     }
 
     #[test]
@@ -193,7 +186,7 @@ mod tests {
         for stream in [QOS_1, QOS_2] {
             let judgement = judge(stream, &[true, true, true, true], &[0, 3]);
             assert_eq!(judgement.lost.count, 2);
-            assert!(judgement.verdict().is_err());
+            assert!(!judgement.passes());
             assert_eq!(judgement.lost.examples.len(), 1, "one line per stream");
             assert_eq!(judge(stream, &[true, true], &[0]).lost.count, 1);
             assert_eq!(judge(stream, &[true], &[]).lost.count, 1);
@@ -209,19 +202,19 @@ mod tests {
     #[test]
     fn a_message_without_acknowledgement_may_come_or_not() {
         for stream in [QOS_1, QOS_2] {
-            assert!(judge(stream, &[true, false, true], &[0, 2]).verdict().is_ok());
-            assert!(judge(stream, &[true, false, true], &[0, 1, 2]).verdict().is_ok());
+            assert!(judge(stream, &[true, false, true], &[0, 2]).passes());
+            assert!(judge(stream, &[true, false, true], &[0, 1, 2]).passes());
         }
     }
 
     #[test]
     fn a_duplicate_is_allowed_at_qos_1_and_found_at_qos_2() {
         let again = judge(QOS_1, &[true, true], &[0, 1, 0, 1]);
-        assert!(again.verdict().is_ok());
+        assert!(again.passes());
         assert_eq!(again.duplicates, 2);
         let again = judge(QOS_2, &[true, true], &[0, 1, 1]);
         assert_eq!(again.repeated.count, 1);
-        assert!(again.verdict().is_err());
+        assert!(!again.passes());
         assert_eq!(judge(QOS_2, &[true, false], &[0, 1, 1]).repeated.count, 1, "acknowledged or not");
     }
 
@@ -230,7 +223,7 @@ mod tests {
         for stream in [QOS_1, QOS_2] {
             let judgement = judge(stream, &[true, true, true], &[0, 2, 1]);
             assert_eq!((judgement.reordered.count, judgement.lost.count), (1, 0));
-            assert!(judgement.verdict().is_err());
+            assert!(!judgement.passes());
         }
     }
 
@@ -251,7 +244,7 @@ mod tests {
         assert!(!hears(22), "it listens to publisher 0 only");
         let got = |subscriber: usize| Received([(other, vec![0])].into_iter().filter(|_| hears(subscriber)).collect());
         let mut all: Vec<Received> = (0..24).map(got).collect();
-        assert!(Judgement::of(&plan, &sent, all.iter()).verdict().is_ok());
+        assert!(Judgement::of(&plan, &sent, all.iter()).passes());
         all[22].0.insert(other, vec![0]);
         assert_eq!(Judgement::of(&plan, &sent, all.iter()).ghosts.count, 1);
     }

@@ -1,4 +1,4 @@
-//! All clients of one durable run, from their introduction to what they have to tell.
+//! Starts and stops the publishers and subscribers of the streams, and records what they sent and received.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,15 +9,16 @@ use rand::rngs::SmallRng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::durable::check::{Judgement, Received, Sent};
+use crate::durable::check::{Judgement, Sent};
 use crate::durable::dial::Dialer;
 use crate::durable::inbox::Inbox;
 use crate::durable::outbox::Outbox;
 use crate::durable::phase::Phase;
 use crate::durable::plan::Plan;
-use crate::durable::publisher::{FINISH, Publisher};
+use crate::durable::publisher::Publisher;
 use crate::durable::subscriber::Subscriber;
 use crate::durable::tally::Tally;
+use crate::history::{Action, Operation, Queues, Recorder};
 use crate::mqtt::wire::Version;
 
 /// Until every subscriber has its SUBACK.
@@ -29,35 +30,6 @@ const DRAIN: Duration = Duration::from_secs(120);
 /// How long nothing has come at all before the run is over: a late duplicate is still seen.
 const QUIET: Duration = Duration::from_secs(3);
 const LOOK: Duration = Duration::from_millis(500);
-
-/// What the clients have to tell in the end.
-pub struct History {
-    pub judgement: Judgement,
-    /// What the times of acknowledgements count from.
-    pub started: Instant,
-    pub sent: Sent,
-    /// What each subscriber has received.
-    pub received: Vec<Received>,
-    /// When each acknowledgement came, and how long it had taken.
-    pub answers: Vec<(Instant, Duration)>,
-    /// Without an answer, or refused: not owed.
-    pub unacknowledged: u64,
-    /// Still without an answer, or without PUBCOMP, when the wait was over.
-    pub open: usize,
-    pub longest: Duration,
-    pub drained: Duration,
-}
-
-impl History {
-    /// # Errors
-    /// A publisher waited in vain although all nodes were there.
-    pub fn complete(&self) -> Result<(), String> {
-        match self.open {
-            0 => Ok(()),
-            open => Err(format!("{FINISH:?} after the last fault {open} messages are without their last answer")),
-        }
-    }
-}
 
 pub struct Crew {
     plan: Arc<Plan>,
@@ -72,27 +44,29 @@ pub struct Crew {
 }
 
 impl Crew {
-    pub fn new(plan: &Arc<Plan>, ports: &Arc<[u16]>, tally: &Arc<Tally>, rng: &mut SmallRng) -> Self {
+    pub fn new(plan: Plan, ports: Arc<[u16]>, rng: &mut SmallRng) -> Self {
+        let plan = Arc::new(plan);
+        let tally = Arc::new(Tally::default());
         let (phase, _) = watch::channel(Phase::Work);
         let inboxes: Vec<Arc<Mutex<Inbox>>> = (0..plan.subscribers).map(|_| Arc::default()).collect();
         let subscriber = |(number, inbox): (usize, &Arc<Mutex<Inbox>>)| {
             let (client_id, version) = (format!("{}-subscriber-{number}", plan.root), plan.version(number));
             Subscriber {
                 number,
-                plan: Arc::clone(plan),
-                dialer: Dialer::new(client_id, version, ports, tally, SmallRng::from_rng(rng)),
+                plan: Arc::clone(&plan),
+                dialer: Dialer::new(client_id, version, &ports, &tally, SmallRng::from_rng(rng)),
                 inbox: Arc::clone(inbox),
                 phase: phase.subscribe(),
-                tally: Arc::clone(tally),
+                tally: Arc::clone(&tally),
                 rng: SmallRng::from_rng(rng),
                 link: None,
             }
         };
         let subscribers = inboxes.iter().enumerate().map(subscriber).collect();
         Self {
-            plan: Arc::clone(plan),
-            ports: Arc::clone(ports),
-            tally: Arc::clone(tally),
+            plan,
+            ports,
+            tally,
             phase,
             started: Instant::now(),
             inboxes,
@@ -100,6 +74,10 @@ impl Crew {
             subscribing: JoinSet::new(),
             publishing: JoinSet::new(),
         }
+    }
+
+    pub fn tally(&self) -> &Tally {
+        &self.tally
     }
 
     /// Every subscriber begins its session and subscribes.
@@ -145,40 +123,43 @@ impl Crew {
         }
     }
 
-    /// The faults are over: waits for the last acknowledgements, then for all that is owed.
+    /// Waits for the last acknowledgements and deliveries, then records the result. Call it after the last fault.
     ///
     /// # Errors
     /// A client panicked.
-    pub async fn finish(mut self) -> Result<History, String> {
+    pub async fn finish(mut self, recorder: &Recorder) -> Result<(), String> {
         let worked = self.started.elapsed();
         self.phase.send_replace(Phase::Finish);
         let mut sent = Sent::default();
-        let (mut open, mut longest, mut answers) = (0, Duration::ZERO, Vec::new());
+        let mut open = 0;
+        let mut operations = Vec::new();
         while let Some(outbox) = self.publishing.join_next().await {
             let outbox = outbox.map_err(|error| error.to_string())?;
             open += outbox.len();
-            longest = longest.max(outbox.longest);
             sent.0.extend(outbox.sent.0);
-            answers.extend(outbox.answers);
+            for (at, took) in outbox.answers {
+                operations.push(Operation { action: Action::Queue, ended: recorder.at(at), took: Some(took) });
+            }
         }
         eprintln!("chaos: all publishers are done, all subscribers come");
         self.phase.send_replace(Phase::Drain);
-        let drained = self.drain(&sent, worked.max(DRAIN)).await;
+        self.drain(&sent, worked.max(DRAIN)).await;
         self.phase.send_replace(Phase::Over);
         while let Some(left) = self.subscribing.join_next().await {
             left.map_err(|error| error.to_string())?;
         }
-        let judgement = self.judge(&sent);
-        let published: usize = sent.0.values().map(Vec::len).sum();
-        let unacknowledged = published as u64 - judgement.acknowledged;
         let received = self.inboxes.iter().map(|inbox| std::mem::take(&mut inbox.lock().received)).collect();
-        let started = self.started;
-        Ok(History { judgement, started, sent, received, answers, unacknowledged, open, longest, drained })
+        let queues = Queues { started: recorder.at(self.started), plan: (*self.plan).clone(), sent, received, open };
+        recorder.add(|history| {
+            history.queues = Some(queues);
+            history.operations.extend(operations);
+            history.findings.extend(self.tally.findings());
+        });
+        Ok(())
     }
 
     /// Waits until nothing is owed any more, or nothing new has come for too long; then until nothing comes at all.
-    /// Returns how long it took until nothing new came.
-    async fn drain(&self, sent: &Sent, limit: Duration) -> Duration {
+    async fn drain(&self, sent: &Sent, limit: Duration) {
         let started = Instant::now();
         let (mut missing, mut delivered) = (u64::MAX, 0);
         let (mut progress, mut arrival) = (started, started);
@@ -193,7 +174,7 @@ impl Crew {
             }
             let owed_nothing = missing == 0 && arrival.elapsed() > QUIET;
             if owed_nothing || progress.elapsed() > STALLED || started.elapsed() > limit {
-                return progress - started;
+                return;
             }
             tokio::time::sleep(LOOK).await;
         }

@@ -55,7 +55,6 @@ impl Dialer {
             let port = self.ports[self.rng.random_range(0..self.ports.len())];
             match self.open(port).await {
                 Ok((link, told)) => {
-                    Tally::count(&self.tally.connected);
                     let session = self.judge(told.session_present);
                     return Dialed { link, session, receive_maximum: told.receive_maximum };
                 }
@@ -120,8 +119,8 @@ mod tests {
         let mut dialer = Dialer::new("a".into(), Version::V5, &Arc::from([1]), &tally, rng);
         assert_eq!(dialer.judge(false), Session::New);
         assert_eq!(dialer.judge(true), Session::Resumed);
-        assert!(tally.verdict().is_ok());
+        assert!(tally.findings().is_empty());
         assert_eq!(dialer.judge(false), Session::Lost);
-        assert!(tally.verdict().is_err());
+        assert_eq!(tally.findings(), ["P8: the session of a is gone"]);
     }
 }

@@ -38,8 +38,6 @@ pub struct Outbox {
     flights: VecDeque<Flight>,
     last_id: u16,
     pub sent: Sent,
-    /// The longest time from a first sending to its acknowledgement.
-    pub longest: Duration,
     /// When each acknowledgement came, and how long it had taken.
     pub answers: Vec<(Instant, Duration)>,
 }
@@ -47,7 +45,7 @@ pub struct Outbox {
 impl Outbox {
     pub fn new(started: Instant) -> Self {
         let (flights, sent) = (VecDeque::new(), Sent::default());
-        Self { started, flights, last_id: 0, sent, longest: Duration::ZERO, answers: Vec::new() }
+        Self { started, flights, last_id: 0, sent, answers: Vec::new() }
     }
 
     /// A new message, which counts as sent from now on.
@@ -109,7 +107,6 @@ impl Outbox {
     fn settle(&mut self, place: usize, code: u8, now: Instant) {
         let flight = self.flights[place];
         let took = now.saturating_duration_since(flight.since);
-        self.longest = self.longest.max(took);
         self.answers.push((now, took));
         if code < FAILURE
             && let Some(published) = self.sent.0.get_mut(&flight.stream)
@@ -164,7 +161,7 @@ mod tests {
         assert_eq!(outbox.sent.0[&QOS_1], [Some(Duration::ZERO)]);
         assert_eq!(outbox.answered(&Packet::PubComp(ack(two.packet_id, 0)), now), Ok(Answered::Completed));
         assert!(outbox.is_empty());
-        assert_eq!(outbox.longest, Duration::from_secs(3));
+        assert_eq!(outbox.answers, [(later, Duration::from_secs(3)), (now, Duration::ZERO)]);
     }
 
     #[test]

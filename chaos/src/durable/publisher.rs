@@ -22,7 +22,7 @@ const MEAN_BURST: f64 = 4.0;
 /// Milliseconds until a publisher breaks its own connection.
 const STAY_MS: std::ops::Range<u64> = 500..12_000;
 /// For the last acknowledgements, once all nodes are there again.
-pub const FINISH: Duration = Duration::from_secs(60);
+const FINISH: Duration = Duration::from_secs(60);
 
 pub struct Publisher {
     pub number: u16,
@@ -135,7 +135,6 @@ impl Publisher {
             let stream = Stream { publisher: self.number, topic, qos: self.rng.random_range(1..=2) };
             let flight = self.outbox.compose(stream, std::time::Instant::now());
             publish(link, &self.plan, &flight, false);
-            Tally::count(&self.tally.published);
         }
     }
 
@@ -148,8 +147,7 @@ impl Publisher {
         let answered = self.outbox.answered(packet, std::time::Instant::now()).map_err(Lost::Malformed)?;
         match answered {
             Answered::Acknowledged => Tally::count(&self.tally.acknowledged),
-            Answered::Refused => Tally::count(&self.tally.refused),
-            Answered::Completed => {}
+            Answered::Refused | Answered::Completed => {}
             Answered::Received => {
                 Tally::count(&self.tally.acknowledged);
                 if let Packet::PubRec(ack) = packet {

@@ -176,7 +176,6 @@ impl Subscriber {
     fn take(&mut self, link: &mut Link, packet: &Packet) -> Result<(), Lost> {
         let answer = match packet {
             Packet::Publish(publish) => {
-                Tally::count(&self.tally.delivered);
                 let recorded = self.inbox.lock().publish(&self.plan, publish);
                 match (recorded, publish.qos) {
                     (Ok(answer), _) => answer,

@@ -5,7 +5,6 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
 
-use crate::durable::plan::Plan;
 use crate::load::{
     Scene, appliance, barrier, collector, crowd, devices, filler, limits, list, meter, one_shot, operator, probe,
     retained, rivals, shared, sleeper, takeover, wills,
@@ -49,17 +48,6 @@ pub enum Clients {
     Streams,
 }
 
-/// They publish the streams.
-const PUBLISHERS: u16 = 4;
-const TOPICS: u16 = 4;
-const SUBSCRIBERS: usize = 40;
-
-/// The streams of a run; without them nobody takes part in any.
-pub fn streams(kinds: &[Clients]) -> Plan {
-    let (publishers, subscribers) = if kinds.contains(&Clients::Streams) { (PUBLISHERS, SUBSCRIBERS) } else { (0, 0) };
-    Plan { root: "queues".into(), publishers, topics: TOPICS, subscribers }
-}
-
 impl Clients {
     /// How many there are; for operators of limits each node has its own.
     fn count(self, nodes: usize) -> usize {
@@ -86,13 +74,13 @@ impl Clients {
             Self::Barriers | Self::Retained | Self::Wills | Self::Rivals | Self::OneShots => 2,
             Self::Operators => operator::MEMBERS,
             Self::Sleepers | Self::Limits | Self::Crowd => 0,
-            // Half of the subscribers are away until the other clients are done.
-            Self::Streams => SUBSCRIBERS / 2 + usize::from(PUBLISHERS),
+            // They are counted by `StreamLoad`.
+            Self::Streams => 0,
         }
     }
 }
 
-/// Connections that all these need.
+/// Returns how many connections these clients need, not counting the streams.
 pub fn connections(kinds: &[Clients], nodes: usize) -> usize {
     kinds.iter().map(|kind| kind.count(nodes) * kind.connections()).sum()
 }

@@ -41,14 +41,18 @@ impl Injector {
 
     /// # Errors
     /// A node ended unasked or not as it should, or the cluster did not recover.
-    pub async fn inject(&self, cluster: &mut Cluster, schedule: Schedule, time: Duration) -> Result<(), String> {
+    pub async fn inject(&self, cluster: &mut Cluster, mut schedule: Schedule, time: Duration) -> Result<(), String> {
         self.recovered(cluster, self.recorder.now()).await?;
         let begun = self.recorder.now();
-        for planned in schedule {
-            tokio::time::sleep(planned.quiet).await;
-            if self.recorder.now() - begun >= time {
-                return Ok(());
-            }
+        while let Some(next) = schedule.next() {
+            tokio::time::sleep(next.quiet).await;
+            let elapsed = self.recorder.now() - begun;
+            // Kills of all nodes come first, so that a slow run is extended instead of skipping them.
+            let planned = match schedule.due_kill_of_all(elapsed) {
+                Some(kill_of_all) => kill_of_all,
+                None if elapsed >= time => return Ok(()),
+                None => next,
+            };
             for node in 0..cluster.size() {
                 cluster.still_runs(node)?;
             }
@@ -95,6 +99,13 @@ impl Injector {
                 tokio::time::sleep(planned.lasts).await;
                 nodes.iter().try_for_each(|&node| cluster.spawn(node))
             }
+            Fault::Drain => {
+                for &node in nodes {
+                    self.drain(cluster, node).await?;
+                }
+                tokio::time::sleep(planned.lasts).await;
+                nodes.iter().try_for_each(|&node| cluster.spawn(node))
+            }
             Fault::Pause | Fault::LongPause => {
                 nodes.iter().try_for_each(|&node| cluster.pause(node))?;
                 tokio::time::sleep(planned.lasts).await;
@@ -137,12 +148,17 @@ impl Injector {
         }
     }
 
+    async fn drain(&self, cluster: &mut Cluster, node: usize) -> Result<(), String> {
+        let from = self.recorder.now();
+        cluster.drain(node).await?;
+        let drained = Drained { node, from, exited: self.recorder.now() };
+        self.recorder.add(|history| history.drains.push(drained));
+        Ok(())
+    }
+
     async fn roll(&self, cluster: &mut Cluster, planned: &Planned) -> Result<(), String> {
         for &node in &planned.order {
-            let from = self.recorder.now();
-            cluster.drain(node).await?;
-            let drained = Drained { node, from, exited: self.recorder.now() };
-            self.recorder.add(|history| history.drains.push(drained));
+            self.drain(cluster, node).await?;
             cluster.spawn(node)?;
             cluster.all_ready().await?;
             tokio::time::sleep(planned.lasts).await;
@@ -154,7 +170,9 @@ impl Injector {
 /// The nodes that it is done to.
 async fn victims(cluster: &Cluster, planned: &Planned) -> Result<Vec<usize>, String> {
     Ok(match planned.fault {
-        Fault::Kill | Fault::Pause | Fault::LongPause | Fault::DiskFull => planned.order[..planned.count].to_vec(),
+        Fault::Kill | Fault::Pause | Fault::LongPause | Fault::DiskFull | Fault::Drain => {
+            planned.order[..planned.count].to_vec()
+        }
         Fault::Partition | Fault::OneWay | Fault::Flap | Fault::Slow | Fault::Replace | Fault::ClockJump => {
             vec![planned.order[0]]
         }
@@ -204,6 +222,7 @@ async fn break_network(net: &Net, size: usize, planned: &Planned, nodes: &[usize
         | Fault::DiskFull
         | Fault::ClockJump
         | Fault::Join
+        | Fault::Drain
         | Fault::Replace => net.set_around(victim, Condition::CUT),
     }
     tokio::time::sleep(planned.lasts).await;

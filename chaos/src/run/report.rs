@@ -115,6 +115,17 @@ pub fn says_something(history: &History, time: Duration) -> Result<(), String> {
     if history.spans.is_empty() { Err("no fault was injected".into()) } else { Ok(()) }
 }
 
+/// # Errors
+/// Fewer than `min` messages of the streams were acknowledged.
+pub fn enough_acknowledged(history: &History, min: u64) -> Result<(), String> {
+    let published = history.queues.iter().flat_map(|queues| queues.sent.0.values());
+    let acknowledged = published.flatten().flatten().count() as u64;
+    if acknowledged < min {
+        return Err(format!("only {acknowledged} messages were acknowledged; a meaningful run needs {min}"));
+    }
+    Ok(())
+}
+
 fn milliseconds(time: Option<Duration>) -> String {
     time.map_or_else(|| "-".to_owned(), |time| format!("{:.1}", time.as_secs_f64() * 1000.0))
 }
@@ -127,7 +138,9 @@ fn seconds(time: Option<Duration>) -> String {
 mod tests {
     use super::*;
     use crate::check::sample::{s, span};
-    use crate::history::Operation;
+    use crate::durable::check::Sent;
+    use crate::durable::plan::{Plan, Stream};
+    use crate::history::{Operation, Queues};
 
     #[test]
     fn the_table_has_operations_faults_and_promises() {
@@ -141,6 +154,16 @@ mod tests {
         assert!(text.contains("kill -9                               2       -"), "{text}");
         assert!(text.contains("P1 one owner                          1             1\n"));
         assert!(text.contains("nothing to check"));
+    }
+
+    #[test]
+    fn only_acknowledged_messages_count_towards_the_minimum() {
+        let plan = Plan { root: "d".into(), publishers: 1, topics: 1, subscribers: 1 };
+        let sent = Sent([(Stream { publisher: 0, topic: 0, qos: 1 }, vec![Some(s(1)), None, Some(s(2))])].into());
+        let queues = Some(Queues { started: s(0), plan, sent, received: Vec::new(), open: 0 });
+        let history = History { queues, ..History::default() };
+        assert!(enough_acknowledged(&history, 2).is_ok());
+        assert!(enough_acknowledged(&history, 3).is_err());
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Which fault follows which, for how long and on whom: a function of the seed alone. When each one begins depends on how
 //! soon the cluster has overcome the one before.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -51,12 +52,33 @@ pub enum Fault {
     Join,
     /// SIGKILL for a node whose disk is lost, and a new start with an empty one: it takes the place of what it was.
     Replace,
+    /// SIGTERM, and a restart a while after the node has exited. Only injected when `--faults` names it.
+    Drain,
 }
 
 impl Fault {
     /// For the library that does it.
     pub fn needs_compiler(self) -> bool {
         matches!(self, Self::DiskFull | Self::ClockJump)
+    }
+
+    /// Whether the nodes must reach each other through the relay that injects it.
+    pub fn needs_relay(self) -> bool {
+        matches!(
+            self,
+            Self::Partition
+                | Self::PartitionLeader
+                | Self::OneWay
+                | Self::CutPair
+                | Self::Flap
+                | Self::Slow
+                | Self::Lossy
+        )
+    }
+
+    /// Whether it can be injected into a cluster of fewer than three nodes.
+    pub fn works_without_peers(self) -> bool {
+        matches!(self, Self::Kill | Self::KillAll | Self::Pause | Self::LongPause | Self::Drain | Self::RollingRestart)
     }
 
     /// Whether every node can do all that it promises meanwhile: the clients are hurt, or nothing but a clock.
@@ -71,7 +93,13 @@ impl Fault {
 
     pub fn ends_processes(self) -> bool {
         match self {
-            Self::Kill | Self::KillAll | Self::RollingRestart | Self::DiskFull | Self::Join | Self::Replace => true,
+            Self::Kill
+            | Self::KillAll
+            | Self::RollingRestart
+            | Self::DiskFull
+            | Self::Join
+            | Self::Replace
+            | Self::Drain => true,
             Self::Pause
             | Self::LongPause
             | Self::Partition
@@ -105,6 +133,7 @@ impl Fault {
             Self::ClockJump => "clock jump",
             Self::Join => "join and removal",
             Self::Replace => "loss of a disk",
+            Self::Drain => "drain",
         }
     }
 
@@ -112,6 +141,7 @@ impl Fault {
     fn lasts(self) -> std::ops::Range<u64> {
         match self {
             Self::Kill => 200..4_000,
+            Self::Drain => 200..6_000,
             Self::KillAll => 100..2_000,
             Self::Pause => 300..5_000,
             Self::LongPause => LONG_PAUSE_MS..15_000,
@@ -163,6 +193,8 @@ pub struct Schedule {
     deck: Vec<Fault>,
     nodes: usize,
     most: Duration,
+    /// The times at which all nodes are still to be killed, in addition to the faults of `kinds`.
+    kill_all_times: VecDeque<Duration>,
 }
 
 impl Schedule {
@@ -170,23 +202,33 @@ impl Schedule {
     pub fn new(seed: u64, kinds: &[Fault], nodes: usize, most: Duration) -> Self {
         let fits = |kind: &&Fault| Duration::from_millis(kind.lasts().start) <= most;
         let kinds = kinds.iter().filter(fits).copied().collect();
-        Self { rng: SmallRng::seed_from_u64(seed), kinds, deck: Vec::new(), nodes, most }
+        Self {
+            rng: SmallRng::seed_from_u64(seed),
+            kinds,
+            deck: Vec::new(),
+            nodes,
+            most,
+            kill_all_times: VecDeque::new(),
+        }
+    }
+
+    /// Adds `count` kills of all nodes, spread evenly over `run_time`.
+    pub fn with_kills_of_all(mut self, count: u32, run_time: Duration) -> Self {
+        self.kill_all_times = (1..=count).map(|number| run_time * number / count.saturating_add(1)).collect();
+        self
+    }
+
+    /// Returns the next kill of all nodes if it is due `elapsed` after the start of the run.
+    pub fn due_kill_of_all(&mut self, elapsed: Duration) -> Option<Planned> {
+        self.kill_all_times.pop_front_if(|due| *due <= elapsed)?;
+        Some(self.plan(Fault::KillAll))
     }
 
     pub fn kinds(&self) -> &[Fault] {
         &self.kinds
     }
-}
 
-impl Iterator for Schedule {
-    type Item = Planned;
-
-    fn next(&mut self) -> Option<Planned> {
-        if self.deck.is_empty() {
-            self.deck.clone_from(&self.kinds);
-            self.deck.shuffle(&mut self.rng);
-        }
-        let fault = self.deck.pop()?;
+    fn plan(&mut self, fault: Fault) -> Planned {
         let mut order: Vec<usize> = (0..self.nodes).collect();
         order.shuffle(&mut self.rng);
         let minority = self.nodes.saturating_sub(1) / 2;
@@ -199,7 +241,20 @@ impl Iterator for Schedule {
             let seconds = self.rng.random_range(CLOCK_SECONDS).exp2() as i64;
             if self.rng.random_bool(0.5) { seconds } else { -seconds }
         });
-        Some(Planned { fault, quiet, lasts, order, count, turned, clocks })
+        Planned { fault, quiet, lasts, order, count, turned, clocks }
+    }
+}
+
+impl Iterator for Schedule {
+    type Item = Planned;
+
+    fn next(&mut self) -> Option<Planned> {
+        if self.deck.is_empty() {
+            self.deck.clone_from(&self.kinds);
+            self.deck.shuffle(&mut self.rng);
+        }
+        let fault = self.deck.pop()?;
+        Some(self.plan(fault))
     }
 }
 
@@ -224,6 +279,17 @@ mod tests {
         let kinds = Fault::value_variants();
         let planned = first(3, kinds.len());
         assert!(kinds.iter().all(|kind| planned.iter().any(|it| it.fault == *kind)));
+    }
+
+    #[test]
+    fn kills_of_all_are_spread_over_the_run_and_none_is_skipped() {
+        let at = Duration::from_secs;
+        let mut schedule = Schedule::new(1, &[Fault::Kill], 3, MOST).with_kills_of_all(3, at(40));
+        assert_eq!(schedule.due_kill_of_all(at(9)), None);
+        let first = schedule.due_kill_of_all(at(10)).unwrap();
+        assert_eq!((first.fault, first.order.len()), (Fault::KillAll, 3));
+        assert_eq!(schedule.due_kill_of_all(at(19)), None);
+        assert_eq!(std::iter::from_fn(|| schedule.due_kill_of_all(at(40))).count(), 2);
     }
 
     #[test]

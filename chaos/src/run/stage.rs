@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rand::SeedableRng;
@@ -12,16 +12,12 @@ use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
 use crate::durable::crew::Crew;
-use crate::durable::plan::Plan;
-use crate::durable::tally::Tally;
-use crate::history::{Action, Operation, Queues, Recorder, Watch};
+use crate::history::{Recorder, Watch};
 use crate::load::listener::Listener;
 use crate::load::{Scene, follower, stream, wills};
-use crate::run::clients::{self, Clients};
+use crate::run::clients;
+use crate::run::profile::Scenario;
 
-/// Messages per second of all publishers together, and in flight of each.
-const RATE: f64 = 100.0;
-const WINDOW: usize = 16;
 /// Room that the limit leaves beside all clients but the crowd: for the crowd, and for slots of dead nodes.
 const ROOM: usize = 15;
 /// Until every worker has come to an end.
@@ -33,9 +29,7 @@ const LAST_EVENT: Duration = Duration::from_secs(3);
 
 pub struct Stage {
     recorder: Arc<Recorder>,
-    tally: Arc<Tally>,
     crew: Crew,
-    plan: Arc<Plan>,
     workers: JoinSet<()>,
     listeners: JoinSet<()>,
     mqtt: Arc<Mutex<Watch>>,
@@ -51,16 +45,21 @@ pub struct Stage {
 
 impl Stage {
     /// The limit of connections of a run: what all clients need, and a little for the crowd.
-    pub fn limit(kinds: &[Clients], nodes: usize) -> u64 {
-        // At each node a probe and a subscriber that stays there.
-        (clients::connections(kinds, nodes) + 2 * nodes + 2 + ROOM) as u64
+    pub fn limit(scenario: &Scenario) -> u64 {
+        let plan = &scenario.streams.plan;
+        // Half of the subscribers are offline until the other clients have left.
+        let others = clients::connections(&scenario.clients, scenario.nodes);
+        let subscribers_and_others = plan.subscribers.max(plan.subscribers / 2 + others);
+        // Each node has a probe and a follower. Two more listeners receive the wills and the events.
+        let observers = 2 * scenario.nodes + 2;
+        (subscribers_and_others + usize::from(plan.publishers) + observers + ROOM) as u64
     }
 
     /// # Errors
     /// A client could not begin.
     pub async fn open(
         cluster: &Cluster,
-        kinds: &[Clients],
+        scenario: &Scenario,
         seed: u64,
         recorder: &Arc<Recorder>,
     ) -> Result<Self, String> {
@@ -74,8 +73,8 @@ impl Stage {
         let (size, recorder_of_all) = (cluster.size(), Arc::clone(recorder));
         let scene =
             Scene { ports, http, nodes: there, size, recorder: recorder_of_all, over: over_seen, storm: storm_seen };
-        let (plan, tally) = (Arc::new(clients::streams(kinds)), Arc::new(Tally::default()));
-        let mut crew = Crew::new(&plan, &Arc::from(&scene.ports[..cluster.size()]), &tally, &mut rng);
+        let crew_ports = Arc::from(&scene.ports[..cluster.size()]);
+        let mut crew = Crew::new(scenario.streams.plan.clone(), crew_ports, &mut rng);
         crew.introduce().await?;
         let mut streams = JoinSet::new();
         for node in 0..cluster.size() {
@@ -87,25 +86,10 @@ impl Stage {
             ..Watch::default()
         }));
         let listeners = listeners(&scene, &listened, &mqtt, &mut rng).await?;
-        let workers = clients::start(kinds, &scene, &mut rng);
-        crew.start(RATE, WINDOW, &mut rng);
+        let workers = clients::start(&scenario.clients, &scene, &mut rng);
+        crew.start(scenario.streams.rate.into(), scenario.streams.max_in_flight.into(), &mut rng);
         let (recorder, told) = (Arc::clone(recorder), Mutex::default());
-        Ok(Self {
-            recorder,
-            tally,
-            crew,
-            plan,
-            workers,
-            listeners,
-            mqtt,
-            streams,
-            over,
-            listened,
-            followed,
-            storm,
-            nodes,
-            told,
-        })
+        Ok(Self { recorder, crew, workers, listeners, mqtt, streams, over, listened, followed, storm, nodes, told })
     }
 
     pub fn storm(&self) -> Arc<watch::Sender<u64>> {
@@ -122,7 +106,7 @@ impl Stage {
         loop {
             tokio::time::sleep(every).await;
             let now = self.recorder.now();
-            let queued = self.tally.acknowledged.load(Ordering::Relaxed);
+            let queued = self.crew.tally().acknowledged.load(Ordering::Relaxed);
             let (operations, findings) =
                 self.recorder.look(|history| (history.operations.len(), history.findings.len()));
             let (queued_before, before) = std::mem::replace(&mut *self.told.lock(), (queued, operations));
@@ -146,22 +130,7 @@ impl Stage {
     pub async fn finish(mut self) -> Result<Watching, String> {
         self.over.send_replace(true);
         joined(&mut self.workers, FINISH).await?;
-        let history = self.crew.finish().await?;
-        let open = history.open;
-        let operation = |&(at, took): &(Instant, Duration)| Operation {
-            action: Action::Queue,
-            ended: self.recorder.at(at),
-            took: Some(took),
-        };
-        let operations: Vec<Operation> = history.answers.iter().map(operation).collect();
-        let (started, plan) = (self.recorder.at(history.started), (*self.plan).clone());
-        let queues = Queues { started, plan, sent: history.sent, received: history.received, open };
-        let findings = self.tally.findings();
-        self.recorder.add(|history| {
-            history.queues = Some(queues);
-            history.operations.extend(operations);
-            history.findings.extend(findings);
-        });
+        self.crew.finish(&self.recorder).await?;
         last_wills(&self.recorder).await;
         self.listened.send_replace(true);
         joined(&mut self.listeners, FINISH).await?;

@@ -1,0 +1,226 @@
+//! Resolves a profile and the flags that override it into the clients, faults and load of one run.
+
+use std::process::Command;
+use std::time::{Duration, TryFromFloatSecsError};
+
+use clap::{Args, ValueEnum, value_parser};
+
+use crate::cluster::Disks;
+use crate::disk::SmallDisk;
+use crate::durable::plan::Plan;
+use crate::run::Arguments;
+use crate::run::clients::Clients;
+use crate::run::schedule::Fault;
+
+/// The smallest cluster that survives the loss of a node.
+const MIN_REDUNDANT_NODES: usize = 3;
+
+/// A set of defaults for a run. All profiles are checked against all promises.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Profile {
+    /// All kinds of clients and faults.
+    Full,
+    /// Many persistent sessions while nodes are killed: every acknowledged message must arrive, in order, and at QoS 2
+    /// exactly once.
+    Durable,
+}
+
+struct ProfileDefaults {
+    minutes: f64,
+    subscribers: u16,
+    publishers: u16,
+    topics: u16,
+    rate: u32,
+}
+
+impl Profile {
+    fn defaults(self) -> ProfileDefaults {
+        match self {
+            Self::Full => ProfileDefaults { minutes: 3.0, subscribers: 40, publishers: 4, topics: 4, rate: 100 },
+            Self::Durable => ProfileDefaults { minutes: 0.75, subscribers: 200, publishers: 8, topics: 8, rate: 300 },
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Streams between persistent sessions")]
+pub struct StreamArguments {
+    /// Subscribers, half of which are offline until the end [full: 40, durable: 200]
+    #[arg(long, value_parser = value_parser!(u16).range(2..=10_000))]
+    subscribers: Option<u16>,
+    /// Publishers [full: 4, durable: 8]
+    #[arg(long, value_parser = value_parser!(u16).range(1..=1_000))]
+    publishers: Option<u16>,
+    /// Topics of each publisher [full: 4, durable: 8]
+    #[arg(long, value_parser = value_parser!(u16).range(1..=1_000))]
+    topics: Option<u16>,
+    /// Messages per second of all publishers together [full: 100, durable: 300]
+    #[arg(long, value_parser = value_parser!(u32).range(1..=100_000))]
+    rate: Option<u32>,
+    /// The most messages that each publisher has in flight.
+    #[arg(long, default_value_t = 16, value_parser = value_parser!(u16).range(1..=1_000))]
+    in_flight: u16,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ScenarioError {
+    #[error("invalid --minutes: {0}")]
+    Minutes(#[from] TryFromFloatSecsError),
+    #[error("--power-cuts and --ignore-syncs cannot be combined with the fault disk-full or the clients fillers")]
+    PowerCutsWithFullDisks,
+    #[error("fewer than {MIN_REDUNDANT_NODES} nodes need --profile durable, with only kills, pauses and drains")]
+    TooFewNodes,
+}
+
+/// The size of the workload between persistent sessions.
+#[derive(Debug)]
+pub struct StreamLoad {
+    pub plan: Plan,
+    /// Messages per second of all publishers together.
+    pub rate: u32,
+    pub max_in_flight: u16,
+}
+
+/// What one run does.
+#[derive(Debug)]
+pub struct Scenario {
+    pub duration: Duration,
+    pub nodes: usize,
+    pub faults: Vec<Fault>,
+    pub clients: Vec<Clients>,
+    pub disks: Disks,
+    pub streams: StreamLoad,
+    /// The run fails if fewer messages of the streams are acknowledged.
+    pub min_acknowledged: u64,
+}
+
+impl Scenario {
+    /// # Errors
+    /// The flags contradict each other.
+    pub fn new(arguments: &Arguments) -> Result<Self, ScenarioError> {
+        let defaults = arguments.profile.defaults();
+        let duration = Duration::try_from_secs_f64(arguments.minutes.unwrap_or(defaults.minutes) * 60.0)?;
+        let nodes = usize::from(arguments.options.nodes);
+        let loses_power = arguments.power_cuts || arguments.ignore_syncs;
+        let faults = select_faults(arguments, loses_power);
+        let clients = select_clients(arguments, loses_power);
+
+        if loses_power && (faults.contains(&Fault::DiskFull) || clients.contains(&Clients::Fillers)) {
+            return Err(ScenarioError::PowerCutsWithFullDisks);
+        }
+        let works_without_peers = clients == [Clients::Streams] && faults.iter().all(|it| it.works_without_peers());
+        if nodes < MIN_REDUNDANT_NODES && !works_without_peers {
+            return Err(ScenarioError::TooFewNodes);
+        }
+
+        let disks = if arguments.ignore_syncs {
+            Disks::NeverSync
+        } else if arguments.power_cuts {
+            Disks::LosePower
+        } else if faults.contains(&Fault::DiskFull) {
+            Disks::MayFail
+        } else {
+            Disks::Kept
+        };
+        let streams = stream_load(&arguments.streams, &defaults, clients.contains(&Clients::Streams));
+        // A tenth of the planned messages get through even if faults take half of the time. Other clients may starve
+        // the streams, so the minimum only applies without them.
+        let planned_messages = u64::from(streams.rate).saturating_mul(duration.as_secs());
+        let min_acknowledged = if clients == [Clients::Streams] { planned_messages / 10 } else { 0 };
+        Ok(Self { duration, nodes, faults, clients, disks, streams, min_acknowledged })
+    }
+}
+
+fn select_faults(arguments: &Arguments, loses_power: bool) -> Vec<Fault> {
+    if !arguments.faults.is_empty() {
+        return arguments.faults.clone();
+    }
+    match arguments.profile {
+        Profile::Durable => vec![Fault::Kill],
+        Profile::Full => {
+            let has_compiler = Command::new("cc").arg("--version").output().is_ok_and(|output| output.status.success());
+            let mut faults = Fault::value_variants().to_vec();
+            // The rolling restart already drains every node.
+            faults.retain(|fault| *fault != Fault::Drain);
+            faults.retain(|fault| has_compiler || !fault.needs_compiler());
+            faults.retain(|fault| !loses_power || *fault != Fault::DiskFull);
+            faults
+        }
+    }
+}
+
+fn select_clients(arguments: &Arguments, loses_power: bool) -> Vec<Clients> {
+    if !arguments.clients.is_empty() {
+        return arguments.clients.clone();
+    }
+    if arguments.profile == Profile::Durable || !arguments.ports.is_empty() {
+        return vec![Clients::Streams];
+    }
+    let mut clients = Clients::value_variants().to_vec();
+    if loses_power || !SmallDisk::can_be_made() {
+        println!("chaos: no client fills the disks: small disks need root, and do not support power cuts");
+        clients.retain(|kind| *kind != Clients::Fillers);
+    }
+    clients
+}
+
+fn stream_load(arguments: &StreamArguments, defaults: &ProfileDefaults, enabled: bool) -> StreamLoad {
+    let count = |flag: Option<u16>, default| if enabled { flag.unwrap_or(default) } else { 0 };
+    let plan = Plan {
+        root: "queues".into(),
+        publishers: count(arguments.publishers, defaults.publishers),
+        topics: arguments.topics.unwrap_or(defaults.topics),
+        subscribers: count(arguments.subscribers, defaults.subscribers).into(),
+    };
+    StreamLoad { plan, rate: arguments.rate.unwrap_or(defaults.rate), max_in_flight: arguments.in_flight }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::run::stage::Stage;
+
+    #[derive(Parser)]
+    struct Cli {
+        #[command(flatten)]
+        arguments: Arguments,
+    }
+
+    fn scenario(flags: &str) -> Result<Scenario, ScenarioError> {
+        let cli = Cli::try_parse_from(["run"].into_iter().chain(flags.split_whitespace())).unwrap();
+        Scenario::new(&cli.arguments)
+    }
+
+    #[test]
+    fn durable_profile_kills_nodes_under_streams_alone() {
+        let scenario = scenario("--profile durable").unwrap();
+        assert_eq!(scenario.faults, [Fault::Kill]);
+        assert_eq!(scenario.clients, [Clients::Streams]);
+        assert_eq!(scenario.min_acknowledged, 300 * 45 / 10);
+        assert!(Stage::limit(&scenario) > 200 + 8, "all subscribers and publishers fit at once");
+    }
+
+    #[test]
+    fn flags_override_the_profile() {
+        let scenario = scenario("--profile durable --minutes 2 --faults drain --power-cuts --subscribers 10").unwrap();
+        assert_eq!(scenario.duration, Duration::from_secs(120));
+        assert_eq!(scenario.faults, [Fault::Drain]);
+        assert_eq!(scenario.disks, Disks::LosePower);
+        assert_eq!(scenario.streams.plan.subscribers, 10);
+    }
+
+    #[test]
+    fn power_cuts_exclude_full_disks() {
+        assert!(!scenario("--power-cuts").unwrap().faults.contains(&Fault::DiskFull));
+        assert_eq!(scenario("--power-cuts --faults disk-full").unwrap_err(), ScenarioError::PowerCutsWithFullDisks);
+    }
+
+    #[test]
+    fn single_node_needs_the_durable_profile_without_network_faults() {
+        assert!(scenario("--profile durable --nodes 1").is_ok());
+        assert_eq!(scenario("--nodes 1").unwrap_err(), ScenarioError::TooFewNodes);
+        assert_eq!(scenario("--profile durable --nodes 2 --faults cut-pair").unwrap_err(), ScenarioError::TooFewNodes);
+    }
+}
