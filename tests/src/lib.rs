@@ -36,11 +36,10 @@ pub mod import;
 pub mod latency;
 pub mod node;
 pub mod passage;
-pub mod patience;
-pub mod ports;
 pub mod profile;
 pub mod prometheus;
-pub mod receiver;
 pub mod samples;
 pub mod scram;
 pub mod tunnel;
+
+pub use rollcall_harness::{ports, receiver, wait as patience};
