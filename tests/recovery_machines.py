@@ -1,6 +1,8 @@
 """Does what docs/recovery.md says for machines, command by command, on three copies of this system that are gone afterwards.
 
-    recovery_machines.py PACKAGE     as root; PACKAGE is what `packaging/deb` has built
+    recovery_machines.py PACKAGE [--short]     as root; PACKAGE is what `packaging/deb` has built
+
+With --short, it stops after the lost disk and the lost majority.
 """
 import os
 import shutil
@@ -177,7 +179,7 @@ class Cluster:
         machine.shell('kill -9 "$(cat /run/rollcall.pid)"; find /var/lib/rollcall -mindepth 1 -delete')
 
 
-def parts(cluster):
+def parts(cluster, is_short):
     cluster.destroy("b")
     cluster.follow("A disk is lost", "b")
     cluster.is_whole()
@@ -188,6 +190,8 @@ def parts(cluster):
     cluster.follow("The majority is lost", "a", "a", "bc", "a")
     cluster.is_whole()
     yield "the majority is lost"
+    if is_short:
+        return
 
     cluster.destroy("b")
     disks = [cluster.machines[name].root / "var/lib/rollcall" for name in "cb"]
@@ -226,13 +230,13 @@ def main():
         # Mounts are gone with the processes, before anything is removed.
         scratch = tempfile.mkdtemp(prefix="rollcall-recovery-")
         own = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        code = subprocess.run([*own, sys.executable, __file__, package, scratch]).returncode
+        code = subprocess.run([*own, sys.executable, __file__, package, *sys.argv[2:], scratch]).returncode
         os.rmdir(scratch)
         sys.exit(code)
     run("mount", "-t", "tmpfs", "scratch", scratch)
     began = time.monotonic()
     passed = 0
-    for seen in parts(Cluster(scratch, package)):
+    for seen in parts(Cluster(scratch, package), "--short" in sys.argv):
         passed += 1
         print(f"{time.monotonic() - began:5.1f} s  {seen}", flush=True)
     print(f"test result: ok. {passed} passed; 0 failed", flush=True)

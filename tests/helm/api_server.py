@@ -1,6 +1,6 @@
 """A real Kubernetes API server on this machine. It checks and keeps objects; nothing runs pods, unless whoever uses it does.
 
-Needs the programs that `tests/conda` installs into `.kubernetes`.
+Needs the programs that `cargo xtask helm` installs into `.kubernetes`.
 """
 import base64
 import json

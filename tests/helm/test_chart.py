@@ -18,7 +18,7 @@ import yaml
 import counted
 from chart import CHART, ROOT, canonical, environment, render, value_sets
 
-PROGRAM = Path(sys.argv[-1]).resolve()
+PROGRAM = Path(sys.argv[1]).resolve()
 # The oldest that Chart.yaml allows, and the newest there are schemas of.
 KUBERNETES = ["1.30", kubernetes_validate.latest_version()]
 TOKENS = ("rollcall-http", "fleet-http", "operators", "tokens")

@@ -1,7 +1,8 @@
 """The life of the chart's pods, for real and without Kubernetes: they start, are updated one after the other, become more and fewer,
 while devices publish to sessions that stay. What was acknowledged has to arrive.
 
-Usage: test_pods.py PROGRAM; PROGRAM is a built `rollcall`. As root: it makes a network of its own, gone when it ends.
+Usage: test_pods.py PROGRAM [--short]; PROGRAM is a built `rollcall`, and --short leaves out scaling. As root: it makes a network of
+its own, gone when it ends.
 """
 import subprocess
 import sys
@@ -73,7 +74,7 @@ class Cluster:
             until(f"{pod.name} is ready", lambda pod=pod: pod.has_been_ready(self.spec["minReadySeconds"]))
 
 
-def life(cluster, values):
+def life(cluster, values, with_scaling):
     """Yields what has been seen to work."""
     service = lambda: Service(cluster.kubelet, "rollcall", "tcp")
     cluster.apply(values)
@@ -103,13 +104,14 @@ def life(cluster, values):
     assert not any(device.closed_doors for device in publishers + subscribers), "a pod ends before clients are kept from it"
     yield "a rolling update restarts pods one after the other, and no client is refused"
 
-    cluster.apply({**values, "replicaCount": 5})
-    cluster.scale()
-    yield "five pods"
-    cluster.apply(values)
-    cluster.scale()
+    if with_scaling:
+        cluster.apply({**values, "replicaCount": 5})
+        cluster.scale()
+        yield "five pods"
+        cluster.apply(values)
+        cluster.scale()
+        yield "three pods again; the others had left the cluster before"
     assert not any(pod.restarts for pod in cluster.pods), "nobody who stays has ended"
-    yield "three pods again; the others had left the cluster before"
 
     for number in AWAY:
         subscribers[number] = Subscriber(f"t{number}", service(), subscribers[number])
@@ -125,25 +127,28 @@ def life(cluster, values):
     moves = sum(device.connects - 1 for device in publishers + subscribers)
     yield f"{sum(publisher.sent for publisher in publishers)} messages acknowledged, none lost, over {moves} reconnects"
 
-    cluster.apply({**values, "replicaCount": 5})
-    cluster.scale()
+    if with_scaling:
+        cluster.apply({**values, "replicaCount": 5})
+        cluster.scale()
+        yield "pods that had left come back on their old volumes"
     logs = "".join(log.read_text() for log in cluster.kubelet.folder.glob("*.log"))
     assert "declaring it down" not in logs, "somebody was taken for dead"
-    yield "pods that had left come back on their old volumes; nobody was ever taken for dead"
+    yield "no node was declared down"
     for device in publishers + subscribers:
         device.leave()
 
 
 def main():
     program = Path(sys.argv[1]).resolve()
-    folder = scratch.enter(program)
+    folder = scratch.enter(program, *sys.argv[2:])
     passed, failed = 0, 0
     image = folder / "image"
     subprocess.run([ROOT / "packaging" / "rootfs", program, image], check=True)
     cluster = Cluster(folder / "pods", image)
     began = time.monotonic()
     try:
-        for seen in life(cluster, yaml.safe_load((CHART / "ci" / "quick-values.yaml").read_text())):
+        values = yaml.safe_load((CHART / "ci" / "quick-values.yaml").read_text())
+        for seen in life(cluster, values, with_scaling="--short" not in sys.argv):
             passed += 1
             print(f"{time.monotonic() - began:5.1f} s  {seen}", flush=True)
     except (AssertionError, OSError, subprocess.SubprocessError) as error:

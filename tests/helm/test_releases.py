@@ -16,7 +16,7 @@ import counted
 from api_server import PROGRAMS, ApiServer, until
 from chart import CHART, NAMESPACE, RELEASE, environment, render, value_sets
 
-PROGRAM = Path(sys.argv[-1]).resolve()
+PROGRAM = Path(sys.argv[1]).resolve()
 CUSTOM = ("cert-manager.io/", "gateway.networking.k8s.io/", "monitoring.coreos.com/")
 KINDS = "statefulsets,jobs,cronjobs,pods,secrets,configmaps,services,networkpolicies,poddisruptionbudgets,serviceaccounts,roles,rolebindings"
 SECRETS = ["rollcall-http", "rollcall-listeners", "rollcall-nodes"]

@@ -1,0 +1,51 @@
+# The same checks as .ci/run, as parallel jobs, and a build on macOS.
+name: CI
+on:
+  pull_request:
+  push:
+    branches: [main]
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  suite:
+    name: ${{ matrix.suite }}
+    strategy:
+      fail-fast: false
+      matrix:
+        suite:
+          - lint
+          - test
+          - clients
+          - browser
+          - interop
+          - forwarding
+          - packaging
+          - helm
+          - recovery
+          - alerts
+          - chaos
+          - fuzz
+          - budget
+          - upgrade
+    uses: ./.github/workflows/suite.yml
+    with:
+      suite: ${{ matrix.suite }}
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    env:
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: Swatinem/rust-cache@779680da715d629ac1d338a641029a2f4372abb5 # v2.8.2
+      - run: cargo build --locked -p rollcall

@@ -1,0 +1,146 @@
+//! What a running step has access to.
+
+use std::ffi::OsStr;
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::cargo::{Cargo, Executable, ExecutableKind, Profile, Target};
+use crate::cli::Options;
+use crate::error::{Error, Result, WithPath};
+use crate::process::{self, Log};
+use crate::step::{Load, Step};
+use crate::workspace::Workspace;
+
+const BROKER_VARIABLE: &str = "ROLLCALL_BIN";
+const BACKGROUND_NICENESS: u8 = 19;
+
+/// The broker binary that the user wants tested instead of the workspace's.
+pub fn broker_override() -> Option<PathBuf> {
+    std::env::var_os(BROKER_VARIABLE).map(PathBuf::from)
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum User {
+    Current,
+    Root,
+}
+
+pub struct Context<'a> {
+    pub workspace: &'a Workspace,
+    pub options: &'a Options,
+    pub step: &'a Step,
+    pub cargo: Cargo<'a>,
+    pub executables: &'a [Executable],
+    pub log: &'a Log,
+}
+
+impl Context<'_> {
+    /// Resolves a path relative to the repository.
+    pub fn path(&self, relative: &str) -> PathBuf {
+        self.workspace.root.join(relative)
+    }
+
+    /// Resolves a path relative to `target/xtask`.
+    pub fn output_path(&self, relative: &str) -> PathBuf {
+        self.workspace.output_dir.join(relative)
+    }
+
+    /// Creates a command that runs in the repository, with `ROLLCALL_BIN` set if the step builds the broker.
+    pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        self.command_as(User::Current, program)
+    }
+
+    pub fn command_as(&self, user: User, program: impl AsRef<OsStr>) -> Command {
+        let root = &self.workspace.root;
+        let mut command = match user {
+            User::Current => process::nice_command(self.niceness(), program, root),
+            User::Root => process::root_command(program, root),
+        };
+        if let Ok(broker) = self.broker() {
+            command.env(BROKER_VARIABLE, broker);
+        }
+        command
+    }
+
+    pub fn cargo(&self) -> Command {
+        self.cargo.command(self.niceness())
+    }
+
+    /// Runs a command that prepares the step, or one of several checks.
+    pub fn run(&self, command: &mut Command) -> Result {
+        self.log.run(command)
+    }
+
+    /// Runs the step's main command, with the arguments that the user gave after `--`.
+    pub fn run_main(&self, command: &mut Command) -> Result {
+        self.run(command.args(&self.options.step_arguments))
+    }
+
+    /// The broker binary under test. The step must list [`Target::Broker`].
+    pub fn broker(&self) -> Result<PathBuf> {
+        if let Some(path) = broker_override() {
+            return path.canonicalize().with_path(&path);
+        }
+        let is_release = self.step.targets.contains(&Target::Broker(Profile::Release));
+        self.binary("rollcall", if is_release { Profile::Release } else { Profile::Dev })
+    }
+
+    pub fn binary(&self, name: &str, profile: Profile) -> Result<PathBuf> {
+        Ok(self.executable(name, ExecutableKind::Binary, profile)?.path.clone())
+    }
+
+    /// Creates the command for an integration test. The step must list [`Target::Test`].
+    ///
+    /// Fails if no test matches `filters`, because the test binary would report success.
+    pub fn integration_test(&self, user: User, name: &str, filters: &[&str]) -> Result<Command> {
+        let executable = self.executable(name, ExecutableKind::IntegrationTest, Profile::Dev)?;
+        if !self.has_tests(executable, filters)? {
+            return Err(self.no_tests(filters));
+        }
+        Ok(self.test_command(user, executable, filters))
+    }
+
+    /// Creates the command for the first library that has matching unit tests. The step must list
+    /// [`Target::UnitTests`].
+    pub fn unit_test(&self, profile: Profile, filter: &str) -> Result<Command> {
+        for executable in self.executables {
+            let is_candidate = executable.kind == ExecutableKind::UnitTests && executable.profile == profile;
+            if is_candidate && self.has_tests(executable, &[filter])? {
+                return Ok(self.test_command(User::Current, executable, &[filter]));
+            }
+        }
+        Err(self.no_tests(&[filter]))
+    }
+
+    fn test_command(&self, user: User, executable: &Executable, filters: &[&str]) -> Command {
+        let mut command = self.command_as(user, &executable.path);
+        command.current_dir(&executable.package_dir).env("CARGO_MANIFEST_DIR", &executable.package_dir);
+        // A filter from the user replaces the step's, since the test binary runs whatever matches any filter.
+        if self.options.step_arguments.iter().all(|argument| argument.starts_with('-')) {
+            command.args(filters);
+        }
+        command
+    }
+
+    fn has_tests(&self, executable: &Executable, filters: &[&str]) -> Result<bool> {
+        let mut list = self.test_command(User::Current, executable, filters);
+        list.arg("--list").args(&self.options.step_arguments);
+        Ok(self.log.capture(&mut list)?.lines().any(|line| line.ends_with(": test")))
+    }
+
+    fn no_tests(&self, filters: &[&str]) -> Error {
+        let filters = filters.iter().map(|filter| (*filter).to_owned());
+        Error::NoTests(filters.chain(self.options.step_arguments.iter().cloned()).collect())
+    }
+
+    fn executable(&self, name: &str, kind: ExecutableKind, profile: Profile) -> Result<&Executable> {
+        self.executables
+            .iter()
+            .find(|executable| executable.name == name && executable.kind == kind && executable.profile == profile)
+            .ok_or_else(|| Error::MissingExecutable(name.to_owned()))
+    }
+
+    fn niceness(&self) -> u8 {
+        if self.step.load == Load::Background { BACKGROUND_NICENESS } else { 0 }
+    }
+}

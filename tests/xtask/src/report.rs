@@ -1,0 +1,98 @@
+//! Progress lines, the logs of failures, and the final table.
+
+use std::time::{Duration, Instant};
+
+use crate::error::{Error, Result};
+use crate::workspace::Workspace;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Passed,
+    Failed,
+    /// An installation or a build that the step needs has failed. This counts as a failure.
+    Blocked,
+}
+
+impl Outcome {
+    fn label(self) -> &'static str {
+        match self {
+            Self::Passed => "ok",
+            Self::Failed => "FAILED",
+            Self::Blocked => "FAILED (not run: its installation or build failed)",
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Row {
+    job: String,
+    /// Since the start of the run.
+    start: Duration,
+    duration: Duration,
+    outcome: Outcome,
+}
+
+#[derive(Debug)]
+pub struct Report<'a> {
+    workspace: &'a Workspace,
+    started: Instant,
+    rows: Vec<Row>,
+}
+
+impl<'a> Report<'a> {
+    pub fn new(workspace: &'a Workspace) -> Self {
+        Self { workspace, started: Instant::now(), rows: Vec::new() }
+    }
+
+    pub fn started(&self, job: &str) {
+        self.progress(&format!("{job} started"));
+    }
+
+    /// Records a result. Prints the job's log if it failed or `print_log` is set.
+    pub fn finished(&mut self, job: &str, duration: Duration, result: &Result, print_log: bool) {
+        if result.is_err() || print_log {
+            let path = self.workspace.log_path(job);
+            println!("----- {} -----", path.display());
+            match std::fs::read(&path) {
+                Ok(log) => print!("{}", String::from_utf8_lossy(&log)),
+                Err(error) => println!("failed to read the log: {error}"),
+            }
+            println!("----- end of {job} -----");
+        }
+        if let Err(error) = result {
+            println!("error: {error}");
+        }
+        self.record(job, duration, if result.is_ok() { Outcome::Passed } else { Outcome::Failed });
+    }
+
+    pub fn blocked(&mut self, job: &str) {
+        self.record(job, Duration::ZERO, Outcome::Blocked);
+    }
+
+    /// Prints the table of times, and fails unless every job passed.
+    pub fn finish(mut self) -> Result {
+        self.rows.sort_by_key(|row| row.start);
+        println!("\n{:<28}{:>7}{:>10}  result", "step", "start", "duration");
+        for row in &self.rows {
+            println!("{:<28}{:>7}{:>10}  {}", row.job, minutes(row.start), minutes(row.duration), row.outcome.label());
+        }
+        println!("{:<28}{:>17}", "total", minutes(self.started.elapsed()));
+        let failed = self.rows.into_iter().filter(|row| row.outcome != Outcome::Passed);
+        let failed: Vec<_> = failed.map(|row| row.job).collect();
+        if failed.is_empty() { Ok(()) } else { Err(Error::StepsFailed(failed)) }
+    }
+
+    fn record(&mut self, job: &str, duration: Duration, outcome: Outcome) {
+        self.progress(&format!("{job} {} after {}", outcome.label(), minutes(duration)));
+        let start = self.started.elapsed().saturating_sub(duration);
+        self.rows.push(Row { job: job.to_owned(), start, duration, outcome });
+    }
+
+    fn progress(&self, text: &str) {
+        println!("[{:>5}] {text}", minutes(self.started.elapsed()));
+    }
+}
+
+fn minutes(duration: Duration) -> String {
+    format!("{}:{:02}", duration.as_secs() / 60, duration.as_secs() % 60)
+}

@@ -1,0 +1,132 @@
+//! The list of suites, and the selection of their steps.
+
+mod alerts;
+mod benchmarks;
+mod browser;
+mod budget;
+mod chaos;
+mod clients;
+mod forwarding;
+mod fuzz;
+mod helm;
+mod interop;
+mod lint;
+mod packaging;
+mod recovery;
+mod test;
+mod upgrade;
+
+use crate::cli::Options;
+use crate::error::UsageError;
+use crate::step::{Form, Step};
+
+pub struct Suite {
+    pub name: &'static str,
+    pub about: &'static str,
+    /// What the long form adds.
+    pub about_long: &'static str,
+    steps: fn(Form) -> Vec<Step>,
+}
+
+/// Steps that are ready start in this order, so those that wait the longest come first.
+pub const SUITES: &[Suite] = &[
+    lint::SUITE,
+    alerts::SUITE,
+    helm::SUITE,
+    recovery::SUITE,
+    chaos::SUITE,
+    clients::SUITE,
+    browser::SUITE,
+    forwarding::SUITE,
+    interop::SUITE,
+    packaging::SUITE,
+    budget::SUITE,
+    fuzz::SUITE,
+    upgrade::SUITE,
+    test::SUITE,
+    benchmarks::SUITE,
+];
+
+pub struct SelectedStep {
+    /// `suite/step`.
+    pub name: String,
+    pub is_benchmark: bool,
+    pub step: Step,
+}
+
+impl SelectedStep {
+    fn matches(&self, selector: &str) -> bool {
+        let is_in_suite = self.name.split_once('/').is_some_and(|(suite, _)| suite == selector);
+        is_in_suite || self.name == selector || (selector == "ci" && !self.is_benchmark)
+    }
+}
+
+pub fn select(options: &Options) -> Result<Vec<SelectedStep>, UsageError> {
+    let mut steps = Vec::new();
+    for suite in SUITES {
+        for step in (suite.steps)(options.form) {
+            let name = format!("{}/{}", suite.name, step.name);
+            steps.push(SelectedStep { name, is_benchmark: suite.name == benchmarks::SUITE.name, step });
+        }
+    }
+    if let Some(unknown) = options.selectors.iter().find(|selector| !steps.iter().any(|step| step.matches(selector))) {
+        return Err(UsageError::UnknownSelector(unknown.clone()));
+    }
+    steps.retain(|step| options.selectors.iter().any(|selector| step.matches(selector)));
+    if !options.step_arguments.is_empty() && steps.len() > 1 {
+        return Err(UsageError::AmbiguousArguments(steps.into_iter().map(|step| step.name).collect()));
+    }
+    Ok(steps)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn names(line: &str) -> Result<Vec<String>, UsageError> {
+        let options = Options::parse(line.split_whitespace().map(str::to_owned))?;
+        Ok(select(&options)?.into_iter().map(|step| step.name).collect())
+    }
+
+    #[test]
+    fn ci_has_a_step_of_every_suite_except_benchmarks() {
+        let steps = names("ci").unwrap();
+        for suite in SUITES {
+            let is_selected = steps.iter().any(|step| step.starts_with(&format!("{}/", suite.name)));
+            assert_eq!(is_selected, suite.name != "benchmarks", "{}", suite.name);
+        }
+    }
+
+    #[test]
+    fn long_form_has_every_short_step_and_names_are_unique() {
+        let long = names("ci benchmarks --long").unwrap();
+        assert_eq!(long.iter().collect::<BTreeSet<_>>().len(), long.len());
+        for step in names("ci benchmarks").unwrap() {
+            assert!(long.contains(&step), "{step}");
+        }
+    }
+
+    #[test]
+    fn selector_without_a_match_is_an_error() {
+        assert_eq!(names("helm chaos/typo"), Err(UsageError::UnknownSelector("chaos/typo".into())));
+    }
+
+    #[test]
+    fn arguments_need_a_single_step() {
+        assert_eq!(names("chaos/run -- --seed 7").unwrap(), ["chaos/run"]);
+        assert!(matches!(names("chaos -- --seed 7"), Err(UsageError::AmbiguousArguments(_))));
+    }
+
+    #[test]
+    fn workflows_have_a_job_for_every_suite() {
+        let pull_request = include_str!("../../../.github/workflows/ci.yml");
+        let nightly = include_str!("../../../.github/workflows/nightly.yml");
+        for suite in SUITES {
+            let entry = format!("- {}\n", suite.name);
+            assert_eq!(pull_request.contains(&entry), suite.name != "benchmarks", "{}", suite.name);
+            assert!(nightly.contains(&entry), "{}", suite.name);
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Measurements, and the tests that assert a speed. They need an idle machine and use a release build.
+
+use super::forwarding::Kafka;
+use super::{Suite, browser};
+use crate::cargo::{Profile, Target};
+use crate::context::{Context, User};
+use crate::error::Result;
+use crate::install;
+use crate::step::{Form, Load, Step};
+
+pub const SUITE: Suite = Suite {
+    name: "benchmarks",
+    about: "The tests with deadlines, and one round of the load benchmark; needs an idle machine",
+    about_long: "the comparison with other brokers and all other measurements; rewrites docs/performance.md",
+    steps,
+};
+
+const BROKER: Target = Target::Broker(Profile::Release);
+const WRITE_DOCS: &str = "--write=docs/performance.md";
+/// Brokers from Debian: the name in the benchmark, and the package. FlashMQ takes part if `flashmq` is installed.
+const DEBIAN_BROKERS: [(&str, &str); 3] =
+    [("mosquitto", "mosquitto"), ("NATS", "nats-server"), ("RabbitMQ", "rabbitmq-server")];
+/// Brokers that are built from `tests/peers`.
+const RUST_BROKERS: [&str; 2] = ["rumqttd", "RMQTT"];
+
+fn steps(form: Form) -> Vec<Step> {
+    let timing = Step::new("timing", Load::Full, timing).installs(browser::REQUIREMENTS);
+    let mut steps = vec![timing.builds(&[BROKER, Target::Test("timing")])];
+    if form == Form::Short {
+        steps.push(Step::tool("brokers", Load::Full, "bench", Profile::Release, &["--only=Rollcall", "--rounds=1"]));
+        return steps;
+    }
+
+    let forwarding = Step::new("forwarding", Load::Full, forwarding_cost).installs(&Kafka::requirements());
+    steps.push(Step::new("brokers", Load::Full, compare).builds(&[BROKER, Target::Tool("bench", Profile::Release)]));
+    steps.push(forwarding.builds(&[BROKER, Target::Tool("forwarding_cost", Profile::Release)]));
+    for tool in ["backlog", "growth", "hostile"] {
+        steps.push(Step::tool(tool, Load::Full, tool, Profile::Release, &[]));
+    }
+    for bench in ["codec", "inbox", "reaper", "roster"] {
+        steps.push(Step::new(bench, Load::Full, move |context| {
+            context.run_main(context.cargo().args(["bench", "--locked", "--workspace", "--bench", bench, "--"]))
+        }));
+    }
+    steps
+}
+
+fn timing(context: &Context<'_>) -> Result {
+    context.run_main(context.integration_test(User::Current, "timing", &[])?.args(["--test-threads=1", "--nocapture"]))
+}
+
+/// Installs the other brokers that take part, and runs the same load against each.
+fn compare(context: &Context<'_>) -> Result {
+    let takes_part = |broker: &str| is_selected(broker, &context.options.step_arguments);
+    let packages = DEBIAN_BROKERS.into_iter().filter(|(broker, _)| takes_part(broker)).map(|(_, package)| package);
+    install::debian(&context.workspace.root, context.log, &packages.collect::<Vec<_>>())?;
+    if RUST_BROKERS.into_iter().any(takes_part) {
+        let mut cargo = context.command("cargo");
+        cargo.args(["build", "--release", "--locked", "--manifest-path=tests/peers/Cargo.toml"]);
+        context.run(cargo.arg("--target-dir=tests/peers/target"))?;
+    }
+    context.run_main(context.command(context.binary("bench", Profile::Release)?).arg(WRITE_DOCS))
+}
+
+/// Returns whether the benchmark's `--only` option, a list of name prefixes, is absent or selects `broker`.
+fn is_selected(broker: &str, arguments: &[String]) -> bool {
+    let mut words = arguments.iter().flat_map(|argument| argument.splitn(2, '='));
+    match words.find(|word| *word == "--only").and_then(|_| words.next()) {
+        Some(prefixes) => prefixes.split(',').any(|prefix| broker.starts_with(prefix)),
+        None => true,
+    }
+}
+
+fn forwarding_cost(context: &Context<'_>) -> Result {
+    let kafka = Kafka::start(context)?;
+    let mut tool = context.command(context.binary("forwarding_cost", Profile::Release)?);
+    context.run_main(tool.envs(kafka.environment()).arg(WRITE_DOCS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_selects_brokers_by_prefix() {
+        assert!(is_selected("NATS", &["--rounds=1".into()]));
+        assert!(is_selected("RabbitMQ", &["--only".into(), "Rollcall,Rabbit".into()]));
+        assert!(!is_selected("NATS", &["--only=Rollcall,Rabbit".into()]));
+    }
+}

@@ -1,0 +1,81 @@
+//! Clusters under faults: simulated ones, and real processes.
+//!
+//! The short form checks correctness. Its limits on latency are so high that they only catch a hang. The long form
+//! uses the programs' defaults, which are the documented promises.
+
+use super::Suite;
+use crate::cargo::Target;
+use crate::context::User;
+use crate::step::{Form, Load, Step};
+
+pub const SUITE: Suite = Suite {
+    name: "chaos",
+    about: "100 simulated clusters, and short runs of faults against real nodes",
+    about_long: "10,000 simulated clusters, and the runs of docs/chaos.md with their speed limits",
+    steps,
+};
+
+fn steps(form: Form) -> Vec<Step> {
+    let mut steps = match form {
+        Form::Short => short_runs(),
+        Form::Long => long_runs(),
+    };
+    let reconnects: &[&str] = form.pick(&["--devices=1000", "--outage=2", "--most=600"], &[]);
+    steps.push(Step::tool("reconnects", Load::Heavy, "reconnects", form.profile(), reconnects));
+    steps.push(simulation(form));
+    steps
+}
+
+fn short_runs() -> Vec<Step> {
+    let step = |name, load, arguments| chaos_step(Form::Short, name, load, arguments);
+    vec![
+        step("run", Load::Heavy, "run --minutes=0.3 --slack=60 --disk=128"),
+        step("durable", Load::Heavy, "run --profile=durable --nodes=3 --minutes=0.3 --all-at-once=1"),
+        step("rolling", Load::Heavy, "rolling --connections=200 --most=120"),
+        step("mass", Load::Light, "mass --connections=500 --most-ms=60000"),
+        step("sinks", Load::Light, "sinks --transitions=2000 --kills=1"),
+        step("flood", Load::Heavy, "flood --seconds=4 --rate=500 --most-ms=60000"),
+    ]
+}
+
+fn long_runs() -> Vec<Step> {
+    let step = |name, arguments| chaos_step(Form::Long, name, Load::Heavy, arguments);
+    vec![
+        step("run", "run --nodes=5 --minutes=10"),
+        step("durable", "run --profile=durable --nodes=5 --minutes=10 --all-at-once=5"),
+        step("power-cuts", "run --profile=durable --minutes=10 --all-at-once=5 --power-cuts"),
+        step("failover", "failover"),
+        step("rolling", "rolling"),
+        step("mass", "mass"),
+        step("access", "access"),
+        step("sinks", "sinks"),
+        step("flood", "flood"),
+    ]
+}
+
+fn chaos_step(form: Form, name: &'static str, load: Load, arguments: &'static str) -> Step {
+    let profile = form.profile();
+    // Without root, `run` cannot mount its small disks, and would leave out the clients that fill them.
+    let is_full_run = name == "run";
+    let user = if is_full_run { User::Root } else { User::Current };
+    let step = Step::new(name, load, move |context| {
+        let mut chaos = context.command_as(user, context.binary("rollcall-chaos", profile)?);
+        chaos.args(arguments.split(' ')).arg("--rollcall").arg(context.broker()?);
+        if is_full_run {
+            chaos.arg("--out").arg(context.output_path("logs/chaos.svg"));
+        }
+        context.run_main(&mut chaos)
+    });
+    step.builds(&[Target::Broker(profile), Target::Chaos(profile)])
+}
+
+fn simulation(form: Form) -> Step {
+    let step = Step::new("simulation", Load::Background, move |context| {
+        let mut test = context.unit_test(form.profile(), "every_seed")?;
+        if std::env::var_os("ROLLCALL_SEEDS").is_none() {
+            test.env("ROLLCALL_SEEDS", form.pick("100", "10000"));
+        }
+        context.run_main(test.arg("--nocapture"))
+    });
+    step.builds(&[Target::UnitTests(form.profile())])
+}

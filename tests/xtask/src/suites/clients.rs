@@ -1,0 +1,32 @@
+//! Third-party clients and tools.
+
+use super::Suite;
+use crate::cargo::Target;
+use crate::context::User;
+use crate::install::Requirement;
+use crate::step::{Form, Load, Step};
+
+pub const SUITE: Suite = Suite {
+    name: "clients",
+    about: "Mosquitto's clients, Paho, MQTT.js, device SDKs, HAProxy, S3, and every command in a terminal",
+    about_long: "against a release build",
+    steps,
+};
+
+pub const NPM: Requirement = Requirement::Npm("tests/clients");
+
+const REQUIREMENTS: &[Requirement] = &[
+    Requirement::Debian(&["chromium", "haproxy", "iproute2", "mosquitto", "mosquitto-clients", "openssl"]),
+    Requirement::Pip("tests/clients"),
+    NPM,
+    Requirement::Pip("tests/devices"),
+    Requirement::Npm("tests/devices"),
+    Requirement::Conda { prefix: "tests/clients/.storage", packages: &["minio-server=2025.01.20.14.49.07"] },
+];
+
+fn steps(form: Form) -> Vec<Step> {
+    let step = Step::new("tests", Load::Heavy, |context| {
+        context.run_main(context.integration_test(User::Current, "clients", &[])?.arg("--test-threads=1"))
+    });
+    vec![step.installs(REQUIREMENTS).builds(&[Target::Broker(form.profile()), Target::Test("clients")])]
+}

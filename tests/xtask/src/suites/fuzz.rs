@@ -1,0 +1,16 @@
+//! Mutated MQTT packets.
+
+use super::Suite;
+use crate::step::{Form, Load, Step};
+
+pub const SUITE: Suite = Suite {
+    name: "fuzz",
+    about: "Mutated packets against the codec and against a running broker",
+    about_long: "10 minutes each",
+    steps,
+};
+
+fn steps(form: Form) -> Vec<Step> {
+    let seconds = form.pick("--seconds=10", "--seconds=600");
+    ["codec", "live"].map(|target| Step::tool(target, Load::Heavy, "fuzz", form.profile(), &[target, seconds])).into()
+}

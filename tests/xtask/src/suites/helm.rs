@@ -1,0 +1,50 @@
+//! The Helm chart, against a real Kubernetes API server.
+
+use super::Suite;
+use crate::cargo::Target;
+use crate::context::{Context, User};
+use crate::error::Result;
+use crate::install::Requirement;
+use crate::step::{Form, Load, Step};
+
+pub const SUITE: Suite = Suite {
+    name: "helm",
+    about: "The rendered chart, an install and an upgrade, and a rolling update of real pods under load",
+    about_long: "all kinds of installs and upgrades, and scaling up and down",
+    steps,
+};
+
+const PYTHON: &str = "tests/helm/.venv/bin/python";
+pub const REQUIREMENTS: &[Requirement] = &[
+    Requirement::Debian(&["binutils", "ca-certificates", "iproute2", "openssl"]),
+    Requirement::Pip("tests/helm"),
+    Requirement::Npm("tests/helm"),
+    Requirement::Conda {
+        prefix: "tests/helm/.kubernetes",
+        packages: &["etcd=3.4.16", "kubernetes-server=1.34.3", "kubernetes-client=1.34.3", "kubernetes-helm=4.2.0"],
+    },
+];
+
+const SHORT_RELEASE_TESTS: &[&str] = &[
+    "Releases.test_the_server_accepts_every_value_set_and_warns_of_nothing",
+    "Releases.test_a_job_makes_what_pods_need_and_an_upgrade_keeps_it",
+];
+
+fn steps(form: Form) -> Vec<Step> {
+    let steps = [
+        Step::new("pods", Load::Light, move |context| {
+            run_script(context, User::Root, "test_pods.py", form.pick(&["--short"], &[]))
+        }),
+        Step::new("releases", Load::Heavy, move |context| {
+            run_script(context, User::Current, "test_releases.py", form.pick(SHORT_RELEASE_TESTS, &[]))
+        }),
+        Step::new("chart", Load::Background, |context| run_script(context, User::Current, "test_chart.py", &[])),
+    ];
+    steps.map(|step| step.installs(REQUIREMENTS).builds(&[Target::Broker(form.profile())])).into()
+}
+
+/// Runs a test script of `tests/helm` against the broker.
+pub fn run_script(context: &Context<'_>, user: User, script: &str, arguments: &[&str]) -> Result {
+    let mut python = context.command_as(user, context.path(PYTHON));
+    context.run_main(python.arg(format!("tests/helm/{script}")).arg(context.broker()?).args(arguments))
+}

@@ -1,0 +1,67 @@
+//! Formatting, Clippy, licences, and the linters of the other languages.
+
+mod licences;
+mod scripts;
+
+use super::{Suite, clients};
+use crate::cargo::Target;
+use crate::context::Context;
+use crate::error::{Result, WithPath};
+use crate::install;
+use crate::step::{Form, Load, Step};
+use crate::workspace::remove_dir;
+
+pub const SUITE: Suite = Suite {
+    name: "lint",
+    about: "rustfmt, Clippy, licences, ruff, mypy, Biome, tsc, ShellCheck and actionlint",
+    about_long: "also Clippy without default features, and with each feature alone",
+    steps,
+};
+
+const PAGE_DIR: &str = "broker/web/page";
+const FEATURE_SETS: [&str; 5] = ["", "kafka", "postgres", "s3", "tui"];
+
+fn steps(form: Form) -> Vec<Step> {
+    let mut steps = vec![
+        Step::new("format", Load::Background, format),
+        Step::new("licences", Load::Background, licences::check),
+        Step::new("page", Load::Background, type_check_page).installs(&[clients::NPM]),
+    ];
+    steps.extend(scripts::steps());
+    // A run that builds every target compiles with Clippy, so the build is the lint.
+    steps.push(Step::new("clippy", Load::Background, check_xtask).builds(&[Target::Everything]));
+    if form == Form::Long {
+        steps.push(Step::new("features", Load::Full, check_features));
+    }
+    steps
+}
+
+fn format(context: &Context<'_>) -> Result {
+    context.run_main(context.cargo().args(["fmt", "--all", "--check"]))
+}
+
+/// Lints and tests this crate, which the other builds and `cargo test` leave out.
+fn check_xtask(context: &Context<'_>) -> Result {
+    context.run_main(context.cargo().args(["test", "--locked", "--package=xtask"]))
+}
+
+fn check_features(context: &Context<'_>) -> Result {
+    for features in FEATURE_SETS {
+        let mut cargo = context.command("cargo");
+        cargo.args(["clippy", "--locked", "--package=rollcall", "--no-default-features", "--features", features]);
+        context.run(cargo.args(["--", "-Dwarnings"]))?;
+    }
+    Ok(())
+}
+
+/// Checks a copy of the page, so that its `node_modules` stay out of the source tree.
+fn type_check_page(context: &Context<'_>) -> Result {
+    let copy = context.output_path("page");
+    remove_dir(&copy.join("src"))?;
+    std::fs::create_dir_all(&copy).with_path(&copy)?;
+    let sources =
+        ["src", "package.json", "package-lock.json", "tsconfig.json"].map(|name| format!("{PAGE_DIR}/{name}"));
+    context.run(context.command("cp").arg("-R").args(sources).arg(&copy))?;
+    install::npm(&copy, context.log)?;
+    context.run_main(context.command("tests/clients/node_modules/.bin/tsc").arg("--project").arg(copy))
+}

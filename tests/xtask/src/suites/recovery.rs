@@ -1,0 +1,35 @@
+//! The procedures of `docs/recovery.md`, command by command.
+
+use super::{Suite, helm, packaging};
+use crate::cargo::Target;
+use crate::context::{Context, User};
+use crate::error::Result;
+use crate::install::Requirement;
+use crate::step::{Form, Load, Step};
+
+pub const SUITE: Suite = Suite {
+    name: "recovery",
+    about: "docs/recovery.md after the loss of the majority, on machines and on Kubernetes",
+    about_long: "every procedure",
+    steps,
+};
+
+fn steps(form: Form) -> Vec<Step> {
+    let machines = Step::new("machines", Load::Light, move |context| machines(context, form));
+    let kubernetes = Step::new("kubernetes", Load::Heavy, move |context| {
+        helm::run_script(context, User::Root, "test_recovery.py", form.pick(&["majority"], &[]))
+    });
+    let broker = [Target::Broker(form.profile())];
+    let packages = Requirement::Debian(&["binutils", "ca-certificates", "iproute2", "openssl", "systemd"]);
+    vec![machines.installs(&[packages]).builds(&broker), kubernetes.installs(helm::REQUIREMENTS).builds(&broker)]
+}
+
+fn machines(context: &Context<'_>, form: Form) -> Result {
+    let package = packaging::build_deb(context, "recovery.deb")?;
+    let mut python = context.command_as(User::Root, "python3");
+    python.arg("tests/recovery_machines.py").arg(package);
+    if form == Form::Short {
+        python.arg("--short");
+    }
+    context.run_main(&mut python)
+}

@@ -1,0 +1,62 @@
+//! Upgrades from an older version.
+
+use std::fs;
+use std::path::PathBuf;
+
+use super::Suite;
+use crate::cargo::{Profile, Target};
+use crate::context::{Context, User};
+use crate::error::{Result, WithPath};
+use crate::step::{Form, Load, Step};
+
+pub const SUITE: Suite = Suite {
+    name: "upgrade",
+    about: "Data directories of earlier formats open with all their data",
+    about_long: "builds an older commit (--from) and upgrades a running cluster node by node",
+    steps,
+};
+
+/// A released version. Its feature level must be lower than the current one, because the test waits for it to rise.
+const DEFAULT_OLD_COMMIT: &str = "070479c";
+
+fn steps(form: Form) -> Vec<Step> {
+    let broker = Target::Broker(Profile::Dev);
+    let mut steps = vec![Step::new("data", Load::Light, old_data).builds(&[broker, Target::Test("cluster")])];
+    if form == Form::Long {
+        let targets = [broker, Target::Tool("upgrade", Profile::Dev)];
+        steps.push(Step::new("rolling", Load::Heavy, rolling_upgrade).builds(&targets));
+    }
+    steps
+}
+
+fn old_data(context: &Context<'_>) -> Result {
+    context.run_main(&mut context.integration_test(User::Current, "cluster", &["old_formats::"])?)
+}
+
+fn rolling_upgrade(context: &Context<'_>) -> Result {
+    let old_broker = build_commit(context, context.options.upgrade_from.as_deref().unwrap_or(DEFAULT_OLD_COMMIT))?;
+    context.run_main(context.command(context.binary("upgrade", Profile::Dev)?).arg("--old").arg(old_broker))
+}
+
+/// Builds the broker of `revision` below `target/xtask/upgrade`, and returns its path.
+fn build_commit(context: &Context<'_>, revision: &str) -> Result<PathBuf> {
+    let mut git = context.command("git");
+    let commit = context.log.capture(git.args(["rev-parse", "--verify", &format!("{revision}^{{commit}}")]))?;
+    let commit = commit.trim();
+    let tree = context.output_path("upgrade").join(commit);
+    let broker = tree.join("rollcall");
+    if broker.exists() {
+        return Ok(broker);
+    }
+
+    fs::create_dir_all(&tree).with_path(&tree)?;
+    let archive = tree.join("source.tar");
+    context.run(context.command("git").args(["archive", commit, "--output"]).arg(&archive))?;
+    context.run(context.command("tar").current_dir(&tree).arg("-xf").arg(archive))?;
+    let target_dir = context.output_path("upgrade/target");
+    let mut cargo = context.command("cargo");
+    context
+        .run(cargo.current_dir(&tree).args(["build", "--locked", "-p", "rollcall", "--target-dir"]).arg(&target_dir))?;
+    fs::copy(target_dir.join("debug/rollcall"), &broker).with_path(&broker)?;
+    Ok(broker)
+}
