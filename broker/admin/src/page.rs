@@ -1,5 +1,5 @@
 //! The live page, and the runbooks that alerts link to. They are built together with the program, and are part of it: the page from
-//! `broker/page/`, the runbooks from `docs/`.
+//! `broker/web/page/`, the runbooks from `docs/`.
 
 use axum::http::Method;
 use axum::{

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use rollcall::telemetry::{Kind, table};
+use rollcall_telemetry::{Kind, table};
 use rollcall_tests::binary::workspace;
 use rollcall_tests::node::Node;
 use rollcall_tests::prometheus::{Prometheus, alerts_file, promtool};

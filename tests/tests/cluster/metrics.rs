@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use reqwest::StatusCode;
-use rollcall::telemetry::{Kind, Metric, table};
 use rollcall_proto::packet::{QoS, Version};
 use rollcall_proto::reason::ReasonCode;
+use rollcall_telemetry::{Kind, Metric, table};
 use rollcall_tests::access::put;
 use rollcall_tests::authority::Authority;
 use rollcall_tests::client::{Options, RawClient, SOON};

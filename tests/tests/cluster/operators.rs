@@ -3,7 +3,7 @@
 use std::process::Output;
 
 use reqwest::Method;
-use rollcall::access::Account;
+use rollcall_access::Account;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{Options, RawClient, SOON};

@@ -4,15 +4,19 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytestring::ByteString;
 use reqwest::Method;
+use rollcall::{Builder, ClusterHandle, NodeHandle};
 use rollcall_proto::packet::{ConnAck, Connect, Packet, Version};
 use rollcall_tests::client::{Options, RawClient, Received, SOON};
-use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::http::Api;
 use rollcall_tests::ports;
 use rollcall_tests::profile::Profile;
 use serde_json::json;
+use tempfile::TempDir;
+use tokio::time::timeout;
 
 pub const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
 /// Those that are told apart from 3.1 by being strict.
@@ -52,41 +56,34 @@ pub enum Listener {
 
 const LISTENERS: [Listener; 3] = [Listener::Open, Listener::Narrow, Listener::Small];
 
-const NARROW: [&str; 3] = ["max_qos=1", "retain=false", "keep_alive_max=60s"];
-const SMALL: [&str; 3] = ["max_packet=1KiB", "client_id_policy=alphanumeric", "client_id_max_length=23"];
+const NARROW: [(&str, &str); 3] = [("max_qos", "1"), ("retain", "false"), ("keep_alive_max", "60s")];
+const SMALL: [(&str, &str); 3] =
+    [("max_packet", "1KiB"), ("client_id_policy", "alphanumeric"), ("client_id_max_length", "23")];
+/// The configured name of each of [`LISTENERS`].
+const LISTENER_NAMES: [&str; LISTENERS.len()] = ["tcp", "narrow", "small"];
+/// Only catches hangs.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A cluster that all cases share.
+/// A cluster in this process that all cases share.
 pub struct Stage {
-    cluster: TestCluster,
+    _cluster: ClusterHandle,
+    _data_dir: TempDir,
     /// The addresses of each node, by listener.
     addresses: Arc<Vec<[SocketAddr; LISTENERS.len()]>>,
 }
 
 impl Stage {
     pub async fn start(count: u16) -> Self {
-        let first = ports::consecutive(count * 2);
-        let port = |node: u16, listener: u16| first + 2 * node + listener;
-        // The connect timeout must not close a connection that the broker should have closed for its bytes.
-        let cluster = Profile::Functional
-            .start_changed(count, &["session.connect_timeout=10m"], |spec| {
-                let node = spec.name.trim_start_matches("node-").parse().expect("a node's number");
-                for (listener, (name, settings)) in [("narrow", NARROW), ("small", SMALL)].into_iter().enumerate() {
-                    let bind = format!("bind=127.0.0.1:{}", port(node, listener as u16));
-                    let settings = settings.into_iter().chain([&*bind]);
-                    spec.settings.extend(settings.map(|setting| format!("listeners.{name}.{setting}")));
-                }
-            })
-            .await;
+        let data_dir = tempfile::tempdir().expect("a temporary directory");
+        let starting = builder().start_cluster_with(count.into(), data_dir.path(), |_, node| with_reserved_ports(node));
+        let cluster = timeout(START_TIMEOUT, starting).await.expect("the nodes get ready").expect("the nodes start");
+        let api = Api::new(cluster.nodes[0].http_address().port());
         let user = json!({ "password": PASSWORD, "scram": true });
-        let entered = cluster.nodes[0].api().request(Method::PUT, &format!("/api/v1/users/{USER}"), Some(&user)).await;
+        let entered = api.request(Method::PUT, &format!("/api/v1/users/{USER}"), Some(&user)).await;
         assert!(entered.expect("an answer").status().is_success());
-        let local = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        let of_node = |node: u16| {
-            let open = cluster.nodes[usize::from(node)].mqtt();
-            [open, local(port(node, 0)), local(port(node, 1))]
-        };
-        let addresses = Arc::new((0..count).map(of_node).collect());
-        Self { cluster, addresses }
+        let of_node = |node: &NodeHandle| LISTENER_NAMES.map(|name| node.listener_address(name).expect("a listener"));
+        let addresses = Arc::new(cluster.nodes.iter().map(of_node).collect());
+        Self { _cluster: cluster, _data_dir: data_dir, addresses }
     }
 
     /// For the case with this number.
@@ -94,12 +91,28 @@ impl Stage {
         let next = Arc::new(AtomicUsize::new(case));
         Broker { addresses: self.addresses.clone(), listener: Listener::Open, case, next }
     }
+}
 
-    pub fn print_logs(&self) {
-        for node in &self.cluster.nodes {
-            eprintln!("--- the end of {}'s log ---\n{}", node.spec.name, node.log_tail(20));
+fn builder() -> Builder {
+    let mut builder = rollcall::builder();
+    // The connect timeout must not close a connection that the broker should have closed for its bytes.
+    for setting in Profile::Functional.prepare(&["session.connect_timeout=10m"]) {
+        let (key, value) = setting.split_once('=').expect("key=value");
+        builder = builder.set(key, value);
+    }
+    for (name, settings) in [("narrow", NARROW), ("small", SMALL)] {
+        for (key, value) in settings {
+            builder = builder.set(&format!("listeners.{name}.{key}"), value);
         }
     }
+    builder
+}
+
+/// Uses ports outside the ephemeral range, which the clients of the other cluster cannot take.
+fn with_reserved_ports(node: Builder) -> Builder {
+    let listeners = LISTENER_NAMES.map(|name| format!("listeners.{name}.bind"));
+    let keys = listeners.iter().map(String::as_str).chain(["http.bind", "cluster.rpc_bind"]);
+    keys.fold(node, |node, key| node.set(key, format!("127.0.0.1:{}", ports::consecutive(1))))
 }
 
 /// The way of one case into the cluster. Its client ids and topics are its own.

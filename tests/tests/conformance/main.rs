@@ -4,6 +4,8 @@
 //! connection of a case comes to the node after that of the one before, so with three nodes a publisher, its subscriber
 //! and whoever comes back are never on the same node.
 //!
+//! The nodes run in this process. Set `RUST_LOG` to see their logs.
+//!
 //! A case carries the clauses that it proves: `[MQTT-3.8.3-3]` is one of 5.0, `[MQTT-3.8.3-4/3.1.1]` one of 3.1.1.
 //! `docs/conformance.md` is made of them.
 
@@ -36,6 +38,7 @@ mod wills;
 mod wire;
 
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use libtest_mimic::{Arguments, Trial};
@@ -53,7 +56,13 @@ struct Target {
     stage: OnceLock<Stage>,
 }
 
+static PANICKED: AtomicBool = AtomicBool::new(false);
+
 fn main() -> ExitCode {
+    record_panics();
+    if std::env::var_os("RUST_LOG").is_some() {
+        rollcall_telemetry::start_logging(None);
+    }
     let mut arguments = Arguments::from_args();
     arguments.test_threads.get_or_insert(AT_ONCE);
     let runtime = Arc::new(Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime"));
@@ -72,10 +81,17 @@ fn main() -> ExitCode {
         }
     }
     let conclusion = libtest_mimic::run(&arguments, trials);
-    if conclusion.has_failed() {
-        targets.iter().filter_map(|target| target.stage.get()).for_each(Stage::print_logs);
-    }
+    assert!(conclusion.has_failed() || !PANICKED.load(Ordering::Relaxed), "a node has panicked");
     conclusion.exit_code()
+}
+
+/// The nodes run in this process, and a panic in one of their tasks need not fail any case.
+fn record_panics() {
+    let default_hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        PANICKED.store(true, Ordering::Relaxed);
+        default_hook(panic);
+    }));
 }
 
 fn cases() -> Vec<Case> {

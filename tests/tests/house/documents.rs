@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use rollcall::config::{Effective, Sources};
+use rollcall_config::{Effective, Sources};
 use rollcall_tests::binary::{files, source, workspace};
 
 /// Other people's programs, and what every shell has.
@@ -144,7 +144,7 @@ fn complaint(command: &[String]) -> Option<String> {
     let after = |flag: &str| command.iter().skip_while(|word| *word != flag).nth(1);
     let behind = || command.iter().skip_while(|word| *word != "--").skip(1).cloned();
     let ours = |words: &mut dyn Iterator<Item = String>| {
-        rollcall::cli::complaint(&std::iter::once("rollcall".to_owned()).chain(words).collect::<Vec<_>>())
+        rollcall_cli::complaint(&std::iter::once("rollcall".to_owned()).chain(words).collect::<Vec<_>>())
     };
     let chaos = |part: Option<String>| is_there(format!("chaos/src/{}.rs", part.unwrap_or_default()));
     let program = command[0].as_str();
@@ -182,7 +182,7 @@ fn is_route(path: &str) -> bool {
         known.len() == path.len()
             && known.iter().zip(&path).all(|(known, part)| known.starts_with('{') || known == part)
     };
-    rollcall::admin::paths().iter().any(fits)
+    rollcall_server::api_paths().iter().any(fits)
 }
 
 /// Between backticks in a sentence, as `rollcall ctl nodes`; what is left out there is not judged.

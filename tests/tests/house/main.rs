@@ -1,15 +1,14 @@
 //! The rules of the house that a compiler does not check: pure modules stay pure, dependencies point one way, queues
 //! have bounds, tests wait for conditions.
 
+mod crates;
 mod documents;
 mod sleeps;
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use rollcall_tests::binary::{source, sources, workspace};
 use rollcall_tests::clauses;
-use serde_json::Value;
 
 /// Files, or folders with everything in them, whose code is a function of its arguments alone.
 const PURE: &[&str] = &[
@@ -22,8 +21,7 @@ const PURE: &[&str] = &[
     "proto/src/session",
     "proto/src/topic.rs",
     "proto/src/trie.rs",
-    "cluster/src/state.rs",
-    "cluster/src/state",
+    "cluster/state/src",
 ];
 
 /// What pure code never names: runtimes, Raft, transports, stores, clocks, chance, files, sockets, threads.
@@ -44,20 +42,6 @@ const IMPURE: &[&str] = &[
     "rustix",
     "rollcall_storage",
 ];
-
-/// Which of our crates each crate may use.
-const MAY_USE: &[(&str, &[&str])] = &[
-    ("base2histogram", &[]),
-    ("rollcall-proto", &[]),
-    ("rollcall-storage", &[]),
-    ("rollcall-cluster", &["rollcall-proto", "rollcall-storage"]),
-    ("rollcall", &["rollcall-proto", "rollcall-cluster"]),
-    ("rollcall-tests", &["rollcall-proto", "rollcall-storage", "rollcall-cluster", "rollcall", "rollcall-chaos"]),
-    ("rollcall-chaos", &[]),
-];
-
-/// What a crate's own tests may use besides: a simulation is judged by the checkers that judge real clusters.
-const TESTS_MAY_USE: &[(&str, &str)] = &[("rollcall-cluster", "rollcall-chaos")];
 
 /// The code of a file: without comments, and without the test module at its end.
 fn code(text: &str) -> String {
@@ -115,28 +99,6 @@ fn one_file_alone_names_sled() {
     let names_it = |path: &PathBuf| !is_test(path) && source(path).lines().any(without_comment);
     let found: Vec<PathBuf> = sources().into_iter().filter(names_it).collect();
     assert_eq!(found, [PathBuf::from("storage/src/bodies.rs")]);
-}
-
-#[test]
-fn dependencies_point_one_way() {
-    let output = Command::new(env!("CARGO"))
-        .current_dir(workspace())
-        .args(["metadata", "--no-deps", "--format-version", "1", "--offline"])
-        .output()
-        .expect("cargo tells the packages");
-    let told: Value = serde_json::from_slice(&output.stdout).expect("metadata is JSON");
-    let packages = told["packages"].as_array().expect("packages");
-    assert_eq!(packages.len(), MAY_USE.len(), "a crate that this test does not know");
-    for package in packages {
-        let name = package["name"].as_str().expect("a name");
-        let (_, allowed) = MAY_USE.iter().find(|(known, _)| *known == name).unwrap_or_else(|| panic!("{name} is new"));
-        for dependency in package["dependencies"].as_array().expect("dependencies") {
-            let used = dependency["name"].as_str().expect("a name");
-            let ours = used == "rollcall" || used.starts_with("rollcall-");
-            let in_tests = dependency["kind"] == "dev" && TESTS_MAY_USE.contains(&(name, used));
-            assert!(!ours || in_tests || allowed.contains(&used), "{name} must not use {used}");
-        }
-    }
 }
 
 #[test]
