@@ -32,9 +32,7 @@ use serde_json::Value;
 use node::parameters;
 
 pub use error::Error;
-pub(crate) use events::line as event_line;
 pub use node::{Access, Node, url};
-pub(crate) use status::{RECENT_ACTIVITY, condition, rate, rates};
 
 #[derive(Debug, Args)]
 pub struct Options {

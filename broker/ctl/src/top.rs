@@ -12,7 +12,8 @@ use clap::Args;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use serde_json::Value;
 
-use crate::{Access, Error, Node, RECENT_ACTIVITY, rate};
+use crate::status::{RECENT_ACTIVITY, rate};
+use crate::{Access, Error, Node};
 
 #[derive(Debug, Args)]
 pub struct Options {

@@ -34,6 +34,10 @@ pub struct Attempt {
     /// How often the first record was sent before.
     pub earlier_attempts: u32,
     /// `sinks.timeout`
+    #[cfg_attr(
+        not(any(feature = "kafka", feature = "postgres")),
+        expect(dead_code, reason = "the others have their own")
+    )]
     pub timeout: Duration,
 }
 

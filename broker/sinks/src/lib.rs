@@ -43,6 +43,7 @@ pub mod seal;
 mod secret;
 mod setup;
 mod sinks;
+#[cfg(any(feature = "kafka", feature = "postgres"))]
 mod template;
 mod tls;
 mod topic;

@@ -9,7 +9,8 @@ use rollcall_terminal::cell;
 use serde_json::Value;
 
 use super::{Snapshot, View};
-use crate::{condition, event_line, rates};
+use crate::events::line as event_line;
+use crate::status::{condition, rates};
 
 const COLUMNS: [(&str, u16); 9] = [
     ("NODE", 16),
