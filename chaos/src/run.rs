@@ -132,7 +132,7 @@ pub async fn run(arguments: &Arguments) -> Result<(), String> {
     let mut cluster = Cluster::start(&setup).await?;
     let schedule = Schedule::new(seed, &scenario.faults, scenario.nodes, time / PARTS);
     let schedule = schedule.with_kills_of_all(arguments.all_at_once, time);
-    tell_what_is_left_out(&schedule);
+    print_omitted_faults(arguments.profile, &scenario, &schedule);
     let recorder = Arc::new(Recorder::default());
     let outcome = attempt(&mut cluster, arguments, &scenario, schedule, seed, &recorder).await;
     if matches!(scenario.disks, Disks::LosePower | Disks::NeverSync) {
@@ -165,9 +165,11 @@ async fn run_on_external_brokers(arguments: &Arguments, scenario: &Scenario, see
     judge(arguments, scenario, &recorder.take())
 }
 
-fn tell_what_is_left_out(schedule: &Schedule) {
-    let left_out = |kind: &&Fault| !schedule.kinds().contains(kind);
-    let names: Vec<&str> = Fault::value_variants().iter().filter(left_out).map(|kind| kind.name()).collect();
+/// Names the faults that the profile or `--faults` includes, but that this run does not inject.
+fn print_omitted_faults(profile: Profile, scenario: &Scenario, schedule: &Schedule) {
+    let expected = |fault: &&Fault| scenario.faults.contains(fault) || profile.faults().contains(fault);
+    let omitted = Fault::value_variants().iter().filter(expected).filter(|fault| !schedule.kinds().contains(fault));
+    let names: Vec<&str> = omitted.map(|fault| fault.name()).collect();
     if !names.is_empty() {
         println!("chaos: left out here: {}", names.join(", "));
     }

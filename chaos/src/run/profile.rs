@@ -34,6 +34,15 @@ struct ProfileDefaults {
 }
 
 impl Profile {
+    /// Returns the faults that are injected unless `--faults` is given.
+    pub(super) fn faults(self) -> Vec<Fault> {
+        match self {
+            // The rolling restart already drains every node.
+            Self::Full => Fault::value_variants().iter().copied().filter(|fault| *fault != Fault::Drain).collect(),
+            Self::Durable => vec![Fault::Kill],
+        }
+    }
+
     fn defaults(self) -> ProfileDefaults {
         match self {
             Self::Full => ProfileDefaults { minutes: 3.0, subscribers: 40, publishers: 4, topics: 4, rate: 100 },
@@ -135,18 +144,11 @@ fn select_faults(arguments: &Arguments, loses_power: bool) -> Vec<Fault> {
     if !arguments.faults.is_empty() {
         return arguments.faults.clone();
     }
-    match arguments.profile {
-        Profile::Durable => vec![Fault::Kill],
-        Profile::Full => {
-            let has_compiler = Command::new("cc").arg("--version").output().is_ok_and(|output| output.status.success());
-            let mut faults = Fault::value_variants().to_vec();
-            // The rolling restart already drains every node.
-            faults.retain(|fault| *fault != Fault::Drain);
-            faults.retain(|fault| has_compiler || !fault.needs_compiler());
-            faults.retain(|fault| !loses_power || *fault != Fault::DiskFull);
-            faults
-        }
-    }
+    let has_compiler = Command::new("cc").arg("--version").output().is_ok_and(|output| output.status.success());
+    let mut faults = arguments.profile.faults();
+    faults.retain(|fault| has_compiler || !fault.needs_compiler());
+    faults.retain(|fault| !loses_power || *fault != Fault::DiskFull);
+    faults
 }
 
 fn select_clients(arguments: &Arguments, loses_power: bool) -> Vec<Clients> {
