@@ -100,7 +100,9 @@ fn pip(directory: &Path, log: &Log) -> Result {
         require_program("python3", "install Python 3.11 or later")?;
         log.run(command("python3", directory).args(["-m", "venv", ".venv"]))?;
         let mut pip = command(venv.join("bin/pip"), directory);
-        log.run(pip.args(["install", "--quiet", "--no-deps", "--require-hashes", "--requirement=requirements.txt"]))
+        // Compiling every module to bytecode would take most of the time.
+        pip.args(["install", "--quiet", "--no-compile", "--no-deps", "--require-hashes"]);
+        log.run(pip.arg("--requirement=requirements.txt"))
     })
 }
 

@@ -171,12 +171,11 @@ impl<'a> Scheduler<'a> {
             return self.unbuilt.is_empty() && self.running.is_empty();
         }
         let step = &selected.step;
-        // A full step calls cargo, and would block all slots while it waits for the build lock.
-        let is_built = match step.load {
-            Load::Full => self.unbuilt.is_empty(),
-            Load::Light | Load::Heavy | Load::Background => {
-                !step.targets.iter().any(|target| self.unbuilt.contains(target))
-            }
+        // `cargo test` would hold its slots while it waits for the build lock.
+        let is_built = if step.targets.contains(&Target::DefaultTests) {
+            self.unbuilt.is_empty()
+        } else {
+            !step.targets.iter().any(|target| self.unbuilt.contains(target))
         };
         let running: Vec<_> = self.running.iter().map(|running| running.step.load).collect();
         is_built && fits(step.load, &running, self.slots)

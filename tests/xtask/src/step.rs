@@ -33,7 +33,7 @@ pub enum Load {
     Light,
     /// Keeps about one core busy.
     Heavy,
-    /// Runs its own tests in parallel on all cores. Only background steps run at the same time.
+    /// Needs all cores. Only builds and background steps, which have a lower priority, run at the same time.
     Full,
     /// Has no timeouts, so it runs at the lowest priority on whatever CPU time is left.
     Background,

@@ -28,13 +28,14 @@ pub struct Suite {
     steps: fn(Form) -> Vec<Step>,
 }
 
-/// Steps that are ready start in this order, so those that wait the longest come first.
+/// Steps that are ready start in this order. Chaos comes early because two of its steps need all cores, and the other
+/// suites are still compiling then.
 pub const SUITES: &[Suite] = &[
     lint::SUITE,
+    chaos::SUITE,
     alerts::SUITE,
     helm::SUITE,
     recovery::SUITE,
-    chaos::SUITE,
     clients::SUITE,
     browser::SUITE,
     forwarding::SUITE,

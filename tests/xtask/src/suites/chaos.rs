@@ -29,8 +29,9 @@ fn steps(form: Form) -> Vec<Step> {
 fn short_runs() -> Vec<Step> {
     let step = |name, load, arguments| chaos_step(Form::Short, name, load, arguments);
     vec![
-        step("run", Load::Heavy, "run --minutes=0.3 --slack=60 --disk=128"),
-        step("durable", Load::Heavy, "run --profile=durable --nodes=3 --minutes=0.3 --all-at-once=1"),
+        // These two wait until a probe completes a round trip within seconds, which an overloaded machine prevents.
+        step("run", Load::Full, "run --minutes=0.3 --slack=60 --disk=128"),
+        step("durable", Load::Full, "run --profile=durable --minutes=0.3 --all-at-once=1 --subscribers=50 --rate=100"),
         step("rolling", Load::Heavy, "rolling --connections=200 --most=120"),
         step("mass", Load::Light, "mass --connections=500 --most-ms=60000"),
         step("sinks", Load::Light, "sinks --transitions=2000 --kills=1"),
