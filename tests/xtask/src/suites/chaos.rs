@@ -1,6 +1,6 @@
 //! Clusters under faults: simulated ones, and real processes.
 //!
-//! The short form checks correctness. Its limits on latency are so high that they only catch a hang. The long form
+//! The short form checks correctness. Its limits on latency are at least ten times the promised ones. The long form
 //! uses the programs' defaults, which are the documented promises.
 
 use super::Suite;
@@ -30,12 +30,12 @@ fn short_runs() -> Vec<Step> {
     let step = |name, load, arguments| chaos_step(Form::Short, name, load, arguments);
     vec![
         // These two wait until a probe completes a round trip within seconds, which an overloaded machine prevents.
-        step("run", Load::Full, "run --minutes=0.3 --slack=60 --disk=128"),
+        step("run", Load::Full, "run --minutes=0.3 --slack=10 --disk=128"),
         step("durable", Load::Full, "run --profile=durable --minutes=0.3 --all-at-once=1 --subscribers=50 --rate=100"),
         step("rolling", Load::Heavy, "rolling --connections=200 --most=120"),
         step("mass", Load::Light, "mass --connections=500 --most-ms=60000"),
         step("sinks", Load::Light, "sinks --transitions=2000 --kills=1"),
-        step("flood", Load::Heavy, "flood --seconds=4 --rate=500 --most-ms=60000"),
+        step("flood", Load::Heavy, "flood --light --seconds=4 --rate=500 --most-ms=60000"),
     ]
 }
 
