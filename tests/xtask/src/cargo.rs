@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::error::Result;
 use crate::process::{Log, nice_command};
 
-/// The default members, and any other crate except this one: its dependencies must not add features.
+/// Every crate except this one, which is already running.
 const PACKAGES: [&str; 4] = ["--locked", "--workspace", "--exclude", "xtask"];
 const TOOLS_FEATURE: &str = "--features=rollcall-tests/tools";
 

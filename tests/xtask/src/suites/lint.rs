@@ -40,7 +40,7 @@ fn format(context: &Context<'_>) -> Result {
     context.run_main(context.cargo().args(["fmt", "--all", "--check"]))
 }
 
-/// Lints and tests this crate, which the other builds and `cargo test` leave out.
+/// Lints and tests this crate, which the build stages leave out.
 fn check_xtask(context: &Context<'_>) -> Result {
     context.run_main(context.cargo().args(["test", "--locked", "--package=xtask"]))
 }
