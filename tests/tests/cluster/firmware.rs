@@ -6,7 +6,7 @@ use reqwest::Method;
 use rollcall_proto::packet::{Packet, Publish};
 use rollcall_tests::client::{RawClient, Received, SOON};
 use rollcall_tests::events::text;
-use rollcall_tests::fleet::{Device, Fleet, PRODUCT, Ports};
+use rollcall_tests::fleet::{Device, PRODUCT, Ports};
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
