@@ -13,8 +13,9 @@ use crate::cluster::TestCluster;
 use crate::fleet::Fleet;
 use crate::node::NodeSpec;
 
-/// Settings under which a slow machine causes no refusals. A test's own settings override them.
-const TOLERANT_SETTINGS: &[&str] = &["cluster.claim_timeout=20s", "cluster.rpc_timeout=3s"];
+/// Settings under which a slow machine causes no refusals and few elections. A test's own settings override them.
+const TOLERANT_SETTINGS: &[&str] =
+    &["cluster.heartbeat=200ms", "cluster.election=600ms", "cluster.claim_timeout=20s", "cluster.rpc_timeout=3s"];
 
 /// Enough for the sockets of all tests that run at the same time, and below the maximum of macOS.
 const MIN_OPEN_FILES: u64 = 10_000;

@@ -26,9 +26,9 @@ use crate::PROFILE;
 const SESSIONS: usize = 12;
 const PUBLISHERS: usize = 4;
 /// Before the backup begins.
-const MESSAGES: usize = 800;
+const MESSAGES: usize = PROFILE.size(100, 800);
 /// So that some are spilled.
-const PAYLOAD: usize = 4 << 10;
+const PAYLOAD: usize = PROFILE.size(24 << 10, 4 << 10);
 
 fn away(index: usize) -> Options {
     Options::v5(format!("away-{index}")).persistent()
@@ -189,13 +189,20 @@ async fn everything_acknowledged_before_a_backup_under_load_is_there_when_all_di
     prepare(&cluster).await;
     let mortal = RawClient::connect(cluster.nodes[1].mqtt(), with_will()).await;
     let load = Load::begin(&cluster).await;
-    until("there is something to lose", SOON, || async {
+    until("there is something to lose", 4 * SOON, || async {
         let count = load.acknowledged().len();
         if count >= MESSAGES { Ok(()) } else { Err(format!("{count} messages")) }
     })
     .await;
     for node in &cluster.nodes {
-        assert!(node.api().metric("rollcall_inbox_spilled_total").await > 0.0, "nothing is spilled");
+        until("the node has spilled messages", SOON, || async {
+            if node.api().metric("rollcall_inbox_spilled_total").await > 0.0 {
+                Ok(())
+            } else {
+                Err("not yet".to_owned())
+            }
+        })
+        .await;
     }
     let told = cluster.nodes[0].api().events_after(0).await;
     let (acknowledged, counted) = (load.acknowledged(), *load.counted.lock().expect("nobody panics"));

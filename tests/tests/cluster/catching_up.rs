@@ -10,8 +10,9 @@ use tokio::task::JoinSet;
 use crate::PROFILE;
 
 const WORKERS: usize = 4;
-/// Each is at least three entries while nothing else goes on.
-const TURNS: usize = 120;
+const TURNS: usize = 20;
+/// Long filters fill the log several times over with few subscriptions.
+const FILTER_BYTES: usize = 4 << 10;
 
 /// On the two nodes that are there; each worker leaves one session behind.
 async fn turns(cluster: &TestCluster) {
@@ -22,7 +23,7 @@ async fn turns(cluster: &TestCluster) {
             for turn in 0..TURNS {
                 let options = Options::v5(format!("away-{worker}-{turn}"));
                 let mut client = RawClient::connect(node, &options).await;
-                client.subscribe(&format!("away/{worker}/{turn}"), QoS::AtLeastOnce).await;
+                client.subscribe(&format!("away/{worker}/{turn:0FILTER_BYTES$}"), QoS::AtLeastOnce).await;
                 client.disconnect().await;
             }
             let mut left = RawClient::connect(node, &Options::v5(format!("left-{worker}")).persistent()).await;

@@ -9,7 +9,7 @@ use crate::PROFILE;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_persistent_subscriber_to_events_is_told_every_one_that_happened_while_it_was_away_and_a_leader_died() {
-    const CLIENTS: usize = 40;
+    const CLIENTS: usize = PROFILE.size(12, 40);
     let mut cluster = PROFILE.start(3).await;
     let leader = cluster.leader().await;
     let here = cluster.others(leader)[0];

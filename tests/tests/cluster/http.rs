@@ -1,6 +1,7 @@
 //! The admin HTTP: sessions page by page with the position they are true at, events read and followed, limits changed,
 //! readiness, metrics, and errors as problem JSON.
 
+use futures_util::future::join_all;
 use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
@@ -131,9 +132,15 @@ impl Followed {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_that_were_dropped_by_retention_are_gone_and_not_silently_skipped() {
     let cluster = PROFILE.start_with(1, &["events.retention=1000"]).await;
-    for _ in 0..1_000 {
-        RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("busy")).await.disconnect().await;
-    }
+    let clients = (0..50).map(async |number| {
+        for _ in 0..20 {
+            RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5(format!("busy-{number}")))
+                .await
+                .disconnect()
+                .await;
+        }
+    });
+    join_all(clients).await;
     let api = cluster.nodes[0].api();
     let head = until("all events are in the log", SOON, || async {
         let head = api.last_seq().await?;

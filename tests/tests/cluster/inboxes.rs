@@ -7,7 +7,7 @@ use reqwest::Method;
 use rollcall_proto::packet::{Ack, Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, Received, SOON};
+use rollcall_tests::client::{Options, RawClient, Received, SOON, publication};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use serde_json::json;
@@ -76,7 +76,7 @@ async fn resume(cluster: &TestCluster, node: usize, options: &Options) -> RawCli
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_published_meanwhile_comes_on_any_node_in_order_and_at_its_qos() {
-    const MESSAGES: u32 = 50;
+    const MESSAGES: u32 = PROFILE.size(16, 50);
     let cluster = PROFILE.start(3).await;
     for (round, version) in [Version::V31, Version::V311, Version::V5].into_iter().enumerate() {
         let away = persistent(version, &format!("away-{round}"));
@@ -204,9 +204,9 @@ async fn queues_survive_the_death_of_a_node_and_of_all() {
         leave_a_session(&cluster, n % 3, options, "while/asleep", QoS::AtLeastOnce).await;
     }
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
-    for number in 0..MESSAGES {
-        publisher.publish("while/asleep", &number.to_be_bytes(), QoS::AtLeastOnce).await;
-    }
+    publisher
+        .publish_all((0..MESSAGES).map(|number| publication("while/asleep", number.to_be_bytes(), QoS::AtLeastOnce)))
+        .await;
     cluster.nodes[0].kill();
     let mut client = resume(&cluster, 1, &sessions[0]).await;
     for number in 0..MESSAGES {
@@ -241,7 +241,8 @@ async fn a_full_inbox_gives_way_as_it_is_told_to() {
         for number in expected {
             assert_eq!(client.message(SOON).await.payload, u32::to_be_bytes(number)[..], "{policy}");
         }
-        assert_drained(&cluster, &mut client).await;
+        // A marker could be dropped, because the inbox is full until the acknowledgements are stored.
+        assert_eq!(client.message_within(QUIET).await, None);
     }
 }
 
@@ -326,7 +327,7 @@ async fn a_clean_start_finds_nothing_of_the_session_before() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_clients_with_full_queues_that_publish_at_each_other_do_not_lock_up() {
-    const MESSAGES: u32 = 100;
+    const MESSAGES: u32 = PROFILE.size(100, 300);
     let cluster = PROFILE.start_with(3, &["inbox.max_messages=10"]).await;
     let mut pair = Vec::new();
     for (me, other) in [("a", "b"), ("b", "a")] {

@@ -146,7 +146,7 @@ async fn everything_before_a_goodbye_reaches_its_subscribers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_retained_behind_a_suback_comes_once() {
     let cluster = PROFILE.start(3).await;
-    for round in 0..24 {
+    for round in 0..PROFILE.size(12, 24) {
         let qos = if round % 2 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
         let topic = format!("doors/{round}/state");
         let filter = if round % 4 < 2 { topic.clone() } else { format!("doors/{round}/#") };
@@ -222,7 +222,7 @@ async fn who_has_moved_just_before_its_old_node_is_back_has_the_last_word() {
     let (cluster, net) = network::start(|_| {}).await;
     let leader = cluster.leader().await;
     let (cut, rest) = (cluster.others(leader)[0], cluster.others(leader)[1]);
-    for _ in 0..3 {
+    for _ in 0..PROFILE.size(1, 3) {
         let (topics, clients) = said_too_late(&cluster, &net, cut).await;
         // Less than `cluster.route_lease`, after which what was said there would count as late.
         let healing = async {

@@ -77,15 +77,16 @@ async fn a_single_node_keeps_its_persistent_subscriptions_over_power_cuts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_that_lose_power_at_once_keep_every_persistent_subscription() {
+    const SESSIONS: usize = PROFILE.size(12, 30);
     let mut cluster = start(3, true).await;
-    let clients = subscribe(&cluster, 30).await;
+    let clients = subscribe(&cluster, SESSIONS).await;
     let told = cluster.agreed_events().await;
     cut_power(&mut cluster);
     drop(clients);
     cluster.nodes.iter_mut().for_each(Node::spawn);
     cluster.all_ready().await;
     assert_eq!(cluster.agreed_events().await[..told.len()], told[..], "what was told stays told");
-    assert_kept(&cluster, 30).await;
+    assert_kept(&cluster, SESSIONS).await;
 }
 
 /// The number of each message that waits for a session.
@@ -104,9 +105,9 @@ async fn drained(cluster: &TestCluster, node: usize, index: usize) -> Vec<u32> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_that_were_acknowledged_survive_the_power_cuts_of_all_nodes_five_times_over() {
-    const ROUNDS: u32 = 5;
-    const MESSAGES: u32 = 30;
+async fn messages_that_were_acknowledged_survive_repeated_power_cuts_of_all_nodes() {
+    const ROUNDS: u32 = PROFILE.size(2, 5);
+    const MESSAGES: u32 = PROFILE.size(12, 30);
     let mut cluster = start(3, true).await;
     for client in subscribe(&cluster, 3).await {
         client.disconnect().await;

@@ -7,7 +7,7 @@ use rollcall_tests::events::{assert_alternating, of_client, short};
 
 use crate::PROFILE;
 
-const SESSIONS: usize = 30;
+const SESSIONS: usize = PROFILE.size(12, 30);
 
 fn persistent(index: usize) -> Options {
     let version = if index.is_multiple_of(2) { Version::V5 } else { Version::V311 };

@@ -28,7 +28,7 @@ async fn assert_quiet(client: &mut RawClient) {
 async fn whoever_subscribes_anywhere_after_the_puback_gets_the_retained_message() {
     let cluster = PROFILE.start(3).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
-    for round in 0..60 {
+    for round in 0..PROFILE.size(21, 60) {
         let topic = format!("state/{}", round % 7);
         let payload = round.to_string();
         publisher.retain(&topic, payload.as_bytes()).await;

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::client::{Options, RawClient, SOON, publication};
+use rollcall_tests::patience::until;
 
 use crate::PROFILE;
 
@@ -30,12 +31,14 @@ async fn what_is_spilled_comes_back_whatever_becomes_of_the_files_of_a_node_that
         client.disconnect().await;
     }
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
-    for number in 0..MESSAGES {
-        publisher.publish(&format!("to/{}", number as usize % SESSIONS), &payload(number), QoS::AtLeastOnce).await;
-    }
+    let message = |number| publication(format!("to/{}", number as usize % SESSIONS), payload(number), QoS::AtLeastOnce);
+    publisher.publish_all((0..MESSAGES).map(message)).await;
     for node in 0..3 {
-        let spilled = cluster.nodes[node].api().metric("rollcall_inbox_spilled_total").await;
-        assert!(spilled > 0.0, "node-{node} has spilled nothing");
+        until(&format!("node-{node} has spilled messages"), SOON, || async {
+            let spilled = cluster.nodes[node].api().metric("rollcall_inbox_spilled_total").await;
+            if spilled > 0.0 { Ok(()) } else { Err("not yet".to_owned()) }
+        })
+        .await;
     }
     // One loses its spilled messages altogether, another finds them cut short.
     for node in [1, 2] {

@@ -13,7 +13,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::PROFILE;
 
-const ROUNDS: usize = PROFILE.size(120, 2_000);
+const ROUNDS: usize = PROFILE.size(72, 2_000);
 /// The round's p99 with the cluster idle, with room for a machine that does other things besides.
 const IDLE_P99: Duration = PROFILE.deadline(Duration::from_millis(250));
 /// Rounds that run at the same time in the test under load.
@@ -119,7 +119,7 @@ async fn nothing_published_elsewhere_after_the_unsuback_arrives() {
     let cluster = PROFILE.start(3).await;
     for (subscriber, publisher) in PAIRS {
         let mut pair = Pair::connect(&cluster, format!("un{subscriber}{publisher}"), subscriber, publisher).await;
-        for round in 0..50 {
+        for round in 0..PROFILE.size(8, 50) {
             let topic = format!("gone/{round}");
             pair.subscriber.subscribe(&topic, QoS::AtMostOnce).await;
             pair.subscriber.unsubscribe(&topic).await;
@@ -129,6 +129,6 @@ async fn nothing_published_elsewhere_after_the_unsuback_arrives() {
         pair.subscriber.subscribe("gone/end", QoS::AtMostOnce).await;
         pair.publisher.publish("gone/end", b"end", QoS::AtMostOnce).await;
         let first = pair.subscriber.message(SOON).await;
-        assert_eq!(first.topic, "gone/end", "the first message after 50 UNSUBACKs");
+        assert_eq!(first.topic, "gone/end", "the first message after the UNSUBACKs");
     }
 }

@@ -3,20 +3,28 @@
 
 mod access;
 mod backlog;
+mod backup;
 mod clients;
 mod credentials;
 mod devices;
 mod endings;
+mod events_kept;
 mod firmware;
+mod inboxes;
 mod large;
+mod last_word;
 mod limit;
 mod measurements;
 mod mqtt;
+mod network;
 mod node_death;
 mod one_owner;
 #[path = "../browser/page.rs"]
 mod page;
+mod power_cut;
+mod power_cycle;
 mod reload;
+mod retained;
 mod same_log;
 mod shared;
 mod sinks;

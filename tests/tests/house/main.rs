@@ -52,8 +52,12 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("rollcall-storage", &[]),
     ("rollcall-cluster", &["rollcall-proto", "rollcall-storage"]),
     ("rollcall", &["rollcall-proto", "rollcall-cluster"]),
-    ("rollcall-tests", &["rollcall-proto", "rollcall-storage", "rollcall-cluster", "rollcall", "rollcall-chaos"]),
-    ("rollcall-chaos", &[]),
+    (
+        "rollcall-tests",
+        &["rollcall-proto", "rollcall-storage", "rollcall-cluster", "rollcall", "rollcall-chaos", "rollcall-harness"],
+    ),
+    ("rollcall-chaos", &["rollcall-harness"]),
+    ("rollcall-harness", &[]),
 ];
 
 /// What a crate's own tests may use besides: a simulation is judged by the checkers that judge real clusters.

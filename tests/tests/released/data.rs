@@ -25,7 +25,11 @@ const VOLATILE_FIELDS: [&str; 5] = ["position", "lag_seconds", "waiting", "dead_
 fn contains(new: &Value, old: &Value) -> bool {
     match (new, old) {
         (Value::Object(_), Value::Object(fields)) => {
-            fields.iter().all(|(name, value)| VOLATILE_FIELDS.contains(&name.as_str()) || contains(&new[name], value))
+            fields.iter().all(|(name, old)| match (name.as_str(), new[name].as_u64().zip(old.as_u64())) {
+                // A session's date is computed from log time at each request, so it may shift a little.
+                ("disconnected_at", Some((new, old))) => new.abs_diff(old) < 1_000,
+                (name, _) => VOLATILE_FIELDS.contains(&name) || contains(&new[name], old),
+            })
         }
         (Value::Array(new), Value::Array(old)) => old.iter().all(|old| new.iter().any(|new| contains(new, old))),
         _ => new == old,
