@@ -74,7 +74,8 @@ async fn a_client_that_is_away_through_a_rolling_restart_gets_everything_on_anot
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_waits_for_the_lease_of_a_node_that_has_stopped() {
     // The route lease is longer than the claim timeout, so a SUBSCRIBE that waited for it would be refused.
-    let leases = ["cluster.route_lease=1m", "cluster.lease=90s", "cluster.node_timeout=2m"];
+    let leases =
+        ["cluster.claim_timeout=10s", "cluster.route_lease=20s", "cluster.lease=30s", "cluster.node_timeout=40s"];
     let mut cluster = PROFILE.start_with(3, &leases).await;
     for node in 1..3 {
         cluster.nodes[node].terminate();
