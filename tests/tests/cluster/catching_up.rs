@@ -1,18 +1,22 @@
 //! A node that was away so long that the others have freed their logs: it takes over a snapshot, and the events before
 //! it (P5, P8).
 
+use reqwest::Method;
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
+use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::PROFILE;
 
 const WORKERS: usize = 4;
-const TURNS: usize = 20;
+const TURNS: usize = 10;
+/// More log entries than are kept behind a snapshot.
+const ENTRIES: usize = 520;
 /// Long filters fill the log several times over with few subscriptions.
-const FILTER_BYTES: usize = 4 << 10;
+const FILTER_BYTES: usize = 8 << 10;
 
 /// On the two nodes that are there; each worker leaves one session behind.
 async fn turns(cluster: &TestCluster) {
@@ -56,6 +60,16 @@ async fn one_state(cluster: &TestCluster) -> String {
 async fn a_node_that_was_away_for_longer_than_the_log_reaches_takes_over_a_snapshot_and_the_events() {
     let mut cluster = PROFILE.start_with(3, &["cluster.snapshot_after=64KiB"]).await;
     cluster.nodes[2].kill();
+    let leader = until("one of the two nodes leads", SOON, || async {
+        let leader = cluster.leader().await;
+        if leader == 2 { Err("the dead node still does".to_owned()) } else { Ok(cluster.nodes[leader].api()) }
+    })
+    .await;
+    for number in 0..ENTRIES {
+        let limits = json!({ "max_connections": 1_000 + number });
+        let answer = leader.request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("an answer");
+        assert_eq!(answer.status(), 200);
+    }
     turns(&cluster).await;
     cluster.nodes[2].spawn();
     cluster.ready(2).await;

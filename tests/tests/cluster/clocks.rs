@@ -66,6 +66,8 @@ async fn wait_for_a_full_sweep(cluster: &TestCluster) {
 /// Waits until the cluster's dates are `ahead` seconds ahead of this machine's clock.
 async fn dates_follow(cluster: &TestCluster, ahead: i64) {
     until("dates follow the clock", SOON, || async {
+        // The date advances with new log entries.
+        RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("passer-by")).await.disconnect().await;
         let date = cluster.nodes[0].api().get("cluster").await?["time"].as_i64().unwrap_or_default();
         let now = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as i64;
         let expected = now + ahead * 1_000;

@@ -74,7 +74,8 @@ async fn assert_messages_are_kept(cluster: &TestCluster, lists: &Value) {
     // Every third of these sessions has subscribed at QoS 0, so nothing waits for it.
     for number in (0..20).filter(|number| number % 3 != 0) {
         let payloads = queued(node, &format!("keep-{number:02}")).await;
-        println!("{number} {} {payloads:?}", payloads.len());
+        let expected: Vec<String> = (number % 5..300).step_by(5).map(|message| format!("message {message}")).collect();
+        assert_eq!(payloads, expected, "keep-{number:02}");
     }
     if lists["sessions?limit=100"].to_string().contains("member-0") {
         let mut jobs = queued(node, "member-0").await;
@@ -83,15 +84,10 @@ async fn assert_messages_are_kept(cluster: &TestCluster, lists: &Value) {
     }
 
     let mut writer = resume(node, "writer").await;
-    let mut open_exchanges = 0;
-    for id in (1..=1_000).filter_map(PacketId::new) {
+    for id in [292, 294, 296, 298, 300].into_iter().filter_map(PacketId::new) {
         writer.send(&Packet::PubRel(ack(id))).await.expect("PUBREL is sent");
-        if writer.pubcomp(id).await.reason == ReasonCode::Success {
-            println!("ID {id:?}");
-            open_exchanges += 1;
-        }
+        assert_eq!(writer.pubcomp(id).await.reason, ReasonCode::Success, "the QoS 2 exchange {id:?} is still open");
     }
-    assert_eq!(open_exchanges, 5, "QoS 2 messages between PUBREC and PUBREL");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -110,9 +106,12 @@ async fn every_released_data_directory_is_opened_with_all_its_contents() {
         let lists = read_json(&archive.with_extension("").with_extension("json"));
         let api = cluster.nodes[0].api();
         for (path, old) in lists.as_object().expect("lists by their paths") {
+            // A page's `seq` is the end of the event log, which grows when the sinks reconnect.
+            let mut old = old.clone();
+            old.as_object_mut().expect("a page").remove("seq");
             until(&format!("{path} is as before"), SOON, || async {
                 let new = api.get(path).await?;
-                if contains(&new, old) { Ok(()) } else { Err(format!("{new}\ninstead of\n{old}")) }
+                if contains(&new, &old) { Ok(()) } else { Err(format!("{new}\ninstead of\n{old}")) }
             })
             .await;
         }
