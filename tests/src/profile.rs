@@ -24,6 +24,11 @@ const MIN_OPEN_FILES: u64 = 10_000;
 /// exceed them.
 pub const SHORT_LEASES: [&str; 2] = ["cluster.lease=4s", "cluster.node_timeout=5s"];
 
+/// Adds [`SHORT_LEASES`] to a node's settings.
+pub fn use_short_leases(spec: &mut NodeSpec) {
+    spec.settings.extend(SHORT_LEASES.map(str::to_owned));
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Profile {
     /// Checks behaviour only. Many tests run at the same time, and timeouts only catch hangs.

@@ -4,12 +4,13 @@ use rollcall_chaos::net::Condition;
 use rollcall_proto::packet::QoS;
 use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::patience::until;
+use rollcall_tests::profile::use_short_leases;
 
 use crate::network;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_two_nodes_that_do_not_reach_each_other_the_emptier_is_fenced_until_they_do() {
-    let (mut cluster, net) = network::start(|_| {}).await;
+    let (mut cluster, net) = network::start(use_short_leases).await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
     let (fuller, emptier) = (others[1], others[0]);

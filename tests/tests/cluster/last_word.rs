@@ -14,6 +14,7 @@ use rollcall_tests::client::{Options, RawClient, SOON, publication};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{of_client, text};
 use rollcall_tests::patience::until;
+use rollcall_tests::profile::use_short_leases;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -219,7 +220,7 @@ async fn says_since(cluster: &TestCluster, node: usize, topic: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_has_moved_just_before_its_old_node_is_back_has_the_last_word() {
-    let (cluster, net) = network::start(|_| {}).await;
+    let (cluster, net) = network::start(use_short_leases).await;
     let leader = cluster.leader().await;
     let (cut, rest) = (cluster.others(leader)[0], cluster.others(leader)[1]);
     for _ in 0..PROFILE.size(1, 3) {
@@ -249,7 +250,7 @@ async fn what_a_node_had_left_when_its_lease_ended_never_replaces_what_came_sinc
 
 /// With `fenced` the node closes its connections before it is back.
 async fn never_replaces_what_came_since(fenced: bool) {
-    let (cluster, net) = network::start(|_| {}).await;
+    let (cluster, net) = network::start(use_short_leases).await;
     let leader = cluster.leader().await;
     let (cut, rest) = (cluster.others(leader)[0], cluster.others(leader)[1]);
     let (topics, clients) = said_too_late(&cluster, &net, cut).await;
