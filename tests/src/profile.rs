@@ -13,8 +13,9 @@ use crate::cluster::TestCluster;
 use crate::fleet::Fleet;
 use crate::node::NodeSpec;
 
-/// Settings under which a slow machine causes no refusals. A test's own settings override them.
-const TOLERANT_SETTINGS: &[&str] = &["cluster.claim_timeout=20s", "cluster.rpc_timeout=3s"];
+/// Settings under which a slow machine causes no refusals and few elections. A test's own settings override them.
+const TOLERANT_SETTINGS: &[&str] =
+    &["cluster.heartbeat=200ms", "cluster.election=600ms", "cluster.claim_timeout=20s", "cluster.rpc_timeout=3s"];
 
 /// Enough for the sockets of all tests that run at the same time, and below the maximum of macOS.
 const MIN_OPEN_FILES: u64 = 10_000;
@@ -22,6 +23,11 @@ const MIN_OPEN_FILES: u64 = 10_000;
 /// Settings for tests that wait until a node is declared down. They are shorter than the defaults, but a busy machine does not
 /// exceed them.
 pub const SHORT_LEASES: [&str; 2] = ["cluster.lease=4s", "cluster.node_timeout=5s"];
+
+/// Adds [`SHORT_LEASES`] to a node's settings.
+pub fn use_short_leases(spec: &mut NodeSpec) {
+    spec.settings.extend(SHORT_LEASES.map(str::to_owned));
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Profile {

@@ -14,6 +14,7 @@ use rollcall_tests::client::{Options, RawClient, SOON, publication};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{of_client, text};
 use rollcall_tests::patience::until;
+use rollcall_tests::profile::use_short_leases;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -146,7 +147,7 @@ async fn everything_before_a_goodbye_reaches_its_subscribers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_retained_behind_a_suback_comes_once() {
     let cluster = PROFILE.start(3).await;
-    for round in 0..24 {
+    for round in 0..PROFILE.size(12, 24) {
         let qos = if round % 2 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
         let topic = format!("doors/{round}/state");
         let filter = if round % 4 < 2 { topic.clone() } else { format!("doors/{round}/#") };
@@ -219,10 +220,10 @@ async fn says_since(cluster: &TestCluster, node: usize, topic: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_has_moved_just_before_its_old_node_is_back_has_the_last_word() {
-    let (cluster, net) = network::start(|_| {}).await;
+    let (cluster, net) = network::start(use_short_leases).await;
     let leader = cluster.leader().await;
     let (cut, rest) = (cluster.others(leader)[0], cluster.others(leader)[1]);
-    for _ in 0..3 {
+    for _ in 0..PROFILE.size(1, 3) {
         let (topics, clients) = said_too_late(&cluster, &net, cut).await;
         // Less than `cluster.route_lease`, after which what was said there would count as late.
         let healing = async {
@@ -249,7 +250,7 @@ async fn what_a_node_had_left_when_its_lease_ended_never_replaces_what_came_sinc
 
 /// With `fenced` the node closes its connections before it is back.
 async fn never_replaces_what_came_since(fenced: bool) {
-    let (cluster, net) = network::start(|_| {}).await;
+    let (cluster, net) = network::start(use_short_leases).await;
     let leader = cluster.leader().await;
     let (cut, rest) = (cluster.others(leader)[0], cluster.others(leader)[1]);
     let (topics, clients) = said_too_late(&cluster, &net, cut).await;
