@@ -57,11 +57,7 @@ impl ClientAuthorizer for TopicPrefix {
 
 /// With timeouts that a busy machine does not reach.
 fn builder() -> Builder {
-    rollcall::builder()
-        .set("cluster.claim_timeout", "30s")
-        .set("cluster.route_lease", "20s")
-        .set("cluster.lease", "40s")
-        .set("cluster.node_timeout", "60s")
+    rollcall::builder().set("cluster.claim_timeout", "30s").set("cluster.rpc_timeout", "3s")
 }
 
 fn mqtt_address(node: &NodeHandle) -> SocketAddr {

@@ -21,7 +21,8 @@ mod recovery;
 mod replica;
 mod shard;
 // The simulation replaces functions of Linux's C library.
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod simulation;
 #[cfg(test)]
 mod testing;

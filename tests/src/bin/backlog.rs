@@ -1,7 +1,7 @@
 //! A million messages for a thousand sessions that are away: what they take of memory and disk, and whether all of them
 //! come. Exits with 0 only if they do and a node stays within its bounds.
 //!
-//! `cargo run --release -p rollcall-tests --bin backlog`
+//! `cargo run --release -p rollcall-tests --features tools --bin backlog`
 
 use std::process::ExitCode;
 

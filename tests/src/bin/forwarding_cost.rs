@@ -1,5 +1,5 @@
 //! CPU time for each message that goes to Kafka or PostgreSQL: by a sink, and by a plain consumer that does the same with the
-//! same libraries. `tests/forwarding` runs it.
+//! same libraries. `cargo xtask benchmarks/forwarding --long` runs it.
 //!
 //! The consumer has a persistent session, writes all that it has read in one batch, and acknowledges it afterwards.
 

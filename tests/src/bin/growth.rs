@@ -2,7 +2,7 @@
 //! sessions, retained messages and so on, and with ten times as many. Both nodes run side by side and are measured by turns, since the
 //! machine itself is never the same for long. Exits with an error if something costs a fifth more.
 //!
-//! `cargo build --release -p rollcall && ROLLCALL_BIN=target/release/rollcall cargo run -p rollcall-tests --bin growth`. Only an optimized
+//! `cargo build --release -p rollcall && ROLLCALL_BIN=target/release/rollcall cargo run -p rollcall-tests --features tools --bin growth`. Only an optimized
 //! program tells something: others check their whole state again and again.
 
 use std::path::PathBuf;

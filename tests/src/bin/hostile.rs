@@ -1,7 +1,7 @@
 //! A crowd that does nothing and another that means harm, and what a client between them feels of it: its time from
 //! publish to receive beside the quiet one, and the broker's memory. Exits with 0 only if both stay within their bounds.
 //!
-//! `cargo run --release -p rollcall-tests --bin hostile`; wants twice as many file descriptors as clients (`ulimit -n`).
+//! `cargo run --release -p rollcall-tests --features tools --bin hostile`; wants twice as many file descriptors as clients (`ulimit -n`).
 
 use std::net::SocketAddr;
 use std::process::ExitCode;

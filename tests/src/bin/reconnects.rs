@@ -2,7 +2,7 @@
 //! most 60. Everybody must be back, for nobody's end may there be another reason than the documented ones, and no node may ever hold
 //! more than it may. Exits with 0 only if that is so.
 //!
-//! `cargo run --release -p rollcall-tests --bin reconnects`; wants three times as many file descriptors as devices (`ulimit -n`).
+//! `cargo run --release -p rollcall-tests --features tools --bin reconnects`; wants three times as many file descriptors as devices (`ulimit -n`).
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;

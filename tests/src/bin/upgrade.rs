@@ -1,7 +1,7 @@
 //! Replaces an older version of the program by this one, node after node, while a persistent session is served: nothing is
 //! lost, all nodes agree, and what only the newer version knows comes into force when the last node has it.
 //!
-//! `tests/upgrade COMMIT` builds the older one and calls this.
+//! `cargo xtask upgrade --long --from COMMIT` builds the older one and calls this.
 
 use std::path::PathBuf;
 use std::time::Duration;

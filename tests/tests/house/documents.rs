@@ -134,7 +134,7 @@ fn a_shell_s_lines_come_to_these_commands() {
 }
 
 fn is_there(path: impl AsRef<Path>) -> Option<String> {
-    // The gate makes a venv only in the part that needs it.
+    // `cargo xtask` makes a venv only in the suite that needs it.
     let checked: std::path::PathBuf = path.as_ref().iter().take_while(|part| *part != ".venv").collect();
     (!workspace().join(checked).exists()).then(|| format!("there is no {}", path.as_ref().display()))
 }

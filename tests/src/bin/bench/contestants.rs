@@ -38,7 +38,7 @@ pub const CONTESTANTS: [Contestant; 9] = [
 const IN_FLIGHT: u16 = 1_000;
 
 impl Contestant {
-    /// `tests/bench` installs all others.
+    /// `cargo xtask benchmarks/brokers --long` installs all others.
     pub fn is_installed(&self) -> bool {
         !matches!(self.kind, Kind::Flashmq) || Broker::has_flashmq()
     }

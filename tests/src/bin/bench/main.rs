@@ -1,7 +1,7 @@
 //! What connects, messages and storms cost: Rollcall on one node and on three, beside others, each broker in its turn on
 //! this machine with the same load (`rollcall bench`). CPU time and memory are those of the broker's processes alone.
 //!
-//! `tests/bench` installs the others and runs it.
+//! `cargo xtask benchmarks/brokers --long` installs the others and runs it.
 
 mod contestants;
 mod disk;

@@ -2,7 +2,7 @@
 //! busy machine changes neither. One is on its way at a time, which is the dearest way: under load many share what a turn
 //! costs.
 //!
-//! `cargo run -p rollcall-tests --bin budget -- --check` fails where a build of the dev profile costs more than it may;
+//! `cargo run -p rollcall-tests --features tools --bin budget -- --check` fails where a build of the dev profile costs more than it may;
 //! wants the Debian package valgrind.
 
 mod callgrind;

@@ -1,7 +1,7 @@
 //! Bytes that are almost MQTT: against the codec, and against a broker that other clients use meanwhile. Ends with a
 //! failure at the first crash, hang, wrong answer or growth, and prints what led to it.
 //!
-//! `cargo run --release -p rollcall-tests --bin fuzz -- codec|live --seconds 600`
+//! `cargo run --release -p rollcall-tests --features tools --bin fuzz -- codec|live --seconds 600`
 
 mod codec;
 mod live;
