@@ -69,12 +69,16 @@ impl Profile {
 
     /// [`TestCluster::start_changed`] with this profile's settings.
     pub async fn start_changed(self, count: u16, settings: &[&str], change: impl Fn(&mut NodeSpec)) -> TestCluster {
-        TestCluster::start_changed(count, &self.prepare(settings), change).await
+        TestCluster::start_changed(count, &self.prepare(settings), |spec| {
+            change(spec);
+            ignore_system_certificates(spec);
+        })
+        .await
     }
 
     /// [`Fleet::start`] with this profile's settings.
     pub async fn start_fleet(self) -> Fleet {
-        Fleet::start(&self.prepare(&[])).await
+        Fleet::start_changed(&self.prepare(&[]), ignore_system_certificates).await
     }
 
     /// Prepares this process for a cluster, and returns this profile's settings followed by `settings`.
@@ -88,6 +92,12 @@ impl Profile {
             }
         }
     }
+}
+
+/// No test needs the system's certificate authorities, and parsing them takes a tenth of the CPU time of a short test.
+fn ignore_system_certificates(spec: &mut NodeSpec) {
+    spec.env.push(("SSL_CERT_FILE".to_owned(), "/dev/null".to_owned()));
+    spec.env.push(("SSL_CERT_DIR".to_owned(), String::new()));
 }
 
 /// Blocks until no other test of this process runs a cluster. libtest gives each test a thread, whose end releases the lock.
