@@ -4,6 +4,7 @@ use reqwest::{Client, Method, Response};
 use serde_json::Value;
 
 use crate::client::SOON;
+use crate::patience::until;
 
 /// How many events one request asks for.
 const EVENTS_PER_PAGE: usize = 1000;
@@ -68,6 +69,15 @@ impl Api {
     pub async fn last_seq(&self) -> Result<u64, String> {
         let page = self.get("sessions?limit=1").await?;
         page["seq"].as_u64().ok_or_else(|| format!("sessions without seq: {page}"))
+    }
+
+    /// Waits until this node has applied at least `count` events.
+    pub async fn wait_for_events(&self, count: u64) {
+        until(&format!("there are {count} events"), SOON, || async {
+            let last = self.last_seq().await?;
+            if last >= count { Ok(()) } else { Err(format!("there are {last}")) }
+        })
+        .await;
     }
 
     /// Every event after `seq`, page by page.

@@ -23,6 +23,8 @@ async fn sessions_come_in_pages_each_with_its_seq() {
     }
     RawClient::connect(cluster.nodes[0].mqtt(), &Options::v311("other")).await.disconnect().await;
     clients.remove(0).disconnect().await;
+    // 26 clients have connected, and two have disconnected.
+    cluster.nodes[0].api().wait_for_events(28).await;
     let head = cluster.agreed_events().await.len() as u64;
     for node in &cluster.nodes {
         let api = node.api();
@@ -73,6 +75,7 @@ async fn one_session_is_told_alike_by_every_node() {
 async fn events_are_read_from_a_place_and_followed_as_they_happen() {
     let cluster = PROFILE.start(3).await;
     RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("before")).await.disconnect().await;
+    cluster.nodes[0].api().wait_for_events(2).await;
     let events = cluster.agreed_events().await;
     let api = cluster.nodes[1].api();
     let page = api.get("events?after=0&limit=1").await.expect("a page");
@@ -206,8 +209,12 @@ async fn a_limit_set_on_one_node_holds_on_all_at_once() {
     let (_, ack) = RawClient::try_connect(cluster.nodes[1].mqtt(), &Options::v5("second")).await.expect("a CONNACK");
     assert_eq!(ack.reason, ReasonCode::QuotaExceeded);
     for node in &cluster.nodes {
-        let told = node.api().get("limits").await.expect("the limits");
-        assert_eq!(told["max_connections"], 1, "{told}");
+        // A follower answers from its own copy, which may lag.
+        until("the node shows the limit", SOON, || async {
+            let limits = node.api().get("limits").await?;
+            if limits["max_connections"] == 1 { Ok(()) } else { Err(limits.to_string()) }
+        })
+        .await;
     }
     let lifted = json!({"max_connections": null});
     let answer = api.request(Method::PUT, "/api/v1/limits", Some(&lifted)).await.expect("an answer");

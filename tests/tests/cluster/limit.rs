@@ -88,6 +88,7 @@ async fn a_node_holds_no_more_than_its_own_limit_while_the_others_have_room() {
     assert_eq!(reasons.iter().filter(|reason| **reason == ReasonCode::Success).count(), 10);
     assert_eq!(reasons.iter().filter(|reason| **reason == ReasonCode::QuotaExceeded).count(), 20);
     let elsewhere = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("room-here")).await;
+    cluster.nodes[1].api().wait_for_events(31).await;
     let events = cluster.agreed_events().await;
     let refused: Vec<_> = events.iter().filter(|e| text(e, "reason") == "too_many_connection").collect();
     assert_eq!(refused.len(), 20);

@@ -34,9 +34,10 @@ async fn turns(cluster: &TestCluster) {
 async fn three_nodes_tell_all_transitions_alike_and_each_alone() {
     let mut cluster = PROFILE.start(3).await;
     turns(&cluster).await;
+    let transitions = WORKERS * TURNS * TRANSITIONS_PER_TURN;
+    cluster.nodes[0].api().wait_for_events(transitions as u64).await;
     let events = cluster.agreed_events().await;
     assert_alternating(&events);
-    let transitions = WORKERS * TURNS * TRANSITIONS_PER_TURN;
     assert_eq!(events.len(), transitions, "one event for each transition");
     for what in ["client.connected", "client.subscribed", "client.unsubscribed", "client.disconnected(normal)"] {
         assert_eq!(events.iter().filter(|event| short(event) == what).count(), WORKERS * TURNS, "{what}");
