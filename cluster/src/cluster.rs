@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use rollcall_proto::ids::{Epoch, LogIndex, NodeEpoch, NodeId, Seq};
 use rollcall_proto::schema::roster::{
     CertificateRejected, Expected, Kick, Limits, NodeDraining, NodeStopped, Register, Release, Subscribe, Subscription,
@@ -332,11 +333,13 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Unavailable`] when the cluster does not answer; the node then stops without the others knowing why.
-    pub async fn begin_drain(&self) -> Result<(), Unavailable> {
-        self.inner.draining.store(true, Ordering::Release);
-        self.inner.proposals.ask(command::Kind::NodeDraining(NodeDraining {})).await?;
-        self.hand_over().await;
-        Ok(())
+    pub fn begin_drain(&self) -> BoxFuture<'_, Result<(), Unavailable>> {
+        Box::pin(async move {
+            self.inner.draining.store(true, Ordering::Release);
+            self.inner.proposals.ask(command::Kind::NodeDraining(NodeDraining {})).await?;
+            self.hand_over().await;
+            Ok(())
+        })
     }
 
     /// The last word of this node: whatever it still held is released as drained, and it routes nothing any more.
@@ -349,19 +352,21 @@ impl Cluster {
     }
 
     /// Stops all groups; what was acknowledged is on disk already.
-    pub async fn shutdown(&self) {
-        self.inner.groups.shutdown().await;
-        if let Err(error) = self.events().sync() {
-            tracing::error!(%error, "the event log was not synced; it will be made again from the log");
-        }
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.inner.groups.shutdown().await;
+            if let Err(error) = self.events().sync() {
+                tracing::error!(%error, "the event log was not synced; it will be made again from the log");
+            }
+        })
     }
 
     /// Everything that is acknowledged when this is called is in it. Commands wait for some milliseconds meanwhile.
     ///
     /// # Errors
     /// [`NotHeld`] where a group has no leader, or a node is too busy.
-    pub async fn backup(&self) -> Result<Backup, NotHeld> {
-        Backup::take(&self.inner.context).await
+    pub fn backup(&self) -> BoxFuture<'_, Result<Backup, NotHeld>> {
+        Box::pin(Backup::take(&self.inner.context))
     }
 
     /// How much room there is on disks.

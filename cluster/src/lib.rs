@@ -11,6 +11,8 @@
 //! - `replica`: this node's copy of the roster, its events, and who waits for an answer
 //! - `node`: this node by itself: configuration, clocks, certificates, disk
 //!
+//! Public functions that reach openraft return boxed futures, so that callers do not compile it again.
+//!
 //! What the logs mean is defined by the pure state machines in `rollcall-state`.
 
 mod cluster;

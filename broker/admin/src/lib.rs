@@ -187,6 +187,3 @@ fn sink_routes() -> OpenApiRouter<AdminState> {
         .routes(routes!(sinks::control::test_sink))
         .routes(routes!(sinks::validate))
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,6 +1,14 @@
+//! The admin API of a node in this process, called without sockets.
+
+#![cfg(test)]
+
+use std::sync::Arc;
+use std::time::Duration;
+
 use axum::{body::Body, http::StatusCode};
 use futures_util::StreamExt;
 use rollcall_access::Directory;
+use rollcall_admin::{AdminState, ApiRoutes, router};
 use rollcall_cluster::{Claimed, Cluster};
 use rollcall_config::{Config, Effective, Sources};
 use rollcall_core::node::{JoinedNode, Node};
@@ -10,8 +18,6 @@ use rollcall_sinks::Sinks;
 use rollcall_sinks::seal::Seal;
 use serde_json::{Value, json};
 use tower::ServiceExt;
-
-use super::*;
 
 struct Answer {
     status: StatusCode,

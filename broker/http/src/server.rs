@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::ConnectInfo;
+use futures_util::future::BoxFuture;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -76,7 +77,12 @@ impl WebServer {
         self.listener.local_addr()
     }
 
-    pub async fn serve(self, router: Router) -> Infallible {
+    pub fn serve(self, router: Router) -> BoxFuture<'static, Infallible> {
+        // Boxed, so that hyper's server is compiled here and not in each crate that awaits it.
+        Box::pin(self.accept_connections(router))
+    }
+
+    async fn accept_connections(self, router: Router) -> Infallible {
         loop {
             // The semaphore is never closed.
             let Ok(place) = self.places.clone().acquire_owned().await else { return std::future::pending().await };

@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use rollcall_access::{AccessPlugins, Directory};
 use rollcall_admin::reloader::Reloader;
 use rollcall_admin::{self as admin, AdminState};
@@ -67,7 +68,12 @@ impl Server {
     ///
     /// # Errors
     /// [`StartError`], for example if a port is taken or the disk cannot be used.
-    pub async fn start(effective: Effective, options: ServerOptions) -> Result<Server, StartError> {
+    pub fn start(effective: Effective, options: ServerOptions) -> BoxFuture<'static, Result<Server, StartError>> {
+        // Boxed, so that the start of all parts is compiled here and not in each crate that awaits it.
+        Box::pin(Self::start_parts(effective, options))
+    }
+
+    async fn start_parts(effective: Effective, options: ServerOptions) -> Result<Server, StartError> {
         let config = &effective.config;
         let metrics = rollcall_telemetry::start_metrics()?;
         let web_server = WebServer::bind("http", config.http.bind, &config.http.tls, config.http.max_connections)?;

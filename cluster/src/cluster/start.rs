@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use futures_util::future::BoxFuture;
 use rollcall_proto::ids::{GroupId, LogIndex, NodeEpoch, NodeId};
 use rollcall_rpc::node_server::NodeServer;
 use rollcall_storage::DataDir;
@@ -56,7 +57,12 @@ impl Cluster {
     ///
     /// # Errors
     /// [`StartError`]; nothing on disk was changed then.
-    pub async fn start(config: Config, observer: Arc<dyn Observer>) -> Result<Cluster, StartError> {
+    pub fn start(config: Config, observer: Arc<dyn Observer>) -> BoxFuture<'static, Result<Cluster, StartError>> {
+        // An `async fn` is compiled in each crate that awaits it. Boxed, openraft is compiled here, and only once.
+        Box::pin(Self::open_and_join(config, observer))
+    }
+
+    async fn open_and_join(config: Config, observer: Arc<dyn Observer>) -> Result<Cluster, StartError> {
         let listener = bind(&config).await?;
         let disk = Disk::open(&config)?;
         let tls = config.tls.as_ref().map(Tls::load).transpose()?;

@@ -12,8 +12,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::future::try_join_all;
-use rollcall_proto::schema::backup::{End, Events, Group, Header, record::Kind};
+use rollcall_proto::schema::backup::record::Kind;
+use rollcall_proto::schema::backup::{End, Events, Group, Header};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -80,17 +82,19 @@ async fn hold(context: &Arc<NodeContext>) -> Result<Vec<Part>, String> {
 impl Backup {
     /// Sends the file, piece by piece. Where it cannot be completed, its last record says why. Nothing is sent any more
     /// when nobody takes it.
-    pub async fn send(self, to: mpsc::Sender<Bytes>) {
-        let begun = Instant::now();
-        let mut outlet = Outlet::new(to);
-        match self.write(&mut outlet).await {
-            Ok(()) => tracing::info!(bytes = outlet.bytes(), took = ?begun.elapsed(), "a backup was sent"),
-            Err(why) => {
-                tracing::warn!(%why, "a backup was broken off");
-                // Who has gone does not ask why.
-                let _ = outlet.put(Kind::Failed(why.to_string())).await;
+    pub fn send(self, to: mpsc::Sender<Bytes>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let begun = Instant::now();
+            let mut outlet = Outlet::new(to);
+            match self.write(&mut outlet).await {
+                Ok(()) => tracing::info!(bytes = outlet.bytes(), took = ?begun.elapsed(), "a backup was sent"),
+                Err(why) => {
+                    tracing::warn!(%why, "a backup was broken off");
+                    // Who has gone does not ask why.
+                    let _ = outlet.put(Kind::Failed(why.to_string())).await;
+                }
             }
-        }
+        })
     }
 
     async fn write(self, outlet: &mut Outlet) -> io::Result<()> {
