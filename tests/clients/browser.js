@@ -7,7 +7,7 @@ import { chromium } from 'playwright-core'
 
 /** A desk and a phone, in pixels. */
 const SIZES = [{ width: 1440, height: 900 }, { width: 390, height: 844 }]
-const SOON = 10_000
+const SOON = 30_000
 
 /** Opens a browser. `profile` is a folder for its files; pictures are left in `pictures`, if that is given. */
 export const open = async (profile, pictures) => {

@@ -29,7 +29,8 @@ pub async fn say(script: &mut ChildStdin, line: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_sees_in_a_browser_who_comes_and_goes_and_acts_on_it() {
-    let mut cluster = PROFILE.start_with(3, &[&format!("http.token={TOKEN}")]).await;
+    // The default claim timeout: the script waits for it to expire after the majority is lost.
+    let mut cluster = PROFILE.start_with(3, &[&format!("http.token={TOKEN}"), "cluster.claim_timeout=5s"]).await;
     let mut script = command("node", &[]);
     script.arg(clients_folder().join("page.js")).arg(cluster.scratch("browser")).stdin(Stdio::piped());
     let mut script = Running::start(script);

@@ -29,36 +29,36 @@ pub const PATHS: [Path; 5] = [
         name: "a message, QoS 0",
         way: Way::Message(QoS::AtMostOnce, 1),
         times: 2_000,
-        instructions: 36_500.0,
+        instructions: 31_000.0,
         allocations: 6.0,
     },
     Path {
         name: "a message, QoS 1",
         way: Way::Message(QoS::AtLeastOnce, 1),
         times: 2_000,
-        instructions: 49_000.0,
+        instructions: 41_000.0,
         allocations: 12.0,
     },
     Path {
         name: "a message for 50, QoS 0: each",
         way: Way::Message(QoS::AtMostOnce, 50),
         times: 50,
-        instructions: 13_000.0,
+        instructions: 12_300.0,
         allocations: 2.1,
     },
     Path {
         name: "a message for a persistent session, QoS 1",
         way: Way::Durable,
         times: 200,
-        instructions: 316_000.0,
+        instructions: 250_000.0,
         allocations: 124.0,
     },
     Path {
         name: "a client connects and disconnects",
         way: Way::Connect,
         times: 100,
-        // With the tasks that look at the roster while entries are applied, and rest in an idle node: about 25,000 and 14.
-        instructions: 511_000.0,
+        // With the tasks that look at the roster while entries are applied, and rest in an idle node.
+        instructions: 410_000.0,
         allocations: 203.0,
     },
 ];
