@@ -9,6 +9,8 @@ use super::warnings::{About, Warning};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
+// The schema `State` is that of a firmware upgrade.
+#[schema(as = ConditionState)]
 pub enum State {
     /// Clients are served, and nothing needs attention.
     Serving,

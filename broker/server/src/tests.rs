@@ -52,3 +52,11 @@ async fn the_document_tells_every_route_and_its_errors() {
         }
     }
 }
+
+/// Schemas with the same name overwrite each other, and these two types are in different crates.
+#[tokio::test]
+async fn the_states_of_a_cluster_and_of_an_upgrade_have_separate_schemas() {
+    let schemas = &openapi_document().await["components"]["schemas"];
+    assert_eq!(schemas["ConditionState"]["enum"][0], "serving");
+    assert_eq!(schemas["State"]["enum"][0], "told");
+}

@@ -92,10 +92,12 @@ impl Stage {
                 Target::UnitTests(Profile::Dev) => return vec![vec!["test", "--no-run", "--lib"]],
                 Target::UnitTests(Profile::Release) => return vec![vec!["test", "--no-run", "--lib", "--release"]],
                 Target::DefaultTests => return vec![vec!["test", "--no-run"]],
-                // Two calls, because the feature would recompile every integration test.
+                // Separate calls: `--tests` makes cargo ignore `--test`, which selects the targets with `test = false`, and the
+                // feature would recompile every integration test.
                 Target::Everything => {
                     return vec![
-                        vec!["build", "--tests", "--test", "*", "--bench", "*", "--examples"],
+                        vec!["build", "--tests"],
+                        vec!["build", "--test", "*", "--bench", "*", "--examples"],
                         vec!["build", "--bins", "--examples", TOOLS_FEATURE],
                     ];
                 }
