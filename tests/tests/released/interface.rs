@@ -80,7 +80,17 @@ async fn every_released_route_parameter_and_field_exists() {
     let old = read_json(&released("openapi.json"));
     let cluster = TestCluster::start(1).await;
     let new = cluster.nodes[0].api().get("openapi.json").await.expect("the OpenAPI document");
-    assert_none_removed(&http_interface(&old), &http_interface(&new));
+    assert_none_removed(&with_corrections(http_interface(&old)), &http_interface(&new));
+}
+
+/// The released document gave `health.state` the values of a firmware upgrade, which the route never returned.
+fn with_corrections(mut released: BTreeSet<String>) -> BTreeSet<String> {
+    let entry = |value| format!("get /api/v1/cluster 200 application/json .health.state = \"{value}\"");
+    for wrong in ["told", "upgrading", "succeeded", "failed"] {
+        released.remove(&entry(wrong));
+    }
+    released.extend(["serving", "impaired", "not_serving"].map(entry));
+    released
 }
 
 #[tokio::test]
