@@ -1,4 +1,5 @@
-//! Instructions and allocations per message, counted by valgrind. The counts do not depend on the machine's load.
+//! Instructions and allocations per message, counted by valgrind. Work that the node does on timers is counted too, so the
+//! counts rise by a few percent on a busy machine.
 
 use super::Suite;
 use crate::cargo::Profile;
@@ -22,5 +23,5 @@ fn steps(form: Form) -> Vec<Step> {
 }
 
 fn step(name: &'static str, profile: Profile, arguments: &'static [&'static str]) -> Step {
-    Step::tool(name, Load::Heavy, "budget", profile, arguments).installs(&[Requirement::Debian(&["valgrind"])])
+    Step::tool(name, Load::Full, "budget", profile, arguments).installs(&[Requirement::Debian(&["valgrind"])])
 }
