@@ -6,6 +6,5 @@ fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=schema");
     let schema = ["schema/roster.proto", "schema/shard.proto", "schema/node.proto", "schema/backup.proto"];
     let files = protox::compile(schema, ["schema"]).map_err(io::Error::other)?;
-    // Few messages have properties, and all of them are moved several times on their way to another node.
-    prost_build::Config::new().bytes(["."]).boxed(".rollcall.message.v1.Message.properties").compile_fds(files)
+    prost_build::Config::new().bytes(["."]).compile_fds(files)
 }

@@ -20,8 +20,8 @@ use rollcall_proto::schema::roster::{
     CertificateRejected, Expected, Kick, Limits, NodeDraining, NodeStopped, Register, Release, Subscribe, Subscription,
     TurnedAway, Unsubscribe, command, outcome,
 };
-use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::{CLIENTS, REGISTRY};
+use rollcall_state::roster::{Roster, Session};
 use rollcall_storage::{DataDir, LogStats};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -113,6 +113,19 @@ struct Inner {
     reach: Reach,
     newest: Newest,
     _data_dir: DataDir,
+}
+
+/// What a session may be subscribed to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SubscriptionLimits {
+    /// 0 means no limit.
+    pub max_filters: u32,
+    /// The highest sum of [`rollcall_state::roster::subscription_cost`]. 0 means no limit.
+    pub max_bytes: u64,
+}
+
+impl SubscriptionLimits {
+    pub const UNLIMITED: Self = SubscriptionLimits { max_filters: 0, max_bytes: 0 };
 }
 
 impl Cluster {
@@ -210,9 +223,10 @@ impl Cluster {
         client_id: &str,
         epoch: Epoch,
         subscriptions: Vec<Subscription>,
-        max_filters: u32,
+        limits: SubscriptionLimits,
     ) -> Result<Subscribed, Unavailable> {
-        let command = Subscribe { client_id: client_id.into(), epoch: epoch.0, subscriptions, max_filters };
+        let SubscriptionLimits { max_filters, max_bytes } = limits;
+        let command = Subscribe { client_id: client_id.into(), epoch: epoch.0, subscriptions, max_filters, max_bytes };
         let answer = self.inner.proposals.ask(command::Kind::Subscribe(command)).await?;
         match &answer.outcome {
             outcome::Kind::Subscribed(subscribed) => {
@@ -259,11 +273,27 @@ impl Cluster {
         }
     }
 
-    /// Closes a session's connection; with `purge` ends the session too. Whether there was such a session.
+    /// Closes a client's connection; with `purge` ends its session too. Whether there was such a session. The cluster's own
+    /// sessions do not count: ending the session of a sink would drop its messages.
     ///
     /// # Errors
     /// [`Unavailable`]
     pub async fn kick(&self, client_id: &str, purge: bool) -> Result<bool, Unavailable> {
+        if self.roster().session(client_id).is_some_and(Session::is_clusters_own) {
+            return Ok(false);
+        }
+        self.kick_any(client_id, purge).await
+    }
+
+    /// Ends one of the cluster's own sessions, and drops the messages that wait for it.
+    ///
+    /// # Errors
+    /// [`Unavailable`]
+    pub async fn end_own_session(&self, client_id: &str) -> Result<(), Unavailable> {
+        self.kick_any(client_id, true).await.map(drop)
+    }
+
+    async fn kick_any(&self, client_id: &str, purge: bool) -> Result<bool, Unavailable> {
         let command = Kick { client_id: client_id.into(), purge };
         let answer = self.inner.proposals.ask_for_change(command::Kind::Kick(command)).await?;
         Ok(matches!(answer.outcome, outcome::Kind::Done(_)))

@@ -31,7 +31,9 @@ mod testing;
 mod transport;
 
 pub use cluster::files::FetchError;
-pub use cluster::{Claimed, Cluster, GroupStatus, NotReady, PeerStatus, Queues, Refused, StartError, Subscribed};
+pub use cluster::{
+    Claimed, Cluster, GroupStatus, NotReady, PeerStatus, Queues, Refused, StartError, Subscribed, SubscriptionLimits,
+};
 pub use consensus::changes::Decision;
 pub use consensus::groups::GroupError;
 pub use consensus::lease;

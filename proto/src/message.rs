@@ -29,6 +29,15 @@ pub struct Message {
     pub expires_at: Option<BootTime>,
     /// Where a retained one that its shard has committed lies in that shard's log; else 0.
     pub retained_at: u64,
+    /// `Some` if the message is addressed to one session, whatever that is subscribed to.
+    pub recipient: Option<Box<Recipient>>,
+}
+
+/// Who had the session when a message was addressed to it. Another user may resume the session later.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Recipient {
+    /// Empty if the session had no username.
+    pub username: String,
 }
 
 impl Message {
@@ -43,6 +52,7 @@ impl Message {
             publisher: ByteString::new(),
             expires_at: None,
             retained_at: 0,
+            recipient: None,
         }
     }
 
@@ -56,7 +66,7 @@ impl Message {
             p.subscription_ids.clear();
         }
         let properties = properties.filter(|p| **p != PublishProperties::default());
-        Message { topic, payload, qos, retain, properties, publisher, expires_at, retained_at: 0 }
+        Message { topic, payload, qos, retain, properties, publisher, expires_at, retained_at: 0, recipient: None }
     }
 
     /// The message that `will` becomes when it is published at `now`: its expiry counts from then
@@ -79,6 +89,7 @@ impl Message {
             publisher,
             expires_at: will.properties.message_expiry.map(|seconds| expiry(now, seconds)),
             retained_at: 0,
+            recipient: None,
         }
     }
 
@@ -93,9 +104,17 @@ impl Message {
         Some(u32::try_from(seconds).unwrap_or(u32::MAX))
     }
 
-    /// Bytes that keeping this message costs, near enough for a bound on a queue.
+    /// Bytes of the topic, the payload and the properties. Limits on the size of one message apply to this.
+    pub fn content_len(&self) -> usize {
+        self.topic.len() + self.payload.len() + self.properties.as_ref().map_or(0, |p| p.content_len())
+    }
+
+    /// Bytes that the message occupies. Every queue and quota counts this. It is never less than the message takes between nodes.
+    #[inline]
     pub fn weight(&self) -> usize {
-        size_of::<Message>() + self.topic.len() + self.payload.len()
+        let properties = self.properties.as_ref().map_or(0, |_| size_of::<PublishProperties>());
+        let recipient = self.recipient.as_ref().map_or(0, |recipient| recipient.username.len());
+        size_of::<Message>() + properties + recipient + self.publisher.len() + self.content_len()
     }
 }
 

@@ -1,11 +1,86 @@
 //! The properties of each MQTT 5.0 packet that has any [MQTT 5.0 §2.2.2.2]. `None` means the property was absent.
 
+use std::fmt;
+
 use bytes::Bytes;
 use bytestring::ByteString;
 
 use crate::packet::QoS;
 
-pub type UserProperties = Vec<(ByteString, ByteString)>;
+/// Pairs of a name and a value, in order. A name may repeat.
+///
+/// All text is in one buffer, so that a packet with many tiny pairs takes about as much memory as it takes on the wire.
+#[derive(Clone, PartialEq, Eq, Default)]
+pub struct UserProperties {
+    text: String,
+    /// For each pair, the offsets in `text` at which its name and its value end.
+    ends: Vec<[u32; 2]>,
+}
+
+impl UserProperties {
+    pub fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.ends.is_empty()
+    }
+
+    pub fn push(&mut self, name: &str, value: &str) {
+        let name_end = self.text.len() + name.len();
+        self.text.push_str(name);
+        self.text.push_str(value);
+        // A packet has at most 256 MiB.
+        self.ends.push([name_end as u32, self.text.len() as u32]);
+    }
+
+    /// Removes the last pair.
+    pub fn pop(&mut self) {
+        self.ends.pop();
+        self.text.truncate(self.ends.last().map_or(0, |[_, end]| *end as usize));
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.ends.iter().scan(0, |start, ends| {
+            let [name_end, value_end] = ends.map(|end| end as usize);
+            let pair = (&self.text[*start..name_end], &self.text[name_end..value_end]);
+            *start = value_end;
+            Some(pair)
+        })
+    }
+
+    /// The value of the first pair with this name.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.iter().find(|(known, _)| *known == name).map(|(_, value)| value)
+    }
+
+    /// Bytes of memory. This is never less than the pairs take in a packet.
+    fn weight(&self) -> usize {
+        self.text.len() + size_of_val(self.ends.as_slice())
+    }
+}
+
+impl<S: AsRef<str>> FromIterator<(S, S)> for UserProperties {
+    fn from_iter<I: IntoIterator<Item = (S, S)>>(pairs: I) -> Self {
+        let mut properties = UserProperties::default();
+        for (name, value) in pairs {
+            properties.push(name.as_ref(), value.as_ref());
+        }
+        properties
+    }
+}
+
+impl<const N: usize> From<[(&str, &str); N]> for UserProperties {
+    fn from(pairs: [(&str, &str); N]) -> Self {
+        pairs.into_iter().collect()
+    }
+}
+
+impl fmt::Debug for UserProperties {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.iter()).finish()
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConnectProperties {
@@ -68,6 +143,14 @@ pub struct PublishProperties {
     /// Only from server to client; one for each matching subscription that has one.
     pub subscription_ids: Vec<u32>,
     pub content_type: Option<ByteString>,
+}
+
+impl PublishProperties {
+    /// Bytes of the properties whose length the publisher chooses.
+    pub(crate) fn content_len(&self) -> usize {
+        let texts = [&self.response_topic, &self.content_type].into_iter().flatten().map(|text| text.len());
+        texts.sum::<usize>() + self.correlation_data.as_ref().map_or(0, Bytes::len) + self.user.weight()
+    }
 }
 
 /// PUBACK, PUBREC, PUBREL, PUBCOMP, SUBACK and UNSUBACK.

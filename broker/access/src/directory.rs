@@ -164,7 +164,10 @@ impl Directory {
         loop {
             self.changed.notified().await;
             sleep(GATHERING).await;
-            let changes = std::mem::take(&mut *self.changes.lock());
+            let mut changes = std::mem::take(&mut *self.changes.lock());
+            if let Some(devices) = &self.devices {
+                changes.add_gateways(&**devices);
+            }
             self.compile(|_| true);
             if !changes.are_none() {
                 return changes;
@@ -193,6 +196,11 @@ impl Directory {
         self.generation.fetch_add(1, Ordering::AcqRel);
         let share_began = compiled.map_or(began, |last| last.share_until.max(began));
         *compiled = Some(Compiled { version, share_until: share_began + began.elapsed() * SHARE });
+    }
+
+    /// Whether a block rule or a policy explicitly denies the request. For [`Wish::Connect`], only block rules count.
+    pub fn denies(&self, who: Who<'_>, wish: Wish<'_>) -> bool {
+        self.rules().denies(who, wall_ms(), wish)
     }
 
     /// Rises whenever [`Self::admit`] may answer differently for anybody.

@@ -22,6 +22,7 @@ pub mod certificate;
 pub mod client;
 mod directory;
 mod dry_run;
+pub mod emqx;
 pub mod files;
 mod group;
 pub mod hash;

@@ -87,12 +87,13 @@ pub trait Device: Any + Debug + Send + Sync {
     /// The device is disconnected.
     fn revalidate(&self) -> Result<(), Refusal>;
 
-    /// If `filter` belongs to a device that this gateway acts for, returns the gateway's own equivalent. The subscription
-    /// is allowed if that one is.
-    fn delegated_filter(&self, filter: &str) -> Option<String>;
+    /// If the request is about a device that this gateway may act for, returns the gateway's own equivalent of its topic or
+    /// filter. Unless a policy decides about the request itself, it is allowed if that equivalent is.
+    fn delegate(&self, request: Wish<'_>) -> Option<String>;
 
-    /// As [`Self::delegated_filter`], for the topic of a publish.
-    fn delegated_topic(&self, topic: &str) -> Option<String>;
+    /// Whether a message belongs to another device, although this one has a subscription or a permission that covers its topic.
+    /// The device then does not receive it, unless it is addressed to the device's session, and cannot leave it as a will.
+    fn is_foreign(&self, request: Wish<'_>) -> bool;
 }
 
 /// Keeps [`Device`]s in sections of the cluster's registry that this crate does not know.
@@ -104,6 +105,9 @@ pub trait DeviceRegistry: Send + Sync + 'static {
 
     /// Any entry may have changed, for example because a snapshot was installed.
     fn on_registry_replaced(&self);
+
+    /// The usernames of this node's gateways that act for a device. They are revalidated together with it.
+    fn gateways_of(&self, username: &str) -> Vec<String>;
 
     /// The attributes and policies that the device with this username gets when it connects. Dry runs use them.
     fn grants(&self, username: &str) -> Option<(Attributes, Arc<[Policy]>)>;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rollcall_proto::message::Message;
+use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{QoS, Will};
 use rollcall_proto::topic::Filter;
 
@@ -97,8 +97,23 @@ impl<'a> Wish<'a> {
         Wish::Receive { topic: &message.topic, qos: message.qos, retain: message.retain }
     }
 
+    /// A subscription to exactly the topic of this message.
+    pub fn to_subscribe_for(delivery: &'a Delivery) -> Self {
+        Wish::Subscribe { filter: &delivery.message.topic, qos: delivery.qos }
+    }
+
     pub fn to_leave(will: &'a Will) -> Self {
         Wish::Publish { topic: &will.topic, qos: will.qos, retain: will.retain }
+    }
+
+    /// The topic or the filter.
+    pub fn topic(self) -> Option<&'a str> {
+        match self {
+            Wish::Connect => None,
+            Wish::Publish { topic, .. } | Wish::Receive { topic, .. } | Wish::Subscribe { filter: topic, .. } => {
+                Some(topic)
+            }
+        }
     }
 
     fn fits(self, policy: &Applied) -> bool {
@@ -198,6 +213,12 @@ impl Rules {
         Ok(Rights { applied, allows, receives_all })
     }
 
+    /// Whether a block rule names the client, or a policy explicitly denies it this request.
+    pub fn denies(&self, who: Who<'_>, now: u64, wish: Wish<'_>) -> bool {
+        let first = self.about(who).into_iter().find(|about| wish.fits(&about.policy.applied_to(who)));
+        self.block(who, now).is_some() || first.is_some_and(|about| about.policy.effect == Effect::Deny)
+    }
+
     /// What [`Self::admit`] and the [`Rights`] that it gives say to one wish, and which rule it is.
     pub fn decide(&self, who: Who<'_>, allows: bool, now: u64, wish: Wish<'_>) -> Decision {
         if let Some((name, _)) = self.block(who, now) {
@@ -258,6 +279,11 @@ impl Rights {
     /// What the first policy that fits says; `None` if there is none.
     pub fn say(&self, wish: Wish<'_>) -> Option<bool> {
         self.applied.iter().find(|policy| wish.fits(policy)).map(|policy| policy.effect == Effect::Allow)
+    }
+
+    /// The decision where no policy fits.
+    pub fn allows_by_default(&self, wish: Wish<'_>) -> bool {
+        self.allows || matches!(wish, Wish::Receive { .. })
     }
 
     pub fn receive_all(&self) -> bool {

@@ -19,19 +19,29 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rollcall_cluster::Cluster;
 use rollcall_proto::schema::roster::NodeState;
 use rollcall_util::clock::wall_ms;
+use rollcall_util::text::escape_controls;
 use serde::{Deserialize, Serialize};
 use tokio::{task::spawn_blocking, time::timeout};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{auth::Who, auth::role::Role, extract::QueryOf, paging, problem::Problem, relay, state::AdminState};
+use super::{
+    auth::Who,
+    auth::role::{Role, is_harmless},
+    extract::QueryOf,
+    paging,
+    problem::Problem,
+    relay,
+    state::AdminState,
+};
 use journal::{Change, Journal};
 
 /// How long the list waits for another node.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Bytes of another node's answer.
 const LARGEST: usize = 4 << 20;
-/// Characters of a path that are kept.
-const LONGEST: usize = 300;
+/// Characters that are kept of each text that the caller has chosen.
+const MAX_TEXT_CHARS: usize = 300;
+const BACKUP: &str = "/api/v1/backup";
 
 /// What programs do all day is only in the log: otherwise nothing else would be left on the list.
 const TRAFFIC: [&str; 4] = ["/api/v1/publish", "/api/v1/rrpc", "/api/v5/publish", "/api/v5/publish/bulk"];
@@ -47,7 +57,6 @@ pub(super) enum Detail {
 pub(super) struct Record {
     journal: Arc<Journal>,
     peer: Option<SocketAddr>,
-    path: String,
     change: Change,
     is_kept: bool,
 }
@@ -56,8 +65,8 @@ impl Record {
     /// `who`: `None` for somebody unknown. Their requests are only in the log, because anybody can send many of them.
     pub(super) fn new<B>(journal: &Arc<Journal>, request: &Request<B>, who: Option<&Who>) -> Self {
         let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
-        let (method, path) = (request.method().to_string(), request.uri().path().to_owned());
-        let is_traffic = TRAFFIC.contains(&path.as_str()) && who.is_some_and(|who| who.session.is_none());
+        let path = request.uri().path();
+        let is_traffic = TRAFFIC.contains(&path) && who.is_some_and(|who| who.session.is_none());
         let change = Change {
             time: wall_ms(),
             user: who.and_then(|who| who.user.clone()),
@@ -65,12 +74,12 @@ impl Record {
             address: peer.map(|peer| peer.ip().to_canonical().to_string()),
             forwarded_for: forwarded_for(request.headers()),
             node: journal.node().to_owned(),
-            what: sentence::of(&method, &path, request.uri().query()),
-            method,
-            path: path.chars().take(LONGEST).collect(),
+            what: shortened(&sentence::of(request.method().as_str(), request.uri())),
+            method: shortened(request.method().as_str()),
+            path: shortened(path),
             status: None,
         };
-        Self { journal: journal.clone(), peer, path, change, is_kept: who.is_some() && !is_traffic }
+        Self { journal: journal.clone(), peer, change, is_kept: who.is_some() && !is_traffic }
     }
 
     /// What somebody did at the provider, who was unknown when the request came.
@@ -85,9 +94,7 @@ impl Record {
             Some(Detail::Who(user, role)) => {
                 (self.change.user, self.change.role, self.is_kept) = (Some(user.clone()), Some(*role), true);
             }
-            Some(Detail::What(what)) => {
-                self.change.what = what.chars().filter(|letter| !letter.is_control()).take(LONGEST).collect();
-            }
+            Some(Detail::What(what)) => self.change.what = shortened(what),
             None => {}
         }
         self
@@ -100,14 +107,23 @@ impl Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        let Change { user, role, method, status, .. } = &self.change;
+        let Change { user, role, method, path, status, .. } = &self.change;
         let role = role.map_or_else(|| "none".to_owned(), |role| role.to_string());
         let peer = self.peer.map(|peer| peer.to_string());
-        tracing::info!(target: "audit", role, user, peer, method, path = self.path, status, "HTTP request");
+        tracing::info!(target: "audit", role, user, peer, method, path, status, "HTTP request");
         if self.is_kept {
             self.journal.note(&self.change);
         }
     }
+}
+
+/// Whether the request may change something, or takes all data out of the cluster.
+pub(super) fn is_audited<B>(request: &Request<B>) -> bool {
+    !is_harmless(request.method()) || request.uri().path() == BACKUP
+}
+
+fn shortened(text: &str) -> String {
+    escape_controls(text).chars().take(MAX_TEXT_CHARS).collect()
 }
 
 /// The address that the nearest load balancer has added.
@@ -142,7 +158,8 @@ pub struct AuditList {
 
 /// Lists who has changed what over HTTP, the newest first.
 ///
-/// Each node keeps at least the newest 2 MiB of the requests that it got, which are several thousand. Older ones are in its log.
+/// Each node keeps at least the newest 2 MiB, which are several thousand requests, each of the changes by admins, of those by
+/// operators, and of all other and refused requests. Older ones are in its log.
 #[utoipa::path(
     get, path = "/api/v1/audit", tag = "cluster", params(AuditQuery),
     responses(

@@ -6,16 +6,26 @@ pub(super) mod credentials;
 mod keys;
 pub(super) mod role;
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use axum::{
-    extract::{Request, State},
+    body::{Body, HttpBody as _},
+    extract::{MatchedPath, Request, State},
     http::{HeaderMap, header},
     middleware::Next,
     response::{IntoResponse, Response},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures_util::StreamExt as _;
+use tokio::time::sleep;
 
-use super::{audit::Record, problem::Problem, state::AdminState};
-use crate::page;
+use super::{
+    audit::{Record, is_audited},
+    problem::Problem,
+    state::AdminState,
+};
+use crate::routes::RouteRoles;
 use credentials::{API_KEY, Credentials, Session};
 use role::{Role, is_emqx, is_harmless};
 
@@ -25,6 +35,8 @@ pub(super) const COOKIES: [&str; 2] = ["__Host-rollcall", "rollcall"];
 const FROM_PAGE: &str = "x-rollcall-page";
 /// The section of the registry with the sessions that were ended by signing out, until they would have expired.
 pub(super) const SIGNED_OUT: &str = "signed-out";
+/// How often the credentials of an open stream are checked again.
+const STREAM_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Who sends a request.
 #[derive(Clone, Debug)]
@@ -37,7 +49,7 @@ pub(super) struct Who {
 }
 
 impl AdminState {
-    fn who(&self, request: &Request) -> Option<Who> {
+    fn who(&self, request: &Request<()>) -> Option<Who> {
         let credentials = self.credentials.load();
         if !credentials.are_needed() {
             return Some(Who { user: None, role: Role::Admin, session: None });
@@ -62,7 +74,7 @@ pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
 }
 
 /// Somebody who shows an API key, or the token that they got for it.
-fn with_api_key(credentials: &Credentials, request: &Request) -> Option<Who> {
+fn with_api_key(credentials: &Credentials, request: &Request<()>) -> Option<Who> {
     let path = Some(request.uri().path()).filter(|path| is_emqx(path))?;
     let (user, key) = match shown(request, "basic") {
         Some(encoded) => {
@@ -78,7 +90,7 @@ fn with_api_key(credentials: &Credentials, request: &Request) -> Option<Who> {
 }
 
 /// What follows this scheme in the header `Authorization`.
-fn shown<'a>(request: &'a Request, wanted: &str) -> Option<&'a str> {
+fn shown<'a>(request: &'a Request<()>, wanted: &str) -> Option<&'a str> {
     let given = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = given.split_once(' ')?;
     scheme.eq_ignore_ascii_case(wanted).then(|| token.trim())
@@ -86,7 +98,7 @@ fn shown<'a>(request: &'a Request, wanted: &str) -> Option<&'a str> {
 
 /// Whether a page of another site, open in an operator's browser, may have sent this. Where no token is needed or a cookie is
 /// sent along, it would succeed.
-fn may_come_from_another_site(request: &Request, who: &Who) -> bool {
+fn may_come_from_another_site(request: &Request<()>, who: &Who) -> bool {
     if is_harmless(request.method()) {
         return false;
     }
@@ -95,14 +107,22 @@ fn may_come_from_another_site(request: &Request, who: &Who) -> bool {
     is_unmarked || matches!(site, Some("cross-site" | "same-site"))
 }
 
-/// Refuses requests without the role they need, and notes those that may change something.
-pub(super) async fn check(State(state): State<AdminState>, mut request: Request, next: Next) -> Response {
-    let who = state.who(&request);
-    let record = (!is_harmless(request.method())).then(|| Record::new(&state.audit, &request, who.as_ref()));
-    let is_public = page::is_file_request(state.static_files, request.method(), request.uri().path());
-    let needed = if is_public { None } else { Role::needed(request.method(), request.uri().path()) };
+/// Refuses requests without the role that their route needs, and records those that the audit list has.
+///
+/// Handlers can extract `Extension<Option<Who>>`, and `Extension<Role>` if the caller is known.
+pub(super) async fn check(
+    State((state, roles)): State<(AdminState, Arc<RouteRoles>)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (head, body) = request.into_parts();
+    let head = Request::from_parts(head, ());
+    let who = state.who(&head);
+    let record = is_audited(&head).then(|| Record::new(&state.audit, &head, who.as_ref()));
+    let route = head.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
+    let needed = roles.required(head.method(), route);
     let refused = match (needed, &who) {
-        (_, Some(who)) if may_come_from_another_site(&request, who) => Some(Problem::foreign_page()),
+        (_, Some(who)) if may_come_from_another_site(&head, who) => Some(Problem::foreign_page()),
         (None, _) => None,
         (Some(_), None) => Some(Problem::unauthorized()),
         (Some(needed), Some(who)) => (who.role < needed).then(|| forbidden(who, needed)),
@@ -110,6 +130,10 @@ pub(super) async fn check(State(state): State<AdminState>, mut request: Request,
     let response = match refused {
         Some(problem) => problem.into_response(),
         None => {
+            let mut request = head.clone().map(|()| body);
+            if let Some(who) = &who {
+                request.extensions_mut().insert(who.role);
+            }
             request.extensions_mut().insert(who);
             next.run(request).await
         }
@@ -117,7 +141,22 @@ pub(super) async fn check(State(state): State<AdminState>, mut request: Request,
     if let Some(record) = record {
         record.with(response.extensions().get()).finish(response.status());
     }
-    response
+    match needed {
+        Some(needed) if response.body().size_hint().exact().is_none() => response
+            .map(|stream| Body::from_stream(stream.into_data_stream().take_until(loses_role(state, head, needed)))),
+        Some(_) | None => response,
+    }
+}
+
+/// Waits until the credentials of a request no longer give the role: its sender has signed out, or a token, a key or a group was
+/// changed.
+async fn loses_role(state: AdminState, request: Request<()>, needed: Role) {
+    loop {
+        sleep(STREAM_RECHECK_INTERVAL).await;
+        if state.who(&request).is_none_or(|who| who.role < needed) {
+            return;
+        }
+    }
 }
 
 fn forbidden(who: &Who, needed: Role) -> Problem {

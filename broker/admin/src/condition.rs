@@ -78,6 +78,7 @@ fn sentence(about: About, count: usize) -> String {
         (About::ShardWithoutMajority, _) => "Too many nodes are down: some clients cannot connect".into(),
         (About::NodeSilent, 1) => "One node is down, nothing is lost".into(),
         (About::NodeSilent, count) => format!("{count} nodes are down, nothing is lost"),
+        (About::LinkStalled, _) => "Serving, but messages do not reach another node".into(),
         (About::DiskLow, _) => "Serving, but the disk of this node is almost full".into(),
         (About::CertificateExpired, _) => "Serving, but a certificate has expired".into(),
         (About::SinkFailing, 1) => "Serving, but a sink accepts nothing".into(),

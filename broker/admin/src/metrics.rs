@@ -116,6 +116,10 @@ fn add_peers(page: &mut Page, cluster: &Cluster) {
     let clocks = peers.iter().filter_map(|peer| Some(([peer.name.as_str()], peer.clock_ahead? as f64 / 1_000.0)));
     page.all(&table::PEER_CLOCK, clocks);
     page.all(&table::LINK_WAITING, peers.iter().map(|peer| ([peer.name.as_str()], peer.waiting as f64)));
+    page.all(
+        &table::LINK_STALLED,
+        peers.iter().map(|peer| ([peer.name.as_str()], peer.link_stalled_for.as_secs_f64())),
+    );
 }
 
 fn add_disk(page: &mut Page, cluster: &Cluster) {

@@ -10,7 +10,8 @@ use axum::{
 use utoipa::{
     OpenApi,
     openapi::{
-        Components, ContentBuilder, Info, OpenApiBuilder, Ref, RefOr, Response, ResponseBuilder,
+        Components, ContentBuilder, Info, OpenApiBuilder, PathItem, Ref, RefOr, Response, ResponseBuilder,
+        path::Operation,
         security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme},
     },
 };
@@ -18,6 +19,7 @@ use utoipa::{
 use super::{
     auth::role::Role,
     problem::{CONTENT_TYPE, Problem},
+    routes::RouteRoles,
 };
 
 /// The finished document, as text.
@@ -41,17 +43,10 @@ pub(super) fn base() -> utoipa::openapi::OpenApi {
 }
 
 /// Adds the token, and the answers 401 and 403, to every route that needs a token.
-pub(super) fn complete(document: &mut utoipa::openapi::OpenApi) {
+pub(super) fn complete(document: &mut utoipa::openapi::OpenApi, roles: &RouteRoles) {
     for (path, item) in &mut document.paths.paths {
-        let operations = [
-            (Method::GET, &mut item.get),
-            (Method::PUT, &mut item.put),
-            (Method::POST, &mut item.post),
-            (Method::DELETE, &mut item.delete),
-            (Method::PATCH, &mut item.patch),
-        ];
-        for (method, operation) in operations {
-            let (Some(operation), Some(needed)) = (operation, Role::needed(&method, path)) else { continue };
+        for (method, operation) in operations(item) {
+            let Some(needed) = roles.required(&method, Some(path)) else { continue };
             operation.security = Some(vec![SecurityRequirement::new("token", Vec::<String>::new())]);
             let mut refuse = |status: &str, why: &str| {
                 let refusal = RefOr::T(problem_response(why));
@@ -63,6 +58,18 @@ pub(super) fn complete(document: &mut utoipa::openapi::OpenApi) {
             }
         }
     }
+}
+
+/// The operations of one path, with their methods.
+pub(super) fn operations(item: &mut PathItem) -> impl Iterator<Item = (Method, &mut Operation)> {
+    let all = [
+        (Method::GET, &mut item.get),
+        (Method::PUT, &mut item.put),
+        (Method::POST, &mut item.post),
+        (Method::DELETE, &mut item.delete),
+        (Method::PATCH, &mut item.patch),
+    ];
+    all.into_iter().filter_map(|(method, operation)| Some((method, operation.as_mut()?)))
 }
 
 fn problem_response(description: &str) -> Response {

@@ -3,7 +3,6 @@
 
 use axum::http::Method;
 use axum::{
-    Router,
     http::header::{
         CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
     },
@@ -12,7 +11,7 @@ use axum::{
 };
 use rollcall_http::StaticFile;
 
-use crate::auth::role::is_harmless;
+use crate::ApiRoutes;
 
 const HTML: &str = "text/html; charset=utf-8";
 
@@ -20,15 +19,10 @@ const HTML: &str = "text/html; charset=utf-8";
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Whether the request gets one of the files. That needs no token: they contain nothing secret, and the page asks for its data
-/// with a token.
-pub(super) fn is_file_request(files: &[StaticFile], method: &Method, path: &str) -> bool {
-    is_harmless(method) && files.iter().any(|file| file.path == path)
-}
-
-pub(super) fn add<S: Clone + Send + Sync + 'static>(router: Router<S>, files: &'static [StaticFile]) -> Router<S> {
-    files.iter().fold(router, |router, file| {
-        router.route(file.path, get(async move || protected(file.content_type, file.text)))
+/// The files need no token: they contain nothing secret, and the page asks for its data with a token.
+pub(super) fn add(routes: ApiRoutes, files: &'static [StaticFile]) -> ApiRoutes {
+    files.iter().fold(routes, |routes, file| {
+        routes.undocumented(None, Method::GET, file.path, get(async move || protected(file.content_type, file.text)))
     })
 }
 

@@ -108,8 +108,10 @@ impl Publication {
     pub(super) fn read(self, most: u64) -> Result<(Option<String>, Arc<Message>), Problem> {
         let Publication { topic, client_id, payload, encoding, qos, retain, properties } = self;
         topic::validate_name(&topic).map_err(|error| Problem::invalid(format!("topic: {topic:?}: {error}")))?;
-        if topic::is_event_topic(&topic) {
-            return Err(Problem::invalid(format!("topic: {topic:?}: only the cluster itself publishes events")));
+        if topic::is_closed(&topic) {
+            return Err(Problem::invalid(format!(
+                "topic: {topic:?}: only the cluster itself publishes events and system topics"
+            )));
         }
         if retain && client_id.is_some() {
             return Err(Problem::invalid(
@@ -117,13 +119,13 @@ impl Publication {
             ));
         }
         let payload = encoding.decode(payload)?;
-        if (topic.len() + payload.len()) as u64 > most {
-            return Err(Problem::too_large(most));
-        }
         let qos = QoS::from_bits(qos).ok_or_else(|| Problem::invalid(format!("qos: {qos} is not 0, 1 or 2")))?;
         let properties = Some(Box::new(properties.read(&payload)?));
         let publish = Publish { dup: false, qos, retain, topic: topic.into(), packet_id: None, properties, payload };
         let message = Message::from_publish(publish, ByteString::new(), boottime());
+        if message.content_len() as u64 > most {
+            return Err(Problem::too_large(most));
+        }
         Ok((client_id, Arc::new(message)))
     }
 }

@@ -29,6 +29,8 @@ const LONGEST_WAIT: u64 = 120;
 const WAIT: u64 = 60;
 /// In seconds.
 const LONGEST_DELAY: u64 = 3_600;
+/// Far more than the lock tokens of one request take. The body is read before the key is checked.
+pub(super) const MAX_BODY_BYTES: usize = 256 << 10;
 /// Before the key in the header `Authorization`.
 const SCHEME: &str = "SharedAccessKey";
 
@@ -121,16 +123,23 @@ pub(super) async fn serve(
     let cluster = state.cluster()?;
     // A node that is cut off does not know of new events. The client tries again, and may reach another one.
     cluster.readiness().map_err(Refusal::unavailable)?;
-    let found = Subscription::find(cluster, state.seal()?, name, key(&headers).unwrap_or_default());
-    let subscription = found.map_err(Refusal::unavailable)?.ok_or_else(|| {
-        let message = format!(
-            "there is no sink {name} of the type pull with this access key: send the header `Authorization: {SCHEME} KEY`"
-        );
-        Refusal(StatusCode::UNAUTHORIZED, "Unauthorized", message)
-    })?;
+    let authenticate = || {
+        let found = Subscription::find(cluster, state.seal()?, name, key(&headers).unwrap_or_default());
+        found.map_err(Refusal::unavailable)?.ok_or_else(|| {
+            let message = format!(
+                "there is no sink {name} of the type pull with this access key: send the header `Authorization: {SCHEME} KEY`"
+            );
+            Refusal(StatusCode::UNAUTHORIZED, "Unauthorized", message)
+        })
+    };
+    let subscription = authenticate()?;
     let Query(options) = options.map_err(|cause| Refusal::bad_request(cause.body_text()))?;
     let step = match operation {
-        "receive" => return receive(&state, &subscription, &options).await,
+        "receive" => {
+            let response = receive(&state, &subscription, &options).await?;
+            // The key may have been replaced while the request waited. The locks of its events then expire.
+            return authenticate().map(|_| response);
+        }
         "acknowledge" => Step::Acknowledge,
         "release" => {
             let delay = options.release_delay_in_seconds.unwrap_or_default();

@@ -315,7 +315,7 @@ pub(super) async fn session(
 pub(super) struct KickQuery {
     /// Also end the session, with its subscriptions and queued messages.
     #[serde(default)]
-    purge: bool,
+    pub(super) purge: bool,
 }
 
 /// Disconnects a client, whatever node it is connected to.

@@ -6,9 +6,9 @@ pub(super) mod provider;
 use std::sync::Arc;
 
 use axum::{
-    Extension, Json, Router,
+    Extension, Json,
     extract::{Query, Request, State},
-    http::{HeaderMap, HeaderName, StatusCode, header},
+    http::{HeaderMap, HeaderName, Method, StatusCode, header},
     response::{AppendHeaders, IntoResponse, Redirect, Response},
     routing::get,
 };
@@ -20,6 +20,7 @@ use tokio::task::spawn_blocking;
 use utoipa::ToSchema;
 
 use super::{
+    ApiRoutes,
     audit::Record,
     auth::{COOKIES, SIGNED_OUT, Who, cookie, credentials::Session, role::Role},
     page,
@@ -132,8 +133,8 @@ async fn end(state: &AdminState, session: &Session) -> Result<(), Problem> {
 }
 
 /// The pages between which the provider sends a browser. They are no part of the interface for programs.
-pub(super) fn add(router: Router<AdminState>) -> Router<AdminState> {
-    router.route(START, get(start)).route(CALLBACK, get(callback))
+pub(super) fn add(routes: ApiRoutes) -> ApiRoutes {
+    routes.undocumented(None, Method::GET, START, get(start)).undocumented(None, Method::GET, CALLBACK, get(callback))
 }
 
 /// Sends a browser to the provider.
@@ -216,7 +217,7 @@ async fn ask<T: Send + 'static>(
 
 /// The live page, with the cookie of a session.
 fn welcome(state: &AdminState, person: Person, is_secure: bool) -> Response {
-    match state.credentials.load().admit_person(person.name, person.role) {
+    match state.credentials.load().admit_person(person.name, person.role, person.groups) {
         Some((session, value)) => {
             (AppendHeaders([of_session(&session, &value, is_secure)]), Redirect::to("/")).into_response()
         }

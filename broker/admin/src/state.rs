@@ -13,6 +13,7 @@ use rollcall_core::listener::transport::tls::Identity;
 use rollcall_core::node::Node;
 use rollcall_core::router::Router;
 use rollcall_http::StaticFile;
+use rollcall_outbound::SecretUrl;
 use rollcall_sinks::pull::Pull;
 use rollcall_sinks::seal::Seal;
 use rollcall_sinks::{Sinks, url_of};
@@ -104,7 +105,11 @@ impl AdminState {
             allows_by_default: Arc::new(AtomicBool::new(config.access.default == AccessDefault::Allow)),
             pull: Arc::new(Pull::new(config)),
             history: config.http.history,
-            grafana_url: config.http.grafana_url.as_deref().map(Into::into),
+            grafana_url: config
+                .http
+                .grafana_url
+                .as_deref()
+                .map(|url| SecretUrl::from(url).without_credentials().into()),
             is_relayed: false,
             source: Arc::new((config.events.source.clone(), config.cluster.name.clone())),
         })

@@ -4,11 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use rollcall_access::files;
 use rollcall_cluster::Cluster;
+use rollcall_cluster::forward::LINK_STALL_THRESHOLD;
 use rollcall_config::Config;
 use rollcall_core::listener::transport::tls::Identity;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::{NodeState, Placement};
-use rollcall_sinks::{SINKS, journal};
+use rollcall_sinks::{SINKS, journal, without_content};
 use rollcall_state::roster::Roster;
 use rollcall_util::clock::wall_ms;
 use serde::Serialize;
@@ -21,6 +22,7 @@ pub enum About {
     NoMajority,
     ShardWithoutMajority,
     NodeSilent,
+    LinkStalled,
     DiskLow,
     CertificateExpired,
     SinkFailing,
@@ -52,6 +54,7 @@ pub fn current(
         let silent = silent_nodes(cluster, roster);
         found.extend(stuck_shards(cluster, roster, silent.iter().filter_map(|warning| warning.since).max()));
         found.extend(silent);
+        found.extend(stalled_links(cluster));
     }
     if cluster.space().is_short() {
         let text = "the disk of this node is almost full: it stores only what it cannot refuse (disk.reserve)";
@@ -68,7 +71,8 @@ pub fn current(
     found.extend(expired);
     let failing = roster.entries(SINKS, None).filter_map(|(name, _)| {
         let position = journal::position(roster, name)?;
-        let text = format!("the sink {name} takes nothing: {}", position.error.unwrap_or_default());
+        let error = position.error.unwrap_or_default();
+        let text = format!("the sink {name} takes nothing: {}", without_content(&error));
         let runbook = Some("/docs/runbooks#rollcallsinkfailing");
         Some(Warning { about: About::SinkFailing, since: Some(position.failing_since?), text, runbook })
     });
@@ -117,6 +121,19 @@ fn silent_nodes(cluster: &Cluster, roster: &Roster) -> Vec<Warning> {
         Some(Warning { about: About::NodeSilent, since: Some(since), text, runbook })
     });
     silent.collect()
+}
+
+fn stalled_links(cluster: &Cluster) -> impl Iterator<Item = Warning> {
+    let stalled = cluster.peers().into_iter().filter(|peer| peer.link_stalled_for >= LINK_STALL_THRESHOLD);
+    stalled.map(|peer| Warning {
+        about: About::LinkStalled,
+        since: Some(ago(peer.link_stalled_for)),
+        text: format!(
+            "{} does not acknowledge the messages that this node forwards, so its clients do not get them. {} are waiting",
+            peer.name, peer.waiting
+        ),
+        runbook: Some("/docs/runbooks#rollcallpeersilent"),
+    })
 }
 
 /// Shards of which too many replicas do not answer, although the cluster as a whole has its majority.

@@ -9,7 +9,7 @@ use axum::{body::Body, http::StatusCode};
 use futures_util::StreamExt;
 use rollcall_access::Directory;
 use rollcall_admin::{AdminState, ApiRoutes, router};
-use rollcall_cluster::{Claimed, Cluster};
+use rollcall_cluster::{Claimed, Cluster, SubscriptionLimits};
 use rollcall_config::{Config, Effective, Sources};
 use rollcall_core::node::{JoinedNode, Node};
 use rollcall_core::plugin::Plugins;
@@ -101,7 +101,7 @@ impl Serving {
             filter: "told/+".into(),
             options: Some(SubscriptionOptions { qos: 1, ..SubscriptionOptions::default() }),
         };
-        self.cluster.subscribe(client_id, epoch, vec![subscription], 10).await.unwrap();
+        self.cluster.subscribe(client_id, epoch, vec![subscription], SubscriptionLimits::UNLIMITED).await.unwrap();
         epoch.0
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use rollcall_outbound::web;
+use rollcall_outbound::{SecretUrl, web};
 use rollcall_util::addresses::Addresses;
 use toml::Value;
 
@@ -151,6 +151,13 @@ impl Kind {
             Kind::Networks => list(raw, is_network).map(Some),
             Kind::Grace => string_if(text, |t| t.parse::<KeepAliveGrace>().is_ok()),
         }
+    }
+
+    /// The text as it may be shown, if it is a URL with secrets. Some keys for text take URLs, too.
+    pub(super) fn redacted_url(self, text: &str) -> Option<String> {
+        let is_url = matches!(self, Kind::OptionalUrl) || (matches!(self, Kind::OptionalText) && text.contains("://"));
+        let url = SecretUrl::from(text);
+        (is_url && url.has_secrets()).then(|| url.to_string())
     }
 
     /// The allowed values, for error messages and the reference.

@@ -28,7 +28,7 @@ const LIMITS: &[(&[&str], &str, &str)] = &[
         "the packet's size in the event's `detail`; `rollcall_messages_dropped_total{reason=\"too_large\"}`",
     ),
     (
-        &["listeners.NAME.max_filters"],
+        &["listeners.NAME.max_filters", "listeners.NAME.max_filter_bytes"],
         "each further filter is refused: 0x97, or 0x80 for 3.x",
         "the node's log, with the client id",
     ),
@@ -66,7 +66,8 @@ const LIMITS: &[(&[&str], &str, &str)] = &[
     (
         &["cluster.link_window", "cluster.link_window_bytes"],
         "publishers wait; if the other node is silent, messages at QoS 0 are dropped",
-        "`rollcall_link_waiting_messages`, `rollcall_publishes_held_total{reason=\"link_full\"}`",
+        "`rollcall_link_waiting_messages`, `rollcall_publishes_held_total{reason=\"link_full\"}`; after 5 s without progress, \
+         `rollcall_link_stalled_seconds`, a health warning and the log",
     ),
     (
         &["cluster.shard_queue", "cluster.shard_queue_bytes"],

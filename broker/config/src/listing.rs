@@ -44,8 +44,10 @@ fn view(name: &str, setting: &Setting) -> SettingView {
     let value = match (value, key.kind) {
         (None, kind) => kind.unset().filter(|word| !word.is_empty()).map_or(Value::Null, Value::from),
         (Some(_), Kind::Secret | Kind::Password) => "…".into(),
-        (Some(toml::Value::String(url)), Kind::OptionalUrl) => without_credentials(url).into(),
-        (Some(value), _) => serde_json::to_value(value).unwrap_or_default(),
+        (Some(value), _) => match setting.redacted_url() {
+            Some(url) => url.into(),
+            None => serde_json::to_value(value).unwrap_or_default(),
+        },
     };
     SettingView {
         key: name.to_owned(),
@@ -56,15 +58,6 @@ fn view(name: &str, setting: &Setting) -> SettingView {
         change: key.change.word(),
         about: key.about,
     }
-}
-
-/// A URL may have a name and a password, and a key in its query.
-fn without_credentials(url: &str) -> String {
-    let (place, query) = url.split_once('?').map_or((url, ""), |(place, _)| (place, "?…"));
-    let Some((scheme, place)) = place.split_once("://") else { return format!("{place}{query}") };
-    let (host, path) = place.split_at(place.find('/').unwrap_or(place.len()));
-    let host = host.rsplit_once('@').map_or_else(|| host.to_owned(), |(_, host)| format!("…@{host}"));
-    format!("{scheme}://{host}{path}{query}")
 }
 
 #[cfg(test)]

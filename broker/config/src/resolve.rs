@@ -34,7 +34,12 @@ pub struct Effective {
 impl Setting {
     /// Whether the value must not be shown.
     pub fn is_secret(&self) -> bool {
-        matches!(self.key.kind, Kind::Secret | Kind::Password)
+        matches!(self.key.kind, Kind::Secret | Kind::Password) || self.redacted_url().is_some()
+    }
+
+    /// The value as it may be shown, if it is a URL with secrets.
+    pub(super) fn redacted_url(&self) -> Option<String> {
+        self.key.kind.redacted_url(self.value.as_ref()?.as_str()?)
     }
 }
 
@@ -143,7 +148,11 @@ fn apply(settings: &mut BTreeMap<String, Setting>, found: Found) -> Result<(), B
         }));
     }
     let Some(key) = lookup(&name) else { return Err(Box::new(unknown(settings, name, origin))) };
-    let shown = if matches!(key.kind, Kind::Secret | Kind::Password) { "…".to_owned() } else { raw.to_string() };
+    let shown = match raw.as_text().and_then(|text| key.kind.redacted_url(text)) {
+        _ if matches!(key.kind, Kind::Secret | Kind::Password) => "…".to_owned(),
+        Some(url) => format!("\"{url}\""),
+        None => raw.to_string(),
+    };
     let allowed = || key.kind.allowed();
     match key.kind.check(&raw) {
         Ok(value) => {

@@ -143,6 +143,8 @@ pub struct Listener {
     pub max_qos: u8,
     pub retain: bool,
     pub max_filters: usize,
+    #[serde(deserialize_with = "size")]
+    pub max_filter_bytes: u64,
     pub max_topic_levels: usize,
     pub connect_rate: Option<u64>,
     pub publish_rate: Option<u64>,

@@ -4,8 +4,8 @@
 //! floods. It writes everything that has gathered in one call. While nothing happens it holds no buffers.
 //!
 //! This file has the loop. State is in types of its own (`framed`, `authorization`, `publishing`, `inbox`, `events`,
-//! `retained`, `requests`), and what is done with it in `connect`, `subscribe`, `publish`, `deliver`, `asking` and
-//! `end`. Plug-ins use a connection through `client_handle`, and publish without one through `sessionless`.
+//! `retained`, `requests`), and what is done with it in `connect`, `subscribe`, `publish`, `deliver`, `asking`,
+//! `inherited` and `end`. Plug-ins use a connection through `client_handle`, and publish without one through `sessionless`.
 
 mod asking;
 mod authorization;
@@ -16,6 +16,7 @@ pub mod end;
 mod events;
 mod framed;
 mod inbox;
+mod inherited;
 mod lazy_queue;
 mod publish;
 mod publishing;
@@ -38,7 +39,7 @@ use std::sync::Arc;
 use rollcall_access::quota::Quota;
 use rollcall_access::refusal_events::Refusals;
 use rollcall_access::{Access, quota};
-use rollcall_cluster::{Cluster, Guest};
+use rollcall_cluster::{Cluster, Guest, SubscriptionLimits};
 use rollcall_config::{Excess, Rates, WhenLow};
 use rollcall_proto::codec::{DecodeError, Oversized};
 use rollcall_proto::ids::Epoch;
@@ -84,8 +85,7 @@ pub struct ListenerContext {
     pub write_buffer: usize,
     pub event_node: rollcall_config::EventNode,
     pub system_topics: Arc<SystemTopics>,
-    /// Subscriptions that one session may have.
-    pub max_filters: usize,
+    pub subscription_limits: SubscriptionLimits,
     pub when_disk_low: WhenLow,
     /// A PUBLISH that is too large is dropped; otherwise it ends the connection.
     pub drops_oversized: bool,
@@ -299,7 +299,9 @@ impl Connection {
     }
 
     fn may_read(&self) -> bool {
-        !self.publishing.blocks_reading() && self.session.accepts_packets()
+        !self.publishing.blocks_reading()
+            && self.session.accepts_packets()
+            && !self.framed.has_too_many_unsent_replies()
     }
 
     /// A packet that changes who gets the publishes before it, or ends the connection, waits until these have been

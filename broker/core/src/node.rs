@@ -13,7 +13,7 @@ use arc_swap::ArcSwap;
 use bytestring::ByteString;
 use rollcall_access::refusal_events::Refusals;
 use rollcall_access::{Access, Authenticators, Directory, quota};
-use rollcall_cluster::{Cluster, Unavailable};
+use rollcall_cluster::{Cluster, SubscriptionLimits, Unavailable};
 use rollcall_config::{self as config, Config, Listener};
 use rollcall_proto::schema::roster::NodeState;
 use rollcall_telemetry::meters::Meters;
@@ -93,7 +93,10 @@ impl Node {
             write_buffer: config.session.write_buffer as usize,
             event_node: config.events.node,
             system_topics: self.system_topics.clone(),
-            max_filters: listener.max_filters,
+            subscription_limits: SubscriptionLimits {
+                max_filters: listener.max_filters as u32,
+                max_bytes: listener.max_filter_bytes,
+            },
             when_disk_low: config.disk.when_low,
             drops_oversized: listener.oversize == config::Oversize::Drop,
             dialect: dialect.cloned(),

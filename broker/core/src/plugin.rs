@@ -57,6 +57,12 @@ pub trait Dialect: Send + Sync + 'static {
         PublishAction::Route
     }
 
+    /// Sees each publish that the client may not make, before it is dropped.
+    fn on_forbidden_publish(&self, _client: ClientHandle<'_>, _message: &Message) {}
+
+    /// A change in the registry may concern the client. Its rights are checked again after this.
+    fn on_registry_changed(&self, _client: ClientHandle<'_>) {}
+
     /// The client id of the only recipient of a message on this topic. Such a message ignores subscriptions, and is never
     /// retained. It may be called several times for one message.
     fn direct_recipient<'a>(&self, _topic: &'a str) -> Option<&'a str> {

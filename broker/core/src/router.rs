@@ -14,7 +14,7 @@ mod routed;
 mod shared;
 
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicIsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
@@ -44,6 +44,8 @@ use shared::SharedGroup;
 
 /// Topics whose matches are cached. When there are more, the cache is emptied.
 const CACHED_TOPICS: usize = 65_536;
+/// The same limit in bytes: a topic may be long, and may have many subscribers.
+const MAX_CACHE_BYTES: usize = 64 << 20;
 
 /// A QoS 2 publish of a persistent session. The session's own shard receives it, once for each packet id, and hands it
 /// on to the others.
@@ -63,6 +65,8 @@ pub struct Router {
     /// By connection number.
     connections: DashMap<u64, Arc<Mailbox>>,
     cache: DashMap<ByteString, Arc<Matched>>,
+    /// Approximate: it is not updated atomically with `cache`.
+    cache_bytes: AtomicIsize,
     meters: Arc<Meters>,
     /// Its rate is the one at which clients are sent to other nodes.
     drain: Arc<ArcSwap<config::Drain>>,
@@ -85,6 +89,7 @@ impl Router {
             cluster: OnceLock::new(),
             connections: DashMap::new(),
             cache: DashMap::new(),
+            cache_bytes: AtomicIsize::new(0),
             meters,
             drain,
             directory,
@@ -366,10 +371,13 @@ impl Router {
             return known.clone();
         }
         let matched = Arc::new(Matched::new(cluster, &self.connections, topic));
-        if self.cache.len() >= CACHED_TOPICS {
+        if self.cache.len() >= CACHED_TOPICS || self.cache_bytes.load(Ordering::Relaxed) >= MAX_CACHE_BYTES as isize {
             self.cache.clear();
+            self.cache_bytes.store(0, Ordering::Relaxed);
         }
-        self.cache.insert(matched.topic.clone(), matched.clone());
+        let replaced = self.cache.insert(matched.topic.clone(), matched.clone());
+        let growth = matched.weight() as isize - replaced.map_or(0, |replaced| replaced.weight()) as isize;
+        self.cache_bytes.fetch_add(growth, Ordering::Relaxed);
         matched
     }
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use rollcall_terminal::{bar, cell, duration, print_fields};
-use rollcall_util::spreadsheet::{TITLE, plain};
+use rollcall_util::spreadsheet::credentials::{DOUBTFUL_DEVICE, doubtful_line, is_device_header};
+use rollcall_util::spreadsheet::{Table, text_cell};
+use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
 
 use super::error::Error;
@@ -143,20 +145,24 @@ impl Node<'_> {
     fn import_devices(&self, product: &str, file: &Path, report: Option<&Path>) -> Result<(), Error> {
         let text = read(file)?;
         let lines: Vec<&str> = text.lines().collect();
-        let is_header = |line: &&str| plain(line).contains("devicename");
-        // There may be a title above the names of the columns.
-        let title = lines.iter().take(TITLE).position(is_header);
-        let (header, first) = (title.map(|at| lines[at]), title.map_or(0, |at| at + 1));
+        let table = Table::read(&text, is_device_header);
+        if let Some(line) = doubtful_line(&table) {
+            return Err(Error::Line { file: file.display().to_string(), line, why: DOUBTFUL_DEVICE.into() });
+        }
+        // Each part is sent with a header, so that the node need not guess about its first line.
+        let first = table.header_line.unwrap_or(0);
+        let usual_header = format!("DeviceName{}DeviceSecret", table.separator);
+        let header = table.header_line.map_or(usual_header.as_str(), |line| lines[line - 1]);
         let progress = bar(lines.len() as u64, "{wide_bar} {pos} of {len} lines, {eta} left");
         let mut results = Vec::new();
         for (part, lines) in (0..).zip(lines[first..].chunks(PART)) {
-            let body: Vec<&str> = header.into_iter().chain(lines.iter().copied()).collect();
+            let body: Vec<&str> = [header].into_iter().chain(lines.iter().copied()).collect();
             let path = format!("products/{}/devices/import", encoded(product));
             let answer = self.read(&path, self.send_text(&path, "text/csv", body.join("\n"))?)?;
             for mut item in answer["items"].as_array().cloned().unwrap_or_default() {
                 // The answer counts the lines of this part only.
                 item["line"] =
-                    json!(item["line"].as_u64().unwrap_or_default() + (part * PART + title.unwrap_or(0)) as u64);
+                    json!((item["line"].as_u64().unwrap_or_default() + (part * PART + first) as u64).saturating_sub(1));
                 results.push(item);
             }
             progress.inc(lines.len() as u64);
@@ -191,12 +197,16 @@ impl Node<'_> {
 
 /// As a CSV file for spreadsheets.
 fn write_report(file: &Path, results: &[Value]) -> Result<(), Error> {
-    let cell = |value: &Value| cell(value).replace('"', "\"\"");
     let row = |item: &Value| {
-        let [name, secret, result, why] = ["device_name", "device_secret", "result", "why"].map(|name| &item[name]);
-        let secret = secret.as_str().unwrap_or_default();
-        let why = why.as_str().map_or_else(String::new, |_| cell(why));
-        format!("{},\"{}\",\"{secret}\",{},\"{why}\"\n", item["line"], cell(name), cell(result))
+        let text = |name: &str| text_cell(&escape_controls(item[name].as_str().unwrap_or_default()));
+        format!(
+            "{},{},{},{},{}\n",
+            item["line"],
+            text("device_name"),
+            text("device_secret"),
+            cell(&item["result"]),
+            text("why")
+        )
     };
     let text: String = std::iter::once("line,device_name,device_secret,result,why\n".to_owned())
         .chain(results.iter().map(row))

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, ErrorKind, IsTerminal as _};
 
 use clap::Args;
-use rollcall_terminal::{cell, field};
+use rollcall_terminal::{cell, field, print_json};
 use serde_json::Value;
 
 use super::error::Error;
@@ -96,7 +96,7 @@ impl Node<'_> {
         if for_people {
             println!("{}", HEADER.join("  "));
         }
-        move |event| if for_people { println!("{}", line(event)) } else { println!("{event}") }
+        move |event| if for_people { println!("{}", line(event)) } else { print_json(event) }
     }
 }
 

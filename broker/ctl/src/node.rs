@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use rollcall_outbound::web;
-use rollcall_terminal::{Table, print_all};
+use rollcall_terminal::{Table, print_all, print_json};
 use rollcall_util::text;
 use serde_json::Value;
 use ureq::http::{Request, Response, request};
@@ -206,7 +206,7 @@ impl<'a> Node<'a> {
 
     pub(super) fn print(&self, value: &Value, for_people: impl FnOnce(&Value)) {
         if self.json {
-            println!("{value}");
+            print_json(value);
         } else {
             for_people(value);
         }

@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::time::Duration;
 
-use rollcall_terminal::{print_fields, print_items};
+use rollcall_terminal::{print_fields, print_items, print_json};
 use serde_json::json;
 
 use super::error::Error;
@@ -69,7 +69,7 @@ impl Node<'_> {
         let answer = self.send("GET", &path, "text/event-stream")?;
         for line in BufReader::new(answer.into_body().into_reader()).lines() {
             let line = line.map_err(Error::BrokenOff)?;
-            line.strip_prefix("data: ").into_iter().for_each(|packet| println!("{packet}"));
+            line.strip_prefix("data: ").into_iter().for_each(print_json);
         }
         Ok(())
     }

@@ -11,7 +11,9 @@ use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
 use rollcall_access::{LineError, hash, mosquitto};
 use rollcall_terminal::bar;
+use rollcall_util::spreadsheet::credentials::{doubtful_line, is_header, name_column, secret_column};
 use rollcall_util::spreadsheet::{Row, Table};
+use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
 
 use super::error::Error;
@@ -58,7 +60,20 @@ pub(super) enum Users {
         file: PathBuf,
         #[command(flatten)]
         salted: Salted,
+        /// The first line names the columns, whatever it says
+        #[arg(long, conflicts_with = "no_header")]
+        header: bool,
+        /// Every line is a user, also one that looks like the names of columns
+        #[arg(long)]
+        no_header: bool,
     },
+}
+
+/// The content of a file.
+struct UserFile {
+    users: Vec<User>,
+    /// The line that was read as the names of the columns.
+    header_line: Option<usize>,
 }
 
 /// How the hashes were made in a file that has them in hexadecimal, as EMQX's files do.
@@ -103,18 +118,17 @@ impl Node<'_> {
                 self.set_entry("users", username, &user)
             }
             Users::Remove { username } => self.remove_entry("users", username),
-            Users::Import { file, salted } => self.import_users(file, salted),
+            Users::Import { file, salted, header, no_header } => {
+                self.import_users(file, salted, (header | no_header).then_some(*header))
+            }
         }
     }
 
     /// Checks the whole file before it sends the first user.
-    fn import_users(&self, file: &Path, salted: &Salted) -> Result<(), Error> {
+    fn import_users(&self, file: &Path, salted: &Salted, has_header: Option<bool>) -> Result<(), Error> {
         let name = file.display().to_string();
-        let users = users(&read(file)?, salted).map_err(|LineError { line, why }| Error::Line {
-            file: name.clone(),
-            line,
-            why,
-        })?;
+        let UserFile { users, header_line } = users(&read(file)?, salted, has_header)
+            .map_err(|LineError { line, why }| Error::Line { file: name.clone(), line, why })?;
         let bar = bar(users.len() as u64, "{wide_bar} {pos} of {len} users, {eta} left");
         let next = AtomicUsize::new(0);
         let work = || {
@@ -144,8 +158,22 @@ impl Node<'_> {
         let stopped =
             |(line, cause)| Error::Stopped { file: name, line, cause: Box::new(cause), imported, all: users.len() };
         results.into_iter().collect::<Result<(), _>>().map_err(stopped)?;
-        self.print(&json!({ "entered": users.len() }), |_| println!("{} users were imported", users.len()));
+        let names: Vec<&str> = users.iter().map(|user| user.name.as_str()).collect();
+        let summary = json!({ "entered": users.len(), "usernames": names, "header_line": header_line });
+        self.print(&summary, |_| print_summary(&names, header_line));
         Ok(())
+    }
+}
+
+fn print_summary(names: &[&str], header_line: Option<usize>) {
+    const MAX_LISTED_NAMES: usize = 20;
+    println!("{} users were imported", names.len());
+    names.iter().take(MAX_LISTED_NAMES).for_each(|name| println!("  {}", escape_controls(name)));
+    if names.len() > MAX_LISTED_NAMES {
+        println!("  and {} more; --json lists all", names.len() - MAX_LISTED_NAMES);
+    }
+    if let Some(line) = header_line {
+        println!("line {line} was read as the names of the columns");
     }
 }
 
@@ -170,35 +198,46 @@ fn password(username: &str) -> Result<String, Error> {
     }
 }
 
-/// Names that the columns may have.
-const NAMES: [&str; 4] = ["username", "userid", "user", "login"];
-const SECRETS: [&str; 3] = ["password", "passwordhash", "pwd"];
+const DOUBTFUL: &str = "this line could be a user, or not: add --header if the first line names the columns, or --no-header if \
+                        every line is a user";
 const TWO_COLUMNS: &str = "this is not username,password";
 const WHICH: &str = "there are more than two columns: name them in the first line, such as username,password, or put passwords that \
                      contain a comma in double quotes";
 
-fn users(text: &str, salted: &Salted) -> Result<Vec<User>, LineError> {
+/// `has_header`: what the operator has said about the first line, if anything.
+fn users(text: &str, salted: &Salted, has_header: Option<bool>) -> Result<UserFile, LineError> {
     let first = mosquitto::lines(text).next().and_then(|(_, line)| line.split_once(':'));
     if !first.is_some_and(|(_, rest)| hash::is_meant(rest.trim())) {
-        return users_of_table(text, salted);
+        return users_of_table(read_table(text, has_header)?, salted);
     }
     let users = mosquitto::lines(text).zip(mosquitto::users(text)?);
-    Ok(users
-        .map(|((line, _), (name, account))| User {
-            line,
-            name,
-            credentials: credentials(account.password_hash(), false),
-        })
-        .collect())
+    let users = users.map(|((line, _), (name, account))| User {
+        line,
+        name,
+        credentials: credentials(account.password_hash(), false),
+    });
+    Ok(UserFile { users: users.collect(), header_line: None })
 }
 
-fn users_of_table(text: &str, salted: &Salted) -> Result<Vec<User>, LineError> {
+fn read_table(text: &str, has_header: Option<bool>) -> Result<Table, LineError> {
+    if has_header == Some(false) {
+        return Ok(Table::read(text, |_| false));
+    }
+    let table = Table::read(text, is_header);
+    match (has_header, doubtful_line(&table)) {
+        (None, Some(line)) => Err(LineError { line, why: DOUBTFUL.into() }),
+        (Some(true), _) if table.header_line.is_none() => Ok(Table::read(text, |columns| columns.len() > 1)),
+        _ => Ok(table),
+    }
+}
+
+fn users_of_table(table: Table, salted: &Salted) -> Result<UserFile, LineError> {
     let place = |columns: &[String], names: &[&str]| columns.iter().position(|column| names.contains(&column.as_str()));
-    let table = Table::read(text, |columns| place(columns, &NAMES).is_some() && place(columns, &SECRETS).is_some());
     let (salt_at, superuser_at) =
         (place(&table.columns, &["salt"]), place(&table.columns, &["superuser", "issuperuser"]));
-    let name_at = place(&table.columns, &NAMES).unwrap_or(0);
-    let secret_at = place(&table.columns, &SECRETS).unwrap_or(1);
+    let named_secret = secret_column(&table.columns);
+    let name_at = name_column(&table.columns).unwrap_or(usize::from(named_secret == Some(0)));
+    let secret_at = named_secret.unwrap_or(usize::from(name_at == 0));
     let width = table.columns.len().max(2);
     let mut known = HashSet::new();
     let mut users = Vec::new();
@@ -231,7 +270,7 @@ fn users_of_table(text: &str, salted: &Salted) -> Result<Vec<User>, LineError> {
         let superuser = cell(superuser_at).eq_ignore_ascii_case("true") || cell(superuser_at) == "1";
         users.push(User { line, name: name.clone(), credentials: credentials(&secret, superuser) });
     }
-    Ok(users)
+    Ok(UserFile { users, header_line: table.header_line })
 }
 
 #[cfg(test)]
@@ -239,9 +278,9 @@ mod tests {
     use super::*;
 
     fn told(text: &str) -> Result<Vec<(String, Value)>, (usize, String)> {
-        users(text, &Salted::default())
+        users(text, &Salted::default(), None)
             .map_err(|error| (error.line, error.why))
-            .map(|users| users.into_iter().map(|user| (user.name, user.credentials)).collect())
+            .map(|file| file.users.into_iter().map(|user| (user.name, user.credentials)).collect())
     }
 
     #[test]
@@ -267,11 +306,25 @@ mod tests {
             "user_id,password,is_superuser\neve,s3cret,false",
             "Password;Comment;User name\ns3cret;of the plant;eve",
             "eve;s3cret",
+            "device_id,password\neve,s3cret",
+            "Name;Benutzername;Passwort\nEve E.;eve;s3cret",
         ] {
             assert_eq!(told(text).expect(text), eve, "{text}");
         }
         assert_eq!(told("eve,s3cret,false").expect_err("which one?").0, 1);
         assert!(told("username,password_hash,salt\neve,abc,def").is_err());
+    }
+
+    #[test]
+    fn a_doubtful_first_line_is_refused_until_a_flag_settles_it() {
+        let text = "meter,password\neve,s3cret";
+        assert_eq!(told(text), Err((1, DOUBTFUL.to_owned())));
+        let names = |has_header| {
+            let file = users(text, &Salted::default(), Some(has_header)).expect("users");
+            file.users.into_iter().map(|user| user.name).collect::<Vec<_>>()
+        };
+        assert_eq!(names(true), ["eve"]);
+        assert_eq!(names(false), ["meter", "eve"]);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The HTTP server that the admin API and the clouds' HTTP endpoints share.
 
+mod body;
+mod idle;
 pub mod server;
 
 /// A file that is compiled into the program, and served without authentication.

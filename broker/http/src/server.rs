@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::ConnectInfo;
+use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use hyper::Request;
 use hyper::body::Incoming;
@@ -21,10 +22,13 @@ use rollcall_core::listener::socket;
 use rollcall_core::listener::transport::tls::{self, TlsError};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt as _;
+
+use crate::body::{RequestBody, ResponseBody};
+use crate::idle::{IdleConnections, IdleTracker, MIN_IDLE_TIME};
 
 /// Pause after a failed accept: file descriptors may have run out.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
@@ -45,6 +49,7 @@ pub struct WebServer {
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
     places: Arc<Semaphore>,
+    idle: Arc<IdleConnections>,
     guests: Guests,
     /// Most connections from one address that have not sent a request yet: half of all, so that silent ones leave room
     /// for others.
@@ -65,7 +70,15 @@ impl WebServer {
             acceptor
         });
         let (places, guests) = (Arc::new(Semaphore::new(most)), Guests::default());
-        Ok(WebServer { listener, tls, places, guests, most_guests: (most / 2).max(1), title_case: false })
+        Ok(WebServer {
+            listener,
+            tls,
+            places,
+            idle: Arc::default(),
+            guests,
+            most_guests: (most / 2).max(1),
+            title_case: false,
+        })
     }
 
     /// Writes the names of headers as `Content-Length`: some devices look for exactly that.
@@ -84,8 +97,6 @@ impl WebServer {
 
     async fn accept_connections(self, router: Router) -> Infallible {
         loop {
-            // The semaphore is never closed.
-            let Ok(place) = self.places.clone().acquire_owned().await else { return std::future::pending().await };
             let (stream, peer) = match self.listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
@@ -98,14 +109,37 @@ impl WebServer {
                 tracing::debug!(%peer, "too many HTTP connections from its address have asked for nothing yet");
                 continue;
             };
-            let (tls, router, title_case) = (self.tls.clone(), router.clone(), self.title_case);
+            let place = self.take_place().await;
+            let tracker = self.idle.track();
+            let tls = self.tls.clone();
+            let conversation = Conversation {
+                peer,
+                guest: Some(guest),
+                tracker: Some(tracker.clone()),
+                router: router.clone(),
+                title_case: self.title_case,
+            };
             tokio::spawn(async move {
-                let conversation = Conversation { peer, guest, router, title_case };
-                if let Err(error) = enter(stream, tls, conversation).await {
-                    tracing::debug!(%peer, %error, "an HTTP connection ended");
+                tokio::select! {
+                    served = enter(stream, tls, conversation) => if let Err(error) = served {
+                        tracing::debug!(%peer, %error, "an HTTP connection ended");
+                    },
+                    () = tracker.evicted() => tracing::debug!(%peer, "closed an idle HTTP connection for a new one"),
                 }
                 drop(place);
             });
+        }
+    }
+
+    /// Waits for a place for a new connection. If all are taken, a connection that waits for its client has to give way.
+    async fn take_place(&self) -> OwnedSemaphorePermit {
+        loop {
+            if self.places.available_permits() == 0 {
+                self.idle.evict_oldest();
+            }
+            if let Ok(Ok(place)) = timeout(MIN_IDLE_TIME, self.places.clone().acquire_owned()).await {
+                return place;
+            }
         }
     }
 }
@@ -114,11 +148,20 @@ type Trouble = Box<dyn std::error::Error + Send + Sync>;
 
 /// What is needed to serve one connection.
 pub struct Conversation {
-    pub peer: SocketAddr,
-    pub guest: Guest,
-    pub router: Router,
+    peer: SocketAddr,
+    /// Released when the first request arrives.
+    guest: Option<Guest>,
+    tracker: Option<Arc<IdleTracker>>,
+    router: Router,
     /// Names of headers are written as `Content-Length`.
-    pub title_case: bool,
+    title_case: bool,
+}
+
+impl Conversation {
+    /// For a connection that another server has accepted, and that counts towards the limits of that server.
+    pub fn new(peer: SocketAddr, router: Router) -> Self {
+        Conversation { peer, guest: None, tracker: None, router, title_case: false }
+    }
 }
 
 async fn enter(stream: TcpStream, tls: Option<TlsAcceptor>, conversation: Conversation) -> Result<(), Trouble> {
@@ -137,12 +180,17 @@ pub async fn converse(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     conversation: Conversation,
 ) -> Result<(), Trouble> {
-    let Conversation { peer, guest, router, title_case } = conversation;
-    let guest = Mutex::new(Some(guest));
+    let Conversation { peer, guest, tracker, router, title_case } = conversation;
+    let guest = Mutex::new(guest);
     let service = service_fn(move |mut request: Request<Incoming>| {
         drop(guest.lock().take());
         request.extensions_mut().insert(ConnectInfo(peer));
-        router.clone().oneshot(request)
+        let tracker = tracker.clone();
+        if let Some(tracker) = &tracker {
+            tracker.set_idle_since(None);
+        }
+        let request = request.map(|body| RequestBody::new(body, tracker.clone()));
+        router.clone().oneshot(request).map_ok(|response| response.map(|inner| ResponseBody { inner, tracker }))
     });
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEAD).title_case_headers(title_case);

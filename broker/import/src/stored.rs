@@ -65,7 +65,7 @@ impl Message {
         });
         let given = &self.properties;
         if *given != PublishProperties::default() {
-            let user = given.user.iter().map(|(name, value)| json!({ "name": &**name, "value": &**value }));
+            let user = given.user.iter().map(|(name, value)| json!({ "name": name, "value": value }));
             // Other brokers do not check that a payload is the text that it claims to be.
             let format = given.payload_format.map(|is_text| is_text && str::from_utf8(&self.payload).is_ok());
             message["properties"] = json!({

@@ -11,16 +11,18 @@ use ureq::http::{Response, Uri};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, Body};
 
+use crate::SecretUrl;
+
 #[derive(Debug, thiserror::Error)]
 pub enum WebError {
     #[error("{url} does not answer: {source}")]
-    Silent { url: String, source: Box<ureq::Error> },
+    Silent { url: SecretUrl, source: Box<ureq::Error> },
     #[error("{url} answers {status}")]
-    Status { url: String, status: u16 },
+    Status { url: SecretUrl, status: u16 },
     #[error("{url} has no readable answer: {source}")]
-    Unreadable { url: String, source: Box<ureq::Error> },
+    Unreadable { url: SecretUrl, source: Box<ureq::Error> },
     #[error("{url} answers what is not understood: {source}")]
-    NotUnderstood { url: String, source: serde_json::Error },
+    NotUnderstood { url: SecretUrl, source: serde_json::Error },
 }
 
 /// How long [`get`] may take.
@@ -87,21 +89,21 @@ pub fn agent_for(patience: Duration, issuer: Option<&str>, redirects: u32) -> Ag
 
 /// # Errors
 /// [`WebError`], which names the URL.
-pub fn get(url: &str) -> Result<Vec<u8>, WebError> {
-    let answer = agent(PATIENCE).get(url).call();
+pub fn get(url: &SecretUrl) -> Result<Vec<u8>, WebError> {
+    let answer = agent(PATIENCE).get(url.expose()).call();
     read(url, answer)
 }
 
-pub fn read(url: &str, answer: Answer) -> Result<Vec<u8>, WebError> {
+pub fn read(url: &SecretUrl, answer: Answer) -> Result<Vec<u8>, WebError> {
     let answer = answered(url, answer)?;
     match answer.status().as_u16() {
         200 => body(url, answer),
-        status => Err(WebError::Status { url: url.into(), status }),
+        status => Err(WebError::Status { url: url.clone(), status }),
     }
 }
 
 /// The status and the body, also of a refusal.
-pub fn read_any(url: &str, answer: Answer) -> Result<(u16, Vec<u8>), WebError> {
+pub fn read_any(url: &SecretUrl, answer: Answer) -> Result<(u16, Vec<u8>), WebError> {
     let answer = answered(url, answer)?;
     Ok((answer.status().as_u16(), body(url, answer)?))
 }
@@ -112,11 +114,19 @@ pub fn encoded(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-fn answered(url: &str, answer: Answer) -> Result<Response<Body>, WebError> {
-    answer.map_err(|source| WebError::Silent { url: url.into(), source: Box::new(source) })
+fn answered(url: &SecretUrl, answer: Answer) -> Result<Response<Body>, WebError> {
+    answer.map_err(|source| WebError::Silent { url: url.clone(), source: Box::new(without_url(source)) })
 }
 
-fn body(url: &str, mut answer: Response<Body>) -> Result<Vec<u8>, WebError> {
+/// Some errors quote the URL, with its secrets.
+pub fn without_url(error: ureq::Error) -> ureq::Error {
+    match error {
+        ureq::Error::BadUri(_) => ureq::Error::BadUri("the URL is not valid".into()),
+        other => other,
+    }
+}
+
+fn body(url: &SecretUrl, mut answer: Response<Body>) -> Result<Vec<u8>, WebError> {
     let text = answer.body_mut().with_config().limit(LONGEST).read_to_vec();
-    text.map_err(|source| WebError::Unreadable { url: url.into(), source: Box::new(source) })
+    text.map_err(|source| WebError::Unreadable { url: url.clone(), source: Box::new(source) })
 }

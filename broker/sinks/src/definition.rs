@@ -4,6 +4,7 @@ mod check;
 
 use std::collections::BTreeMap;
 
+use rollcall_outbound::SecretUrl;
 use rollcall_proto::schema::roster::Event;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -134,7 +135,8 @@ pub struct Sink {
     /// `https://…` or `http://…` for a webhook, `kafka://HOST:PORT,…`, `postgres://USER@HOST/DATABASE`, or `mqtt://HOST:PORT`
     /// for a bridge. TLS is `kafkas://`, `?sslmode=require` and `mqtts://`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub url: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub url: Option<SecretUrl>,
     /// For type `topic`: `${ClientId}` is replaced by the client id; characters that a topic level cannot contain
     /// are percent-encoded. For `kafka`: a template for the Kafka topic. For `kafka_source`: one for the MQTT topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -206,7 +208,8 @@ pub struct Sink {
     /// For `oauthbearer`: where to get tokens, with `username` and `secret` as client credentials. Left out: `secret` is
     /// the token.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub token_url: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub token_url: Option<SecretUrl>,
     /// The scope to ask for there.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scope: Option<String>,
@@ -274,9 +277,7 @@ impl Sink {
         let mut shown = self.clone();
         shown.secret = self.secret.as_ref().map(|_| HIDDEN.to_owned());
         shown.headers.values_mut().chain(&mut shown.cert_key).for_each(|value| HIDDEN.clone_into(value));
-        if let Some((path, _)) = shown.url.as_deref().and_then(|url| url.split_once('?')) {
-            shown.url = Some(format!("{path}?{HIDDEN}"));
-        }
+        shown.url.iter_mut().chain(&mut shown.token_url).for_each(|url| *url = url.redacted());
         shown
     }
 
@@ -291,6 +292,9 @@ impl Sink {
         }
         if self.url == shown.url {
             self.url.clone_from(&before.url);
+        }
+        if self.token_url == shown.token_url {
+            self.token_url.clone_from(&before.token_url);
         }
         for (name, value) in self.headers.iter_mut().filter(|(_, value)| *value == HIDDEN) {
             if let Some(before) = before.headers.get(name) {

@@ -39,7 +39,7 @@ impl Item for Waiting {
     }
 
     fn bytes(&self) -> usize {
-        self.record.message.payload.len()
+        self.record.message.weight()
     }
 }
 

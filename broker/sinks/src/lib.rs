@@ -51,4 +51,5 @@ mod webhook;
 mod worker;
 
 pub use entry::{Entry, SINKS};
+pub use outcome::{outcome_without_content, without_content};
 pub use sinks::{EnterError, Sinks, url_of};

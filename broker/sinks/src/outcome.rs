@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::definition::Kind;
+
 /// The wait after the first failure. It doubles with each further one.
 const FIRST_WAIT: Duration = Duration::from_millis(250);
 const LONGEST_WAIT: Duration = Duration::from_secs(15);
@@ -41,6 +43,26 @@ impl Outcome {
             Outcome::Later { why, .. } | Outcome::Down(why) | Outcome::Refused(why) => Some(why),
         }
     }
+}
+
+/// Separates the summary of an error from details that may quote a message.
+const CONTENT_SEPARATOR: &str = "; details: ";
+
+/// An error whose `details` may quote the topic or the payload of a message.
+#[cfg(any(feature = "kafka", feature = "postgres"))]
+pub fn with_content(summary: &str, details: &str) -> String {
+    format!("{summary}{CONTENT_SEPARATOR}{details}")
+}
+
+/// The part of an error that those may see who may not read messages.
+pub fn without_content(error: &str) -> &str {
+    error.split_once(CONTENT_SEPARATOR).map_or(error, |(summary, _)| summary)
+}
+
+/// As [`without_content`], for the stored outcome of a message. Earlier versions stored PostgreSQL's errors without a summary.
+pub fn outcome_without_content(kind: Kind, outcome: &str) -> &str {
+    let may_be_unmarked = kind == Kind::Postgres && !outcome.contains(CONTENT_SEPARATOR);
+    if may_be_unmarked { "the row was not inserted" } else { without_content(outcome) }
 }
 
 /// Counts failures in a row.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use rollcall_outbound::SecretUrl;
 use tokio::task::JoinSet;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::types::{ToSql, Type};
@@ -14,7 +15,7 @@ use tokio_postgres::{Client, Config, Error};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::definition::Sink;
-use super::outcome::Outcome;
+use super::outcome::{Outcome, with_content};
 use super::record::Record;
 use super::template::Template;
 use super::tls;
@@ -69,7 +70,11 @@ impl Postgres {
     /// # Errors
     /// What is wrong with the sink.
     pub fn new(sink: &Sink) -> Result<Self, String> {
-        let url = sink.url.as_deref().filter(|url| url.starts_with("postgres://") || url.starts_with("postgresql://"));
+        let url = sink
+            .url
+            .as_ref()
+            .map(SecretUrl::expose)
+            .filter(|url| url.starts_with("postgres://") || url.starts_with("postgresql://"));
         let url = url.ok_or("url: write it as postgres://USER@HOST:PORT/DATABASE")?;
         // The library does not know these two. With `require`, we check everything that they ask for.
         let url = url.replace("sslmode=verify-full", "sslmode=require").replace("sslmode=verify-ca", "sslmode=require");
@@ -168,7 +173,13 @@ impl Connection {
         let Err(error) = self.client.query_typed(&self.insert, &parameters).await else { return Ok(()) };
         let is_of_row =
             error.code().is_some_and(|state| ROW_ERRORS.iter().any(|class| state.code().starts_with(class)));
-        Err(if is_of_row { Outcome::Refused(described(&error)) } else { Outcome::Down(described(&error)) })
+        let why = match error.code() {
+            Some(state) => {
+                with_content(&format!("the insert failed with SQLSTATE {}", state.code()), &described(&error))
+            }
+            None => described(&error),
+        };
+        Err(if is_of_row { Outcome::Refused(why) } else { Outcome::Down(why) })
     }
 }
 

@@ -7,9 +7,10 @@ use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::definition::Sink;
+use super::definition::{Kind, Sink};
 use super::journal::{self, Depth, InboxPosition, Journal, Position};
 use super::messages::session_of;
+use super::outcome::{outcome_without_content, without_content};
 use super::pull;
 
 /// How far a sink is.
@@ -52,6 +53,14 @@ impl Progress {
             used: depth.used,
             position,
         }
+    }
+
+    /// Removes what its errors quote from messages.
+    pub fn redact(&mut self, kind: Kind) {
+        let error = self.position.error.as_deref().map(without_content);
+        let last_error = error.or_else(|| Some(outcome_without_content(kind, self.last_error.as_deref()?)));
+        self.last_error = last_error.map(str::to_owned);
+        self.position.error = error.map(str::to_owned);
     }
 }
 

@@ -177,6 +177,7 @@ mod tests {
             publisher: "pump".into(),
             expires_at: None,
             retained_at: 0,
+            recipient: None,
         };
         let sink: Sink = toml::from_str(sink).expect("a sink");
         let source = Source::new(None, "ns", 1, EventNode::Name);

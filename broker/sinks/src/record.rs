@@ -33,7 +33,7 @@ impl Record {
 
     /// The user properties of the message.
     pub fn properties(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.message.properties.iter().flat_map(|all| &all.user).map(|(name, value)| (&**name, &**value))
+        self.message.properties.iter().flat_map(|all| all.user.iter())
     }
 
     pub fn property(&self, wanted: &str) -> Option<&str> {

@@ -8,7 +8,8 @@ use base64::prelude::BASE64_STANDARD;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::digest::{SHA256, digest};
 use rollcall_config as config;
-use rollcall_state::roster::level::LAST_WORD;
+use rollcall_outbound::SecretUrl;
+use rollcall_state::roster::level::{LAST_WORD, LEVEL, SEALED_TOKEN_URL};
 use rollcall_util::text;
 
 use super::definition::{HIDDEN, Sink};
@@ -67,7 +68,7 @@ impl Seal {
     /// [`LAST_WORD`], some node's version cannot read encrypted secrets.
     pub fn is_wanted(&self, sink: &Sink, level: u32) -> bool {
         let mut is_clear = false;
-        let _ = each_secret(&mut sink.clone(), |text| {
+        let _ = each_secret(&mut sink.clone(), level, |text| {
             is_clear |= !text.starts_with(MARK);
             Ok(())
         });
@@ -77,7 +78,7 @@ impl Seal {
     /// Encrypts the secrets, if there is a key and every node can read them.
     pub fn close(&self, mut sink: Sink, level: u32) -> Sink {
         let Some(key) = self.0.as_ref().filter(|_| level >= LAST_WORD) else { return sink };
-        let _ = each_secret(&mut sink, |text| {
+        let _ = each_secret(&mut sink, level, |text| {
             if text.starts_with(MARK) {
                 return Ok(());
             }
@@ -98,7 +99,7 @@ impl Seal {
     /// # Errors
     /// [`Sealed`] if they were encrypted by another key.
     pub fn open(&self, mut sink: Sink) -> Result<Sink, Sealed> {
-        each_secret(&mut sink, |text| {
+        each_secret(&mut sink, LEVEL, |text| {
             if let Some(sealed) = text.strip_prefix(MARK) {
                 *text = self.opened(sealed).ok_or(Sealed)?;
             }
@@ -111,7 +112,10 @@ impl Seal {
     pub fn shown(&self, sink: Sink) -> Sink {
         match self.open(sink.clone()) {
             Ok(opened) => opened.hidden(),
-            Err(Sealed) => Sink { url: sink.url.as_ref().map(|_| HIDDEN.into()), ..sink.hidden() },
+            Err(Sealed) => {
+                let hide = |url: &Option<SecretUrl>| url.as_ref().map(|_| HIDDEN.into());
+                Sink { url: hide(&sink.url), token_url: hide(&sink.token_url), ..sink.hidden() }
+            }
         }
     }
 
@@ -125,10 +129,19 @@ impl Seal {
     }
 }
 
-/// Headers, the secret, the key of a certificate, and a URL with a query, which may contain a token.
-fn each_secret(sink: &mut Sink, change: impl FnMut(&mut String) -> Result<(), Sealed>) -> Result<(), Sealed> {
-    let url = sink.url.iter_mut().filter(|url| url.contains('?') || url.starts_with(MARK));
-    url.chain(&mut sink.secret).chain(&mut sink.cert_key).chain(sink.headers.values_mut()).try_for_each(change)
+/// Headers, the secret, the key of a certificate, and URLs with secrets, as far as all nodes of that feature level can decrypt them.
+fn each_secret(
+    sink: &mut Sink,
+    level: u32,
+    mut change: impl FnMut(&mut String) -> Result<(), Sealed>,
+) -> Result<(), Sealed> {
+    let token_url = sink.token_url.as_mut().filter(|_| level >= SEALED_TOKEN_URL);
+    for url in sink.url.iter_mut().chain(token_url).filter(|url| url.has_secrets() || url.expose().starts_with(MARK)) {
+        let mut text = url.expose().to_owned();
+        change(&mut text)?;
+        *url = text.into();
+    }
+    sink.secret.iter_mut().chain(&mut sink.cert_key).chain(sink.headers.values_mut()).try_for_each(change)
 }
 
 #[cfg(test)]

@@ -140,15 +140,21 @@ impl Sinks {
     async fn serve_all(self: Arc<Self>) {
         let mut working = BTreeMap::<String, Work>::new();
         let mut pace = self.setup.cluster.replica().pace(LOOK);
+        let mut known_level = 0;
         loop {
             // Where there are sinks, this node may have to take them over, or to stop them.
             let has_sinks = self.setup.cluster.roster().entries(SINKS, None).next().is_some();
             pace.next_look(has_sinks).await;
             let wanted = if self.leads() { self.definitions() } else { BTreeMap::new() };
             working.retain(|name, work| wanted.contains_key(name) && !work.task.is_finished());
+            let level = self.setup.cluster.roster().level();
+            let has_level_risen = std::mem::replace(&mut known_level, level) < level;
             for (name, definition) in wanted {
+                // More of its secrets may be encrypted now. That is done when it starts again.
+                let needs_sealing = has_level_risen
+                    && parsed::<Entry>(&definition).is_some_and(|entry| self.seal.is_wanted(&entry.sink, level));
                 let work = working.entry(name).or_insert_with_key(|name| self.begin(name, &definition));
-                if work.definition != definition {
+                if work.definition != definition || needs_sealing {
                     work.stop.send_replace(true);
                 }
             }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rollcall_outbound::SecretUrl;
 use rollcall_outbound::web::SYSTEM_AUTHORITIES;
 use rollcall_util::pem::Contents;
 use rustls::crypto::ring;
@@ -41,11 +42,12 @@ pub fn client(sink: &Sink) -> Result<ClientConfig, String> {
 /// What is wrong with the URL or the certificates.
 pub fn servers(sink: &Sink, scheme: &str, ports: [u16; 2]) -> Result<(Vec<String>, Option<Arc<ClientConfig>>), String> {
     let wrong = || format!("url: write it as {scheme}://HOST:PORT, or {scheme}s://HOST:PORT for TLS, without a user");
-    let (is_tls, hosts) = match sink.url.as_deref().and_then(|url| url.strip_prefix(scheme)?.split_once("://")) {
-        Some(("", hosts)) => (false, hosts),
-        Some(("s", hosts)) => (true, hosts),
-        _ => return Err(wrong()),
-    };
+    let (is_tls, hosts) =
+        match sink.url.as_ref().map(SecretUrl::expose).and_then(|url| url.strip_prefix(scheme)?.split_once("://")) {
+            Some(("", hosts)) => (false, hosts),
+            Some(("s", hosts)) => (true, hosts),
+            _ => return Err(wrong()),
+        };
     if !is_tls && (sink.ca.is_some() || sink.cert.is_some() || sink.cert_key.is_some()) {
         return Err(format!("url: certificates are only used with {scheme}s://"));
     }

@@ -32,7 +32,7 @@ impl Topic {
     fn message(&self, record: &Record) -> Message {
         let Formatted { body, content_type, attributes } = self.format.apply(record);
         let properties = (!attributes.is_empty()).then(|| {
-            let user = attributes.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+            let user = attributes.into_iter().collect();
             Box::new(PublishProperties { user, content_type: content_type.map(Into::into), ..Default::default() })
         });
         let sink = &self.format.sink;

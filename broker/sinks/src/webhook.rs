@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use chrono::DateTime;
 use futures_util::future::BoxFuture;
 use ring::hmac;
-use rollcall_outbound::web;
+use rollcall_outbound::{SecretUrl, web};
 use rollcall_util::clock::wall_ms;
 use ureq::http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use ureq::http::{Response, StatusCode};
@@ -43,7 +43,7 @@ pub struct Webhook {
     /// The name of the sink.
     name: String,
     format: Format,
-    url: String,
+    url: SecretUrl,
     agent: Agent,
     /// Each signs every request.
     keys: Vec<hmac::Key>,
@@ -71,7 +71,7 @@ impl Webhook {
     }
 
     pub fn url(&self) -> &str {
-        &self.url
+        self.url.expose()
     }
 
     /// Asks for permission. Returns how many requests a minute are allowed, if there is a limit. `code` is sent back by a
@@ -92,10 +92,10 @@ impl Webhook {
     /// The handshake of CloudEvents.
     fn ask_by_options(&self, link: &str) -> Result<Option<u32>, NotAllowed> {
         let is_required = self.format.sink.validation == Validation::Required;
-        let request = self.agent.options(&self.url).header(ORIGIN, &self.origin);
+        let request = self.agent.options(self.url.expose()).header(ORIGIN, &self.origin);
         let answer = match request.header("webhook-request-callback", link).call() {
             Ok(answer) => answer,
-            Err(error) if is_required => return Err(NotAllowed::new(error)),
+            Err(error) if is_required => return Err(NotAllowed::new(web::without_url(error))),
             Err(_) => return Ok(None),
         };
         let header = |name: &str| answer.headers().get(name).and_then(|value| value.to_str().ok()).map(str::trim);
@@ -113,8 +113,11 @@ impl Webhook {
     /// The handshake of Event Grid.
     fn ask_by_event(&self, code: &str, link: &str) -> Result<(), NotAllowed> {
         let event = eventgrid::validation(self.format.source.path(), &rfc3339(wall_ms()), code, link).to_string();
-        let mut answer =
-            self.begin(GRID, "SubscriptionValidation", 0).send(event.as_bytes()).map_err(NotAllowed::new)?;
+        let mut answer = self
+            .begin(GRID, "SubscriptionValidation", 0)
+            .send(event.as_bytes())
+            .map_err(web::without_url)
+            .map_err(NotAllowed::new)?;
         let (status, body) = (answer.status(), answer.body_mut().with_config().limit(ANSWER).read_to_vec());
         if status != StatusCode::OK {
             return Err(NotAllowed::new(format!("it answered {status} to the validation event")));
@@ -159,7 +162,7 @@ impl Webhook {
         let is_replaced = |name: &str| self.format.sink.headers.keys().any(|given| given.eq_ignore_ascii_case(name));
         let own = own.into_iter().filter(|(name, _)| !is_replaced(name));
         let given = self.format.sink.headers.iter().map(|(name, value)| (&**name, &**value));
-        let request = self.agent.post(&self.url).header(CONTENT_TYPE, kind);
+        let request = self.agent.post(self.url.expose()).header(CONTENT_TYPE, kind);
         own.chain(given).fold(request, |request, (name, value)| request.header(name, value))
     }
 
@@ -183,7 +186,7 @@ impl Webhook {
         request = request.header("webhook-id", for_header(id)).header("webhook-timestamp", timestamp.to_string());
         match request.send(body) {
             Ok(answer) => judge(answer),
-            Err(error) => Outcome::later(error),
+            Err(error) => Outcome::later(web::without_url(error)),
         }
     }
 }

@@ -5,9 +5,11 @@
 //! - `page` and `process`: values that are read when somebody asks for the metrics
 //! - `totals`: counters as numbers, for the system topics
 //! - `activity`: samples of these values, for the charts on the live page
+//! - `log_format`: how clients' text is written to the log
 //! - `log_tail`: the last lines of the log, for the live page
 
 pub mod activity;
+mod log_format;
 pub mod log_tail;
 pub mod meters;
 mod metric;
@@ -32,6 +34,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
 
+use log_format::JsonLineWriter;
 pub use metric::{Kind, Metric, Values};
 pub use metrics_exporter_prometheus::BuildError as MetricsError;
 pub use reference::reference;
@@ -52,11 +55,13 @@ pub fn start_logging(format: Option<LogFormat>) {
     // The same goes for rskafka, which reports each retry.
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info,openraft=off,rskafka=off"));
     let terminal = std::io::stderr().is_terminal();
-    let logs = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(terminal);
+    let logs = tracing_subscriber::fmt::layer().with_ansi(terminal);
     let format = format.unwrap_or(if terminal { LogFormat::Human } else { LogFormat::Json });
     let logs = match format {
-        LogFormat::Human => logs.with_target(false).boxed(),
-        LogFormat::Json => logs.json().flatten_event(true).boxed(),
+        LogFormat::Human => {
+            logs.with_writer(std::io::stderr).with_target(false).fmt_fields(log_format::human_fields()).boxed()
+        }
+        LogFormat::Json => logs.with_writer(|| JsonLineWriter(std::io::stderr())).json().flatten_event(true).boxed(),
     };
     // This only fails if there is a subscriber already. Then the logs go there.
     let _ = tracing_subscriber::registry().with(logs).with(log_tail::layer()).with(filter).try_init();

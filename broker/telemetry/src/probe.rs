@@ -107,6 +107,7 @@ mod tests {
             publisher,
             expires_at: None,
             retained_at: 0,
+            recipient: None,
         })
     }
 

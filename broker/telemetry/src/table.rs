@@ -139,7 +139,7 @@ table! {
          QoS 0). `mailbox_full`, `queue_full`: the client did not read fast enough. `client_slow`: the same, at QoS \
          0. `inbox_full`: `inbox.overflow` of a persistent session. `offline`: the client had just disconnected. \
          `expired`, `too_large`: for this client. `no_member`: no member of a shared subscription was left. \
-         `forbidden`: the client may not publish this, or `access.http.acl_url` did not answer. \
+         `forbidden`: the client may not publish or receive this, or `access.http.acl_url` did not answer. \
          `outdated`: a retained message that came late, because the node \
          had lost contact, when the subscribers already had a newer one. `disk_low`: the publish was refused because \
          a disk is almost full (`disk.when_low`). `retained_full`: the publish was refused because there are too many \
@@ -224,6 +224,8 @@ table! {
     LINK_WAITING: "rollcall_link_waiting_messages", Gauge, "messages", [NODE],
         "Messages for another node that it has not acknowledged yet, sent or not. There are never more than \
          `cluster.link_window`.";
+    LINK_STALLED: "rollcall_link_stalled_seconds", Gauge, "seconds", [NODE],
+        "For how long another node has acknowledged none of the messages that wait for it. 0 if none wait.";
     LINK_SECONDS: "rollcall_link_ack_seconds", SECONDS, "seconds", [],
         "Time from giving a message to a link until the other node has acknowledged it. One message in 64 is measured.";
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use chrono::{DateTime, Local};
 use indicatif::{ProgressBar, ProgressStyle};
 use rollcall_config::parse_duration;
+use rollcall_util::text::{escape_controls, escape_controls_in_json};
 use serde_json::{Map, Value};
 
 /// A duration as an argument, such as `30s`.
@@ -27,6 +28,9 @@ pub fn spinner(template: &str) -> ProgressBar {
     spinner.enable_steady_tick(TICK);
     spinner
 }
+
+/// A longer cell is printed in full, but does not widen its column: a client chooses how long its names are.
+const MAX_COLUMN_WIDTH: usize = 200;
 
 /// Rows in columns that are as wide as they need to be.
 pub struct Table {
@@ -87,12 +91,15 @@ pub fn cell(value: &Value) -> String {
         }
         Value::Bool(_) | Value::Number(_) | Value::Object(_) => value.to_string(),
     };
-    text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
+    escape_controls(&text)
 }
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let width = |column: usize| self.rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+        let width = |column: usize| {
+            let lengths = self.rows.iter().map(|row| row[column].chars().count());
+            lengths.filter(|length| *length <= MAX_COLUMN_WIDTH).max().unwrap_or(0)
+        };
         let widths: Vec<usize> = (0..self.columns.len()).map(width).collect();
         for row in &self.rows {
             let line: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
@@ -121,6 +128,11 @@ pub fn print_all(value: &Value) {
     }
 }
 
+/// Prints JSON on one line. It means the same, but has no character that a terminal would obey.
+pub fn print_json(json: impl fmt::Display) {
+    println!("{}", escape_controls_in_json(&json.to_string()));
+}
+
 /// Prints a list as a table.
 pub fn print_items(items: &Value, columns: &[&str]) {
     let mut table = Table::new(columns);
@@ -140,6 +152,13 @@ mod tests {
         table.add(&json!({"clientid": "a long client id", "online": true}));
         table.add(&json!({"clientid": "b"}));
         assert_eq!(table.to_string(), "CLIENTID          ONLINE\na long client id  true\nb                 -\n");
+    }
+
+    #[test]
+    fn a_very_long_cell_does_not_widen_its_column() {
+        let mut table = Table::new(&["username", "online"]);
+        table.add(&json!({"username": "\u{1}".repeat(14_000), "online": true}));
+        assert!(table.to_string().starts_with("USERNAME  ONLINE\n"));
     }
 
     #[test]

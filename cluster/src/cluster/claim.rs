@@ -202,8 +202,8 @@ impl Cluster {
         }
     }
 
-    /// No CONNACK was sent, so there is no will yet [MQTT-3.1.2-7].
-    async fn give_back(&self, client_id: &str, epoch: Epoch) {
+    /// Releases a session whose client is refused after all. No CONNACK was sent, so there is no will yet [MQTT-3.1.2-7].
+    pub async fn give_back(&self, client_id: &str, epoch: Epoch) {
         let reason = Reason::ServerInternalError.into();
         let without_will = true;
         self.release(Release {

@@ -47,6 +47,8 @@ pub struct PeerStatus {
     pub unanswered: u64,
     /// Messages that it has not acknowledged.
     pub waiting: usize,
+    /// For how long it has acknowledged none of them.
+    pub link_stalled_for: Duration,
     /// By how many milliseconds its wall clock is ahead of this node's, once it has told.
     pub clock_ahead: Option<i64>,
 }
@@ -129,7 +131,9 @@ impl Cluster {
         let status = |(id, name)| {
             let (silence, unanswered) = self.inner.reach.of(id);
             let clock_ahead = self.inner.reach.clocks_of(id).map(|clocks| clocks.wall);
-            PeerStatus { name, silence, unanswered, waiting: self.links().waiting_for(id), clock_ahead }
+            let waiting = self.links().waiting_for(id);
+            let link_stalled_for = self.links().stalled_for(id);
+            PeerStatus { name, silence, unanswered, waiting, link_stalled_for, clock_ahead }
         };
         others.into_iter().map(status).collect()
     }

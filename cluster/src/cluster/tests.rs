@@ -90,7 +90,7 @@ async fn what_was_acknowledged_is_there_after_a_restart() {
     let epoch = granted(&cluster, "x").await;
     let to = Subscription { filter: "a/b".into(), options: None };
     assert_eq!(
-        cluster.subscribe("x", Epoch(epoch), vec![to], 0).await,
+        cluster.subscribe("x", Epoch(epoch), vec![to], SubscriptionLimits::UNLIMITED).await,
         Ok(Subscribed::After { seq: Seq(1), existed: vec![false] })
     );
     let before = events(&cluster, 2).await;

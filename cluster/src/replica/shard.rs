@@ -210,11 +210,14 @@ impl ShardReplica {
 
     /// Brings the bodies in memory back to what they may take.
     fn relieve(&self, shard: &mut Shard) {
-        let over = shard.memory().saturating_sub(self.spill.budget());
+        // The index cannot be spilled, so it takes room from the bodies. The newest of these keep a part, or else each live message
+        // would be written to disk and read back.
+        let budget = self.spill.budget().saturating_sub(shard.index_memory()).max(self.spill.budget() / 4);
+        let over = shard.memory().saturating_sub(budget);
         if over == 0 {
             return;
         }
-        let chosen = shard.to_spill(over + self.spill.budget() / 16);
+        let chosen = shard.to_spill(over + budget / 16);
         let space = self.space();
         if !self.put(space, &chosen) {
             return;

@@ -87,6 +87,7 @@ impl Bench {
             publisher: client_id.into(),
             expires_at: None,
             retained_at: 0,
+            recipient: None,
         };
         let will = Will { message: to_body(&message), expires_in, ..Will::default() };
         let claim = Claim { client_id: client_id.into(), will: Some(will), ..Claim::default() };

@@ -36,6 +36,7 @@ fn wish(number: u64) -> Wish {
         publisher: TOPIC.into(),
         expires_at: None,
         retained_at: 0,
+        recipient: None,
     };
     Wish { expiry: EXPIRY, will: Some(will), ..Wish::persistent(TOPIC.into()) }
 }

@@ -263,6 +263,7 @@ pub(super) async fn wills(scene: Scene, seed: u64) {
             publisher: client_id.clone().into(),
             expires_at: None,
             retained_at: 0,
+            recipient: None,
         };
         let wish = Wish { will: Some(will), ..Wish::clean(client_id.clone()) };
         let opened = scene.open(node, wish, &mut rng).await;

@@ -34,6 +34,10 @@ const RETRY: Duration = Duration::from_millis(50);
 /// Between two looks at whether the other node's epoch has ended.
 const LOOK: Duration = Duration::from_millis(500);
 
+/// A link whose messages have not been acknowledged for this long is reported.
+pub const LINK_STALL_THRESHOLD: Duration = Duration::from_secs(5);
+const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// All links of this node.
 pub struct Links {
     config: Arc<Config>,
@@ -83,6 +87,11 @@ impl Links {
     pub(crate) fn waiting_for(&self, node: NodeId) -> usize {
         self.links.read().get(&node).map_or(0, |link| link.waiting())
     }
+
+    /// For how long that node has acknowledged none of the messages that wait for it.
+    pub(crate) fn stalled_for(&self, node: NodeId) -> Duration {
+        self.links.read().get(&node).map_or(Duration::ZERO, |link| link.stalled_for())
+    }
 }
 
 struct Sender {
@@ -100,8 +109,28 @@ impl Sender {
         tokio::select! {
             () = self.transmit_all() => {}
             () = self.link.release_from_silence() => {}
+            () = self.report_stalls() => {}
         }
         self.link.end();
+    }
+
+    async fn report_stalls(&self) {
+        let mut was_stalled = false;
+        loop {
+            sleep(PROGRESS_CHECK_INTERVAL).await;
+            self.link.check_progress();
+            let is_stalled = self.link.stalled_for() >= LINK_STALL_THRESHOLD;
+            if is_stalled == was_stalled {
+                continue;
+            }
+            was_stalled = is_stalled;
+            let node = self.replica.roster().node(self.node).map(|node| node.name.clone());
+            if is_stalled {
+                tracing::warn!(node, waiting = self.link.waiting(), "link to another node makes no progress");
+            } else {
+                tracing::info!(node, "link to another node makes progress again");
+            }
+        }
     }
 
     async fn transmit_all(&self) {
@@ -213,7 +242,7 @@ impl Inbound {
                     busy.extend(connections.filter(|connection| observer.is_busy(*connection)));
                     parcels.push(parcel);
                 }
-                None => tracing::error!("another node sent a message that is not UTF-8 where it must be; dropped"),
+                None => tracing::error!("another node sent a malformed message; dropped"),
             }
         }
         observer.forwarded(parcels);

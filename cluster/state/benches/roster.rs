@@ -109,7 +109,13 @@ fn subscribe(number: usize) -> command::Kind {
     let filter = format!("site/12/device/{number:08}/commands/+/set/#");
     let options = Some(SubscriptionOptions { qos: 1, ..SubscriptionOptions::default() });
     let subscriptions = vec![Subscription { filter, options }];
-    command::Kind::Subscribe(Subscribe { client_id: id(number), epoch: 1, subscriptions, max_filters: 100 })
+    command::Kind::Subscribe(Subscribe {
+        client_id: id(number),
+        epoch: 1,
+        subscriptions,
+        max_filters: 100,
+        max_bytes: 0,
+    })
 }
 
 fn release(number: usize) -> command::Kind {

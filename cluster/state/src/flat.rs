@@ -1,7 +1,6 @@
 //! A small map in one piece of memory, sorted: for the many that hold a few keys each.
 
 use std::borrow::Borrow;
-use std::ops::Index;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct FlatMap<K, V>(Vec<(K, V)>);
@@ -13,12 +12,8 @@ impl<K, V> Default for FlatMap<K, V> {
 }
 
 impl<K: Ord, V> FlatMap<K, V> {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 
     fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Result<usize, usize>
@@ -26,13 +21,6 @@ impl<K: Ord, V> FlatMap<K, V> {
         K: Borrow<Q>,
     {
         self.0.binary_search_by(|(known, _)| known.borrow().cmp(key))
-    }
-
-    pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
-    where
-        K: Borrow<Q>,
-    {
-        self.find(key).is_ok()
     }
 
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
@@ -73,24 +61,6 @@ impl<K: Ord, V> FlatMap<K, V> {
     }
 }
 
-impl<K: Ord, V> FromIterator<(K, V)> for FlatMap<K, V> {
-    fn from_iter<I: IntoIterator<Item = (K, V)>>(items: I) -> Self {
-        let mut map = FlatMap::default();
-        for (key, value) in items {
-            map.insert(key, value);
-        }
-        map
-    }
-}
-
-impl<K: Ord + Borrow<str>, V> Index<&str> for FlatMap<K, V> {
-    type Output = V;
-
-    fn index(&self, key: &str) -> &V {
-        self.get(key).unwrap_or_else(|| panic!("no {key:?}"))
-    }
-}
-
 /// Room for one more: doubled from 1 on, where a `Vec` would begin with 4.
 pub(crate) fn grow<T>(items: &mut Vec<T>) {
     if items.len() == items.capacity() {
@@ -119,10 +89,11 @@ mod tests {
             map.iter().map(|(key, value)| (key.as_str(), *value)).collect::<Vec<_>>(),
             [("a", 10), ("b", 2), ("c", 3)]
         );
-        assert_eq!((map["b"], map.get("d"), map.contains_key("c")), (2, None, true));
+        assert_eq!((map.get("b"), map.get("d")), (Some(&2), None));
         assert_eq!(map.remove("a"), Some(("a".into(), 10)));
         assert_eq!((map.remove("a"), map.len()), (None, 2));
-        let one: FlatMap<u8, u8> = [(1, 1)].into_iter().collect();
+        let mut one = FlatMap::default();
+        one.insert(1, 1);
         assert_eq!(one.0.capacity(), 1);
     }
 }

@@ -9,6 +9,7 @@
 mod bodies;
 mod check;
 mod effects;
+mod entries;
 mod origins;
 mod qos2;
 mod queue;
@@ -143,6 +144,11 @@ impl Shard {
     /// Bytes of messages in memory.
     pub fn memory(&self) -> u64 {
         self.bodies.memory()
+    }
+
+    /// Bytes of memory for the entries of all inboxes and for the list of messages. These cannot be spilled.
+    pub fn index_memory(&self) -> u64 {
+        self.bodies.index_memory()
     }
 
     /// Messages to spill, oldest first, until they come to so many bytes. What [`Self::spilled`] has not been told is

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use bytestring::ByteString;
 use prost::Message as _;
-use rollcall_proto::message::Message;
+use rollcall_proto::message::{Message, Recipient};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::schema::message as wire;
@@ -29,9 +29,10 @@ pub fn to_wire(message: &Message) -> wire::Message {
         qos: message.qos as u32,
         retain: message.retain,
         publisher: message.publisher.as_bytes().clone(),
-        properties: properties.map(Box::new),
+        properties: properties.map(|properties| properties.encode_to_vec().into()),
         retained_at: message.retained_at,
         queued_at: 0,
+        recipient: message.recipient.as_ref().map(|recipient| recipient.username.clone()),
     }
 }
 
@@ -45,16 +46,17 @@ pub fn expires_at(expires_in: Option<u64>, now: BootTime) -> Option<BootTime> {
     expires_in.map(|left| now + Duration::from_millis(left))
 }
 
-/// `None` if it is not UTF-8 where it must be.
+/// `None` if it is malformed.
 pub fn from_wire(message: wire::Message, expires_at: Option<BootTime>) -> Option<Message> {
     let text = |bytes: Bytes| ByteString::try_from(bytes).ok();
-    let properties = message.properties.map(|properties| {
+    let properties = message.properties.map(wire::Properties::decode).transpose().ok()?;
+    let properties = properties.map(|properties| {
         Box::new(PublishProperties {
             payload_format: properties.payload_format,
             response_topic: properties.response_topic.map(Into::into),
             correlation_data: properties.correlation_data,
             content_type: properties.content_type.map(Into::into),
-            user: properties.user.into_iter().map(|user| (user.name.into(), user.value.into())).collect(),
+            user: properties.user.into_iter().map(|user| (user.name, user.value)).collect(),
             ..PublishProperties::default()
         })
     });
@@ -67,6 +69,7 @@ pub fn from_wire(message: wire::Message, expires_at: Option<BootTime>) -> Option
         publisher: text(message.publisher)?,
         expires_at,
         retained_at: message.retained_at,
+        recipient: message.recipient.map(|username| Box::new(Recipient { username })),
     })
 }
 

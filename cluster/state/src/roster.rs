@@ -21,6 +21,7 @@ mod session;
 mod snapshot;
 mod sorted;
 mod subscription;
+mod subscription_map;
 #[cfg(test)]
 mod tests;
 mod will;
@@ -42,6 +43,7 @@ pub use plan::plan;
 pub use session::{NEVER, Owner, Replaced, SESSION_OVERFLOW, Session};
 pub use sorted::{SessionOrder, SortKey, SortedPage};
 pub use subscription::is_to_events;
+pub use subscription_map::{SubscriptionMap, subscription_cost};
 pub use will::PendingWill;
 
 pub use crate::pages::PageMap;

@@ -114,6 +114,18 @@ impl Routes {
         self.trie.for_each_match(topic, visit);
     }
 
+    /// Whether a session that is durable, or connected to this node, has a subscription that matches the topic.
+    pub fn is_subscribed(&self, client_id: &str, topic: &str) -> bool {
+        let mut is_subscribed = false;
+        self.for_each_match(topic, |route| {
+            is_subscribed = is_subscribed
+                || route.local.contains_key(client_id)
+                || route.durable.contains_key(client_id)
+                || route.shared.values().any(|group| group.0.contains_key(client_id));
+        });
+        is_subscribed
+    }
+
     /// Filters with a subscriber.
     pub fn len(&self) -> usize {
         self.trie.len()

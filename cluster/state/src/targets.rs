@@ -65,6 +65,10 @@ impl Targets {
         self.0.is_empty()
     }
 
+    pub fn session_count(&self) -> usize {
+        self.0.iter().map(|(_, subscribers)| subscribers.len()).sum()
+    }
+
     /// The inboxes that this message goes into: none at QoS 0.
     pub fn of(&self, message: &Message) -> Vec<ShardTargets> {
         if message.qos == QoS::AtMostOnce {
@@ -110,6 +114,7 @@ mod tests {
             publisher: publisher.into(),
             expires_at: None,
             retained_at: 0,
+            recipient: None,
         }
     }
 

@@ -1,15 +1,21 @@
 //! Reads CSV files as people and spreadsheets write them: separated by commas, semicolons or tabs, with or without a line
 //! that names the columns, and perhaps with a title above it. Spaces around a value are ignored, except in double quotes.
 
+pub mod credentials;
+
 /// In the order in which they are tried.
 const SEPARATORS: [char; 3] = [',', ';', '\t'];
 /// The names of the columns must be in one of the first lines, this many at most.
-pub const TITLE: usize = 5;
+const TITLE: usize = 5;
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Table {
     /// The names as [`plain`] returns them; empty if the columns are not named.
     pub columns: Vec<String>,
+    /// The number of the line that names them.
+    pub header_line: Option<usize>,
+    /// The lines above that one.
+    pub title: Vec<Row>,
     pub separator: char,
     pub rows: Vec<Row>,
 }
@@ -34,10 +40,20 @@ impl Table {
             Some((place + 1, columns, separator))
         });
         let (first, columns, separator) = named.unwrap_or_else(|| (0, Vec::new(), most_used(&lines)));
-        let rows = lines[first..].iter().map(|(line, text)| Row { line: *line, cells: cells(text, separator) });
-        let rows = rows.filter(|row| row.cells.iter().any(|cell| !cell.is_empty())).collect();
-        Table { columns, separator, rows }
+        let rows_of = |lines: &[(usize, &str)]| {
+            let rows = lines.iter().map(|(line, text)| Row { line: *line, cells: cells(text, separator) });
+            rows.filter(|row| row.cells.iter().any(|cell| !cell.is_empty())).collect()
+        };
+        let header_line = lines[..first].last().map(|(line, _)| *line);
+        let title = rows_of(&lines[..first.saturating_sub(1)]);
+        Table { columns, header_line, title, separator, rows: rows_of(&lines[first..]) }
     }
+}
+
+/// A text as a cell of a CSV file. A spreadsheet shows it as text, also if it begins like a formula.
+pub fn text_cell(text: &str) -> String {
+    let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']) || text.starts_with(['\t', '\r']);
+    format!("\"{}{}\"", if is_formula { "'" } else { "" }, text.replace('"', "\"\""))
 }
 
 /// Excel writes a first line such as `sep=;`.
@@ -45,9 +61,9 @@ fn is_hint(line: &str) -> bool {
     line.strip_prefix("sep=").is_some_and(|separator| separator.trim_end().chars().count() <= 1)
 }
 
-/// The name of a column in lowercase, without spaces, `_` and `-`, so that names can be compared.
+/// The name of a column in lowercase, with only its letters and digits, so that names can be compared.
 pub fn plain(name: &str) -> String {
-    name.trim().to_lowercase().replace(['_', '-', ' '], "")
+    name.to_lowercase().replace(|character: char| !character.is_alphanumeric(), "")
 }
 
 fn most_used(lines: &[(usize, &str)]) -> char {
@@ -103,6 +119,14 @@ mod tests {
         assert_eq!(read("user-name\tage\neve\t7\na;b\t8"), named(2));
         assert_eq!(read("sep=;\nOur users;\n\nusername;age\neve;7\n\"a;b\";8"), named(5));
         assert_eq!(read("username, age\n eve , 7\n \"a;b\" ,8\n,\n"), named(2));
+    }
+
+    #[test]
+    fn a_written_cell_is_never_a_formula() {
+        assert_eq!(text_cell("say \"hi\""), "\"say \"\"hi\"\"\"");
+        for formula in ["=1+1", "+1", "-1", "@SUM(A1)", " =1", "\t1"] {
+            assert_eq!(text_cell(formula), format!("\"'{formula}\""));
+        }
     }
 
     #[test]

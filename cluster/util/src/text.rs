@@ -1,5 +1,6 @@
 //! Text files as editors and spreadsheets save them.
 
+use std::borrow::Cow;
 use std::io;
 use std::path::Path;
 
@@ -40,6 +41,37 @@ pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
+/// Whether a terminal would obey the character instead of showing it: a control character, a line separator, or a character that
+/// reorders the text around it.
+pub fn is_terminal_control(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// The text with escapes such as `\n` and `\u{1b}` in place of the characters that a terminal would obey.
+pub fn escape_controls(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_terminal_control(character) {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
+/// The same for JSON, which keeps its meaning. A serializer escapes only the characters below U+0020.
+pub fn escape_controls_in_json(json: &str) -> Cow<'_, str> {
+    let is_escaped = |character: char| character > ' ' && is_terminal_control(character);
+    if !json.contains(is_escaped) {
+        return json.into();
+    }
+    let escape = |character: char| {
+        if is_escaped(character) { format!("\\u{:04x}", u32::from(character)) } else { character.into() }
+    };
+    json.chars().map(escape).collect()
+}
+
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
     let (units, rest) = bytes.as_chunks::<2>();
     let units: Vec<u16> = units.iter().copied().map(unit).collect();
@@ -69,6 +101,12 @@ mod tests {
         }
         assert_eq!(decoded(b""), Ok(String::new()));
         assert_eq!(decoded(b"a\rb\r").as_deref(), Ok("a\nb\n"));
+    }
+
+    #[test]
+    fn characters_that_a_terminal_obeys_are_escaped() {
+        assert_eq!(escape_controls("ä\u{1b}[2J\n\u{9b}\u{202e}"), "ä\\u{1b}[2J\\n\\u{9b}\\u{202e}");
+        assert_eq!(escape_controls_in_json("{\"ä\":\"\u{9b}\u{7f}\"}\n"), "{\"ä\":\"\\u009b\\u007f\"}\n");
     }
 
     #[test]

@@ -158,7 +158,7 @@ impl Block {
 
     pub fn user(&mut self, user: &mut UserProperties) -> Result<(), DecodeError> {
         let name = self.r.string()?;
-        user.push((name, self.r.string()?));
+        user.push(&name, &self.r.string()?);
         Ok(())
     }
 }
@@ -239,7 +239,7 @@ pub(super) trait PropertyOut: Out {
     }
 
     fn user(&mut self, user: &UserProperties) {
-        for (name, value) in user {
+        for (name, value) in user.iter() {
             self.u8(USER);
             self.string(name);
             self.string(value);

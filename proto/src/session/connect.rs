@@ -213,7 +213,7 @@ impl Session {
 
     /// Adds a user property to the CONNACK, unless that would be too large for the client then.
     pub fn greet_with(&mut self, name: ByteString, value: ByteString) {
-        self.greeting().user.push((name, value));
+        self.greeting().user.push(&name, &value);
         if !self.can_be_greeted() {
             self.greeting().user.pop();
         }

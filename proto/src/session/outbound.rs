@@ -4,14 +4,20 @@ mod deliver;
 mod window;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use super::aliases::Aliases;
+use super::detach::detach_message;
 use crate::message::Delivery;
 use crate::packet::{PacketId, QoS};
 use window::Window;
 
 /// Unacknowledged messages from which on a client counts as busy.
 const BUSY: usize = 64;
+/// Messages that may wait as views of the buffers that they were read into. Further ones are copied.
+const MAX_UNCOPIED_MESSAGES: usize = 64;
+/// A payload of this size fills most of its buffer, so it is shared among all subscribers and never copied.
+const MIN_UNCOPIED_PAYLOAD_BYTES: usize = 64 << 10;
 /// Packet identifiers there are.
 const IDS: usize = u16::MAX as usize;
 
@@ -38,10 +44,17 @@ pub(super) struct Outbound {
     queue_bytes: usize,
     /// QoS 1 messages in flight by shared subscriptions, which another member gets if this one leaves. Boxed: most clients
     /// have none, and no room for them.
-    #[allow(clippy::box_collection)]
-    shared: Option<Box<BTreeMap<PacketId, Delivery>>>,
+    shared: Option<Box<SharedInFlight>>,
     aliases: Option<Box<Aliases>>,
     congested: bool,
+}
+
+#[derive(Debug)]
+struct SharedInFlight {
+    deliveries: BTreeMap<PacketId, Delivery>,
+    bytes: usize,
+    /// With this many bytes, nothing more is sent until the client acknowledges.
+    max_bytes: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,7 +104,10 @@ impl Outbound {
     }
 
     fn has_room(&self) -> bool {
-        !self.congested && self.open < self.window.size() && self.slots.len() < IDS
+        !self.congested
+            && self.open < self.window.size()
+            && self.slots.len() < IDS
+            && self.shared.as_ref().is_none_or(|shared| shared.bytes < shared.max_bytes)
     }
 
     /// From now on the shell numbers what is sent. Nothing has been sent yet.
@@ -117,8 +133,10 @@ impl Outbound {
     }
 
     fn done(&mut self, id: PacketId) {
-        if let Some(shared) = &mut self.shared {
-            shared.remove(&id);
+        if let Some(shared) = &mut self.shared
+            && let Some(delivery) = shared.deliveries.remove(&id)
+        {
+            shared.bytes -= delivery.message.weight();
         }
         if self.is_numbered {
             self.open -= usize::from(self.numbered.remove(&id).is_some());
@@ -140,7 +158,16 @@ impl Outbound {
 
     fn push(&mut self, delivery: Delivery) {
         self.queue_bytes += delivery.message.weight();
-        self.queue.push_back(delivery);
+        self.queue.push_back(detach_if_backlog(delivery, self.queue.len()));
+    }
+
+    /// Keeps a message of a shared subscription until the client acknowledges it.
+    fn keep_shared(&mut self, id: PacketId, delivery: Delivery, max_bytes: usize) {
+        let new = || Box::new(SharedInFlight { deliveries: BTreeMap::new(), bytes: 0, max_bytes });
+        let shared = self.shared.get_or_insert_with(new);
+        shared.bytes += delivery.message.weight();
+        let delivery = detach_if_backlog(delivery, shared.deliveries.len());
+        shared.deliveries.insert(id, delivery);
     }
 
     fn pop(&mut self) -> Option<Delivery> {
@@ -148,4 +175,12 @@ impl Outbound {
         self.queue_bytes -= delivery.message.weight();
         Some(delivery)
     }
+}
+
+/// Copies a message that is about to wait behind many others, so that it occupies no more than it is counted for.
+fn detach_if_backlog(mut delivery: Delivery, waiting: usize) -> Delivery {
+    if waiting >= MAX_UNCOPIED_MESSAGES && delivery.message.payload.len() < MIN_UNCOPIED_PAYLOAD_BYTES {
+        delivery.message = Arc::new(detach_message(&delivery.message));
+    }
+    delivery
 }

@@ -30,7 +30,7 @@ enum Kind {
     Unsubscribe,
 }
 
-const TOO_MANY_FILTERS: &str = "more subscriptions than the listener's max_filters allows";
+const TOO_MANY_FILTERS: &str = "more subscriptions than the listener's max_filters or max_filter_bytes allows";
 const NO_FILTER: &str = "a malformed topic filter [MQTT-4.13.1-1]";
 
 impl Requests {

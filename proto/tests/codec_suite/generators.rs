@@ -76,7 +76,7 @@ fn packet_id() -> impl Strategy<Value = PacketId> {
 }
 
 fn user() -> impl Strategy<Value = UserProperties> {
-    prop_oneof![2 => Just(Vec::new()), 1 => vec((string(), string()), 1..4)]
+    prop_oneof![2 => Just(Vec::new()), 1 => vec((string(), string()), 1..4)].prop_map(UserProperties::from_iter)
 }
 
 fn subscription_id() -> impl Strategy<Value = u32> {

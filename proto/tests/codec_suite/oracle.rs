@@ -117,7 +117,7 @@ fn flag(byte: Option<u8>) -> Option<bool> {
 }
 
 fn user(user: Vec<(String, String)>) -> UserProperties {
-    user.into_iter().map(|(name, value)| (name.into(), value.into())).collect()
+    user.into_iter().collect()
 }
 
 fn reason(byte: u8) -> ReasonCode {

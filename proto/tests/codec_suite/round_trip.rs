@@ -120,7 +120,7 @@ fn a_packet_that_v3_does_not_know_is_refused() {
 
 #[test]
 fn v3_gets_a_return_code_0x80_and_no_properties() {
-    let properties = AckProperties { reason_string: Some("because".into()), user: Vec::new() };
+    let properties = AckProperties { reason_string: Some("because".into()), ..AckProperties::default() };
     let id = PacketId::new(7).unwrap();
     let reasons = vec![ReasonCode::Success, ReasonCode::GrantedQoS2, ReasonCode::NotAuthorized];
     let suback = Packet::SubAck(Box::new(SubAck { packet_id: id, reasons, properties: properties.clone() }));

@@ -202,8 +202,8 @@ fn the_queue_is_bounded_in_bytes_too() {
         assert_eq!(rig.session.queued(), 2);
         let mut rig =
             Rig::online(Version::V5, SessionConfig { outbound_queue_bytes: heavy - 1, overflow, ..window(1) });
-        assert_eq!(deliver_all(&mut rig)[1], Delivered::Dropped(DropReason::QueueFull));
-        assert_eq!(rig.session.queued(), 0);
+        assert_eq!(deliver_all(&mut rig)[1], Delivered::Queued, "an empty queue takes any one message");
+        assert_eq!(rig.session.queued(), 1);
     }
 }
 

@@ -158,6 +158,7 @@ pub fn message(payload: &'static str) -> Message {
         publisher: "p".into(),
         expires_at: None,
         retained_at: 0,
+        recipient: None,
     }
 }
 

@@ -12,7 +12,7 @@ pub struct RaftLogOptions {
     /// Size of one segment file, reserved as it fills up: 4 KiB to 1 GiB, 64 MiB by default. A record that is larger gets a
     /// segment of its own size.
     pub segment_size: u64,
-    /// Entries kept in memory for reading, over all groups; 64 MiB by default. Older ones are read from disk. Entries
+    /// Entries kept in memory for reading, over all groups; 16 MiB by default. Older ones are read from disk. Entries
     /// that are not yet written are always in memory and bounded by `queue_bytes`.
     pub cache_bytes: u64,
     /// While more than this waits to be written, callers wait; 64 MiB by default.
@@ -25,7 +25,7 @@ impl Default for RaftLogOptions {
     fn default() -> Self {
         RaftLogOptions {
             segment_size: 64 << 20,
-            cache_bytes: 64 << 20,
+            cache_bytes: 16 << 20,
             queue_bytes: 64 << 20,
             #[cfg(test)]
             faults: Faults::default(),

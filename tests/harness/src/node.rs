@@ -72,6 +72,8 @@ pub struct NodeSpec {
     pub settings: Vec<String>,
     /// A configuration file. `settings` override it.
     pub file: Option<PathBuf>,
+    /// Additional flags of `rollcall serve`.
+    pub flags: Vec<String>,
     /// Additional environment variables.
     pub env: Vec<(String, String)>,
     /// The binary to run instead of [`binary::rollcall`].
@@ -99,6 +101,7 @@ impl NodeSpec {
             log,
             settings,
             file: None,
+            flags: Vec::new(),
             env: Vec::new(),
             program: None,
         }
@@ -119,7 +122,7 @@ impl NodeSpec {
     pub fn command(&self) -> Command {
         let program = self.program.as_deref().unwrap_or_else(|| binary::rollcall());
         let mut command = Command::new(program);
-        command.arg("serve").envs(self.env.iter().cloned());
+        command.arg("serve").args(&self.flags).envs(self.env.iter().cloned());
         if let Some(file) = &self.file {
             command.arg("--config").arg(file);
         }

@@ -267,6 +267,9 @@ async fn a_gateway_speaks_for_the_devices_that_it_has_logged_in() {
     };
     let post = format!("/sys/{}/thing/event/property/post", valve.path());
     client.publish(&post, br#"{"id":"early"}"#, QoS::AtLeastOnce).await;
+    let error = client.message(SOON).await;
+    assert_eq!(*error.topic, *format!("/ext/error/{}", hub.path()));
+    assert_eq!(serde_json::from_slice::<Value>(&error.payload).expect("JSON")["code"], 520);
     assert_eq!(ask(&mut client, &session("login"), says("valve", &hub)).await.0, 6287);
     assert_eq!(ask(&mut client, &session("login"), says("nobody", &valve)).await.0, 6100);
     let (code, data) = ask(&mut client, &session("login"), says("valve", &valve)).await;

@@ -55,6 +55,7 @@ fn newcomer(cluster: &TestCluster, name: &str, settings: &[String]) -> Node {
         log,
         settings: all,
         file: None,
+        flags: Vec::new(),
         env: Vec::new(),
         program: None,
     })

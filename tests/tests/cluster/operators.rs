@@ -40,7 +40,7 @@ async fn each_token_opens_what_its_role_may_do_and_what_it_changes_is_noted_once
                 let needed = if path.ends_with("sessions") { "http.viewer_token" } else { "http.token" };
                 assert!(problem["detail"].as_str().is_some_and(|detail| detail.ends_with(needed)), "{problem}");
             }
-            if method != Method::GET {
+            if method != Method::GET || path.ends_with("backup") {
                 expected.push(json!([role, method.as_str(), path, status]));
             }
         }
@@ -81,7 +81,10 @@ async fn users_policies_and_block_rules_are_entered_from_the_command_line() {
     let file = cluster.scratch("users.csv");
     std::fs::write(&file, format!("username,password\npump-1,{hash}\n\"pump-2\",\"a,b\"\n")).expect("a file");
     let path = file.display().to_string();
-    assert_eq!(said(&ctl(&["users", "import", &path], "").await), "2 users were imported\n");
+    assert_eq!(
+        said(&ctl(&["users", "import", &path], "").await),
+        "2 users were imported\n  pump-1\n  pump-2\nline 1 was read as the names of the columns\n"
+    );
     assert_eq!(said(&ctl(&["users", "list"], "").await), "USERNAME\neve\npump-1\npump-2\n");
     let refused = ctl(&["users", "import", "-"], "good,good\nbad,$argon2id$nonsense\n").await;
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();

@@ -157,6 +157,9 @@ async fn whose_clients_they_are(live: &mut Live) {
 }
 
 async fn what_a_connection_may_do(live: &mut Live) {
+    live.set(&[("listeners.tcp.max_filter_bytes", "\"1KiB\"")]).await;
+    assert_eq!(live.client().await.subscribe(&"x".repeat(200), QoS::AtLeastOnce).await, ReasonCode::QuotaExceeded);
+    live.unset(&["listeners.tcp.max_filter_bytes"]).await;
     live.set(&[("listeners.tcp.max_filters", "1")]).await;
     let mut client = live.client().await;
     assert_eq!(client.subscribe("one", QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);

@@ -117,7 +117,7 @@ async fn a_message_over_http_is_judged_and_delivered_as_one_over_mqtt() {
         let message = device.message(SOON).await;
         let properties = message.properties.expect("some");
         assert_eq!((&*message.topic, &*message.payload), ("home/room", &br#"{ "message": "Hello, world" }"#[..]));
-        assert_eq!(properties.user, [("sampleKey".into(), "sampleValue".into())]);
+        assert_eq!(properties.user, [("sampleKey", "sampleValue")].into());
         assert!(properties.content_type.as_deref() == Some("application/json") && properties.message_expiry.is_some());
     }
     device.subscribe("home/room", QoS::AtLeastOnce).await;

@@ -33,7 +33,7 @@ fn everything() -> PublishProperties {
         payload_format: Some(true),
         response_topic: Some("reply/to/me".into()),
         correlation_data: Some(Bytes::from_static(&[0, 1, 0xFF, 0])),
-        user: user.map(|(name, value)| (ByteString::from(name), ByteString::from(value))).into(),
+        user: user.into(),
         content_type: Some("text/plain; charset=utf-8".into()),
         ..PublishProperties::default()
     }

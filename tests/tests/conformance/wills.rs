@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use bytestring::ByteString;
 use rollcall_proto::packet::{Connect, Publish, QoS, SubscribeOptions, Version, Will};
-use rollcall_proto::properties::{SubscribeProperties, WillProperties};
+use rollcall_proto::properties::{SubscribeProperties, UserProperties, WillProperties};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{RawClient, SOON};
 use tokio::time::Instant;
@@ -181,8 +181,7 @@ async fn a_will_waits_for_its_delay_or_for_the_end_of_the_session(broker: Broker
 /// [MQTT-3.1.3-10]
 async fn the_properties_of_a_will_reach_its_heirs_in_their_order(broker: Broker) {
     let mut heir = heir(&broker).await;
-    let user: Vec<(ByteString, ByteString)> =
-        [("b", "2"), ("a", "1"), ("b", "2"), ("", "")].map(|(name, value)| (name.into(), value.into())).into();
+    let user = UserProperties::from([("b", "2"), ("a", "1"), ("b", "2"), ("", "")]);
     let properties = WillProperties {
         payload_format: Some(true),
         content_type: Some("text/plain".into()),

@@ -113,7 +113,7 @@ async fn a_source_publishes_every_record_although_its_node_dies_and_none_goes_ba
     let messages = client.messages_before(b"end").await;
     let got: Vec<_> = messages.iter().map(|one| format!("{} {}", one.topic, one.payload.escape_ascii())).collect();
     Numbered { messages: 300, lasting: Duration::ZERO }.judge(&got).expect("all of them");
-    assert!(messages[0].properties.as_ref().expect("properties").user.contains(&("unit".into(), "bar".into())));
+    assert!(messages[0].properties.as_ref().expect("properties").user.get("unit") == Some("bar"));
 
     // Only the client's own message has gone to Kafka.
     let records = kafka.records(&topic, 303).await;

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rollcall_config as config;
 use rollcall_config::access::{GoAuthResponse, HttpFormat, HttpMethod};
+use rollcall_outbound::SecretUrl;
 use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
@@ -66,16 +67,16 @@ enum Verdict {
 type Decision = Result<Option<Proof>, Refusal>;
 
 enum Format {
-    Own { url: String, token: Option<config::Secret> },
+    Own { url: SecretUrl, token: Option<config::Secret> },
     Emqx(Template),
     GoAuth { user: Template, superuser: Option<Template>, response: GoAuthResponse },
 }
 
 impl Format {
-    fn new(config: &config::Authenticator, url: &str) -> Result<Self, String> {
+    fn new(config: &config::Authenticator, url: &SecretUrl) -> Result<Self, String> {
         let settings = Settings {
             key: URL,
-            url,
+            url: url.expose(),
             method: config.method,
             headers: &config.headers,
             body: &config.body,
@@ -93,13 +94,13 @@ impl Format {
             HttpFormat::Rollcall if has_template => {
                 Err("access.http.method, headers and body need access.http.format = emqx or go-auth".into())
             }
-            HttpFormat::Rollcall => Ok(Format::Own { url: url.to_owned(), token: config.token.clone() }),
+            HttpFormat::Rollcall => Ok(Format::Own { url: url.clone(), token: config.token.clone() }),
             HttpFormat::Emqx => Template::new(settings).map(Format::Emqx),
             HttpFormat::GoAuth => {
-                let superuser = config.superuser_url.as_deref().map(|url| {
+                let superuser = config.superuser_url.as_ref().map(|url| {
                     Template::new(Settings {
                         key: "access.http.superuser_url",
-                        url,
+                        url: url.expose(),
                         body: &[],
                         usual: &["username"],
                         ..settings
@@ -183,20 +184,24 @@ impl Remote {
         digest.finalize().into()
     }
 
-    async fn ask_own(&self, url: &str, token: Option<&config::Secret>, question: &Question) -> Decision {
-        let mut request = Request::post(url).header("content-type", "application/json");
+    async fn ask_own(&self, url: &SecretUrl, token: Option<&config::Secret>, question: &Question) -> Decision {
+        let mut request = Request::post(url.expose()).header("content-type", "application/json");
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {}", &**token));
         }
         let request = request.body(serde_json::to_vec(question).unwrap_or_default());
         let request = request.map_err(|error| self.server.failed(&format!("{URL}: {error}")))?;
         let asking = self.server.ask(URL, request, |reply| match reply.status {
-            200 => {
-                serde_json::from_slice(&reply.body).map_err(|error| format!("the answer is not understood: {error}"))
+            200 => serde_json::from_slice(&reply.body)
+                .map(Some)
+                .map_err(|error| format!("the answer is not understood: {error}")),
+            status @ 400..500 => {
+                self.server.log_client_error(URL, &format!("it answers {status}"));
+                Ok(None)
             }
             status => Err(format!("it answers {status}")),
         });
-        decide(asking.await?)
+        decide(asking.await?.ok_or(Refusal::NotAuthenticated)?)
     }
 
     async fn ask_emqx(&self, template: &Template, question: &Question) -> Decision {

@@ -8,7 +8,8 @@ use arc_swap::ArcSwap;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header};
 use rollcall_config::{self as config, JwtFrom};
-use rollcall_outbound::web::{self, WebError};
+use rollcall_outbound::web::WebError;
+use rollcall_outbound::{SecretUrl, web};
 use rollcall_util::clock::wall_ms;
 use rollcall_util::text;
 use serde_json::{Map, Value};
@@ -30,9 +31,9 @@ pub enum TokenError {
     )]
     PrivateKey { path: PathBuf },
     #[error("{from} has no set of JSON Web Keys: {source}")]
-    Keys { from: String, source: serde_json::Error },
+    Keys { from: SecretUrl, source: serde_json::Error },
     #[error("{from} has no JSON Web Key that can be used, only {unusable}")]
-    NoKey { from: String, unusable: String },
+    NoKey { from: SecretUrl, unusable: String },
     #[error(transparent)]
     Web(#[from] WebError),
 }
@@ -58,7 +59,7 @@ impl Tokens {
         if config.secret.is_none() && config.public_key.is_none() && config.jwks.is_none() {
             return Ok(None);
         }
-        let is_remote = config.jwks.as_deref().is_some_and(web::is_url);
+        let is_remote = config.jwks.as_ref().is_some_and(|from| web::is_url(from.expose()));
         let at_once = config::Jwt { jwks: config.jwks.clone().filter(|_| !is_remote), ..config.clone() };
         let tokens = Tokens { config: config.clone(), keys: ArcSwap::default() };
         tokens.replace_keys(keys_of(&at_once)?);
@@ -201,7 +202,7 @@ fn keys_of(config: &config::Jwt) -> Result<Keys, TokenError> {
         keys.usable.push(found.ok_or_else(|| TokenError::PublicKey { path: path.clone() })?);
     }
     if let Some(from) = &config.jwks {
-        let text = if web::is_url(from) { web::get(from)? } else { read(Path::new(from))? };
+        let text = if web::is_url(from.expose()) { web::get(from)? } else { read(Path::new(from.expose()))? };
         let set: KeySet =
             serde_json::from_slice(&text).map_err(|source| TokenError::Keys { from: from.clone(), source })?;
         let before = keys.usable.len();
@@ -358,7 +359,7 @@ mod tests {
     fn a_key_of_an_unknown_type_spoils_no_other_and_is_logged_once() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let write = |keys: Value| std::fs::write(file.path(), json!({ "keys": keys }).to_string()).expect("written");
-        let of_set = config::Jwt { secret: None, jwks: Some(file.path().display().to_string()), ..config() };
+        let of_set = config::Jwt { secret: None, jwks: Some(file.path().display().to_string().into()), ..config() };
         // "secret" in base64url. The others are as of RFC 9964, RFC 8037 and a provider that signs by secp256k1.
         let known = json!({ "kty": "oct", "kid": "old", "k": "c2VjcmV0" });
         let newest = json!({ "kty": "AKP", "kid": "new", "alg": "ML-DSA-65", "pub": "AAAA" });

@@ -88,7 +88,7 @@ fn ask(agent: &Agent, url: &str, sn: &str, issuer: &[u8]) -> Result<(bool, Durat
         optional_signature: None,
     };
     let request = agent.post(url).header("content-type", "application/ocsp-request").send(request.to_der()?);
-    read(&web::read(url, request)?, &question, &issuer)
+    read(&web::read(&url.into(), request)?, &question, &issuer)
 }
 
 fn question(sn: &str, issuer: &X509Certificate<'_>) -> Result<CertId, OcspError> {

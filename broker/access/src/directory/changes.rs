@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use crate::DeviceRegistry;
 use crate::client::key_of;
 use crate::who::Named;
 
@@ -50,6 +51,13 @@ impl Changes {
     pub(super) fn are_none(&self) -> bool {
         let names = [&self.users, &self.clients, &self.registered, &self.certificates];
         !self.everybody && self.devices.is_empty() && names.iter().all(|names| names.is_empty())
+    }
+
+    /// Adds the gateways that act for any of the users and devices.
+    pub(super) fn add_gateways(&mut self, registry: &dyn DeviceRegistry) {
+        let usernames = self.users.iter().map(|name| &**name).chain(self.devices.iter().map(String::as_str));
+        let gateways: Vec<String> = usernames.flat_map(|username| registry.gateways_of(username)).collect();
+        self.devices.extend(gateways);
     }
 
     /// Adds the client that a rule names, now or before it changed. `None` if the rule may concern anybody.

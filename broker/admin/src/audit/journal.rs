@@ -1,10 +1,13 @@
-//! The newest changes on this node's disk: `audit/changes.ndjson` in its data directory, and one older file. When the first one
-//! is full, it takes the place of the other.
+//! The newest changes on this node's disk, in `audit/` of its data directory.
+//!
+//! Admins, operators and everybody else have files of their own, so that nobody can push out what a higher role has done. When a
+//! file is full, it replaces its one predecessor.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -47,9 +50,17 @@ const MOST_WAITING: usize = 1_000;
 
 pub struct Journal {
     node: String,
-    file: PathBuf,
     /// Whether the node has opened its disk. Before that, the directory may belong to another process.
     is_open: AtomicBool,
+    admins: Arc<JournalFile>,
+    operators: Arc<JournalFile>,
+    /// Lower roles, and refused requests of any role.
+    others: Arc<JournalFile>,
+}
+
+/// One file and its predecessor.
+struct JournalFile {
+    path: PathBuf,
     /// Lines that are not written yet.
     waiting: Mutex<VecDeque<String>>,
     /// Held while the files are used.
@@ -58,9 +69,17 @@ pub struct Journal {
 
 impl Journal {
     pub fn new(config: &config::Node) -> Arc<Self> {
-        let file = config.data_dir.join("audit/changes.ndjson");
-        let (node, is_open) = (config.name.clone(), AtomicBool::new(false));
-        Arc::new(Self { node, file, is_open, waiting: Mutex::default(), files: Mutex::default() })
+        let file = |name: &str| {
+            let path = config.data_dir.join("audit").join(name);
+            Arc::new(JournalFile { path, waiting: Mutex::default(), files: Mutex::default() })
+        };
+        Arc::new(Self {
+            node: config.name.clone(),
+            is_open: AtomicBool::new(false),
+            admins: file("changes.ndjson"),
+            operators: file("operators.ndjson"),
+            others: file("others.ndjson"),
+        })
     }
 
     pub fn node(&self) -> &str {
@@ -72,18 +91,26 @@ impl Journal {
     }
 
     /// Returns at once: the disk may be slow.
-    pub fn note(self: &Arc<Self>, change: &Change) {
-        let mut waiting = self.waiting.lock();
+    pub fn note(&self, change: &Change) {
+        let is_refused = change.status.is_some_and(|status| (400..500).contains(&status));
+        let file = match change.role.filter(|_| !is_refused) {
+            Some(Role::Admin) => self.admins.clone(),
+            Some(Role::Operator) => self.operators.clone(),
+            Some(Role::Viewer | Role::Metrics) | None => self.others.clone(),
+        };
+        let mut waiting = file.waiting.lock();
         if waiting.len() >= MOST_WAITING {
             tracing::warn!("the disk is too slow for the list of changes: this one is only in the log");
             return;
         }
         waiting.extend(serde_json::to_string(change));
         drop(waiting);
-        let journal = self.clone();
+        if !self.is_open.load(Ordering::Relaxed) {
+            return;
+        }
         let write = move || {
-            if let Err(error) = journal.write() {
-                tracing::warn!(%error, file = %journal.file.display(), "a change is missing from the list of changes");
+            if let Err(error) = file.write() {
+                tracing::warn!(%error, file = %file.path.display(), "a change is missing from the list of changes");
             }
         };
         match Handle::try_current() {
@@ -93,45 +120,56 @@ impl Journal {
         }
     }
 
+    /// The newest changes that were made before `before` (in milliseconds since 1970) and contain `search`, in lower case. This
+    /// blocks.
+    pub fn newest(&self, most: usize, before: Option<u64>, search: &str) -> io::Result<Vec<Change>> {
+        let is_wanted = |change: &Change| before.is_none_or(|before| change.time < before) && change.contains(search);
+        let mut found = Vec::new();
+        for file in [&self.admins, &self.operators, &self.others] {
+            if self.is_open.load(Ordering::Relaxed) {
+                file.write()?;
+            }
+            let [newer, older] = file.read()?;
+            let lines = newer.rsplit(|byte| *byte == b'\n').chain(older.rsplit(|byte| *byte == b'\n'));
+            // The last line may be damaged after a power cut.
+            let changes = lines.filter_map(|line| serde_json::from_slice::<Change>(line).ok());
+            found.extend(changes.filter(is_wanted).take(most));
+        }
+        found.sort_by_key(|change| Reverse(change.time));
+        found.truncate(most);
+        Ok(found)
+    }
+}
+
+impl JournalFile {
     /// Writes what waits.
     fn write(&self) -> io::Result<()> {
         let _files = self.files.lock();
-        if !self.is_open.load(Ordering::Relaxed) {
-            return Ok(());
-        }
         let lines: String = self.waiting.lock().drain(..).map(|line| line + "\n").collect();
         if lines.is_empty() {
             return Ok(());
         }
-        if fs::metadata(&self.file).is_ok_and(|file| file.len() >= FULL) {
-            fs::rename(&self.file, self.older())?;
+        if fs::metadata(&self.path).is_ok_and(|file| file.len() >= FULL) {
+            fs::rename(&self.path, self.older())?;
         }
-        if let Some(folder) = self.file.parent() {
+        if let Some(folder) = self.path.parent() {
             fs::create_dir_all(folder)?;
         }
-        OpenOptions::new().create(true).append(true).open(&self.file)?.write_all(lines.as_bytes())
+        OpenOptions::new().create(true).append(true).open(&self.path)?.write_all(lines.as_bytes())
     }
 
     fn older(&self) -> PathBuf {
-        self.file.with_extension("ndjson.1")
+        self.path.with_extension("ndjson.1")
     }
 
-    /// The newest changes that were made before `before` (in milliseconds since 1970) and contain `search`, in lower case. This
-    /// blocks.
-    pub fn newest(&self, most: usize, before: Option<u64>, search: &str) -> io::Result<Vec<Change>> {
-        self.write()?;
-        let files = self.files.lock();
-        let read = |path: PathBuf| match fs::read(path) {
+    /// The content of the file, and of its predecessor.
+    fn read(&self) -> io::Result<[Vec<u8>; 2]> {
+        let _files = self.files.lock();
+        let read = |path: &Path| match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             read => read,
         };
-        let (older, newer) = (read(self.older())?, read(self.file.clone())?);
-        drop(files);
-        let lines = newer.rsplit(|byte| *byte == b'\n').chain(older.rsplit(|byte| *byte == b'\n'));
-        // The last line may be damaged after a power cut.
-        let changes = lines.filter_map(|line| serde_json::from_slice::<Change>(line).ok());
-        let is_wanted = |change: &Change| before.is_none_or(|before| change.time < before) && change.contains(search);
-        Ok(changes.filter(is_wanted).take(most).collect())
+        Ok([read(&self.path)?, read(&self.older())?])
     }
 }
 
@@ -164,6 +202,21 @@ mod tests {
             what,
             status: Some(204),
         }
+    }
+
+    #[test]
+    fn neither_lower_roles_nor_refused_requests_push_out_what_an_admin_has_changed() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let set = vec![format!("node.data_dir={}", folder.path().display())];
+        let journal =
+            Journal::new(&Effective::load(&Sources { set, ..Sources::default() }).expect("it is good").config.node);
+        journal.open();
+        journal.note(&Change { role: Some(Role::Admin), ..change(1, "ann") });
+        let long = "x".repeat(100_000);
+        for (role, status) in [(Role::Viewer, 204), (Role::Operator, 204), (Role::Admin, 404)] {
+            (0..50).for_each(|_| journal.note(&Change { role: Some(role), status: Some(status), ..change(2, &long) }));
+        }
+        assert_eq!(journal.newest(5, None, "ann").expect("it is read").len(), 1);
     }
 
     #[test]

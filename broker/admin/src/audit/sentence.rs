@@ -1,6 +1,10 @@
 //! What a request asks for, in words.
 
+use axum::extract::Query;
+use axum::http::Uri;
 use percent_encoding::percent_decode_str;
+
+use crate::sessions::KickQuery;
 
 /// What the entries of a list are called.
 const NOUNS: [(&str, &str); 13] = [
@@ -20,7 +24,8 @@ const NOUNS: [(&str, &str); 13] = [
 ];
 
 /// Requests with words of their own. `{}` stands for a name in the path.
-const OTHERS: [(&str, &str, &str); 26] = [
+const OTHERS: [(&str, &str, &str); 27] = [
+    ("GET", "backup", "take a backup"),
     ("POST", "signin", "sign in with a token"),
     ("DELETE", "signin", "sign out"),
     ("PUT", "limits", "change the limits on connections"),
@@ -61,8 +66,10 @@ const EMQX: [(&str, &str, &str); 7] = [
 ];
 
 /// A route that has no words yet is shown as it is.
-pub fn of(method: &str, path: &str, query: Option<&str>) -> String {
-    let is_purge = query.is_some_and(|query| query.split('&').any(|pair| pair == "purge=true"));
+pub fn of(method: &str, uri: &Uri) -> String {
+    let path = uri.path();
+    // Parsed as the handler does, so that no other spelling of the query hides what is done.
+    let is_purge = method == "DELETE" && Query::<KickQuery>::try_from_uri(uri).is_ok_and(|query| query.purge);
     if let Some(name) = path.strip_prefix("/api/v1/sessions/").filter(|_| is_purge) {
         return format!("end the session of {}", decoded(name));
     }
@@ -121,11 +128,12 @@ mod tests {
             ("POST", "nodes/node-1/drain", "drain the node node-1"),
             ("POST", "device-certificates/1b/revoke", "revoke the device certificate 1b"),
             ("PUT", "products/a/devices/b", "save the device a/b"),
+            ("DELETE", "sessions/a?purge=true", "end the session of a"),
+            ("DELETE", "sessions/a?%70urge=%74rue", "end the session of a"),
             ("PUT", "limits", "change the limits on connections"),
             ("POST", "something/new", "POST /api/v1/something/new"),
         ] {
-            assert_eq!(of(method, &format!("/api/v1/{path}"), None), words);
+            assert_eq!(of(method, &format!("/api/v1/{path}").parse().expect("a URI")), words);
         }
-        assert_eq!(of("DELETE", "/api/v1/sessions/a", Some("purge=true")), "end the session of a");
     }
 }

@@ -16,6 +16,9 @@ use super::role::Role;
 const PROVIDER: &str = "provider";
 /// With the name of an API key after it: who has shown that key, and the signer of their tokens.
 pub const API_KEY: &str = "API key ";
+const SESSION_ID_LEN: usize = 32;
+/// How far the clock of the node that signed a cookie may be ahead.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3_600);
 
 /// Somebody who is signed in to the live page. The cookie is a JSON Web Token with these claims.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -29,12 +32,16 @@ pub struct Session {
     /// In seconds since 1970.
     #[serde(rename = "exp")]
     pub ends: u64,
+    /// For a person: those of their groups at the provider that gave them a role. Earlier versions did not record this.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    groups: Vec<String>,
 }
 
 pub struct Credentials {
     tokens: [(Role, Option<Secret>); 4],
     /// `http.oidc.session_key`, if people can sign in at a provider.
     session_key: Option<Secret>,
+    oidc: config::Oidc,
     lasts: Duration,
     pub api_keys: ApiKeys,
 }
@@ -50,7 +57,7 @@ impl Credentials {
             (Role::Metrics, config.metrics_token.clone()),
         ];
         let session_key = config.oidc.session_key.clone().filter(|_| config.oidc.issuer.is_some());
-        Ok(Self { tokens, session_key, lasts: config.session, api_keys: api_keys(config)? })
+        Ok(Self { tokens, session_key, oidc: config.oidc.clone(), lasts: config.session, api_keys: api_keys(config)? })
     }
 
     /// If nothing is configured, everybody is an admin: the configuration allows that only where it is intended.
@@ -73,18 +80,18 @@ impl Credentials {
 
     /// The session of somebody who has shown the token of this role, and its cookie.
     pub fn admit_token(&self, role: Role) -> Option<(Session, String)> {
-        self.admit(&role.to_string(), role.key().to_owned(), role)
+        self.admit(&role.to_string(), role.key().to_owned(), role, Vec::new())
     }
 
     /// The session of a person whom the provider knows, and its cookie.
-    pub fn admit_person(&self, user: String, role: Role) -> Option<(Session, String)> {
-        self.admit(PROVIDER, user, role)
+    pub fn admit_person(&self, user: String, role: Role, groups: Vec<String>) -> Option<(Session, String)> {
+        self.admit(PROVIDER, user, role, groups)
     }
 
     /// The session of somebody who knows an API key, and its token.
     pub fn log_in(&self, name: &str, secret: &str) -> Option<(Session, String)> {
         let signer = format!("{API_KEY}{name}");
-        self.admit(&signer, signer.clone(), self.api_keys.proven(name, secret)?.role)
+        self.admit(&signer, signer.clone(), self.api_keys.proven(name, secret)?.role, Vec::new())
     }
 
     /// Who has logged in for this token, and their key as it is now.
@@ -94,9 +101,9 @@ impl Credentials {
         Some((signer, key))
     }
 
-    fn admit(&self, signer: &str, user: String, role: Role) -> Option<(Session, String)> {
-        let id = format!("{:032x}", rand::random::<u128>());
-        let session = Session { id, user, role, ends: wall_ms() / 1000 + self.lasts.as_secs() };
+    fn admit(&self, signer: &str, user: String, role: Role, groups: Vec<String>) -> Option<(Session, String)> {
+        let id = format!("{:0SESSION_ID_LEN$x}", rand::random::<u128>());
+        let session = Session { id, user, role, ends: wall_ms() / 1000 + self.lasts.as_secs(), groups };
         let header = Header { kid: Some(signer.to_owned()), ..Header::new(Algorithm::HS256) };
         let cookie = encode(&header, &session, &EncodingKey::from_secret(self.key(signer)?.as_ref())).ok()?;
         Some((session, cookie))
@@ -114,9 +121,18 @@ impl Credentials {
     /// The session that a cookie stands for.
     pub fn session_of(&self, cookie: &str) -> Option<Session> {
         let (signer, session) = self.verified(cookie)?;
-        // Who knows a token could sign with it: that gives no more than the token itself.
-        let is_allowed = signer == PROVIDER || signer == session.role.to_string();
-        is_allowed.then_some(session)
+        if signer == PROVIDER {
+            let role =
+                if session.groups.is_empty() { session.role } else { Role::of_groups(&self.oidc, &session.groups)? };
+            return Some(Session { role, ..session });
+        }
+        // Whoever knows a token can sign with it, so such a cookie is only accepted as a node would have made it.
+        let is_genuine = signer == session.role.to_string()
+            && session.role > Role::Metrics
+            && session.user == session.role.key()
+            && session.id.len() == SESSION_ID_LEN
+            && session.ends <= wall_ms() / 1000 + (self.lasts + MAX_CLOCK_SKEW).as_secs();
+        is_genuine.then_some(session)
     }
 
     /// Sessions of a token are signed with a key that follows from this token: all nodes know it, it ends them when it
@@ -166,7 +182,7 @@ mod tests {
     #[test]
     fn a_cookie_is_good_on_every_node_with_the_same_keys_and_nowhere_else() {
         let (here, there) = (credentials(&OIDC), credentials(&OIDC));
-        let (session, cookie) = here.admit_person("ann".into(), Role::Operator).expect("a session");
+        let (session, cookie) = here.admit_person("ann".into(), Role::Admin, vec!["ops".into()]).expect("a session");
         assert_eq!(there.session_of(&cookie), Some(session));
         let other =
             credentials(&[&OIDC[..3], &["http.oidc.session_key=another-key-with-32-characters-or-more"]].concat());
@@ -183,10 +199,22 @@ mod tests {
             (session.user.as_str(), both.session_of(&cookie).expect("it is good").role),
             ("http.viewer_token", Role::Viewer)
         );
-        let forged = both.admit("viewer", "ann".into(), Role::Admin).expect("it is signed").1;
-        assert_eq!(both.session_of(&forged), None);
+        for (user, role) in [("http.token", Role::Admin), ("http.token", Role::Viewer), ("ann", Role::Viewer)] {
+            let forged = both.admit("viewer", user.into(), role, Vec::new()).expect("it is signed").1;
+            assert_eq!(both.session_of(&forged), None, "{user} as {role}");
+        }
         let changed = credentials(&["http.token=adm1n", "http.viewer_token=another"]);
         assert_eq!(changed.session_of(&cookie), None, "with its token the session ends");
+    }
+
+    #[test]
+    fn a_person_has_the_role_that_their_groups_have_now() {
+        let groups = vec!["ops".to_owned(), "staff".to_owned()];
+        let (_, cookie) = credentials(&OIDC).admit_person("ann".into(), Role::Admin, groups).expect("a session");
+        let role_with = |change: &[&str]| credentials(&[&OIDC, change].concat()).session_of(&cookie).map(|it| it.role);
+        assert_eq!(role_with(&[]), Some(Role::Admin));
+        assert_eq!(role_with(&["http.oidc.admins=root", "http.oidc.viewers=staff"]), Some(Role::Viewer));
+        assert_eq!(role_with(&["http.oidc.admins=root"]), None);
     }
 
     #[test]

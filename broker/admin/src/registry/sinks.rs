@@ -2,8 +2,10 @@
 
 pub mod control;
 
+use std::collections::BTreeMap;
+
 use axum::{
-    Json,
+    Extension, Json,
     extract::State,
     http::{HeaderMap, StatusCode},
 };
@@ -16,13 +18,14 @@ use rollcall_sinks::messages::session_of;
 use rollcall_sinks::permission::{PERMISSIONS, Permission};
 use rollcall_sinks::progress::Progress;
 use rollcall_sinks::seal::Seal;
-use rollcall_sinks::{EnterError, Entry, SINKS, journal};
+use rollcall_sinks::{EnterError, Entry, SINKS, journal, outcome_without_content};
 use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{decode, encode, find, list, missing, write, write_all};
+use crate::auth::role::Role;
 use crate::extract::{BodyOf, PathOf, QueryOf};
 use crate::paging::{self, List, ListQuery, PageQuery};
 use crate::problem::Problem;
@@ -46,7 +49,8 @@ pub struct SinkView {
 pub struct DeadLetter {
     /// The number of the event. Messages have numbers of their own.
     seq: u64,
-    /// The event, as clients get it on `$events/…`; the message, as a CloudEvent.
+    /// The event, as clients get it on `$events/…`; the message, as a CloudEvent. Viewers get a message without its
+    /// topic and its content.
     #[schema(value_type = Object)]
     event: Box<RawValue>,
     /// How often it was sent.
@@ -68,9 +72,15 @@ pub struct WhichQuery {
     seq: Option<u64>,
 }
 
-fn view(seal: &Seal, roster: &Roster, last: u64, name: &str, value: &Bytes) -> Result<SinkView, Problem> {
+/// The attributes of a message's CloudEvent that tell nothing about its topic or its content.
+const NEUTRAL_ATTRIBUTES: [&str; 5] = ["specversion", "id", "type", "source", "time"];
+
+fn view(seal: &Seal, roster: &Roster, last: u64, name: &str, value: &Bytes, role: Role) -> Result<SinkView, Problem> {
     let Entry { sink, paused, .. } = decode(name, value)?;
-    let progress = Progress::of(roster, last, name, &sink);
+    let mut progress = Progress::of(roster, last, name, &sink);
+    if !role.may_read_messages() {
+        progress.redact(sink.r#type);
+    }
     Ok(SinkView { name: name.to_owned(), sink: seal.shown(sink), paused: paused.then_some(true), progress })
 }
 
@@ -85,11 +95,12 @@ fn view(seal: &Seal, roster: &Roster, last: u64, name: &str, value: &Bytes) -> R
 )]
 pub async fn sinks(
     State(state): State<AdminState>,
+    Extension(role): Extension<Role>,
     QueryOf(query): QueryOf<ListQuery>,
 ) -> Result<Json<List<SinkView>>, Problem> {
     let cluster = state.cluster()?;
     let (last, roster) = (cluster.events().last(), cluster.roster().clone());
-    list(&state, SINKS, &query, |name, value| view(state.seal()?, &roster, last.0, name, value))
+    list(&state, SINKS, &query, |name, value| view(state.seal()?, &roster, last.0, name, value, role))
 }
 
 /// Shows a sink.
@@ -102,10 +113,14 @@ pub async fn sinks(
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn sink(State(state): State<AdminState>, PathOf(name): PathOf<String>) -> Result<Json<SinkView>, Problem> {
+pub async fn sink(
+    State(state): State<AdminState>,
+    Extension(role): Extension<Role>,
+    PathOf(name): PathOf<String>,
+) -> Result<Json<SinkView>, Problem> {
     let cluster = state.cluster()?;
     let (last, roster) = (cluster.events().last(), cluster.roster().clone());
-    view(state.seal()?, &roster, last.0, &name, &find(&state, SINKS, &name)?).map(Json)
+    view(state.seal()?, &roster, last.0, &name, &find(&state, SINKS, &name)?, role).map(Json)
 }
 
 /// Creates or changes a sink.
@@ -155,7 +170,7 @@ pub async fn remove_sink(State(state): State<AdminState>, PathOf(name): PathOf<S
     // Now that the sink is gone, nobody writes these any more.
     write(&state, POSITIONS, &name, None).await?;
     write(&state, PERMISSIONS, &name, None).await?;
-    state.cluster()?.kick(&session_of(&name), true).await?;
+    state.cluster()?.end_own_session(&session_of(&name)).await?;
     write(&state, DEPTHS, &name, None).await?;
     let roster: Roster = state.cluster()?.roster().clone();
     let letters = journal::letters(&roster, &name).into_iter().map(|(seq, _)| (letter_name(&name, &seq), None));
@@ -176,10 +191,11 @@ pub async fn remove_sink(State(state): State<AdminState>, PathOf(name): PathOf<S
 )]
 pub async fn dead_letters(
     State(state): State<AdminState>,
+    Extension(role): Extension<Role>,
     PathOf(name): PathOf<String>,
     QueryOf(query): QueryOf<PageQuery>,
 ) -> Result<Json<List<DeadLetter>>, Problem> {
-    find(&state, SINKS, &name)?;
+    let Entry { sink, .. } = decode(&name, &find(&state, SINKS, &name)?)?;
     let limit = paging::limit(query.limit, paging::MOST)?;
     let roster: Roster = state.cluster()?.roster().clone();
     let after = query.cursor.unwrap_or_default();
@@ -188,6 +204,10 @@ pub async fn dead_letters(
     let (mut items, mut last) = (Vec::new(), None);
     for (seq, given_up_at, kept) in dead.by_ref().take(limit) {
         let event = match &kept.content {
+            Content::Message(message) if !role.may_read_messages() => {
+                let neutral = message.attributes.iter().filter(|(name, _)| NEUTRAL_ATTRIBUTES.contains(&name.as_str()));
+                to_raw_value(&neutral.collect::<BTreeMap<_, _>>()).ok()
+            }
             Content::Message(message) => to_raw_value(&message.event()).ok(),
             Content::Event(_) | Content::Inbox(_) => {
                 kept.event().and_then(|event| to_raw_value(&Shape::of(&event, state.event_node)).ok())
@@ -197,7 +217,11 @@ pub async fn dead_letters(
             seq: journal::number_of(&seq).unwrap_or_default(),
             event: event.ok_or_else(|| Problem::internal(format!("{seq} cannot be read")))?,
             attempts: kept.attempts,
-            outcome: kept.outcome,
+            outcome: if role.may_read_messages() {
+                kept.outcome
+            } else {
+                outcome_without_content(sink.r#type, &kept.outcome).to_owned()
+            },
             first_tried: kept.first_tried,
             given_up_at,
         });

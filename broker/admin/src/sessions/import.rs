@@ -6,7 +6,8 @@
 mod session;
 mod stored;
 
-use axum::{Json, extract::DefaultBodyLimit, extract::State};
+use axum::Json;
+use axum::extract::State;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -19,7 +20,6 @@ use rollcall_state::roster::level::MIGRATION;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
-use utoipa_axum::{router::OpenApiRouter, routes};
 
 use crate::extract::BodyOf;
 use crate::paging;
@@ -32,7 +32,7 @@ use stored::{ImportedMessage, Outcome};
 /// The section of the registry with the digests of finished requests.
 const IMPORTS: &str = "imports";
 /// Bytes of a request. A session comes in one piece, with all its messages as Base64.
-const MOST_BODY: usize = 256 << 20;
+pub const MOST_BODY: usize = 256 << 20;
 /// Each of them counts as a connection meanwhile. Other items are stored all at once, so that they share entries of the logs.
 const SESSIONS_AT_ONCE: usize = 64;
 
@@ -65,10 +65,6 @@ pub struct Imported {
     kept: Vec<String>,
 }
 
-pub fn routes() -> OpenApiRouter<AdminState> {
-    OpenApiRouter::new().routes(routes!(import)).layer(DefaultBodyLimit::max(MOST_BODY))
-}
-
 /// Adds users, rules, retained messages and sessions from another broker.
 ///
 /// Nothing that the cluster has is replaced, and subscribers are not sent the retained messages. After an error, send the request
@@ -84,7 +80,7 @@ pub fn routes() -> OpenApiRouter<AdminState> {
         (status = 503, description = "The cluster is starting, is being upgraded, or could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-async fn import(State(state): State<AdminState>, BodyOf(body): BodyOf<Value>) -> Result<Json<Imported>, Problem> {
+pub async fn import(State(state): State<AdminState>, BodyOf(body): BodyOf<Value>) -> Result<Json<Imported>, Problem> {
     // In its own task: if the HTTP client disconnects early, no session is left half made.
     let importing = tokio::spawn(async move { carry_out(&state, body).await });
     importing.await.map_err(|error| Problem::internal(error.to_string()))?.map(Json)

@@ -1,11 +1,12 @@
 //! What operators do with several clients at once.
 
-use axum::{Json, extract::State};
+use axum::{Extension, Json, extract::State};
 use futures_util::future::try_join_all;
 use rollcall_access::{BLOCK_RULES, Block};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::audit::Detail;
 use crate::extract::BodyOf;
 use crate::paging;
 use crate::problem::Problem;
@@ -58,7 +59,7 @@ pub struct Concerned {
 pub async fn change(
     State(state): State<AdminState>,
     BodyOf(several): BodyOf<SeveralClients>,
-) -> Result<Json<Concerned>, Problem> {
+) -> Result<(Extension<Detail>, Json<Concerned>), Problem> {
     let SeveralClients { action, clientids } = several;
     if !(1..=paging::MOST).contains(&clientids.len()) {
         return Err(Problem::invalid(format!("clientids: send 1 to {} of them", paging::MOST)));
@@ -72,7 +73,13 @@ pub async fn change(
             clientids.len()
         }
     };
-    Ok(Json(Concerned { clients }))
+    let verb = match action {
+        ClientAction::Disconnect => "disconnect",
+        ClientAction::Forget => "end the sessions of",
+        ClientAction::Block => "block",
+    };
+    let what = Detail::What(format!("{verb} {} clients: {}", clientids.len(), clientids.join(", ")));
+    Ok((Extension(what), Json(Concerned { clients })))
 }
 
 async fn end(state: &AdminState, clientids: &[String], purge: bool) -> Result<usize, Problem> {

@@ -13,6 +13,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::{digest, hmac};
 use rollcall_access::keys::{HMAC, Key, KeySet};
 use rollcall_config as config;
+use rollcall_outbound::SecretUrl;
 use rollcall_outbound::web::{self, WebError};
 use rollcall_util::text;
 use serde::Deserialize;
@@ -20,6 +21,7 @@ use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 use ureq::Agent;
 
+use crate::auth::credentials::API_KEY;
 use crate::auth::role::Role;
 
 /// How long each request to the provider may take.
@@ -40,7 +42,7 @@ pub enum Trouble {
     #[error("http.oidc.ca cannot be read: {0}")]
     Authorities(std::io::Error),
     #[error("{url} says that its issuer is {found}: http.oidc.issuer has to be exactly that")]
-    OtherIssuer { url: String, found: String },
+    OtherIssuer { url: SecretUrl, found: String },
     #[error("the provider names {0}, which is not protected by https://")]
     Exposed(String),
     #[error("too many people are signing in at the moment: try again")]
@@ -93,6 +95,8 @@ pub struct Person {
     /// The provider's own, unchanging id for them.
     pub subject: String,
     pub role: Role,
+    /// Those of their groups that have a role.
+    pub groups: Vec<String>,
 }
 
 pub struct Provider {
@@ -130,7 +134,8 @@ impl Provider {
 
     /// The name of its host, for people.
     pub fn name(&self) -> &str {
-        let host = self.issuer.split("://").nth(1).unwrap_or(&self.issuer);
+        let host = self.issuer.rsplit('@').next().unwrap_or(&self.issuer);
+        let host = host.split("://").nth(1).unwrap_or(host);
         host.split(['/', ':']).next().unwrap_or(host)
     }
 
@@ -172,7 +177,7 @@ impl Provider {
         let provider = self.metadata(&agent)?;
         let token = self.exchange(&agent, &provider, attempt, code)?;
         // Asked for each time: people seldom sign in, and providers change their keys.
-        let keys = web::read(&provider.jwks_uri, agent.get(&provider.jwks_uri).call())?;
+        let keys = web::read(&provider.jwks_uri.as_str().into(), agent.get(&provider.jwks_uri).call())?;
         self.person(&self.claims(&provider.issuer, &keys, &token, &attempt.nonce)?)
     }
 
@@ -187,8 +192,8 @@ impl Provider {
         {
             return Ok(known.clone());
         }
-        let url = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
-        let answer = web::read(&url, agent.get(&url).call())?;
+        let url = SecretUrl::from(format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/')));
+        let answer = web::read(&url, agent.get(url.expose()).call())?;
         let found: Metadata =
             serde_json::from_slice(&answer).map_err(|source| WebError::NotUnderstood { url: url.clone(), source })?;
         if found.issuer.trim_end_matches('/') != self.issuer.trim_end_matches('/') {
@@ -223,7 +228,7 @@ impl Provider {
             Some(secret) => form.extend([("client_id", self.client_id.as_str()), ("client_secret", secret)]),
             None => form.push(("client_id", &self.client_id)),
         }
-        let url = &provider.token_endpoint;
+        let url = &SecretUrl::from(provider.token_endpoint.as_str());
         let (status, answer) = web::read_any(url, request.send_form(form))?;
         let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
         match answer["id_token"].as_str() {
@@ -269,16 +274,17 @@ impl Provider {
     fn person(&self, claims: &Map<String, Value>) -> Result<Person, Trouble> {
         let subject = shown(claims.get("sub")).unwrap_or_default();
         let names = ["preferred_username", "email", "name"].into_iter();
-        // In the list of changes, tokens are called `http.…`: nobody may look like one.
-        let mut names = names.filter_map(|name| shown(claims.get(name))).filter(|name| !name.starts_with("http."));
+        // In the list of changes, tokens are called `http.…` and keys `API key …`: nobody may look like one.
+        let mut names = names
+            .filter_map(|name| shown(claims.get(name)))
+            .filter(|name| !name.starts_with("http.") && !name.starts_with(API_KEY));
         let name = names.next().unwrap_or_else(|| subject.clone());
         let claim = self.config.claim.as_deref().unwrap_or("groups");
         let found = values(claims, claim);
-        let has_one_of = |wanted: &[String]| found.iter().any(|value| wanted.contains(value));
-        let config::Oidc { admins, operators, viewers, .. } = &self.config;
-        let roles = [(admins, Role::Admin), (operators, Role::Operator), (viewers, Role::Viewer)];
-        match roles.into_iter().find(|(wanted, _)| has_one_of(wanted)) {
-            Some((_, role)) => Ok(Person { name, subject, role }),
+        let has_role = |group: &&String| Role::of_groups(&self.config, std::slice::from_ref(group)).is_some();
+        match Role::of_groups(&self.config, &found) {
+            // Only these are kept, as a cookie has little room.
+            Some(role) => Ok(Person { name, subject, role, groups: found.iter().filter(has_role).cloned().collect() }),
             None => {
                 let found = if found.is_empty() { "no value".to_owned() } else { found.join(", ") };
                 Err(Trouble::NoRole { user: name, claim: claim.to_owned(), found: found.chars().take(300).collect() })

@@ -8,12 +8,12 @@ mod rrpc;
 
 use std::sync::{Arc, OnceLock};
 
-use axum::Extension;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use rollcall_access::registry::below;
+use rollcall_admin::Role::{Admin, Operator, Viewer};
 use rollcall_admin::extract::{BodyOf, PathOf, QueryOf};
 use rollcall_admin::paging::{List, ListQuery};
 use rollcall_admin::registry::{decode, encode, find, list, write};
@@ -42,19 +42,23 @@ impl PlatformSlot {
 /// All routes about products, their devices and firmware.
 pub fn routes(platform: PlatformSlot) -> ApiRoutes {
     ApiRoutes::new()
-        .routes(routes!(products))
-        .routes(routes!(product, set_product, remove_product))
-        .routes(routes!(devices::devices))
-        .routes(routes!(devices::import))
-        .routes(routes!(devices::device, devices::set_device, devices::remove_device))
-        .routes(routes!(firmware::all_firmware))
-        .routes(routes!(firmware::firmware, firmware::upload, firmware::remove_firmware))
-        .routes(routes!(campaigns::campaigns))
-        .routes(routes!(campaigns::campaign, campaigns::set_campaign, campaigns::remove_campaign))
-        .routes(routes!(campaigns::upgrades))
-        .routes(routes!(campaigns::change_campaign))
-        .routes(routes!(rrpc::call))
-        .layer(Extension(platform))
+        .requiring(Viewer, routes!(products))
+        .requiring(Viewer, routes!(product))
+        .requiring(Admin, routes!(set_product, remove_product))
+        .requiring(Viewer, routes!(devices::devices))
+        .requiring(Admin, routes!(devices::import))
+        .requiring(Viewer, routes!(devices::device))
+        .requiring(Admin, routes!(devices::set_device, devices::remove_device))
+        .requiring(Viewer, routes!(firmware::all_firmware))
+        .requiring(Viewer, routes!(firmware::firmware))
+        .requiring(Admin, routes!(firmware::upload, firmware::remove_firmware))
+        .requiring(Viewer, routes!(campaigns::campaigns))
+        .requiring(Viewer, routes!(campaigns::campaign))
+        .requiring(Admin, routes!(campaigns::set_campaign, campaigns::remove_campaign))
+        .requiring(Viewer, routes!(campaigns::upgrades))
+        .requiring(Admin, routes!(campaigns::change_campaign))
+        .requiring(Operator, routes!(rrpc::call))
+        .with_extension(platform)
 }
 
 /// Characters of a secret.

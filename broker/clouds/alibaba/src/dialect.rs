@@ -5,7 +5,7 @@ mod gateway;
 
 use std::sync::Arc;
 
-use rollcall_access::{AccessPlugins, Device};
+use rollcall_access::{AccessPlugins, Device, Wish};
 use rollcall_config::Listener;
 use rollcall_core::connection::ClientHandle;
 use rollcall_core::plugin::{Dialect, PublishAction};
@@ -52,10 +52,27 @@ impl Dialect for AlibabaDialect {
         if self.platform.take_response(device.id(), message) || self.reply(&mut client, device, message) {
             return PublishAction::Consume;
         }
+        if device.is_foreign(Wish::to_publish(message)) {
+            return PublishAction::Consume;
+        }
         match self.platform.reports.submit(device.id(), message) {
             // A device does not repeat a firmware report that was acknowledged, so it is stored first.
             Some(handled) if message.qos != QoS::AtMostOnce => PublishAction::RouteAfter(handled),
             Some(_) | None => PublishAction::Route,
+        }
+    }
+
+    fn on_forbidden_publish(&self, mut client: ClientHandle<'_>, message: &Message) {
+        let device = client.device().filter(|_| self.platform.replies());
+        if let Some(device) = device.as_deref().and_then(ConnectedDevice::of) {
+            gateway::report_missing_login(&mut client, device, message);
+        }
+    }
+
+    fn on_registry_changed(&self, mut client: ClientHandle<'_>) {
+        let device = client.device();
+        if let Some(device) = device.as_deref().and_then(ConnectedDevice::of) {
+            gateway::revoke_invalid_logins(&mut client, device);
         }
     }
 }

@@ -20,7 +20,7 @@ use bytestring::ByteString;
 use parking_lot::Mutex;
 use rollcall_access::Shown;
 use rollcall_access::quota::Quota;
-use rollcall_cluster::Unavailable;
+use rollcall_cluster::{Guest, Unavailable};
 use rollcall_core::connection::{AdmissionError, ListenerContext, NewConnection, SessionlessClient};
 use rollcall_core::listener::handshake::Established;
 use rollcall_core::listener::transport::Layers;
@@ -47,6 +47,8 @@ struct Publisher {
     certificate: Option<Arc<Shown>>,
     /// The connection's own.
     quota: Mutex<Option<Quota>>,
+    /// Limits the connections from one address, until a request of this one was admitted.
+    guest: Mutex<Option<Guest>>,
 }
 
 /// Why a message was not published.
@@ -67,10 +69,10 @@ pub async fn serve(connection: NewConnection<Box<dyn Layers>>) {
     let Established { transport, peername, accepted_at, certificate, .. } = established;
     let quota = Mutex::new(Quota::new(&shared.client_rates, accepted_at));
     let largest = DefaultBodyLimit::max(shared.session.max_packet as usize);
-    let publisher = Arc::new(Publisher { shared, number, peername, certificate, quota });
+    let publisher =
+        Arc::new(Publisher { shared, number, peername, certificate, quota, guest: Mutex::new(Some(guest)) });
     let routes = Router::new().route("/topics/{*topic}", post(publish)).layer(largest).with_state(publisher);
-    let conversation = Conversation { peer: peername, guest, router: routes, title_case: false };
-    if let Err(error) = converse(transport, conversation).await {
+    if let Err(error) = converse(transport, Conversation::new(peername, routes)).await {
         tracing::debug!(%peername, %error, "an HTTP connection ended");
     }
 }
@@ -102,6 +104,7 @@ impl Publisher {
     ) -> Result<(), Refused> {
         let connect = self.connect(fields, headers)?;
         let mut client = self.admit(connect).await?;
+        drop(self.guest.lock().take());
         let mut message = fields.message(topic, payload, client.client_id().clone(), &self.shared.session)?;
         if !client.may_publish(&message).await.map_err(|_| refused(StatusCode::SERVICE_UNAVAILABLE))? {
             self.shared.meters.dropped.forbidden.increment(1);
@@ -240,7 +243,11 @@ impl Fields {
         }
         let (topic, properties) = (topic.into(), Some(Box::new(properties)));
         let publish = Publish { dup: false, qos, retain, topic, packet_id: None, properties, payload };
-        Ok(Message::from_publish(publish, publisher, boottime()))
+        let message = Message::from_publish(publish, publisher, boottime());
+        if message.content_len() > config.max_packet as usize {
+            return Err(refused(StatusCode::PAYLOAD_TOO_LARGE));
+        }
+        Ok(message)
     }
 
     /// `UserProp.N.Key` and `UserProp.N.Value`, in the order of N.

@@ -132,7 +132,8 @@ pub const KEYS: &[Key] = &[
         "http.max_connections",
         count(1, 1_000_000),
         "10000",
-        "How many connections this interface accepts at the same time. Further ones wait.",
+        "How many connections this interface accepts at the same time. For a further one, the connection is closed \
+         that has waited longest for a request or its body. If all are being answered, it waits.",
     ),
     key(
         "http.max_followers",
@@ -200,6 +201,7 @@ pub const KEYS: &[Key] = &[
         "device_http.max_connections",
         count(1, 1_000_000),
         "10000",
-        "How many connections this interface accepts at the same time. Further ones wait.",
+        "How many connections this interface accepts at the same time. For a further one, the connection is closed \
+         that has waited longest for a request or its body. If all are being answered, it waits.",
     ),
 ];

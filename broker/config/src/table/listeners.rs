@@ -2,7 +2,7 @@
 
 use super::super::key::{Key, bytes, count, key, live, ms};
 use super::super::kind::Kind;
-use super::super::units::{DAY, KIB, MIB, SECOND};
+use super::super::units::{DAY, GIB, KIB, MIB, SECOND};
 
 /// The longest remaining length that MQTT can express is 268,435,455 bytes; the fixed header adds five.
 const MQTT_LARGEST: u64 = 256 * MIB;
@@ -164,6 +164,13 @@ pub const KEYS: &[Key] = &[
         count(1, 100_000),
         "50000",
         "How many subscriptions a session may have. Further ones are refused (0x97, or 0x80 for 3.x).",
+    ),
+    live(
+        "listeners.NAME.max_filter_bytes",
+        bytes(KIB, 16 * GIB),
+        "64MiB",
+        "How much memory the subscriptions of a session may take on each node. A filter counts as 768 bytes, plus 64 for \
+         each level and 2 for each byte. Further ones are refused in the same way.",
     ),
     live(
         "listeners.NAME.max_topic_levels",

@@ -17,7 +17,8 @@ pub const KEYS: &[Key] = &[
         "inbox.max_bytes",
         bytes(KIB, 16 * GIB),
         "4MiB",
-        "The same limit in bytes. It must not be below the `max_packet` of any listener.",
+        "The same limit in bytes, including topics and MQTT 5 properties. It must not be below the `max_packet` of any \
+         listener.",
     ),
     key(
         "inbox.overflow",
@@ -31,7 +32,8 @@ pub const KEYS: &[Key] = &[
         bytes(MIB, 1 << 40),
         "256MiB",
         "How many bytes of waiting and retained messages a node keeps in memory. If there are more, the oldest are \
-         moved to disk.",
+         moved to disk. Their index counts too, but stays in memory: 56 bytes for each message, and 4 for each inbox that \
+         it waits in, or less if many inboxes have the same messages.",
     ),
     key(
         "retained.max_messages",

@@ -2,6 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use rollcall_outbound::SecretUrl;
 use serde::Deserialize;
 
 use super::super::units::duration;
@@ -52,7 +53,7 @@ pub struct Jwt {
     pub secret: Option<Secret>,
     pub public_key: Option<PathBuf>,
     /// A path or a URL.
-    pub jwks: Option<String>,
+    pub jwks: Option<SecretUrl>,
     #[serde(deserialize_with = "duration")]
     pub refresh: Duration,
     #[serde(deserialize_with = "duration")]
@@ -81,7 +82,7 @@ pub struct Sas {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Authenticator {
-    pub url: Option<String>,
+    pub url: Option<SecretUrl>,
     pub token: Option<Secret>,
     #[serde(deserialize_with = "duration")]
     pub timeout: Duration,
@@ -94,13 +95,13 @@ pub struct Authenticator {
     pub method: HttpMethod,
     pub headers: Vec<String>,
     pub body: Vec<String>,
-    pub acl_url: Option<String>,
+    pub acl_url: Option<SecretUrl>,
     pub acl_method: HttpMethod,
     pub acl_headers: Vec<String>,
     pub acl_body: Vec<String>,
     #[serde(deserialize_with = "duration")]
     pub acl_cache: Duration,
-    pub superuser_url: Option<String>,
+    pub superuser_url: Option<SecretUrl>,
     pub response: GoAuthResponse,
 }
 

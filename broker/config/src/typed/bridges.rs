@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use rollcall_outbound::SecretUrl;
 use serde::Deserialize;
 
 use super::secret::Secret;
@@ -9,7 +10,7 @@ use super::secret::Secret;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bridge {
-    pub url: Option<String>,
+    pub url: Option<SecretUrl>,
     pub topics: Vec<String>,
     pub version: String,
     pub client_id: Option<String>,

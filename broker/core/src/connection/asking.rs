@@ -1,16 +1,15 @@
 //! Wills, publishes, subscriptions and deliveries that wait until the operator's server has said whether they are allowed
 //! (`access.http.acl_url`). Nothing overtakes what waits.
 
-use std::sync::Arc;
-
 use futures_util::FutureExt as _;
 use futures_util::future::maybe_done;
 use rollcall_access::{Refusal, Wish};
-use rollcall_proto::message::{Delivery, Message};
+use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
 use rollcall_proto::session::{Close, ConnectRequest, SubscribeRequest};
 use rollcall_proto::time::BootTime;
+use rollcall_state::inbox::PACKET_IDS;
 use rollcall_util::clock::boottime;
 
 use super::Connection;
@@ -91,7 +90,7 @@ impl Connection {
     /// Delivers a message if the client may receive it. `id`: its packet id, if it is a numbered one.
     pub(super) fn deliver_checked(&mut self, id: Option<PacketId>, delivery: Delivery, now: BootTime) {
         if !self.authorization.holds_deliveries()
-            && let Some(may) = self.may_receive(&delivery.message)
+            && let Some(may) = self.may_receive(id, &delivery)
         {
             self.deliver_if(may, id, delivery, now);
         } else if let Some(held) = self.authorization.held() {
@@ -100,13 +99,23 @@ impl Connection {
     }
 
     /// `None` if the server is asked now.
-    fn may_receive(&mut self, message: &Arc<Message>) -> Option<bool> {
-        match self.authorization.verdict(Wish::to_receive(message)) {
-            Verdict::Known(may) => Some(may),
-            Verdict::Ask(server) => {
-                let message = message.clone();
-                self.requests
-                    .push(async move { Response::DeliveryJudged(server.authorize(Wish::to_receive(&message)).await) });
+    fn may_receive(&mut self, id: Option<PacketId>, delivery: &Delivery) -> Option<bool> {
+        let request = Wish::to_receive(&delivery.message);
+        if delivery.message.recipient.is_none() && self.authorization.is_foreign(request) {
+            return Some(false);
+        }
+        let is_from_inbox = id.is_some_and(|id| u64::from(id.get()) <= PACKET_IDS);
+        let may_read = if is_from_inbox { self.verdict_on_stored(delivery) } else { Verdict::Known(true) };
+        match (may_read, self.authorization.verdict(request)) {
+            (Verdict::Known(false), _) | (_, Verdict::Known(false)) => Some(false),
+            (Verdict::Known(true), Verdict::Known(true)) => Some(true),
+            (may_read, may_receive) => {
+                let delivery = delivery.clone();
+                let asking = async move {
+                    let may_read = may_read.settle(Wish::to_subscribe_for(&delivery)).await?;
+                    Ok(may_read && may_receive.settle(Wish::to_receive(&delivery.message)).await?)
+                };
+                self.requests.push(asking.map(Response::DeliveryJudged));
                 None
             }
         }
@@ -121,7 +130,7 @@ impl Connection {
             return None;
         }
         while let Some((id, delivery)) = self.authorization.held()?.pop_front() {
-            let Some(may) = answer.take().or_else(|| self.may_receive(&delivery.message)) else {
+            let Some(may) = answer.take().or_else(|| self.may_receive(id, &delivery)) else {
                 self.authorization.held()?.push_front((id, delivery));
                 return None;
             };
@@ -137,7 +146,10 @@ impl Connection {
         match (may, id) {
             (true, Some(id)) => self.send_numbered(id, delivery, now),
             (true, None) => self.send_delivery(delivery, now),
-            (false, Some(id)) => self.on_settled(id),
+            (false, Some(id)) => {
+                self.shared.meters.dropped.forbidden.increment(1);
+                self.on_settled(id);
+            }
             (false, None) => {}
         }
     }

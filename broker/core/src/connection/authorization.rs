@@ -134,9 +134,11 @@ impl Authorization {
     }
 
     pub(super) fn checks_deliveries(&self) -> bool {
-        self.restricted
-            .as_ref()
-            .is_some_and(|it| !it.rights.receive_all() || it.server.is_some() || !it.held.is_empty())
+        let Some(restricted) = &self.restricted else { return false };
+        !restricted.rights.receive_all()
+            || restricted.server.is_some()
+            || !restricted.held.is_empty()
+            || self.device().is_some()
     }
 
     pub(super) fn holds_deliveries(&self) -> bool {
@@ -147,11 +149,30 @@ impl Authorization {
         self.restricted.as_mut().map(|restricted| &mut restricted.held)
     }
 
+    pub(super) fn is_restricted(&self) -> bool {
+        self.restricted.is_some()
+    }
+
+    /// `None` if the client may do everything.
+    pub(super) fn granted(&self) -> Option<Granted> {
+        self.restricted.as_ref().map(|restricted| (restricted.rights.clone(), restricted.server.clone()))
+    }
+
     /// Whether the client is a gateway that may publish the message for a device behind it.
     pub(super) fn may_publish_as_gateway(&self, message: &Message) -> bool {
         let Some(restricted) = &self.restricted else { return false };
-        let own_topic = self.device().and_then(|device| device.delegated_topic(&message.topic));
+        let own_topic = self.delegate(&restricted.rights, Wish::to_publish(message));
         own_topic.is_some_and(|topic| restricted.rights.may_publish(&topic, message.qos, message.retain))
+    }
+
+    /// A gateway's own equivalent of a request for a device behind it. An explicit deny cannot be bypassed in this way.
+    fn delegate(&self, rights: &Rights, request: Wish<'_>) -> Option<String> {
+        self.device().filter(|_| rights.say(request) != Some(false))?.delegate(request)
+    }
+
+    /// See [`Device::is_foreign`].
+    pub(super) fn is_foreign(&self, request: Wish<'_>) -> bool {
+        self.device().is_some_and(|device| device.is_foreign(request))
     }
 
     pub(super) fn may_log_refusal(&mut self) -> bool {
@@ -165,7 +186,7 @@ impl Authorization {
     /// A gateway may subscribe for the devices behind it, too.
     fn do_rights_allow(&self, rights: &Rights, filter: &str, qos: QoS) -> bool {
         let for_other = || {
-            let own = self.device()?.delegated_filter(filter)?;
+            let own = self.delegate(rights, Wish::Subscribe { filter, qos })?;
             Some(rights.may_subscribe(&own, qos))
         };
         rights.may_subscribe(filter, qos) || for_other().unwrap_or(false)
@@ -219,7 +240,9 @@ impl Authorization {
         request.username = session.username().cloned();
         self.generation = access.directory.generation();
         let (rights, server) = self.rights(session, access, source)?;
-        let is_forbidden = |will: &Will| !rights.may_publish(&will.topic, will.qos, will.retain);
+        let is_forbidden = |will: &Will| {
+            !rights.may_publish(&will.topic, will.qos, will.retain) || self.is_foreign(Wish::to_leave(will))
+        };
         if request.will.as_ref().is_some_and(is_forbidden) {
             access.forbid_will(request)?;
         }
@@ -228,28 +251,27 @@ impl Authorization {
     }
 
     /// The claim was granted. The registry may have changed since [`Self::admit`], without anybody looking for this
-    /// connection yet. Returns the filters that a resumed session has to lose: if it were refused instead, its client
-    /// could never return.
+    /// connection yet.
     ///
     /// # Errors
-    /// [`Refusal`]: the client may no longer be connected.
+    /// [`Refusal`]: the client may no longer be connected, or has just lost the right to a subscription.
     pub(super) fn confirm(
         &mut self,
         session: &mut Session,
         access: &Access,
         cluster: &Cluster,
         source: IpAddr,
-    ) -> Result<Vec<String>, Refusal> {
+    ) -> Result<(), Refusal> {
         self.check_device()?;
         self.look_up_client(session, access)?;
         let is_current = self.generation == access.directory.generation();
         if !is_current || self.certificate.is_some() {
             self.set_rights(self.rights(session, access, source)?);
         }
-        Ok(self.lost_filters(session, cluster))
+        if self.lost_filters(session, cluster).is_empty() { Ok(()) } else { Err(Refusal::NotAuthorized) }
     }
 
-    /// The registry has changed.
+    /// The registry has changed. Returns the filters that a gateway has to lose, as it no longer acts for their devices.
     ///
     /// # Errors
     /// [`Refusal`]: the client may no longer be connected, or has a subscription that is no longer allowed.
@@ -259,7 +281,7 @@ impl Authorization {
         access: &Access,
         cluster: &Cluster,
         source: IpAddr,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Vec<String>, Refusal> {
         if self.has_another_account(session, access) && !self.follow_account(access) {
             return Err(Refusal::NotAuthenticated);
         }
@@ -270,11 +292,20 @@ impl Authorization {
             return Err(Refusal::Removed);
         }
         let (rights, server) = self.rights(session, access, source)?;
-        if !self.forbidden_filters(session, cluster, &rights).is_empty() {
+        let forbidden = self.forbidden_filters(session, cluster, &rights);
+        if !forbidden.iter().all(|filter| self.was_delegated(filter)) {
             return Err(Refusal::NotAuthorized);
         }
         self.set_rights((rights, server));
-        Ok(())
+        Ok(forbidden)
+    }
+
+    /// Whether a subscription was only allowed because the client is a gateway.
+    fn was_delegated(&self, filter: &str) -> bool {
+        let is_own = |it: &Restricted| {
+            [QoS::AtMostOnce, QoS::AtLeastOnce].iter().any(|qos| it.rights.may_subscribe(filter, *qos))
+        };
+        self.device().is_some() && self.restricted.as_deref().is_some_and(|restricted| !is_own(restricted))
     }
 
     /// Whether the client's user was changed, added or removed.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use bytestring::ByteString;
 use rollcall_access::Device;
-use rollcall_cluster::{Claimed, Cluster, Subscribed, Unavailable};
+use rollcall_cluster::{Claimed, Cluster, Subscribed, SubscriptionLimits, Unavailable};
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{QoS, SubscribeOptions};
@@ -15,7 +15,7 @@ use rollcall_util::clock::boottime;
 
 use super::Connection;
 use super::requests::Response;
-use super::subscribe::to_logged;
+use super::subscribe::{log_limit_reached, to_logged};
 
 /// A connected client, for the duration of one hook.
 pub struct ClientHandle<'a>(pub(super) &'a mut Connection);
@@ -29,6 +29,11 @@ impl ClientHandle<'_> {
     /// Whether the client is a gateway that may publish this message for a device behind it.
     pub fn may_publish_as_gateway(&self, message: &Message) -> bool {
         self.0.authorization.may_publish_as_gateway(message)
+    }
+
+    /// Whether one of the client's subscriptions matches the topic.
+    pub fn is_subscribed(&self, topic: &str) -> bool {
+        self.0.is_subscribed(topic)
     }
 
     /// Sends the client a message at QoS 0, whether it has subscribed or not.
@@ -65,7 +70,7 @@ pub(super) struct AutomaticSubscriptions {
     cluster: Cluster,
     client_id: ByteString,
     subscriptions: Vec<Subscription>,
-    max_filters: u32,
+    limits: SubscriptionLimits,
 }
 
 impl AutomaticSubscriptions {
@@ -95,13 +100,10 @@ impl AutomaticSubscriptions {
     async fn make(&self, epoch: Epoch) {
         let client_id = &self.client_id;
         for _ in 0..MAX_SUBSCRIBE_ATTEMPTS {
-            let asking = self.cluster.subscribe(client_id, epoch, self.subscriptions.clone(), self.max_filters);
+            let asking = self.cluster.subscribe(client_id, epoch, self.subscriptions.clone(), self.limits);
             match asking.await {
                 Ok(Subscribed::After { .. }) | Err(Unavailable::Superseded) => return,
-                Ok(Subscribed::TooMany) => {
-                    tracing::info!(%client_id, most = self.max_filters, "a device would have more subscriptions than it may: raise the listener's max_filters");
-                    return;
-                }
+                Ok(Subscribed::TooMany) => return log_limit_reached(client_id, self.limits),
                 Err(error) => tracing::debug!(%client_id, %error, "a device is not subscribed yet"),
             }
         }
@@ -125,13 +127,13 @@ impl Connection {
             cluster: self.shared.cluster.clone(),
             client_id,
             subscriptions: allowed.map(|filter| to_logged(filter, options, None)).collect(),
-            max_filters: self.shared.max_filters as u32,
+            limits: self.shared.subscription_limits,
         }
     }
 
     /// Sends the client a message that it has not subscribed to.
     pub(super) fn tell(&mut self, topic: ByteString, payload: Bytes, qos: QoS) {
-        let message = Message::from_server(topic, payload, qos);
+        let message = Message { recipient: Some(Box::default()), ..Message::from_server(topic, payload, qos) };
         self.deliver(Delivery::unasked(message.into(), qos), boottime());
     }
 }

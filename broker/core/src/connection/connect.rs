@@ -21,7 +21,7 @@ use super::authorization::EnhancedAuthentication;
 use super::events::EventCursor;
 use super::inbox::InboxCursor;
 use super::requests::Response;
-use super::{Connection, ListenerContext};
+use super::{ClientHandle, Connection, ListenerContext};
 
 impl Connection {
     /// A packet that may be recorded. The CONNECT tells whether it is.
@@ -93,6 +93,7 @@ impl Connection {
     }
 
     pub(super) fn claim(&mut self, request: ConnectRequest) {
+        let inherited = self.inherited_subscriptions(&request);
         let automatic = self.automatic_subscriptions(&request);
         let will = request.will.as_ref().map(|will| to_logged_will(will, request.client_id.clone()));
         let claim = Claim {
@@ -112,10 +113,17 @@ impl Connection {
             ended: Vec::new(),
         };
         let claiming = self.shared.cluster.claim(claim);
-        match automatic {
-            None => self.requests.push(claiming.map(Response::Claimed)),
-            Some(automatic) => self.requests.push(automatic.make_after(claiming).map(Response::Claimed)),
+        if inherited.is_none() && automatic.is_none() {
+            return self.requests.push(claiming.map(Response::Claimed));
         }
+        let mut claiming = claiming.boxed();
+        if let Some(inherited) = inherited {
+            claiming = inherited.check_after(claiming).boxed();
+        }
+        if let Some(automatic) = automatic {
+            claiming = automatic.make_after(claiming).boxed();
+        }
+        self.requests.push(claiming.map(Response::Claimed));
     }
 
     pub(super) fn on_claimed(&mut self, claimed: Result<Claimed, Unavailable>) {
@@ -128,6 +136,9 @@ impl Connection {
                 }
                 self.open_session(session_present, inbox.map(|reader| *reader));
                 self.confirm_authorization();
+                if session_present {
+                    self.drop_inherited_live_messages();
+                }
                 self.greet_device();
                 self.collect();
                 let meters = &self.shared.meters;
@@ -185,7 +196,7 @@ impl Connection {
             let id = (options.subscription_id > 0).then_some(options.subscription_id);
             let since = if qos == QoS::AtMostOnce { last } else { Seq(options.since) };
             oldest = oldest.min(since);
-            EventCursor::get_or_new(&mut self.events, feed).follow(ByteString::from(&**filter), qos, id, since);
+            EventCursor::get_or_new(&mut self.events, feed).follow(filter, qos, id, since);
         }
         let sent = if inbox.unclean { last } else { Seq(inbox.events_sent) };
         let position = inbox.events.unwrap_or(oldest.0).max(oldest.0);
@@ -197,15 +208,9 @@ impl Connection {
         if self.authorization.has_another_account(&self.session, access) {
             return self.reauthorize();
         }
-        let filters = match self.authorization.confirm(&mut self.session, access, cluster, source) {
-            Ok(filters) if filters.is_empty() => return,
-            Ok(filters) => filters,
-            Err(refusal) => return self.session.disconnect(refusal.reason(), None),
-        };
-        if let Some(events) = &mut self.events {
-            filters.iter().for_each(|filter| events.unfollow(filter));
+        if let Err(refusal) = self.authorization.confirm(&mut self.session, access, cluster, source) {
+            self.session.disconnect(refusal.reason(), None);
         }
-        self.withdraw(filters);
     }
 
     /// Unsubscribes the session from filters that it may no longer have.
@@ -271,11 +276,18 @@ impl Connection {
     /// The registry has changed, maybe while the claim was under way. A client that may no longer be connected, or has
     /// a subscription that is no longer allowed, is disconnected.
     pub(super) fn reauthorize(&mut self) {
+        if let Some(dialect) = self.shared.dialect.clone() {
+            dialect.on_registry_changed(ClientHandle(self));
+        }
         let ListenerContext { access, cluster, .. } = &*self.shared;
-        if let Err(refusal) = self.authorization.renew(&mut self.session, access, cluster, self.peername.ip()) {
-            tracing::info!(client_id = %self.session.client_id(), %refusal, "a client may no longer be here");
-            self.authorization.set_refusal(refusal);
-            self.session.disconnect(refusal.reason(), None);
+        match self.authorization.renew(&mut self.session, access, cluster, self.peername.ip()) {
+            Ok(lost) if lost.is_empty() => {}
+            Ok(lost) => self.withdraw(lost),
+            Err(refusal) => {
+                tracing::info!(client_id = %self.session.client_id(), %refusal, "a client may no longer be here");
+                self.authorization.set_refusal(refusal);
+                self.session.disconnect(refusal.reason(), None);
+            }
         }
     }
 

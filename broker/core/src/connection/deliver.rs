@@ -157,7 +157,7 @@ impl Connection {
 
     /// Delivers a message whose packet id the inbox or the event log has chosen, not the session.
     fn deliver_numbered(&mut self, id: PacketId, delivery: Delivery, now: BootTime) {
-        if self.authorization.checks_deliveries() {
+        if self.authorization.is_restricted() {
             self.deliver_checked(Some(id), delivery, now);
         } else {
             self.send_numbered(id, delivery, now);

@@ -14,7 +14,7 @@ use rollcall_config::EventNode;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::{PacketId, QoS};
-use rollcall_proto::topic;
+use rollcall_proto::trie::Trie;
 use rollcall_state::inbox::PACKET_IDS;
 use tokio::sync::watch;
 
@@ -35,7 +35,6 @@ const RECORD_EVERY: u64 = 1_000;
 
 #[derive(Debug)]
 struct Followed {
-    filter: ByteString,
     qos: QoS,
     id: Option<u32>,
     /// The last event when it was subscribed.
@@ -43,7 +42,9 @@ struct Followed {
 }
 
 pub(super) struct EventCursor {
-    followed: Vec<Followed>,
+    followed: Trie<Followed>,
+    /// How many of these filters are for status messages.
+    status_filters: usize,
     /// The last event that was handled.
     position: Seq,
     /// Only the first message of the event after `position` has been sent.
@@ -63,6 +64,10 @@ pub(super) struct EventCursor {
     recorded: Seq,
     /// The subscriptions below `$SYS`, which have a place of their own in the log.
     system: Option<Box<SystemCursor>>,
+}
+
+fn is_for_status(filter: &str) -> bool {
+    !filter.starts_with('$')
 }
 
 /// Numbers messages: each event may have two.
@@ -95,7 +100,8 @@ impl EventCursor {
 
     fn new(last: watch::Receiver<Seq>) -> Self {
         EventCursor {
-            followed: Vec::new(),
+            followed: Trie::new(),
+            status_filters: 0,
             position: Seq(0),
             is_half_sent: false,
             has_more: false,
@@ -135,19 +141,22 @@ impl EventCursor {
     }
 
     /// Follows a filter, from the event after `since` on.
-    pub(super) fn follow(&mut self, filter: ByteString, qos: QoS, id: Option<u32>, since: Seq) {
+    pub(super) fn follow(&mut self, filter: &str, qos: QoS, id: Option<u32>, since: Seq) {
         if self.followed.is_empty() {
             self.position = since;
         }
-        let known = self.followed.iter_mut().find(|followed| followed.filter == filter);
-        match known {
-            Some(followed) => (followed.qos, followed.id) = (qos, id),
-            None => self.followed.push(Followed { filter, qos, id, since }),
-        }
+        let followed = self.followed.get_or_insert_with(filter, || {
+            self.status_filters += usize::from(is_for_status(filter));
+            Followed { qos, id, since }
+        });
+        followed.qos = qos;
+        followed.id = id;
     }
 
     pub(super) fn unfollow(&mut self, filter: &str) {
-        self.followed.retain(|followed| followed.filter != filter);
+        if self.followed.remove(filter).is_some() {
+            self.status_filters -= usize::from(is_for_status(filter));
+        }
         self.system.take_if(|system| !system.unfollow(filter));
     }
 
@@ -173,7 +182,6 @@ impl EventCursor {
         }
         let events = feed.read(self.position, EVENTS_PER_TURN)?;
         (self.has_more, self.lacks_id) = (events.len() == EVENTS_PER_TURN, false);
-        let follows_devices = self.followed.iter().any(|followed| !followed.filter.starts_with('$'));
         for recorded in &events {
             let event = &recorded.event;
             if !self.is_half_sent {
@@ -183,7 +191,7 @@ impl EventCursor {
                     break;
                 }
             }
-            if follows_devices
+            if self.status_filters > 0
                 && let Some(status) = status_format
                 && let Some(topic) = status.topic(event)
             {
@@ -249,13 +257,14 @@ impl EventCursor {
     }
 
     fn wanted(&self, topic: &str, seq: Seq) -> Option<(QoS, SubscriptionIds)> {
-        let matching =
-            self.followed.iter().filter(|followed| followed.since < seq && topic::matches(&followed.filter, topic));
-        let (mut best, mut ids) = (None, Vec::new());
-        for followed in matching {
-            best = best.max(Some(followed.qos));
-            ids.extend(followed.id);
-        }
+        let mut best = None;
+        let mut ids = Vec::new();
+        self.followed.for_each_match(topic, |followed| {
+            if followed.since < seq {
+                best = best.max(Some(followed.qos));
+                ids.extend(followed.id);
+            }
+        });
         best.map(|qos| (qos, SubscriptionIds::from(ids.as_slice())))
     }
 }
@@ -270,7 +279,7 @@ mod tests {
     fn a_cursor_without_a_free_packet_id_sleeps_until_the_client_acknowledges() {
         let (_feed, last) = watch::channel(Seq(IDS));
         let (mut cursor, mut due) = (EventCursor::new(last), Vec::new());
-        cursor.follow("$events/#".into(), EVENT_QOS, None, Seq(0));
+        cursor.follow("$events/#", EVENT_QOS, None, Seq(0));
         let added =
             [Seq(1), Seq(IDS)].map(|seq| cursor.add_message(seq, 0, "$events/a".into(), Bytes::new, Some(9), &mut due));
         assert_eq!(added, [true, false]);

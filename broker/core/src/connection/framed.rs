@@ -25,6 +25,7 @@ const WRITE_LARGE: usize = 64 << 10;
 const LARGE_PAYLOAD: usize = 64 << 10;
 /// So many more bytes may wait after such a payload. Otherwise the messages at QoS 0 that follow it would be dropped.
 const ROOM_FOR_LARGE: usize = 4 << 20;
+const MAX_UNSENT_REPLY_BYTES: usize = 1 << 20;
 /// Reads that may be needed to find a DISCONNECT among the last packets.
 const LAST_READS: usize = 64;
 
@@ -61,6 +62,8 @@ pub(super) struct Framed {
     output: BytesMut,
     /// A large payload was written since `output` was last empty.
     has_large: bool,
+    /// Bytes of packets other than PUBLISH that were written since `output` was last empty.
+    unsent_replies: u32,
     writing: Writing,
     uncounted: UncountedTraffic,
     pub(super) recorder: Recorder,
@@ -78,6 +81,7 @@ impl Framed {
             next_read: READ_FIRST,
             output: BytesMut::new(),
             has_large: false,
+            unsent_replies: 0,
             writing: Writing::Normal,
             uncounted: UncountedTraffic::default(),
             recorder: Recorder::default(),
@@ -148,7 +152,12 @@ impl Framed {
             self.has_undecoded = false;
             return Ok(None);
         }
+        let before = self.input.len();
         let decoded = self.decoder.decode(&mut self.input);
+        if before - self.input.len() > READ_LARGE as usize {
+            // Otherwise a small message that follows would keep the buffer of this large packet alive.
+            self.input = BytesMut::from(&self.input[..]);
+        }
         match &decoded {
             Ok(Some(_)) => self.uncounted.received.packets += 1,
             Ok(None) => self.has_undecoded = false,
@@ -206,7 +215,15 @@ impl Framed {
         if !self.recorder.is_off() {
             self.recorder.sent(packet);
         }
-        codec::encode(packet, version, &mut self.output)
+        let before = self.output.len();
+        codec::encode(packet, version, &mut self.output)?;
+        self.unsent_replies = self.unsent_replies.saturating_add((self.output.len() - before) as u32);
+        Ok(())
+    }
+
+    /// Whether the client sends requests without reading the replies. Nothing more is read until it does.
+    pub(super) fn has_too_many_unsent_replies(&self) -> bool {
+        self.output.len().min(self.unsent_replies as usize) > MAX_UNSENT_REPLY_BYTES
     }
 
     /// # Errors
@@ -217,7 +234,7 @@ impl Framed {
         if !self.recorder.is_off() {
             self.recorder.sent_publish(outgoing);
         }
-        self.has_large |= outgoing.delivery.message.payload.len() >= LARGE_PAYLOAD;
+        self.has_large |= outgoing.delivery.message.content_len() >= LARGE_PAYLOAD;
         codec::encode_publish(&outgoing.parts(), version, &mut self.output)
     }
 
@@ -243,7 +260,10 @@ impl Framed {
                 Err(_) => self.give_up_writing(),
             }
         }
-        self.has_large &= !self.output.is_empty();
+        if self.output.is_empty() {
+            self.has_large = false;
+            self.unsent_replies = 0;
+        }
         let is_congested = self.output.len() > most_unsent + if self.has_large { ROOM_FOR_LARGE } else { 0 };
         // Once congested, it stays so until everything is sent: otherwise the state would flicker.
         let has_recovered = self.writing == Writing::Congested && self.output.is_empty();

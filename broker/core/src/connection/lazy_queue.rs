@@ -22,6 +22,11 @@ impl<T> LazyQueue<T> {
         self.0.is_none()
     }
 
+    /// Whether the next item makes it grow.
+    pub(super) fn is_at_capacity(&self) -> bool {
+        self.0.as_ref().is_some_and(|items| items.len() == items.capacity())
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
         self.0.iter().flat_map(|items| items.iter())
     }
@@ -63,6 +68,12 @@ impl<T> LazyQueue<T> {
             items.retain(keep);
         }
         self.0.take_if(|items| items.is_empty());
+    }
+}
+
+impl<T> From<VecDeque<T>> for LazyQueue<T> {
+    fn from(items: VecDeque<T>) -> Self {
+        LazyQueue((!items.is_empty()).then(|| Box::new(items)))
     }
 }
 

@@ -86,6 +86,9 @@ impl Connection {
             tracing::info!(client_id = %self.session.client_id(), topic = %message.topic, "no authorization");
         }
         self.shared.meters.dropped.forbidden.increment(1);
+        if let Some(dialect) = self.shared.dialect.clone() {
+            dialect.on_forbidden_publish(ClientHandle(self), message);
+        }
         self.session.forbidden(publication.token);
     }
 

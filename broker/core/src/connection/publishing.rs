@@ -12,8 +12,9 @@ use rollcall_access::quota::Quota;
 use rollcall_access::{Refusal, quota};
 use rollcall_cluster::{Cluster, Retained, Turn, Unavailable};
 use rollcall_config::Excess;
+use rollcall_proto::codec::encoded_len;
 use rollcall_proto::message::Message;
-use rollcall_proto::packet::{Packet, PacketId};
+use rollcall_proto::packet::{Packet, PacketId, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::session::{PublishToken, Session, SubscribeRequest};
 use rollcall_util::clock::boottime;
@@ -26,6 +27,8 @@ use crate::router::Routed;
 
 /// Packets that may be deferred before no more are read.
 const MOST_DEFERRED: usize = 256;
+/// The same limit in bytes of messages.
+const MAX_DEFERRED_BYTES: usize = 4 << 20;
 
 /// One PUBLISH.
 pub(super) struct Publication {
@@ -45,6 +48,17 @@ pub(super) enum Deferred {
     EndOfStream(EndOfStream),
     /// A publish or a SUBSCRIBE about which the operator's server is asked.
     Question(Pin<Box<MaybeDone<BoxFuture<'static, Answered>>>>),
+}
+
+impl Deferred {
+    /// Bytes that count towards [`MAX_DEFERRED_BYTES`].
+    fn weight(&self) -> usize {
+        match self {
+            Deferred::Publish(publication, _) => publication.message.weight(),
+            Deferred::Packet(packet) => encoded_len(packet, Version::V5).unwrap_or_default(),
+            Deferred::EndOfStream(_) | Deferred::Question(_) => 0,
+        }
+    }
 }
 
 /// Whether the operator's server allows it.
@@ -93,6 +107,7 @@ struct HeldPublish {
 
 pub(super) struct Publishing {
     deferred: LazyQueue<Deferred>,
+    deferred_bytes: usize,
     held: Option<Box<HeldPublish>>,
     /// The client's own.
     quota: Option<Box<Quota>>,
@@ -102,7 +117,13 @@ pub(super) struct Publishing {
 
 impl Publishing {
     pub(super) fn new(quota: Option<Quota>) -> Self {
-        Publishing { deferred: LazyQueue::default(), held: None, quota: quota.map(Box::new), pause: None }
+        Publishing {
+            deferred: LazyQueue::default(),
+            deferred_bytes: 0,
+            held: None,
+            quota: quota.map(Box::new),
+            pause: None,
+        }
     }
 
     /// Whether everything that was published has been routed, and nothing waits for it.
@@ -127,7 +148,9 @@ impl Publishing {
             Deferred::Packet(packet) => matches!(**packet, Packet::Disconnect(_)),
             Deferred::EndOfStream(_) | Deferred::Question(_) => true,
         };
-        self.deferred.len() >= MOST_DEFERRED || self.deferred.back().is_some_and(is_last)
+        self.deferred.len() >= MOST_DEFERRED
+            || self.deferred_bytes >= MAX_DEFERRED_BYTES
+            || self.deferred.back().is_some_and(is_last)
     }
 
     /// Whether [`Self::ready`] has anything to wait for.
@@ -187,15 +210,17 @@ impl Publishing {
 
     /// Puts an item after all others. Returns whether reading has to stop.
     pub(super) fn defer(&mut self, item: Deferred) -> bool {
+        self.deferred_bytes += item.weight();
         self.deferred.push_back(item);
         self.is_full()
     }
 
     pub(super) fn take_first(&mut self) -> Option<Deferred> {
-        self.deferred.pop_front()
+        self.deferred.pop_front().inspect(|item| self.deferred_bytes -= item.weight())
     }
 
     pub(super) fn put_first(&mut self, item: Deferred) {
+        self.deferred_bytes += item.weight();
         self.deferred.push_front(item);
     }
 
@@ -205,7 +230,7 @@ impl Publishing {
         if self.held.is_some() || !is_routable {
             return None;
         }
-        match self.deferred.pop_front()? {
+        match self.take_first()? {
             Deferred::Publish(publication, _) => Some(publication),
             Deferred::Packet(_) | Deferred::EndOfStream(_) | Deferred::Question(_) => None,
         }
@@ -218,7 +243,7 @@ impl Publishing {
         if !is_disconnect {
             return None;
         }
-        match self.deferred.pop_back()? {
+        match self.deferred.pop_back().inspect(|item| self.deferred_bytes -= item.weight())? {
             Deferred::Packet(packet) => Some(*packet),
             Deferred::Publish(..) | Deferred::EndOfStream(_) | Deferred::Question(_) => None,
         }
@@ -226,6 +251,7 @@ impl Publishing {
 
     pub(super) fn drop_deferred(&mut self) {
         self.deferred = LazyQueue::default();
+        self.deferred_bytes = 0;
     }
 }
 

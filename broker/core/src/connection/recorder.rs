@@ -230,7 +230,7 @@ fn reason(code: ReasonCode) -> Value {
 }
 
 fn user(properties: &UserProperties) -> Vec<Value> {
-    properties.iter().map(|(name, value)| json!([&**name, &**value])).collect()
+    properties.iter().map(|(name, value)| json!([name, value])).collect()
 }
 
 /// The first [`SHOWN_PAYLOAD`] bytes: as text if they are UTF-8, otherwise as Base64; and which of both it is.

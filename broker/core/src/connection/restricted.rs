@@ -37,6 +37,15 @@ pub(super) enum Verdict {
 }
 
 impl Verdict {
+    /// The policies come first, and then the server. Without one, `access.default` decides.
+    pub(super) fn of(rights: &Rights, server: Option<&Arc<dyn ClientAuthorizer>>, wish: Wish<'_>) -> Self {
+        match (rights.say(wish), server) {
+            (Some(may), _) => Verdict::Known(may),
+            (None, Some(server)) => server.cached(wish).map_or_else(|| Verdict::Ask(server.clone()), Verdict::Known),
+            (None, None) => Verdict::Known(rights.allows_by_default(wish)),
+        }
+    }
+
     pub(super) async fn settle(self, wish: Wish<'_>) -> Result<bool, Refusal> {
         match self {
             Verdict::Known(may) => Ok(may),
@@ -54,12 +63,8 @@ impl Restricted {
         is_needed.then(|| Box::new(Restricted { rights, server, held, last: None, logged_at: None }))
     }
 
-    /// The policies come first, and then the server. `access.default` is not looked at here.
     pub(super) fn verdict(&self, wish: Wish<'_>) -> Verdict {
-        match (self.rights.say(wish), &self.server) {
-            (None, Some(server)) => server.cached(wish).map_or_else(|| Verdict::Ask(server.clone()), Verdict::Known),
-            (said, _) => Verdict::Known(said.unwrap_or(true)),
-        }
+        Verdict::of(&self.rights, self.server.as_ref(), wish)
     }
 
     pub(super) fn may_publish(&mut self, topic: &str, qos: QoS, retain: bool) -> bool {

@@ -1,6 +1,6 @@
 //! Queries for the retained messages that new subscriptions are sent, page by page.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::time::Duration;
 
 use bytestring::ByteString;
@@ -18,6 +18,8 @@ use super::lazy_queue::LazyQueue;
 const PAGE: u64 = 256;
 /// A page fills at most a quarter of an inbox, so that no waiting message has to give way to retained ones.
 const PART_OF_INBOX: u64 = 4;
+/// With more waiting queries, repeated ones are dropped.
+const MAX_REPEATED_QUERIES: usize = 1_024;
 /// Pause before a failed query is repeated.
 const RETRY: Duration = Duration::from_millis(100);
 
@@ -142,7 +144,25 @@ pub(super) struct OfflineSession<'a> {
 
 impl RetainedQueries {
     pub(super) fn push(&mut self, query: RetainedQuery) {
+        if self.waiting.len() >= MAX_REPEATED_QUERIES && self.waiting.is_at_capacity() {
+            self.drop_repeated();
+        }
         self.waiting.push_back(query);
+    }
+
+    /// Keeps only the newest query for each filter and shard. A client that subscribes again and again faster than it reads would
+    /// otherwise add queries without limit.
+    fn drop_repeated(&mut self) {
+        let mut seen = BTreeSet::new();
+        let mut kept = VecDeque::new();
+        for query in std::mem::take(&mut self.waiting).into_iter().rev() {
+            if seen.insert((query.filter.clone(), query.shard)) {
+                kept.push_front(query);
+            }
+        }
+        // As many can be added as are left, before this runs again.
+        kept.reserve(kept.len());
+        self.waiting = kept.into();
     }
 
     /// Whether [`Self::next`] has a page to read now.
@@ -178,9 +198,10 @@ impl RetainedQueries {
     }
 
     /// The client has unsubscribed.
-    pub(super) fn forget(&mut self, filter: &str) {
-        self.waiting.retain(|query| query.filter != filter);
-        if let Some(current) = self.current.as_mut().filter(|current| current.filter == filter) {
+    pub(super) fn forget(&mut self, filters: &[ByteString]) {
+        let filters: HashSet<&str> = filters.iter().map(|filter| &**filter).collect();
+        self.waiting.retain(|query| !filters.contains(&*query.filter));
+        if let Some(current) = self.current.as_mut().filter(|current| filters.contains(&*current.filter)) {
             current.finish();
         }
     }

@@ -56,6 +56,9 @@ impl SessionlessClient {
         let mut actions = std::iter::from_fn(|| session.poll_action());
         let claim = actions.find_map(|action| if let Action::Claim(request) = action { Some(request) } else { None });
         let mut request = claim.ok_or(AdmissionError::InvalidClientId)?;
+        if listener.access.is_secret(request.username.as_deref()) {
+            session.set_username(None);
+        }
         // Without a route lease, this node may not know a user that was just added.
         let lease = timeout(listener.cluster.config().claim_timeout, listener.cluster.leases().route()).await;
         lease.map_err(|_| AdmissionError::NoLease)?;
@@ -64,6 +67,10 @@ impl SessionlessClient {
         authorization.admit(proof, &mut request, &mut session, &listener.access, source)?;
         if authorization.is_expired() {
             return Err(Refusal::Expired.into());
+        }
+        let registered_as = session.username().filter(|_| authorization.is_registered()).map(|name| &**name);
+        if listener.cluster.roster().is_reserved_for_another(session.client_id(), registered_as) {
+            return Err(Refusal::NotAuthorized.into());
         }
         Ok(SessionlessClient { client_id: session.client_id().clone(), authorization })
     }

@@ -1,7 +1,7 @@
 //! SUBSCRIBE and UNSUBSCRIBE: asked of the roster, and answered once every node knows of the change.
 
 use bytestring::ByteString;
-use rollcall_cluster::{Subscribed, Unavailable};
+use rollcall_cluster::{Subscribed, SubscriptionLimits, Unavailable};
 use rollcall_proto::packet::{PacketId, QoS, SubscribeOptions};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::schema::roster::{Subscription, SubscriptionOptions};
@@ -36,10 +36,10 @@ impl Connection {
             .map(|((filter, options), _)| to_logged(filter, *options, request.subscription_id))
             .collect();
         let (cluster, client_id, epoch) = (self.shared.cluster.clone(), self.session.client_id().clone(), self.epoch);
-        let max_filters = self.shared.max_filters as u32;
+        let limits = self.shared.subscription_limits;
         let mut asked = Box::new(Subscribing { request, allowed, asked_at: Instant::now(), queries: Vec::new() });
         self.requests.push(async move {
-            let result = cluster.subscribe(&client_id, epoch, subscriptions, max_filters).await;
+            let result = cluster.subscribe(&client_id, epoch, subscriptions, limits).await;
             if let Ok(Subscribed::After { existed, .. }) = &result {
                 asked.queries = retained_queries(&cluster, new_subscriptions(&asked, existed)).await;
             }
@@ -57,8 +57,7 @@ impl Connection {
         let since = match result {
             Ok(Subscribed::After { seq, .. }) => seq,
             Ok(Subscribed::TooMany) => {
-                let client_id = self.session.client_id();
-                tracing::info!(%client_id, most = self.shared.max_filters, "a session would have more subscriptions than it may: raise the listener's max_filters");
+                log_limit_reached(self.session.client_id(), self.shared.subscription_limits);
                 return self.session.subscribed(packet_id, &refuse_all(ReasonCode::QuotaExceeded));
             }
             Err(error) => {
@@ -74,7 +73,7 @@ impl Connection {
             } else if is_to_events(filter) {
                 let qos = options.qos.min(EVENT_QOS);
                 let events = EventCursor::get_or_new(&mut self.events, self.shared.cluster.events());
-                events.follow(ByteString::from(&**filter), qos, subscription_id, since);
+                events.follow(filter, qos, subscription_id, since);
                 reasons.push(code_for(qos));
             } else {
                 self.follow_system_topics(filter, *options, subscription_id, since);
@@ -116,12 +115,10 @@ impl Connection {
     ) {
         let reasons: Vec<ReasonCode> = match result {
             Ok(existed) => {
-                for filter in filters {
-                    if let Some(events) = &mut self.events {
-                        events.unfollow(filter);
-                    }
-                    self.retained.forget(filter);
+                if let Some(events) = &mut self.events {
+                    filters.iter().for_each(|filter| events.unfollow(filter));
                 }
+                self.retained.forget(filters);
                 let reason = |existed| if existed { ReasonCode::Success } else { ReasonCode::NoSubscriptionExisted };
                 existed.into_iter().map(reason).collect()
             }
@@ -143,6 +140,15 @@ fn new_subscriptions(asked: &Subscribing, existed: &[bool]) -> Vec<(NewSubscript
             (subscription, *existed)
         })
         .collect()
+}
+
+pub(super) fn log_limit_reached(client_id: &str, limits: SubscriptionLimits) {
+    tracing::info!(
+        client_id,
+        max_filters = limits.max_filters,
+        max_filter_bytes = limits.max_bytes,
+        "a session would have more subscriptions than it may: raise the listener's max_filters or max_filter_bytes"
+    );
 }
 
 fn code_for(granted: QoS) -> ReasonCode {

@@ -39,7 +39,8 @@ impl Destinations {
         match destination {
             Destination::Mailbox(mailbox, delivery) => self.mailboxes.push((mailbox, delivery)),
             Destination::Link(link, addressee) => {
-                match self.links.iter_mut().find(|(known, _)| Arc::ptr_eq(known, &link)) {
+                let has_room = |parcel: &Parcel| parcel.addressees.len() < Parcel::MAX_ADDRESSEES;
+                match self.links.iter_mut().find(|(known, parcel)| Arc::ptr_eq(known, &link) && has_room(parcel)) {
                     Some((_, parcel)) => parcel.addressees.push(addressee),
                     None => {
                         let parcel = Parcel { message: message.clone(), addressed: true, addressees: vec![addressee] };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rollcall_cluster::forward::Parcel;
 use rollcall_cluster::{Cluster, Unavailable};
 use rollcall_proto::ids::NodeId;
-use rollcall_proto::message::{Delivery, Message};
+use rollcall_proto::message::{Delivery, Message, Recipient};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::node::Addressee;
 use rollcall_proto::schema::roster::SubscriptionOptions;
@@ -110,9 +110,9 @@ impl Router {
     /// [`Hold`] when the publisher has to wait.
     pub fn route_to(&self, client_id: &str, message: &Arc<Message>) -> Result<Option<Routed>, Hold> {
         let Some(cluster) = self.cluster.get() else { return Ok(None) };
-        let Some(destinations) = self.destinations_to(cluster, client_id, message)? else { return Ok(None) };
+        let Some((message, destinations)) = self.address_to(cluster, client_id, message)? else { return Ok(None) };
         let matched = !destinations.is_empty();
-        Ok(Some(Routed::new(matched, self.send(cluster, message, destinations, None)?)))
+        Ok(Some(Routed::new(matched, self.send(cluster, &message, destinations, None)?)))
     }
 
     /// As [`Router::route`], to one session alone. What was published before comes first.
@@ -128,34 +128,38 @@ impl Router {
     ) -> Result<Routed, Hold> {
         let Some(cluster) = self.cluster.get() else { return Ok(Routed::default()) };
         self.flush(batch);
-        let destinations = self.destinations_to(cluster, client_id, message)?.unwrap_or_default();
+        let addressed = self.address_to(cluster, client_id, message)?;
+        let (message, destinations) = addressed.unwrap_or_else(|| (message.clone(), Destinations::default()));
         let matched = !destinations.is_empty();
-        Ok(Routed::new(matched, self.send(cluster, message, destinations, receipt)?))
+        Ok(Routed::new(matched, self.send(cluster, &message, destinations, receipt)?))
     }
 
-    /// `None` if there is no such session.
-    fn destinations_to(
+    /// Returns the message with its [`Recipient`], and where it goes. `None` if there is no such session. The cluster's own
+    /// sessions do not count: a sink only gets what its filters match.
+    fn address_to(
         &self,
         cluster: &Cluster,
         client_id: &str,
         message: &Arc<Message>,
-    ) -> Result<Option<Destinations>, Hold> {
+    ) -> Result<Option<(Arc<Message>, Destinations)>, Hold> {
         if !cluster.leases().may_route() {
             return Err(Hold::Lease(cluster.clone()));
         }
         let options = SubscriptionOptions { qos: QoS::ExactlyOnce as u32, ..SubscriptionOptions::default() };
-        let member = cluster.roster().session(client_id).map(|session| Member {
-            owner: session.owner,
-            durable: session.durable.then_some(session.incarnation),
-            options,
-        });
-        let Some(member) = member else { return Ok(None) };
+        let roster = cluster.roster();
+        let Some(session) = roster.session(client_id).filter(|session| !session.is_clusters_own()) else {
+            return Ok(None);
+        };
+        let member = Member { owner: session.owner, durable: session.durable.then_some(session.incarnation), options };
+        let recipient = Recipient { username: session.peer.username().unwrap_or_default().to_owned() };
+        drop(roster);
+        let message = &Arc::new(Message { recipient: Some(Box::new(recipient)), ..Message::clone(message) });
         let candidate = Candidate::new(cluster, &self.connections, &client_id.into(), &member);
         let destination = candidate.destination("", message, &|node| cluster.links().to(node));
         let mut destinations = Destinations::default();
         if let Some(destination) = self.if_open(destination, message)? {
             destinations.add(destination, message);
         }
-        Ok(Some(destinations))
+        Ok(Some((message.clone(), destinations)))
     }
 }

@@ -69,8 +69,10 @@ impl MailboxLimits {
     /// Returns how many messages were dropped.
     fn put(&self, waiting: &mut VecDeque<Delivery>, bytes: &mut usize, delivery: Delivery) -> usize {
         let weight = delivery.message.weight();
-        let is_full =
-            |waiting: &VecDeque<_>, bytes: usize| waiting.len() >= self.messages || bytes + weight > self.bytes;
+        // An empty mailbox takes any one message: the largest packet weighs a little more than the lowest limit allows.
+        let is_full = |waiting: &VecDeque<_>, bytes: usize| {
+            (waiting.len() >= self.messages || bytes + weight > self.bytes) && !waiting.is_empty()
+        };
         if delivery.qos == QoS::AtMostOnce && is_full(waiting, *bytes) {
             return 1;
         }
@@ -168,6 +170,19 @@ impl Mailbox {
         };
         self.wake();
         dropped
+    }
+
+    /// Drops the waiting messages for which `keep` is false. It is called without the lock.
+    pub fn retain(&self, keep: impl Fn(&Delivery) -> bool) {
+        let mut taken = VecDeque::new();
+        self.take(&mut taken);
+        taken.retain(keep);
+        let mut inside = self.inside.lock();
+        let Inside { waiting: Some(waiting), bytes, .. } = &mut *inside else { return };
+        for delivery in taken.into_iter().rev() {
+            *bytes += delivery.message.weight();
+            waiting.push_front(delivery);
+        }
     }
 
     /// The connection has ended: returns the messages that wait, and takes no more.

@@ -73,6 +73,13 @@ impl Matched {
         }
     }
 
+    /// Estimates the bytes that it takes in the cache.
+    pub(super) fn weight(&self) -> usize {
+        let members: usize = self.groups.iter().map(SharedGroup::member_count).sum();
+        let subscribers = self.local.len() + self.durable.session_count() + members;
+        size_of::<Matched>() + self.topic.len() + subscribers * size_of::<Subscriber>()
+    }
+
     pub(super) fn is_for(&self, topic: &str, generation: u64) -> bool {
         self.generation == generation && *self.topic == *topic
     }

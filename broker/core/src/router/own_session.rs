@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use rollcall_cluster::{Claimed, Cluster, InboxReader, Subscribed, Unavailable};
+use rollcall_cluster::{Claimed, Cluster, InboxReader, Subscribed, SubscriptionLimits, Unavailable};
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::schema::roster::{Claim, Reason, Release, Subscription};
 use rollcall_state::roster::CLUSTERS_OWN;
@@ -73,9 +73,7 @@ impl OwnSession {
     /// # Errors
     /// [`Unavailable`]
     pub async fn subscribe(&self, subscriptions: Vec<Subscription>) -> Result<Vec<bool>, Unavailable> {
-        /// The session's user is the cluster itself.
-        const UNLIMITED: u32 = 0;
-        match self.cluster.subscribe(&self.client_id, self.epoch, subscriptions, UNLIMITED).await? {
+        match self.cluster.subscribe(&self.client_id, self.epoch, subscriptions, SubscriptionLimits::UNLIMITED).await? {
             Subscribed::After { existed, .. } => Ok(existed),
             Subscribed::TooMany => Err(Unavailable::Unexpected),
         }

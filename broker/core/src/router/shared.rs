@@ -107,6 +107,10 @@ impl Candidate {
 }
 
 impl SharedGroup {
+    pub(super) fn member_count(&self) -> usize {
+        self.online.len() + self.offline.len()
+    }
+
     pub(super) fn new(
         cluster: &Cluster,
         connections: &DashMap<u64, Arc<Mailbox>>,

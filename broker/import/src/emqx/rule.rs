@@ -1,6 +1,7 @@
 //! One of EMQX's rules, as policies. Where they cannot say the same, they allow less.
 
-use rollcall_access::mosquitto::literal;
+use rollcall_access::Effect;
+use rollcall_access::emqx::RuleTopics;
 use serde_json::{Value, json};
 
 use super::term::Term;
@@ -96,48 +97,22 @@ impl Rule {
 
     /// The fields of one policy for each way to match.
     fn topics(&mut self, topics: &Term) -> Option<Vec<Value>> {
-        // In EMQX's rules, `#` also stands for topics that begin with `$`.
-        if topics.atom() == "all" || topics.list()?.iter().any(|topic| topic.text() == Some("#")) {
+        if topics.atom() == "all" {
             return Some(vec![json!({})]);
         }
-        let (mut exact, mut within) = (Vec::new(), Vec::new());
+        let mut translated = RuleTopics::new(if self.is_deny { Effect::Deny } else { Effect::Allow });
         for topic in topics.list()? {
-            let itself = topic.tagged().filter(|(tag, _)| *tag == "eq").and_then(|(_, topic)| topic.text());
-            if let Some(itself) = itself.or_else(|| topic.text()?.strip_prefix("eq ")) {
-                exact.push(literal(itself));
-                continue;
+            match topic.tagged() {
+                Some(("eq", filter)) => translated.add(&format!("eq {}", filter.text()?)),
+                _ => translated.add(topic.text()?),
             }
-            let Some(resource) = self.resource(topic.text()?) else { continue };
-            // There, `+` also stands for the `#` of a subscription.
-            exact.extend(resource.strip_suffix('+').filter(|_| self.is_deny).map(|above| format!("{above}#")));
-            within.push(resource);
         }
-        let ways = [("exact", exact), ("within", within)].into_iter().filter(|(_, resources)| !resources.is_empty());
-        Some(ways.map(|(how, resources)| json!({ "match": how, "resources": resources })).collect())
-    }
-
-    /// With our variables in place of theirs.
-    fn resource(&mut self, topic: &str) -> Option<String> {
-        const VARIABLES: [(&str, &str); 4] = [
-            ("username", "Username"),
-            ("clientid", "ClientId"),
-            ("cert_common_name", "Certificate.Subject.CN"),
-            ("$", "$"),
-        ];
-        let mut parts = topic.split("${");
-        let mut resource = parts.next()?.to_owned();
-        for part in parts {
-            let known = |(theirs, ours): &(&str, &str)| {
-                Some(format!("${{{ours}}}{}", part.strip_prefix(theirs)?.strip_prefix('}')?))
-            };
-            let Some(known) = VARIABLES.iter().find_map(known) else {
-                self.is_exact = false;
-                resource.truncate(resource.rfind('/').map_or(0, |slash| slash + 1));
-                return self.is_deny.then(|| resource + "#");
-            };
-            resource += &known;
-        }
-        Some(resource)
+        self.is_exact &= translated.is_faithful();
+        let policies = translated.into_policies().into_iter().map(|(matching, resources)| match matching {
+            Some(matching) => json!({ "match": matching, "resources": resources }),
+            None => json!({}),
+        });
+        Some(policies.collect())
     }
 }
 

@@ -78,17 +78,20 @@ fn address(tuple: &Term) -> Option<IpAddr> {
     parts::<u8, 4>(tuple).map(IpAddr::from).or_else(|| parts::<u16, 8>(tuple).map(IpAddr::from))
 }
 
+fn text_pair(pair: &Term) -> Option<(&str, &str)> {
+    Some((pair.tuple().first()?.text()?, pair.tuple().get(1)?.text()?))
+}
+
 fn retained(fields: &[Term]) -> Option<Message> {
     let [_levels, message, expires_at, ..] = fields else { return None };
     let [_record, _id, qos, from, _flags, headers, topic, payload, ..] = message.tuple() else { return None };
     let given = headers.get("properties");
-    let pair = |pair: &Term| Some((pair.tuple().first()?.text()?.into(), pair.tuple().get(1)?.text()?.into()));
     let properties = PublishProperties {
         payload_format: given.get("Payload-Format-Indicator").integer::<u8>().map(|format| format == 1),
         response_topic: given.get("Response-Topic").text().map(Into::into),
         correlation_data: given.get("Correlation-Data").bytes().map(Bytes::copy_from_slice),
         content_type: given.get("Content-Type").text().map(Into::into),
-        user: given.get("User-Property").list().unwrap_or_default().iter().map(pair).collect::<Option<_>>()?,
+        user: given.get("User-Property").list().unwrap_or_default().iter().map(text_pair).collect::<Option<_>>()?,
         ..PublishProperties::default()
     };
     Some(Message {

@@ -98,10 +98,10 @@ impl Incoming {
         if trail.rules_out(&self.remote.here) {
             return None;
         }
-        if topic::validate_name(&topic).is_err() || topic::is_closed(&topic) || message.payload.len() > self.largest {
+        if topic::validate_name(&topic).is_err() || topic::is_closed(&topic) || message.content_len() > self.largest {
             let mut intake = self.intake.lock();
             if intake.missed == 0 {
-                let (bridge, bytes) = (self.receipts.client_id(), message.payload.len());
+                let (bridge, bytes) = (self.receipts.client_id(), message.content_len());
                 tracing::warn!(
                     bridge,
                     topic,

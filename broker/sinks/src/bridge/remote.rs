@@ -69,7 +69,7 @@ impl Remote {
             will: None,
             properties: ConnectProperties {
                 session_expiry: Some(SESSION_EXPIRY),
-                user: vec![(trail::CLUSTER.into(), cluster)],
+                user: [(trail::CLUSTER, &*cluster)].into(),
                 ..ConnectProperties::default()
             },
         };
@@ -135,8 +135,8 @@ impl Remote {
         if ack.reason.is_error() {
             return Err(io::Error::other(format!("it refuses the connection: {:?}", ack.reason)));
         }
-        let named = ack.properties.user.iter().find(|(name, _)| name == trail::CLUSTER);
-        let there = named.map_or_else(|| self.there.clone(), |(_, cluster)| Hop::named(cluster));
+        let named = ack.properties.user.get(trail::CLUSTER);
+        let there = named.map_or_else(|| self.there.clone(), Hop::named);
         if there == self.here {
             return Err(io::Error::other("that is this cluster itself"));
         }

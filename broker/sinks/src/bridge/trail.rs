@@ -57,7 +57,7 @@ pub struct Trail(Vec<Hop>);
 impl Trail {
     /// `None` if the message has none of its own.
     pub fn of(message: &Message) -> Option<Self> {
-        let (_, value) = message.properties.as_ref()?.user.iter().find(|(name, _)| name == PROPERTY)?;
+        let value = message.properties.as_ref()?.user.get(PROPERTY)?;
         let mut words = value.split(' ');
         let is_own = words.next()? == fingerprint(message);
         is_own.then(|| Trail(words.take(LONGEST + 1).map(|hop| Hop(hop.into())).collect()))
@@ -77,8 +77,8 @@ impl Trail {
     pub fn write_to(&self, message: &mut Message) {
         let value = self.0.iter().fold(fingerprint(message), |value, hop| format!("{value} {:.12}", hop.0));
         let user = &mut message.properties.get_or_insert_default().user;
-        user.retain(|(name, _)| name != PROPERTY);
-        user.push((ByteString::from_static(PROPERTY), value.into()));
+        *user = user.iter().filter(|(name, _)| *name != PROPERTY).collect();
+        user.push(PROPERTY, &value);
     }
 }
 
@@ -87,7 +87,7 @@ pub struct TrailLoopDetector(pub Cluster);
 
 impl LoopDetector for TrailLoopDetector {
     fn connack_property(&self, request: &ConnectRequest) -> Option<(ByteString, ByteString)> {
-        let is_requested = request.user.iter().any(|(name, _)| name == CLUSTER);
+        let is_requested = request.user.get(CLUSTER).is_some();
         is_requested.then(|| (CLUSTER.into(), cluster_name(self.0.roster().cluster_id())))
     }
 

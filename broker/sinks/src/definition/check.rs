@@ -1,6 +1,6 @@
 //! Whether the fields of a sink fit together.
 
-use rollcall_outbound::web;
+use rollcall_outbound::{SecretUrl, web};
 use rollcall_proto::topic;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -22,7 +22,7 @@ impl Sink {
     /// What is wrong with it, and what to do.
     pub fn check(&self) -> Result<(), String> {
         match (self.r#type, &self.url, &self.topic) {
-            (Kind::Webhook, Some(url), None) if web::is_url(url) => {}
+            (Kind::Webhook, Some(url), None) if web::is_url(url.expose()) => {}
             (Kind::Webhook, ..) => {
                 return Err("a webhook needs a url that begins with https:// or http://, and no topic".into());
             }
@@ -38,7 +38,7 @@ impl Sink {
             (Kind::Kafka | Kind::Postgres | Kind::Bridge | Kind::KafkaSource, ..) => {}
         }
         self.check_fields()?;
-        let authority = self.url.as_deref().and_then(|url| url.split('/').nth(2));
+        let authority = self.url.as_ref().map(SecretUrl::expose).and_then(|url| url.split('/').nth(2));
         if self.r#type == Kind::Webhook && authority.is_some_and(|authority| authority.contains('@')) {
             return Err("url: give names and passwords in headers (authorization), where nobody sees them again".into());
         }

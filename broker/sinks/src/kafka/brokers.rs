@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use rollcall_outbound::web;
+use rollcall_outbound::{SecretUrl, web};
 use rskafka::BackoffConfig;
 use rskafka::client::{Client, ClientBuilder, Credentials, OauthBearerCredentials, OauthCallback, SaslConfig};
 use rustls::ClientConfig;
@@ -36,7 +36,11 @@ impl Brokers {
     pub fn new(sink: &Sink) -> Result<Self, String> {
         let (addresses, tls) = tls::servers(sink, "kafka", [9092, 9093])?;
         let is_oauth = sink.sasl == Some(Sasl::OAuthBearer);
-        if sink.token_url.as_ref().is_some_and(|url| !is_oauth || !web::is_url(url) || !web::is_private(url)) {
+        if sink
+            .token_url
+            .as_ref()
+            .is_some_and(|url| !is_oauth || !web::is_url(url.expose()) || !web::is_private(url.expose()))
+        {
             return Err("token_url: it is for the sasl mechanism oauthbearer, and begins with https://".into());
         }
         let needs_username = sink.sasl.is_some() && (!is_oauth || sink.token_url.is_some());
@@ -79,7 +83,7 @@ impl Brokers {
 }
 
 /// Asks for a token with the client credentials grant [RFC 6749 §4.4]. This blocks.
-fn token(url: &str, client: &Credentials, scope: Option<&str>) -> Result<String, String> {
+fn token(url: &SecretUrl, client: &Credentials, scope: Option<&str>) -> Result<String, String> {
     #[derive(Deserialize)]
     struct Answer {
         access_token: String,
@@ -87,7 +91,7 @@ fn token(url: &str, client: &Credentials, scope: Option<&str>) -> Result<String,
     let [id, secret] = [&client.username, &client.password].map(|text| web::encoded(text));
     let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("{id}:{secret}")));
     let form = [("grant_type", "client_credentials")].into_iter().chain(scope.map(|scope| ("scope", scope)));
-    let answer = web::agent(TOKEN_TIMEOUT).post(url).header("authorization", basic).send_form(form);
+    let answer = web::agent(TOKEN_TIMEOUT).post(url.expose()).header("authorization", basic).send_form(form);
     let body = web::read(url, answer).map_err(|error| error.to_string())?;
     let answer: Answer = serde_json::from_slice(&body).map_err(|_| format!("{url} answers without an access_token"))?;
     Ok(answer.access_token)

@@ -174,7 +174,7 @@ fn record_of(partition: &PartitionClient, RecordAndOffset { record, offset }: Re
     let headers = record.headers.into_iter().filter_map(|(name, value)| Some((name, String::from_utf8(value).ok()?)));
     let headers = headers.filter(|(name, value)| is_string(name) && is_string(value));
     let user = own.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(headers);
-    let user = user.map(|(name, value)| (name.into(), value.into())).collect();
+    let user = user.collect();
     let message = Message {
         publisher: String::from_utf8_lossy(&record.key.unwrap_or_default()).into_owned().into(),
         properties: Some(Box::new(PublishProperties { user, ..PublishProperties::default() })),
@@ -203,7 +203,7 @@ impl Item for Consumed {
     }
 
     fn bytes(&self) -> usize {
-        self.record.message.payload.len()
+        self.record.message.weight()
     }
 }
 

@@ -20,7 +20,7 @@ use crate::cloudevents::rfc3339;
 use crate::definition::Compression;
 use crate::destination::{Attempt, Batching, Destination, send_async, within};
 use crate::format::{Format, Formatted};
-use crate::outcome::Outcome;
+use crate::outcome::{Outcome, with_content};
 use crate::record::Record;
 use crate::template::Template;
 
@@ -33,6 +33,8 @@ const MISSING: Duration = Duration::from_secs(10);
 
 /// A topic and one of its partitions.
 type Place = (String, i32);
+
+const UNUSABLE_TOPIC: &str = "the Kafka topic of the message cannot be used";
 
 pub struct Producer {
     brokers: Brokers,
@@ -105,7 +107,11 @@ impl Producer {
             let Some(count) = connection.partitions_of(&topic).await.map_err(Outcome::Down)? else {
                 let why = format!("Kafka has no topic {topic}, or does not allow it to be used");
                 // If clients have a say in the name, one of them must not hold up all the others.
-                return Err(if self.topic.has_variables() { Outcome::Refused(why) } else { Outcome::Down(why) });
+                return Err(if self.topic.has_variables() {
+                    Outcome::Refused(with_content(UNUSABLE_TOPIC, &why))
+                } else {
+                    Outcome::Down(why)
+                });
             };
             let key = self.key.fill(record).unwrap_or_default().into_owned();
             places.entry((topic, partition_of(&key, count))).or_default().push((&record.id, self.encode(record, key)));
@@ -143,7 +149,7 @@ impl Producer {
             _ => '_',
         };
         let name: String = filled.iter().map(allowed).collect();
-        check_topic(&name).map(|()| name)
+        check_topic(&name).map(|()| name).map_err(|why| with_content(UNUSABLE_TOPIC, &why))
     }
 
     fn encode(&self, record: &Record, key: Vec<u8>) -> KafkaRecord {

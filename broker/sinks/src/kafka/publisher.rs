@@ -52,7 +52,7 @@ impl Publisher {
         let topic = self.topic.fill(record).ok_or("it has no value for a variable in the topic")?;
         let topic = String::from_utf8_lossy(&topic);
         check(&topic)?;
-        if record.message.payload.len() > self.largest {
+        if record.message.content_len() > self.largest {
             return Err(format!("it is larger than the {} bytes that listeners accept (max_packet)", self.largest));
         }
         let (topic, publisher) = (ByteString::from(&*topic), self.client_id.clone());

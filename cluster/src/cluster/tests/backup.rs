@@ -33,7 +33,7 @@ async fn what_one_node_gives_away_another_begins_with() {
     let cluster = started(&dir).await;
     let epoch = granted(&cluster, "x").await;
     let to = Subscription { filter: "a/b".into(), options: None };
-    cluster.subscribe("x", Epoch(epoch), vec![to], 0).await.unwrap();
+    cluster.subscribe("x", Epoch(epoch), vec![to], SubscriptionLimits::UNLIMITED).await.unwrap();
     let before = events(&cluster, 2).await;
     let (to, mut pieces) = tokio::sync::mpsc::channel(1);
     tokio::spawn(cluster.backup().await.unwrap().send(to));

@@ -125,6 +125,7 @@ fn message(topic: &str) -> Message {
         publisher: "".into(),
         expires_at: None,
         retained_at: 0,
+        recipient: None,
     }
 }
 

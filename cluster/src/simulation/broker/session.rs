@@ -12,9 +12,9 @@ use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::timeout;
 
 use super::{Broker, End, Hello, Reply, Says};
-use crate::Answer;
 use crate::cluster::{Cluster, Subscribed};
 use crate::shard::{InboxReader, Most};
+use crate::{Answer, SubscriptionLimits};
 
 /// Messages read out of an inbox in one turn.
 const PER_TURN: usize = 16;
@@ -94,7 +94,7 @@ impl Session {
             Says::Subscribe { filter, qos } => {
                 let options = Some(SubscriptionOptions { qos: qos as u32, ..SubscriptionOptions::default() });
                 let wanted = vec![Subscription { filter: filter.clone(), options }];
-                match cluster.subscribe(client_id, self.epoch, wanted, 0).await {
+                match cluster.subscribe(client_id, self.epoch, wanted, SubscriptionLimits::UNLIMITED).await {
                     Ok(Subscribed::After { .. }) => self.retained(broker, &filter).await,
                     Ok(Subscribed::TooMany) | Err(_) => vec![Reply::Subscribed(false)],
                 }
@@ -114,6 +114,7 @@ impl Session {
                     publisher,
                     expires_at: None,
                     retained_at: 0,
+                    recipient: None,
                 };
                 if retain && cluster.has_no_room_for(&message) {
                     return vec![Reply::Published(false)];

@@ -18,10 +18,14 @@ use super::Parcel;
 use crate::node::clock::boottime;
 use crate::node::config::Config;
 use crate::replica::recent::Recent;
-use crate::transport::peers::PART;
+use crate::transport::peers::{MAX_MESSAGE, PART};
 
 /// Messages in one frame at most.
 pub(super) const FRAME: usize = 256;
+/// The largest MQTT packet. In a frame, its user properties take at most 8 bytes for every 7 that they took in the packet.
+const MAX_PACKET_BYTES: usize = 256 << 20;
+// The largest frame: nearly a full part, and then the largest message with all its addressees.
+const _: () = assert!(PART + MAX_PACKET_BYTES / 7 * 8 + (Parcel::MAX_ADDRESSEES + 4) * (65 << 10) < MAX_MESSAGE);
 /// One message in so many is timed.
 const TIMED: u64 = 64;
 
@@ -55,6 +59,8 @@ struct Window {
     bytes: usize,
     /// The message that is timed, and when it came.
     timed: Option<(u64, BootTime)>,
+    /// The oldest message at the last progress check, and since when it has been the oldest.
+    oldest: Option<(u64, BootTime)>,
 }
 
 struct Sent {
@@ -65,7 +71,7 @@ struct Sent {
 
 impl Link {
     pub(super) fn new(epoch: NodeEpoch, config: &Config) -> Self {
-        let window = Window { waiting: VecDeque::new(), first: 1, bytes: 0, timed: None };
+        let window = Window { waiting: VecDeque::new(), first: 1, bytes: 0, timed: None, oldest: None };
         Link {
             epoch,
             window: Mutex::new(window),
@@ -243,6 +249,21 @@ impl Link {
     /// Waits until something was put into the window.
     pub(super) async fn filled(&self) {
         self.filled.notified().await;
+    }
+
+    /// Notes which message is the oldest now. Called periodically, so that sending a message needs no clock.
+    pub(super) fn check_progress(&self) {
+        let mut window = self.window.lock();
+        let first = window.first;
+        let unchanged = window.oldest.filter(|(number, _)| *number == first);
+        window.oldest = (!window.waiting.is_empty()).then(|| unchanged.unwrap_or((first, boottime())));
+    }
+
+    /// For how long messages have waited without any of them being acknowledged.
+    pub(super) fn stalled_for(&self) -> Duration {
+        let window = self.window.lock();
+        let oldest = window.oldest.filter(|(number, _)| *number == window.first && !window.waiting.is_empty());
+        oldest.map_or(Duration::ZERO, |(_, since)| boottime().since(since))
     }
 
     pub(super) fn first(&self) -> u64 {

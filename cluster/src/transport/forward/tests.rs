@@ -38,6 +38,7 @@ fn message(topic: &str) -> Arc<Message> {
         publisher: "publisher".into(),
         expires_at: None,
         retained_at: 0,
+        recipient: None,
     })
 }
 
@@ -252,7 +253,7 @@ fn a_message_is_the_same_on_the_other_node_with_what_is_left_of_its_life() {
         response_topic: Some("reply".into()),
         correlation_data: Some(Bytes::from_static(b"42")),
         content_type: Some("text/plain".into()),
-        user: vec![("k".into(), "v".into()), ("k".into(), "w".into())],
+        user: [("k", "v"), ("k", "w")].into(),
         ..PublishProperties::default()
     };
     let sent = Message {

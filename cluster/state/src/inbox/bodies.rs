@@ -6,6 +6,7 @@ use bytes::Bytes;
 use rollcall_proto::ids::LogTime;
 
 use super::effects::Effects;
+use super::entries::MemoryMeter;
 use crate::sorted::SortedMap;
 
 /// A message as some holder refers to it.
@@ -45,6 +46,8 @@ pub(super) struct Bodies {
     memory: u64,
     /// Whatever lies before it is spilled.
     spill_from: u64,
+    /// What the inboxes' references to the messages take.
+    entry_memory: MemoryMeter,
 }
 
 /// A message on its way to whoever will hold it: stored when the first of them asks for it, held here until all have.
@@ -73,11 +76,22 @@ impl<'a> Parcel<'a> {
 impl Default for Bodies {
     fn default() -> Self {
         // 0 is no body.
-        Bodies { bodies: SortedMap::default(), next: 1, bytes: 0, memory: 0, spill_from: 1 }
+        Bodies {
+            bodies: SortedMap::default(),
+            next: 1,
+            bytes: 0,
+            memory: 0,
+            spill_from: 1,
+            entry_memory: MemoryMeter::default(),
+        }
     }
 }
 
 impl Body {
+    pub fn expiry(&self) -> Option<LogTime> {
+        (self.expires_at != LogTime::NEVER).then_some(self.expires_at)
+    }
+
     pub fn is_expired(&self, now: LogTime) -> bool {
         self.expires_at != LogTime::NEVER && self.expires_at <= now
     }
@@ -147,6 +161,15 @@ impl Bodies {
 
     pub fn memory(&self) -> u64 {
         self.memory
+    }
+
+    pub fn entry_memory(&self) -> &MemoryMeter {
+        &self.entry_memory
+    }
+
+    /// Bytes of memory that are needed even when all messages are spilled.
+    pub fn index_memory(&self) -> u64 {
+        (self.len() * size_of::<(u64, Body)>()) as u64 + self.entry_memory.bytes()
     }
 
     pub fn to_spill(&self, bytes: u64) -> Vec<(u64, Bytes)> {

@@ -6,7 +6,7 @@ use rollcall_proto::ids::LogTime;
 
 use super::Shard;
 use super::bodies::BodyRef;
-use super::queue::Inbox;
+use super::queue::{Inbox, expiry_of};
 
 impl Shard {
     /// Panics if something does not hold that must hold between any two batches.
@@ -36,19 +36,17 @@ impl Shard {
 
     fn check_inbox(&self, client_id: &str, inbox: &Inbox) {
         let mut bytes = 0;
-        let mut expiring = Vec::new();
+        let mut expired = Vec::new();
+        let expiry_of = expiry_of(inbox.sent, &self.bodies);
         for (position, queued) in inbox.queue.iter() {
-            assert!((1..inbox.next_position).contains(position), "{client_id}");
+            assert!((1..inbox.next_position).contains(&position), "{client_id}");
             assert_eq!(queued.received, queued.body == 0, "{client_id} {position}");
             let Some(body) = self.bodies.get(queued.body) else { continue };
             bytes += u64::from(body.len);
-            let expires = body.expires_at != LogTime::NEVER && *position > inbox.sent;
-            expiring.extend(expires.then_some((body.expires_at, *position)));
+            expired.extend(expiry_of(position, &queued).is_some_and(|at| at <= self.time).then_some(position));
         }
-        expiring.sort_unstable();
-        let known = inbox.expiring.0.iter().flat_map(|known| known.iter()).map(|(key, ())| *key);
-        assert!(known.eq(expiring), "{client_id}");
-        assert!(inbox.expiring.0.as_ref().is_none_or(|known| !known.is_empty()), "{client_id}");
+        assert!(inbox.expired(self.time, &self.bodies).eq(expired), "{client_id}");
+        assert_eq!(inbox.len(), inbox.queue.iter().count(), "{client_id}");
         assert_eq!(inbox.bytes, bytes, "{client_id}");
         assert!(inbox.sent < inbox.next_position && inbox.held.is_sorted_by(|a, b| a < b), "{client_id}");
         assert!(!inbox.overflowed || inbox.is_empty(), "{client_id}");

@@ -1,6 +1,5 @@
 //! One inbox: what waits in it, and what becomes of it when it is full.
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use rollcall_proto::ids::{Epoch, LogIndex, LogTime};
@@ -8,9 +7,9 @@ use rollcall_proto::message::SubscriptionIds;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::shard::{InboxLimits, Overflow, Target};
 
-use super::bodies::Bodies;
+use super::bodies::{Bodies, Body};
 use super::effects::Effects;
-use crate::sorted::SortedMap;
+use super::entries::Entries;
 
 /// Packet ids that inboxes give out: 1 to this. Those above are for what does not come out of an inbox.
 pub const PACKET_IDS: u64 = 32_767;
@@ -46,10 +45,9 @@ pub struct Inbox {
     pub(super) next_position: u64,
     pub(super) sent: u64,
     /// By position.
-    pub(super) queue: SortedMap<u64, Queued>,
+    pub(super) queue: Entries,
     /// Bytes of the messages in the queue that are still kept.
     pub(super) bytes: u64,
-    pub(super) expiring: Expiring,
     /// Sorted.
     pub(super) held: Vec<u16>,
     pub(super) handed: u64,
@@ -62,11 +60,6 @@ pub struct Inbox {
     pub(super) dropped: u64,
     pub(super) overflowed: bool,
 }
-
-/// (expiry, position) of the messages that will expire; follows from the queue. Most inboxes have none. What may have been
-/// sent is the client's to end: it does not expire any more [MQTT-4.3.3-7].
-#[derive(Debug, Clone, Default)]
-pub(super) struct Expiring(pub(super) Option<Box<SortedMap<(LogTime, u64), ()>>>);
 
 impl Queued {
     pub(super) fn new(target: &Target, body: u64) -> Self {
@@ -99,9 +92,7 @@ impl Inbox {
         bodies: &mut Bodies,
         effects: &mut Effects,
     ) -> bool {
-        let Some((len, expires_at)) = bodies.get(queued.body).map(|body| (body.len, body.expires_at)) else {
-            return false;
-        };
+        let Some(len) = bodies.get(queued.body).map(|body| body.len) else { return false };
         if self.overflowed || !self.make_room(client_id, u64::from(len), now, bodies, effects) {
             self.count_dropped(1, effects);
             return false;
@@ -109,17 +100,15 @@ impl Inbox {
         let position = self.next_position;
         self.next_position += 1;
         bodies.hold(queued.body);
-        self.append(position, queued, len, expires_at);
+        self.append(position, queued, bodies);
         true
     }
 
-    /// `len` and `expires_at` are those of its body.
-    pub(super) fn append(&mut self, position: u64, queued: Queued, len: u32, expires_at: LogTime) {
-        self.bytes += u64::from(len);
-        if expires_at != LogTime::NEVER && position > self.sent {
-            self.expiring.insert(expires_at, position);
-        }
-        self.queue.insert(position, queued);
+    /// Adds an entry after all others. Its body must be stored, unless it is received.
+    pub(super) fn append(&mut self, position: u64, queued: Queued, bodies: &Bodies) {
+        let body = bodies.get(queued.body);
+        self.bytes += body.map_or(0, |body| u64::from(body.len));
+        self.queue.push(position, queued, body.and_then(Body::expiry), bodies.entry_memory());
     }
 
     /// By the overflow policy; false where the new message is the one that is dropped.
@@ -171,9 +160,9 @@ impl Inbox {
 
     /// Rather one that was never sent. A received one is the client's already: what waits is the rest of its handshake.
     fn oldest_to_drop(&self) -> Option<u64> {
-        let mut unsent = self.queue.range_from(Bound::Excluded(&self.sent)).filter(|(_, queued)| !queued.received);
+        let mut unsent = self.queue.iter_from(self.sent + 1).filter(|(_, queued)| !queued.received);
         let mut any = self.queue.iter().filter(|(_, queued)| !queued.received);
-        unsent.next().or_else(|| any.next()).map(|(position, _)| *position)
+        unsent.next().or_else(|| any.next()).map(|(position, _)| position)
     }
 
     fn count_dropped(&mut self, messages: u64, effects: &mut Effects) {
@@ -183,55 +172,43 @@ impl Inbox {
 
     /// Whether there was such a position.
     pub(super) fn leave(&mut self, position: u64, bodies: &mut Bodies, freed: &mut Vec<u64>) -> bool {
-        let Some(queued) = self.queue.remove(&position) else { return false };
-        self.let_go(position, queued.body, bodies, freed);
+        let Some(queued) = self.queue.remove(position) else { return false };
+        self.release_body(queued.body, bodies, freed);
         true
     }
 
     /// Only a QoS 2 message is received.
     pub(super) fn receive(&mut self, position: u64, bodies: &mut Bodies, freed: &mut Vec<u64>) {
-        if !self.queue.get(&position).is_some_and(|queued| queued.qos == QoS::ExactlyOnce && !queued.received) {
-            return;
-        }
-        let Some(queued) = self.queue.get_mut(&position) else { return };
-        queued.received = true;
-        let body = std::mem::take(&mut queued.body);
-        self.let_go(position, body, bodies, freed);
+        let queued = self.queue.get(position).filter(|queued| queued.qos == QoS::ExactlyOnce && !queued.received);
+        let Some(queued) = queued else { return };
+        self.queue.mark_received(position);
+        self.release_body(queued.body, bodies, freed);
     }
 
-    fn let_go(&mut self, position: u64, id: u64, bodies: &mut Bodies, freed: &mut Vec<u64>) {
+    fn release_body(&mut self, id: u64, bodies: &mut Bodies, freed: &mut Vec<u64>) {
         let Some(body) = bodies.get(id) else { return };
         self.bytes -= u64::from(body.len);
-        if body.expires_at != LogTime::NEVER {
-            self.expiring.remove(body.expires_at, position);
-        }
         bodies.release(id, freed);
     }
 
     /// Messages up to this position may have been sent; nothing that is not there yet can have been.
-    pub(super) fn note_sent(&mut self, position: u64, bodies: &Bodies) {
-        let sent = self.sent.max(position.min(self.next_position - 1));
-        if self.expiring.0.is_some() {
-            let newly = self.queue.range_from(Bound::Excluded(&self.sent)).take_while(|(at, _)| **at <= sent);
-            for (position, queued) in newly {
-                if let Some(body) = bodies.get(queued.body) {
-                    self.expiring.remove(body.expires_at, *position);
-                }
-            }
-        }
-        self.sent = sent;
+    pub(super) fn note_sent(&mut self, position: u64) {
+        self.sent = self.sent.max(position.min(self.next_position - 1));
     }
 
     /// How many there were. What is received has nothing left that could expire.
     pub(super) fn drop_expired(&mut self, now: LogTime, bodies: &mut Bodies, freed: &mut Vec<u64>) -> u64 {
-        let mut expired = 0;
-        while let Some((expires_at, position)) = self.expiring.first()
-            && expires_at <= now
-        {
-            self.leave(position, bodies, freed);
-            expired += 1;
+        let expired: Vec<u64> = self.expired(now, bodies).collect();
+        for position in &expired {
+            self.leave(*position, bodies, freed);
         }
-        expired
+        self.queue.update_next_expiry(now, expiry_of(self.sent, bodies));
+        expired.len() as u64
+    }
+
+    /// The positions of the messages that have expired.
+    pub(super) fn expired(&self, now: LogTime, bodies: &Bodies) -> impl Iterator<Item = u64> {
+        self.queue.expired(now, expiry_of(self.sent, bodies))
     }
 
     /// Before it goes, or is emptied.
@@ -244,13 +221,8 @@ impl Inbox {
     fn overflow(&mut self, bodies: &mut Bodies, freed: &mut Vec<u64>) {
         self.release_all(bodies, freed);
         self.overflowed = true;
-        self.queue.clear();
+        self.queue = Entries::default();
         self.bytes = 0;
-        self.expiring = Expiring::default();
-    }
-
-    pub fn has_expired(&self, now: LogTime) -> bool {
-        self.expiring.first().is_some_and(|(expires_at, _)| expires_at <= now)
     }
 
     /// The epoch at which the session began.
@@ -333,20 +305,7 @@ impl Inbox {
     }
 }
 
-impl Expiring {
-    fn insert(&mut self, expires_at: LogTime, position: u64) {
-        self.0.get_or_insert_default().insert((expires_at, position), ());
-    }
-
-    fn remove(&mut self, expires_at: LogTime, position: u64) {
-        let Some(known) = &mut self.0 else { return };
-        known.remove(&(expires_at, position));
-        if known.is_empty() {
-            self.0 = None;
-        }
-    }
-
-    fn first(&self) -> Option<(LogTime, u64)> {
-        self.0.as_ref()?.first().map(|(key, _)| *key)
-    }
+/// Tells when an entry expires. One that may have been sent does not expire any more [MQTT-4.3.3-7].
+pub(super) fn expiry_of(sent: u64, bodies: &Bodies) -> impl Fn(u64, &Queued) -> Option<LogTime> {
+    move |position, queued| if position > sent { bodies.get(queued.body)?.expiry() } else { None }
 }

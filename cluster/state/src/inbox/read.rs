@@ -66,13 +66,13 @@ impl Shard {
         let Some(inbox) = self.inboxes.get(client_id).filter(|inbox| inbox.incarnation == incarnation) else {
             return Vec::new();
         };
-        let rest = inbox.queue.range_from(Bound::Excluded(&after)).take(limit);
+        let rest = inbox.queue.iter_from(after.saturating_add(1)).take(limit);
         rest.map(|(position, queued)| {
             let body = self.bodies.get(queued.body);
             Waiting {
-                position: *position,
-                queued: queued.clone(),
+                position,
                 body: body.map(|body| body.to_ref(queued.body)),
+                queued,
                 expires_at: body.map_or(LogTime::NEVER, |body| body.expires_at),
             }
         })
@@ -94,9 +94,14 @@ impl Shard {
         pages.flat_map(|number| self.inboxes.page(number)).map(|entry| (&*entry.key, &entry.value))
     }
 
+    /// Whether a message in one of this shard's inboxes has expired.
+    pub fn has_expired(&self, inbox: &Inbox, now: LogTime) -> bool {
+        inbox.expired(now, &self.bodies).next().is_some()
+    }
+
     /// Client ids of inboxes in these pages in which something has expired at `now`; for a Sweep.
     pub fn expired(&self, pages: Range<usize>, now: LogTime, limit: usize) -> Vec<String> {
-        let expired = self.inboxes(pages).filter(|(_, inbox)| inbox.has_expired(now));
+        let expired = self.inboxes(pages).filter(|(_, inbox)| self.has_expired(inbox, now));
         expired.take(limit).map(|(client_id, _)| client_id.to_owned()).collect()
     }
 

@@ -6,6 +6,7 @@ use rollcall_proto::schema::shard::{Acknowledge, Close, Enqueue, Open, Opened, S
 use super::Shard;
 use super::bodies::Parcel;
 use super::effects::{Effects, done, stale};
+use super::entries::BlockPool;
 use super::origins::Use;
 use super::queue::{Inbox, Queued};
 use crate::pages::Entry;
@@ -25,7 +26,7 @@ impl Shard {
             inbox.unclean = inbox.in_use;
             inbox.in_use = true;
             if inbox.unclean {
-                inbox.note_sent(u64::MAX, &self.bodies);
+                inbox.note_sent(u64::MAX);
             }
             inbox.epoch = open.epoch();
             inbox.roster_index = inbox.roster_index.max(open.roster_index());
@@ -47,6 +48,7 @@ impl Shard {
     /// Into the inboxes of exactly these incarnations; how many took it.
     pub(super) fn put(&mut self, parcel: &mut Parcel<'_>, targets: &[Target], effects: &mut Effects) -> u64 {
         let mut taken = 0;
+        let mut pool = BlockPool::default();
         for target in targets {
             let Some(Entry { key: client_id, value: inbox }) = self.inboxes.entry_mut(&target.client_id) else {
                 continue;
@@ -56,6 +58,9 @@ impl Shard {
             }
             let (queued, dropped) = (Queued::new(target, parcel.body(&mut self.bodies)), effects.dropped);
             if inbox.push(client_id, queued, self.time, &mut self.bodies, effects) {
+                if targets.len() > 1 {
+                    inbox.queue.share_last_block(&mut pool);
+                }
                 effects.fill(client_id);
                 taken += 1;
             }
@@ -77,7 +82,7 @@ impl Shard {
         for position in &acknowledge.received {
             inbox.receive(*position, &mut self.bodies, &mut effects.freed);
         }
-        inbox.note_sent(acknowledge.sent, &self.bodies);
+        inbox.note_sent(acknowledge.sent);
         inbox.events = inbox.events.max(acknowledge.events);
         inbox.events_sent = inbox.events_sent.max(acknowledge.events_sent);
         if acknowledge.closed {
@@ -96,7 +101,7 @@ impl Shard {
         let mut expired = 0;
         for client_id in &sweep.client_ids {
             // Asked first, so that no page is copied for nothing.
-            if !self.inboxes.get(client_id).is_some_and(|inbox| inbox.has_expired(now)) {
+            if !self.inboxes.get(client_id).is_some_and(|inbox| self.has_expired(inbox, now)) {
                 continue;
             }
             if let Some(inbox) = self.inboxes.get_mut(client_id) {

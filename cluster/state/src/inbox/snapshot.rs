@@ -10,6 +10,7 @@ use rollcall_proto::schema::shard::{self as wire, Header};
 
 use super::Shard;
 use super::bodies::{Bodies, Body, BodyRef};
+use super::entries::BlockPool;
 use super::origins::Origins;
 use super::queue::{Inbox, Queued, to_qos};
 use super::topics::Topics;
@@ -96,8 +97,9 @@ impl Shard {
         shard.next_hand_on = header.next_hand_on;
         shard.nodes = header.nodes.iter().map(|node| (node.id, node.clone())).collect();
         shard.bodies = read_bodies(&header, input, memory, spill)?;
+        let mut pool = BlockPool::default();
         for _ in 0..header.inboxes {
-            shard.read_inbox(read_record(input)?)?;
+            shard.read_inbox(read_record(input)?, &mut pool)?;
         }
         shard.topics = read_topics(&header, &mut shard.bodies, input)?;
         for _ in 0..header.hand_ons {
@@ -112,7 +114,7 @@ impl Shard {
         Ok(shard)
     }
 
-    fn read_inbox(&mut self, record: wire::Inbox) -> Result<(), SnapshotError> {
+    fn read_inbox(&mut self, record: wire::Inbox, pool: &mut BlockPool) -> Result<(), SnapshotError> {
         let client_id = record.client_id.clone();
         let queue = record.queue.clone();
         if self.inboxes.get(&client_id).is_none() {
@@ -120,9 +122,11 @@ impl Shard {
         }
         let Some(inbox) = self.inboxes.get_mut(&client_id) else { return Ok(()) };
         for record in queue {
-            let position = record.position;
-            let (len, expires_at) = if record.body == 0 { (0, 0) } else { hold(&mut self.bodies, record.body)? };
-            inbox.append(position, Queued::from_wire(record), len, LogTime(expires_at));
+            if record.body != 0 {
+                hold(&mut self.bodies, record.body)?;
+            }
+            inbox.append(record.position, Queued::from_wire(record), &self.bodies);
+            inbox.queue.share_last_block(pool);
         }
         Ok(())
     }
@@ -172,11 +176,10 @@ fn read_origins(header: &Header, input: &mut impl Read) -> Result<Origins, Snaps
     Ok(origins)
 }
 
-/// One holder more; its length and expiry.
-fn hold(bodies: &mut Bodies, id: u64) -> Result<(u32, u64), SnapshotError> {
+/// Adds a holder to a message.
+fn hold(bodies: &mut Bodies, id: u64) -> Result<(), SnapshotError> {
     bodies.hold(id);
-    let body = bodies.get(id).ok_or(SnapshotError::Contradiction("a message that is held and not there"))?;
-    Ok((body.len, body.expires_at.0))
+    bodies.get(id).map(drop).ok_or(SnapshotError::Contradiction("a message that is held and not there"))
 }
 
 impl Inbox {
@@ -187,7 +190,7 @@ impl Inbox {
 
     fn to_wire(&self, client_id: &str, part: usize) -> wire::Inbox {
         let queue = self.queue.iter().skip(part * QUEUED_PER_RECORD).take(QUEUED_PER_RECORD);
-        let queue = queue.map(|(position, queued)| queued.to_wire(*position)).collect();
+        let queue = queue.map(|(position, queued)| queued.to_wire(position)).collect();
         if part > 0 {
             return wire::Inbox { client_id: client_id.into(), queue, ..wire::Inbox::default() };
         }

@@ -126,13 +126,19 @@ impl Roster {
         if self.level() < level::CLIENTS {
             return None;
         }
-        let old = self.sessions.get(&claim.client_id).filter(|old| old.registered);
-        let same = old.is_some_and(|old| claim.registered && old.peer.username() == claim.username.as_deref());
-        if old.is_some() && !same {
+        let registered_as = claim.username.as_deref().filter(|_| claim.registered);
+        if self.is_reserved_for_another(&claim.client_id, registered_as) {
             return Some(Reason::NotAuthorized);
         }
-        let name = claim.username.as_deref().filter(|_| claim.registered && !same && claim.max_sessions > 0)?;
+        let has_session = self.sessions.get(&claim.client_id).is_some_and(|old| old.registered);
+        let name = registered_as.filter(|_| !has_session && claim.max_sessions > 0)?;
         (self.belongings.of(name) >= claim.max_sessions).then_some(Reason::TooManyConnection)
+    }
+
+    /// Whether the client id belongs to the session of a registered client other than `registered_as`.
+    pub fn is_reserved_for_another(&self, client_id: &str, registered_as: Option<&str>) -> bool {
+        let session = self.sessions.get(client_id).filter(|session| session.registered);
+        session.is_some_and(|session| registered_as.is_none() || session.peer.username() != registered_as)
     }
 }
 

@@ -25,8 +25,12 @@ pub const LAST_WORD: u32 = 6;
 pub const MIGRATION: u32 = 7;
 /// From which on there are sinks for Kafka and PostgreSQL, and bridges.
 pub const BRIDGES: u32 = MIGRATION;
+/// From which on the subscriptions of a session are limited by their cost in bytes.
+pub const SUBSCRIPTION_BUDGET: u32 = 8;
+/// From which on the `token_url` of a sink may be encrypted.
+pub const SEALED_TOKEN_URL: u32 = SUBSCRIPTION_BUDGET;
 /// The highest that this version knows: 2 is [`RaiseLevel`] itself.
-pub const LEVEL: u32 = MIGRATION;
+pub const LEVEL: u32 = SUBSCRIPTION_BUDGET;
 
 impl Roster {
     /// What the log may hold.

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch, NodeId};
-use rollcall_proto::schema::roster::{Claim, Reason, Release, SubscriptionOptions, Will};
+use rollcall_proto::schema::roster::{Claim, Reason, Release, Will};
 
 use super::effects::{Proposer, RouteChange};
 use super::peer::Peer;
-use crate::flat::FlatMap;
+use super::subscription_map::SubscriptionMap;
 
 /// Never expires [MQTT 5.0 §3.1.2.11.2].
 pub const NEVER: u32 = u32::MAX;
@@ -48,7 +48,7 @@ pub struct Session {
     pub clean_start: bool,
     pub keep_alive: u16,
     pub peer: Peer,
-    pub subscriptions: FlatMap<Arc<str>, SubscriptionOptions>,
+    pub subscriptions: SubscriptionMap,
     /// The present connection's: once that has ended, its will is the roster's.
     pub will: Option<Arc<Will>>,
 }

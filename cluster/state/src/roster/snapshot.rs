@@ -8,9 +8,9 @@ use rollcall_proto::schema::roster::{self as wire, Header, Subscription};
 
 use super::index::{DeviceSessions, SessionsOfClients};
 use super::own::OwnConnections;
+use super::subscription_map::SubscriptionMap;
 use super::will::Wills;
 use super::{Owner, Peer, Roster, Session, registry};
-use crate::flat::FlatMap;
 use crate::pages::PageMap;
 use crate::records::{SnapshotError, read_record, write_record};
 use crate::sorted::SortedMap;
@@ -131,7 +131,7 @@ impl Session {
 
     fn from_wire(record: wire::Session) -> Session {
         let (epoch, incarnation) = (record.epoch(), record.incarnation());
-        let subscriptions: FlatMap<Arc<str>, _> = record
+        let subscriptions: SubscriptionMap = record
             .subscriptions
             .into_iter()
             .map(|subscription| (subscription.filter.into(), subscription.options.unwrap_or_default()))

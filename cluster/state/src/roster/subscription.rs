@@ -11,7 +11,7 @@ use rollcall_proto::topic::EVENTS;
 use super::effects::{Effects, Proposer, RouteChange, stale};
 use super::event::of_session;
 use super::session::{Owner, Session};
-use super::{Roster, level};
+use super::{Roster, level, subscription_cost};
 use crate::pages::Entry;
 
 /// Whether a filter is to events alone: they are read from the log by each subscriber, and never routed.
@@ -30,7 +30,7 @@ impl Roster {
         let (after, level) = (self.seq, self.level());
         let Some(entry) = self.owned(proposer, &command.client_id, command.epoch()) else { return stale() };
         let Entry { key: client_id, value: session } = entry;
-        if command.max_filters > 0 && would_hold(session, command) > command.max_filters as usize {
+        if exceeds_limits(session, command, level) {
             return outcome::Kind::TooMany(TooMany {});
         }
         let Some(owner) = session.owner else { return stale() };
@@ -71,7 +71,8 @@ impl Roster {
         for filter in &command.filters {
             let removed = session.subscriptions.remove(filter.as_str());
             existed.push(removed.is_some());
-            let Some((filter, options)) = removed else { continue };
+            let Some(options) = removed else { continue };
+            let filter: Arc<str> = filter.as_str().into();
             let unsubscribed = event::Body::Unsubscribed(told(&filter, options));
             events.push(of_session(client_id, session, proposer.into(), unsubscribed));
             effects.routes.push(RouteChange::Remove {
@@ -106,13 +107,18 @@ fn told(filter: &str, options: SubscriptionOptions) -> Subscription {
     Subscription { filter: filter.into(), options: Some(SubscriptionOptions { since: 0, ..options }) }
 }
 
-/// Subscriptions that the session has once the command is carried out.
-fn would_hold(session: &Session, command: &Subscribe) -> usize {
+/// Whether the session would have too many subscriptions after the command, or too costly ones.
+fn exceeds_limits(session: &Session, command: &Subscribe, level: u32) -> bool {
     let mut new: Vec<&str> = command.subscriptions.iter().map(|subscription| &*subscription.filter).collect();
-    new.retain(|filter| !session.subscriptions.contains_key(*filter));
+    new.retain(|filter| !session.subscriptions.contains_key(filter));
     new.sort_unstable();
     new.dedup();
-    session.subscriptions.len() + new.len()
+    if command.max_filters > 0 && session.subscriptions.len() + new.len() > command.max_filters as usize {
+        return true;
+    }
+    // A session that is over the budget already may repeat the subscriptions that it has.
+    let has_budget = level >= level::SUBSCRIPTION_BUDGET && command.max_bytes > 0 && !new.is_empty();
+    has_budget && session.subscriptions.cost() + new.into_iter().map(subscription_cost).sum::<u64>() > command.max_bytes
 }
 
 /// From where a subscription to events reads on: whoever subscribes again misses nothing in between.

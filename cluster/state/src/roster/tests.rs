@@ -127,7 +127,16 @@ impl Bench {
     ) -> (outcome::Kind, Effects) {
         let subscriptions = filters.iter().map(|filter| subscription(filter, 1)).collect();
         let client_id = client_id.into();
-        self.run(node, command::Kind::Subscribe(Subscribe { client_id, epoch: epoch.0, subscriptions, max_filters: 0 }))
+        self.run(
+            node,
+            command::Kind::Subscribe(Subscribe {
+                client_id,
+                epoch: epoch.0,
+                subscriptions,
+                max_filters: 0,
+                max_bytes: 0,
+            }),
+        )
     }
 
     pub fn is_online(&self, client_id: &str) -> bool {

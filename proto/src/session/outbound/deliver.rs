@@ -47,8 +47,15 @@ impl Session {
 
     /// Whether another message would take the place of one that waits.
     pub fn is_full_for(&self, delivery: &Delivery) -> bool {
-        let bytes = self.outbound.queue_bytes + delivery.message.weight();
-        self.outbound.queue.len() >= self.config.outbound_queue || bytes > self.config.outbound_queue_bytes
+        self.has_no_room_for(delivery.message.weight())
+    }
+
+    /// An empty queue takes any one message: the largest packet weighs a little more than the lowest limit allows.
+    fn has_no_room_for(&self, weight: usize) -> bool {
+        let Outbound { queue, queue_bytes, .. } = &self.outbound;
+        let is_over =
+            queue.len() >= self.config.outbound_queue || queue_bytes + weight > self.config.outbound_queue_bytes;
+        is_over && !queue.is_empty()
     }
 
     /// How many numbered messages the client's window has room for now.
@@ -121,17 +128,16 @@ impl Session {
             && delivery.share.is_some()
             && delivery.qos == QoS::AtLeastOnce
         {
-            self.outbound.shared.get_or_insert_default().insert(id, delivery.clone());
+            self.outbound.keep_shared(id, delivery.clone(), self.config.outbound_queue_bytes);
         }
         self.write(delivery, packet_id, now);
     }
 
     fn enqueue(&mut self, delivery: Delivery) -> Delivered {
         let weight = delivery.message.weight();
-        let (most, most_bytes) = (self.config.outbound_queue, self.config.outbound_queue_bytes);
-        while self.outbound.queue.len() >= most || self.outbound.queue_bytes + weight > most_bytes {
+        while self.has_no_room_for(weight) {
             let oldest = match self.config.overflow {
-                Overflow::DropOldest if weight <= most_bytes => self.outbound.pop(),
+                Overflow::DropOldest if weight <= self.config.outbound_queue_bytes => self.outbound.pop(),
                 Overflow::DropOldest | Overflow::DropNewest => None,
                 Overflow::EndSession => {
                     self.exceeded("more waits for the client than inbox.max_messages or inbox.max_bytes allows");
@@ -149,7 +155,7 @@ impl Session {
     /// connection has ended: of QoS 1 what it has not acknowledged, of QoS 2 what was not sent [MQTT-4.8.2-4],
     /// [MQTT-4.8.2-5]. In their order.
     pub fn take_shared(&mut self) -> Vec<Delivery> {
-        let in_flight = self.outbound.shared.take().map(|shared| *shared).unwrap_or_default().into_values();
+        let in_flight = self.outbound.shared.take().map(|shared| shared.deliveries).unwrap_or_default().into_values();
         let queued = std::mem::take(&mut self.outbound.queue).into_iter().filter(|delivery| delivery.share.is_some());
         in_flight.chain(queued).collect()
     }

@@ -54,7 +54,7 @@ pub fn connect(version: Version, rng: &mut SmallRng) -> Packet {
                 receive_maximum: Some(rng.random_range(1..5)),
                 maximum_packet_size: rng.random_bool(0.2).then_some(200),
                 topic_alias_maximum: Some(3),
-                user: vec![("k".into(), "v".into())],
+                user: [("k", "v")].into(),
                 ..ConnectProperties::default()
             },
             false => ConnectProperties::default(),
@@ -105,7 +105,7 @@ fn publish(five: bool, packet_id: PacketId, rng: &mut SmallRng) -> Packet {
     let properties = PublishProperties {
         message_expiry: Some(1),
         topic_alias: rng.random_bool(0.3).then_some(1),
-        user: vec![("k".into(), "v".into())],
+        user: [("k", "v")].into(),
         ..PublishProperties::default()
     };
     Packet::Publish(Publish {

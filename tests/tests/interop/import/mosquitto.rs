@@ -66,7 +66,7 @@ fn with_properties(message: Publish) -> Publish {
         content_type: Some("image/png".into()),
         response_topic: Some("answers".into()),
         correlation_data: Some(vec![0, 255].into()),
-        user: [("room".into(), "Küche".into())].into_iter().collect(),
+        user: [("room", "Küche")].into(),
         ..PublishProperties::default()
     };
     Publish { properties: Some(Box::new(properties)), ..message }

@@ -5,8 +5,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::server::Reply;
-use crate::policy::Match;
-use crate::{Action, Effect, Policy, Proof, mosquitto};
+use crate::emqx::RuleTopics;
+use crate::{Action, Effect, Policy, Proof};
 
 type Fields = Map<String, Value>;
 
@@ -74,9 +74,7 @@ pub fn proof(fields: Fields) -> Result<Proof, String> {
     // These brokers have no permission to connect, so `access.default` is only about topics for such a client.
     let mut policies = vec![Policy::of(Effect::Allow, Action::Connect, Vec::new())];
     for rule in allowed.acl.unwrap_or_default() {
-        for topic in rule.topic.iter().chain(&rule.topics) {
-            policies.push(rule.policy(topic)?);
-        }
+        policies.extend(rule.policies()?);
     }
     let attributes = allowed.client_attrs.into_iter().flatten();
     let said = &allowed.is_superuser;
@@ -92,27 +90,21 @@ pub fn proof(fields: Fields) -> Result<Proof, String> {
 }
 
 impl Rule {
-    fn policy(&self, topic: &str) -> Result<Policy, String> {
+    fn policies(&self) -> Result<Vec<Policy>, String> {
         let actions = match self.action.as_str() {
             "publish" | "pub" => vec![Action::Publish],
             "subscribe" | "sub" => vec![Action::Subscribe],
             "all" => vec![Action::Publish, Action::Subscribe],
             other => return Err(format!("acl: {other:?} is none of publish, subscribe and all")),
         };
-        let (matching, resource) = match topic.strip_prefix("eq ") {
-            Some(exactly) => (Match::Exact, mosquitto::literal(exactly)),
-            None => {
-                let ours = [
-                    ("${username}", "${Username}"),
-                    ("${clientid}", "${ClientId}"),
-                    ("${cert_common_name}", "${Certificate.Subject.CN}"),
-                    ("${client_attrs.", "${Claim."),
-                ];
-                (Match::Within, ours.iter().fold(topic.to_owned(), |topic, (from, to)| topic.replace(from, to)))
-            }
-        };
-        let plain = Policy::of(self.permission, Action::Publish, vec![resource]);
-        let policy = Policy { actions, matching: Some(matching), qos: self.qos.clone(), retain: self.retain, ..plain };
-        policy.check().map(|()| policy)
+        let mut topics = RuleTopics::new(self.permission).with_attributes();
+        self.topic.iter().chain(&self.topics).for_each(|topic| topics.add(topic));
+        let policies = topics.into_policies().into_iter().map(|(matching, resources)| {
+            let plain = Policy::of(self.permission, Action::Publish, resources);
+            let policy =
+                Policy { actions: actions.clone(), matching, qos: self.qos.clone(), retain: self.retain, ..plain };
+            policy.check().map(|()| policy)
+        });
+        policies.collect()
     }
 }

@@ -38,7 +38,7 @@ impl HttpAuthorizer {
         let go_auth = (config.format == HttpFormat::GoAuth).then_some(config.response);
         let template = Template::new(Settings {
             key: "access.http.acl_url",
-            url,
+            url: url.expose(),
             method: config.acl_method,
             headers: &config.acl_headers,
             body: &config.acl_body,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use rollcall_cluster::{Claimed, Cluster, InboxReader, Unavailable};
+use rollcall_cluster::{Claimed, Cluster, InboxReader, SubscriptionLimits, Unavailable};
 use rollcall_core::events::reason_name;
 use rollcall_core::router::Router;
 use rollcall_core::router::mailbox::{Mailbox, MailboxLimits};
@@ -164,7 +164,6 @@ impl Checked {
 
     /// Subscribes last, so that no new message comes before an old one.
     async fn fill(&self, cluster: &Cluster, epoch: Epoch, inbox: &InboxReader) -> Result<(), Unavailable> {
-        const ANY_NUMBER: u32 = 0;
         let (shard, incarnation, mut answers) = (inbox.shard(), inbox.incarnation(), Vec::new());
         for delivery in &self.messages {
             cluster.shards().room(shard).await;
@@ -184,7 +183,9 @@ impl Checked {
         answers.push(cluster.acknowledge(shard, nothing_sent));
         try_join_all(answers).await?;
         if !self.subscriptions.is_empty() {
-            cluster.subscribe(&self.client_id, epoch, self.subscriptions.clone(), ANY_NUMBER).await?;
+            cluster
+                .subscribe(&self.client_id, epoch, self.subscriptions.clone(), SubscriptionLimits::UNLIMITED)
+                .await?;
         }
         Ok(())
     }

@@ -59,22 +59,25 @@ impl ImportedMessage {
     pub(super) fn read(self, most: u64) -> Result<Delivery, Problem> {
         let Self { topic, payload, qos, publisher, expires_at, properties, retain, subscription_ids } = self;
         topic::validate_name(&topic).map_err(|error| Problem::invalid(format!("topic: {error}")))?;
-        if topic::is_event_topic(&topic) {
-            return Err(Problem::invalid("topic: only the cluster itself publishes events"));
+        if topic::is_closed(&topic) {
+            return Err(Problem::invalid("topic: only the cluster itself publishes events and system topics"));
         }
         if subscription_ids.iter().any(|id| !(1..=LAST_SUBSCRIPTION_ID).contains(id)) {
             return Err(Problem::invalid(format!("subscription_ids: allowed are 1 to {LAST_SUBSCRIPTION_ID}")));
         }
         let payload = Encoding::Base64.decode(payload)?;
-        if (topic.len() + payload.len()) as u64 > most {
-            return Err(Problem::invalid(format!("a message has {} bytes: raise inbox.max_bytes", payload.len())));
-        }
         let qos = QoS::from_bits(qos).ok_or_else(|| Problem::invalid(format!("qos: {qos} is not 0, 1 or 2")))?;
         let mut properties = properties.read(&payload)?;
         properties.message_expiry = expires_at.map(seconds_until).or(properties.message_expiry);
         let properties = Some(Box::new(properties));
         let publish = Publish { dup: false, qos, retain, topic: topic.into(), packet_id: None, properties, payload };
         let message = Arc::new(Message::from_publish(publish, publisher.into(), boottime()));
+        if message.content_len() as u64 > most {
+            return Err(Problem::invalid(format!(
+                "a message has {} bytes: raise inbox.max_bytes",
+                message.content_len()
+            )));
+        }
         Ok(Delivery { retain, subscription_ids: subscription_ids[..].into(), ..Delivery::unasked(message, qos) })
     }
 }

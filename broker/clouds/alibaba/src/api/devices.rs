@@ -16,6 +16,9 @@ use rollcall_admin::registry::{decode, find, list_below, missing, write};
 use rollcall_admin::{AdminState, Problem};
 use rollcall_state::roster::Roster;
 use rollcall_util::spreadsheet::Table;
+use rollcall_util::spreadsheet::credentials::{
+    DOUBTFUL_DEVICE, doubtful_line, is_device_header, name_column, secret_column,
+};
 use rollcall_util::text::decoded;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -271,7 +274,7 @@ pub async fn import(
         bytes.map_err(|error| Problem::bad_request(format!("{error}; send the file in parts of at most 2 MB")))?;
     let text = decoded(&bytes).map_err(|error| Problem::bad_request(error.to_string()))?;
     find(&state, PRODUCTS, &product_key)?;
-    let rows = rows(&text).map_err(Problem::bad_request)?;
+    let rows = rows(&text)?;
     let importing = rows.into_iter().map(|(line, row)| import_row(&state, &product_key, line, row));
     Ok(Json(Report { items: stream::iter(importing).buffered(AT_ONCE).collect().await }))
 }
@@ -281,15 +284,23 @@ type Row = HashMap<String, String>;
 /// The rows with their line numbers; cells by the names of their columns.
 ///
 /// # Errors
-/// If the columns are named, and none has the devices' names.
-fn rows(text: &str) -> Result<Vec<(usize, Row)>, &'static str> {
-    let is_known = |name: &String| matches!(&**name, "devicename" | "devicesecret" | "productkey");
-    let Table { mut columns, rows, .. } = Table::read(text, |columns| columns.iter().any(is_known));
-    if !columns.is_empty() && !columns.iter().any(|name| name == "devicename") {
-        return Err("the first line names the columns, but there is no column DeviceName");
+/// If the columns are named, and none has the devices' names; or if the first line may or may not name them.
+fn rows(text: &str) -> Result<Vec<(usize, Row)>, Problem> {
+    let table = Table::read(text, is_device_header);
+    if let Some(line) = doubtful_line(&table) {
+        return Err(Problem::bad_request(format!("line {line}: {DOUBTFUL_DEVICE}")));
     }
+    let Table { mut columns, rows, .. } = table;
     if columns.is_empty() {
         columns = vec!["devicename".into(), "devicesecret".into()];
+    }
+    for (usual, found) in [("devicename", name_column(&columns)), ("devicesecret", secret_column(&columns))] {
+        if let Some(index) = found.filter(|_| !columns.iter().any(|name| name == usual)) {
+            usual.clone_into(&mut columns[index]);
+        }
+    }
+    if !columns.iter().any(|name| name == "devicename") {
+        return Err(Problem::bad_request("the first line names the columns, but there is no column DeviceName"));
     }
     let named = |cells: Vec<String>| columns.iter().cloned().zip(cells.into_iter().map(|cell| cell.trim().to_owned()));
     Ok(rows.into_iter().map(|row| (row.line, named(row.cells).collect())).collect())
@@ -326,7 +337,11 @@ mod tests {
         };
         let some = |text: &str| Some(text.to_owned());
         assert_eq!(told("a,b\n\nc"), [(1, some("a"), some("b")), (3, some("c"), None)]);
-        for exported in ["ProductKey,DeviceSecret,device_name\r\npk,\"s\",d1\r\n", "device name;DeviceSecret\nd1;s"] {
+        for exported in [
+            "ProductKey,DeviceSecret,device_name\r\npk,\"s\",d1\r\n",
+            "device name;DeviceSecret\nd1;s",
+            "device_id,password\nd1,s",
+        ] {
             assert_eq!(told(exported), [(2, some("d1"), some("s"))]);
         }
         assert!(rows("DeviceSecret\n6b1f4d3c").is_err(), "a secret is no name");

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::{DeviceId, ShownDevice, SignMethod};
 use crate::device::Devices;
+use crate::platform::calls::CUSTOM_CALLS;
 
 /// Devices that one gateway can speak for at a time.
 const MOST: usize = 1500;
@@ -22,6 +23,8 @@ pub enum NotBehind {
     Malformed = 460,
     #[error("the device is not logged in behind this gateway")]
     Offline = 520,
+    #[error("the device was removed")]
+    Removed = 521,
     #[error("the device is disabled")]
     Disabled = 522,
     #[error("there is no such device")]
@@ -32,42 +35,69 @@ pub enum NotBehind {
     Signature = 6287,
 }
 
+/// A device that a gateway has logged in.
+#[derive(Debug)]
+pub struct SubDevice {
+    pub shown: ShownDevice,
+    /// It was disabled, blocked or removed since. It stays listed, so that messages for it are recognized and dropped.
+    pub is_revoked: bool,
+}
+
 /// By `PRODUCT/DEVICE`, as topics name them.
-#[derive(Clone, Debug, Default)]
-pub struct Behind(HashMap<String, ShownDevice>);
+#[derive(Debug, Default)]
+pub struct Behind(HashMap<String, SubDevice>);
 
 impl Behind {
+    /// Returns those that were not listed before.
+    ///
     /// # Errors
     /// [`NotBehind::TooMany`]
-    pub fn enter(&mut self, devices: Vec<ShownDevice>) -> Result<(), NotBehind> {
-        if self.0.len() + devices.len() > MOST {
+    pub fn enter(&mut self, devices: Vec<ShownDevice>) -> Result<Vec<DeviceId>, NotBehind> {
+        let added = devices.iter().filter(|device| !self.0.contains_key(&device.id.to_string())).count();
+        if self.0.len() + added > MOST {
             return Err(NotBehind::TooMany);
         }
-        self.0.extend(devices.into_iter().map(|device| (device.id.to_string(), device)));
-        Ok(())
+        let insert = |shown: ShownDevice| {
+            let id = shown.id.clone();
+            self.0.insert(id.to_string(), SubDevice { shown, is_revoked: false }).is_none().then_some(id)
+        };
+        Ok(devices.into_iter().filter_map(insert).collect())
     }
 
-    /// Whether it was there.
-    pub fn leave(&mut self, device: &DeviceId) -> bool {
-        self.0.remove(&device.to_string()).is_some()
+    pub fn leave(&mut self, device: &DeviceId) -> Option<SubDevice> {
+        self.0.remove(&device.to_string())
     }
 
-    pub fn ids(&self) -> impl Iterator<Item = &DeviceId> {
-        self.0.values().map(|device| &device.id)
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut SubDevice> {
+        self.0.values_mut()
     }
 
     /// The device that a topic or a filter names, and the same topic or filter of the gateway. What the gateway may do there,
     /// it may do for the device.
-    pub fn as_own(&self, topic: &str, gateway: &DeviceId) -> Option<(&ShownDevice, String)> {
-        let starts = std::iter::once(0).chain(topic.match_indices('/').map(|(slash, _)| slash + 1));
-        starts.into_iter().find_map(|start| {
-            let (before, rest) = topic.split_at(start);
-            let (product, more) = rest.split_once('/')?;
-            let length = product.len() + 1 + more.find('/').unwrap_or(more.len());
-            let (name, after) = rest.split_at(length);
-            Some((self.0.get(name)?, format!("{before}{gateway}{after}")))
-        })
+    pub fn as_own(&self, topic: &str, gateway: &DeviceId) -> Option<(&SubDevice, String)> {
+        let (before, name, after) = split_at_device(topic)?;
+        Some((self.0.get(name)?, format!("{before}{gateway}{after}")))
     }
+}
+
+/// Splits one of the platform's topics or filters into what precedes `PRODUCT/DEVICE`, these two levels, and the rest.
+pub fn split_at_device(topic: &str) -> Option<(&str, &str, &str)> {
+    let own_topic = match topic.strip_prefix(CUSTOM_CALLS) {
+        Some(rest) => &rest[rest.find('/')?..],
+        None => topic,
+    };
+    let levels_before = match own_topic.strip_prefix('/')?.split('/').next()? {
+        "sys" => 1,
+        "ext" | "shadow" => 2,
+        "ota" => 3,
+        _ => 0,
+    };
+    let offset = topic.len() - own_topic.len();
+    let mut slashes = own_topic.match_indices('/').map(|(index, _)| offset + index).skip(levels_before);
+    let start = slashes.next()? + 1;
+    slashes.next()?;
+    let end = slashes.next().unwrap_or(topic.len());
+    Some((&topic[..start], &topic[start..end], &topic[end..]))
 }
 
 /// As the platform names a device in its replies.
@@ -130,13 +160,15 @@ mod tests {
             ("/sys/pk/valve/thing/event/property/post", Some("/sys/pk/gateway/thing/event/property/post")),
             ("/ota/device/inform/pk/valve", Some("/ota/device/inform/pk/gateway")),
             ("/pk/valve/user/#", Some("/pk/gateway/user/#")),
-            ("/sys/xpk/valve/pk/valve", Some("/sys/xpk/valve/pk/gateway")),
+            ("/ext/rrpc/+/sys/pk/valve/thing/#", Some("/ext/rrpc/+/sys/pk/gateway/thing/#")),
+            ("/shadow/get/pk/valve", Some("/shadow/get/pk/gateway")),
+            ("/sys/xpk/valve/pk/valve", None),
             ("/sys/pk/other/thing/event/property/post", None),
             ("/sys/pk/+/thing/service/+", None),
             ("pk", None),
         ] {
             assert_eq!(behind.as_own(topic, &gateway).map(|(_, own)| own).as_deref(), own, "{topic}");
         }
-        assert!(behind.leave(&id("valve")) && !behind.leave(&id("valve")));
+        assert!(behind.leave(&id("valve")).is_some() && behind.leave(&id("valve")).is_none());
     }
 }

@@ -1,10 +1,10 @@
 //! How a device proves who it is in its CONNECT, and what every device may do.
 
+use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 
 use futures_util::future::BoxFuture;
 use rollcall_access::{Action, Attributes, Authenticator, Login, Policy, Proof, Refusal, Shown};
-use rollcall_proto::session::ConnectRequest;
 use serde_json::json;
 
 use super::{ConnectedDevice, DeviceId, Parameters, ShownDevice, SignMethod, registration, ticket};
@@ -30,7 +30,9 @@ static GRANTS: LazyLock<Arc<[Policy]>> = LazyLock::new(|| {
     let allow = |actions: &[Action], topics: &[&str]| Policy::allowing(actions, own(topics));
     [
         allow(&[Action::Connect], &[]),
-        allow(&BOTH, &["/PK/DN/user/#", "/sys/PK/DN/#", "/ext/#"]),
+        allow(&BOTH, &["/PK/DN/user/#", "/sys/PK/DN/#", "/ext/session/PK/DN/#", "/ext/ntp/PK/DN/#"]),
+        // Calls on custom topics need not name their device. `ConnectedDevice::is_foreign` keeps those of others away.
+        allow(&BOTH, &["/ext/rrpc/#"]),
         allow(
             &[Action::Publish],
             &[
@@ -44,7 +46,17 @@ static GRANTS: LazyLock<Arc<[Policy]>> = LazyLock::new(|| {
         ),
         allow(
             &[Action::Subscribe],
-            &["/PK/DN/get", "/broadcast/PK/#", "/shadow/get/PK/DN", "/ota/device/upgrade/PK/DN"],
+            &[
+                "/PK/DN/get",
+                "/broadcast/PK/#",
+                "/shadow/get/PK/DN",
+                "/ota/device/upgrade/PK/DN",
+                "/ext/error/PK/DN",
+                IDENTITY,
+                "/ext/register",
+                "/ext/regnwl",
+                "/ext/notify",
+            ],
         ),
     ]
     .into()
@@ -88,22 +100,17 @@ impl Devices {
         ShownDevice::new(shown.id.clone(), device).map(drop)
     }
 
-    /// Which device a CONNECT comes from. `is_private`: nobody between the device and this node can read it.
+    /// Which device a CONNECT comes from.
     ///
     /// # Errors
     /// [`Refusal`]
-    async fn judge_device(
-        &self,
-        request: &ConnectRequest,
-        parameters: &str,
-        certificate: Option<&Shown>,
-        host: Option<&str>,
-        is_private: bool,
-    ) -> Result<Proof, Refusal> {
+    async fn judge_device(&self, login: Login<'_>, parameters: &str) -> Result<Proof, Refusal> {
+        let Login { request, certificate, host, source, is_encrypted } = login;
+        let is_private = is_encrypted || source.is_loopback();
         let parameters = Parameters(parameters);
         if let Some(id) = certificate.and_then(|shown| self.device_with(shown, request.username.as_deref())) {
             self.check_host(host, &id.product_key)?;
-            return self.by_certificate(id, &request.client_id);
+            return self.by_certificate(id, &request.client_id, source);
         }
         let (username, password) = (request.username.as_deref(), request.password.as_deref());
         let password = password.and_then(|password| std::str::from_utf8(password).ok());
@@ -119,16 +126,16 @@ impl Devices {
             (_, _) => self.by_signature(&request.client_id, of_username()?, &parameters, password)?,
         };
         self.check_host(host, &shown.id.product_key)?;
-        Ok(self.proof_of(shown))
+        Ok(self.proof_of(shown, source))
     }
 
-    fn proof_of(&self, shown: ShownDevice) -> Proof {
+    fn proof_of(&self, shown: ShownDevice, source: IpAddr) -> Proof {
         let (attributes, policies) = what_devices_may(&shown.id);
         Proof {
             username: Some(shown.id.username()),
             attributes,
             policies,
-            device: Some(Arc::new(ConnectedDevice::new(self.clone(), shown))),
+            device: Some(Arc::new(ConnectedDevice::new(self.clone(), shown, source))),
             ..Proof::of_bearer()
         }
     }
@@ -142,14 +149,14 @@ impl Devices {
     }
 
     /// The certificate is proof enough, whatever the password is. The device is told who it is.
-    fn by_certificate(&self, id: DeviceId, client_id: &str) -> Result<Proof, Refusal> {
+    fn by_certificate(&self, id: DeviceId, client_id: &str, source: IpAddr) -> Result<Proof, Refusal> {
         let device = self.device_of(&id).ok_or(Refusal::Device)?;
         let DeviceId { product_key, device_name } = &id;
         let identity = json!({ "productKey": &**product_key, "deviceName": &**device_name });
         // As the device calls itself once it knows.
         let client_id = (client_id == NAMELESS_ID).then(|| format!("{product_key}.{device_name}"));
         let first_word = Some((IDENTITY, identity.to_string().into()));
-        Ok(Proof { client_id, first_word, ..self.proof_of(ShownDevice::new(id, device)?) })
+        Ok(Proof { client_id, first_word, ..self.proof_of(ShownDevice::new(id, device)?, source) })
     }
 
     /// All devices of a product know its secret: with that alone, none may take over a session that exists.
@@ -210,10 +217,8 @@ impl Devices {
 impl Authenticator for Devices {
     fn authenticate<'a>(&'a self, login: Login<'a>) -> BoxFuture<'a, Result<Option<Proof>, Refusal>> {
         Box::pin(async move {
-            let Login { request, certificate, host, source, is_encrypted } = login;
-            let Some(parameters) = &request.parameters else { return Ok(None) };
-            let is_private = is_encrypted || source.is_loopback();
-            self.judge_device(request, parameters, certificate, host, is_private).await.map(Some)
+            let Some(parameters) = &login.request.parameters else { return Ok(None) };
+            self.judge_device(login, parameters).await.map(Some)
         })
     }
 }

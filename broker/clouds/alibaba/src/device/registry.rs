@@ -1,5 +1,6 @@
 //! Looks devices and products up in the cluster's registry, and follows their changes.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,7 +21,7 @@ pub const DEVICES: &str = "devices";
 #[derive(Clone)]
 pub struct Devices {
     pub(super) directory: Arc<Directory>,
-    index: Arc<DeviceIndex>,
+    pub(super) index: Arc<DeviceIndex>,
 }
 
 impl Devices {
@@ -55,6 +56,25 @@ impl Devices {
 pub struct DeviceIndex {
     /// `None` until a device logs in with a ticket.
     tickets: Mutex<Option<Tickets>>,
+    /// For each sub-device that is logged in on this node, its gateways. One gateway may be listed twice while it reconnects.
+    gateways: Mutex<HashMap<DeviceId, Vec<DeviceId>>>,
+}
+
+impl DeviceIndex {
+    pub(super) fn add_gateway(&self, sub_device: &DeviceId, gateway: &DeviceId) {
+        self.gateways.lock().entry(sub_device.clone()).or_default().push(gateway.clone());
+    }
+
+    pub(super) fn remove_gateway(&self, sub_device: &DeviceId, gateway: &DeviceId) {
+        let mut all = self.gateways.lock();
+        let Some(gateways) = all.get_mut(sub_device) else { return };
+        if let Some(index) = gateways.iter().position(|known| known == gateway) {
+            gateways.swap_remove(index);
+        }
+        if gateways.is_empty() {
+            all.remove(sub_device);
+        }
+    }
 }
 
 impl DeviceRegistry for DeviceIndex {
@@ -77,6 +97,11 @@ impl DeviceRegistry for DeviceIndex {
 
     fn on_registry_replaced(&self) {
         *self.tickets.lock() = None;
+    }
+
+    fn gateways_of(&self, username: &str) -> Vec<String> {
+        let Some(id) = DeviceId::of_username(username) else { return Vec::new() };
+        self.gateways.lock().get(&id).into_iter().flatten().map(DeviceId::username).collect()
     }
 
     fn grants(&self, username: &str) -> Option<(Attributes, Arc<[Policy]>)> {

@@ -1,10 +1,10 @@
-//! The requests by which a gateway logs its sub-devices in and out.
+//! The requests by which a gateway logs its sub-devices in and out, and the errors that it is sent about them.
 
 use rollcall_core::connection::ClientHandle;
 use rollcall_proto::message::Message;
 use serde_json::Value;
 
-use crate::device::behind::{NotBehind, meant};
+use crate::device::behind::{NotBehind, meant, split_at_device};
 use crate::device::{ConnectedDevice, DeviceId, Devices, Parameters};
 use crate::platform::alink::{self, Step};
 
@@ -24,7 +24,7 @@ pub(super) fn handle_request(
         // The topology is not stored: a sub-device's signature is enough.
         Step::AddTopology => sub_devices.iter().map(|entry| Ok(devices.device_behind(entry, None)?.id)).collect(),
         Step::DeleteTopology => log_out(client, gateway, &sub_devices, false),
-        Step::GetTopology => Ok(gateway.sub_devices().ids().cloned().collect()),
+        Step::GetTopology => Ok(gateway.logged_in()),
         Step::Register => Err(NotBehind::NoSecrets),
     };
     let topic = alink::reply_topic(&message.topic);
@@ -35,6 +35,29 @@ pub(super) fn handle_request(
     } else {
         client.subscribe_then_send(filters, topic, reply);
     }
+}
+
+/// Tells a gateway that it has published for a device that is not logged in.
+pub(super) fn report_missing_login(client: &mut ClientHandle<'_>, gateway: &ConnectedDevice, message: &Message) {
+    let named = split_at_device(&message.topic).and_then(|(_, name, _)| DeviceId::of_entry(name));
+    let Some(sub_device) = named.filter(|named| named != gateway.id()) else { return };
+    let topic = error_topic(gateway);
+    // The registry does not say which devices are gateways. One that has just reconnected has not logged in anything yet.
+    let is_gateway = gateway.is_gateway() || message.topic.starts_with("/sys/") || client.is_subscribed(&topic);
+    if is_gateway && gateway.sub_device_of(&message.topic).is_none() {
+        client.send(topic, alink::error(&sub_device, NotBehind::Offline, &message.payload));
+    }
+}
+
+/// Ends the logins of sub-devices that were disabled, blocked or removed, and tells the gateway.
+pub(super) fn revoke_invalid_logins(client: &mut ClientHandle<'_>, gateway: &ConnectedDevice) {
+    for (sub_device, reason) in gateway.revoke_invalid() {
+        client.send(error_topic(gateway), alink::error(&sub_device, reason, b""));
+    }
+}
+
+fn error_topic(gateway: &ConnectedDevice) -> String {
+    format!("/ext/error/{}", gateway.id())
 }
 
 /// The downstream topics of the sub-devices that have `_ss=1` in their client ids.
@@ -56,7 +79,7 @@ fn log_in(
 ) -> Result<Vec<DeviceId>, NotBehind> {
     let verified = sub_devices.iter().map(|entry| devices.device_behind(entry, sign_method));
     let verified = verified.collect::<Result<Vec<_>, _>>()?;
-    gateway.sub_devices().enter(verified.clone())?;
+    gateway.log_in(verified.clone())?;
     devices.activate_new(&verified);
     Ok(verified.into_iter().map(|device| device.id).collect())
 }
@@ -69,7 +92,7 @@ fn log_out(
     must_be_logged_in: bool,
 ) -> Result<Vec<DeviceId>, NotBehind> {
     let ids = sub_devices.iter().map(meant).collect::<Result<Vec<_>, _>>()?;
-    let logged_out = ids.iter().filter(|id| gateway.sub_devices().leave(id)).count();
+    let logged_out = ids.iter().filter(|id| gateway.log_out(id)).count();
     client.remove_forbidden_subscriptions();
     if must_be_logged_in && logged_out < ids.len() { Err(NotBehind::Offline) } else { Ok(ids) }
 }

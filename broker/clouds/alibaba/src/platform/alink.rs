@@ -116,6 +116,12 @@ pub fn reply(asked: &Value, done: &Result<Vec<DeviceId>, NotBehind>, is_one: boo
     }
 }
 
+/// The message on `/ext/error/…` about a sub-device. `request` is the payload that has caused it, if any.
+pub fn error(sub_device: &DeviceId, why: NotBehind, request: &[u8]) -> Bytes {
+    let id = serde_json::from_slice(request).map_or(Value::Null, |posted: Posted| posted.id);
+    rendered(why as u16, &named(sub_device), &id, &why.to_string(), &Value::Null)
+}
+
 /// Devices look for an id that is text.
 fn rendered(code: u16, data: &Value, id: &Value, message: &str, method: &Value) -> Bytes {
     let id = id.as_str().map_or_else(|| if id.is_null() { String::new() } else { id.to_string() }, str::to_owned);

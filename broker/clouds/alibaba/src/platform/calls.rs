@@ -19,7 +19,8 @@ use tokio::time::timeout;
 use super::Platform;
 use crate::device::DeviceId;
 
-const CUSTOM: &str = "/ext/rrpc/";
+/// What the topics of calls on custom topics begin with. The id of the call follows, and then the custom topic.
+pub const CUSTOM_CALLS: &str = "/ext/rrpc/";
 /// The highest bit is set in the numbers of callers' mailboxes, and not in those of connections.
 const CALLERS: u64 = 1 << 63;
 /// Bits of a call's id that hold the mailbox's number. The next 16 hold the node: devices read the id as a positive
@@ -55,7 +56,7 @@ fn tag_of(node: u64) -> u64 {
 
 /// The id of the call that a device answers by publishing on this topic.
 fn answered(topic: &str, device: &DeviceId) -> Option<u64> {
-    let id = match topic.strip_prefix(CUSTOM) {
+    let id = match topic.strip_prefix(CUSTOM_CALLS) {
         Some(rest) => rest.split('/').next()?,
         None => {
             let rest = topic.strip_prefix("/sys/")?.strip_prefix(&*device.product_key)?.strip_prefix('/')?;
@@ -107,7 +108,7 @@ impl Platform {
         self.router.register(CALLERS | number, mailbox.clone());
         let _caller = Caller(&self.router, CALLERS | number);
         let topic = match topic {
-            Some(topic) => format!("{CUSTOM}{id}/{}", topic.trim_start_matches('/')),
+            Some(topic) => format!("{CUSTOM_CALLS}{id}/{}", topic.trim_start_matches('/')),
             None => format!("/sys/{device}/rrpc/request/{id}"),
         };
         let request = Message::from_server(topic, payload, QoS::AtMostOnce);

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use axum::extract::DefaultBodyLimit;
 use axum::extract::rejection::FormRejection;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::{StatusCode, header};
@@ -27,6 +28,9 @@ use super::firmware::{firmware, name_of};
 use super::notice::signature;
 use crate::device::registration::NotRegistered;
 use crate::device::{DeviceId, Devices, SignMethod, ticket};
+
+/// Anybody can send a request, and a parsed form takes many times its size.
+const MAX_BODY_BYTES: usize = 16 << 10;
 
 #[derive(Clone)]
 pub struct DeviceApi {
@@ -88,6 +92,7 @@ impl DeviceApi {
             .route("/auth/devicename", post(authenticate))
             .route("/auth/register/device", post(register))
             .route("/firmware/{product_key}/{version}", get(download))
+            .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
             .with_state(self)
     }
 }

@@ -1,6 +1,7 @@
 //! A connection's subscriptions below `$SYS`. It fetches their messages as fast as its client takes them, so none is dropped,
 //! although they have QoS 0.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -10,7 +11,8 @@ use rollcall_cluster::Cluster;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::{QoS, SubscribeOptions};
-use rollcall_proto::topic;
+use rollcall_proto::topic::Filter;
+use rollcall_proto::trie::Trie;
 use tokio::sync::watch;
 
 use crate::system_topics::{SystemTopics, Values};
@@ -33,15 +35,24 @@ impl Subscription {
 
 struct Followed {
     subscription: Subscription,
-    /// It has yet to get the current values, as if they were retained.
-    is_new: bool,
+    /// The round in which it gets the current values, as if they were retained.
+    new_in_round: Option<u64>,
 }
 
 pub struct SystemCursor {
     topics: Arc<SystemTopics>,
     cluster: Cluster,
     client_id: ByteString,
-    followed: Vec<Followed>,
+    /// By the filter without its share group, and then by the whole filter.
+    followed: Trie<BTreeMap<ByteString, Followed>>,
+    /// How many subscriptions are to counters.
+    value_filters: usize,
+    /// How many are to messages about clients.
+    event_filters: usize,
+    /// Counts how often values were sent.
+    round: u64,
+    /// A subscription may be new in this round.
+    has_new: bool,
     /// While a subscription is to counters.
     values: Option<watch::Receiver<Values>>,
     /// The values that were sent last.
@@ -52,37 +63,64 @@ pub struct SystemCursor {
 
 impl SystemCursor {
     pub fn new(topics: Arc<SystemTopics>, cluster: Cluster, client_id: ByteString) -> Self {
-        Self { topics, cluster, client_id, followed: Vec::new(), values: None, sent: Values::default(), events: None }
+        Self {
+            topics,
+            cluster,
+            client_id,
+            followed: Trie::new(),
+            value_filters: 0,
+            event_filters: 0,
+            round: 0,
+            has_new: false,
+            values: None,
+            sent: Values::default(),
+            events: None,
+        }
     }
 
     pub fn follow(&mut self, mut subscription: Subscription) {
-        let known = self.followed.iter().position(|followed| followed.subscription.filter == subscription.filter);
-        let mut is_new = !subscription.is_shared() && subscription.options.retain_handling.wants(known.is_some());
-        if let Some(before) = known.map(|at| self.followed.swap_remove(at)) {
+        let same_topics = self.followed.get_or_insert_with(&subscription.topics, BTreeMap::new);
+        let before = same_topics.get(&subscription.filter);
+        let mut is_new = !subscription.is_shared() && subscription.options.retain_handling.wants(before.is_some());
+        if let Some(before) = before {
             subscription.since = before.subscription.since;
-            is_new |= before.is_new;
+            is_new |= before.new_in_round == Some(self.round);
+        } else {
+            self.value_filters += usize::from(self.topics.has_values_for(&subscription.topics));
+            self.event_filters += usize::from(self.topics.has_events_for(&subscription.topics));
         }
-        if self.values.is_none() && self.topics.has_values_for(&subscription.topics) {
+        if self.values.is_none() && self.value_filters > 0 {
             self.sent = self.values.insert(self.topics.watch()).borrow().clone();
         }
-        if self.events.is_none() && self.topics.has_events_for(&subscription.topics) {
+        if self.events.is_none() && self.event_filters > 0 {
             self.events = Some((subscription.since, self.cluster.events().watch()));
         }
-        self.followed.push(Followed { subscription, is_new });
+        self.has_new |= is_new;
+        same_topics
+            .insert(subscription.filter.clone(), Followed { subscription, new_in_round: is_new.then_some(self.round) });
     }
 
     /// Returns whether any subscription is left.
     pub fn unfollow(&mut self, filter: &str) -> bool {
-        self.followed.retain(|followed| followed.subscription.filter != filter);
-        let left = || self.followed.iter().map(|followed| &followed.subscription.topics);
-        self.values.take_if(|_| !left().any(|filter| self.topics.has_values_for(filter)));
-        self.events.take_if(|_| !left().any(|filter| self.topics.has_events_for(filter)));
+        if let Ok(Filter { filter: topics, .. }) = Filter::parse(filter)
+            && let Some(same_topics) = self.followed.get_mut(topics)
+            && same_topics.remove(filter).is_some()
+        {
+            if same_topics.is_empty() {
+                self.followed.remove(topics);
+            }
+            self.value_filters -= usize::from(self.topics.has_values_for(topics));
+            self.event_filters -= usize::from(self.topics.has_events_for(topics));
+            self.values.take_if(|_| self.value_filters == 0);
+            self.events.take_if(|_| self.event_filters == 0);
+        }
         !self.followed.is_empty()
     }
 
     /// Waits until there may be messages.
     pub async fn changed(&mut self) {
-        let (has_new, sent) = (self.followed.iter().any(|followed| followed.is_new), &self.sent);
+        let has_new = self.has_new;
+        let sent = &self.sent;
         let values = self.values.as_mut().map(|values| async move {
             values.wait_for(|values| !values.is_empty() && (has_new || !Arc::ptr_eq(values, sent))).await.is_ok()
         });
@@ -117,27 +155,35 @@ impl SystemCursor {
         let values = self.values.as_ref().map(|values| values.borrow().clone());
         let Some(values) = values.filter(|values| !values.is_empty()) else { return Vec::new() };
         let are_fresh = !Arc::ptr_eq(&values, &self.sent);
-        if !are_fresh && !self.followed.iter().any(|followed| followed.is_new) {
+        if !are_fresh && !self.has_new {
             return Vec::new();
         }
-        let due = values.iter().filter_map(|value| self.delivery(value, |followed| are_fresh || followed.is_new));
+        let due = values.iter().filter_map(|value| self.delivery(value, |followed| are_fresh || self.is_new(followed)));
         let due = due.collect();
-        self.followed.iter_mut().for_each(|followed| followed.is_new = false);
+        self.round += 1;
+        self.has_new = false;
         self.sent = values;
         due
     }
 
+    fn is_new(&self, followed: &Followed) -> bool {
+        followed.new_in_round == Some(self.round)
+    }
+
     fn matching(&self, topic: &str) -> impl Iterator<Item = &Followed> {
-        self.followed.iter().filter(move |followed| topic::matches(&followed.subscription.topics, topic))
+        let mut matching = Vec::new();
+        self.followed.for_each_match(topic, |same_topics| matching.extend(same_topics.values()));
+        matching.into_iter()
     }
 
     /// One delivery for all matching subscriptions to which the message is due.
     fn delivery(&self, message: &Arc<Message>, is_due: impl Fn(&Followed) -> bool) -> Option<Delivery> {
         let (mut is_wanted, mut retain, mut ids) = (false, false, Vec::new());
-        for Followed { subscription, is_new } in self.matching(&message.topic).filter(|followed| is_due(followed)) {
+        for followed in self.matching(&message.topic).filter(|followed| is_due(followed)) {
+            let subscription = &followed.subscription;
             if !subscription.is_shared() || self.is_chosen(&subscription.filter, message) {
                 is_wanted = true;
-                retain |= message.retain && (*is_new || subscription.options.retain_as_published);
+                retain |= message.retain && (self.is_new(followed) || subscription.options.retain_as_published);
                 ids.extend(subscription.id);
             }
         }

@@ -180,6 +180,7 @@ fn to_command(roster: &Roster, wish: &Wish) -> command::Kind {
             epoch: epoch(id, behind),
             subscriptions: filters.iter().map(|(filter, qos)| subscription(FILTERS[*filter], *qos)).collect(),
             max_filters: MAX_FILTERS,
+            max_bytes: 0,
         }),
         Wish::Unsubscribe { id, behind, filters } => command::Kind::Unsubscribe(Unsubscribe {
             client_id: IDS[*id].into(),

@@ -36,8 +36,13 @@ fn subscribing_again_is_an_event_only_with_other_options() {
     bench.subscribe(A, "x", epoch, &["a"]);
     let (_, effects) = bench.subscribe(A, "x", epoch, &["a"]);
     assert!(effects.events.is_empty() && effects.routes.is_empty());
-    let other =
-        Subscribe { client_id: "x".into(), epoch: epoch.0, subscriptions: vec![subscription("a", 2)], max_filters: 0 };
+    let other = Subscribe {
+        client_id: "x".into(),
+        epoch: epoch.0,
+        subscriptions: vec![subscription("a", 2)],
+        max_filters: 0,
+        max_bytes: 0,
+    };
     let (_, effects) = bench.run(A, command::Kind::Subscribe(other));
     assert_eq!(told(&effects), ["x 1 subscribed a on node-1"]);
     let before = match effects.routes[..] {
@@ -86,7 +91,13 @@ fn the_same_filter_twice_in_one_subscribe_ends_with_the_last_options() {
     let subscriptions = vec![subscription("a", 0), subscription("a", 2)];
     let (_, effects) = bench.run(
         A,
-        command::Kind::Subscribe(Subscribe { client_id: "x".into(), epoch: epoch.0, subscriptions, max_filters: 0 }),
+        command::Kind::Subscribe(Subscribe {
+            client_id: "x".into(),
+            epoch: epoch.0,
+            subscriptions,
+            max_filters: 0,
+            max_bytes: 0,
+        }),
     );
     assert_eq!(effects.events.len(), 2);
     let mut news = Vec::new();
@@ -120,7 +131,13 @@ fn a_subscribe_that_would_hold_too_many_filters_changes_nothing() {
         let subscriptions = filters.iter().map(|filter| subscription(filter, 2)).collect();
         bench.run(
             A,
-            command::Kind::Subscribe(Subscribe { client_id: "x".into(), epoch: epoch.0, subscriptions, max_filters }),
+            command::Kind::Subscribe(Subscribe {
+                client_id: "x".into(),
+                epoch: epoch.0,
+                subscriptions,
+                max_filters,
+                max_bytes: 0,
+            }),
         )
     };
     let (outcome, effects) = with(&["c", "d"], 3);
@@ -160,6 +177,7 @@ fn a_subscription_to_events_knows_the_last_event_before_it() {
             options: Some(SubscriptionOptions { since: 99, ..SubscriptionOptions::default() }),
         }],
         max_filters: 0,
+        max_bytes: 0,
     };
     bench.run(A, command::Kind::Subscribe(again));
     assert_eq!(since(&bench, "$events/#"), 1, "what was subscribed is subscribed since then");

@@ -161,7 +161,7 @@ pub(super) fn seen(shard: &Shard, client_id: &str) -> Option<String> {
     };
     let items: Vec<_> = shard.read(client_id, inbox.incarnation(), 0, 1000).iter().map(item).collect();
     let held: BTreeSet<u32> = inbox.held().iter().copied().map(u32::from).collect();
-    let over = inbox.has_expired(shard.time());
+    let over = shard.has_expired(inbox, shard.time());
     let (next, sent, handed, dropped) = (inbox.next_position(), inbox.sent(), inbox.handed(), inbox.dropped());
     Some(
         format!("{open:?} {items:?} {next} {sent} {handed} {held:?} {dropped} {} {over}", inbox.is_overflowed())

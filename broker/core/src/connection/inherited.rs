@@ -1,0 +1,110 @@
+//! Checks what a client inherits when it resumes a session: subscriptions, and stored messages.
+//!
+//! The session may have been made by another user, or under rules that have changed since. So its subscriptions are authorized
+//! again before the CONNACK, and each stored message when it is sent.
+
+use bytestring::ByteString;
+use futures_util::{StreamExt as _, stream};
+use rollcall_access::Wish;
+use rollcall_cluster::{Claimed, Cluster, Unavailable};
+use rollcall_proto::ids::Epoch;
+use rollcall_proto::message::Delivery;
+use rollcall_proto::packet::QoS;
+use rollcall_proto::session::ConnectRequest;
+
+use super::Connection;
+use super::restricted::{Granted, Verdict};
+
+/// How many subscriptions of one session the authorizer is asked about at the same time.
+const MAX_CONCURRENT_CHECKS: usize = 8;
+
+/// Removes the subscriptions of a resumed session that its new client could not make.
+pub(super) struct InheritedSubscriptions {
+    cluster: Cluster,
+    client_id: ByteString,
+    granted: Granted,
+}
+
+impl InheritedSubscriptions {
+    /// Carries out the claim, and then the check. If that cannot be completed, the session is given back unchanged.
+    pub(super) async fn check_after(
+        self,
+        claiming: impl Future<Output = Result<Claimed, Unavailable>>,
+    ) -> Result<Claimed, Unavailable> {
+        let claimed = claiming.await?;
+        if let Claimed::Granted { epoch, session_present: true, .. } = claimed
+            && let Err(error) = self.remove_forbidden(epoch).await
+        {
+            self.cluster.give_back(&self.client_id, epoch).await;
+            return Err(error);
+        }
+        Ok(claimed)
+    }
+
+    async fn remove_forbidden(&self, epoch: Epoch) -> Result<(), Unavailable> {
+        let mut decisions = stream::iter(self.subscriptions())
+            .map(|(filter, qos)| async move {
+                let request = Wish::Subscribe { filter: &filter, qos };
+                let decision = Verdict::of(&self.granted.0, self.granted.1.as_ref(), request).settle(request).await;
+                (filter, decision)
+            })
+            .buffer_unordered(MAX_CONCURRENT_CHECKS);
+        let mut forbidden = Vec::new();
+        while let Some((filter, decision)) = decisions.next().await {
+            // The authorizer has logged why it does not answer.
+            if !decision.map_err(|_| Unavailable::Timeout)? {
+                forbidden.push(filter);
+            }
+        }
+        if !forbidden.is_empty() {
+            tracing::info!(client_id = %self.client_id, count = forbidden.len(), "removing subscriptions that a resumed session may not have");
+            self.cluster.unsubscribe(&self.client_id, epoch, forbidden).await?;
+        }
+        Ok(())
+    }
+
+    fn subscriptions(&self) -> Vec<(String, QoS)> {
+        let roster = self.cluster.roster();
+        let all = roster.session(&self.client_id).into_iter().flat_map(|session| session.subscriptions.iter());
+        all.map(|(filter, options)| (filter.to_string(), QoS::from_bits(options.qos as u8).unwrap_or_default()))
+            .collect()
+    }
+}
+
+impl Connection {
+    /// `None` if the client inherits nothing, or may have everything.
+    pub(super) fn inherited_subscriptions(&self, request: &ConnectRequest) -> Option<InheritedSubscriptions> {
+        if request.clean_start {
+            return None;
+        }
+        let granted = self.authorization.granted()?;
+        Some(InheritedSubscriptions {
+            cluster: self.shared.cluster.clone(),
+            client_id: request.client_id.clone(),
+            granted,
+        })
+    }
+
+    /// Drops live messages that came between the claim and the removal of forbidden subscriptions.
+    pub(super) fn drop_inherited_live_messages(&self) {
+        if self.authorization.is_restricted() {
+            self.mailbox.retain(|delivery| matches!(self.verdict_on_stored(delivery), Verdict::Known(true)));
+        }
+    }
+
+    /// Whether the client could get this message if it were published now. Rules about receiving are checked separately.
+    pub(super) fn verdict_on_stored(&self, delivery: &Delivery) -> Verdict {
+        let message = &delivery.message;
+        let username = self.session.username().map_or("", |name| name);
+        let is_addressed_to_user = message.recipient.as_ref().is_some_and(|recipient| recipient.username == username);
+        // All subscriptions that the session still has are authorized.
+        if is_addressed_to_user || self.is_subscribed(&message.topic) {
+            return Verdict::Known(true);
+        }
+        self.authorization.verdict(Wish::to_subscribe_for(delivery))
+    }
+
+    pub(super) fn is_subscribed(&self, topic: &str) -> bool {
+        self.shared.cluster.replica().routes().is_subscribed(self.session.client_id(), topic)
+    }
+}

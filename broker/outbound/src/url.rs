@@ -1,0 +1,124 @@
+//! A URL that may contain secrets.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Shown in place of a secret.
+const REDACTED: &str = "…";
+
+/// A URL that is shown without its credentials, query and fragment. Only [`Self::expose`] and serialization give the whole text.
+///
+/// It need not be valid: it may have placeholders or several hosts, and a mistyped one must be redacted, too.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct SecretUrl(String);
+
+impl SecretUrl {
+    /// The whole URL, for making a request. It must not be logged or shown.
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+
+    /// Whether anything is left out when it is shown.
+    pub fn has_secrets(&self) -> bool {
+        self.to_string() != self.0
+    }
+
+    /// For a link that people follow: it keeps its query, but has no name and password.
+    pub fn without_credentials(&self) -> String {
+        let (scheme, rest) = self.0.split_at(scheme_len(&self.0));
+        format!("{scheme}{}", end_of_credentials(rest).map_or(rest, |at| &rest[at + 1..]))
+    }
+
+    /// The URL as it is shown.
+    pub fn redacted(&self) -> Self {
+        SecretUrl(self.to_string())
+    }
+}
+
+impl fmt::Display for SecretUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (scheme, mut rest) = self.0.split_at(scheme_len(&self.0));
+        f.write_str(scheme)?;
+        if let Some(at) = end_of_credentials(rest) {
+            // For HTTP, a name without a password is often a token. For a database it is only a name.
+            let is_secret = !scheme.starts_with("postgres") || rest[..at].contains(':');
+            write!(f, "{}@", if is_secret { REDACTED } else { &rest[..at] })?;
+            rest = &rest[at + 1..];
+        }
+        match rest.find(['?', '#']) {
+            Some(end) => write!(f, "{}{REDACTED}", &rest[..=end]),
+            None => f.write_str(rest),
+        }
+    }
+}
+
+impl fmt::Debug for SecretUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "\"{self}\"")
+    }
+}
+
+impl From<&str> for SecretUrl {
+    fn from(url: &str) -> Self {
+        SecretUrl(url.to_owned())
+    }
+}
+
+impl From<String> for SecretUrl {
+    fn from(url: String) -> Self {
+        SecretUrl(url)
+    }
+}
+
+/// The length of `SCHEME://`; 0 if the text does not begin with that.
+fn scheme_len(url: &str) -> usize {
+    let scheme = url.split_once("://").map(|(scheme, _)| scheme);
+    scheme.filter(|scheme| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric())).map_or(0, |scheme| scheme.len() + 3)
+}
+
+/// The index of the `@` after the name and the password. `rest` follows the scheme.
+fn end_of_credentials(rest: &str) -> Option<usize> {
+    let authority = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len())];
+    // What follows a colon is no port if it is a password in which `/`, `?` or `#` was not percent-encoded.
+    let after_colon = authority.rsplit_once(':').map(|(_, after)| after).filter(|after| !after.ends_with(']'));
+    let is_cut = after_colon.is_some_and(|after| after.parse::<u16>().is_err());
+    authority.rfind('@').or_else(|| rest.rfind('@').filter(|_| is_cut))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_query_and_fragment_are_hidden() {
+        for (url, shown) in [
+            ("https://ann:hush@example.org/keys?key=hush", "https://…@example.org/keys?…"),
+            ("https://hush@example.org", "https://…@example.org"),
+            ("https://ann:hu@sh@example.org:8443/", "https://…@example.org:8443/"),
+            ("https://ann:hu/s?h@example.org/a", "https://…@example.org/a"),
+            ("https://example.org?key=hush@x", "https://example.org?…"),
+            ("https://example.org/#hush", "https://example.org/#…"),
+            ("ann:hush@example.org/?to=https://hush", "…@example.org/?…"),
+            ("postgres://ann:hush@db/mqtt", "postgres://…@db/mqtt"),
+        ] {
+            let url = SecretUrl::from(url);
+            assert_eq!(url.to_string(), shown);
+            assert!(url.has_secrets() && !format!("{url:?}").contains("hush"));
+        }
+    }
+
+    #[test]
+    fn other_urls_and_paths_are_shown_in_full() {
+        for url in [
+            "https://[::1]/a@b",
+            "http://a:80/users/@me",
+            "postgres://ann@db/mqtt",
+            "kafka://a:1,b:2",
+            "/etc/keys.json",
+        ] {
+            assert!(!SecretUrl::from(url).has_secrets(), "{url}");
+        }
+    }
+}

@@ -1,0 +1,396 @@
+//! The entries of one inbox, packed into blocks.
+//!
+//! An entry takes four bytes. Full blocks are shared among all inboxes that have the same ones, so a broadcast to many absent
+//! sessions is stored about once. For that, a block ends after certain messages, whichever inbox it is in.
+//!
+//! The division into blocks is local to each replica: it is not in snapshots, and `apply` gives the same results for any division.
+
+use std::collections::{HashSet, VecDeque};
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rollcall_proto::ids::LogTime;
+use rollcall_proto::message::SubscriptionIds;
+use rollcall_proto::packet::QoS;
+
+use super::queue::Queued;
+
+/// One in this many messages ends a block.
+const AVERAGE_BLOCK_LEN: u64 = 128;
+
+const EXACTLY_ONCE: u8 = 1;
+const RETAIN: u8 = 1 << 1;
+const RECEIVED: u8 = 1 << 2;
+/// The bits above the flags hold 0 for no subscription ids, or 1 plus an index into [`Block::subscription_ids`].
+const FLAG_BITS: u32 = 3;
+const MAX_SUBSCRIPTION_ID_SETS: usize = (u8::MAX >> FLAG_BITS) as usize;
+
+/// Counts the bytes that the entries of a shard take, including those that only a snapshot still holds.
+#[derive(Debug, Clone, Default)]
+pub(super) struct MemoryMeter(Arc<AtomicU64>);
+
+impl MemoryMeter {
+    pub fn bytes(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn charge(&self, bytes: usize) -> MemoryCharge {
+        self.0.fetch_add(bytes as u64, Ordering::Relaxed);
+        MemoryCharge { meter: self.clone(), bytes }
+    }
+}
+
+/// Bytes that are counted in a [`MemoryMeter`] for as long as this exists.
+#[derive(Debug)]
+struct MemoryCharge {
+    meter: MemoryMeter,
+    bytes: usize,
+}
+
+impl MemoryCharge {
+    fn set(&mut self, bytes: usize) {
+        if bytes != self.bytes {
+            self.meter.0.fetch_add((bytes as u64).wrapping_sub(self.bytes as u64), Ordering::Relaxed);
+            self.bytes = bytes;
+        }
+    }
+}
+
+impl Clone for MemoryCharge {
+    fn clone(&self) -> Self {
+        self.meter.charge(self.bytes)
+    }
+}
+
+impl Drop for MemoryCharge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct PackedEntry {
+    /// Relative to [`Segment::base_position`].
+    position: u8,
+    flags: u8,
+    /// Relative to [`Block::base_body`].
+    body: u16,
+}
+
+/// Up to 256 entries. It has no absolute positions, so inboxes of different lengths can share it.
+#[derive(Debug, Clone)]
+struct Block {
+    base_body: u64,
+    /// Sorted by position, and never empty.
+    entries: Vec<PackedEntry>,
+    subscription_ids: Vec<SubscriptionIds>,
+    charge: MemoryCharge,
+}
+
+impl PartialEq for Block {
+    fn eq(&self, other: &Self) -> bool {
+        self.base_body == other.base_body
+            && self.entries == other.entries
+            && self.subscription_ids == other.subscription_ids
+    }
+}
+
+impl Eq for Block {}
+
+impl Hash for Block {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.base_body, &self.entries).hash(state);
+        self.subscription_ids.iter().for_each(|ids| ids.as_slice().hash(state));
+    }
+}
+
+impl Block {
+    fn unpack(&self, entry: PackedEntry) -> Queued {
+        let received = entry.flags & RECEIVED != 0;
+        let ids = usize::from(entry.flags >> FLAG_BITS).checked_sub(1);
+        Queued {
+            body: if received { 0 } else { self.base_body + u64::from(entry.body) },
+            subscription_ids: ids.map(|index| self.subscription_ids[index].clone()).unwrap_or_default(),
+            qos: if entry.flags & EXACTLY_ONCE != 0 { QoS::ExactlyOnce } else { QoS::AtLeastOnce },
+            retain: entry.flags & RETAIN != 0,
+            received,
+        }
+    }
+
+    /// `None` if the block cannot hold the entry. Subscription ids that are new to the block get the next free index.
+    fn pack(&self, position: u64, queued: &Queued) -> Option<PackedEntry> {
+        let ids = if queued.subscription_ids == SubscriptionIds::None {
+            0
+        } else {
+            let known = self.subscription_ids.iter().position(|ids| *ids == queued.subscription_ids);
+            1 + known.unwrap_or(self.subscription_ids.len())
+        };
+        if ids > MAX_SUBSCRIPTION_ID_SETS {
+            return None;
+        }
+        let body = if queued.received { 0 } else { queued.body.checked_sub(self.base_body)? };
+        let flags = (u8::from(queued.qos == QoS::ExactlyOnce) * EXACTLY_ONCE)
+            | (u8::from(queued.retain) * RETAIN)
+            | (u8::from(queued.received) * RECEIVED)
+            | ((ids as u8) << FLAG_BITS);
+        Some(PackedEntry { position: position.try_into().ok()?, flags, body: body.try_into().ok()? })
+    }
+
+    fn push(&mut self, entry: PackedEntry, ids: SubscriptionIds) {
+        if usize::from(entry.flags >> FLAG_BITS) > self.subscription_ids.len() {
+            self.subscription_ids.push(ids);
+        }
+        self.entries.push(entry);
+        let ids: usize = self.subscription_ids.iter().map(|ids| size_of_val(ids) + size_of_val(ids.as_slice())).sum();
+        self.charge.set(size_of::<Block>() + self.entries.capacity() * size_of::<PackedEntry>() + ids);
+    }
+
+    /// Whether the block is full, or its last entry is a message after which blocks end.
+    fn is_complete(&self) -> bool {
+        self.entries
+            .last()
+            .is_some_and(|last| last.position == u8::MAX || ends_block(self.base_body + u64::from(last.body)))
+    }
+}
+
+/// Decides by a hash of the id, because the ids of broadcasts may have any stride.
+fn ends_block(body: u64) -> bool {
+    const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
+    body.wrapping_mul(GOLDEN_RATIO) < u64::MAX / AVERAGE_BLOCK_LEN
+}
+
+/// A block as a part of one inbox.
+#[derive(Debug, Clone)]
+struct Segment {
+    base_position: u64,
+    /// No entry expires before this time. `None` if none expires.
+    next_expiry: Option<LogTime>,
+    block: Arc<Block>,
+}
+
+impl Segment {
+    fn iter_from(&self, position: u64) -> impl Iterator<Item = (u64, Queued)> {
+        let entries = &self.block.entries[self.index_of(position)..];
+        entries.iter().map(|entry| (self.base_position + u64::from(entry.position), self.block.unpack(*entry)))
+    }
+
+    /// The index of the first entry at or after the position.
+    fn index_of(&self, position: u64) -> usize {
+        self.block.entries.partition_point(|entry| self.base_position + u64::from(entry.position) < position)
+    }
+
+    fn may_expire_by(&self, now: LogTime) -> bool {
+        self.next_expiry.is_some_and(|at| at <= now)
+    }
+}
+
+/// Complete blocks that other inboxes may share. It lives for one command, or while one snapshot is read.
+#[derive(Default)]
+pub(super) struct BlockPool(HashSet<Arc<Block>>);
+
+/// The entries of an inbox by position. An empty one takes no memory of its own.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Entries {
+    segments: VecDeque<Segment>,
+    len: usize,
+    /// For `segments`; `None` while there are none.
+    charge: Option<MemoryCharge>,
+}
+
+impl Entries {
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (u64, Queued)> {
+        self.iter_from(0)
+    }
+
+    /// The entries at and after the position.
+    pub fn iter_from(&self, position: u64) -> impl Iterator<Item = (u64, Queued)> {
+        self.segments.range(self.segment_of(position)..).flat_map(move |segment| segment.iter_from(position))
+    }
+
+    pub fn get(&self, position: u64) -> Option<Queued> {
+        let (segment, index) = self.find(position)?;
+        let block = &self.segments[segment].block;
+        Some(block.unpack(block.entries[index]))
+    }
+
+    /// The position must be above all others.
+    pub fn push(&mut self, position: u64, queued: Queued, expires_at: Option<LogTime>, meter: &MemoryMeter) {
+        let open = self.segments.back().filter(|last| !last.block.is_complete());
+        let packed = open.and_then(|last| last.block.pack(position.checked_sub(last.base_position)?, &queued));
+        let Some(packed) = packed.or_else(|| self.add_segment(position, &queued, meter)) else { return };
+        let Some(last) = self.segments.back_mut() else { return };
+        Arc::make_mut(&mut last.block).push(packed, queued.subscription_ids);
+        last.next_expiry = earliest(last.next_expiry, expires_at);
+        self.len += 1;
+    }
+
+    /// Adds an empty segment that can hold the entry, and returns the entry packed for it.
+    fn add_segment(&mut self, position: u64, queued: &Queued, meter: &MemoryMeter) -> Option<PackedEntry> {
+        let block = Block {
+            base_body: queued.body,
+            entries: Vec::new(),
+            subscription_ids: Vec::new(),
+            charge: meter.charge(0),
+        };
+        let packed = block.pack(0, queued);
+        if self.segments.is_empty() {
+            self.segments.reserve_exact(1);
+        }
+        self.segments.push_back(Segment { base_position: position, next_expiry: None, block: Arc::new(block) });
+        self.charge.get_or_insert_with(|| meter.charge(0)).set(self.segments.capacity() * size_of::<Segment>());
+        packed
+    }
+
+    /// If the last block is complete, replaces it by an equal one from the pool, or adds it to the pool.
+    pub fn share_last_block(&mut self, pool: &mut BlockPool) {
+        let Some(last) = self.segments.back_mut().filter(|last| last.block.is_complete()) else { return };
+        match pool.0.get(&last.block) {
+            Some(equal) => last.block = equal.clone(),
+            None => drop(pool.0.insert(last.block.clone())),
+        }
+    }
+
+    pub fn remove(&mut self, position: u64) -> Option<Queued> {
+        let (segment, index) = self.find(position)?;
+        let block = &mut self.segments[segment].block;
+        let queued = block.unpack(block.entries[index]);
+        self.len -= 1;
+        if self.len == 0 {
+            *self = Entries::default();
+        } else if block.entries.len() == 1 {
+            self.segments.remove(segment);
+        } else {
+            Arc::make_mut(block).entries.remove(index);
+        }
+        Some(queued)
+    }
+
+    /// The entry no longer refers to its message.
+    pub fn mark_received(&mut self, position: u64) {
+        if let Some((segment, index)) = self.find(position) {
+            Arc::make_mut(&mut self.segments[segment].block).entries[index].flags |= RECEIVED;
+        }
+    }
+
+    /// The positions of the entries that have expired. `expiry_of` may give a later time for an entry than it was pushed with, or
+    /// none, but never an earlier one.
+    pub fn expired(
+        &self,
+        now: LogTime,
+        expiry_of: impl Fn(u64, &Queued) -> Option<LogTime>,
+    ) -> impl Iterator<Item = u64> {
+        let segments = self.segments.iter().filter(move |segment| segment.may_expire_by(now));
+        let entries = segments.flat_map(|segment| segment.iter_from(0));
+        entries.filter_map(move |(position, queued)| (expiry_of(position, &queued)? <= now).then_some(position))
+    }
+
+    /// After expired entries were removed, finds out when the next ones expire.
+    pub fn update_next_expiry(&mut self, now: LogTime, expiry_of: impl Fn(u64, &Queued) -> Option<LogTime>) {
+        for segment in self.segments.iter_mut().filter(|segment| segment.may_expire_by(now)) {
+            segment.next_expiry =
+                segment.iter_from(0).filter_map(|(position, queued)| expiry_of(position, &queued)).min();
+        }
+    }
+
+    /// The index of the only segment that can have the position.
+    fn segment_of(&self, position: u64) -> usize {
+        self.segments.partition_point(|segment| segment.base_position <= position).saturating_sub(1)
+    }
+
+    /// The index of the entry's segment, and its index in there.
+    fn find(&self, position: u64) -> Option<(usize, usize)> {
+        let number = self.segment_of(position);
+        let segment = self.segments.get(number)?;
+        let index = segment.index_of(position);
+        let entry = segment.block.entries.get(index)?;
+        (segment.base_position + u64::from(entry.position) == position).then_some((number, index))
+    }
+}
+
+fn earliest(one: Option<LogTime>, other: Option<LogTime>) -> Option<LogTime> {
+    one.into_iter().chain(other).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    fn queued(body: u64) -> Queued {
+        Queued { body, subscription_ids: SubscriptionIds::None, qos: QoS::AtLeastOnce, retain: false, received: false }
+    }
+
+    #[test]
+    fn a_broadcast_is_stored_once_for_inboxes_that_began_at_different_times() {
+        let meter = MemoryMeter::default();
+        let mut inboxes = vec![Entries::default(); 200];
+        for number in 1..=10_000 {
+            let mut pool = BlockPool::default();
+            for entries in inboxes.iter_mut().take(number as usize) {
+                entries.push(entries.len() as u64 + 1, queued(3 * number), None, &meter);
+                entries.share_last_block(&mut pool);
+            }
+        }
+        let total: usize = inboxes.iter().map(Entries::len).sum();
+        assert!(meter.bytes() < total as u64, "{} bytes for {total} entries", meter.bytes());
+        drop(inboxes);
+        assert_eq!(meter.bytes(), 0);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            cases: 64, rng_seed: RngSeed::Fixed(46), failure_persistence: None, ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn entries_behave_like_a_map(
+            steps in vec((0..8_u8, prop_oneof![50 => 0..4_u64, 1 => 0..100_000_u64], 0..40_u32, any::<u16>()), 0..1_500),
+        ) {
+            let meter = MemoryMeter::default();
+            let mut entries = Entries::default();
+            let mut model = BTreeMap::new();
+            let mut last_position = 0;
+            let mut last_body = 1;
+            for (action, gap, id, bits) in steps {
+                let chosen = u64::from(bits) % (last_position + 2);
+                match action {
+                    0 | 1 => prop_assert_eq!(entries.remove(chosen), model.remove(&chosen)),
+                    2 => {
+                        entries.mark_received(chosen);
+                        model.entry(chosen).and_modify(|it: &mut Queued| *it = Queued { body: 0, received: true, ..it.clone() });
+                    }
+                    _ => {
+                        last_position += 1 + gap % 3;
+                        last_body += gap;
+                        let new = Queued {
+                            subscription_ids: if id == 0 { SubscriptionIds::None } else { SubscriptionIds::One(id) },
+                            qos: if bits & 1 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce },
+                            retain: bits & 2 == 0,
+                            ..queued(last_body)
+                        };
+                        entries.push(last_position, new.clone(), None, &meter);
+                        model.insert(last_position, new);
+                    }
+                }
+                prop_assert_eq!(entries.get(chosen), model.get(&chosen).cloned());
+                prop_assert_eq!(entries.iter_from(chosen).next().map(|(at, _)| at), model.range(chosen..).next().map(|(at, _)| *at));
+            }
+            prop_assert_eq!(entries.len(), model.len());
+            prop_assert!(entries.iter().eq(model));
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! The subscriptions of one session, and what they cost.
+
+use std::ops::Index;
+use std::sync::Arc;
+
+use rollcall_proto::schema::roster::SubscriptionOptions;
+
+use crate::flat::FlatMap;
+use crate::sorted::SortedMap;
+
+/// Above this many, an insertion into one sorted vector would move too much.
+const MAX_FLAT_LEN: usize = 32;
+/// The route of a filter, and its entries in the session and in the route.
+const BYTES_PER_FILTER: u64 = 768;
+/// A node in the subscription tree.
+const BYTES_PER_LEVEL: u64 = 64;
+
+/// Estimates the bytes of memory that a subscription takes on each node.
+///
+/// `apply` decides by this number, so changing the formula needs a new feature level.
+pub fn subscription_cost(filter: &str) -> u64 {
+    let levels = filter.split('/').count() as u64;
+    // The text is kept twice: in the session, and level by level in the tree.
+    BYTES_PER_FILTER + levels * BYTES_PER_LEVEL + 2 * filter.len() as u64
+}
+
+/// Options by filter, sorted by filter.
+#[derive(Debug, Clone)]
+pub struct SubscriptionMap(Storage);
+
+#[derive(Debug, Clone)]
+enum Storage {
+    /// What nearly all sessions have.
+    Few(FlatMap<Arc<str>, SubscriptionOptions>),
+    Many(Box<ManySubscriptions>),
+}
+
+#[derive(Debug, Clone, Default)]
+struct ManySubscriptions {
+    map: SortedMap<Arc<str>, SubscriptionOptions>,
+    cost: u64,
+}
+
+impl SubscriptionMap {
+    pub fn len(&self) -> usize {
+        match &self.0 {
+            Storage::Few(map) => map.len(),
+            Storage::Many(many) => many.map.len(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The sum of [`subscription_cost`] over all filters.
+    pub fn cost(&self) -> u64 {
+        match &self.0 {
+            Storage::Few(map) => map.keys().map(|filter| subscription_cost(filter)).sum(),
+            Storage::Many(many) => many.cost,
+        }
+    }
+
+    pub fn get(&self, filter: &str) -> Option<&SubscriptionOptions> {
+        match &self.0 {
+            Storage::Few(map) => map.get(filter),
+            Storage::Many(many) => many.map.get(filter),
+        }
+    }
+
+    pub fn contains_key(&self, filter: &str) -> bool {
+        self.get(filter).is_some()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &SubscriptionOptions)> {
+        let (few, many) = match &self.0 {
+            Storage::Few(map) => (Some(map.iter()), None),
+            Storage::Many(many) => (None, Some(many.map.iter())),
+        };
+        few.into_iter().flatten().chain(many.into_iter().flatten())
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.iter().map(|(filter, _)| filter)
+    }
+
+    pub(super) fn insert(&mut self, filter: Arc<str>, options: SubscriptionOptions) {
+        match &mut self.0 {
+            Storage::Few(map) if map.len() < MAX_FLAT_LEN => drop(map.insert(filter, options)),
+            Storage::Few(map) => {
+                let mut many = Box::<ManySubscriptions>::default();
+                map.iter().for_each(|(filter, options)| many.insert(filter.clone(), *options));
+                many.insert(filter, options);
+                self.0 = Storage::Many(many);
+            }
+            Storage::Many(many) => many.insert(filter, options),
+        }
+    }
+
+    pub(super) fn remove(&mut self, filter: &str) -> Option<SubscriptionOptions> {
+        match &mut self.0 {
+            Storage::Few(map) => map.remove(filter).map(|(_, options)| options),
+            Storage::Many(many) => many.map.remove(filter).inspect(|_| many.cost -= subscription_cost(filter)),
+        }
+    }
+}
+
+impl ManySubscriptions {
+    fn insert(&mut self, filter: Arc<str>, options: SubscriptionOptions) {
+        let cost = subscription_cost(&filter);
+        if self.map.insert(filter, options).is_none() {
+            self.cost += cost;
+        }
+    }
+}
+
+impl Default for SubscriptionMap {
+    fn default() -> Self {
+        SubscriptionMap(Storage::Few(FlatMap::default()))
+    }
+}
+
+impl PartialEq for SubscriptionMap {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl FromIterator<(Arc<str>, SubscriptionOptions)> for SubscriptionMap {
+    fn from_iter<I: IntoIterator<Item = (Arc<str>, SubscriptionOptions)>>(subscriptions: I) -> Self {
+        let mut map = SubscriptionMap::default();
+        for (filter, options) in subscriptions {
+            map.insert(filter, options);
+        }
+        map
+    }
+}
+
+impl Index<&str> for SubscriptionMap {
+    type Output = SubscriptionOptions;
+
+    fn index(&self, filter: &str) -> &SubscriptionOptions {
+        self.get(filter).unwrap_or_else(|| panic!("no subscription to {filter:?}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn order_and_cost_are_kept_while_the_map_grows_and_shrinks() {
+        let mut map = SubscriptionMap::default();
+        let mut expected = BTreeSet::new();
+        for step in 0..600_usize {
+            let filter: Arc<str> = format!("a/{}", step * 7 % 100).into();
+            if step % 3 == 2 {
+                assert_eq!(map.remove(&filter).is_some(), expected.remove(&filter));
+            } else {
+                map.insert(filter.clone(), SubscriptionOptions::default());
+                expected.insert(filter);
+            }
+            assert!(map.keys().eq(&expected));
+            assert_eq!(map.cost(), expected.iter().map(|filter| subscription_cost(filter)).sum::<u64>());
+        }
+        assert!(map.len() > MAX_FLAT_LEN);
+    }
+}

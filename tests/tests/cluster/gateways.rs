@@ -1,0 +1,110 @@
+//! A device gets only its own topics, and a gateway no more than the devices behind it.
+
+use reqwest::Method;
+use rollcall_proto::packet::QoS;
+use rollcall_proto::reason::ReasonCode;
+use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::fleet::{Device, Fleet, PRODUCT};
+use serde_json::{Value, json};
+
+use crate::PROFILE;
+use crate::devices::device;
+
+async fn next_json(client: &mut RawClient) -> (String, Value) {
+    let message = client.message(SOON).await;
+    (message.topic.to_string(), serde_json::from_slice(&message.payload).expect("JSON"))
+}
+
+/// The code of the reply.
+async fn log_in(gateway: &mut RawClient, hub: &Device, sub_device: &Device) -> Value {
+    let params = json!({
+        "productKey": PRODUCT, "deviceName": sub_device.0, "clientId": "behind", "timestamp": 789, "signMethod": "hmacSha1",
+        "sign": sub_device.options_as("behind").password,
+    });
+    let topic = format!("/ext/session/{}/combine/login", hub.path());
+    gateway.publish(&topic, json!({ "id": "1", "params": params }).to_string().as_bytes(), QoS::AtMostOnce).await;
+    next_json(gateway).await.1["code"].take()
+}
+
+async fn backend(fleet: &Fleet) -> RawClient {
+    RawClient::connect(fleet.cluster.nodes[0].mqtt(), &Options::v5("backend")).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_device_neither_reads_nor_writes_what_another_has_below_ext() {
+    let fleet = PROFILE.start_fleet().await;
+    let [pump, stranger] = ["pump", "stranger"].map(device);
+    fleet.enter(&[pump.clone(), stranger.clone()]).await;
+    let mut backend = backend(&fleet).await;
+    backend.subscribe("/ext/#", QoS::AtLeastOnce).await;
+    let mut client = fleet.connect(0, &stranger).await;
+    for filter in ["/ext/#", "/ext/session/#", "/ext/ntp/+/+/response", &format!("/ext/error/{}", pump.path())] {
+        assert!(client.subscribe(filter, QoS::AtLeastOnce).await.is_error(), "{filter}");
+    }
+    assert_eq!(client.subscribe("/ext/rrpc/#", QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
+    let call = |device: &Device| format!("/ext/rrpc/id/{}/user/ask", device.path());
+    for topic in [format!("/ext/ntp/{}/response", pump.path()), call(&pump)] {
+        client.publish(&topic, b"forged", QoS::AtLeastOnce).await;
+    }
+    backend.publish(&call(&pump), b"end", QoS::AtLeastOnce).await;
+    assert_eq!(backend.messages_before(b"end").await, []);
+    backend.publish(&call(&stranger), b"end", QoS::AtLeastOnce).await;
+    assert_eq!(client.messages_before(b"end").await, []);
+
+    let with_will = stranger.options().will(&call(&pump), b"forged");
+    let (_, ack) = RawClient::try_connect(fleet.mqtt(0), &with_will).await.expect("a CONNACK");
+    assert_eq!(ack.reason, ReasonCode::NotAuthorized);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_obeys_the_denies_about_itself_and_about_its_devices() {
+    let fleet = PROFILE.start_fleet().await;
+    let [hub, valve, blocked] = ["hub", "valve", "blocked"].map(device);
+    fleet.enter(&[hub.clone(), valve.clone(), blocked.clone()]).await;
+    let topic = |last: &str| format!("/{}/user/{last}", valve.path());
+    let deny = |last: &str| json!({ "effect": "deny", "actions": ["pub", "sub"], "resources": [topic(last)] });
+    for (name, last) in [("hub", "a"), ("valve", "b")] {
+        let mut policy = deny(last);
+        policy["username"] = json!(format!("{name}&{PRODUCT}"));
+        fleet.put(&format!("policies/{name}"), &policy).await;
+    }
+    fleet.put("block-rules/blocked", &json!({ "username": format!("blocked&{PRODUCT}") })).await;
+    let mut backend = backend(&fleet).await;
+    backend.subscribe(&topic("#"), QoS::AtLeastOnce).await;
+    let mut gateway = fleet.connect(0, &hub).await;
+    assert_eq!(log_in(&mut gateway, &hub, &valve).await, 200);
+    assert_eq!(log_in(&mut gateway, &hub, &blocked).await, 522);
+    for last in ["a", "b"] {
+        assert!(gateway.subscribe(&topic(last), QoS::AtLeastOnce).await.is_error(), "{last}");
+        gateway.publish(&topic(last), b"denied", QoS::AtLeastOnce).await;
+    }
+    gateway.publish(&topic("c"), b"end", QoS::AtLeastOnce).await;
+    assert_eq!(backend.messages_before(b"end").await, []);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_is_told_of_a_disabled_device_and_gets_nothing_more_for_it() {
+    let fleet = PROFILE.start_fleet().await;
+    let [hub, valve] = ["hub", "valve"].map(device);
+    fleet.enter(&[hub.clone(), valve.clone()]).await;
+    let mut backend = backend(&fleet).await;
+    let mut gateway = fleet.connect(0, &hub).await;
+    assert_eq!(log_in(&mut gateway, &hub, &valve).await, 200);
+    let service = |device: &Device| format!("/sys/{}/thing/service/open", device.path());
+    for device in [&hub, &valve] {
+        assert_eq!(gateway.subscribe(&service(device), QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
+    }
+    let path = format!("/api/v1/products/{PRODUCT}/devices/valve");
+    fleet.api().request(Method::PUT, &path, Some(&json!({ "state": "Disabled" }))).await.expect("an answer");
+    backend.publish(&service(&valve), b"too late", QoS::AtLeastOnce).await;
+    let (topic, error) = next_json(&mut gateway).await;
+    assert_eq!(topic, format!("/ext/error/{}", hub.path()));
+    assert_eq!((&error["code"], &error["data"]["deviceName"]), (&json!(522), &json!("valve")));
+
+    gateway.publish(&format!("/{}/user/update", valve.path()), br#"{"id":"9"}"#, QoS::AtMostOnce).await;
+    let (_, error) = next_json(&mut gateway).await;
+    assert_eq!((&error["code"], &error["id"]), (&json!(520), &json!("9")));
+    backend.publish(&service(&valve), b"too late", QoS::AtLeastOnce).await;
+    backend.publish(&service(&hub), b"end", QoS::AtLeastOnce).await;
+    assert_eq!(gateway.messages_before(b"end").await, []);
+}
