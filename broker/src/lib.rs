@@ -6,7 +6,7 @@
 pub use futures_util::future::BoxFuture;
 pub use rollcall_access::{Authenticator, Authorizer, ClientAuthorizer, Login, Proof, Refusal, Who, Wish};
 pub use rollcall_config::version;
-pub use rollcall_server::{Builder, ClusterHandle, NodeHandle, StartError};
+pub use rollcall_server::{Builder, ClusterHandle, NodeFailure, NodeHandle, StartError};
 
 /// A [`Builder`] with the default configuration, whose nodes serve the live page.
 pub fn builder() -> Builder {

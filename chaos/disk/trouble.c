@@ -4,7 +4,7 @@
  *
  *   TROUBLE_DIR    the directory whose files fail
  *   TROUBLE_ORDER  "w N": writes, extensions and creations of files fail with errno N. "s N": so do syncs, and only they.
- *                  "d N": syncs take N milliseconds longer.
+ *                  "d N": syncs take N milliseconds longer. "h 1": syncs hang until the order changes.
  *
  * Only what goes through the C library is seen, so not the broker's fallocate by system call.
  */
@@ -78,6 +78,7 @@ static int watched(int fd) {
   do {                                                      \
     int before = errno, slow = ordered('d');                \
     if (slow && watched(fd)) usleep(slow * 1000);           \
+    while (ordered('h') && watched(fd)) usleep(5000);       \
     errno = before;                                         \
     CALL('s', fd, call);                                    \
   } while (0)

@@ -4,6 +4,7 @@
 pub mod p10_revocation;
 pub mod p11_last_word;
 pub mod p12_no_clock_is_trusted;
+pub mod p14_one_sick_node;
 pub mod p1_one_owner;
 pub mod p2_exact_limits;
 pub mod p3_suback;
@@ -35,5 +36,6 @@ pub fn all(history: &History) -> Vec<Verdict> {
         p10_revocation::check(history),
         p11_last_word::check(history),
         p12_no_clock_is_trusted::check(history),
+        p14_one_sick_node::check(history),
     ]
 }

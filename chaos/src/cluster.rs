@@ -20,6 +20,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(40);
 /// Seconds by which clocks that can be made to jump are behind at first, as in gateways that ask the network for the time later.
 const WITHOUT_BATTERY: i64 = -400 * 86_400;
 
+/// How many zones there are, if the nodes have any.
+pub const ZONES: usize = 3;
+
 /// The nodes' disks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Disks {
@@ -56,6 +59,8 @@ pub struct Setup<'a> {
     pub clocks: bool,
     /// There is an address for a node more than the cluster has, which joins and leaves.
     pub guest: bool,
+    /// The nodes are put into [`ZONES`] zones in turn.
+    pub zones: bool,
     /// The nodes' folders stay.
     pub keep: bool,
 }
@@ -103,6 +108,9 @@ impl Cluster {
             spec.settings.push(format!("cluster.rpc_advertise=127.0.0.1:{}", advertised_ports[index]));
             // The guest lists itself and the permanent nodes. They do not list the guest.
             spec.set_peers(&advertised_ports[..size.max(index + 1)]);
+            if setup.zones {
+                spec.settings.push(format!("node.zone=zone-{}", index % ZONES));
+            }
             if let Some(mib) = setup.disk_mib {
                 disks.push(SmallDisk::mount(&spec.data_dir, mib)?);
             }
@@ -168,6 +176,15 @@ impl Cluster {
     /// The disk of a node, if it can be made to fail.
     pub fn trouble(&self, index: usize) -> Option<&Trouble> {
         self.nodes[index].trouble.as_ref()
+    }
+
+    pub fn data_dir(&self, index: usize) -> &Path {
+        &self.nodes[index].process.spec.data_dir
+    }
+
+    /// Whether a node exits by itself within that time.
+    pub async fn exits_within(&mut self, index: usize, timeout: Duration) -> bool {
+        self.nodes[index].process.wait_for_exit(timeout).await.is_ok()
     }
 
     /// The wall clock of a node, if it can be made to jump.

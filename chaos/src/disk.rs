@@ -4,7 +4,9 @@
 //! - [`PowerCut`]: what was not synced can be lost
 //! - [`Trouble`]: writes and syncs can be made to fail
 //! - [`SmallDisk`]: there is little room
+//! - [`damage`]: files lose a bit, their end, or their recent past
 
+pub mod damage;
 mod power;
 mod small;
 mod trouble;

@@ -42,6 +42,7 @@ pub async fn run(arguments: &Arguments) -> Result<(), String> {
         size: 3,
         settings: &[],
         disks: Disks::Kept,
+        zones: false,
         disk_mib: None,
         net: true,
         clocks: false,

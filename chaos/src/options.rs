@@ -40,6 +40,7 @@ impl Options {
             net: false,
             clocks: false,
             guest: false,
+            zones: false,
             keep,
         }
     }

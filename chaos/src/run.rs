@@ -10,6 +10,7 @@ mod profile;
 mod recovery;
 mod report;
 pub mod schedule;
+mod sick_disks;
 mod stage;
 mod svg;
 mod timeline;
@@ -126,6 +127,7 @@ pub async fn run(arguments: &Arguments) -> Result<(), String> {
         disk_mib: scenario.clients.contains(&Clients::Fillers).then_some(arguments.disk),
         net: scenario.faults.iter().any(|fault| fault.needs_relay()),
         clocks: scenario.faults.contains(&Fault::ClockJump),
+        zones: scenario.faults.contains(&Fault::ZoneLoss),
         guest: scenario.faults.contains(&Fault::Join),
         ..arguments.options.setup(&settings)
     };

@@ -4,6 +4,7 @@ mod claim;
 pub(crate) mod durable;
 pub(crate) mod files;
 mod members;
+mod readiness;
 pub(crate) mod server;
 mod start;
 mod status;
@@ -15,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use rollcall_proto::ids::{Epoch, LogIndex, NodeEpoch, NodeId, Seq};
+use rollcall_proto::ids::{Epoch, LogIndex, NodeId, Seq};
 use rollcall_proto::schema::roster::{
     CertificateRejected, Expected, Kick, Limits, NodeDraining, NodeStopped, Register, Release, Subscribe, Subscription,
     TurnedAway, Unsubscribe, command, outcome,
@@ -23,6 +24,7 @@ use rollcall_proto::schema::roster::{
 use rollcall_state::roster::level::{CLIENTS, REGISTRY};
 use rollcall_state::roster::{Roster, Session};
 use rollcall_storage::{DataDir, LogStats};
+use rollcall_util::supervisor::Supervisor;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -34,8 +36,11 @@ use crate::consensus::lease::Leases;
 use crate::consensus::propose::Proposals;
 use crate::consensus::reach::Reach;
 use crate::consensus::unavailable::Unavailable;
+use crate::node::blocking::blocking;
 use crate::node::config::Config;
+use crate::node::damage::Damage;
 use crate::node::disk::DiskError;
+use crate::node::disk_health::DiskHealth;
 use crate::node::space::Space;
 use crate::node::tls::NodeTlsError;
 use crate::recovery::backup::{Backup, NotHeld};
@@ -47,6 +52,7 @@ use crate::transport::forward::Links;
 
 pub use claim::Claimed;
 pub use members::Refused;
+pub use readiness::NotReady;
 pub use status::{GroupStatus, PeerStatus, Queues};
 
 /// Why this node cannot start.
@@ -62,21 +68,6 @@ pub enum StartError {
     Group(#[from] GroupError),
     #[error("cluster.tls: {0}")]
     Tls(#[from] NodeTlsError),
-}
-
-/// Why this node may not serve.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NotReady {
-    #[error("this node is not up in the cluster yet: it waits for its peers, or for a leader")]
-    Joining,
-    #[error("this node is catching up with what was acknowledged while it was away")]
-    Behind,
-    #[error("this node has no lease: it cannot reach a majority of the cluster")]
-    Fenced,
-    #[error("this node is draining")]
-    Draining,
-    #[error("the disk failed: {0}")]
-    Disk(String),
 }
 
 /// What a subscription came to.
@@ -103,8 +94,8 @@ struct Inner {
     barrier: watch::Receiver<LogIndex>,
     groups: Arc<Groups>,
     shards: Arc<Shards>,
-    /// Why the disk has failed, if it has.
-    disk: watch::Receiver<Option<String>>,
+    /// Held by the one of all who wait for readiness that polls it.
+    readiness_poll: tokio::sync::Mutex<()>,
     draining: AtomicBool,
     /// Once for each start.
     caught_up: watch::Receiver<bool>,
@@ -165,26 +156,6 @@ impl Cluster {
 
     pub fn shards(&self) -> &Arc<Shards> {
         &self.inner.shards
-    }
-
-    /// # Errors
-    /// Why this node may not take connections.
-    pub fn readiness(&self) -> Result<(), NotReady> {
-        if let Some(why) = &*self.inner.disk.borrow() {
-            Err(NotReady::Disk(why.clone()))
-        } else if self.inner.draining.load(Ordering::Acquire) {
-            Err(NotReady::Draining)
-        } else if *self.inner.replica.epoch().borrow() == NodeEpoch(0)
-            || !self.roster().placements().iter().all(|p| p.formed)
-        {
-            Err(NotReady::Joining)
-        } else if !*self.inner.caught_up.borrow() {
-            Err(NotReady::Behind)
-        } else if !self.inner.leases.may_keep_connections() {
-            Err(NotReady::Fenced)
-        } else {
-            Ok(())
-        }
     }
 
     /// Gives a session back; waits until it is done or this node has gone down, which gives back everything.
@@ -385,7 +356,8 @@ impl Cluster {
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.inner.groups.shutdown().await;
-            if let Err(error) = self.events().sync() {
+            let replica = self.inner.replica.clone();
+            if let Err(error) = blocking(move || replica.feed().sync()).await.flatten() {
                 tracing::error!(%error, "the event log was not synced; it will be made again from the log");
             }
         })
@@ -406,6 +378,20 @@ impl Cluster {
 
     pub(crate) fn context(&self) -> &Arc<NodeContext> {
         &self.inner.context
+    }
+
+    pub fn disk_health(&self) -> DiskHealth {
+        *self.inner.context.disk_health.borrow()
+    }
+
+    /// What was found damaged on this node's disk.
+    pub fn damage(&self) -> Damage {
+        self.inner.groups.damage().get()
+    }
+
+    /// Runs this node's long-lived tasks.
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.inner.config.supervisor
     }
 
     /// Size and speed of the write-ahead log.

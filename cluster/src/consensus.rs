@@ -18,3 +18,4 @@ pub(crate) mod raft;
 pub(crate) mod reach;
 pub(crate) mod snapshotter;
 pub(crate) mod unavailable;
+pub(crate) mod vote_guard;

@@ -3,7 +3,7 @@
 //! The folders from top to bottom; each uses only those below it:
 //!
 //! - `cluster`: [`Cluster`], the one handle that the program around it uses, and what this node answers to others
-//! - `recovery`: backups, and a cluster made again from one or from what a node has on its disk
+//! - `recovery`: backups, a cluster made again from one or from one disk, and the repair of a damaged node
 //! - `membership`: who is in the cluster, which shards are where, and what the leader does for all nodes
 //! - `shard`: this node's copies of shards, and the way to those it has none of
 //! - `consensus`: commands on their way into the logs, leases, and Raft
@@ -41,6 +41,8 @@ pub use consensus::unavailable::Unavailable;
 pub use membership::balance;
 pub use node::clock::next_tick;
 pub use node::config::Config;
+pub use node::damage::Damage;
+pub use node::disk_health::DiskHealth;
 pub use node::space::Space;
 pub use node::{meters, tls};
 pub use recovery::{backup, recover, restore};
@@ -48,6 +50,7 @@ pub use replica::newest::Newest;
 pub use replica::pace::Pace;
 pub use replica::{Observer, feed};
 pub use rollcall_storage::{FileError, Files, LogStats, NewFile, Room, is_sha256};
+pub use rollcall_util::supervisor::{NodeFailure, Supervisor};
 pub use shard::{
     Answer, InboxDepth, InboxMessage, InboxReader, InboxState, Mark, Most, Retained, RetainedMessages, ShardAnswer,
     Turn,

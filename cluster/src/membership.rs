@@ -7,3 +7,4 @@ pub(crate) mod member;
 pub(crate) mod placement;
 pub(crate) mod timekeeper;
 pub(crate) mod upgrade;
+pub(crate) mod watchdog;

@@ -2,4 +2,7 @@
 
 pub mod backup;
 pub mod recover;
+pub(crate) mod repair;
 pub mod restore;
+pub(crate) mod scrub;
+pub(crate) mod survey;

@@ -23,6 +23,9 @@ pub(crate) fn config(route_lease: Duration) -> Config {
         node_name: "a".into(),
         data_dir: PathBuf::from("unused"),
         disk_reserve: 0,
+        disk_stall_timeout: Duration::from_secs(60),
+        scrub_rate: 1 << 20,
+        zone: None,
         retained_limits: RetainedLimits { max_messages: 1 << 20, max_bytes: 1 << 30 },
         peers: Vec::new(),
         place: None,
@@ -58,6 +61,7 @@ pub(crate) fn config(route_lease: Duration) -> Config {
         inbox_limits: InboxLimits::default(),
         inbox_memory: 1 << 20,
         meters: Meters::default(),
+        supervisor: Default::default(),
     }
 }
 

@@ -1,5 +1,6 @@
 //! What nodes say to each other, and over which connections.
 
+pub(crate) mod addresses;
 pub mod forward;
 pub(crate) mod guests;
 pub(crate) mod log_once;

@@ -3,6 +3,7 @@
 mod discard;
 mod error;
 mod meta;
+mod repair;
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
@@ -13,6 +14,7 @@ use discard::{DISCARDED, LOST_AND_FOUND, empty_if_discarded};
 pub use discard::{discard_elsewhere, settle};
 pub use error::{DataDirError, Identity};
 use meta::Meta;
+pub use repair::RepairMarker;
 
 const LOCK: &str = "lock";
 const META: &str = "meta";
@@ -141,6 +143,11 @@ impl DataDir {
     /// Where the [`Files`](crate::Files) belong.
     pub fn files(&self) -> PathBuf {
         self.path.join("files")
+    }
+
+    /// Says whether the node is being repaired from its peers.
+    pub fn repair_marker(&self) -> RepairMarker {
+        RepairMarker::of(self)
     }
 
     /// Where the [`Reserve`](crate::Reserve) belongs.

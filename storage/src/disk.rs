@@ -97,6 +97,13 @@ impl DiskFile {
     }
 }
 
+/// Opens a file so that reading it checks the disk, and not the page cache.
+pub(crate) fn open_uncached(path: &Path) -> io::Result<File> {
+    let file = File::open(path)?;
+    rollcall_platform::drop_cached_pages(&file);
+    Ok(file)
+}
+
 /// Makes the names within a directory durable.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()

@@ -5,6 +5,7 @@
 
 mod error;
 mod record;
+mod scrub;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 pub use error::EventLogError;
+pub use scrub::EventSegment;
 
 use crate::disk::{DiskFile, create_dir, numbered_files, remove_file};
 use crate::failure::{Failure, misuse};
@@ -83,6 +85,14 @@ struct Appender {
     failed: Option<Failure>,
 }
 
+/// What an append does when the last segment is full.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WhenFull {
+    /// Syncs it, and begins the next one.
+    Rotate,
+    Stop,
+}
+
 impl EventLog {
     /// Opens the log in `dir`, creating both if need be. A torn tail is cut, and what remains is durable.
     ///
@@ -126,7 +136,21 @@ impl EventLog {
     /// `InvalidInput`, with nothing appended, if a number is missing before or among them or an event is larger than
     /// 16 MiB; otherwise the disk failed, and the log takes no more.
     pub fn append(&self, events: &[(u64, Bytes)]) -> io::Result<()> {
-        let mut appender = self.lock()?;
+        self.append_locked(&mut *self.lock()?, events, WhenFull::Rotate)
+    }
+
+    /// As [`append`](Self::append), but never waits for a sync. It appends fewer events, or none, if the segment is full or
+    /// the log is busy: see [`last`](Self::last).
+    ///
+    /// # Errors
+    /// As [`append`](Self::append).
+    pub fn append_without_sync(&self, events: &[(u64, Bytes)]) -> io::Result<()> {
+        let Some(mut appender) = self.appender.try_lock() else { return Ok(()) };
+        appender.check()?;
+        self.append_locked(&mut appender, events, WhenFull::Stop)
+    }
+
+    fn append_locked(&self, appender: &mut Appender, events: &[(u64, Bytes)], when_full: WhenFull) -> io::Result<()> {
         let known = events.iter().take_while(|event| event.0 < appender.next).count();
         let events = &events[known..];
         for (expected, (seq, payload)) in (appender.next..).zip(events) {
@@ -137,11 +161,11 @@ impl EventLog {
                 return Err(misuse(format!("event {seq} has {} bytes, more than {MAX_EVENT}", payload.len())));
             }
         }
-        let result = self.write(&mut appender, events);
+        let result = self.write(appender, events, when_full);
         appender.watch("writing", result)
     }
 
-    fn write(&self, appender: &mut Appender, mut events: &[(u64, Bytes)]) -> io::Result<()> {
+    fn write(&self, appender: &mut Appender, mut events: &[(u64, Bytes)], when_full: WhenFull) -> io::Result<()> {
         while !events.is_empty() {
             let view = self.active_view()?;
             appender.buf.clear();
@@ -154,6 +178,9 @@ impl EventLog {
                 sizes.push(RECORD_HEADER + payload.len());
             }
             if sizes.is_empty() {
+                if when_full == WhenFull::Stop {
+                    break;
+                }
                 self.rotate(appender, &view)?;
                 continue;
             }
@@ -273,10 +300,7 @@ impl EventLog {
 
     fn lock(&self) -> io::Result<parking_lot::MutexGuard<'_, Appender>> {
         let appender = self.appender.lock();
-        match &appender.failed {
-            Some(failure) => Err(failure.to_error()),
-            None => Ok(appender),
-        }
+        appender.check().map(|()| appender)
     }
 
     fn active_view(&self) -> io::Result<View> {
@@ -309,6 +333,10 @@ fn remove_void(mut files: Vec<(u64, PathBuf)>) -> Result<Vec<(u64, PathBuf)>, Ev
 }
 
 impl Appender {
+    fn check(&self) -> io::Result<()> {
+        self.failed.as_ref().map_or(Ok(()), |failure| Err(failure.to_error()))
+    }
+
     fn watch(&mut self, what: &str, result: io::Result<()>) -> io::Result<()> {
         result.map_err(|error| {
             tracing::error!(%error, "the event log failed while {what}");

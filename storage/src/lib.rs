@@ -24,8 +24,8 @@ mod snapshot;
 
 pub use backup::{BackupError, BackupReader, BackupWriter};
 pub use bodies::{Bodies, BodiesError, BodiesOptions, BodiesStats};
-pub use data_dir::{DataDir, DataDirError, Identity, discard_elsewhere, settle};
-pub use event_log::{EventLog, EventLogError, EventLogOptions};
+pub use data_dir::{DataDir, DataDirError, Identity, RepairMarker, discard_elsewhere, settle};
+pub use event_log::{EventLog, EventLogError, EventLogOptions, EventSegment};
 pub use files::{FileError, Files, NewFile, is_sha256};
 pub use raft_log::{GroupState, LogError, LogStats, MAX_PAYLOAD, Pen, Pin, RaftLog, RaftLogOptions};
 pub use room::{Reserve, Room};

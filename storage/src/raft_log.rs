@@ -5,12 +5,14 @@
 //! unknown, and only a restart finds out. A record that reads back damaged, or not at all, fails the log as well: a
 //! replica that cannot show what it has acknowledged must not vote or lead on the strength of it.
 
+mod end_mark;
 mod error;
 mod group;
 mod ledger;
 mod options;
 mod record;
 mod replay;
+mod scrub;
 mod segment;
 mod shared;
 #[cfg(test)]
@@ -35,6 +37,7 @@ pub use shared::LogStats;
 
 use crate::disk::create_dir;
 use crate::failure::{Failure, misuse};
+use end_mark::EndMark;
 use group::{Group, Source};
 use record::RECORD_HEADER;
 use replay::Replay;
@@ -109,6 +112,7 @@ impl RaftLog {
             ledger: replay.ledger,
             active: tail.segment,
             end: tail.end,
+            end_mark: EndMark::open(dir).map_err(|source| LogError::Io { path: dir.to_path_buf(), source })?,
             capacity: tail.capacity,
             room: tail.room,
             sealed: replay.sealed,
@@ -121,12 +125,12 @@ impl RaftLog {
     }
 
     /// Appends entries, whose indexes must follow the last one's; `done` is called on the log's thread when they are
-    /// durable, in the order of the calls. They can be read at once. Waits while `queue_bytes` are queued.
+    /// durable, in the order of the calls. They can be read at once. It never waits: see [`Self::has_room`].
     ///
     /// `done` gets an error, and nothing is appended, if an index is not the next (the very first entry of a group may
     /// have any), a payload is larger than [`MAX_PAYLOAD`], or the log has failed.
     pub fn append(&self, group: u32, entries: Vec<(u64, Bytes)>, done: impl FnOnce(io::Result<()>) + Send + 'static) {
-        let mut state = self.inner.shared.lock_with_room(self.inner.options.queue_bytes);
+        let mut state = self.inner.shared.lock();
         let checked = state.check().and_then(|()| check_entries(state.groups.get(&group), group, &entries));
         if let Err(error) = checked {
             drop(state);
@@ -143,13 +147,32 @@ impl RaftLog {
     /// Saves the group's vote; `done` is called on the log's thread when it is durable, or with an error if it is
     /// larger than [`MAX_PAYLOAD`] or the log has failed.
     pub fn save_vote(&self, group: u32, vote: Bytes, done: impl FnOnce(io::Result<()>) + Send + 'static) {
-        let mut state = self.inner.shared.lock_with_room(self.inner.options.queue_bytes);
+        let mut state = self.inner.shared.lock();
         if let Err(error) = state.check().and_then(|()| check_payload(&vote)) {
             drop(state);
             return done(Err(error));
         }
         state.groups.entry(group).or_default().vote = Some(vote.clone());
         self.inner.shared.enqueue(&mut state, Op::Vote { group, vote, done: Box::new(done) });
+    }
+
+    /// Writes and syncs a record that changes nothing: the group's vote again. `done` is called when that and all earlier
+    /// operations are durable, or at once if the group has no vote.
+    pub fn probe(&self, group: u32, done: impl FnOnce(io::Result<()>) + Send + 'static) {
+        let mut state = self.inner.shared.lock();
+        let vote = state.check().map(|()| state.groups.get(&group).and_then(|held| held.vote.clone()));
+        match vote {
+            Ok(Some(vote)) => self.inner.shared.enqueue(&mut state, Op::Vote { group, vote, done: Box::new(done) }),
+            other => {
+                drop(state);
+                done(other.map(drop));
+            }
+        }
+    }
+
+    /// Whether less than `factor` times `queue_bytes` wait to be written. Callers bound the queue by appending only then.
+    pub fn has_room(&self, factor: u64) -> bool {
+        self.inner.shared.lock().stats.queued_bytes < factor * self.inner.options.queue_bytes
     }
 
     /// Saves what is committed in the group. It is written along with the next operation, or when the log is closed: a
@@ -171,7 +194,7 @@ impl RaftLog {
     /// # Errors
     /// If the log has failed.
     pub fn truncate_after(&self, group: u32, index: Option<u64>) -> io::Result<()> {
-        let mut state = self.inner.shared.lock_with_room(self.inner.options.queue_bytes);
+        let mut state = self.inner.shared.lock();
         state.check()?;
         let Some(held) = state.groups.get_mut(&group) else { return Ok(()) };
         let from = index.map_or(0, |index| index.saturating_add(1)).max(held.first());
@@ -190,7 +213,7 @@ impl RaftLog {
     /// # Errors
     /// If `meta` is larger than [`MAX_PAYLOAD`], `index` is `u64::MAX`, or the log has failed.
     pub fn purge(&self, group: u32, index: u64, meta: Bytes) -> io::Result<()> {
-        let mut state = self.inner.shared.lock_with_room(self.inner.options.queue_bytes);
+        let mut state = self.inner.shared.lock();
         state.check()?;
         check_payload(&meta)?;
         check_index(index)?;
@@ -206,7 +229,7 @@ impl RaftLog {
     /// Drops everything of the group: it is then as if it had never been written to. `done` is called on the log's
     /// thread when that is durable, or with an error if the log has failed.
     pub fn forget(&self, group: u32, done: impl FnOnce(io::Result<()>) + Send + 'static) {
-        let mut state = self.inner.shared.lock_with_room(self.inner.options.queue_bytes);
+        let mut state = self.inner.shared.lock();
         if let Err(error) = state.check() {
             drop(state);
             return done(Err(error));
@@ -245,6 +268,16 @@ impl RaftLog {
             )),
         };
         found.into_iter().map(read).collect()
+    }
+
+    /// Whether [`Self::read`] finds all entries from `index` on in memory.
+    pub fn is_cached(&self, group: u32, index: u64) -> bool {
+        self.inner.shared.lock().groups.get(&group).is_none_or(|held| held.is_cached(index))
+    }
+
+    /// The groups that the log has anything of.
+    pub fn groups(&self) -> Vec<u32> {
+        self.inner.shared.lock().groups.keys().copied().collect()
     }
 
     fn fail_reading(&self, index: u64, error: &io::Error) -> io::Error {

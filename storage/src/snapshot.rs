@@ -6,6 +6,7 @@
 //!
 //! A file gets its name only when it is complete and durable.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::FileExt;
@@ -16,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::disk::{Fields, create_dir, sync_dir};
+use crate::disk::{Fields, create_dir, open_uncached, sync_dir};
 
 const MAGIC: [u8; 8] = *b"rollcSNP";
 const VERSION: u32 = 1;
@@ -47,7 +48,10 @@ pub struct Snapshots {
 struct Inner {
     dir: PathBuf,
     group: u32,
+    /// Never held while the disk is waited for.
     newest: Mutex<Option<Snapshot>>,
+    /// Held while files are renamed or removed.
+    publishing: Mutex<()>,
     /// Tells these from those of an earlier opening, of which one may still be under way: no two have the same unfinished file.
     opening: u64,
     begun: AtomicU64,
@@ -104,7 +108,8 @@ impl Snapshots {
         }
         let opening = OPENINGS.fetch_add(1, Ordering::Relaxed);
         let (newest, begun, abandoned) = (Mutex::new(newest), AtomicU64::new(0), AtomicU64::new(0));
-        let inner = Inner { dir: dir.to_path_buf(), group, newest, opening, begun, abandoned };
+        let inner =
+            Inner { dir: dir.to_path_buf(), group, newest, publishing: Mutex::default(), opening, begun, abandoned };
         Ok(Snapshots { inner: Arc::new(inner) })
     }
 
@@ -138,12 +143,45 @@ impl Snapshots {
     /// If the disk fails.
     pub fn remove(&self) -> Result<(), SnapshotError> {
         let failed = |source| SnapshotError::Io { path: self.inner.dir.clone(), source };
-        let mut newest = self.inner.newest.lock();
-        if let Some(snapshot) = newest.take() {
+        let _publishing = self.inner.publishing.lock();
+        let newest = self.inner.newest.lock().take();
+        if let Some(snapshot) = newest {
             std::fs::remove_file(&snapshot.path).map_err(failed)?;
             sync_dir(&self.inner.dir).map_err(failed)?;
         }
         Ok(())
+    }
+
+    /// Checks the newest snapshot against the disk. Returns the bytes read.
+    ///
+    /// # Errors
+    /// If it is damaged or cannot be read.
+    pub fn verify(&self) -> Result<u64, SnapshotError> {
+        let Some(snapshot) = self.latest() else { return Ok(0) };
+        let verified = verify_file(&snapshot.path, snapshot.index);
+        // A file is renamed into place before it becomes the newest, and the older one is removed after that.
+        let _publishing = self.inner.publishing.lock();
+        if self.latest() == Some(snapshot) { verified } else { Ok(0) }
+    }
+
+    /// Checks the newest snapshot of every group in `dir`, and returns their indexes by group. None of them may be in use.
+    ///
+    /// # Errors
+    /// If one is damaged or cannot be read.
+    pub fn verify_all(dir: &Path) -> Result<BTreeMap<u32, u64>, SnapshotError> {
+        let failed = |source| SnapshotError::Io { path: dir.to_path_buf(), source };
+        create_dir(dir).map_err(failed)?;
+        let mut newest = BTreeMap::new();
+        for item in std::fs::read_dir(dir).map_err(failed)? {
+            if let Some((group, index)) = item.map_err(failed)?.file_name().to_str().and_then(parse_name) {
+                let known = newest.entry(group).or_default();
+                *known = index.max(*known);
+            }
+        }
+        for (group, index) in &newest {
+            verify_file(&dir.join(file_name(*group, *index)), *index)?;
+        }
+        Ok(newest)
     }
 
     /// The newest complete snapshot.
@@ -178,18 +216,20 @@ impl SnapshotWriter {
         self.file.flush()?;
         self.file.get_ref().sync_all()?;
 
-        let mut newest = self.inner.newest.lock();
-        if let Some(newer) = newest.as_ref().filter(|newest| newest.index > index) {
+        let inner = self.inner.clone();
+        let _publishing = inner.publishing.lock();
+        if let Some(newer) = inner.newest.lock().as_ref().filter(|newest| newest.index > index) {
             return Ok(newer.clone());
         }
-        let path = self.inner.dir.join(format!("{}-{index:020}.snapshot", self.inner.group));
+        let path = self.inner.dir.join(file_name(self.inner.group, index));
         std::fs::rename(&self.path, &path)?;
         self.done = true;
         sync_dir(&self.inner.dir)?;
         let snapshot = Snapshot { index, meta: Bytes::copy_from_slice(meta), path, len: self.len, data_crc };
-        let older = newest.replace(snapshot.clone());
+        let older = inner.newest.lock().replace(snapshot.clone());
         if let Some(older) = older.filter(|older| older.path != snapshot.path) {
-            std::fs::remove_file(older.path)?;
+            // A file that has vanished is repaired by taking a new snapshot.
+            std::fs::remove_file(older.path).or_else(ignore_not_found)?;
         }
         Ok(snapshot)
     }
@@ -290,6 +330,30 @@ impl Read for SnapshotReader {
         }
         Ok(read)
     }
+}
+
+fn file_name(group: u32, index: u64) -> String {
+    format!("{group}-{index:020}.snapshot")
+}
+
+/// The group and the index.
+fn parse_name(name: &str) -> Option<(u32, u64)> {
+    let (group, index) = name.strip_suffix(".snapshot")?.split_once('-')?;
+    Some((group.parse().ok()?, index.parse().ok()?))
+}
+
+fn verify_file(path: &Path, index: u64) -> Result<u64, SnapshotError> {
+    let failed = |source: io::Error| match source.kind() {
+        io::ErrorKind::InvalidData => SnapshotError::Damaged { path: path.to_path_buf() },
+        _ => SnapshotError::Io { path: path.to_path_buf(), source },
+    };
+    open_uncached(path).map_err(failed)?;
+    let mut reader = Snapshot::load(path, index)?.open().map_err(failed)?;
+    io::copy(&mut reader, &mut io::sink()).map_err(failed)
+}
+
+fn ignore_not_found(error: io::Error) -> io::Result<()> {
+    if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }
 
 fn header() -> [u8; HEADER] {

@@ -51,7 +51,7 @@ impl Authenticators {
     pub fn new(config: &config::Access) -> Result<Arc<Self>, SetupError> {
         let passwords = Arc::new(Passwords::new(config));
         Ok(Arc::new(Authenticators {
-            rehasher: config.rehash.then(|| Rehasher::start(passwords.clone())),
+            rehasher: config.rehash.then(|| Rehasher::new(passwords.clone())),
             passwords,
             tokens: Tokens::new(&config.jwt)?,
             signatures: Signatures::new(&config.sas),

@@ -1,7 +1,7 @@
 //! How things are, in one sentence. The live page, `rollcall ctl` and `rollcall top` show this one, and make none of their
 //! own.
 
-use rollcall_cluster::NotReady;
+use rollcall_cluster::{NodeFailure, NotReady};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -36,7 +36,9 @@ impl Condition {
     /// `warnings`: the worst first.
     pub fn new(readiness: Result<(), NotReady>, warnings: &[Warning]) -> Self {
         let worst = warnings.first();
-        if worst.is_none_or(|worst| worst.about != About::NoMajority)
+        // A node with a bad disk also loses its majority, but that is only the effect.
+        let has_own_cause = matches!(readiness, Err(NotReady::DiskStalled | NotReady::Failed(_)));
+        if (has_own_cause || worst.is_none_or(|worst| worst.about != About::NoMajority))
             && let Some((text, runbook)) = readiness.err().and_then(not_ready)
         {
             return Condition { state: State::NotServing, text: text.into(), since: None, runbook: Some(runbook) };
@@ -54,8 +56,12 @@ impl Condition {
 /// Why the node serves nobody, and the runbook. `None` if a warning says it better.
 fn not_ready(why: NotReady) -> Option<(&'static str, &'static str)> {
     match why {
-        NotReady::Disk(_) => {
+        NotReady::Failed(NodeFailure::Disk(_)) => {
             Some(("The disk of this node has failed: it serves no clients", "/docs/runbooks#rollcalldiskfailed"))
+        }
+        NotReady::Failed(_) => Some(("This node has failed, and is about to exit", "/docs/runbooks#rollcallnotready")),
+        NotReady::DiskStalled => {
+            Some(("The disk of this node hangs: it accepts no new clients", "/docs/runbooks#rollcalldiskstalled"))
         }
         NotReady::Joining => {
             Some(("This node is not up in the cluster yet: it serves no clients", "/docs/runbooks#rollcallnotready"))
@@ -79,6 +85,9 @@ fn sentence(about: About, count: usize) -> String {
         (About::NodeSilent, 1) => "One node is down, nothing is lost".into(),
         (About::NodeSilent, count) => format!("{count} nodes are down, nothing is lost"),
         (About::LinkStalled, _) => "Serving, but messages do not reach another node".into(),
+        (About::DiskSlow, _) => "Serving, but the disk of a node is very slow".into(),
+        (About::DataDamaged, _) => "Serving, but a file of this node is damaged".into(),
+        (About::ZoneAtRisk, _) => "Serving, but the loss of one zone would stop clients".into(),
         (About::DiskLow, _) => "Serving, but the disk of this node is almost full".into(),
         (About::CertificateExpired, _) => "Serving, but a certificate has expired".into(),
         (About::SinkFailing, 1) => "Serving, but a sink accepts nothing".into(),

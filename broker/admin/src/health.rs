@@ -14,9 +14,18 @@ pub struct Health {
 }
 
 /// Tells whether the process is alive.
-#[utoipa::path(get, path = "/healthz", tag = "health", responses((status = 200, description = "The process is running", body = Health)))]
-pub(super) async fn healthz() -> Json<Health> {
-    Json(Health { status: "ok" })
+#[utoipa::path(
+    get, path = "/healthz", tag = "health",
+    responses(
+        (status = 200, description = "The process is running", body = Health),
+        (status = 503, description = "The node has failed, and is about to exit", body = Problem, content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<Health>, Problem> {
+    match state.cluster().ok().and_then(|cluster| cluster.supervisor().failure()) {
+        Some(failure) => Err(Problem::not_ready(failure.to_string())),
+        None => Ok(Json(Health { status: "ok" })),
+    }
 }
 
 /// Tells whether the node can serve clients: it has joined the cluster and caught up.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rollcall_access::registry::parsed;
-use rollcall_cluster::{Cluster, GroupStatus, NotReady};
+use rollcall_cluster::{Cluster, GroupStatus, NodeFailure, NotReady};
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::{Node, NodeState};
 use rollcall_sinks::progress::Progress;
@@ -17,7 +17,7 @@ pub fn render(cluster: Option<&Cluster>, followers: usize) -> String {
     page.all(&table::BUILD_INFO, [([rollcall_config::version()], 1.0)]);
     let readiness = cluster.map(Cluster::readiness);
     page.one(&table::READY, flag(matches!(readiness, Some(Ok(())))));
-    page.one(&table::DISK_FAILED, flag(matches!(readiness, Some(Err(NotReady::Disk(_))))));
+    page.one(&table::DISK_FAILED, flag(matches!(readiness, Some(Err(NotReady::Failed(NodeFailure::Disk(_)))))));
     page.one(&table::EVENT_FOLLOWERS, followers as f64);
     if let Some(cluster) = cluster {
         add_cluster(&mut page, cluster);
@@ -90,6 +90,8 @@ fn add_groups(page: &mut Page, cluster: &Cluster) {
         page.all(metric, groups.iter().map(|(name, group)| ([name.as_str()], of(group))));
     };
     each(&table::RAFT_LEADER, &|group| flag(group.is_led));
+    each(&table::RAFT_FOLLOWING, &|group| flag(group.is_following));
+    each(&table::RAFT_VOTERS, &|group| group.voters.len() as f64);
     each(&table::RAFT_TERM, &|group| group.term as f64);
     each(&table::RAFT_LAST, &|group| group.last_index.0 as f64);
     each(&table::RAFT_APPLIED, &|group| group.applied_index.0 as f64);
@@ -127,6 +129,11 @@ fn add_disk(page: &mut Page, cluster: &Cluster) {
     page.one(&table::LOG_WRITTEN, log.written_bytes as f64);
     page.one(&table::LOG_QUEUED, log.queued_bytes as f64);
     page.one(&table::LOG_DISK, log.disk_bytes as f64);
+    page.one(&table::LOG_WAITING, cluster.disk_health().waiting_for.as_secs_f64());
+    let damage = cluster.damage();
+    page.one(&table::DAMAGED, damage.unrepaired.len() as f64);
+    page.one(&table::DAMAGE_FOUND, (damage.last_found / 1_000) as f64);
+    page.one(&table::REPAIRS, damage.repairs as f64);
     let space = cluster.space();
     page.one(&table::DISK_FREE, space.room().free as f64);
     page.one(&table::DISK_RESERVE, space.kept_free() as f64);

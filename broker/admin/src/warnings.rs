@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use rollcall_access::files;
-use rollcall_cluster::Cluster;
 use rollcall_cluster::forward::LINK_STALL_THRESHOLD;
+use rollcall_cluster::{Cluster, GroupStatus};
 use rollcall_config::Config;
 use rollcall_core::listener::transport::tls::Identity;
 use rollcall_proto::ids::NodeId;
@@ -23,6 +23,9 @@ pub enum About {
     ShardWithoutMajority,
     NodeSilent,
     LinkStalled,
+    DiskSlow,
+    DataDamaged,
+    ZoneAtRisk,
     DiskLow,
     CertificateExpired,
     SinkFailing,
@@ -56,6 +59,13 @@ pub fn current(
         found.extend(silent);
         found.extend(stalled_links(cluster));
     }
+    found.extend(sick_disks(cluster));
+    found.extend(cluster.damage().unrepaired.into_iter().map(|(part, since)| Warning {
+        about: About::DataDamaged,
+        since: Some(since),
+        text: format!("on this node, {part} is damaged and not repaired yet"),
+        runbook: Some("/docs/runbooks#rollcalldatadamaged"),
+    }));
     if cluster.space().is_short() {
         let text = "the disk of this node is almost full: it stores only what it cannot refuse (disk.reserve)";
         let runbook = Some("/docs/runbooks#rollcalldisklow");
@@ -84,6 +94,7 @@ pub fn current(
         text,
         runbook,
     }));
+    found.extend(zones_at_risk(cluster, roster));
     found.extend_from_slice(of_config);
     found
 }
@@ -134,6 +145,40 @@ fn stalled_links(cluster: &Cluster) -> impl Iterator<Item = Warning> {
         ),
         runbook: Some("/docs/runbooks#rollcallpeersilent"),
     })
+}
+
+fn sick_disks(cluster: &Cluster) -> impl Iterator<Item = Warning> {
+    let own = cluster.disk_health().is_sick.then(|| cluster.config().node_name.clone());
+    let others = cluster.peers().into_iter().filter(|peer| peer.has_sick_disk).map(|peer| peer.name);
+    own.into_iter().chain(others).map(|name| Warning {
+        about: About::DiskSlow,
+        since: None,
+        text: format!(
+            "the disk of {name} is much slower than the others. That node leads nothing, and may lose its clients"
+        ),
+        runbook: Some("/docs/runbooks#rollcalldiskslow"),
+    })
+}
+
+/// The zones that a group needs for its majority. A cluster within one zone is taken to be meant that way.
+fn zones_at_risk(cluster: &Cluster, roster: &Roster) -> Vec<Warning> {
+    let zones = roster.zones();
+    let names = zones.names();
+    if names.len() < 2 {
+        return Vec::new();
+    }
+    let groups = cluster.groups();
+    let at_risk = names.into_iter().filter_map(|zone| {
+        let stopped = groups.iter().filter(|group| zones.depends_on(&group.voters, zone));
+        let stopped: Vec<String> = stopped.map(GroupStatus::name).collect();
+        let text = format!(
+            "without the zone {zone}, there would be no majority for {}. Spread the nodes over at least three zones",
+            stopped.join(", ")
+        );
+        let runbook = Some("/docs/runbooks#zones");
+        (!stopped.is_empty()).then_some(Warning { about: About::ZoneAtRisk, since: None, text, runbook })
+    });
+    at_risk.collect()
 }
 
 /// Shards of which too many replicas do not answer, although the cluster as a whole has its majority.

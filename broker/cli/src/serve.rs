@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rollcall_admin::reloader::Reloader;
 use rollcall_config::Effective;
-use rollcall_server::{Server, ServerOptions, StartError};
+use rollcall_server::{NodeFailure, Server, ServerOptions, StartError};
 use rollcall_telemetry::LogFormat;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
@@ -16,6 +16,8 @@ pub enum Error {
     Signals(io::Error),
     #[error(transparent)]
     Start(#[from] StartError),
+    #[error(transparent)]
+    Failed(#[from] NodeFailure),
 }
 
 /// Returns when the node has stopped.
@@ -36,15 +38,25 @@ pub fn run(
         );
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(StartError::Runtime)?;
-    runtime.block_on(async {
+    let result = runtime.block_on(async {
         let mut stop = stop_signal(exit_with_parent).map_err(Error::Signals)?;
         let hangup = signal(SignalKind::hangup()).map_err(Error::Signals)?;
-        let server = Server::start(effective, options).await?;
-        tokio::spawn(reload_on_hangup(hangup, server.reloader.clone()));
+        let server = tokio::select! {
+            biased;
+            server = Server::start(effective, options) => server?,
+            // A node with damaged files may wait long for its peers.
+            _ = stop.wait_for(|stop| *stop) => return Ok(()),
+        };
+        server.node.cluster.supervisor().spawn("SIGHUP", reload_on_hangup(hangup, server.reloader.clone()));
         // An error means that the sender is gone, which also means to stop.
-        server.run_until(async { drop(stop.wait_for(|stop| *stop).await) }).await;
+        server.run_until(async { drop(stop.wait_for(|stop| *stop).await) }).await?;
         Ok(())
-    })
+    });
+    if matches!(result, Err(Error::Failed(_))) {
+        // Dropping the runtime would wait for threads that may be waiting for the disk.
+        runtime.shutdown_background();
+    }
+    result
 }
 
 async fn reload_on_hangup(mut hangup: Signal, reloader: Arc<Reloader>) {

@@ -158,6 +158,20 @@ const KEYS: &[Key] = &[
          start. Not set: a node that was removed does not join again.",
     ),
     key(
+        "node.zone",
+        Kind::OptionalName,
+        "",
+        "The zone in which the node runs: a group of machines that can fail together. The voters and the replicas of each \
+         shard are spread over the zones. With three zones or more, the cluster survives the loss of any one.",
+    ),
+    key(
+        "node.exit_delay",
+        ms(0, 3_600 * SECOND),
+        "10s",
+        "How long a node that has failed, for example by an error of its disk, goes on answering over HTTP before it exits. \
+         It serves no clients meanwhile, and `/healthz` fails. The delay lets Prometheus see why.",
+    ),
+    key(
         "node.secrets_key",
         Kind::Secret,
         "",

@@ -55,6 +55,9 @@ pub struct Node {
     #[serde(deserialize_with = "duration")]
     pub reload: Duration,
     pub place: Option<String>,
+    pub zone: Option<String>,
+    #[serde(deserialize_with = "duration")]
+    pub exit_delay: Duration,
     pub secrets_key: Option<Secret>,
     pub secrets_key_file: Option<PathBuf>,
     pub connect_rate: Option<u64>,

@@ -381,6 +381,7 @@ impl Connection {
 
     fn on_response(&mut self, response: Response) -> Option<Box<Close>> {
         match response {
+            Response::Held(request) => self.on_held(request),
             Response::Authenticated(request, proof) => self.on_authenticated(request, proof),
             Response::WillJudged(request, answer) => self.on_will_judged(request, answer),
             Response::DeliveryJudged(answer) => return self.on_delivery_judged(answer),

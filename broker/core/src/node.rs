@@ -31,6 +31,7 @@ use crate::router::drain::send_away;
 use crate::router::mailbox::MailboxLimits;
 use crate::system_topics::SystemTopics;
 use acceptor::ListenerSettings;
+pub use rollcall_cluster::NodeFailure;
 use settings::session_config;
 pub use start::{JoinedNode, NodeStartError};
 

@@ -33,7 +33,7 @@ impl SystemTopics {
     pub fn start(config: &Config, cluster: Cluster) -> Arc<Self> {
         let values = watch::Sender::new(Values::default());
         let topics = Arc::new(Self { settings: config.system_topics, values, wanted: Notify::new() });
-        tokio::spawn(topics.clone().collect(cluster));
+        cluster.supervisor().spawn("system topics", topics.clone().collect(cluster.clone()));
         topics
     }
 

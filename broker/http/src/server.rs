@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::ConnectInfo;
+use futures_util::FutureExt as _;
 use futures_util::TryFutureExt as _;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -48,6 +49,8 @@ pub enum WebError {
 pub struct WebServer {
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
+    /// Runs as a part of [`Self::serve`].
+    certificate_reload: Mutex<Option<BoxFuture<'static, ()>>>,
     places: Arc<Semaphore>,
     idle: Arc<IdleConnections>,
     guests: Guests,
@@ -65,14 +68,15 @@ impl WebServer {
     pub fn bind(section: &'static str, bind: SocketAddr, tls: &ServerTls, most: usize) -> Result<Self, WebError> {
         let identity = tls::server(tls).map_err(|source| WebError::Tls { section, source: Box::new(source) })?;
         let listener = socket::bind(bind).map_err(|source| WebError::Bind { section, bind, source })?;
-        let tls = identity.map(|(acceptor, identity)| {
-            tokio::spawn(identity.keep(format!("{section}.tls"), tls.reload));
-            acceptor
-        });
+        let reload = |(acceptor, identity): (_, Arc<tls::Identity>)| {
+            (acceptor, identity.keep(format!("{section}.tls"), tls.reload).boxed())
+        };
+        let (tls, certificate_reload) = identity.map(reload).unzip();
         let (places, guests) = (Arc::new(Semaphore::new(most)), Guests::default());
         Ok(WebServer {
             listener,
             tls,
+            certificate_reload: Mutex::new(certificate_reload),
             places,
             idle: Arc::default(),
             guests,
@@ -92,7 +96,10 @@ impl WebServer {
 
     pub fn serve(self, router: Router) -> BoxFuture<'static, Infallible> {
         // Boxed, so that hyper's server is compiled here and not in each crate that awaits it.
-        Box::pin(self.accept_connections(router))
+        Box::pin(async move {
+            let certificate_reload = OptionFuture::from(self.certificate_reload.lock().take());
+            tokio::join!(self.accept_connections(router), certificate_reload).0
+        })
     }
 
     async fn accept_connections(self, router: Router) -> Infallible {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rollcall_config::Effective;
-use rollcall_core::node::Node;
+use rollcall_core::node::{Node, NodeFailure};
 use tokio::runtime::{self, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -24,7 +24,7 @@ pub struct NodeHandle {
     node: Arc<Node>,
     http_address: SocketAddr,
     stop: oneshot::Sender<()>,
-    running: JoinHandle<()>,
+    running: JoinHandle<Result<(), NodeFailure>>,
     runtime: NodeRuntime,
 }
 
@@ -66,11 +66,17 @@ impl NodeHandle {
         .await;
     }
 
+    /// Waits until the node fails, for example by an error of its disk. It serves nobody from then on.
+    pub async fn failed(&self) -> NodeFailure {
+        self.node.cluster.supervisor().failed().await
+    }
+
     /// Drains the node as SIGTERM does, and stops it.
     pub async fn shutdown(self) {
         // An error means that an operator has drained the node already.
         let _ = self.stop.send(());
-        finished(self.running).await;
+        // A failure has been logged.
+        let _ = finished(self.running).await;
     }
 }
 

@@ -11,4 +11,5 @@ mod tests;
 
 pub use builder::Builder;
 pub use handle::{ClusterHandle, NodeHandle};
+pub use rollcall_core::node::NodeFailure;
 pub use server::{Server, ServerOptions, StartError, api_paths};

@@ -3,7 +3,9 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use rollcall_access::{AccessPlugins, Directory};
@@ -11,7 +13,7 @@ use rollcall_admin::reloader::Reloader;
 use rollcall_admin::{self as admin, AdminState};
 use rollcall_alibaba::Alibaba;
 use rollcall_config::{Config, Dialect, Effective, Problems, Sources};
-use rollcall_core::node::{JoinedNode, Node, NodeStartError};
+use rollcall_core::node::{JoinedNode, Node, NodeFailure, NodeStartError};
 use rollcall_core::plugin::Plugins;
 use rollcall_http::StaticFile;
 use rollcall_http::server::{WebError, WebServer};
@@ -20,6 +22,7 @@ use rollcall_sinks::seal::{KeyError, Seal};
 use rollcall_sinks::{Sinks, listed};
 use rollcall_tencent::TencentDialect;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
@@ -60,11 +63,12 @@ pub struct Server {
     /// The bound address of the admin API.
     pub http_address: SocketAddr,
     /// Stops accepting HTTP connections when it is dropped.
-    _http: JoinSet<Infallible>,
+    http: JoinSet<Infallible>,
+    exit_delay: Duration,
 }
 
 impl Server {
-    /// Starts a node with the configuration that was loaded from `options.sources`. It refuses clients until it is ready.
+    /// Starts a node with the configuration that was loaded from `options.sources`. Clients wait until it is ready.
     ///
     /// # Errors
     /// [`StartError`], for example if a port is taken or the disk cannot be used.
@@ -90,21 +94,33 @@ impl Server {
         let (node, sinks) = start_node(config, alibaba, options.access).await?;
         admin_state.attach(&node, sinks);
         admin::answer_others(&admin_state, &node.cluster, extra_routes);
+        let exit_delay = config.node.exit_delay;
         let reloader = start_reloader(options.sources, effective, node.clone(), admin_state);
-        Ok(Server { node, reloader, http_address, _http: http })
+        Ok(Server { node, reloader, http_address, http, exit_delay })
     }
 
     /// Runs until `stop` completes or an operator asks this node to drain, and then drains it.
-    pub async fn run_until(self, stop: impl Future<Output = ()>) {
+    ///
+    /// # Errors
+    /// If the node has failed, after `node.exit_delay`. It serves nobody, and the process should exit.
+    pub async fn run_until(mut self, stop: impl Future<Output = ()>) -> Result<(), NodeFailure> {
+        let supervisor = self.node.cluster.supervisor();
         let mut drain_requested = self.node.cluster.drain_asked();
+        let mut stop = pin!(stop);
         tokio::select! {
-            () = stop => {}
+            () = &mut stop => {}
             // An error means that the cluster has shut down, which is a reason to stop too.
-            _ = drain_requested.wait_for(|requested| *requested) => {
+            () = async { drop(drain_requested.wait_for(|requested| *requested).await) } => {
                 tracing::info!("an operator has asked this node to drain");
             }
+            _ = self.http.join_next() => supervisor.fail(NodeFailure::TaskPanicked("HTTP server")),
+            _ = supervisor.failed() => drop(timeout(self.exit_delay, stop).await),
+        }
+        if let Some(failure) = supervisor.failure() {
+            return Err(failure);
         }
         self.node.drain().await;
+        Ok(())
     }
 }
 
@@ -135,6 +151,7 @@ async fn start_node(
 
 fn start_reloader(sources: Sources, effective: Effective, node: Arc<Node>, admin_state: AdminState) -> Arc<Reloader> {
     let interval = effective.config.node.reload;
+    let supervisor = node.cluster.supervisor().clone();
     let state = admin_state.clone();
     let apply = move |config: &Config| {
         state.apply(config)?;
@@ -142,7 +159,7 @@ fn start_reloader(sources: Sources, effective: Effective, node: Arc<Node>, admin
         Ok(())
     };
     let reloader = Reloader::new(sources, effective, Box::new(apply));
-    tokio::spawn(reloader.clone().watch(interval));
+    supervisor.spawn("configuration reload", reloader.clone().watch(interval));
     admin_state.attach_reloader(reloader.clone());
     reloader
 }

@@ -31,10 +31,11 @@ pub fn start(config: &Config, sinks: &Arc<Sinks>) {
             let listed = text::read(&file).map_err(|error| error.to_string()).and_then(|text| parse(&text));
             listed.map_err(|error| format!("sinks.file: {}: {error}", file.display()))
         };
-        tokio::spawn(keep(sinks.clone(), read));
+        sinks.supervisor().spawn("sinks file", keep(sinks.clone(), read));
     }
     for (name, bridge) in config.bridges.clone() {
-        tokio::spawn(keep(sinks.clone(), move || Ok([(name.clone(), configured(&name, &bridge)?)].into())));
+        let read = move || Ok([(name.clone(), configured(&name, &bridge)?)].into());
+        sinks.supervisor().spawn("bridge", keep(sinks.clone(), read));
     }
 }
 

@@ -97,7 +97,13 @@ async fn queue_retained(
             for message in page.messages {
                 if *message.publisher != session.client_id {
                     let delivery = Delivery::unasked(message.clone(), message.qos);
-                    queued.push(cluster.enqueue_for(inbox.shard(), &session.client_id, inbox.incarnation(), &delivery));
+                    queued.push(cluster.enqueue_for(
+                        inbox.shard(),
+                        &session.client_id,
+                        inbox.incarnation(),
+                        &delivery,
+                        Some(mark),
+                    ));
                 }
             }
             try_join_all(queued).await?;

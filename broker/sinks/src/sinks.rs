@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rollcall_access::registry::parsed;
-use rollcall_cluster::{Cluster, Refused, next_tick};
+use rollcall_cluster::{Cluster, Refused, Supervisor, next_tick};
 use rollcall_config::{self as config, Config};
 use rollcall_core::listener::socket::reachable;
 use rollcall_core::plugin::StatusFormat;
@@ -77,8 +77,8 @@ impl Sinks {
         status: Option<Arc<dyn StatusFormat>>,
     ) -> Arc<Self> {
         let sinks = Arc::new(Sinks { setup: Setup::new(config, cluster, router, url_of(&config.http), status), seal });
-        tokio::spawn(sinks.clone().serve_all());
-        tokio::spawn(sinks.clone().measure());
+        sinks.supervisor().spawn("sinks", sinks.clone().serve_all());
+        sinks.supervisor().spawn("sink metrics", sinks.clone().measure());
         sinks
     }
 
@@ -130,6 +130,10 @@ impl Sinks {
     pub async fn test(&self, name: &str, entry: Entry, message: Message) -> Result<(), String> {
         let sink = self.seal.open(entry.sink).map_err(|error| error.to_string())?;
         self.setup.test(name, &sink, message).await
+    }
+
+    pub(crate) fn supervisor(&self) -> &Supervisor {
+        self.setup.cluster.supervisor()
     }
 
     fn definitions(&self) -> BTreeMap<String, Bytes> {

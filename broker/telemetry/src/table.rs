@@ -64,7 +64,12 @@ table! {
     BUILD_INFO: "rollcall_build_info", Gauge, "", [VERSION], "Always 1.";
     READY: "rollcall_ready", Gauge, "", [], "1 while this node accepts clients, the same as `/readyz`.";
     DISK_FAILED: "rollcall_disk_failed", Gauge, "", [],
-        "1 after the node's disk has failed. The node does not serve anybody until it is restarted.";
+        "1 after the node's disk has failed. The node serves nobody, and exits after `node.exit_delay`.";
+    DAMAGED: "rollcall_damaged_parts", Gauge, "parts", [],
+        "How many of this node's log, event log and snapshots are damaged, and not repaired yet.";
+    DAMAGE_FOUND: "rollcall_damage_found_timestamp_seconds", Gauge, "seconds", [],
+        "When this node has last found data damaged or missing, in seconds since 1970. 0 if it has not since its start.";
+    REPAIRS: "rollcall_repairs_total", Counter, "times", [], "How often this node has repaired damaged or missing data.";
     DISK_FREE: "rollcall_disk_free_bytes", Gauge, "bytes", [], "Free space on the disk with the node's data.";
     DISK_RESERVE: "rollcall_disk_reserve_bytes", Gauge, "bytes", [],
         "How much of the disk must stay free: `disk.reserve`, or a quarter of a small disk. With less, the node \
@@ -194,6 +199,9 @@ table! {
 "Raft" {
     RAFT_LEADER: "rollcall_raft_leader", Gauge, "", [GROUP],
         "1 if this node leads the group and a majority follows it; else 0.";
+    RAFT_FOLLOWING: "rollcall_raft_following", Gauge, "", [GROUP],
+        "1 if another node leads the group, and this one has just heard from it; else 0.";
+    RAFT_VOTERS: "rollcall_raft_voters", Gauge, "nodes", [GROUP], "How many nodes vote in the group.";
     RAFT_TERM: "rollcall_raft_term", Gauge, "terms", [GROUP], "The current term. It rises with each election.";
     RAFT_LAST: "rollcall_raft_last_index", Gauge, "entries", [GROUP], "The index of the last entry in this node's log.";
     RAFT_APPLIED: "rollcall_raft_applied_index", Gauge, "entries", [GROUP],
@@ -211,6 +219,8 @@ table! {
         "Time that the disk takes to make the write-ahead log durable.";
     LOG_WRITTEN: "rollcall_log_written_bytes_total", Counter, "bytes", [], "Bytes written to the write-ahead log.";
     LOG_QUEUED: "rollcall_log_queued_bytes", Gauge, "bytes", [], "Bytes that wait for the disk.";
+    LOG_WAITING: "rollcall_log_sync_waiting_seconds", Gauge, "seconds", [],
+        "For how long the current sync has been waiting for the disk. It is sampled eight times in each `cluster.route_lease`.";
     LOG_DISK: "rollcall_log_disk_bytes", Gauge, "bytes", [], "The size of the write-ahead log on disk.";
 }
 "Links between nodes" {

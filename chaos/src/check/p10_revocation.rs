@@ -180,6 +180,14 @@ fn touches(span: &Span, node: usize) -> bool {
         | Fault::DiskFull
         | Fault::Join
         | Fault::Drain
+        | Fault::SlowDisk
+        | Fault::HangingDisk
+        | Fault::SyncError
+        | Fault::FlippedBit
+        | Fault::TruncatedLog
+        | Fault::RolledBack
+        | Fault::Distance
+        | Fault::ZoneLoss
         | Fault::Replace => span.nodes.contains(&node),
     }
 }

@@ -61,6 +61,11 @@ impl Trouble {
         self.order('d', syncs.as_millis() as u64);
     }
 
+    /// Syncs do not return until [`Trouble::end`] or another order.
+    pub fn hang(&self) {
+        self.order('h', 1);
+    }
+
     fn order(&self, letter: char, number: u64) {
         // Whole at once, as the other side reads it at any time.
         let fresh = self.order.with_extension("fresh");

@@ -8,15 +8,17 @@ use crate::disk::{Errno, Operation};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, ZONES};
 use crate::history::{At, Drained, Recorder, Span};
 use crate::net::{Condition, Net};
 use crate::run::schedule::{Fault, Planned, Schedule};
+use crate::run::sick_disks;
 
 /// Until a client succeeds at every node again: longer than any rejoin on a busy machine.
 const RECOVERED: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(50);
 const SLOW: Condition = Condition { delay: Duration::from_millis(120), ..Condition::GOOD };
+const DISTANT: Condition = Condition { delay: Duration::from_millis(125), ..Condition::GOOD };
 const LOSSY: Condition = Condition { loss: 0.05, ..Condition::GOOD };
 /// How long a flapping link is in one state.
 const FLAP: Duration = Duration::from_millis(300);
@@ -94,7 +96,7 @@ impl Injector {
 
     async fn hurt(&self, cluster: &mut Cluster, planned: &Planned, nodes: &[usize]) -> Result<(), String> {
         match planned.fault {
-            Fault::Kill | Fault::KillAll => {
+            Fault::Kill | Fault::KillAll | Fault::ZoneLoss => {
                 nodes.iter().try_for_each(|&node| cluster.kill(node))?;
                 tokio::time::sleep(planned.lasts).await;
                 nodes.iter().try_for_each(|&node| cluster.spawn(node))
@@ -117,6 +119,7 @@ impl Injector {
             | Fault::CutPair
             | Fault::Flap
             | Fault::Slow
+            | Fault::Distance
             | Fault::Lossy => {
                 let size = cluster.size();
                 let net = cluster.net().ok_or("there is no network to break")?;
@@ -124,6 +127,10 @@ impl Injector {
                 net.heal();
                 Ok(())
             }
+            Fault::SlowDisk | Fault::HangingDisk => sick_disks::delay_syncs(cluster, planned, nodes[0]).await,
+            Fault::SyncError => sick_disks::fail_syncs(cluster, planned, nodes[0], &self.recorder).await,
+            Fault::FlippedBit | Fault::TruncatedLog => sick_disks::damage_file(cluster, planned, nodes[0]).await,
+            Fault::RolledBack => sick_disks::roll_back(cluster, planned, nodes[0]).await,
             Fault::ClockJump => self.set_clock(cluster, planned, nodes[0]).await,
             Fault::RollingRestart => self.roll(cluster, planned).await,
             Fault::Join => self.join_and_remove(cluster, planned).await,
@@ -176,10 +183,19 @@ async fn victims(cluster: &Cluster, planned: &Planned) -> Result<Vec<usize>, Str
         Fault::Partition | Fault::OneWay | Fault::Flap | Fault::Slow | Fault::Replace | Fault::ClockJump => {
             vec![planned.order[0]]
         }
+        Fault::SlowDisk
+        | Fault::HangingDisk
+        | Fault::SyncError
+        | Fault::FlippedBit
+        | Fault::TruncatedLog
+        | Fault::RolledBack => vec![planned.order[0]],
+        Fault::ZoneLoss => {
+            planned.order.iter().copied().filter(|node| node % ZONES == planned.order[0] % ZONES).collect()
+        }
         Fault::Join => vec![cluster.guest()],
         Fault::CutPair => planned.order[..2].to_vec(),
         Fault::PartitionLeader => vec![leader(cluster).await?],
-        Fault::KillAll | Fault::Lossy | Fault::RollingRestart | Fault::Storm => planned.order.clone(),
+        Fault::KillAll | Fault::Lossy | Fault::Distance | Fault::RollingRestart | Fault::Storm => planned.order.clone(),
     })
 }
 
@@ -201,6 +217,7 @@ async fn break_network(net: &Net, size: usize, planned: &Planned, nodes: &[usize
         Fault::CutPair => net.set_pair(victim, nodes[1], Condition::CUT),
         Fault::Slow => net.set_around(victim, SLOW),
         Fault::Lossy => (0..size).for_each(|node| net.set_around(node, LOSSY)),
+        Fault::Distance => (0..size).for_each(|node| net.set_around(node, DISTANT)),
         Fault::Flap => {
             let until = tokio::time::Instant::now() + planned.lasts;
             while tokio::time::Instant::now() < until {
@@ -223,6 +240,13 @@ async fn break_network(net: &Net, size: usize, planned: &Planned, nodes: &[usize
         | Fault::ClockJump
         | Fault::Join
         | Fault::Drain
+        | Fault::SlowDisk
+        | Fault::HangingDisk
+        | Fault::SyncError
+        | Fault::FlippedBit
+        | Fault::TruncatedLog
+        | Fault::RolledBack
+        | Fault::ZoneLoss
         | Fault::Replace => net.set_around(victim, Condition::CUT),
     }
     tokio::time::sleep(planned.lasts).await;

@@ -5,7 +5,7 @@ use std::time::{Duration, TryFromFloatSecsError};
 
 use clap::{Args, ValueEnum, value_parser};
 
-use crate::cluster::Disks;
+use crate::cluster::{Disks, ZONES};
 use crate::disk::SmallDisk;
 use crate::durable::plan::Plan;
 use crate::run::Arguments;
@@ -75,10 +75,14 @@ pub struct StreamArguments {
 pub enum ScenarioError {
     #[error("invalid --minutes: {0}")]
     Minutes(#[from] TryFromFloatSecsError),
-    #[error("--power-cuts and --ignore-syncs cannot be combined with the fault disk-full or the clients fillers")]
+    #[error(
+        "--power-cuts and --ignore-syncs cannot be combined with faults that make disks fail, or the clients fillers"
+    )]
     PowerCutsWithFullDisks,
     #[error("fewer than {MIN_REDUNDANT_NODES} nodes need --profile durable, with only kills, pauses and drains")]
     TooFewNodes,
+    #[error("the fault zone-loss needs 6 or 9 nodes")]
+    UnevenZones,
 }
 
 /// The size of the workload between persistent sessions.
@@ -113,8 +117,12 @@ impl Scenario {
         let loses_power = arguments.power_cuts || arguments.ignore_syncs;
         let faults = select_faults(arguments, loses_power);
         let clients = select_clients(arguments, loses_power);
+        let has_failing_disks = faults.iter().any(|fault| fault.needs_failing_disks());
 
-        if loses_power && (faults.contains(&Fault::DiskFull) || clients.contains(&Clients::Fillers)) {
+        if faults.contains(&Fault::ZoneLoss) && !has_full_zones(nodes) {
+            return Err(ScenarioError::UnevenZones);
+        }
+        if loses_power && (has_failing_disks || clients.contains(&Clients::Fillers)) {
             return Err(ScenarioError::PowerCutsWithFullDisks);
         }
         let works_without_peers = clients == [Clients::Streams] && faults.iter().all(|it| it.works_without_peers());
@@ -126,7 +134,7 @@ impl Scenario {
             Disks::NeverSync
         } else if arguments.power_cuts {
             Disks::LosePower
-        } else if faults.contains(&Fault::DiskFull) {
+        } else if has_failing_disks {
             Disks::MayFail
         } else {
             Disks::Kept
@@ -147,8 +155,14 @@ fn select_faults(arguments: &Arguments, loses_power: bool) -> Vec<Fault> {
     let has_compiler = Command::new("cc").arg("--version").output().is_ok_and(|output| output.status.success());
     let mut faults = arguments.profile.faults();
     faults.retain(|fault| has_compiler || !fault.needs_compiler());
-    faults.retain(|fault| !loses_power || *fault != Fault::DiskFull);
+    faults.retain(|fault| !loses_power || !fault.needs_failing_disks());
+    faults.retain(|fault| *fault != Fault::ZoneLoss || has_full_zones(arguments.options.nodes.into()));
     faults
+}
+
+/// Whether each zone has the same number of nodes, and more than one.
+fn has_full_zones(nodes: usize) -> bool {
+    nodes > ZONES && nodes.is_multiple_of(ZONES)
 }
 
 fn select_clients(arguments: &Arguments, loses_power: bool) -> Vec<Clients> {

@@ -30,7 +30,7 @@ pub fn measure<'a>(history: &History, spans: impl Iterator<Item = &'a Span>, nod
 
 /// Slow networks, storms and clocks leave nothing to recover from.
 fn goes_on_after(span: &Span) -> bool {
-    !matches!(span.fault, Fault::Slow | Fault::Lossy | Fault::Storm | Fault::ClockJump)
+    !matches!(span.fault, Fault::Slow | Fault::Lossy | Fault::Distance | Fault::Storm | Fault::ClockJump)
 }
 
 /// Until the last of these nodes has served a client that began after that moment.

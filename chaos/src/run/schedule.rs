@@ -54,12 +54,42 @@ pub enum Fault {
     Replace,
     /// SIGTERM, and a restart a while after the node has exited. Only injected when `--faults` names it.
     Drain,
+    /// Each sync of one node takes up to two seconds longer. Needs a C compiler.
+    SlowDisk,
+    /// The syncs of one node hang. Needs a C compiler.
+    HangingDisk,
+    /// The syncs of one node fail with EIO. It has to exit by itself, and is started again. Needs a C compiler.
+    SyncError,
+    /// A node is killed, a bit flips in its log, a snapshot or its events, and it is started again.
+    FlippedBit,
+    /// The same, but its log loses its end.
+    TruncatedLog,
+    /// A node is killed, and started with the data that it had some seconds earlier.
+    RolledBack,
+    /// The round trip between all nodes takes 250 ms.
+    Distance,
+    /// SIGKILL for all nodes in one of three zones. Needs 6 or 9 nodes.
+    ZoneLoss,
 }
 
 impl Fault {
     /// For the library that does it.
     pub fn needs_compiler(self) -> bool {
-        matches!(self, Self::DiskFull | Self::ClockJump)
+        self.needs_failing_disks() || self == Self::ClockJump
+    }
+
+    /// Whether the nodes need the library that makes their writes and syncs fail.
+    pub fn needs_failing_disks(self) -> bool {
+        matches!(self, Self::DiskFull | Self::SlowDisk | Self::HangingDisk | Self::SyncError)
+    }
+
+    /// Whether a minority of the nodes is sick or lost in a way that the clients of the others must hardly notice (P14).
+    pub fn must_be_contained(self) -> bool {
+        self.damages_files() || matches!(self, Self::SlowDisk | Self::HangingDisk | Self::SyncError | Self::ZoneLoss)
+    }
+
+    fn damages_files(self) -> bool {
+        matches!(self, Self::FlippedBit | Self::TruncatedLog | Self::RolledBack)
     }
 
     /// Whether the nodes must reach each other through the relay that injects it.
@@ -73,6 +103,7 @@ impl Fault {
                 | Self::Flap
                 | Self::Slow
                 | Self::Lossy
+                | Self::Distance
         )
     }
 
@@ -88,7 +119,7 @@ impl Fault {
 
     /// Whether what a client says to a node may be lost there, or may not get through to the others.
     pub fn silences_nodes(self) -> bool {
-        !self.spares_nodes() && !matches!(self, Self::Slow | Self::Lossy)
+        !self.spares_nodes() && !matches!(self, Self::Slow | Self::Lossy | Self::Distance)
     }
 
     pub fn ends_processes(self) -> bool {
@@ -99,6 +130,11 @@ impl Fault {
             | Self::DiskFull
             | Self::Join
             | Self::Replace
+            | Self::SyncError
+            | Self::FlippedBit
+            | Self::TruncatedLog
+            | Self::RolledBack
+            | Self::ZoneLoss
             | Self::Drain => true,
             Self::Pause
             | Self::LongPause
@@ -110,6 +146,9 @@ impl Fault {
             | Self::Slow
             | Self::Lossy
             | Self::Storm
+            | Self::SlowDisk
+            | Self::HangingDisk
+            | Self::Distance
             | Self::ClockJump => false,
         }
     }
@@ -134,13 +173,23 @@ impl Fault {
             Self::Join => "join and removal",
             Self::Replace => "loss of a disk",
             Self::Drain => "drain",
+            Self::SlowDisk => "slow disk",
+            Self::HangingDisk => "hanging disk",
+            Self::SyncError => "failed sync",
+            Self::FlippedBit => "flipped bit",
+            Self::TruncatedLog => "truncated log",
+            Self::RolledBack => "rolled-back disk",
+            Self::Distance => "round trip of 250 ms",
+            Self::ZoneLoss => "loss of a zone",
         }
     }
 
     /// Milliseconds that it lasts.
     fn lasts(self) -> std::ops::Range<u64> {
         match self {
-            Self::Kill => 200..4_000,
+            Self::Kill | Self::FlippedBit | Self::TruncatedLog | Self::SyncError => 200..4_000,
+            Self::RolledBack => 1_000..5_000,
+            Self::SlowDisk | Self::HangingDisk | Self::Distance | Self::ZoneLoss => 7_000..16_000,
             Self::Drain => 200..6_000,
             Self::KillAll => 100..2_000,
             Self::Pause => 300..5_000,

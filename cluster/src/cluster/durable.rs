@@ -80,14 +80,21 @@ impl Cluster {
         }
         let (body, expires_in) = (to_dated_body(message, wall_ms()), expires_in(message));
         let enqueue = |ShardTargets { shard, targets }| {
-            let enqueue = Enqueue { message: body.clone(), targets, expires_in, origin: None };
+            let enqueue = Enqueue { message: body.clone(), targets, expires_in, origin: None, copy_as_of: 0 };
             self.shards().publish(GroupId(shard), command::Kind::Enqueue(enqueue))
         };
         targets.into_iter().map(enqueue).collect()
     }
 
-    /// For one session's inbox alone.
-    pub fn enqueue_for(&self, shard: GroupId, client_id: &str, incarnation: Epoch, delivery: &Delivery) -> Answer {
+    /// For one session's inbox alone. A retained message that was read at `mark` is dropped if a newer one has overtaken it.
+    pub fn enqueue_for(
+        &self,
+        shard: GroupId,
+        client_id: &str,
+        incarnation: Epoch,
+        delivery: &Delivery,
+        mark: Option<Mark>,
+    ) -> Answer {
         let target = Target {
             client_id: client_id.into(),
             incarnation: incarnation.0,
@@ -96,7 +103,8 @@ impl Cluster {
             subscription_ids: delivery.subscription_ids.as_slice().to_vec(),
         };
         let (message, expires_in) = (to_dated_body(&delivery.message, wall_ms()), expires_in(&delivery.message));
-        let enqueue = Enqueue { message, targets: vec![target], expires_in, origin: None };
+        let copy_as_of = mark.map_or(0, |mark| mark.index.0);
+        let enqueue = Enqueue { message, targets: vec![target], expires_in, origin: None, copy_as_of };
         self.shards().submit(shard, command::Kind::Enqueue(enqueue))
     }
 

@@ -33,6 +33,7 @@ use crate::node::clock::wall_ms;
 use crate::node::config::Config;
 use crate::node::space::Space;
 use crate::recovery::backup::part::take_part;
+use crate::recovery::survey;
 use crate::replica::Replica;
 use crate::replica::feed::EventFeed;
 use crate::shard::serve::{serve_inbox, serve_retained};
@@ -92,15 +93,29 @@ impl Node for Server {
         }))
     }
 
+    async fn survey(&self, request: Request<wire::SurveyRequest>) -> Result<Response<wire::SurveyReply>, Status> {
+        let asked = request.into_inner();
+        if asked.cluster != self.config.cluster_name || asked.node() == self.replica.me() {
+            return Err(Status::failed_precondition("the caller is no other node of this cluster"));
+        }
+        Ok(Response::new(survey::answer(&self.context, asked).await))
+    }
+
     async fn join(&self, request: Request<wire::JoinRequest>) -> Result<Response<wire::JoinReply>, Status> {
         self.admission.join(request.into_inner()).await.map(Response::new)
     }
 
     async fn ping(&self, request: Request<wire::PingRequest>) -> Result<Response<wire::PingReply>, Status> {
-        self.is_for_me(request.into_inner().to())?;
+        let asked = request.into_inner();
+        self.is_for_me(asked.to())?;
+        if asked.probe_disk {
+            self.groups.store(GroupId::ROSTER).probe().await.map_err(internal)?;
+        }
         Ok(Response::new(wire::PingReply {
             level: LEVEL,
-            fenced: !self.leases.may_keep_connections(),
+            fenced: !self.may_lead(),
+            instance: self.context.instance,
+            sick_disk: self.context.disk_health.borrow().is_sick,
             log_time: self.replica.clock().now().max(self.away.now()).0,
             wall: wall_ms(),
             short_of_disk: self.space.is_short(),
@@ -143,6 +158,8 @@ impl Node for Server {
         &self,
         request: Request<Streaming<wire::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
+        // Until then, the leaders must not find out what this node lacks: they would forget what it had acknowledged.
+        self.groups.vote_guard().surveyed().await;
         let (answers, replies) = mpsc::channel(AHEAD);
         tokio::spawn(Receiver::new(self.groups.clone(), answers).run(request.into_inner()));
         Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
@@ -153,6 +170,10 @@ impl Node for Server {
         self.is_for_me(asked.to())?;
         let group = self.group(asked.group())?;
         self.refuse_empty_vote(&group)?;
+        self.groups.vote_guard().surveyed().await;
+        if !group.may_vote_for(asked.last.as_ref().map(to_log_id)) {
+            return Err(Status::failed_precondition("the candidate may lack entries that this replica has lost"));
+        }
         if asked.pre_vote && group.has_live_leader() {
             let vote = Some(from_vote(&group.metrics().vote));
             return Ok(Response::new(wire::VoteReply { vote, granted: false, last: None }));
@@ -175,7 +196,7 @@ impl Node for Server {
     ) -> Result<Response<wire::TransferLeaderReply>, Status> {
         let asked = request.into_inner();
         self.is_for_me(asked.to())?;
-        if !self.leases.may_keep_connections() {
+        if !self.may_lead() {
             return Ok(Response::new(wire::TransferLeaderReply { accepted: false }));
         }
         let from = to_vote(asked.from).map_err(invalid)?;
@@ -195,6 +216,7 @@ impl Node for Server {
         let described =
             head.meta.clone().ok_or_else(|| Status::invalid_argument("a snapshot without a description"))?;
         self.is_for_me(head.to())?;
+        self.groups.vote_guard().surveyed().await;
         let vote = to_vote(head.vote).map_err(invalid)?;
         let meta = to_snapshot_meta(&described).map_err(invalid)?;
         let group = self.group(head.group())?;
@@ -272,30 +294,43 @@ impl Node for Server {
         let first = asks.message().await?.ok_or_else(|| Status::invalid_argument("a reader that asks for nothing"))?;
         let open = first.open.ok_or_else(|| Status::invalid_argument("a reader that does not say of which inbox"))?;
         let replica = self.shard(open.shard())?;
+        let outdated = self.when_outdated(open.shard());
         let (chunks, replies) = mpsc::channel(AHEAD);
-        tokio::spawn(serve_inbox(replica, open, asks, first.credit, chunks));
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = outdated => {}
+                () = serve_inbox(replica, open, asks, first.credit, chunks) => {}
+            }
+        });
         Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
     }
 
     async fn retained(&self, request: Request<wire::ReadRetained>) -> Result<Response<wire::RetainedChunk>, Status> {
         let asked = request.into_inner();
         let replica = self.shard(asked.shard())?;
-        serve_retained(replica, asked).await.map(Response::new)
+        tokio::select! {
+            biased;
+            () = self.when_outdated(asked.shard()) => Err(Status::unavailable("the disk of this node is slow")),
+            page = serve_retained(replica, asked.clone()) => page.map(Response::new),
+        }
     }
 
     type EventsStream = Replies<wire::EventsChunk>;
 
     async fn events(&self, request: Request<wire::EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
         let wire::EventsRequest { after, until } = request.into_inner();
-        let replica = self.replica.clone();
+        let context = self.context.clone();
         let chunks = futures_util::stream::try_unfold(after, move |after| {
-            let replica = replica.clone();
+            let replica = context.replica.clone();
+            let groups = context.groups.clone();
             async move {
                 if after >= until {
                     return Ok(None);
                 }
                 let read = blocking(move || replica.feed().read_raw(Seq(after), EVENTS_CHUNK)).await;
-                let records = read.map_err(internal)?.map_err(internal)?;
+                let records =
+                    read.flatten().inspect_err(|_| groups.damage().suspected.notify_one()).map_err(internal)?;
                 let Some((last, _)) = records.last() else { return Ok(None) };
                 let last = *last;
                 let (seqs, records) = records.into_iter().unzip();
@@ -374,6 +409,20 @@ impl Server {
         Ok(())
     }
 
+    fn may_lead(&self) -> bool {
+        self.leases.may_keep_connections() && !self.groups.vote_guard().is_repairing()
+    }
+
+    /// Completes when readers should turn to another replica, because this one falls behind with its disk.
+    fn when_outdated(&self, shard: GroupId) -> impl Future<Output = ()> + use<> {
+        let has_others = self.replica.roster().placement(shard).is_some_and(|placement| placement.members.len() > 1);
+        let mut health = self.context.disk_health.subscribe();
+        async move {
+            // An error means that the node has stopped.
+            let _ = health.wait_for(|health| health.is_sick && has_others).await;
+        }
+    }
+
     /// Whoever has lost its disk comes back as another at the same address, and must not speak for what it was.
     fn is_for_me(&self, node: NodeId) -> Result<(), Status> {
         let other = "this is another node than the one that is meant";
@@ -431,12 +480,14 @@ async fn receive(
     expected: u64,
     described: Vec<u8>,
 ) -> Result<Option<SnapshotFile>, Status> {
-    let mut writer = snapshots.begin().map_err(internal)?;
+    let snapshots = snapshots.clone();
+    let mut writer = blocking(move || snapshots.begin()).await.flatten().map_err(internal)?;
     let mut length = 0;
     let mut next = Some(first);
     while let Some(chunk) = next {
         length += chunk.data.len() as u64;
-        io::Write::write_all(&mut writer, &chunk.data).map_err(internal)?;
+        let writing = blocking(move || io::Write::write_all(&mut writer, &chunk.data).map(|()| writer));
+        writer = writing.await.flatten().map_err(internal)?;
         next = chunks.message().await?;
     }
     if length != expected {
@@ -468,7 +519,7 @@ async fn serve_follower(
         let grant = tokio::select! {
             up = ups.message() => match up {
                 Ok(Some(up)) => match up.ask {
-                    Some(ask) => match leader_service.ask(up.node(), up.node_epoch(), LogIndex(up.applied), &up.apart().collect::<Vec<_>>()).await {
+                    Some(ask) => match leader_service.ask(&up).await {
                         Ok(index) => Some(wire::LeaseGrant { ask, index: index.0 }),
                         Err(_) if leader_service.leading().is_none() => return,
                         Err(_) => continue,

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use rollcall_proto::ids::{GroupId, LogIndex, NodeEpoch, NodeId};
 use rollcall_rpc::node_server::NodeServer;
 use rollcall_storage::DataDir;
+use rollcall_util::supervisor::NodeFailure;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,22 +25,29 @@ use crate::consensus::lease::Leases;
 use crate::consensus::propose::{Proposals, Proposer, RosterQueue};
 use crate::consensus::reach::Reach;
 use crate::consensus::snapshotter::Snapshotter;
+use crate::consensus::vote_guard::VoteGuard;
 use crate::membership::housekeeper::{Housekeeper, watch_fence};
 use crate::membership::join::Admission;
 use crate::membership::member::{Formation, peers_hash};
 use crate::membership::placement::{Planner, ShardManager};
-use crate::membership::timekeeper::Timekeeper;
+use crate::membership::timekeeper::{Timekeeper, wait_for_downtime};
 use crate::membership::upgrade::Upgrade;
+use crate::membership::watchdog::Watchdog;
 use crate::node::away::Away;
 use crate::node::config::Config;
+use crate::node::damage::DamageReport;
 use crate::node::disk::Disk;
 use crate::node::tls::Tls;
+use crate::recovery::repair::{LOST_DATA, Repairer, discard_if_replicated};
+use crate::recovery::scrub::Scrubber;
+use crate::recovery::survey::Surveyor;
 use crate::replica::feed::EventFeed;
 use crate::replica::newest::Newest;
 use crate::replica::spill::Spill;
 use crate::replica::{Observer, Replica};
 use crate::shard::Shards;
 use crate::shard::wills::Executor;
+use crate::transport::addresses::Addresses;
 use crate::transport::forward::{Links, Received};
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::{MAX_MESSAGE, Peers};
@@ -64,12 +72,20 @@ impl Cluster {
 
     async fn open_and_join(config: Config, observer: Arc<dyn Observer>) -> Result<Cluster, StartError> {
         let listener = bind(&config).await?;
-        let disk = Disk::open(&config)?;
         let tls = config.tls.as_ref().map(Tls::load).transpose()?;
+        let (listener, disk) = match Disk::open(&config) {
+            Ok(disk) => (listener, disk),
+            Err(error) => {
+                // With a closed port, the others know at once that this node is not there.
+                drop(listener);
+                discard_if_replicated(&config, &Peers::new(config.rpc_timeout, tls.clone()), error).await?;
+                (bind(&config).await?, Disk::open(&config)?)
+            }
+        };
         if let Some(tls) = tls.clone() {
-            tokio::spawn(tls.keep_fresh(config.meters.certificate_expiry.clone()));
+            config.supervisor.spawn("node certificate", tls.keep_fresh(config.meters.certificate_expiry.clone()));
         }
-        let wires = accept(listener, tls.clone(), config.rpc_timeout);
+        let wires = accept(listener, tls.clone(), config.rpc_timeout, &config.supervisor);
         Self::start_on(config, disk, tls, wires, observer).await
     }
 
@@ -82,7 +98,7 @@ impl Cluster {
         observer: Arc<dyn Observer>,
     ) -> Result<Cluster, StartError> {
         let config = Arc::new(config);
-        let Disk { data_dir, log, events, bodies, files, space } = disk;
+        let Disk { data_dir, log, snapshots, events, bodies, files, space } = disk;
         let space = Arc::new(space);
         let budget = config.inbox_memory / u64::from(config.shards.max(1));
         let spill = Spill::new(bodies, budget, log.clone(), config.meters.spilled.clone(), space.clone());
@@ -101,17 +117,36 @@ impl Cluster {
             rpc_address: config.rpc_advertise.clone(),
             raft_config,
             clock: replica.clock().clone(),
+            addresses: Addresses::new(replica.clone(), config.node_timeout),
+            vote_guard: VoteGuard::default(),
+            damage: DamageReport::default(),
+            supervisor: config.supervisor.clone(),
         });
+        if data_dir.repair_marker().is_set() {
+            groups.damage().found(LOST_DATA, "it was discarded or rolled back, and is not complete yet");
+            groups.vote_guard().begin_repair();
+        }
         let away = Arc::new(Away::look(data_dir.path(), !groups.has_files(GroupId::ROSTER)));
         let roster = groups.start_roster(replica.clone()).await?;
         let leader_service =
             Arc::new(LeaderService::new(groups.clone(), roster.clone(), replica.clone(), config.route_lease));
         let leases = Arc::new(Leases::new(config.route_lease, config.lease));
-        tokio::spawn(Heartbeats::new(groups.clone(), peers.clone(), config.heartbeat, config.election).run());
-        let (files, relay) = (Arc::new(files), Relay::default());
-        let context =
-            Arc::new(NodeContext { config, replica, groups, leader_service, peers, leases, files, relay, space });
-        Ok(Self::assemble(context, &roster, data_dir, spill, wires, away))
+        let context = Arc::new(NodeContext {
+            config,
+            replica,
+            groups,
+            leader_service,
+            peers,
+            leases,
+            files: Arc::new(files),
+            relay: Relay::default(),
+            space,
+            disk_health: watch::Sender::default(),
+            instance: rand::random::<u64>() | 1,
+        });
+        let (may_come_up, surveyed) = watch::channel(false);
+        context.config.supervisor.spawn("survey", Surveyor { context: context.clone(), snapshots, may_come_up }.run());
+        Ok(Self::assemble(context, &roster, data_dir, spill, wires, away, surveyed))
     }
 
     fn assemble(
@@ -121,6 +156,7 @@ impl Cluster {
         spill: Arc<Spill>,
         wires: ReceiverStream<io::Result<Wire>>,
         away: Arc<Away>,
+        may_come_up: watch::Receiver<bool>,
     ) -> Cluster {
         let NodeContext { config, replica, groups, leader_service, peers, leases, space, .. } = &*context;
         let links = Links::new(config.clone(), replica.clone(), peers.clone());
@@ -129,7 +165,7 @@ impl Cluster {
         let shards = Shards::new(context.clone());
         let barrier = watch::Sender::new(LogIndex(0));
         let drain_asked = watch::Sender::new(false);
-        let disk = watch_disk(groups.clone(), leases.clone(), replica.clone());
+        watch_disk(&context, &shards, &data_dir);
         let reach = Reach::default();
         let inner = Inner {
             config: config.clone(),
@@ -141,9 +177,9 @@ impl Cluster {
             barrier: barrier.subscribe(),
             groups: groups.clone(),
             shards: shards.clone(),
-            disk,
+            readiness_poll: tokio::sync::Mutex::default(),
             draining: AtomicBool::new(false),
-            caught_up: watch_catching_up(replica, shards.clone()),
+            caught_up: watch_catching_up(&context, shards.clone(), &away),
             drain_asked: drain_asked.clone(),
             context: context.clone(),
             reach: reach.clone(),
@@ -167,18 +203,13 @@ impl Cluster {
             shards: shards.clone(),
             space: space.clone(),
         };
-        tokio::spawn(serve(server, wires));
-        let looking = space.clone();
-        tokio::spawn(async move { looking.keep().await });
-        tokio::spawn(away.clone().keep_noting(replica.clock().clone()));
-        arrive(&context, roster, proposer, drain_asked);
-        let announcing = leader_service.clone();
-        tokio::spawn(async move { announcing.run().await });
-        tokio::spawn(watch_fence(leases.clone(), replica.clone(), config.meters.fences.clone()));
+        let supervisor = config.supervisor.clone();
+        supervisor.spawn("node server", serve(server, wires));
+        supervisor.spawn("clock note", away.clone().keep_noting(replica.clock().clone()));
+        arrive(&context, roster, proposer, drain_asked, may_come_up);
+        keep_in_touch(&context, reach.clone(), barrier.clone());
         let housekeeper = housekeeper(&context, roster, &proposals, &reach, away);
-        tokio::spawn(housekeeper.run());
-        let (config, replica, leader_service, peers, leases) =
-            (config.clone(), replica.clone(), leader_service.clone(), peers.clone(), leases.clone());
+        supervisor.spawn("housekeeper", housekeeper.run());
         let executor = Executor {
             config: config.clone(),
             replica: replica.clone(),
@@ -187,12 +218,34 @@ impl Cluster {
             shards: shards.clone(),
             barrier: barrier.subscribe(),
         };
-        tokio::spawn(executor.run());
-        tokio::spawn(ShardManager::new(context.clone(), shards, spill, proposals).run());
-        tokio::spawn(reach.clone().keep(context.clone()));
-        tokio::spawn(Follower { config, replica, leader_service, peers, leases, reach, barrier }.run());
+        supervisor.spawn("wills", executor.run());
+        supervisor.spawn("shard manager", ShardManager::new(context.clone(), shards, spill, proposals).run());
         Cluster { inner: Arc::new(inner) }
     }
+}
+
+/// Starts the tasks for heartbeats, pings and leases.
+fn keep_in_touch(context: &Arc<NodeContext>, reach: Reach, barrier: watch::Sender<LogIndex>) {
+    let NodeContext { config, replica, groups, leader_service, peers, leases, .. } = &**context;
+    let supervisor = &config.supervisor;
+    let heartbeats = Heartbeats::new(groups.clone(), peers.clone(), config.heartbeat, config.election);
+    supervisor.spawn("heartbeats", heartbeats.run());
+    supervisor.spawn("pings", reach.clone().keep(context.clone()));
+    let announcing = leader_service.clone();
+    supervisor.spawn("barrier", async move { announcing.run().await });
+    supervisor.spawn("fence", watch_fence(leases.clone(), replica.clone(), config.meters.fences.clone()));
+    supervisor.spawn("stop on failure", stop_on_failure(context.clone()));
+    let follower = Follower {
+        config: config.clone(),
+        replica: replica.clone(),
+        leader_service: leader_service.clone(),
+        peers: peers.clone(),
+        leases: leases.clone(),
+        reach,
+        disk_health: context.disk_health.subscribe(),
+        barrier,
+    };
+    supervisor.spawn("leases", follower.run());
 }
 
 fn housekeeper(
@@ -222,13 +275,15 @@ fn housekeeper(
     }
 }
 
-/// Turns true when this node has come up and its replicas have what it missed.
-fn watch_catching_up(replica: &Replica, shards: Arc<Shards>) -> watch::Receiver<bool> {
+/// Turns true when this node has come up, its replicas have what it missed, and what has expired meanwhile counts as expired.
+fn watch_catching_up(context: &NodeContext, shards: Arc<Shards>, away: &Away) -> watch::Receiver<bool> {
     let (told, caught_up) = watch::channel(false);
-    let mut epoch = replica.epoch();
-    tokio::spawn(async move {
-        if epoch.wait_for(|epoch| *epoch != NodeEpoch(0)).await.is_ok() {
-            shards.catch_up().await;
+    let replica = context.replica.clone();
+    let started_at = away.now();
+    let max_wait = context.config.route_lease;
+    context.config.supervisor.spawn("catching up", async move {
+        if replica.epoch().wait_for(|epoch| *epoch != NodeEpoch(0)).await.is_ok() {
+            tokio::join!(shards.catch_up(), wait_for_downtime(&replica, started_at, max_wait));
             told.send_replace(true);
         }
     });
@@ -241,6 +296,7 @@ fn arrive(
     roster: &RaftGroup,
     proposer: Proposer<RosterQueue>,
     drain_asked: watch::Sender<bool>,
+    mut may_come_up: watch::Receiver<bool>,
 ) {
     let formation = Formation {
         config: context.config.clone(),
@@ -250,10 +306,14 @@ fn arrive(
         told: LogOnce::default(),
         drain_asked,
     };
-    tokio::spawn(formation.clone().watch_removal());
-    tokio::spawn(async move {
+    let supervisor = &context.config.supervisor;
+    supervisor.spawn("removal", formation.clone().watch_removal());
+    supervisor.spawn("roster proposer", async move {
         formation.run().await;
-        proposer.run().await;
+        // A copy of a running node must not come up: that would end the epoch of the real one.
+        if may_come_up.wait_for(|may| *may).await.is_ok() {
+            proposer.run().await;
+        }
     });
 }
 
@@ -278,18 +338,27 @@ async fn serve(server: Server, wires: ReceiverStream<io::Result<Wire>>) {
     }
 }
 
-/// A node whose log has failed can no longer promise anything: it gives up its leases for good, closes its connections
-/// and leaves the deciding to the others.
-fn watch_disk(groups: Arc<Groups>, leases: Arc<Leases>, replica: Arc<Replica>) -> watch::Receiver<Option<String>> {
-    let (failed, disk) = watch::channel(None);
-    let runtime = tokio::runtime::Handle::current();
-    let log = groups.log().clone();
-    log.on_failure(move |why| {
-        tracing::error!(why, "the disk failed: this node stops serving");
-        failed.send_replace(Some(why));
-        leases.give_up_for_good();
-        replica.observer().fenced();
-        runtime.spawn(async move { groups.shutdown().await });
-    });
-    disk
+/// Starts the tasks that look after the disk.
+fn watch_disk(context: &Arc<NodeContext>, shards: &Arc<Shards>, data_dir: &DataDir) {
+    let supervisor = &context.config.supervisor;
+    let log = context.groups.log().clone();
+    let on_failure = supervisor.clone();
+    log.on_failure(move |why| on_failure.fail(NodeFailure::Disk(why)));
+    let writing_events = EventFeed::keep_writing(context.replica.clone());
+    supervisor.spawn("event writer", async move { log.condemn("writing events", &writing_events.await) });
+    let space = context.space.clone();
+    supervisor.spawn("disk space", async move { space.keep().await });
+    supervisor.spawn("disk watchdog", Watchdog(context.clone()).run());
+    supervisor.spawn("scrubber", Scrubber::run(context.clone()));
+    let repairer = Repairer { context: context.clone(), shards: shards.clone(), marker: data_dir.repair_marker() };
+    supervisor.spawn("repair", repairer.run());
+}
+
+/// A node that has failed can no longer promise anything: it gives up its leases for good, closes its connections and leaves the
+/// deciding to the others.
+async fn stop_on_failure(context: Arc<NodeContext>) {
+    context.config.supervisor.failed().await;
+    context.leases.give_up_for_good();
+    context.replica.observer().fenced();
+    context.groups.shutdown().await;
 }

@@ -31,6 +31,8 @@ pub struct GroupStatus {
     pub learners: Vec<NodeId>,
     /// Whether this node leads it, and a majority has said so within a route lease.
     pub is_led: bool,
+    /// Whether another node leads it, and this one has just heard from it.
+    pub is_following: bool,
     /// How many entries each other member lacks, as the leader knows it.
     pub lacking: Vec<(NodeId, u64)>,
     /// Index and bytes of the newest snapshot here.
@@ -51,6 +53,8 @@ pub struct PeerStatus {
     pub link_stalled_for: Duration,
     /// By how many milliseconds its wall clock is ahead of this node's, once it has told.
     pub clock_ahead: Option<i64>,
+    /// See [`DiskHealth::is_sick`](crate::DiskHealth::is_sick).
+    pub has_sick_disk: bool,
 }
 
 /// What is in the shards that this node leads.
@@ -91,6 +95,7 @@ impl GroupStatus {
             learners: nodes.filter(|id| !voters.contains(id)).collect(),
             voters,
             is_led: group.leading().is_some() && is_followed,
+            is_following: group.leading().is_none() && group.has_live_leader(),
             lacking,
             snapshot: group.snapshots.latest().map(|latest| (latest.index, latest.len)),
         }
@@ -133,7 +138,8 @@ impl Cluster {
             let clock_ahead = self.inner.reach.clocks_of(id).map(|clocks| clocks.wall);
             let waiting = self.links().waiting_for(id);
             let link_stalled_for = self.links().stalled_for(id);
-            PeerStatus { name, silence, unanswered, waiting, link_stalled_for, clock_ahead }
+            let has_sick_disk = self.inner.reach.has_sick_disk(id);
+            PeerStatus { name, silence, unanswered, waiting, link_stalled_for, clock_ahead, has_sick_disk }
         };
         others.into_iter().map(status).collect()
     }

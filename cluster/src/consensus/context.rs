@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use rollcall_storage::Files;
+use tokio::sync::watch;
 
 use crate::consensus::groups::Groups;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::Leases;
 use crate::node::config::Config;
+use crate::node::disk_health::DiskHealth;
 use crate::node::space::Space;
 use crate::replica::Replica;
 use crate::transport::peers::Peers;
@@ -23,4 +25,7 @@ pub(crate) struct NodeContext {
     pub files: Arc<Files>,
     pub relay: Relay,
     pub space: Arc<Space>,
+    pub disk_health: watch::Sender<DiskHealth>,
+    /// A random number for this start, which tells this process from a copy with the same identity.
+    pub instance: u64,
 }

@@ -17,6 +17,7 @@ use crate::consensus::lease::Leases;
 use crate::consensus::reach::Reach;
 use crate::node::clock::boottime;
 use crate::node::config::Config;
+use crate::node::disk_health::DiskHealth;
 use crate::replica::Replica;
 use crate::transport::peers::Peers;
 
@@ -34,6 +35,7 @@ pub(crate) struct Follower {
     pub peers: Peers,
     pub leases: Arc<Leases>,
     pub reach: Reach,
+    pub disk_health: watch::Receiver<DiskHealth>,
     /// The highest barrier any leader announced.
     pub barrier: watch::Sender<LogIndex>,
 }
@@ -70,6 +72,7 @@ impl Follower {
     /// As long as this node leads.
     async fn follow_self(&self) {
         let mut ticks = self.ask_interval();
+        let mut epoch = self.replica.epoch();
         let mut applied = self.replica.applied();
         let mut barrier = self.leader_service.barrier();
         let me = self.replica.me();
@@ -78,13 +81,14 @@ impl Follower {
             tokio::select! {
                 _ = ticks.tick() => {
                     let asked = boottime();
-                    let epoch = *self.replica.epoch().borrow();
-                    let (index, apart) = (*applied.borrow(), self.apart());
-                    let asking = self.leader_service.ask(me, epoch, index, &apart);
-                    if let Ok(Ok(index)) = timeout(self.config.route_lease, asking).await {
+                    let request = self.follow_up(true);
+                    if self.wants_lease()
+                        && let Ok(Ok(index)) = timeout(self.config.route_lease, self.leader_service.ask(&request)).await
+                    {
                         waiting.push_back((asked, index));
                     }
                 }
+                Ok(()) = epoch.changed() => ticks.reset_immediately(),
                 closed = applied.changed() => if closed.is_err() { return },
                 closed = barrier.changed() => if closed.is_err() { return },
             }
@@ -107,6 +111,7 @@ impl Follower {
             Err(_) => return,
         };
         let mut ticks = self.ask_interval();
+        let mut epoch = self.replica.epoch();
         let mut applied = self.replica.applied();
         let mut reported = LogIndex(0);
         let mut waiting = Waiting::new();
@@ -117,7 +122,11 @@ impl Follower {
                     if boottime() > heard + self.config.route_lease {
                         return tracing::debug!(%address, "the leader is silent");
                     }
-                    if up.try_send(self.follow_up(true)).is_err() { return }
+                    if up.try_send(self.follow_up(self.wants_lease())).is_err() { return }
+                    None
+                }
+                Ok(()) = epoch.changed() => {
+                    ticks.reset_immediately();
                     None
                 }
                 closed = applied.changed() => {
@@ -144,6 +153,12 @@ impl Follower {
         }
     }
 
+    /// A node whose disk alone hangs lets its lease end, so that its clients go to nodes that can store their messages.
+    fn wants_lease(&self) -> bool {
+        let disk = self.disk_health.borrow();
+        !(disk.is_stalled && disk.is_sick)
+    }
+
     fn follow_up(&self, ask: bool) -> FollowUp {
         FollowUp {
             node: self.replica.me().0,
@@ -151,6 +166,7 @@ impl Follower {
             applied: self.replica.applied().borrow().0,
             ask: ask.then(|| boottime().as_nanos()),
             apart: if ask { self.apart().into_iter().map(|node| node.0).collect() } else { Vec::new() },
+            slow_disk: self.disk_health.borrow().is_slow,
         }
     }
 

@@ -14,6 +14,7 @@ use openraft::{ReadPolicy, ServerState};
 use parking_lot::RwLock;
 use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
 use rollcall_storage::{GroupState, RaftLog, SnapshotError, Snapshots};
+use rollcall_util::supervisor::Supervisor;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
@@ -23,11 +24,14 @@ use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::machine::Machine;
 use crate::consensus::raft::majority::Answered;
 use crate::consensus::raft::network::Network;
-use crate::consensus::raft::{Member, Metrics, Raft, TypeConfig};
+use crate::consensus::raft::{LogId, Member, Metrics, Raft, TypeConfig};
+use crate::consensus::vote_guard::VoteGuard;
 use crate::node::blocking::blocking;
 use crate::node::clock::{LogClock, boottime};
+use crate::node::damage::DamageReport;
 use crate::replica::replicated::Replicated;
 use crate::replica::shard::ShardReplica;
+use crate::transport::addresses::Addresses;
 use crate::transport::peers::Peers;
 
 /// Why a group cannot start, or its files cannot be removed.
@@ -50,13 +54,14 @@ pub(crate) struct RaftGroup {
     pub number: GroupId,
     pub raft: Raft,
     pub log_writer: LogWriter,
+    pub store: LogStore,
     pub snapshots: Snapshots,
     pub replicated: Arc<dyn Replicated>,
     /// The term this node leads in; 0 while it does not.
     leading: watch::Receiver<u64>,
     pub liveness: Arc<Liveness>,
-    me: NodeId,
-    answered: Arc<Answered>,
+    pub answered: Arc<Answered>,
+    ground: Arc<Ground>,
     /// How long a majority is waited for.
     patience: Duration,
 }
@@ -77,15 +82,42 @@ impl RaftGroup {
     /// everything committed before it.
     pub(crate) async fn read_index(&self) -> Result<(u64, LogIndex), NotLeader> {
         let asked = boottime();
-        // A new leader may not know yet all that was committed before it: none of that comes after its last entry.
-        let last = self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
+        let (applied, last) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.last_applied, metrics.last_log_index.unwrap_or(0))
+        };
         let read = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
         let (read, _) = read.map_err(|_| NotLeader(self.leader()))?;
         let (term, index) = (read.log_id().leader_id.term, read.log_id().index);
         let voters = self.raft.metrics().borrow_watched().membership_config.membership().get_joint_config().clone();
-        let majority = self.answered.majority(self.me, term, asked, &voters);
+        let majority = self.answered.majority(self.ground.me, term, asked, &voters);
         timeout(self.patience, majority).await.map_err(|_| NotLeader(None))?;
-        Ok((term, LogIndex(index.max(last))))
+        // A new leader may not know yet all that was committed before it: none of that comes after its last entry. Later, entries
+        // that are not committed must not count, or leases would wait for the disks.
+        let is_new = applied.is_none_or(|applied| applied.leader_id.term != term);
+        Ok((term, LogIndex(if is_new { index.max(last) } else { index })))
+    }
+
+    /// Whether a candidate with this last entry may get this replica's vote.
+    pub(crate) fn may_vote_for(&self, last: Option<LogId>) -> bool {
+        self.ground.vote_guard.may_vote_for(self.number, last) || self.needs_every_voter()
+    }
+
+    /// Lets this replica stand for election, unless it may lack entries that it has acknowledged.
+    pub(crate) fn update_candidacy(&self) {
+        let may_campaign = self.ground.vote_guard.may_campaign(self.number) || self.needs_every_voter();
+        self.raft.runtime_config().elect(may_campaign);
+    }
+
+    /// With one or two voters, a committed entry is on all of them. Then one that has lost entries cannot outvote anybody.
+    fn needs_every_voter(&self) -> bool {
+        matches!(self.voters().len(), 1 | 2)
+    }
+
+    /// Where a member of this group is reached.
+    pub(crate) fn address_of(&self, id: NodeId) -> Option<String> {
+        self.member(id).map(|member| self.ground.addresses.of_member(id, &member.rpc_address))
     }
 
     /// Raft, ready to change the members: see [`Liveness::wake`].
@@ -191,6 +223,10 @@ pub(crate) struct Ground {
     pub raft_config: Arc<openraft::Config>,
     /// The time of the roster's log.
     pub clock: Arc<LogClock>,
+    pub addresses: Addresses,
+    pub vote_guard: VoteGuard,
+    pub damage: DamageReport,
+    pub supervisor: Supervisor,
 }
 
 #[derive(Default)]
@@ -201,13 +237,13 @@ struct Running {
 }
 
 pub(crate) struct Groups {
-    ground: Ground,
+    ground: Arc<Ground>,
     running: RwLock<Running>,
 }
 
 impl Groups {
     pub(crate) fn new(ground: Ground) -> Arc<Self> {
-        Arc::new(Groups { ground, running: RwLock::default() })
+        Arc::new(Groups { ground: Arc::new(ground), running: RwLock::default() })
     }
 
     pub(crate) fn get(&self, number: GroupId) -> Option<Arc<RaftGroup>> {
@@ -225,6 +261,23 @@ impl Groups {
 
     pub(crate) fn me(&self) -> NodeId {
         self.ground.me
+    }
+
+    pub(crate) fn addresses(&self) -> &Addresses {
+        &self.ground.addresses
+    }
+
+    pub(crate) fn vote_guard(&self) -> &VoteGuard {
+        &self.ground.vote_guard
+    }
+
+    pub(crate) fn damage(&self) -> &DamageReport {
+        &self.ground.damage
+    }
+
+    /// One group's part of the log, whether or not the group runs.
+    pub(crate) fn store(&self, number: GroupId) -> LogStore {
+        LogStore::new(self.ground.log.clone(), number)
     }
 
     pub(crate) fn log(&self) -> &RaftLog {
@@ -274,30 +327,37 @@ impl Groups {
         });
         let (snapshots, machine) = opening.await.map_err(GroupError::State)??;
         let answered = Arc::new(Answered::default());
-        let network = Network {
-            group: number,
-            peers: self.ground.peers.clone(),
-            rpc_address: self.ground.rpc_address.clone(),
-            answered: answered.clone(),
-        };
-        let store = LogStore::new(self.ground.log.clone(), number);
-        let raft = Raft::new(self.ground.me, self.ground.raft_config.clone(), network, store, machine)
+        let network = Network { group: number, ground: self.ground.clone(), answered: answered.clone() };
+        let store = self.store(number);
+        let raft = Raft::new(self.ground.me, self.ground.raft_config.clone(), network, store.clone(), machine)
             .await
             .map_err(|error| GroupError::Raft(error.to_string()))?;
         let (leads, leading) = watch::channel(0);
         let log = self.ground.log.clone();
         let until_stopped = tell_leading(raft.clone(), leads);
-        tokio::spawn(async move {
+        self.ground.supervisor.spawn("Raft group", async move {
             if let Some(why) = until_stopped.await {
                 log.condemn(&format!("running Raft group {number}"), &io::Error::other(why));
             }
         });
         let liveness = Arc::new(Liveness::new(silence(&self.ground.raft_config, self.ground.me, number)));
         let log_writer = LogWriter::new(raft.clone(), replicated.clone(), self.ground.clock.clone(), liveness.clone());
-        let patience = Duration::from_millis(self.ground.raft_config.election_timeout_max);
-        let me = self.ground.me;
-        let group =
-            RaftGroup { number, raft, log_writer, snapshots, replicated, leading, liveness, me, answered, patience };
+        let patience = 2 * Duration::from_millis(self.ground.raft_config.election_timeout_max);
+        let ground = self.ground.clone();
+        let group = RaftGroup {
+            number,
+            raft,
+            log_writer,
+            store,
+            snapshots,
+            replicated,
+            leading,
+            liveness,
+            answered,
+            ground,
+            patience,
+        };
+        group.update_candidacy();
         Ok(Arc::new(group))
     }
 

@@ -47,7 +47,7 @@ pub(crate) struct Heartbeats {
     every: Duration,
     /// For as long as `cluster.election`, at least, an answer counts.
     patience: Duration,
-    /// What each node has answered last, and when.
+    /// What each node has answered last, and when that answer arrived.
     answers: Mutex<BTreeMap<NodeId, (BootTime, Terms)>>,
 }
 
@@ -75,6 +75,7 @@ impl Heartbeats {
     }
 
     fn look(&self, group: Arc<RaftGroup>, now: BootTime, round: &mut Round) {
+        group.update_candidacy();
         let metrics = group.raft.metrics();
         let metrics = metrics.borrow_watched();
         let term = metrics.current_term;
@@ -113,19 +114,17 @@ impl Heartbeats {
     }
 
     async fn send(self: Arc<Self>, node: NodeId, address: String, terms: Terms) {
-        let Ok(trunk) = self.peers.trunk(&address) else { return };
+        let Ok(trunk) = self.peers.trunk(&self.groups.addresses().of_member(node, &address)) else { return };
         let led = terms.iter().map(|(group, term)| Led { group: group.0, term: *term }).collect();
         let heartbeat = Some(Heartbeat { from: self.groups.me().0, led });
         let request = AppendRequest { to: node.0, heartbeat, ..AppendRequest::default() };
-        let sent = boottime();
-        let Ok(Ok(reply)) = timeout(self.patience, trunk.ask(request)).await else { return };
+        let Ok(Ok(reply)) = timeout(2 * self.patience, trunk.ask(request)).await else { return };
         if let Some(append_reply::Result::Follows(follows)) = reply.result {
-            let followed = follows.led.iter().map(|led| (led.group(), led.term)).collect();
-            let mut answers = self.answers.lock();
-            let last = answers.entry(node).or_default();
-            if last.0 <= sent {
-                *last = (sent, followed);
+            let followed: Terms = follows.led.iter().map(|led| (led.group(), led.term)).collect();
+            for (group, term) in &followed {
+                self.groups.get(*group).inspect(|group| group.answered.note_arrival(node, *term));
             }
+            self.answers.lock().insert(node, (boottime(), followed));
         }
     }
 }

@@ -18,6 +18,8 @@ use crate::transport::peers::patience;
 
 /// Before something is offered again: nobody leads, or the leader cannot be reached.
 const RETRY: Duration = Duration::from_millis(20);
+/// How often the caller is told again of a batch that is logged, but not applied here.
+const LOGGED_REPEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Hints that are followed without having found a leader.
 const HINTS_IN_A_ROW: u32 = 2;
 /// Questions by which a leader is found at once or not at all: to a member that does not lead, and to whom it names.
@@ -55,8 +57,8 @@ impl LeaderClient {
     }
 
     /// Until the batch in flight is settled or given up. Offering it again is harmless: its number is known. `logged` is
-    /// told what the leader made of it.
-    pub(crate) async fn offer<R>(&mut self, batch: Bytes, flight: &Flight<R>, logged: impl Fn(Logged)) {
+    /// told what the leader made of it, and is told again while the batch is not applied here: this node's replica may be moving away.
+    pub(crate) async fn offer<R>(&mut self, batch: Bytes, flight: &Flight<R>, logged: impl Fn(&Logged)) {
         let (began, mut settled) = (boottime(), flight.watch());
         while !flight.is_empty() {
             let said = tokio::select! {
@@ -66,9 +68,12 @@ impl LeaderClient {
             match said {
                 // It comes to this node with the log. Only if that takes very long, ask again.
                 Ok(said) => {
-                    logged(said);
-                    if timeout(self.context.config.claim_timeout, settled.changed()).await.is_err() {
-                        tracing::debug!(group = self.group.0, "a logged batch has not been applied here yet");
+                    let deadline = Instant::now() + self.context.config.claim_timeout;
+                    while Instant::now() < deadline {
+                        logged(&said);
+                        if timeout(LOGGED_REPEAT_INTERVAL, settled.changed()).await.is_ok() {
+                            break;
+                        }
                     }
                 }
                 Err(NotLeader(_)) => sleep(RETRY).await,
@@ -215,11 +220,8 @@ impl LeaderClient {
     }
 
     fn address_of(&self, node: NodeId) -> Option<String> {
-        let known = self.context.groups.get(self.group).and_then(|group| group.member(node));
-        known.map(|member| member.rpc_address).or_else(|| {
-            let roster = self.context.replica.roster();
-            roster.node(node).map(|node| node.rpc_address.clone())
-        })
+        let groups = &self.context.groups;
+        groups.addresses().of(node).or_else(|| groups.get(self.group)?.address_of(node))
     }
 }
 

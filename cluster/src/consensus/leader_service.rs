@@ -10,7 +10,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId};
-use rollcall_proto::schema::node::Behind;
+use rollcall_proto::schema::node::{Behind, FollowUp};
 use rollcall_proto::schema::roster::{Batch, NodeState, command};
 use rollcall_proto::schema::shard;
 use rollcall_state::roster::level::LAST_WORD;
@@ -125,27 +125,44 @@ impl LeaderService {
         Ok(if changed { batch.encode_to_vec().into() } else { bytes })
     }
 
-    /// The index that the asking node must have applied before its lease counts. `apart` are the nodes that it does not
-    /// reach.
-    pub(crate) async fn ask(
-        &self,
-        node: NodeId,
-        epoch: NodeEpoch,
-        applied: LogIndex,
-        apart: &[NodeId],
-    ) -> Result<LogIndex, NotLeader> {
+    /// Grants a lease. Returns the index that the asking node must have applied before the lease counts.
+    pub(crate) async fn ask(&self, request: &FollowUp) -> Result<LogIndex, NotLeader> {
+        let node = request.node();
+        let epoch = request.node_epoch();
+        let applied = LogIndex(request.applied);
+        let keeps_up = self.judge_progress(request);
         let (term, index) = self.group.read_index().await?;
         self.notice_election(term);
         let index = {
             let mut table = self.table.lock();
             table.report(node, applied);
-            let current = self.replica.roster().is_current(node, epoch);
+            let is_current = self.replica.roster().is_current(node, epoch);
             let mut divisions = self.divisions.lock();
-            divisions.report(node, apart, boottime());
-            if current && !divisions.is_set_apart(node) { table.grant(node, epoch, index, boottime()) } else { None }
+            divisions.report(node, &request.apart().collect::<Vec<_>>(), boottime());
+            let is_eligible = is_current && keeps_up && !divisions.is_set_apart(node);
+            if is_eligible { table.grant(node, epoch, index, boottime()) } else { None }
         };
         self.changed.notify_one();
         index.ok_or(NotLeader(None))
+    }
+
+    /// See [`LeaseTable::keeps_up`].
+    fn judge_progress(&self, request: &FollowUp) -> bool {
+        let node = request.node();
+        let now = boottime();
+        let mut table = self.table.lock();
+        table.note_progress(*self.replica.applied().borrow(), now);
+        let was_lagging = table.is_lagging(node);
+        let keeps_up = table.keeps_up(node, LogIndex(request.applied), request.slow_disk, now);
+        if !keeps_up && !was_lagging && table.is_in_touch(node, now) {
+            let name = self.replica.roster().node(node).map(|node| node.name.clone());
+            tracing::warn!(
+                node = name,
+                slow_disk = request.slow_disk,
+                "a node does not keep up: not renewing its lease"
+            );
+        }
+        keeps_up
     }
 
     pub(crate) fn report(&self, node: NodeId, applied: LogIndex) {
@@ -169,7 +186,7 @@ impl LeaderService {
 
     /// Where a member of the cluster is reached.
     pub(crate) fn address_of(&self, member: NodeId) -> Option<String> {
-        self.group.member(member).map(|member| member.rpc_address)
+        self.group.address_of(member)
     }
 
     fn notice_election(&self, term: u64) {
@@ -216,6 +233,7 @@ impl LeaderService {
                 // Before the roster is looked at: a node that the roster takes for stopped and that has come up again has
                 // applied more than this.
                 let index = *applied.borrow_and_update();
+                table.note_progress(index, now);
                 let roster = self.replica.roster();
                 let has_stopped = |id| roster.node(id).is_some_and(|node| node.state() == NodeState::Stopped);
                 let index = table.barrier(index, has_stopped, now);

@@ -3,7 +3,7 @@
 //! A lease runs from when the question was SENT and is measured by CLOCK_BOOTTIME, so the asker's always ends before
 //! the leader's record of it. It counts only once the index that came with it is applied.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -88,6 +88,11 @@ impl Leases {
         Duration::from_nanos(self.node_until.borrow().saturating_sub(boottime().as_nanos()))
     }
 
+    /// Whether this node has had a lease since it started.
+    pub(crate) fn was_granted(&self) -> bool {
+        self.was_granted.load(Ordering::Acquire)
+    }
+
     /// Changes whenever this node is back in touch: what it had left from before may have been overtaken.
     pub(crate) fn lapses(&self) -> u64 {
         self.lapses.load(Ordering::Acquire)
@@ -151,6 +156,9 @@ struct Holder {
     applied: LogIndex,
 }
 
+/// How often the leader notes how far it has applied the log.
+const PROGRESS_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+
 /// What the leader knows of the leases of all nodes; pure, the time is an argument.
 #[derive(Debug)]
 pub(crate) struct LeaseTable {
@@ -160,6 +168,10 @@ pub(crate) struct LeaseTable {
     holders: BTreeMap<NodeId, Holder>,
     blocked: BTreeSet<(NodeId, NodeEpoch)>,
     announced: LogIndex,
+    /// When the leader had applied which index, the oldest first. Only the first may be older than the allowed lag.
+    progress: VecDeque<(BootTime, LogIndex)>,
+    /// The nodes whose leases are not renewed, because they do not keep up.
+    lagging: BTreeSet<NodeId>,
 }
 
 impl LeaseTable {
@@ -171,6 +183,8 @@ impl LeaseTable {
             holders: BTreeMap::new(),
             blocked: BTreeSet::new(),
             announced: LogIndex(0),
+            progress: VecDeque::new(),
+            lagging: BTreeSet::new(),
         }
     }
 
@@ -186,6 +200,7 @@ impl LeaseTable {
         self.term = term;
         self.since = now;
         self.blocked.clear();
+        self.progress.clear();
         let until = now + self.route_lease;
         self.holders = members
             .into_iter()
@@ -209,6 +224,34 @@ impl LeaseTable {
         let holder = self.holders.entry(node).or_default();
         *holder = Holder { epoch, until, last: now, applied: holder.applied };
         Some(read_index.max(self.announced))
+    }
+
+    /// Whether a node that had applied so much when it asked may have its lease renewed. Everybody's SUBACKs wait for each holder,
+    /// so it may be at most half a route lease behind. One that has fallen behind stays out for as long as its disk is slow.
+    pub(crate) fn keeps_up(&mut self, node: NodeId, applied: LogIndex, has_slow_disk: bool, asked: BootTime) -> bool {
+        let max_lag = self.route_lease / 2;
+        let due = self.progress.front().filter(|(at, _)| *at + max_lag <= asked);
+        let is_behind = due.is_some_and(|(_, index)| applied < *index);
+        if is_behind {
+            self.lagging.insert(node);
+        } else if !has_slow_disk {
+            self.lagging.remove(&node);
+        }
+        !self.is_lagging(node)
+    }
+
+    pub(crate) fn is_lagging(&self, node: NodeId) -> bool {
+        self.lagging.contains(&node)
+    }
+
+    /// Notes how far the leader has applied the log, for [`Self::keeps_up`].
+    pub(crate) fn note_progress(&mut self, applied: LogIndex, now: BootTime) {
+        if self.progress.back().is_none_or(|(at, index)| applied > *index && *at + PROGRESS_SAMPLE_INTERVAL <= now) {
+            self.progress.push_back((now, applied));
+        }
+        while self.progress.get(1).is_some_and(|(at, _)| *at + self.route_lease / 2 <= now) {
+            self.progress.pop_front();
+        }
     }
 
     pub(crate) fn report(&mut self, node: NodeId, applied: LogIndex) {
@@ -322,6 +365,22 @@ mod tests {
         assert_eq!(table.barrier(LogIndex(20), NOBODY, at(4499)), LogIndex(10));
         assert_eq!(table.next_end(at(4499)), Some(at(4500)));
         assert_eq!(table.barrier(LogIndex(20), NOBODY, at(4500)), LogIndex(20));
+    }
+
+    #[test]
+    fn a_node_that_falls_behind_gets_no_lease_until_it_keeps_up_and_its_disk_is_fast() {
+        let mut table = elected();
+        let mut keeps_up = |millis: u64, leader: u64, follower: u64, has_slow_disk: bool| {
+            table.note_progress(LogIndex(leader), at(millis));
+            table.keeps_up(NodeId(2), LogIndex(follower), has_slow_disk, at(millis))
+        };
+        assert!(keeps_up(0, 10, 10, false));
+        assert!(keeps_up(500, 20, 10, true));
+        assert!(keeps_up(1_400, 30, 10, true), "it is less than a second behind");
+        assert!(!keeps_up(1_500, 30, 10, true));
+        assert!(!keeps_up(2_000, 30, 30, true));
+        assert!(keeps_up(2_500, 30, 30, false));
+        assert!(keeps_up(60_000, 30, 30, true), "nothing is committed while all disks hang");
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Raft, by openraft: the types that it is used with, its log, state machine and network.
 
+mod heartbeat_client;
 pub(crate) mod log;
 pub(crate) mod machine;
 pub(crate) mod majority;
@@ -39,6 +40,8 @@ pub(crate) fn config(
         // We know the size of the log, openraft only its length: snapshots are asked for, and so is the end of old log.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
+        // A follower that has lost entries gets them again. It does not vote meanwhile: see `VoteGuard`.
+        allow_log_reversion: Some(true),
         install_snapshot_timeout: 60_000,
         max_payload_entries: 256,
         ..Config::default()

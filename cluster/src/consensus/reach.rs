@@ -1,7 +1,7 @@
 //! Which of the other nodes this one reaches, and what time it is there: it asks each of them, again and again, for a sign of
 //! life.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ struct Heard {
     /// Questions that each member has not answered.
     unanswered: BTreeMap<NodeId, u64>,
     clocks: BTreeMap<NodeId, Clocks>,
+    /// The nodes that have last said that their disks are sick.
+    sick_disks: BTreeSet<NodeId>,
 }
 
 /// Another node's clocks beside this one's, in milliseconds.
@@ -78,6 +80,11 @@ impl Reach {
     }
 
     /// As of its last answer.
+    pub(crate) fn has_sick_disk(&self, node: NodeId) -> bool {
+        self.0.lock().sick_disks.contains(&node)
+    }
+
+    /// As of its last answer.
     pub(crate) fn clocks_of(&self, node: NodeId) -> Option<Clocks> {
         self.0.lock().clocks.get(&node).copied()
     }
@@ -100,6 +107,7 @@ impl Reach {
         let mut heard = self.0.lock();
         heard.unanswered.retain(|known, _| roster.node(*known).is_some());
         heard.clocks.retain(|known, _| roster.node(*known).is_some());
+        heard.sick_disks.retain(|known| found.iter().any(|(node, ..)| node == known));
         drop(roster);
         heard.last.retain(|known, _| {
             let is_there = found.iter().any(|(node, epoch, _)| (*node, *epoch) == *known);
@@ -123,6 +131,11 @@ impl Reach {
             *heard.unanswered.entry(node).or_default() += 1;
             return;
         };
+        if reply.sick_disk {
+            heard.sick_disks.insert(node);
+        } else {
+            heard.sick_disks.remove(&node);
+        }
         if let Some(clocks) = Clocks::of(&reply, asked) {
             heard.clocks.insert(node, clocks);
         }

@@ -125,7 +125,9 @@ impl Snapshotter {
         let is_short = self.space.is_short();
         // So that a large state is not written again and again.
         let bound = if is_short { SHORT.max(state / 4) } else { self.after.max(state) };
-        if let Some(pin) = self.pin(group.number, bound) {
+        // A damaged file of the log goes at once, however little the log takes.
+        let max_log_bytes = if self.groups.log().has_retired_segment() { 0 } else { bound };
+        if let Some(pin) = self.pin(group.number, max_log_bytes) {
             return Some(pin.up_to);
         }
         if applied <= index {

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use metrics::Counter;
 use rollcall_proto::ids::{LogTime, NodeEpoch};
-use rollcall_proto::schema::roster::{Expire, NodeDown, Reap, command};
+use rollcall_proto::schema::roster::{Expire, NodeDown, Reap, SetZone, command};
 use rollcall_state::pages::PAGES;
+use rollcall_state::roster::level::ZONES;
 use tokio::time::sleep;
 
 use crate::consensus::leader_service::LeaderService;
@@ -47,6 +48,7 @@ impl Housekeeper {
         loop {
             next_tick(HOUSEKEEPING).await;
             self.snapshotter.look().await;
+            self.report_zone().await;
             let Some(term) = self.leader_service.leading() else { continue };
             self.timekeeper.look().await;
             self.leader_service.judge_divisions(self.config.node_timeout);
@@ -56,6 +58,18 @@ impl Housekeeper {
             page = self.expire(page, now).await;
             self.planner.look(term).await;
             self.upgrade.look().await;
+        }
+    }
+
+    /// Not a part of `NodeUp`, because a node comes up before the feature level rises.
+    async fn report_zone(&self) {
+        let zone = self.config.zone.as_deref().unwrap_or_default();
+        let is_outdated = {
+            let roster = self.replica.roster();
+            roster.level() >= ZONES && roster.node(self.replica.me()).is_some_and(|node| node.zone != zone)
+        };
+        if is_outdated && *self.replica.epoch().borrow() != NodeEpoch(0) {
+            self.command(command::Kind::SetZone(SetZone { zone: zone.to_owned() })).await;
         }
     }
 

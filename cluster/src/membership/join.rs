@@ -98,7 +98,7 @@ impl Admission {
     async fn pass_on(&self, asked: JoinRequest) -> join_reply::Result {
         let leader = self.group.leader();
         let unknown = join_reply::Result::NotLeader(NotLeader::but(leader));
-        let address = leader.and_then(|leader| self.group.member(leader)).map(|member| member.rpc_address);
+        let address = leader.and_then(|leader| self.group.address_of(leader));
         let (false, Some(address)) = (asked.passed_on, address) else { return unknown };
         let Ok(mut client) = self.context.peers.client(&address) else { return unknown };
         let asking = client.join(JoinRequest { passed_on: true, ..asked });

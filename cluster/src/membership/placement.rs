@@ -30,8 +30,10 @@ use shard_membership::ShardMembership;
 
 /// Between two looks at what the roster has placed here.
 const LOOK: Duration = Duration::from_millis(100);
-/// Before a shard that could not be started, or is still needed, is looked at again.
+/// Before a shard that could not be started is looked at again.
 const AGAIN: Duration = Duration::from_secs(2);
+/// The same for one that is moving away. Its readers on this node get nothing from its removal from the group until it is stopped.
+const MOVING_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How a node is reached, by the roster.
 fn member_of(roster: &Roster, node: NodeId) -> Option<Member> {
@@ -99,7 +101,7 @@ impl ShardManager {
                 self.lead(&group, replica);
                 self.absent.remove(&shard);
                 let membership = ShardMembership::new(group, self.context.clone(), self.proposals.clone());
-                tokio::spawn(membership.run());
+                self.context.config.supervisor.spawn("shard membership", membership.run());
             }
             Err(GroupError::Stopping) => self.leave_alone(shard),
             Err(error) => {
@@ -113,15 +115,20 @@ impl ShardManager {
     fn lead(&self, group: &RaftGroup, replica: Arc<ShardReplica>) {
         let (shards, leading) = (self.shards.clone(), group.watch_leading());
         let hand_on = HandOn { shards: shards.clone(), replica: replica.clone(), leading: leading.clone() };
-        tokio::spawn(hand_on.run());
+        let supervisor = &self.context.config.supervisor;
+        supervisor.spawn("shard hand-on", hand_on.run());
         let (roster, proposals) = (self.context.replica.clone(), self.proposals.clone());
-        tokio::spawn(Janitor { shards, roster, proposals, replica, leading }.run());
+        supervisor.spawn("shard janitor", Janitor { shards, roster, proposals, replica, leading }.run());
     }
 
     /// The first member alone begins a shard that has never had a leader: two beginnings could contradict each other.
     async fn form(&mut self, placement: &Placement) {
         let shard = placement.shard();
         let Some(group) = self.context.groups.get(shard) else { return };
+        // A node that is not up may be replaying the roster's past, in which the shard was not formed yet.
+        if *self.context.replica.epoch().borrow() == NodeEpoch(0) {
+            return;
+        }
         if placement.members().next() != Some(self.context.replica.me()) || group.is_formed_here().await {
             return;
         }
@@ -143,7 +150,7 @@ impl ShardManager {
     /// its majority may need it.
     async fn let_go(&mut self, placement: &Placement) {
         let shard = placement.shard();
-        self.leave_alone(shard);
+        self.later.insert(shard, Instant::now() + MOVING_RETRY_INTERVAL);
         if placement.members.is_empty() || *self.context.replica.epoch().borrow() == NodeEpoch(0) {
             return;
         }

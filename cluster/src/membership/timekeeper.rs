@@ -2,8 +2,11 @@
 //! voters has counted; and dates are those of the clock in their middle.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use rollcall_proto::ids::LogTime;
 use rollcall_proto::schema::roster::{Expire, command};
+use tokio::time::timeout;
 
 use crate::consensus::calendar::Calendar;
 use crate::consensus::groups::RaftGroup;
@@ -45,4 +48,12 @@ impl Timekeeper {
             tracing::debug!(%error, "the time has to wait");
         }
     }
+}
+
+/// Waits until the log's time includes the time for which the cluster was stopped. `started_at` is this node's own count at its
+/// start. Its clock may be wrong, so that the log never gets there: hence `max_wait`.
+pub(crate) async fn wait_for_downtime(replica: &Replica, started_at: LogTime, max_wait: Duration) {
+    let mut applied = replica.applied();
+    let counted = applied.wait_for(|_| replica.roster().time().after(TOLERANCE) >= started_at);
+    drop(timeout(max_wait, counted).await);
 }

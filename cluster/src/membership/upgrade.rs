@@ -65,7 +65,8 @@ impl Upgrade {
     /// Its name, and the highest level that it knows.
     async fn known(&self, id: NodeId, member: Member) -> (String, u32) {
         let Member { rpc_address, name } = member;
-        let answered = self.context.peers.ping(id, &rpc_address, self.context.config.rpc_timeout).await;
+        let address = self.context.groups.addresses().of_member(id, &rpc_address);
+        let answered = self.context.peers.ping(id, &address, self.context.config.rpc_timeout).await;
         (name, answered.map_or(0, |reply| reply.level.max(FIRST)))
     }
 }

@@ -8,6 +8,7 @@ use rollcall_proto::schema::roster::Limits;
 use rollcall_proto::schema::shard::{InboxLimits, RetainedLimits};
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::LAST_WORD;
+use rollcall_util::supervisor::Supervisor;
 
 use crate::node::meters::Meters;
 use crate::node::tls::NodeTls;
@@ -22,6 +23,12 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// `disk.reserve`: bytes that are to stay free on the disk.
     pub disk_reserve: u64,
+    /// `disk.stall_timeout`
+    pub disk_stall_timeout: Duration,
+    /// `disk.scrub_rate`, in bytes per second.
+    pub scrub_rate: u64,
+    /// `node.zone`
+    pub zone: Option<String>,
     /// `cluster.peers`: the node-to-node addresses of the initial members, this node's included; empty for a single node.
     pub peers: Vec<String>,
     /// `node.place`: in another one a removed node begins anew.
@@ -91,6 +98,7 @@ pub struct Config {
     /// `inbox.memory`: bytes of message bodies in memory beyond which they are spilled.
     pub inbox_memory: u64,
     pub meters: Meters,
+    pub supervisor: Supervisor,
 }
 
 impl Config {

@@ -14,7 +14,9 @@ use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogTime, NodeId};
 use rollcall_proto::schema::roster::{Batch, Command, Recovered, command};
 use rollcall_state::roster::SLOTS;
-use rollcall_storage::{DataDir, DataDirError, GroupState, Identity, LogError, RaftLog, SnapshotError, Snapshots};
+use rollcall_storage::{
+    DataDir, DataDirError, GroupState, Identity, LogError, RaftLog, RaftLogOptions, SnapshotError, Snapshots,
+};
 
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::machine::SnapshotFile;
@@ -97,7 +99,7 @@ pub(crate) struct Disk {
 impl Disk {
     fn open(survivor: &Survivor) -> Result<Self, RecoverError> {
         let dir = DataDir::open_existing(&survivor.data_dir, &identity(survivor))?;
-        let log = RaftLog::open(&dir.raft_log(), raft_log_options(&dir))?;
+        let log = RaftLog::open(&dir.raft_log(), RaftLogOptions { allow_shortened: true, ..raft_log_options(&dir) })?;
         Ok(Disk { dir, log })
     }
 
@@ -107,6 +109,8 @@ impl Disk {
         for group in &groups {
             self.take_over(*group, me, &groups, survivor).await?;
         }
+        // There is nobody left to be repaired from.
+        self.dir.repair_marker().clear()?;
         // The last: until then it is what it was before, and that has no vote any more.
         self.dir.change_node_id(&identity(survivor), me.0)?;
         Ok(())

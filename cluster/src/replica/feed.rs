@@ -1,4 +1,7 @@
 //! The event log as readers see it: the latest events from memory, older ones from disk.
+//!
+//! Events are appended while the roster's log is applied, which must never wait for a sync. So when a file is full, they stay in
+//! memory until a background task has synced it and begun the next one.
 
 mod about;
 
@@ -12,10 +15,12 @@ use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use rollcall_proto::schema::roster::{Event, event};
 use rollcall_storage::EventLog;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use about::About;
 use rollcall_proto::ids::{Epoch, Seq};
+
+use crate::node::blocking::blocking;
 
 /// One event, and its rendering once a reader has asked for it.
 #[derive(Debug)]
@@ -49,11 +54,13 @@ pub struct EventFeed {
     log: EventLog,
     recent: RwLock<VecDeque<Arc<Recorded>>>,
     about: Mutex<About>,
-    /// Held while events are added: from the log as it is applied, and from another node.
+    /// Held while `last` changes, but never while the disk is synced.
     adding: Mutex<()>,
     memory: usize,
     retention: u64,
     last: watch::Sender<Seq>,
+    /// Events wait to be written, or old ones to be dropped.
+    has_backlog: Notify,
 }
 
 impl EventFeed {
@@ -61,7 +68,7 @@ impl EventFeed {
     pub(crate) fn new(log: EventLog, memory: usize, retention: u64) -> Self {
         let last = watch::Sender::new(Seq(log.last()));
         let (recent, about, adding) = (RwLock::default(), Mutex::default(), Mutex::new(()));
-        EventFeed { log, recent, about, adding, memory, retention, last }
+        EventFeed { log, recent, about, adding, memory, retention, last, has_backlog: Notify::new() }
     }
 
     /// `seq` of the oldest event that can still be read; one above [`Self::last`] when there is none. Files are dropped
@@ -188,20 +195,69 @@ impl EventFeed {
         let known = self.last().0;
         let fresh: Vec<Event> = events.into_iter().filter(|event| event.seq > known).collect();
         let Some(last) = fresh.last().map(|event| event.seq) else { return Ok(()) };
-        let records: Vec<(u64, Bytes)> =
-            fresh.iter().map(|event| (event.seq, Bytes::from(event.encode_to_vec()))).collect();
-        self.log.append(&records)?;
-        let mut recent = self.recent.write();
-        recent.extend(fresh.into_iter().map(Recorded::new));
-        let excess = recent.len().saturating_sub(self.memory);
-        recent.drain(..excess);
-        drop(recent);
-        let every = (self.retention / LOOKS).max(1);
-        if last / every > known / every {
-            self.log.retain(self.retention)?;
+        if !fresh.iter().map(|event| event.seq).eq(known + 1..=last) {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("events are missing after {known}")));
         }
+        if self.log.last() == known {
+            self.log.append_without_sync(&fresh.iter().map(encode).collect::<Vec<_>>())?;
+        }
+        self.recent.write().extend(fresh.into_iter().map(Recorded::new));
+        self.trim_recent();
         self.last.send_replace(Seq(last));
+        let every = (self.retention / LOOKS).max(1);
+        if self.log.last() < last || last / every > known / every {
+            self.has_backlog.notify_one();
+        }
         Ok(())
+    }
+
+    /// Events that are not on disk yet stay in memory.
+    fn trim_recent(&self) {
+        let written = self.log.last();
+        let mut recent = self.recent.write();
+        let excess = recent.len().saturating_sub(self.memory);
+        let droppable = recent.partition_point(|record| record.event.seq <= written);
+        recent.drain(..excess.min(droppable));
+    }
+
+    /// Writes the backlog whenever there is one. Returns when the disk has failed.
+    pub(crate) async fn keep_writing(replica: Arc<super::Replica>) -> io::Error {
+        loop {
+            replica.feed().has_backlog.notified().await;
+            let replica = replica.clone();
+            if let Err(error) = blocking(move || replica.feed().write_backlog()).await.flatten() {
+                return error;
+            }
+        }
+    }
+
+    /// Writes the events that are only in memory, and drops those beyond the retention. It waits for the disk.
+    fn write_backlog(&self) -> io::Result<()> {
+        let last = self.last().0;
+        while self.log.last() < last {
+            let written = self.log.last();
+            let records: Vec<(u64, Bytes)> = {
+                let recent = self.recent.read();
+                let unwritten = recent.range(recent.partition_point(|record| record.event.seq <= written)..);
+                unwritten.take(PIECE).map(|record| encode(&record.event)).collect()
+            };
+            self.log.append(&records)?;
+        }
+        self.trim_recent();
+        self.log.retain(self.retention)
+    }
+
+    /// The files, for the scrubber.
+    pub(crate) fn log(&self) -> &EventLog {
+        &self.log
+    }
+
+    /// These events as they are on disk, if all of them are in memory.
+    pub(crate) fn encoded_from_memory(&self, seqs: Range<u64>) -> Option<Vec<(u64, Bytes)>> {
+        let recent = self.recent.read();
+        let found = recent.iter().filter(|record| seqs.contains(&record.event.seq));
+        let records: Vec<(u64, Bytes)> = found.map(|record| encode(&record.event)).collect();
+        (records.len() == seqs.count()).then_some(records)
     }
 
     /// As they are on disk, for a node that is given a snapshot.
@@ -213,20 +269,28 @@ impl EventFeed {
     /// retain, and goes.
     pub(crate) fn adopt(&self, records: &[(u64, Bytes)]) -> io::Result<()> {
         let Some((first, _)) = records.first() else { return Ok(()) };
-        let _adding = self.adding.lock();
-        self.recent.write().clear();
+        self.write_backlog()?;
         if *first > self.log.last() + 1 {
             self.log.reset(*first)?;
         }
         self.log.append(records)?;
-        self.last.send_replace(Seq(self.log.last()));
+        let _adding = self.adding.lock();
+        if self.log.last() > self.last().0 {
+            self.recent.write().clear();
+            self.last.send_replace(Seq(self.log.last()));
+        }
         Ok(())
     }
 
     /// Before the Raft log that the events came from is freed.
     pub(crate) fn sync(&self) -> io::Result<()> {
+        self.write_backlog()?;
         self.log.sync()
     }
+}
+
+fn encode(event: &Event) -> (u64, Bytes) {
+    (event.seq, event.encode_to_vec().into())
 }
 
 #[cfg(test)]

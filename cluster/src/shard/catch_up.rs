@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rollcall_proto::ids::GroupId;
+use rollcall_proto::ids::{GroupId, LogIndex};
 use tokio::time::sleep;
 
 use super::Shards;
@@ -22,7 +22,13 @@ impl Shards {
     }
 
     async fn catch_up_with(&self, shard: GroupId) {
-        let Ok(index) = self.confirm(shard).await else { return };
+        if let Ok(index) = self.confirm(shard).await {
+            self.wait_applied(shard, index).await;
+        }
+    }
+
+    /// Waits until this node's replica has applied that index, or the shard has moved away.
+    pub(crate) async fn wait_applied(&self, shard: GroupId, index: LogIndex) {
         while self.is_placed_here(shard) {
             match self.replica(shard) {
                 // One that has ended is looked for anew.

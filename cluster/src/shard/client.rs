@@ -14,7 +14,7 @@ use rollcall_proto::time::BootTime;
 use rollcall_state::inbox::is_of_client;
 use rollcall_state::message::from_body;
 use rollcall_state::roster::Owner;
-use rollcall_state::roster::level::LAST_WORD;
+use rollcall_state::roster::level::{LAST_WORD, RETAINED_ORDER};
 use tokio::sync::{Notify, oneshot};
 
 use super::answer::ShardAnswer;
@@ -66,8 +66,8 @@ impl ShardClient {
         });
         let leader_client = LeaderClient::new(context.clone(), number);
         let waiting = ShardQueue { client: client.clone(), lapses: context.leases.lapses() };
-        tokio::spawn(Proposer::new(&context, number, waiting).run());
-        tokio::spawn(client.clone().ask(leader_client));
+        context.config.supervisor.spawn("shard proposer", Proposer::new(&context, number, waiting).run());
+        context.config.supervisor.spawn("shard reads", client.clone().ask(leader_client));
         client
     }
 
@@ -117,10 +117,13 @@ impl ShardClient {
         }
     }
 
-    /// Whether this node's replica speaks for itself; one that still catches up would keep callers waiting.
+    /// Whether this node's replica speaks for itself; one that still catches up would keep callers waiting. So would one that is
+    /// moving away: it is not told when it has been removed from the group.
     fn is_held_here(&self) -> bool {
-        let group = self.context.groups.get(self.number);
-        group.is_some_and(|group| group.voters().contains(&self.context.replica.me()))
+        let me = self.context.replica.me();
+        let is_placed =
+            self.context.replica.roster().placement(self.number).is_some_and(|placement| placement.is_on(me));
+        is_placed && self.context.groups.get(self.number).is_some_and(|group| group.voters().contains(&me))
     }
 }
 
@@ -208,7 +211,8 @@ impl Waiting for ShardQueue {
             let (epoch, number) = (numbering.epoch, numbering.next());
             self.client.context.config.meters.shards.batch.record(commands.len() as f64);
             let node = self.client.context.replica.me().0;
-            let batch = Batch { node, node_epoch: epoch.0, number, commands, until };
+            let orders_retained = self.client.context.replica.roster().level() >= RETAINED_ORDER;
+            let batch = Batch { node, node_epoch: epoch.0, number, commands, until, orders_retained };
             let encoded = Bytes::from(batch.encode_to_vec());
             drop(batch);
             self.client.flight.put(epoch, number, replies);
@@ -221,7 +225,7 @@ impl Waiting for ShardQueue {
 impl ShardQueue {
     async fn offer(&self, batch: Bytes, number: u64, numbering: &mut Numbering) {
         let (client, epoch) = (&self.client, numbering.epoch);
-        let logged = |said: Logged| {
+        let logged = |said: &Logged| {
             if !client.is_held_here() {
                 client.clock.set(said.time);
                 client.answer(epoch, number, said.index, &said.outcomes, &said.behind);

@@ -82,6 +82,7 @@ impl HandOn {
         for targets in &handing.hand_on.targets {
             self.shards.room(targets.shard()).await;
             let enqueue = Enqueue {
+                copy_as_of: 0,
                 message: message.clone(),
                 targets: targets.targets.clone(),
                 expires_in,

@@ -8,7 +8,7 @@ use rollcall_proto::ids::{GroupId, LogIndex, LogTime};
 use rollcall_proto::message::Message;
 use rollcall_proto::schema::roster::{DeliveredWills, DropWills, FireWills, MatchWills, WillId, command};
 use rollcall_proto::schema::shard::{self, Enqueue, Origin, OriginKind, Retain, ShardTargets};
-use rollcall_state::message::from_body;
+use rollcall_state::message::{from_body, with_retained_at};
 use rollcall_state::roster::PendingWill;
 use rollcall_state::roster::level::LAST_WORD;
 use rollcall_state::targets::{Gathering, add};
@@ -126,10 +126,11 @@ impl Executor {
             let Some(message) = from_body(will.will.message.clone(), None) else { continue };
             for ShardTargets { shard, targets } in self.targets(&message) {
                 let enqueue = Enqueue {
-                    message: will.will.message.clone(),
+                    message: with_retained_at(&will.will.message, will.retained_at),
                     targets,
                     expires_in: will.will.expires_in,
                     origin: Some(origin_of(will)),
+                    copy_as_of: 0,
                 };
                 answers.push(self.shards.submit(GroupId(shard), shard::command::Kind::Enqueue(enqueue)));
             }

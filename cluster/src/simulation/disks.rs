@@ -1,10 +1,12 @@
 //! Small disks: what lies in a node's folder takes room, and nothing else does. Spilled messages do not count: threads of their own
 //! write them, whenever they come to it, and a seed is to give the same history again.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 use rollcall_storage::Room;
 
@@ -16,6 +18,25 @@ const SPILLED: &str = "bodies";
 
 thread_local! {
     static OVERFLOWED: Cell<bool> = const { Cell::new(false) };
+    static SYNCS: RefCell<BTreeMap<usize, Syncs>> = RefCell::default();
+}
+
+/// How the syncs of one node behave.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Syncs {
+    #[default]
+    Work,
+    Slow(Duration),
+    Hang,
+    Fail,
+}
+
+pub(super) fn set_syncs(node: usize, syncs: Syncs) {
+    SYNCS.with_borrow_mut(|all| all.insert(node, syncs));
+}
+
+pub(super) fn syncs(node: usize) -> Syncs {
+    SYNCS.with_borrow(|all| all.get(&node).copied().unwrap_or_default())
 }
 
 pub(super) fn room(folder: &Path) -> io::Result<Room> {

@@ -14,11 +14,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use turmoil::net::TcpListener;
 
 use super::broker::{Broker, Connections, Hello};
+use super::disks::Syncs;
 use super::{chance, clocks, disks};
 use crate::cluster::Cluster;
 use crate::node::config::Config;
-use crate::node::disk::{self, Disk};
+use crate::node::disk::{self, Disk, DiskError};
+use crate::recovery::repair::discard_if_replicated;
 use crate::testing;
+use crate::transport::peers::Peers;
 use crate::transport::wiring::Wire;
 
 const PORT: u16 = 7400;
@@ -110,6 +113,7 @@ pub(super) fn config(node: usize, nodes: usize, root: &std::path::Path) -> Confi
     Config {
         cluster_name: "simulated".into(),
         node_name: name(node),
+        zone: Some(format!("zone-{node}")),
         data_dir: root.join(name(node)),
         peers: (0..nodes).map(address).collect(),
         rpc_advertise: address(node),
@@ -148,18 +152,29 @@ pub(super) struct Site {
 }
 
 impl Site {
+    fn open_disk(&self) -> Result<(Disk, Pen), DiskError> {
+        let data_dir = disk::data_dir(&self.config)?;
+        let options = RaftLogOptions { segment_size: 256 << 10, ..RaftLogOptions::default() };
+        let (log, pen) = RaftLog::open_by_hand(&data_dir.raft_log(), options)?;
+        Ok((Disk::beside(&self.config, data_dir, log)?, pen))
+    }
+
     /// From the start of the process until it is killed.
     pub(super) async fn run(self) -> turmoil::Result {
         clocks::belong_to(self.node);
         std::fs::create_dir_all(&self.root)?;
+        let (disk, pen) = match self.open_disk() {
+            Ok(opened) => opened,
+            Err(error) => {
+                discard_if_replicated(&self.config, &Peers::new(self.config.rpc_timeout, None), error).await?;
+                self.open_disk()?
+            }
+        };
+        tokio::spawn(keep_writing(self.node, disk.log.clone(), pen));
         let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
-        let data_dir = disk::data_dir(&self.config)?;
-        let options = RaftLogOptions { segment_size: 256 << 10, ..RaftLogOptions::default() };
-        let (log, pen) = RaftLog::open_by_hand(&data_dir.raft_log(), options)?;
-        tokio::spawn(keep_writing(pen));
-        let disk = Disk::beside(&self.config, data_dir, log)?;
+        let config = Config { supervisor: Default::default(), ..self.config };
         let connections = Connections::new();
-        let cluster = Cluster::start_on(self.config, disk, None, accept(listener), connections.clone()).await?;
+        let cluster = Cluster::start_on(config, disk, None, accept(listener), connections.clone()).await?;
         let broker = Broker::new(cluster, connections);
         let (hellos, mut coming) = unbounded_channel::<Hello>();
         let leave = Arc::new(Notify::new());
@@ -195,10 +210,16 @@ fn accept(listener: TcpListener) -> ReceiverStream<io::Result<Wire>> {
     ReceiverStream::new(wires)
 }
 
-async fn keep_writing(mut pen: Pen) {
+async fn keep_writing(node: usize, log: RaftLog, mut pen: Pen) {
     loop {
         let takes = SYNC.start + chance::draw() % (SYNC.end - SYNC.start);
         sleep(Duration::from_micros(takes)).await;
+        match disks::syncs(node) {
+            Syncs::Work => {}
+            Syncs::Slow(delay) => sleep(delay).await,
+            Syncs::Hang => continue,
+            Syncs::Fail => log.condemn("syncing", &io::Error::other("a simulated error")),
+        }
         pen.write();
     }
 }

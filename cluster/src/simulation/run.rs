@@ -11,6 +11,7 @@ use prost::Message as _;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use rollcall_chaos::check::{self, Verdict};
+use rollcall_chaos::disk::damage;
 use rollcall_chaos::durable::check::{Received, Sent};
 use rollcall_chaos::durable::plan::Plan;
 use rollcall_chaos::history::{Drained, Event, History, Kind, Queues, Span};
@@ -19,6 +20,7 @@ use rollcall_proto::ids::{GroupId, Seq};
 use rollcall_proto::schema::roster::{self, Limits, event};
 use turmoil::{Builder, Sim};
 
+use super::disks::Syncs;
 use super::node::{Listeners, Site, config, name};
 use super::record::{Phase, Record};
 use super::visit::Scene;
@@ -33,6 +35,8 @@ const LIMIT: u64 = 12;
 const TICK: Duration = Duration::from_millis(3);
 /// The longest time that a message between nodes takes.
 const LATENCY: Duration = Duration::from_millis(3);
+const MIN_LATENCY: Duration = Duration::from_micros(100);
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(250);
 /// The same for a slow link.
 const SLOW: Duration = Duration::from_millis(60);
 /// How long a link that flaps is there, and is not.
@@ -89,6 +93,8 @@ struct World<'a> {
     listeners: Listeners,
     record: Record,
     rng: SmallRng,
+    /// Has the data directories.
+    root: PathBuf,
     /// Clients that have not finished.
     left: Arc<AtomicUsize>,
 }
@@ -99,7 +105,7 @@ impl<'a> World<'a> {
             .rng_seed(seed)
             .epoch(UNIX_EPOCH + Duration::from_secs(EPOCH))
             .tick_duration(TICK)
-            .min_message_latency(Duration::from_micros(100))
+            .min_message_latency(MIN_LATENCY)
             .max_message_latency(LATENCY)
             .tcp_capacity(4_096)
             .simulation_duration(Duration::from_secs(3_600))
@@ -130,7 +136,7 @@ impl<'a> World<'a> {
             shown: Arc::default(),
         };
         sim.client("clients", everybody(scene, seed, left.clone()));
-        World { sim, listeners, record, rng: SmallRng::seed_from_u64(seed), left }
+        World { sim, listeners, record, rng: SmallRng::seed_from_u64(seed), root: root.to_owned(), left }
     }
 
     fn run(&mut self) -> Result<Outcome, String> {
@@ -202,7 +208,7 @@ impl<'a> World<'a> {
         if self.rng.random_bool(WRONG_CLOCKS) {
             clocks::set(self.rng.random_range(0..NODES), self.rng.random_range(-WRONG..WRONG));
         }
-        let (fault, nodes) = match self.rng.random_range(0..8) {
+        let (fault, nodes) = match self.rng.random_range(0..15) {
             0 => (Fault::Kill, vec![one]),
             1 => (Fault::KillAll, all()),
             2 => (Fault::Partition, vec![one]),
@@ -210,12 +216,24 @@ impl<'a> World<'a> {
             4 => (Fault::CutPair, vec![one, other]),
             5 => (Fault::Slow, vec![one]),
             6 => (Fault::Flap, vec![one]),
+            7 => (Fault::SlowDisk, vec![one]),
+            8 => (Fault::HangingDisk, if way { vec![one] } else { all() }),
+            9 => (Fault::SyncError, vec![one]),
+            10 => (Fault::FlippedBit, vec![one]),
+            11 => (Fault::TruncatedLog, vec![one]),
+            12 => (Fault::RolledBack, vec![one]),
+            13 => (Fault::Distance, all()),
             _ => (Fault::RollingRestart, vec![one]),
         };
         tracing::info!(?fault, ?nodes, way, at = ?self.sim.elapsed(), ?lasts, "a fault");
         match fault {
             Fault::Kill | Fault::KillAll => self.restart(&nodes, lasts)?,
             Fault::RollingRestart => self.drain(one, lasts / 4)?,
+            Fault::SlowDisk => self.delay_syncs(&nodes, Syncs::Slow(lasts / 4), lasts)?,
+            Fault::HangingDisk => self.delay_syncs(&nodes, Syncs::Hang, 2 * lasts)?,
+            Fault::SyncError => self.fail_syncs(one, lasts)?,
+            Fault::FlippedBit | Fault::TruncatedLog | Fault::RolledBack => self.damage(fault, one, lasts)?,
+            Fault::Distance => self.add_distance(lasts)?,
             _ => self.disturb(fault, &nodes, way, lasts)?,
         }
         let healed = self.sim.elapsed();
@@ -232,6 +250,67 @@ impl<'a> World<'a> {
         self.pass(after)?;
         for &node in nodes {
             self.sim.bounce(name(node));
+        }
+        Ok(())
+    }
+
+    /// The nodes with healthy disks must keep their leases. So must all, if all disks are alike.
+    fn delay_syncs(&mut self, nodes: &[usize], syncs: Syncs, lasts: Duration) -> Result<(), String> {
+        // Leaders that are still being handed back after the last fault would need the disks.
+        self.pass(SETTLING / 2)?;
+        nodes.iter().for_each(|node| disks::set_syncs(*node, syncs));
+        self.pass(lasts)?;
+        for node in (0..NODES).filter(|node| nodes.len() == NODES || !nodes.contains(node)) {
+            if !self.listeners.broker(node).is_some_and(|broker| broker.cluster().leases().may_keep_connections()) {
+                let finding = format!("P14: node-{node} has lost its clients after {syncs:?} of {nodes:?}");
+                self.record.add(|history| history.findings.push(finding));
+            }
+        }
+        nodes.iter().for_each(|node| disks::set_syncs(*node, Syncs::Work));
+        Ok(())
+    }
+
+    fn fail_syncs(&mut self, node: usize, lasts: Duration) -> Result<(), String> {
+        disks::set_syncs(node, Syncs::Fail);
+        self.pass(TICK * 10 + lasts / 2)?;
+        if self.listeners.broker(node).is_none_or(|broker| broker.cluster().supervisor().failure().is_none()) {
+            return Err(format!("P14: node-{node} does not exit after its disk has failed"));
+        }
+        disks::set_syncs(node, Syncs::Work);
+        self.restart(&[node], lasts / 2)
+    }
+
+    /// Kills a node, and starts it again with damaged or older files.
+    fn damage(&mut self, fault: Fault, node: usize, lasts: Duration) -> Result<(), String> {
+        let data_dir = self.root.join(name(node));
+        let volume_snapshot = self.root.join("volume-snapshot");
+        if fault == Fault::RolledBack {
+            damage::copy_replicated(&data_dir, &volume_snapshot).map_err(|error| error.to_string())?;
+            self.pass(lasts)?;
+        }
+        self.crash(node);
+        let folder = damage::REPLICATED[self.rng.random_range(0..damage::REPLICATED.len())];
+        let damaged = match fault {
+            Fault::RolledBack => damage::copy_replicated(&volume_snapshot, &data_dir),
+            Fault::TruncatedLog => damage::truncate_log(&data_dir),
+            _ => damage::flip_bit(&data_dir.join(folder)).map(drop),
+        };
+        damaged.map_err(|error| error.to_string())?;
+        self.pass(lasts / 4)?;
+        self.sim.bounce(name(node));
+        Ok(())
+    }
+
+    fn add_distance(&mut self, lasts: Duration) -> Result<(), String> {
+        let one_way = self.rng.random_range(SLOW / 2..=MAX_ROUND_TRIP / 2);
+        let pairs = (0..NODES).map(|node| (name(node), name((node + 1) % NODES)));
+        for (one, other) in pairs.clone() {
+            self.sim.set_link_latency(one, other, one_way);
+        }
+        self.pass(lasts)?;
+        for (one, other) in pairs {
+            self.sim.set_link_latency(one.clone(), other.clone(), MIN_LATENCY);
+            self.sim.set_link_max_message_latency(one, other, LATENCY);
         }
         Ok(())
     }

@@ -79,7 +79,7 @@ impl Links {
             peers: self.peers.clone(),
             boot: self.boots.fetch_add(1, Ordering::Relaxed),
         };
-        tokio::spawn(sender.run());
+        self.config.supervisor.spawn("link", sender.run());
         Some(link)
     }
 

@@ -63,8 +63,17 @@ impl Peers {
 
     /// What a node says of itself; `None` when it says nothing within this time.
     pub(crate) async fn ping(&self, node: NodeId, address: &str, within: Duration) -> Option<PingReply> {
+        self.send_ping(PingRequest { to: node.0, probe_disk: false }, address, within).await
+    }
+
+    /// As [`Self::ping`], but the node only answers after its disk has completed a write.
+    pub(crate) async fn probe_disk(&self, node: NodeId, address: &str, within: Duration) -> Option<PingReply> {
+        self.send_ping(PingRequest { to: node.0, probe_disk: true }, address, within).await
+    }
+
+    async fn send_ping(&self, request: PingRequest, address: &str, within: Duration) -> Option<PingReply> {
         let mut client = self.client(address).ok()?;
-        let answered = timeout(within, client.ping(PingRequest { to: node.0 })).await;
+        let answered = timeout(within, client.ping(request)).await;
         Some(answered.ok()?.ok()?.into_inner())
     }
 

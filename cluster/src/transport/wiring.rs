@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use rollcall_util::supervisor::Supervisor;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
@@ -134,9 +135,10 @@ pub(crate) fn accept(
     listener: TcpListener,
     tls: Option<Arc<Tls>>,
     patience: Duration,
+    supervisor: &Supervisor,
 ) -> ReceiverStream<io::Result<Wire>> {
     let (accepted, wires) = mpsc::channel(HANDSHAKES);
-    tokio::spawn(async move {
+    supervisor.spawn("node listener", async move {
         let (places, guests, told) = (Arc::new(Semaphore::new(HANDSHAKES)), Guests::default(), LogOnce::default());
         // Never closed.
         while let Ok(place) = places.clone().acquire_owned().await {
@@ -277,7 +279,7 @@ mod tests {
         const PATIENCE: Duration = Duration::from_secs(600);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let mut wires = accept(listener, None, PATIENCE);
+        let mut wires = accept(listener, None, PATIENCE, &Supervisor::default());
         let mut silent = Vec::new();
         for _ in 0..HANDSHAKES + HANDSHAKES_EACH {
             let socket = TcpSocket::new_v4().expect("a socket");

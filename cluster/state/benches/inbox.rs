@@ -30,7 +30,7 @@ impl Node {
     fn apply(&mut self, kinds: impl IntoIterator<Item = command::Kind>) {
         self.number += 1;
         let commands: Vec<_> = kinds.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
-        let batch = Batch { node: 1, node_epoch: 1, number: self.number, commands, until: 0 };
+        let batch = Batch { node: 1, node_epoch: 1, number: self.number, commands, ..Batch::default() };
         let start = now();
         let effects = self.shard.apply(LogTime(1_000), &batch);
         let took = now() - start;

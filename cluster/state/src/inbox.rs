@@ -15,6 +15,7 @@ mod qos2;
 mod queue;
 mod read;
 mod retained;
+mod retained_order;
 mod session;
 mod snapshot;
 #[cfg(test)]
@@ -38,6 +39,7 @@ pub use retained::{RetainedItem, RetainedPage};
 use bodies::Bodies;
 use effects::{done, outcome_of, stale};
 use origins::Origins;
+use retained_order::RetainedOrder;
 use rollcall_proto::ids::{GroupId, LogTime};
 use topics::Topics;
 
@@ -60,6 +62,7 @@ pub struct Shard {
     /// Number of the next one.
     next_hand_on: u64,
     origins: Origins,
+    retained_order: RetainedOrder,
 }
 
 impl Shard {
@@ -75,6 +78,7 @@ impl Shard {
             hand_ons: SortedMap::default(),
             next_hand_on: 1,
             origins: Origins::default(),
+            retained_order: RetainedOrder::default(),
         }
     }
 
@@ -99,10 +103,16 @@ impl Shard {
         }
         effects.outcomes.reserve_exact(batch.commands.len());
         let is_late = batch.until != 0 && self.time > LogTime(batch.until);
+        if batch.orders_retained {
+            self.retained_order.advance(self.time);
+        }
         for command in &batch.commands {
-            let kind = match is_late && is_of_client(command) {
-                true => outcome::Kind::Late(Late {}),
-                false => self.apply_command(command, &mut effects),
+            let kind = if is_late && is_of_client(command) {
+                outcome::Kind::Late(Late {})
+            } else if batch.orders_retained && !self.order_retained(command) {
+                done(0)
+            } else {
+                self.apply_command(command, &mut effects)
             };
             effects.outcomes.push(outcome_of(kind));
         }
@@ -111,6 +121,19 @@ impl Shard {
             node.last_outcomes.clone_from(&effects.outcomes);
         }
         effects
+    }
+
+    /// Records a retained message on its way into inboxes. Returns false for a copy that a newer value has overtaken.
+    fn order_retained(&mut self, command: &Command) -> bool {
+        match &command.kind {
+            Some(command::Kind::Enqueue(copy)) if copy.copy_as_of != 0 => {
+                return !self.retained_order.is_outdated(&copy.message, copy.copy_as_of);
+            }
+            Some(command::Kind::Enqueue(enqueue)) => self.retained_order.record(&enqueue.message),
+            Some(command::Kind::Receive(receive)) => self.retained_order.record(&receive.message),
+            Some(_) | None => {}
+        }
+        true
     }
 
     fn apply_command(&mut self, command: &Command, effects: &mut Effects) -> outcome::Kind {

@@ -88,6 +88,12 @@ pub fn to_dated_body(message: &Message, queued_at: u64) -> Bytes {
     wire::Message { queued_at, ..to_wire(message) }.encode_to_vec().into()
 }
 
+/// The same body, with the index at which it was retained. A field that is appended replaces an earlier value.
+pub fn with_retained_at(body: &Bytes, retained_at: u64) -> Bytes {
+    let field = wire::Message { retained_at, ..wire::Message::default() }.encode_to_vec();
+    if field.is_empty() { body.clone() } else { [&body[..], &field].concat().into() }
+}
+
 /// As [`from_body`], with the date of [`to_dated_body`], or 0.
 pub fn from_dated_body(body: Bytes, expires_at: Option<BootTime>) -> Option<(Message, u64)> {
     let message = wire::Message::decode(body).ok()?;

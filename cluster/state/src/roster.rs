@@ -25,6 +25,7 @@ mod subscription_map;
 #[cfg(test)]
 mod tests;
 mod will;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,12 +40,13 @@ pub use list::{SessionFilter, SessionPage};
 pub use own::CLUSTERS_OWN;
 pub use peer::Peer;
 pub use placement::{SLOTS, slot_of};
-pub use plan::plan;
+pub use plan::{plan, plan_in_zones};
 pub use session::{NEVER, Owner, Replaced, SESSION_OVERFLOW, Session};
 pub use sorted::{SessionOrder, SortKey, SortedPage};
 pub use subscription::is_to_events;
 pub use subscription_map::{SubscriptionMap, subscription_cost};
 pub use will::PendingWill;
+pub use zones::Zones;
 
 pub use crate::pages::PageMap;
 use crate::sorted::SortedMap;
@@ -183,6 +185,7 @@ impl Roster {
             Some(Kind::RaiseLevel(raise)) => self.raise_level(raise),
             Some(Kind::Register(register)) => self.register(proposer, register, effects),
             Some(Kind::CertificateRejected(rejected)) => self.certificate_rejected(proposer, rejected, effects),
+            Some(Kind::SetZone(set)) => self.set_zone(proposer, set),
             Some(Kind::NodeUp(_)) => conflict("a node that is up cannot come up"),
             Some(Kind::Recovered(_)) => conflict("a cluster that is at work is not recovered"),
             None => unknown(),

@@ -5,4 +5,5 @@ pub mod clock;
 pub mod glob;
 pub mod pem;
 pub mod spreadsheet;
+pub mod supervisor;
 pub mod text;

@@ -32,10 +32,14 @@ groups:
           runbook: docs/runbooks.md#rollcallnoservice
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallnoservice
       - alert: RollcallNoLeader
-        # A group is also without a leader if none of its members can be scraped.
+        # A group is also without a leader if none of its members can be scraped. If only its leader cannot, the followers tell.
         expr: |
           (group by (namespace, job, group) (last_over_time(rollcall_raft_leader[1d])) and on (namespace, job) up == 1)
             unless on (namespace, job, group) rollcall_raft_leader == 1
+            unless on (namespace, job, group) (
+              count by (namespace, job, group) (rollcall_raft_following == 1) + 1
+                > max by (namespace, job, group) (rollcall_raft_voters) / 2
+            )
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -50,9 +54,17 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The disk of {{ $labels.instance }} has failed
-          description: The node has closed its connections and serves nobody until it is restarted.
+          description: The node has closed its connections, and exits so that it is restarted.
           runbook: docs/runbooks.md#rollcalldiskfailed
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldiskfailed
+      - alert: RollcallDataDamaged
+        expr: rollcall_damaged_parts > 0 or time() - rollcall_damage_found_timestamp_seconds < 60 * 60
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged or missing data on its disk"
+          description: The node repairs it from memory or from the other nodes. Its disk may be failing, or was rolled back.
+          runbook: docs/runbooks.md#rollcalldatadamaged
+          runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldatadamaged
       - alert: RollcallDiskLow
         expr: rollcall_disk_low == 1
         labels: { severity: critical }
@@ -138,6 +150,14 @@ groups:
           description: It lacks {{ $value }} entries of the leader's log. Until it has them, the cluster cannot rely on this replica.
           runbook: docs/runbooks.md#rollcallreplicabehind
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallreplicabehind
+      - alert: RollcallDiskStalled
+        expr: rollcall_log_sync_waiting_seconds >= 3
+        labels: { severity: warning }
+        annotations:
+          summary: The disk of {{ $labels.instance }} hangs
+          description: A sync has been waiting for {{ $value | humanizeDuration }}. The node accepts no new clients.
+          runbook: docs/runbooks.md#rollcalldiskstalled
+          runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldiskstalled
       - alert: RollcallDiskSlow
         expr: |
           histogram_quantile(0.9, sum by (namespace, job, instance, le) (rate(rollcall_log_sync_seconds_bucket[5m]))) > 0.1

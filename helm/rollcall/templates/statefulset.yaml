@@ -70,6 +70,10 @@ spec:
             - { name: ROLLCALL__NODE__NAME, value: $(POD_NAME) }
             # With it a node that was removed knows that it is wanted again.
             - { name: ROLLCALL__NODE__PLACE, valueFrom: { fieldRef: { fieldPath: metadata.uid } } }
+            {{- if not (dig "node" "zone" "" .Values.config) }}
+            # Kubernetes copies this label from the pod's node, by default from 1.35 on. Without it, the value is empty.
+            - { name: ROLLCALL__NODE__ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
+            {{- end }}
             - { name: ROLLCALL__NODE__ADVERTISE_MQTT, value: {{ include "rollcall.advertised" . | quote }} }
             - { name: ROLLCALL__CLUSTER__RPC_ADVERTISE, value: "$(POD_NAME).{{ include "rollcall.podDomain" . }}:7400" }
             # Those that form the cluster, and the pod itself, which may be one of them.

@@ -16,6 +16,9 @@ macro_rules! fields {
 fields! {
     node::HelloRequest { node: NodeId }
     node::HelloReply { node: NodeId }
+    node::SurveyRequest { node: NodeId }
+    node::SurveyReply { node: NodeId }
+    node::LogPosition { group: GroupId }
     node::PingRequest { to: NodeId }
     node::TakeOverRequest { node: NodeId }
     node::Turn { node: NodeId, node_epoch: NodeEpoch }

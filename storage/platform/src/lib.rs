@@ -17,7 +17,9 @@ use rustix::time::{ClockId, clock_gettime};
 use linux as selected;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 use portable as selected;
-pub use selected::{WriteWatcher, boot_id, open_descriptors, preallocate, process_status, time_since_boot};
+pub use selected::{
+    WriteWatcher, boot_id, drop_cached_pages, open_descriptors, preallocate, process_status, time_since_boot,
+};
 
 /// Memory and threads of this process. A value is `None` where the system does not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

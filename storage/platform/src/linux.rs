@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::Errno;
 use rustix::time::ClockId;
 
@@ -37,6 +37,12 @@ pub fn preallocate(file: &File, len: u64) -> io::Result<()> {
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => portable::preallocate(file, len),
         Err(errno) => Err(errno.into()),
     }
+}
+
+/// Asks the kernel to forget its clean pages of the file, so that the next read comes from the disk.
+pub fn drop_cached_pages(file: &File) {
+    // Without it, reads come from the cache.
+    let _ = fadvise(file, 0, None, Advice::DontNeed);
 }
 
 /// Memory and threads of this process, from `/proc/self/status`.

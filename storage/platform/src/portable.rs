@@ -31,6 +31,9 @@ pub fn preallocate(file: &File, len: u64) -> io::Result<()> {
     Ok(())
 }
 
+/// Does nothing: not every system can be asked to forget its cached pages of a file.
+pub fn drop_cached_pages(_file: &File) {}
+
 /// Reports nothing: POSIX has no interface for the current values.
 pub fn process_status() -> ProcessStatus {
     ProcessStatus::default()

@@ -25,3 +25,10 @@ pub enum EventLogError {
     #[error("the segment size is {found} bytes; allowed are 4096 to 1073741824")]
     SegmentSize { found: u64 },
 }
+
+impl EventLogError {
+    /// Whether the files could be read, but their content is wrong or incomplete.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Corrupt { .. } | Self::Gap { .. })
+    }
+}

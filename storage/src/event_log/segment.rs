@@ -15,8 +15,8 @@ use bytes::Bytes;
 
 use super::EventLogOptions;
 use super::error::EventLogError;
-use super::record::{Found, RECORD_HEADER};
-use crate::disk::{DiskFile, Fields, random_salt};
+use super::record::{Found, RECORD_HEADER, encode};
+use crate::disk::{DiskFile, Fields, open_uncached, random_salt};
 
 /// How a segment's file name ends.
 pub(super) const SUFFIX: &str = ".events";
@@ -68,13 +68,31 @@ impl Segment {
         fresh: bool,
         options: &EventLogOptions,
     ) -> std::io::Result<Segment> {
+        Segment::create_with(dir, ordinal, first, fresh, &[], options)
+    }
+
+    /// A durable segment with these events, whose numbers begin at `first`. It replaces a file with the same ordinal.
+    pub(super) fn create_with(
+        dir: &Path,
+        ordinal: u64,
+        first: u64,
+        fresh: bool,
+        events: &[(u64, Bytes)],
+        options: &EventLogOptions,
+    ) -> std::io::Result<Segment> {
         let path = dir.join(format!("{ordinal:020}{SUFFIX}"));
         let header = Header { ordinal, salt: random_salt(ordinal), first, fresh };
         let mut file = options.faulty(DiskFile::create(&path.with_extension("tmp"))?);
-        file.write_all_at(&header.render(), 0)?;
+        let mut bytes = header.render().to_vec();
+        for (seq, payload) in events {
+            encode(&mut bytes, header.salt, *seq, first - 1, payload);
+        }
+        file.write_all_at(&bytes, 0)?;
         file.sync_all()?;
         file.publish(&path)?;
-        Ok(Segment::empty(file, header))
+        let mut segment = Segment::empty(file, header);
+        segment.extend(&events.iter().map(|(_, payload)| RECORD_HEADER + payload.len()).collect::<Vec<_>>());
+        Ok(segment)
     }
 
     fn empty(file: DiskFile, header: Header) -> Segment {
@@ -199,6 +217,24 @@ impl View {
             offset += at as u64;
         }
         Ok(())
+    }
+
+    /// Reads the file from the disk, and checks its header and all events.
+    pub(super) fn verify(&self) -> Result<(), EventLogError> {
+        let path = self.file.path();
+        let failed = |source| EventLogError::Io { path: path.to_path_buf(), source };
+        let mut bytes = Vec::new();
+        open_uncached(path).map_err(failed)?.take(self.end).read_to_end(&mut bytes).map_err(failed)?;
+        Header::parse(path, &bytes, self.ordinal)?;
+        let mut offset = SEGMENT_HEADER;
+        while let Some(found) = Found::decode(&bytes[offset..], self.salt) {
+            offset += found.size();
+        }
+        if offset as u64 == self.end {
+            Ok(())
+        } else {
+            Err(EventLogError::Corrupt { path: path.to_path_buf(), offset: offset as u64 })
+        }
     }
 
     /// The bytes at `offset`: at least one whole record.

@@ -32,8 +32,21 @@ pub enum LogError {
         path = .path.display()
     )]
     SegmentMissing { path: PathBuf },
+    #[error(
+        "{path} is shorter than it was: records that had been durable are missing; restore this node from a backup, let it \
+         join anew with an empty data directory, or accept the loss with `rollcall recover`",
+        path = .path.display()
+    )]
+    Shortened { path: PathBuf },
     #[error("{path} has format {found}, this program knows formats up to {known}; start the newer program", path = .path.display())]
     NewerFormat { path: PathBuf, found: u32, known: u32 },
     #[error("the segment size is {found} bytes; allowed are 4096 to 1073741824")]
     SegmentSize { found: u64 },
+}
+
+impl LogError {
+    /// Whether the files could be read, but their content is wrong or incomplete.
+    pub fn is_damage(&self) -> bool {
+        !matches!(self, Self::Io { .. } | Self::NewerFormat { .. } | Self::SegmentSize { .. })
+    }
 }

@@ -103,6 +103,11 @@ impl Group {
         self.cached_bytes
     }
 
+    /// Whether all entries from `index` on are in memory.
+    pub(crate) fn is_cached(&self, index: u64) -> bool {
+        index.saturating_sub(self.first) >= (self.slots.len() - self.cached.len()) as u64
+    }
+
     /// Adds a queued entry; the caller has checked that `index` is the next.
     pub(crate) fn push(&mut self, index: u64, payload: Bytes, op: u64) {
         let len = payload.len() as u32;

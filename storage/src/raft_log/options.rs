@@ -15,8 +15,10 @@ pub struct RaftLogOptions {
     /// Entries kept in memory for reading, over all groups; 16 MiB by default. Older ones are read from disk. Entries
     /// that are not yet written are always in memory and bounded by `queue_bytes`.
     pub cache_bytes: u64,
-    /// While more than this waits to be written, callers wait; 64 MiB by default.
+    /// While this much waits to be written, [`RaftLog::has_room`](super::RaftLog::has_room) is false; 64 MiB by default.
     pub queue_bytes: u64,
+    /// Opens a log that has lost records which had been durable.
+    pub allow_shortened: bool,
     #[cfg(test)]
     pub(crate) faults: Faults,
 }
@@ -27,6 +29,7 @@ impl Default for RaftLogOptions {
             segment_size: 64 << 20,
             cache_bytes: 16 << 20,
             queue_bytes: 64 << 20,
+            allow_shortened: false,
             #[cfg(test)]
             faults: Faults::default(),
         }

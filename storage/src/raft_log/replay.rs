@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::end_mark::{EndMark, Position};
 use super::error::LogError;
 use super::group::Group;
 use super::ledger::Ledger;
@@ -56,7 +57,7 @@ impl Replay {
             opened = Some((Arc::new(segment), bytes));
         }
         let tail = match opened {
-            Some((segment, bytes)) => replay.last(segment, &bytes, options)?,
+            Some((segment, bytes)) => replay.last(dir, segment, &bytes, options)?,
             None => create_first(dir, options)?,
         };
         replay.segments.insert(tail.segment.number, tail.segment.clone());
@@ -76,13 +77,20 @@ impl Replay {
         Ok(())
     }
 
-    fn last(&mut self, segment: Arc<Segment>, bytes: &[u8], options: &RaftLogOptions) -> Result<Tail, LogError> {
+    fn last(
+        &mut self,
+        dir: &Path,
+        segment: Arc<Segment>,
+        bytes: &[u8],
+        options: &RaftLogOptions,
+    ) -> Result<Tail, LogError> {
         let valid = self.records(&segment, bytes)?;
         if was_durable(bytes, segment.salt, valid) {
             return Err(corrupt(&segment, valid));
         }
         let failed = io_error(segment.file.path());
         let end = valid as u64;
+        check_complete(dir, Position { segment: segment.number, offset: end }, options)?;
         let capacity = options.segment_size.max(end);
         if bytes[valid..].iter().any(|&byte| byte != 0) {
             tracing::warn!(path = %segment.file.path().display(), offset = valid, "cut a write that was never finished");
@@ -149,7 +157,18 @@ impl Replay {
     }
 }
 
+/// Refuses a log that ends before a position that had been durable.
+fn check_complete(dir: &Path, end: Position, options: &RaftLogOptions) -> Result<(), LogError> {
+    match EndMark::read(dir) {
+        Some(mark) if end < mark && !options.allow_shortened => {
+            Err(LogError::Shortened { path: Segment::path_of(dir, mark.segment) })
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
 fn create_first(dir: &Path, options: &RaftLogOptions) -> Result<Tail, LogError> {
+    check_complete(dir, Position::default(), options)?;
     let (capacity, failed) = (options.segment_size, io_error(dir));
     let segment = Arc::new(Segment::create(dir, 1, 0, capacity, options).map_err(&failed)?);
     let room = segment.file.len().map_err(failed)?;

@@ -7,6 +7,7 @@
 //! A segment gets its name only when its header is durable, so under its name it always has a valid one. `previous end`
 //! is where the segment before it ends: that one was sealed, and must be valid up to there.
 
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use super::error::LogError;
 use super::options::RaftLogOptions;
 use super::record::{Found, RECORD_HEADER};
-use crate::disk::{DiskFile, Fields, random_salt};
+use crate::disk::{DiskFile, Fields, open_uncached, random_salt};
 
 /// Bytes before the first record.
 pub(crate) const SEGMENT_HEADER: usize = 40;
@@ -23,6 +24,9 @@ pub(crate) const SUFFIX: &str = ".wal";
 
 /// What a segment takes of the disk at first. Each time it is full, it doubles.
 const FIRST_ROOM: u64 = 1 << 20;
+
+/// Bytes that are read at once to verify a segment.
+const VERIFY_CHUNK_BYTES: u64 = 1 << 20;
 
 const MAGIC: [u8; 8] = *b"rollcWAL";
 const VERSION: u32 = 1;
@@ -94,6 +98,37 @@ impl Segment {
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, error));
         }
         Ok(Bytes::from(bytes).slice(RECORD_HEADER..))
+    }
+
+    /// Reads the file from the disk, and checks its header and all records before `end`.
+    pub(crate) fn verify(&self, end: u64) -> std::io::Result<()> {
+        let file = open_uncached(self.file.path())?;
+        let corrupt = |offset| {
+            let error = LogError::Corrupt { path: self.file.path().to_path_buf(), offset };
+            std::io::Error::new(std::io::ErrorKind::InvalidData, error)
+        };
+        let mut bytes = vec![0; SEGMENT_HEADER];
+        file.read_exact_at(&mut bytes, 0)?;
+        if bytes != header(self.number, self.salt, self.previous_end) {
+            return Err(corrupt(0));
+        }
+        let mut offset = SEGMENT_HEADER as u64;
+        let mut chunk_bytes = VERIFY_CHUNK_BYTES;
+        while offset < end {
+            bytes.resize(chunk_bytes.min(end - offset) as usize, 0);
+            file.read_exact_at(&mut bytes, offset)?;
+            let mut valid = 0;
+            while let Some(found) = Found::decode(&bytes[valid..], self.salt, offset as u32 + valid as u32) {
+                valid += found.size();
+            }
+            if valid == 0 && offset + chunk_bytes >= end {
+                return Err(corrupt(offset));
+            }
+            // Without a valid record, the next one may be larger than the chunk.
+            chunk_bytes = if valid == 0 { chunk_bytes * 2 } else { VERIFY_CHUNK_BYTES };
+            offset += valid as u64;
+        }
+        Ok(())
     }
 
     /// Cuts everything from `end` on and reserves zeros in its place, so that what was there can never come back.

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, OnceLock};
-use std::thread::ThreadId;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use super::end_mark::Position;
 use super::group::Group;
 use super::ledger::Pin;
 use super::record::RECORD_HEADER;
@@ -41,11 +41,32 @@ pub struct LogStats {
 
 /// An operation waiting for the writer.
 pub(crate) enum Op {
-    Append { number: u64, group: u32, entries: Vec<(u64, Bytes)>, done: Done },
-    Vote { group: u32, vote: Bytes, done: Done },
-    Truncate { group: u32, from: u64 },
-    Purge { group: u32, index: u64, meta: Bytes },
-    Forget { group: u32, done: Done },
+    Append {
+        number: u64,
+        group: u32,
+        entries: Vec<(u64, Bytes)>,
+        done: Done,
+    },
+    Vote {
+        group: u32,
+        vote: Bytes,
+        done: Done,
+    },
+    Truncate {
+        group: u32,
+        from: u64,
+    },
+    Purge {
+        group: u32,
+        index: u64,
+        meta: Bytes,
+    },
+    Forget {
+        group: u32,
+        done: Done,
+    },
+    /// Begins a new segment.
+    Rotate,
 }
 
 /// Operations, and what is committed in each group.
@@ -56,7 +77,7 @@ impl Op {
         let (records, payload) = match self {
             Op::Append { entries, .. } => (entries.len(), entries.iter().map(|entry| entry.1.len()).sum()),
             Op::Vote { vote, .. } => (1, vote.len()),
-            Op::Truncate { .. } | Op::Forget { .. } => (1, 0),
+            Op::Truncate { .. } | Op::Forget { .. } | Op::Rotate => (1, 0),
             Op::Purge { meta, .. } => (1, meta.len()),
         };
         (records * RECORD_HEADER + payload) as u64
@@ -65,7 +86,7 @@ impl Op {
     pub(crate) fn into_done(self) -> Option<Done> {
         match self {
             Op::Append { done, .. } | Op::Vote { done, .. } | Op::Forget { done, .. } => Some(done),
-            Op::Truncate { .. } | Op::Purge { .. } => None,
+            Op::Truncate { .. } | Op::Purge { .. } | Op::Rotate => None,
         }
     }
 }
@@ -80,7 +101,10 @@ pub(crate) struct State {
     pub(crate) failed: Option<Failure>,
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) closing: bool,
-    pub(crate) writer: Option<ThreadId>,
+    /// Where the durable records end.
+    pub(crate) end: Position,
+    /// The newest segment that is to be deleted as soon as possible; 0 if none is.
+    pub(crate) retired: u64,
     pub(crate) stats: LogStats,
     pub(crate) pin: Option<Pin>,
     next_op: u64,
@@ -125,7 +149,6 @@ impl State {
 pub(crate) struct Shared {
     state: Mutex<State>,
     work: Condvar,
-    room: Condvar,
     pub(crate) stopwatch: OnceLock<Stopwatch>,
 }
 
@@ -136,19 +159,6 @@ impl Shared {
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
-    }
-
-    /// The state, once less than `limit` bytes are queued. A callback runs on the writer thread, which must not wait
-    /// for itself.
-    pub(crate) fn lock_with_room(&self, limit: u64) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock();
-        while state.stats.queued_bytes >= limit
-            && state.failed.is_none()
-            && state.writer != Some(std::thread::current().id())
-        {
-            self.room.wait(&mut state);
-        }
-        state
     }
 
     pub(crate) fn enqueue(&self, state: &mut State, op: Op) {
@@ -186,10 +196,6 @@ impl Shared {
         }
     }
 
-    pub(crate) fn made_room(&self) {
-        self.room.notify_all();
-    }
-
     /// From now on every operation fails, and those who watch are told. What is queued is left to the writer, which
     /// answers in the order of the calls.
     pub(crate) fn fail(&self, failure: Failure) {
@@ -198,7 +204,6 @@ impl Shared {
         let watchers = std::mem::take(&mut state.watchers);
         drop(state);
         self.work.notify_one();
-        self.made_room();
         for watcher in watchers {
             watcher(failure.text().to_owned());
         }

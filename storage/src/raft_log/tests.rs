@@ -16,8 +16,9 @@ use super::segment::{SEGMENT_HEADER, SUFFIX, Segment};
 use super::*;
 
 /// The smallest segments, so that a few entries fill several.
+/// Tests cut files to imitate torn writes, so a log may be shorter than it was.
 fn small() -> RaftLogOptions {
-    RaftLogOptions { segment_size: 4096, ..RaftLogOptions::default() }
+    RaftLogOptions { segment_size: 4096, allow_shortened: true, ..RaftLogOptions::default() }
 }
 
 fn entries(range: Range<u64>, size: usize) -> Vec<(u64, Bytes)> {

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::end_mark::{EndMark, Position};
 use super::ledger::Ledger;
 use super::options::RaftLogOptions;
 use super::record::{Kind, Record};
@@ -30,6 +31,7 @@ pub(crate) struct Writer {
     pub(crate) active: Arc<Segment>,
     /// Where the active segment's synced records end.
     pub(crate) end: u64,
+    pub(crate) end_mark: EndMark,
     /// How large it may become.
     pub(crate) capacity: u64,
     /// Its size on disk.
@@ -44,7 +46,6 @@ pub(crate) struct Writer {
 impl Writer {
     /// Works until the log is closed or fails.
     pub(crate) fn run(mut self) {
-        self.shared.lock().writer = Some(std::thread::current().id());
         while let Some((ops, committed)) = self.shared.take_work() {
             if !self.turn(ops, &committed) {
                 return;
@@ -94,6 +95,10 @@ impl Writer {
                 Op::Truncate { group, from } => _ = self.put(Kind::Truncate, *group, *from, &Bytes::new())?,
                 Op::Forget { group, .. } => _ = self.put(Kind::Forget, *group, 0, &Bytes::new())?,
                 Op::Purge { group, index, meta } => _ = self.put(Kind::Purge, *group, *index, meta)?,
+                Op::Rotate => {
+                    self.flush()?;
+                    self.rotate(0)?;
+                }
             }
         }
         for (group, payload) in committed {
@@ -134,6 +139,7 @@ impl Writer {
         self.syncs += 1;
         self.written += self.buf.len() as u64;
         self.end = end;
+        self.end_mark.write(Position { segment: self.active.number, offset: end });
         self.buf.clear();
         self.buf.shrink_to(KEPT_BUFFER);
         Ok(())
@@ -179,13 +185,12 @@ impl Writer {
             }
         }
         state.pin = self.sealed.first_key_value().and_then(|(&oldest, _)| self.ledger.pin(oldest));
+        state.end = Position { segment: self.active.number, offset: self.end };
         state.stats.syncs = self.syncs;
         state.stats.written_bytes = self.written;
         state.stats.segments = self.sealed.len() as u64 + 1;
         state.stats.disk_bytes = self.sealed.values().sum::<u64>() + self.room;
         state.stats.queued_bytes = state.stats.queued_bytes.saturating_sub(size);
         state.evict(self.options.cache_bytes);
-        drop(state);
-        self.shared.made_room();
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use rollcall_chaos::clock::Clock;
-use rollcall_chaos::disk::{Errno, Operation, SmallDisk, Trouble};
+use rollcall_chaos::disk::{Errno, Operation, SmallDisk, Trouble, damage};
 use rollcall_chaos::net::Condition;
 use rollcall_tests::authority::Authority;
 use rollcall_tests::patience::until;
@@ -59,6 +59,7 @@ async fn every_alert_fires_when_its_cause_is_there() {
         ];
         spec.settings.extend(tls.map(|setting| format!("listeners.tls.{setting}")));
         let once = ["events.refusal_burst=1", "events.refusal_rate=1", "sinks.attempts=1", "sinks.max_messages=1"];
+        spec.settings.push("node.exit_delay=1h".to_owned());
         spec.settings.extend(once.map(str::to_owned));
     })
     .await;
@@ -100,6 +101,8 @@ async fn every_alert_fires_when_its_cause_is_there() {
 
     // Nothing is stored while a disk is low, and the failing node would lack nothing.
     disks[well].empty();
+    trouble.hang();
+    fire(&prometheus, &["RollcallDiskStalled"]).await;
     trouble.begin(Operation::Sync, Errno::Io);
     fire(&prometheus, &["RollcallDiskFailed", "RollcallNotReady", "RollcallReplicaBehind"]).await;
     files::assert_dashboards_show_something(&prometheus).await;
@@ -108,6 +111,13 @@ async fn every_alert_fires_when_its_cause_is_there() {
     prometheus.find(&cluster.nodes[..2]);
     fire(&prometheus, &["RollcallNodeMissing"]).await;
     prometheus.find(&cluster.nodes);
+    assert!(!prometheus.fired().await.expect("an answer").contains("RollcallNoLeader"), "only a target was missing");
+    cluster.nodes[sick].kill();
+    trouble.end();
+    damage::truncate_log(&cluster.nodes[sick].spec.data_dir).expect("a log");
+    cluster.nodes[sick].spawn();
+    fire(&prometheus, &["RollcallDataDamaged"]).await;
+    cluster.nodes[sick].kill();
     cluster.nodes[leader].kill();
     fire(&prometheus, &["RollcallDown", "RollcallNoLeader", "RollcallNoService"]).await;
     prometheus.find(&[]);

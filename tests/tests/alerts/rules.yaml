@@ -96,6 +96,49 @@ tests:
               runbook: docs/runbooks.md#rollcallnoleader
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallnoleader
 
+  - name: only the target of a leader is missing
+    interval: 10s
+    input_series:
+      - { series: 'up{job="r",instance="a"}', values: "1x120" }
+      - { series: 'rollcall_raft_leader{job="r",instance="b",group="shard-1"}', values: "1x30 stale" }
+      - { series: 'rollcall_raft_following{job="r",instance="a",group="shard-1"}', values: "1x120" }
+      - { series: 'rollcall_raft_voters{job="r",instance="a",group="shard-1"}', values: "3x120" }
+    alert_rule_test:
+      - { alertname: RollcallNoLeader, eval_time: 15m, exp_alerts: [] }
+
+  - name: a node repairs a file
+    interval: 1m
+    input_series:
+      - { series: 'rollcall_damage_found_timestamp_seconds{job="r",instance="a"}', values: "0x70 4200x70" }
+    alert_rule_test:
+      - { alertname: RollcallDataDamaged, eval_time: 65m, exp_alerts: [] }
+      - alertname: RollcallDataDamaged
+        eval_time: 100m
+        exp_alerts:
+          - exp_labels: { instance: a, job: r, severity: warning }
+            exp_annotations:
+              summary: a has found damaged or missing data on its disk
+              description: The node repairs it from memory or from the other nodes. Its disk may be failing, or was rolled back.
+              runbook: docs/runbooks.md#rollcalldatadamaged
+              runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldatadamaged
+      - { alertname: RollcallDataDamaged, eval_time: 135m, exp_alerts: [] }
+
+  - name: a sync hangs
+    interval: 1m
+    input_series:
+      - { series: 'rollcall_log_sync_waiting_seconds{job="r",instance="a"}', values: "0.5x5 20x5" }
+    alert_rule_test:
+      - { alertname: RollcallDiskStalled, eval_time: 5m, exp_alerts: [] }
+      - alertname: RollcallDiskStalled
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { instance: a, job: r, severity: warning }
+            exp_annotations:
+              summary: The disk of a hangs
+              description: A sync has been waiting for 20s. The node accepts no new clients.
+              runbook: docs/runbooks.md#rollcalldiskstalled
+              runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldiskstalled
+
   - name: a disk fails
     interval: 1m
     input_series:
@@ -109,7 +152,7 @@ tests:
           - exp_labels: { instance: a, job: r, severity: critical }
             exp_annotations:
               summary: The disk of a has failed
-              description: The node has closed its connections and serves nobody until it is restarted.
+              description: The node has closed its connections, and exits so that it is restarted.
               runbook: docs/runbooks.md#rollcalldiskfailed
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcalldiskfailed
 

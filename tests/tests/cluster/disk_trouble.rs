@@ -1,34 +1,32 @@
 //! A node whose disk fails stops serving what it can no longer promise and says so; the others go on, and nothing that was
 //! acknowledged is lost (P4, P8).
 
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
-
 use rollcall_chaos::disk::{Errno, Operation, Trouble};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
+use rollcall_tests::profile::SHORT_LEASES;
 
 use crate::PROFILE;
 
-const TOPIC: &str = "to/the/absent";
+pub const TOPIC: &str = "to/the/absent";
 /// So many numbers each publisher has to itself: order is promised for what one has published.
 const BY_ONE: u32 = 500;
 
-fn absent() -> Options {
+pub fn absent() -> Options {
     Options::v5("absent").persistent()
 }
 
-async fn leave_a_session(cluster: &TestCluster) {
+pub async fn leave_a_session(cluster: &TestCluster) {
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &absent()).await;
     client.subscribe(TOPIC, QoS::AtLeastOnce).await;
     client.disconnect().await;
 }
 
 /// Everything that waits for the session, as numbers.
-async fn assert_waiting(cluster: &TestCluster, node: usize, acknowledged: &[u32]) {
+pub async fn assert_waiting(cluster: &TestCluster, node: usize, acknowledged: &[u32]) {
     let mut client = RawClient::connect(cluster.nodes[node].mqtt(), &absent()).await;
     let mut came = Vec::new();
     while acknowledged.iter().any(|number| !came.contains(number)) {
@@ -76,7 +74,8 @@ async fn publish_until_it_fails(mut client: RawClient, from: u32) -> Vec<u32> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_disk_fails_stops_serving_for_good_and_the_others_go_on() {
-    let mut cluster = PROFILE.start_changed(3, &[], |spec| spec.env = Trouble::over(&spec.data_dir).env()).await;
+    let mut cluster =
+        PROFILE.start_changed(3, &["node.exit_delay=1h"], |spec| spec.env = Trouble::over(&spec.data_dir).env()).await;
     leave_a_session(&cluster).await;
     let troubles = [
         (Operation::Sync, Errno::Io, "Input/output error"),
@@ -118,40 +117,54 @@ async fn a_node_whose_disk_fails_stops_serving_for_good_and_the_others_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_finds_its_log_damaged_does_not_start_and_says_where() {
-    const MESSAGES: u32 = 50;
-    let mut cluster = PROFILE.start(3).await;
-    leave_a_session(&cluster).await;
-    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
-    for number in 0..MESSAGES {
-        publisher.publish(TOPIC, &number.to_be_bytes(), QoS::AtLeastOnce).await;
-    }
-    cluster.nodes[2].kill();
-    let (path, at) = the_record_of(&cluster, 2, MESSAGES / 2);
-    let file = std::fs::File::options().write(true).open(&path).expect("the log is there");
-    file.write_all_at(&[0xff], at).expect("a byte is overwritten");
-    cluster.nodes[2].spawn();
-    let ended = cluster.nodes[2].ended(SOON).await;
-    assert!(!ended.success());
-    let told = cluster.nodes[2].log_tail(1_000);
-    assert!(told.contains("damaged") && told.contains(&*path.to_string_lossy()), "{told}");
-    for number in MESSAGES..2 * MESSAGES {
-        publisher.publish(TOPIC, &number.to_be_bytes(), QoS::AtLeastOnce).await;
-    }
-    assert_waiting(&cluster, 1, &(0..2 * MESSAGES).collect::<Vec<_>>()).await;
+async fn a_node_whose_disk_has_failed_exits() {
+    let mut cluster =
+        PROFILE.start_changed(1, &["node.exit_delay=0s"], |spec| spec.env = Trouble::over(&spec.data_dir).env()).await;
+    let node = &mut cluster.nodes[0];
+    Trouble::over(&node.spec.data_dir).begin(Operation::Sync, Errno::Io);
+    drop(RawClient::try_connect(node.mqtt(), &Options::v5("writes")).await);
+    assert!(!node.ended(SOON).await.success());
+    assert!(node.log_tail(20).contains("Input/output error"));
 }
 
-/// A file of the node's log, and where in it a byte of about that message lies.
-fn the_record_of(cluster: &TestCluster, node: usize, number: u32) -> (PathBuf, u64) {
-    let dir = cluster.nodes[node].spec.data_dir.join("raft-log");
-    for item in std::fs::read_dir(dir).expect("the log's folder") {
-        let path = item.expect("an entry").path();
-        let bytes = std::fs::read(&path).expect("a file of the log");
-        let mut places = bytes.windows(TOPIC.len()).enumerate().filter(|(_, window)| *window == TOPIC.as_bytes());
-        // The subscription comes first, and many messages after it.
-        if let Some((at, _)) = places.nth(number as usize) {
-            return (path, at as u64);
-        }
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_disk_hangs_holds_up_nobody_and_exits() {
+    let settings = ["disk.stall_timeout=8s", "node.exit_delay=0s"];
+    let mut cluster = PROFILE.start_changed(3, &settings, |spec| spec.env = Trouble::over(&spec.data_dir).env()).await;
+    let sick = cluster.leader().await;
+    let mut client = RawClient::connect(cluster.nodes[(sick + 1) % 3].mqtt(), &absent()).await;
+    Trouble::over(&cluster.nodes[sick].spec.data_dir).hang();
+    // More entries than a replica takes without syncing.
+    for number in 0..100 {
+        assert_eq!(client.subscribe(&format!("a/{number}"), QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
     }
-    panic!("the messages are not in the log");
+    assert!(!cluster.nodes[sick].ended(SOON).await.success());
+    let log = cluster.nodes[sick].log_tail(100);
+    assert!(log.contains("handing over all groups") && log.contains("disk.stall_timeout"), "{log}");
+    client.ping().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_stay_while_all_disks_hang() {
+    for count in [1, 3] {
+        let settings = [&SHORT_LEASES[..], &["disk.stall_timeout=1s"]].concat();
+        let cluster =
+            PROFILE.start_changed(count, &settings, |spec| spec.env = Trouble::over(&spec.data_dir).env()).await;
+        let node = &cluster.nodes[0];
+        let mut client = RawClient::connect(node.mqtt(), &Options::v5("stays")).await;
+        client.subscribe("live", QoS::AtMostOnce).await;
+        cluster.nodes.iter().for_each(|node| Trouble::over(&node.spec.data_dir).hang());
+        let address = node.mqtt();
+        let waiting =
+            tokio::spawn(async move { RawClient::try_connect(address, &Options::v5("waits")).await.map(drop) });
+        until("the sync has been waiting for longer than a lease", SOON, || async {
+            let seconds = node.api().metric("rollcall_log_sync_waiting_seconds").await;
+            if seconds > 6.0 { Ok(()) } else { Err(format!("{seconds} s")) }
+        })
+        .await;
+        assert!(node.api().ready().await.is_err());
+        client.publish("live", b"still here", QoS::AtMostOnce).await;
+        assert_eq!(client.message(SOON).await.payload, "still here");
+        waiting.abort();
+    }
 }

@@ -17,6 +17,7 @@ mod command_line;
 mod compatibility;
 mod costs;
 mod credentials;
+mod damage;
 mod devices;
 mod disk_trouble;
 mod dry_run;
@@ -27,6 +28,7 @@ mod gateways;
 mod half_cut;
 mod http;
 mod http_publish;
+mod identity;
 mod import;
 mod inboxes;
 mod inherited;
@@ -67,6 +69,7 @@ mod transports;
 mod watching;
 mod webhooks;
 mod wills;
+mod zones;
 
 use rollcall_tests::profile::Profile;
 

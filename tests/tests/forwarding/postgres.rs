@@ -83,3 +83,27 @@ async fn templates_fill_columns_over_tls_and_a_row_that_does_not_fit_is_a_dead_l
     let events = postgres.sql("SELECT split_part(topic, '/', 2) FROM events ORDER BY payload->'seq'").await;
     assert_eq!(events, ["client_connected", "client_disconnected"]);
 }
+
+#[tokio::test]
+async fn a_viewer_does_not_see_the_value_that_the_database_has_refused() {
+    let settings = ["http.token=adm1n", "http.viewer_token=v1ewer"];
+    let (cluster, postgres) = tokio::join!(TestCluster::start_with(1, &settings), Postgres::start());
+    postgres.sql("CREATE TABLE salaries (amount numeric)").await;
+    let admin = cluster.nodes[0].api().showing("adm1n");
+    let sink = json!({
+        "type": "postgres", "url": postgres.url(), "secret": Postgres::PASSWORD, "table": "salaries",
+        "columns": { "amount": "${Payload}" }, "messages": ["pay/#"],
+    });
+    admin.request(reqwest::Method::PUT, "/api/v1/sinks/db", Some(&sink)).await.expect("an answer");
+    publish(&cluster, &[("pay/ann", b"a fortune")]).await;
+    until("the admin sees the database's error", PATIENCE, || async {
+        let outcome = admin.get("sinks/db/dead-letters").await?["items"][0]["outcome"].to_string();
+        if outcome.contains("a fortune") { Ok(()) } else { Err(outcome) }
+    })
+    .await;
+    let viewer = cluster.nodes[0].api().showing("v1ewer");
+    for path in ["sinks", "sinks/db", "sinks/db/dead-letters", "cluster"] {
+        let shown = viewer.get(path).await.expect("an answer").to_string();
+        assert!(!shown.contains("fortune"), "{path}: {shown}");
+    }
+}

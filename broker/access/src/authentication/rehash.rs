@@ -1,6 +1,6 @@
 //! Replaces the hashes of other brokers by argon2id after a login (`access.rehash`). No client waits for it.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use rollcall_cluster::Cluster;
@@ -21,24 +21,33 @@ struct Login {
     password: Vec<u8>,
 }
 
-pub struct Rehasher(mpsc::Sender<Login>);
+pub struct Rehasher {
+    passwords: Arc<Passwords>,
+    /// Its task starts with the first login.
+    queue: OnceLock<mpsc::Sender<Login>>,
+}
 
 impl Rehasher {
-    pub fn start(passwords: Arc<Passwords>) -> Self {
-        let (sender, mut logins) = mpsc::channel(MOST_WAITING);
-        tokio::spawn(async move {
+    pub fn new(passwords: Arc<Passwords>) -> Self {
+        Rehasher { passwords, queue: OnceLock::new() }
+    }
+
+    fn start(&self, cluster: &Cluster) -> mpsc::Sender<Login> {
+        let (queue, mut logins) = mpsc::channel(MOST_WAITING);
+        let passwords = self.passwords.clone();
+        cluster.supervisor().spawn("rehash", async move {
             while let Some(login) = logins.recv().await {
                 replace(login, &passwords).await;
             }
         });
-        Rehasher(sender)
+        queue
     }
 
     /// The password was right for the account that is `stored`.
     pub fn logged_in(&self, cluster: &Cluster, username: &str, stored: &Bytes, password: &[u8]) {
         let foreign = parsed::<Account>(stored).filter(|account| !hash::is_own(account.password_hash()));
         if let Some(account) = foreign
-            && let Ok(place) = self.0.try_reserve()
+            && let Ok(place) = self.queue.get_or_init(|| self.start(cluster)).try_reserve()
         {
             let (cluster, username) = (cluster.clone(), username.to_owned());
             place.send(Login { cluster, username, stored: stored.clone(), account, password: password.to_vec() });

@@ -45,6 +45,8 @@ pub struct NodeView {
     connections: u64,
     /// Whether the node is being removed from the cluster.
     leaving: bool,
+    /// `node.zone`; null if the node has none.
+    zone: Option<String>,
     /// Where clients connect.
     mqtt_address: String,
     /// Where the other nodes connect.
@@ -67,6 +69,7 @@ impl NodeView {
             epoch: node.epoch,
             connections: node.connections,
             leaving: node.leaving,
+            zone: Some(node.zone.clone()).filter(|zone| !zone.is_empty()),
             mqtt_address: node.mqtt_address.clone(),
             rpc_address: node.rpc_address.clone(),
             http_address: node.http_address.clone(),

@@ -73,7 +73,8 @@ impl Alibaba {
         self.platform.set(platform.clone());
         if let Some(server) = self.device_http {
             let api = DeviceApi::new(config, platform.clone(), devices.clone());
-            tokio::spawn(async move { match server.with_title_case().serve(api.routes()).await {} });
+            let serving = server.with_title_case().serve(api.routes());
+            platform.cluster.supervisor().spawn("device HTTP", async move { match serving.await {} });
         }
         plugins.dialects.push((config::Dialect::Alibaba, Arc::new(AlibabaDialect { platform, devices })));
         plugins.status_format = Some(Arc::new(status::DeviceStatus));

@@ -53,9 +53,12 @@ impl Platform {
             reports,
             firmware_url: firmware_url(&config.device_http),
         });
-        heard.into_iter().for_each(|heard| drop(tokio::spawn(platform.clone().handle_reports(heard))));
-        tokio::spawn(platform.clone().keep_firmware());
-        tokio::spawn(platform.clone().drive());
+        let supervisor = platform.cluster.supervisor();
+        for reports in heard {
+            supervisor.spawn("device reports", platform.clone().handle_reports(reports));
+        }
+        supervisor.spawn("firmware files", platform.clone().keep_firmware());
+        supervisor.spawn("firmware campaigns", platform.clone().drive());
         platform
     }
 

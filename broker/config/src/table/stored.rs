@@ -1,8 +1,8 @@
 //! The keys of what nodes store: waiting and retained messages, and events.
 
-use super::super::key::{Key, bytes, count, key, live};
+use super::super::key::{Key, bytes, count, key, live, ms};
 use super::super::kind::Kind;
-use super::super::units::{GIB, KIB, MIB};
+use super::super::units::{DAY, GIB, KIB, MIB, SECOND};
 
 pub const KEYS: &[Key] = &[
     key(
@@ -50,6 +50,20 @@ pub const KEYS: &[Key] = &[
         "How much space must stay free on the disk with `node.data_dir`, but at most a quarter of the disk. If a node \
          has less, `disk.when_low` decides about messages that would be stored on it. Everything else goes on, and \
          messages are stored again when there is room.",
+    ),
+    key(
+        "disk.stall_timeout",
+        ms(SECOND, DAY),
+        "1m",
+        "How long a write may hang before the node exits. It only does so if a majority of the other nodes have working \
+         disks. Otherwise it keeps its clients, and waits.",
+    ),
+    key(
+        "disk.scrub_rate",
+        bytes(KIB, GIB),
+        "1MiB",
+        "How many bytes a second, on average, are read to find damaged files. After each pass over all files, there is a \
+         pause of a minute.",
     ),
     key(
         "disk.when_low",

@@ -1,8 +1,10 @@
 //! The settings for what nodes store.
 
+use std::time::Duration;
+
 use serde::Deserialize;
 
-use super::super::units::size;
+use super::super::units::{duration, size};
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -41,6 +43,11 @@ pub struct Disk {
     /// In bytes.
     #[serde(deserialize_with = "size")]
     pub reserve: u64,
+    #[serde(deserialize_with = "duration")]
+    pub stall_timeout: Duration,
+    /// In bytes per second.
+    #[serde(deserialize_with = "size")]
+    pub scrub_rate: u64,
     pub when_low: WhenLow,
 }
 

@@ -41,14 +41,37 @@ impl Connection {
         self.framed.recorder.look(&self.shared.router.recordings, self.session.client_id());
     }
 
-    pub(super) fn connect(&mut self, mut request: Box<ConnectRequest>) {
+    pub(super) fn connect(&mut self, request: Box<ConnectRequest>) {
         if let Some(arrival) = &mut self.arrival {
             arrival.connect_at = Some(Instant::now());
         }
         // A node that lags behind does not know who may connect.
-        if let Err(why) = self.shared.cluster.readiness() {
-            return self.refuse_unready(why);
+        match self.shared.cluster.readiness() {
+            Ok(()) => self.authenticate(request),
+            // Many clients give up for good when they are refused, but come back when they get no answer.
+            Err(why) if self.shared.cluster.is_worth_waiting_for(&why) => {
+                let cluster = self.shared.cluster.clone();
+                self.requests.push(async move {
+                    cluster.wait_until_ready().await;
+                    Response::Held(request)
+                });
+            }
+            Err(why) => self.refuse_unready(why),
         }
+    }
+
+    pub(super) fn on_held(&mut self, request: Box<ConnectRequest>) {
+        // A client that has given up may be connected elsewhere by now, and must not take over from itself. The first read may
+        // only get what it sent before it closed.
+        let has_left = self.framed.read().and_then(|()| self.framed.read()).is_err();
+        match self.shared.cluster.readiness() {
+            Ok(()) if !has_left => self.authenticate(request),
+            Err(why) if !self.shared.cluster.is_worth_waiting_for(&why) => self.refuse_unready(why),
+            Ok(()) | Err(_) => self.session.handle_closed(),
+        }
+    }
+
+    fn authenticate(&mut self, mut request: Box<ConnectRequest>) {
         if !self.shared.quotas.admit(boottime()) {
             return self.refuse(Refusal::TooFast);
         }
@@ -304,7 +327,7 @@ impl Connection {
     fn refuse_unready(&mut self, why: NotReady) {
         let reason = match why {
             NotReady::Draining => DisconnectReason::GoAway,
-            NotReady::Joining | NotReady::Behind | NotReady::Fenced | NotReady::Disk(_) => {
+            NotReady::Joining | NotReady::Behind | NotReady::Fenced | NotReady::DiskStalled | NotReady::Failed(_) => {
                 DisconnectReason::ServerInternalError
             }
         };

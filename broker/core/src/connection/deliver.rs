@@ -129,8 +129,24 @@ impl Connection {
             };
             let dup = self.inbox.as_ref().is_some_and(|inbox| inbox.is_repeated(message.position));
             let (qos, retain, subscription_ids) = (message.qos, message.retain, message.subscription_ids);
-            self.deliver_numbered(id, Delivery { message: body, qos, retain, dup, subscription_ids, share: None }, now);
+            let delivery = Delivery { message: body, qos, retain, dup, subscription_ids, share: None };
+            if self.is_overtaken_copy(&delivery) {
+                self.on_settled(id);
+            } else {
+                self.deliver_numbered(id, delivery, now);
+            }
         }
+    }
+
+    /// Whether this is the copy of a retained message, and a newer value has passed the inbox meanwhile because it has QoS 0.
+    fn is_overtaken_copy(&self, delivery: &Delivery) -> bool {
+        let cluster = &self.shared.cluster;
+        let topic = &delivery.message.topic;
+        let is_copy = delivery.retain && delivery.message.retained_at == 0 && !delivery.dup;
+        let page = self.inbox.as_ref().and_then(|inbox| inbox.retained_page).filter(|_| is_copy);
+        page.is_some_and(|(shard, index)| {
+            shard == cluster.shard_of(topic) && cluster.newest().has_newer_than(topic, index.0)
+        })
     }
 
     fn send_events(&mut self) {
@@ -234,6 +250,10 @@ impl Connection {
         if self.retained.is_current_forgotten() {
             return self.retained.page_delivered();
         }
+        let mark = query.mark;
+        if let Some(inbox) = &mut self.inbox {
+            inbox.retained_page = mark.map(|mark| (query.shard, mark.index));
+        }
         let (mut deliveries, rest) = query.deliveries(page, self.shared.cluster.newest());
         // Already here, so that they take no room in the inbox.
         deliveries.retain(|delivery| {
@@ -245,7 +265,13 @@ impl Connection {
             match &self.inbox {
                 Some(inbox) if delivery.qos > QoS::AtMostOnce => {
                     let (client_id, incarnation) = (self.session.client_id(), inbox.incarnation());
-                    enqueued.push(self.shared.cluster.enqueue_for(inbox.shard(), client_id, incarnation, &delivery));
+                    enqueued.push(self.shared.cluster.enqueue_for(
+                        inbox.shard(),
+                        client_id,
+                        incarnation,
+                        &delivery,
+                        mark,
+                    ));
                 }
                 Some(_) | None => self.deliver(delivery, now),
             }

@@ -5,7 +5,7 @@ use std::future::pending;
 use std::io;
 
 use rollcall_cluster::{InboxMessage, InboxReader};
-use rollcall_proto::ids::{Epoch, GroupId};
+use rollcall_proto::ids::{Epoch, GroupId, LogIndex};
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::schema::shard::Acknowledge;
 use rollcall_state::inbox::{PACKET_IDS, packet_id};
@@ -33,6 +33,8 @@ pub(super) struct InboxCursor {
     changed: bool,
     /// A record is being committed; meanwhile the next one gathers.
     is_recording: bool,
+    /// The shard and the index at which the last page of retained messages for this inbox was read.
+    pub retained_page: Option<(GroupId, LogIndex)>,
 }
 
 impl InboxCursor {
@@ -51,6 +53,7 @@ impl InboxCursor {
             events_sent: 0,
             changed: false,
             is_recording: false,
+            retained_page: None,
         }
     }
 

@@ -17,6 +17,8 @@ use tokio::time::Instant;
 use super::retained::RetainedQuery;
 
 pub(super) enum Response {
+    /// A CONNECT has waited for this node to become ready.
+    Held(Box<ConnectRequest>),
     Authenticated(Box<ConnectRequest>, Result<Proof, Refusal>),
     /// The operator's server has said whether the client may have its will.
     WillJudged(Box<ConnectRequest>, Result<bool, Refusal>),

@@ -226,10 +226,11 @@ impl RetainedQueries {
                     continue;
                 }
             };
+            let mark = query.mark;
             let (deliveries, rest) = query.deliveries(page, cluster.newest());
             for delivery in deliveries.iter().filter(|delivery| delivery.qos > QoS::AtMostOnce) {
                 // Nobody waits for the answer any more.
-                drop(cluster.enqueue_for(session.shard, session.client_id, session.incarnation, delivery));
+                drop(cluster.enqueue_for(session.shard, session.client_id, session.incarnation, delivery, mark));
             }
             if let Some(rest) = rest {
                 queries.push_front(rest);

@@ -3,6 +3,7 @@
 use std::num::NonZeroU16;
 
 use bytestring::ByteString;
+use rollcall_cluster::Supervisor;
 use rollcall_cluster::tls::NodeTls;
 use rollcall_config::{self as config, Config, Listener};
 use rollcall_proto::packet::QoS;
@@ -75,6 +76,10 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::Config {
             max_bytes: config.retained.max_bytes,
         },
         disk_reserve: config.disk.reserve,
+        disk_stall_timeout: config.disk.stall_timeout,
+        scrub_rate: config.disk.scrub_rate,
+        zone: config.node.zone.clone(),
+        supervisor: Supervisor::default(),
         meters: meters::of_cluster(cluster.tls.cert.is_some()),
     }
 }

@@ -79,16 +79,17 @@ impl<'a> JoinedNode<'a> {
         let cluster = Cluster::start(cluster_config(config), router.clone()).await?;
         router.attach(cluster.clone());
         directory.attach(cluster.clone());
-        tokio::spawn(router.clone().watch_registry());
-        tokio::spawn(router.clone().keep_history(config.node.data_dir.join("activity")));
+        let supervisor = cluster.supervisor();
+        supervisor.spawn("registry", router.clone().watch_registry());
+        supervisor.spawn("activity", router.clone().keep_history(config.node.data_dir.join("activity")));
         for watcher in watchers {
-            tokio::spawn(watcher.run(cluster.clone()));
+            supervisor.spawn("access file", watcher.run(cluster.clone()));
         }
-        tokio::spawn(authenticators.clone().keep_fresh());
+        supervisor.spawn("token keys", authenticators.clone().keep_fresh());
         Ok(JoinedNode { cluster, router, config, directory, authenticators, meters, drain, listeners })
     }
 
-    /// Starts to accept connections. They are refused until the node is ready.
+    /// Starts to accept connections. They wait until the node is ready.
     pub fn listen(self, plugins: Plugins) -> Node {
         let JoinedNode { cluster, router, config, directory, authenticators, meters, drain, listeners } = self;
         let (closed, stop) = watch::channel(false);
@@ -113,13 +114,14 @@ impl<'a> JoinedNode<'a> {
         for BoundListener { name, config: listener, handshake, socket } in listeners {
             tracing::info!(listener = name, bind = %listener.bind, "listening");
             if let Some(identity) = handshake.identity() {
-                tokio::spawn(identity.clone().keep(format!("listeners.{name}.tls"), listener.tls.reload));
+                let reloading = identity.clone().keep(format!("listeners.{name}.tls"), listener.tls.reload);
+                node.cluster.supervisor().spawn("listener certificate", reloading);
             }
             let settings = Arc::new(ArcSwap::from_pointee(node.settings(handshake, config, listener, &quotas)));
             node.listeners.insert(name.to_owned(), settings.clone());
             node.addresses.insert(name.to_owned(), socket.local_addr().unwrap_or(listener.bind));
             let acceptor = Acceptor { name: name.to_owned(), listener: socket, settings, numbers: numbers.clone() };
-            tokio::spawn(acceptor.run(stop.clone()));
+            node.cluster.supervisor().spawn("listener", acceptor.run(stop.clone()));
         }
         node
     }

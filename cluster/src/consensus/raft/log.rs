@@ -2,7 +2,8 @@
 
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -15,9 +16,13 @@ use tokio::sync::oneshot;
 
 use super::wire::{from_entry, from_log_id, from_vote, to_entry, to_log_id, to_vote};
 use super::{Entry, LogId, TypeConfig, Vote};
+use crate::node::blocking::blocking;
 
 /// The most bytes of entries read at once.
 const READ_BYTES: u64 = 8 << 20;
+
+/// How often a group checks whether the disk has made room in the queue of the log.
+const FULL_QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One group's log.
 #[derive(Clone)]
@@ -29,6 +34,40 @@ pub(crate) struct LogStore {
 impl LogStore {
     pub(crate) fn new(log: RaftLog, group: GroupId) -> Self {
         LogStore { log, group }
+    }
+
+    /// The last vote that Raft has saved, or is saving. It has told nobody of a later one.
+    pub(crate) fn vote(&self) -> io::Result<Option<Vote>> {
+        let Some(bytes) = self.log.state(self.group.0).vote else { return Ok(None) };
+        let vote = wire::Vote::decode(bytes).map_err(damaged)?;
+        to_vote(Some(vote)).map(Some).map_err(damaged)
+    }
+
+    /// Waits until the disk has completed a write, and all earlier ones.
+    pub(crate) async fn probe(&self) -> io::Result<()> {
+        let (done, written) = oneshot::channel();
+        self.log.probe(self.group.0, move |result| drop(done.send(result)));
+        written.await.map_err(io::Error::other)?
+    }
+
+    /// Entries that are not in memory are read on a thread that may block.
+    async fn read(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<Entry>> {
+        let group = self.group.0;
+        let entries = if self.log.is_cached(group, range.start) {
+            self.log.read(group, range, max_bytes)?
+        } else {
+            let log = self.log.clone();
+            blocking(move || log.read(group, range, max_bytes)).await??
+        };
+        entries.into_iter().map(|(_, bytes)| Self::decode(bytes)).collect()
+    }
+
+    /// Leases depend on the roster's Raft, so it may go on after the shards have filled the queue.
+    async fn wait_for_room(&self) {
+        let factor = if self.group == GroupId::ROSTER { 2 } else { 1 };
+        while !self.log.has_room(factor) {
+            tokio::time::sleep(FULL_QUEUE_POLL_INTERVAL).await;
+        }
     }
 
     fn decode(bytes: Bytes) -> io::Result<Entry> {
@@ -59,19 +98,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        let entries = self.log.read(self.group.0, start..end, u64::MAX)?;
-        entries.into_iter().map(|(_, bytes)| Self::decode(bytes)).collect()
+        self.read(start..end, u64::MAX).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let entries = self.log.read(self.group.0, start..end, READ_BYTES)?;
-        entries.into_iter().map(|(_, bytes)| Self::decode(bytes)).collect()
+        self.read(start..end, READ_BYTES).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        let Some(bytes) = self.log.state(self.group.0).vote else { return Ok(None) };
-        let vote = wire::Vote::decode(bytes).map_err(damaged)?;
-        to_vote(Some(vote)).map(Some).map_err(damaged)
+        self.vote()
     }
 }
 
@@ -81,11 +116,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let state = self.log.state(self.group.0);
         let last_purged_log_id = state.purged.map(|(_, meta)| Self::read_log_id(meta)).transpose()?;
-        let last = state.last_index.map(|index| self.log.read(self.group.0, index..index + 1, u64::MAX)).transpose()?;
-        let last_log_id = match last.and_then(|mut found| found.pop()) {
-            Some((_, bytes)) => Some(Self::decode(bytes)?.log_id),
-            None => last_purged_log_id,
+        let last = match state.last_index {
+            Some(index) => self.read(index..index + 1, u64::MAX).await?.pop(),
+            None => None,
         };
+        let last_log_id = last.map(|entry| entry.log_id).or(last_purged_log_id);
         Ok(LogState { last_purged_log_id, last_log_id })
     }
 
@@ -123,6 +158,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .into_iter()
             .map(|entry| (entry.log_id.index, Bytes::from(from_entry(&entry).encode_to_vec())))
             .collect();
+        self.wait_for_room().await;
         self.log.append(self.group.0, encoded, move |result| callback.io_completed(result));
         Ok(())
     }

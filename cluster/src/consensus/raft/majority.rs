@@ -6,26 +6,46 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use parking_lot::Mutex;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::time::BootTime;
 use tokio::sync::watch;
 
-/// For one group: the last heartbeat that each follower has answered, by its term and when it was sent.
+use crate::node::clock::boottime;
+
+/// A term and a time for each follower.
+type ByFollower = BTreeMap<NodeId, (u64, BootTime)>;
+
+/// The heartbeats that the followers of one group have answered.
 #[derive(Default)]
-pub(crate) struct Answered(watch::Sender<BTreeMap<NodeId, (u64, BootTime)>>);
+pub(crate) struct Answered {
+    /// When the last one that was answered had been sent.
+    sent: watch::Sender<ByFollower>,
+    /// When the last answer arrived, also to a heartbeat for all groups. This proves nothing about the present.
+    arrived: Mutex<ByFollower>,
+}
 
 impl Answered {
     pub(crate) fn note(&self, node: NodeId, term: u64, sent: BootTime) {
-        self.0.send_modify(|answered| {
+        self.sent.send_modify(|answered| {
             let last = answered.entry(node).or_default();
             *last = (term, sent).max(*last);
         });
     }
 
+    pub(crate) fn note_arrival(&self, node: NodeId, term: u64) {
+        self.arrived.lock().insert(node, (term, boottime()));
+    }
+
+    /// Whether an answer for that term has arrived after `since`.
+    pub(crate) fn has_arrived(&self, node: NodeId, term: u64, since: BootTime) -> bool {
+        self.arrived.lock().get(&node).is_some_and(|(of, at)| *of == term && *at >= since)
+    }
+
     /// Waits until, in that term, a majority of each of `voters` has answered what was sent at `asked` or later. The leader
     /// itself needs no answer.
     pub(crate) async fn majority(&self, leader: NodeId, term: u64, asked: BootTime, voters: &[BTreeSet<NodeId>]) {
-        let mut answered = self.0.subscribe();
+        let mut answered = self.sent.subscribe();
         let reached = answered.wait_for(|answered| {
             let follows = |node: &&NodeId| {
                 **node == leader || answered.get(*node).is_some_and(|(of, sent)| *of == term && *sent >= asked)

@@ -19,13 +19,13 @@ use rollcall_rpc::node_client::NodeClient;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
+use super::heartbeat_client::HeartbeatClient;
 use super::machine::SnapshotFile;
 use super::majority::Answered;
 use super::wire::{from_entry, from_log_id, from_vote, to_log_id, to_vote};
 use super::{Member, Snapshot, TypeConfig, Vote};
+use crate::consensus::groups::Ground;
 use crate::node::blocking::blocking;
-use crate::node::clock::boottime;
-use crate::transport::peers::Peers;
 use crate::transport::trunk::Broken;
 
 /// Bytes of one piece of a snapshot.
@@ -36,9 +36,7 @@ const CHUNKS_AHEAD: usize = 8;
 /// Makes the connections of one group.
 pub(crate) struct Network {
     pub(crate) group: GroupId,
-    pub(crate) peers: Peers,
-    /// Where a receiver of snapshots gets the events it lacks.
-    pub(crate) rpc_address: String,
+    pub(crate) ground: Arc<Ground>,
     pub(crate) answered: Arc<Answered>,
 }
 
@@ -46,25 +44,13 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: NodeId, node: &Member) -> Peer {
-        self.peer(target, node, false)
+        let joined_with = node.rpc_address.clone();
+        Peer { group: self.group, id: target, ground: self.ground.clone(), joined_with, heartbeats: None }
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &Member) -> Peer {
-        self.peer(target, node, true)
-    }
-}
-
-impl Network {
-    fn peer(&self, id: NodeId, node: &Member, heartbeats: bool) -> Peer {
-        Peer {
-            group: self.group,
-            id,
-            peers: self.peers.clone(),
-            address: node.rpc_address.clone(),
-            rpc_address: self.rpc_address.clone(),
-            answered: self.answered.clone(),
-            heartbeats,
-        }
+        let heartbeats = HeartbeatClient::new(self.group, target, self.answered.clone(), &self.ground.raft_config);
+        Peer { heartbeats: Some(heartbeats), ..self.new_client(target, node).await }
     }
 }
 
@@ -72,17 +58,20 @@ impl Network {
 pub(crate) struct Peer {
     group: GroupId,
     id: NodeId,
-    peers: Peers,
-    address: String,
-    rpc_address: String,
-    answered: Arc<Answered>,
-    /// What it sends are single requests, which go before all others.
-    heartbeats: bool,
+    ground: Arc<Ground>,
+    /// Its address in Raft's membership.
+    joined_with: String,
+    /// Set if it sends single requests, which go before all others.
+    heartbeats: Option<HeartbeatClient>,
 }
 
 impl Peer {
+    fn address(&self) -> String {
+        self.ground.addresses.of_member(self.id, &self.joined_with)
+    }
+
     fn client(&self) -> Result<NodeClient<Channel>, RPCError<TypeConfig>> {
-        self.peers.client(&self.address).map_err(|error| unreachable(&error))
+        self.ground.peers.client(&self.address()).map_err(|error| unreachable(&error))
     }
 
     async fn ask_vote(
@@ -140,17 +129,13 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     {
         Box::pin(async move {
             let (group, to) = (self.group, self.id);
-            let trunk = self.peers.trunk(&self.address).map_err(|error| unreachable(&error))?;
-            if !self.heartbeats {
+            let trunk = self.ground.peers.trunk(&self.address()).map_err(|error| unreachable(&error))?;
+            let Some(heartbeats) = &self.heartbeats else {
                 let replies = trunk.carry(group, input.map(move |request| to_wire(group, to, &request)));
                 return Ok(replies.map(to_result).boxed());
-            }
+            };
             let Some(request) = input.next().await else { return Ok(stream::empty().boxed()) };
-            let (term, sent) = (request.vote.leader_id.term, boottime());
-            let result = to_result(trunk.ask(to_wire(group, to, &request)).await);
-            if let Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) = &result {
-                self.answered.note(to, term, sent);
-            }
+            let result = heartbeats.send(trunk, request).await;
             Ok(stream::once(async move { result }).boxed())
         })
     }
@@ -185,15 +170,19 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             vote: Some(from_vote(&vote)),
             meta: Some(description),
             length: snapshot.snapshot.len(),
-            events_from: self.rpc_address.clone(),
+            events_from: self.ground.rpc_address.clone(),
             to: self.id.0,
         };
         let mut client = self
+            .ground
             .peers
-            .own_client(&self.address)
+            .own_client(&self.address())
             .map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
         let (tx, rx) = tokio::sync::mpsc::channel(CHUNKS_AHEAD);
-        let reading = tokio::spawn(send_chunks(snapshot.snapshot, head, tx));
+        let ground = self.ground.clone();
+        let reading = tokio::spawn(async move {
+            send_chunks(snapshot.snapshot, head, tx).await.inspect_err(|_| ground.damage.suspected.notify_one())
+        });
         let sending = client.snapshot(ReceiverStream::new(rx));
         let reply = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
@@ -277,7 +266,7 @@ async fn within<T>(
     }
 }
 
-fn to_wire(group: GroupId, to: NodeId, request: &AppendEntriesRequest<TypeConfig>) -> wire::AppendRequest {
+pub(super) fn to_wire(group: GroupId, to: NodeId, request: &AppendEntriesRequest<TypeConfig>) -> wire::AppendRequest {
     wire::AppendRequest {
         group: group.0,
         vote: Some(from_vote(&request.vote)),
@@ -289,7 +278,9 @@ fn to_wire(group: GroupId, to: NodeId, request: &AppendEntriesRequest<TypeConfig
     }
 }
 
-fn to_result(reply: Result<wire::AppendReply, Broken>) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+pub(super) fn to_result(
+    reply: Result<wire::AppendReply, Broken>,
+) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
     use append_reply::Result as Reply;
     match reply.map_err(|broken| unreachable(&broken))?.result {
         Some(Reply::Success(matched)) => Ok(Ok(matched.log_id.as_ref().map(to_log_id))),
@@ -308,7 +299,7 @@ fn to_result(reply: Result<wire::AppendReply, Broken>) -> Result<StreamAppendRes
     }
 }
 
-fn unreachable(error: &(impl std::error::Error + 'static)) -> RPCError<TypeConfig> {
+pub(super) fn unreachable(error: &(impl std::error::Error + 'static)) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(error))
 }
 

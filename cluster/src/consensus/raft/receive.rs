@@ -1,13 +1,16 @@
 //! The other end of a trunk: takes its lanes apart and gives each group its own.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult};
 use rollcall_proto::ids::GroupId;
 use rollcall_proto::schema::node::{AppendReply, AppendRequest, Follows, Matched, append_reply};
 use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
@@ -20,6 +23,9 @@ use crate::transport::trunk::IN_FLIGHT;
 
 /// Single requests that may be with their groups at once.
 const SINGLE: usize = 1024;
+
+/// How long the answer to a heartbeat waits for the disk.
+const HEARTBEAT_DISK_WAIT: Duration = Duration::from_millis(20);
 
 type Append = AppendEntriesRequest<TypeConfig>;
 type Answers = mpsc::Sender<Result<AppendReply, Status>>;
@@ -109,8 +115,21 @@ async fn answer_all(raft: Raft, lane: u64, requests: mpsc::Receiver<Append>, ans
 
 async fn answer_one(group: &RaftGroup, append: Append) -> AppendReply {
     // What a conflict is about: without a position there is none.
-    let (prev, term) = (append.prev_log_id, append.vote.leader_id.term);
-    let result = match group.raft.append_entries(append).await {
+    let prev = append.prev_log_id;
+    let vote = append.vote;
+    let term = vote.leader_id.term;
+    let is_heartbeat = append.entries.is_empty();
+    let mut appending = pin!(group.raft.append_entries(append));
+    let response = match timeout(HEARTBEAT_DISK_WAIT, &mut appending).await {
+        Ok(response) => response,
+        // Raft answers only when all earlier entries are durable. But a heartbeat acknowledges no entries. It asks whether this
+        // replica still follows that leader, and leases must not wait for the disk to learn that.
+        Err(_) if is_heartbeat && group.store.vote().is_ok_and(|own| own == Some(vote)) => {
+            return AppendReply { lane: 0, result: Some(to_reply(Ok(None))) };
+        }
+        Err(_) => appending.await,
+    };
+    let result = match response {
         Ok(AppendEntriesResponse::Success) => {
             group.liveness.accept(term, boottime());
             to_reply(Ok(None))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::schema::roster::{Place, Placement, command};
-use rollcall_state::roster::plan;
+use rollcall_state::roster::plan_in_zones;
 use tokio::time::Instant;
 
 use super::roster_membership::RosterMembership;
@@ -84,11 +84,15 @@ impl Planner {
         let stays = |id: &NodeId| roster.node(*id).is_some_and(|node| !node.leaving);
         let nodes: Vec<NodeId> = members.into_keys().filter(stays).collect();
         // The first placement is better made when all are there than mended afterwards.
-        let all_there = voters.iter().all(|voter| roster.node(*voter).is_some());
+        let is_waiting_for_zones =
+            self.context.config.zone.is_some() && roster.placements().iter().all(|it| !it.formed);
+        let is_known =
+            |voter: &NodeId| roster.node(*voter).is_some_and(|node| !is_waiting_for_zones || !node.zone.is_empty());
+        let all_there = voters.iter().all(is_known);
         if !all_there && self.since.elapsed() < self.context.config.node_timeout {
             return Vec::new();
         }
-        plan(&nodes, roster.shard_count(), roster.replicas(), roster.placements())
+        plan_in_zones(&nodes, &roster.zones(), roster.shard_count(), roster.replicas(), roster.placements())
     }
 
     /// Those that change who holds a shard that is held already, and the rest.

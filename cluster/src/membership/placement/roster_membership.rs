@@ -7,6 +7,7 @@ use openraft::ChangeMembers;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::node::DrainRequest;
 use rollcall_proto::schema::roster::{Node, NodeRemoved, command};
+use rollcall_state::roster::Zones;
 use tokio::time::timeout;
 
 use crate::consensus::context::NodeContext;
@@ -37,14 +38,25 @@ impl RosterMembership {
         }
     }
 
-    /// Learners that have caught up become voters, as many as leave an odd number.
+    /// Learners that have caught up become voters, as many as leave an odd number. After that, one takes the place of a voter if
+    /// that spreads the voters better over the zones.
     async fn promote(&self, metrics: &Metrics) {
-        let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
+        let mut voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
         let candidates = self.candidates(metrics);
+        if candidates.is_empty() {
+            return;
+        }
+        let zones = self.context.replica.roster().zones();
         let count = promotions(voters.len(), candidates.len(), self.context.config.voters);
         if count > 0 {
-            let promoted: BTreeSet<NodeId> = candidates.into_iter().take(count).collect();
-            self.change(ChangeMembers::AddVoterIds(promoted)).await;
+            for _ in 0..count {
+                voters.extend(best_new_voter(&zones, &voters, &candidates));
+            }
+            return self.change(ChangeMembers::AddVoterIds(voters.into_iter().collect())).await;
+        }
+        if let Some((old, new)) = better_spread(&zones, &voters, &candidates, self.context.replica.me()) {
+            let voters = voters.into_iter().map(|voter| if voter == old { new } else { voter });
+            self.change(ChangeMembers::ReplaceAllVoters(voters.collect())).await;
         }
     }
 
@@ -106,14 +118,14 @@ impl RosterMembership {
             }
             return;
         }
-        let candidate = self.candidates(metrics).into_iter().next();
+        let staying: Vec<NodeId> = metrics.membership_config.voter_ids().filter(|voter| *voter != id).collect();
+        let zones = self.context.replica.roster().zones();
+        let candidate = best_new_voter(&zones, &staying, &self.candidates(metrics));
         if candidate.is_none() && !self.learners(metrics).is_empty() {
             // It takes the vote as soon as it has caught up.
             return;
         }
-        let mut voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
-        voters.remove(&id);
-        voters.extend(candidate);
+        let voters: BTreeSet<NodeId> = staying.into_iter().chain(candidate).collect();
         let in_touch = voters.iter().filter(|voter| self.context.leader_service.is_in_touch(**voter)).count();
         if in_touch * 2 <= voters.len() {
             tracing::warn!(in_touch, voters = voters.len(), "without the node that leaves there would be no majority");
@@ -141,6 +153,20 @@ impl RosterMembership {
     }
 }
 
+/// A candidate in a zone with the fewest voters.
+fn best_new_voter(zones: &Zones, voters: &[NodeId], candidates: &[NodeId]) -> Option<NodeId> {
+    let free = candidates.iter().copied().filter(|candidate| !voters.contains(candidate));
+    free.min_by_key(|candidate| zones.neighbors(*candidate, voters, None))
+}
+
+/// A voter other than the leader, and the candidate that should take its place.
+fn better_spread(zones: &Zones, voters: &[NodeId], candidates: &[NodeId], leader: NodeId) -> Option<(NodeId, NodeId)> {
+    let new = best_new_voter(zones, voters, candidates)?;
+    let others = voters.iter().copied().filter(|voter| *voter != leader);
+    let (cost, old) = others.map(|old| (zones.cost_of_swap(voters, old, new), old)).min()?;
+    (cost < 0).then_some((old, new))
+}
+
 /// How many candidates become voters: the voters are then an odd number, and no more than may be.
 fn promotions(voters: usize, candidates: usize, most: usize) -> usize {
     let reachable = (voters + candidates).min(most);
@@ -151,6 +177,14 @@ fn promotions(voters: usize, candidates: usize, most: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn voters_are_swapped_until_they_are_spread_over_the_zones() {
+        let zones: Zones = (1..).map(NodeId).zip("aaabbcc".chars().map(String::from)).collect();
+        let swap = better_spread(&zones, &[1, 2, 3, 4, 5].map(NodeId), &[6, 7].map(NodeId), NodeId(1));
+        assert_eq!(swap, Some((NodeId(2), NodeId(6))));
+        assert_eq!(better_spread(&zones, &[1, 3, 4, 5, 6].map(NodeId), &[2, 7].map(NodeId), NodeId(1)), None);
+    }
 
     #[test]
     fn learners_become_voters_only_in_numbers_that_leave_them_odd_and_few_enough() {

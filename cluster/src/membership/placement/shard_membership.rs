@@ -26,6 +26,8 @@ const BEHIND: u64 = 100;
 const TOUCH: Duration = Duration::from_secs(1);
 /// How long a new shard's leader waits for members that are away before it calls the shard formed.
 const FORMATION: Duration = Duration::from_secs(10);
+/// How soon the next leader must answer, which includes a write to its disk.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(750);
 /// Between two attempts to hand over.
 const HAND_OVER: Duration = Duration::from_secs(5);
 
@@ -146,17 +148,17 @@ impl ShardMembership {
         }
         let up = self.context.replica.roster().node(first).is_some_and(|node| node.state() == NodeState::Up);
         let metrics = self.group.metrics();
-        if up && is_near(&metrics, first) && self.has_lease(first).await {
+        if up && is_near(&metrics, first) && self.is_fit_to_lead(first).await {
             self.handed = Some(Instant::now());
             self.transfer(first).await;
         }
     }
 
-    /// A node that others do not reach would only have to give it away again.
-    async fn has_lease(&self, node: NodeId) -> bool {
+    /// A node that others do not reach, or whose disk is slow, would only have to give it away again.
+    async fn is_fit_to_lead(&self, node: NodeId) -> bool {
         let Some(member) = member_of(&self.context.replica.roster(), node) else { return false };
-        let answered = self.context.peers.ping(node, &member.rpc_address, self.context.config.rpc_timeout).await;
-        answered.is_some_and(|reply| !reply.fenced)
+        let answered = self.context.peers.probe_disk(node, &member.rpc_address, PROBE_TIMEOUT).await;
+        answered.is_some_and(|reply| !reply.fenced && !reply.sick_disk)
     }
 
     /// Without a lease this node may be one that others do not reach: it leads no longer than it must.

@@ -59,7 +59,9 @@ impl Way {
             return Ok(Way { group, client: None });
         }
         let mut client = context.peers.own_client(&leader.address).map_err(|error| failed(&error))?;
-        let answered = timeout(context.config.rpc_timeout, client.ping(PingRequest { to: leader.node.0 })).await;
+        let answered =
+            timeout(context.config.rpc_timeout, client.ping(PingRequest { to: leader.node.0, probe_disk: false }))
+                .await;
         let answered = answered.map_err(|_| failed(&"its leader does not answer"))?;
         answered.map_err(|status| failed(&status.message()))?;
         Ok(Way { group, client: Some(client) })

@@ -61,6 +61,9 @@ impl Shard {
         for mark in self.origins.to_wire() {
             write_record(&mark, &mut buffer, out)?;
         }
+        for recent in self.retained_order.to_wire() {
+            write_record(&recent, &mut buffer, out)?;
+        }
         Ok(())
     }
 
@@ -76,6 +79,8 @@ impl Shard {
             retained: self.topics.bodies.len() as u64,
             hand_ons: self.hand_ons.len() as u64,
             origins: self.origins.len() as u64,
+            recent_retained: self.retained_order.len() as u64,
+            recent_retained_since: self.retained_order.since.0,
         }
     }
 
@@ -108,6 +113,10 @@ impl Shard {
             shard.hand_ons.insert(hand_on.number, Arc::new(hand_on));
         }
         shard.origins = read_origins(&header, input)?;
+        shard.retained_order.since = LogTime(header.recent_retained_since);
+        for _ in 0..header.recent_retained {
+            shard.retained_order.restore(&read_record(input)?);
+        }
         if shard.bodies.iter().any(|(_, body)| body.refs == 0) {
             return Err(SnapshotError::Contradiction("a message that nobody holds"));
         }

@@ -118,7 +118,7 @@ pub(super) fn payload(message: &Bytes) -> String {
 
 pub(super) fn batch(node: u64, epoch: Epoch, number: u64, kinds: impl IntoIterator<Item = command::Kind>) -> Batch {
     let commands = kinds.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
-    Batch { node, node_epoch: epoch.0, number, commands, until: 0 }
+    Batch { node, node_epoch: epoch.0, number, commands, ..Batch::default() }
 }
 
 pub(super) fn opening(client_id: &str, incarnation: Epoch, epoch: Epoch) -> Open {

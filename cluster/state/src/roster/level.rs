@@ -29,6 +29,10 @@ pub const BRIDGES: u32 = MIGRATION;
 pub const SUBSCRIPTION_BUDGET: u32 = 8;
 /// From which on the `token_url` of a sink may be encrypted.
 pub const SEALED_TOKEN_URL: u32 = SUBSCRIPTION_BUDGET;
+/// From which on nodes have zones.
+pub const ZONES: u32 = SUBSCRIPTION_BUDGET;
+/// From which on inboxes drop the copy of a retained message that a newer one has overtaken.
+pub const RETAINED_ORDER: u32 = SUBSCRIPTION_BUDGET;
 /// The highest that this version knows: 2 is [`RaiseLevel`] itself.
 pub const LEVEL: u32 = SUBSCRIPTION_BUDGET;
 

@@ -25,6 +25,7 @@ impl Roster {
             return outcome::Kind::NodeEpoch(log::NodeEpoch { epoch: node.epoch });
         }
         let (ended, leaving) = known.map_or((NodeEpoch(0), false), |node| (node.epoch(), node.leaving));
+        let zone = known.map(|node| node.zone.clone()).unwrap_or_default();
         if self.is_current(id, ended) {
             self.end_epoch(id, false);
             effects.fenced.push((id, ended));
@@ -42,6 +43,7 @@ impl Roster {
             since: self.date,
             state: NodeState::Up.into(),
             leaving,
+            zone,
             ..Node::default()
         };
         self.nodes.insert(id, node);

@@ -1,9 +1,12 @@
 //! Where shards should be: a proposal, step by step.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::Placement;
+
+use super::zones::Zones;
 
 /// The next step towards an even spread over the nodes that may hold shards: of the shards that change, their new
 /// members, the preferred leader first. Empty once nothing is left to do.
@@ -12,7 +15,18 @@ use rollcall_proto::schema::roster::Placement;
 /// without members gets all at once; one that has members and is not formed is left alone, as it may be forming at this
 /// very moment.
 pub fn plan(nodes: &[NodeId], shards: u32, replicas: u32, current: &[Placement]) -> Vec<Placement> {
-    let mut planner = Planner::new(nodes, shards, replicas, current);
+    plan_in_zones(nodes, &Zones::default(), shards, replicas, current)
+}
+
+/// As [`plan`]. Spreading each shard over the zones comes before an even load.
+pub fn plan_in_zones(
+    nodes: &[NodeId],
+    zones: &Zones,
+    shards: u32,
+    replicas: u32,
+    current: &[Placement],
+) -> Vec<Placement> {
+    let mut planner = Planner::new(nodes, zones, shards, replicas, current);
     if planner.nodes.is_empty() {
         return Vec::new();
     }
@@ -36,6 +50,7 @@ struct Shard {
 
 struct Planner {
     nodes: BTreeSet<NodeId>,
+    zones: Zones,
     /// Members that a shard is to have.
     size: usize,
     shards: Vec<Shard>,
@@ -44,7 +59,7 @@ struct Planner {
 }
 
 impl Planner {
-    fn new(nodes: &[NodeId], shards: u32, replicas: u32, current: &[Placement]) -> Planner {
+    fn new(nodes: &[NodeId], zones: &Zones, shards: u32, replicas: u32, current: &[Placement]) -> Planner {
         let nodes: BTreeSet<NodeId> = nodes.iter().copied().collect();
         let shards: Vec<Shard> = (1..=shards)
             .map(|shard| {
@@ -58,10 +73,10 @@ impl Planner {
         for member in shards.iter().flat_map(|shard| &shard.members) {
             loads.entry(*member).and_modify(|load| *load += 1);
         }
-        Planner { size: nodes.len().min(replicas.max(1) as usize), nodes, shards, loads }
+        Planner { size: nodes.len().min(replicas.max(1) as usize), nodes, zones: zones.clone(), shards, loads }
     }
 
-    /// Members that may not be, too few, or too many.
+    /// Members that may not be, too few, too many, or too many in one zone.
     fn repair(&mut self, at: usize) {
         if self.shards[at].settled {
             return;
@@ -73,7 +88,7 @@ impl Planner {
         let members = &self.shards[at].members;
         let foreign = members.iter().position(|member| !self.nodes.contains(member));
         match foreign {
-            Some(place) => match self.idlest_without(at) {
+            Some(place) => match self.best_new_member(at, Some(members[place])) {
                 Some(idlest) if members.len() <= self.size => self.put(at, place, idlest),
                 Some(_) | None => self.drop_member(at, place),
             },
@@ -81,15 +96,29 @@ impl Planner {
                 self.add(at);
             }
             None if members.len() > self.size => {
-                let busiest = (1..members.len()).max_by_key(|place| (self.loads[&members[*place]], *place));
+                let neighbors = |place: usize| self.zones.neighbors(members[place], members, None);
+                let busiest = (1..members.len()).max_by_key(|at| (neighbors(*at), self.loads[&members[*at]], *at));
                 self.drop_member(at, busiest.unwrap_or(0));
             }
-            None => {}
+            None => self.spread_over_zones(at),
+        }
+    }
+
+    /// Moves one replica out of a zone that has more of them than it must.
+    fn spread_over_zones(&mut self, at: usize) {
+        let members = &self.shards[at].members;
+        let swaps = members.iter().enumerate().filter_map(|(place, old)| {
+            let new = self.best_new_member(at, Some(*old))?;
+            let cost = self.zones.cost_of_swap(members, *old, new);
+            (cost < 0).then(|| ((cost, Reverse(self.loads[old])), place, new))
+        });
+        if let Some((_, place, new)) = swaps.min() {
+            self.put(at, place, new);
         }
     }
 
     fn add(&mut self, at: usize) -> bool {
-        let Some(node) = self.idlest_without(at) else { return false };
+        let Some(node) = self.best_new_member(at, None) else { return false };
         self.loads.entry(node).and_modify(|load| *load += 1);
         let shard = &mut self.shards[at];
         shard.members.push(node);
@@ -114,23 +143,26 @@ impl Planner {
         }
     }
 
-    fn idlest_without(&self, at: usize) -> Option<NodeId> {
+    /// The idlest node in a zone with the fewest of the shard's replicas, not counting the one that it replaces.
+    fn best_new_member(&self, at: usize, replaced: Option<NodeId>) -> Option<NodeId> {
         let members = &self.shards[at].members;
         let free = self.loads.iter().filter(|(node, _)| !members.contains(node));
-        free.min_by_key(|(node, load)| (**load, **node)).map(|(node, _)| *node)
+        let best = free.min_by_key(|(node, load)| (self.zones.neighbors(**node, members, replaced), **load, **node));
+        best.map(|(node, _)| *node)
     }
 
-    /// From the busiest node that can give to the idlest, as long as that evens them out.
+    /// From the busiest node that can give to the idlest that can take, as long as that evens them out.
     fn move_one(&mut self) -> bool {
-        let Some((idlest, least)) = self.loads.iter().map(|(node, load)| (*node, *load)).min_by_key(|(_, load)| *load)
-        else {
-            return false;
-        };
-        let mut busy: Vec<_> = self.loads.iter().filter(|(_, load)| **load > least + 1).collect();
-        busy.sort_by_key(|(node, load)| (usize::MAX - **load, **node));
-        let found = busy.iter().find_map(|(node, _)| self.may_give(**node, idlest));
-        if let Some((at, place)) = found {
-            self.put(at, place, idlest);
+        let mut idle: Vec<(NodeId, usize)> = self.loads.iter().map(|(node, load)| (*node, *load)).collect();
+        let mut busy = idle.clone();
+        idle.sort_by_key(|(node, load)| (*load, *node));
+        busy.sort_by_key(|(node, load)| (Reverse(*load), *node));
+        let found = idle.iter().find_map(|(to, least)| {
+            let mut givers = busy.iter().take_while(|(_, load)| *load > least + 1);
+            givers.find_map(|(from, _)| self.may_give(*from, *to)).map(|(at, place)| (at, place, *to))
+        });
+        if let Some((at, place, to)) = found {
+            self.put(at, place, to);
         }
         found.is_some()
     }
@@ -139,6 +171,7 @@ impl Planner {
     fn may_give(&self, from: NodeId, to: NodeId) -> Option<(usize, usize)> {
         let places = self.shards.iter().enumerate().filter(|(_, shard)| !shard.settled && !shard.members.contains(&to));
         let places = places.filter_map(|(at, shard)| Some((at, shard.members.iter().position(|id| *id == from)?)));
+        let places = places.filter(|(at, _)| self.zones.cost_of_swap(&self.shards[*at].members, from, to) <= 0);
         places.min_by_key(|(at, place)| (*place == 0, *at))
     }
 

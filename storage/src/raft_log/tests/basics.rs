@@ -161,25 +161,49 @@ fn one_sync_serves_all_who_wait() {
 }
 
 #[test]
-fn callers_wait_while_the_queue_is_full() {
+fn a_full_queue_is_reported_and_blocks_nobody() {
     let tmp = tempfile::tempdir().unwrap();
-    let log = RaftLog::open(tmp.path(), RaftLogOptions { queue_bytes: 500, ..small() }).unwrap();
-    let (release, held) = mpsc::channel::<()>();
-    log.append(1, entries(0..1, 1000), move |_| held.recv().unwrap());
-    let (tx, rx) = mpsc::channel();
-    let other = log.clone();
-    let caller = std::thread::spawn(move || {
-        for index in 0..20 {
-            other.append(2, entries(index..index + 1, 1000), |result| result.unwrap());
-            tx.send(other.stats().queued_bytes).unwrap();
-        }
-    });
-    let first = rx.recv().unwrap();
-    release.send(()).unwrap();
-    caller.join().unwrap();
-    assert_eq!(first, 1025);
-    assert!(rx.iter().all(|queued| queued <= 500 + 1025));
-    assert_eq!(all(&log, 2), entries(0..20, 1000));
+    let (log, mut pen) = RaftLog::open_by_hand(tmp.path(), RaftLogOptions { queue_bytes: 1500, ..small() }).unwrap();
+    for (index, has_room) in [(0, true), (1, false), (2, false)] {
+        log.append(1, entries(index..index + 1, 1000), |result| result.unwrap());
+        assert_eq!(log.has_room(1), has_room);
+    }
+    pen.write();
+    assert!(log.has_room(1));
+}
+
+#[test]
+fn a_log_that_has_lost_durable_records_is_refused() {
+    let tmp = tempfile::tempdir().unwrap();
+    let open = || RaftLog::open(tmp.path(), RaftLogOptions { allow_shortened: false, ..small() });
+    append(&open().unwrap(), 1, entries(0..60, 100)).unwrap();
+    let last = segments(tmp.path()).pop().unwrap();
+    fs::File::options().write(true).open(&last).unwrap().set_len(500).unwrap();
+    assert!(matches!(open(), Err(LogError::Shortened { .. })));
+    for segment in segments(tmp.path()).into_iter().rev() {
+        fs::remove_file(segment).unwrap();
+        assert!(matches!(open(), Err(LogError::Shortened { .. })));
+    }
+}
+
+#[test]
+fn a_flipped_bit_is_found_and_its_segment_goes_with_the_next_purge() {
+    let tmp = tempfile::tempdir().unwrap();
+    let log = RaftLog::open(tmp.path(), RaftLogOptions::default()).unwrap();
+    append(&log, 1, entries(0..2, 3 << 20)).unwrap();
+    assert!(log.verify(1).unwrap() > 6 << 20);
+    let path = &segments(tmp.path())[0];
+    let mut bytes = fs::read(path).unwrap();
+    bytes[4 << 20] ^= 4;
+    fs::write(path, bytes).unwrap();
+    assert!(log.verify(1).is_err());
+    log.retire(1);
+    assert!(log.has_retired_segment());
+    log.purge(1, 1, Bytes::new()).unwrap();
+    // The second write begins after the segments have been freed.
+    (2..4).for_each(|index| append(&log, 1, entries(index..index + 1, 10)).unwrap());
+    assert!(!log.has_retired_segment());
+    assert_eq!(log.segments(), [2]);
 }
 
 #[test]

@@ -170,7 +170,7 @@ impl Checked {
             if cluster.shards().is_short_of_disk(shard) {
                 return Err(Unavailable::NoRoom);
             }
-            answers.push(cluster.enqueue_for(shard, &self.client_id, incarnation, delivery));
+            answers.push(cluster.enqueue_for(shard, &self.client_id, incarnation, delivery, None));
         }
         // Otherwise the client would get all its messages marked as duplicates.
         let nothing_sent = Acknowledge {

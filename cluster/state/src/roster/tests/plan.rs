@@ -165,3 +165,39 @@ proptest! {
         prop_assert!(uneven(&loads) <= 1 && uneven(&leads) <= 1, "{loads:?} {leads:?}");
     }
 }
+
+/// Carries out one change at a time, as the roster's leader does.
+fn settle_in_zones(nodes: &[NodeId], zones: &crate::roster::Zones, placements: &mut [Placement]) {
+    for _ in 0..200 {
+        let changes = crate::roster::plan_in_zones(nodes, zones, placements.len() as u32, 3, placements);
+        let Some(change) = changes.into_iter().next() else { return };
+        let place = change.shard as usize - 1;
+        placements[place] = Placement { formed: true, ..change };
+    }
+    panic!("the plan does not come to an end");
+}
+
+#[test]
+fn no_shard_depends_on_one_of_three_zones() {
+    for zone_of_node in ["aabbcc", "abcabc", "aaaabc", "aabbbcccc", "abcd"] {
+        let all = nodes(1..zone_of_node.len() as u64 + 1);
+        let zones: crate::roster::Zones = all.iter().copied().zip(zone_of_node.chars().map(String::from)).collect();
+        for is_placed_before_zones in [false, true] {
+            let mut placements: Vec<_> = (1..=12).map(|shard| Placement { shard, ..Placement::default() }).collect();
+            if is_placed_before_zones {
+                settle_in_zones(&all, &crate::roster::Zones::default(), &mut placements);
+            }
+            settle_in_zones(&all, &zones, &mut placements);
+            for placement in &placements {
+                let members: Vec<NodeId> = placement.members().collect();
+                assert!(
+                    zones.names().iter().all(|zone| !zones.depends_on(&members, zone)),
+                    "{zone_of_node}: {members:?}"
+                );
+            }
+            let load = |node: &NodeId| placements.iter().filter(|placement| placement.is_on(*node)).count();
+            let loads: Vec<usize> = all.iter().map(load).collect();
+            assert!(zone_of_node != "aabbcc" || loads == [6; 6], "{loads:?}");
+        }
+    }
+}

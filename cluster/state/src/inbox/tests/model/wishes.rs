@@ -119,6 +119,7 @@ pub(super) fn to_command(naive: &Naive, wish: &Wish) -> command::Kind {
             Kind::Open(Open { limits, ..opening(IDS[id], Epoch(incarnation), Epoch(epoch)) })
         }
         Wish::Enqueue { targets: to, len, expires_in, origin } => Kind::Enqueue(Enqueue {
+            copy_as_of: 0,
             message: message("t", &letters(len)),
             targets: targets(naive, to),
             expires_in,

@@ -1,0 +1,152 @@
+//! Keeps a node that may have lost acknowledged entries from electing a leader that lacks them.
+//!
+//! Raft assumes that a disk never forgets. One that was restored from a volume snapshot does, and its node cannot see that by itself.
+//! The [survey](crate::recovery::survey) compares its logs with those of the others, and tells this guard:
+//!
+//! - Before the first survey has ended, the node takes no part in Raft.
+//! - Right after the start, it elects no candidate whose log is shorter than that of a node which has answered.
+//! - If it has lost data, it elects nobody in a group until it has caught up there. The exception is a candidate whose log is at
+//!   least as long as those of all other voters.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use parking_lot::Mutex;
+use rollcall_proto::ids::GroupId;
+use tokio::sync::watch;
+
+use crate::consensus::raft::LogId;
+
+/// The longest log of a group on other nodes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LongestLog {
+    pub last: LogId,
+    /// This node's log is shorter.
+    pub is_ahead: bool,
+}
+
+pub(crate) type LongestLogs = BTreeMap<GroupId, LongestLog>;
+
+#[derive(Default)]
+struct State {
+    at_start: LongestLogs,
+    /// From a survey that all other voters have answered during the repair.
+    of_all_voters: LongestLogs,
+    /// The groups that have caught up during the repair.
+    repaired: BTreeSet<GroupId>,
+}
+
+#[derive(Default)]
+pub(crate) struct VoteGuard {
+    state: Mutex<State>,
+    is_surveyed: watch::Sender<bool>,
+    is_repairing: watch::Sender<bool>,
+}
+
+impl VoteGuard {
+    /// Whether a candidate with this last entry may get this node's vote.
+    pub(crate) fn may_vote_for(&self, group: GroupId, last: Option<LogId>) -> bool {
+        self.allows(group, |longest| last >= Some(longest.last))
+    }
+
+    pub(crate) fn may_campaign(&self, group: GroupId) -> bool {
+        self.allows(group, |longest| !longest.is_ahead)
+    }
+
+    fn allows(&self, group: GroupId, is_long_enough: impl Fn(&LongestLog) -> bool) -> bool {
+        let state = self.state.lock();
+        if !*self.is_surveyed.borrow() {
+            false
+        } else if self.is_repairing() && !state.repaired.contains(&group) {
+            state.of_all_voters.get(&group).is_some_and(is_long_enough)
+        } else {
+            state.at_start.get(&group).is_none_or(is_long_enough)
+        }
+    }
+
+    /// Waits until the first survey has ended.
+    pub(crate) async fn surveyed(&self) {
+        // It is never closed, because `self` holds the sender.
+        let _ = self.is_surveyed.subscribe().wait_for(|is_surveyed| *is_surveyed).await;
+    }
+
+    /// Takes the result of a survey. `at_start` is empty once the start is over.
+    pub(crate) fn update(&self, at_start: LongestLogs, of_all_voters: Option<LongestLogs>) {
+        let mut state = self.state.lock();
+        state.at_start = at_start;
+        if let Some(longest) = of_all_voters.filter(|_| self.is_repairing()) {
+            state.of_all_voters = longest;
+        }
+        drop(state);
+        self.is_surveyed.send_replace(true);
+    }
+
+    pub(crate) fn is_repairing(&self) -> bool {
+        *self.is_repairing.borrow()
+    }
+
+    /// Waits until a repair begins.
+    pub(crate) async fn repairing(&self) {
+        // It is never closed, because `self` holds the sender.
+        let _ = self.is_repairing.subscribe().wait_for(|is_repairing| *is_repairing).await;
+    }
+
+    pub(crate) fn begin_repair(&self) {
+        self.is_repairing.send_replace(true);
+    }
+
+    /// The replica has everything that was committed before the repair began.
+    pub(crate) fn repaired(&self, group: GroupId) {
+        self.state.lock().repaired.insert(group);
+    }
+
+    pub(crate) fn end_repair(&self) {
+        self.is_repairing.send_replace(false);
+        *self.state.lock() = State::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rollcall_proto::schema::node as wire;
+
+    use super::*;
+    use crate::consensus::raft::wire::to_log_id;
+
+    const GROUP: GroupId = GroupId(1);
+
+    fn id(index: u64) -> LogId {
+        to_log_id(&wire::LogId { term: 1, node: 1, index })
+    }
+
+    fn ahead(index: u64) -> LongestLogs {
+        [(GROUP, LongestLog { last: id(index), is_ahead: true })].into()
+    }
+
+    /// Whether it campaigns, and votes for candidates with 9 and 10 entries.
+    fn allowed(guard: &VoteGuard) -> [bool; 3] {
+        [guard.may_campaign(GROUP), guard.may_vote_for(GROUP, Some(id(9))), guard.may_vote_for(GROUP, Some(id(10)))]
+    }
+
+    #[test]
+    fn a_starting_node_prefers_the_longest_log_that_it_has_heard_of() {
+        let guard = VoteGuard::default();
+        assert_eq!(allowed(&guard), [false; 3]);
+        guard.update(ahead(10), None);
+        assert_eq!(allowed(&guard), [false, false, true]);
+        guard.update(LongestLogs::new(), None);
+        assert_eq!(allowed(&guard), [true; 3]);
+    }
+
+    #[test]
+    fn a_node_that_has_lost_data_votes_only_when_that_is_safe() {
+        let guard = VoteGuard::default();
+        guard.begin_repair();
+        guard.update(ahead(10), None);
+        assert_eq!(allowed(&guard), [false; 3]);
+        guard.update(LongestLogs::new(), Some(ahead(10)));
+        assert_eq!(allowed(&guard), [false, false, true]);
+        guard.repaired(GROUP);
+        assert_eq!(allowed(&guard), [true; 3]);
+        assert!(!guard.may_campaign(GroupId::ROSTER));
+    }
+}

@@ -1,0 +1,125 @@
+//! Watches how long the write-ahead log waits for the disk, and takes this node out of the way if only its disk is slow.
+//!
+//! | a write has waited for | this node |
+//! |---|---|
+//! | half a route lease | has the other nodes test their disks. If a majority is fast, it hands over all that it leads |
+//! | one and a half route leases | is not ready. If the others are fast, it also lets its lease end |
+//! | `disk.stall_timeout` | exits, if the others are fast |
+//!
+//! If the other disks hang too, or there are no other nodes, nobody could take over. Then the node keeps its clients.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rollcall_proto::ids::{GroupId, NodeId};
+use rollcall_util::supervisor::NodeFailure;
+
+use crate::consensus::context::NodeContext;
+use crate::consensus::groups::RaftGroup;
+use crate::node::clock::next_tick;
+
+const SAMPLES_PER_ROUTE_LEASE: u32 = 8;
+
+pub(crate) struct Watchdog(pub Arc<NodeContext>);
+
+impl Watchdog {
+    pub(crate) async fn run(self) {
+        tokio::join!(self.measure(), self.react());
+    }
+
+    fn interval(&self) -> Duration {
+        self.0.config.route_lease / SAMPLES_PER_ROUTE_LEASE
+    }
+
+    /// Counts samples instead of reading a clock, so that a process that was paused does not blame its disk.
+    async fn measure(&self) {
+        let log = self.0.groups.log();
+        let mut last = log.stats();
+        loop {
+            next_tick(self.interval()).await;
+            let now = log.stats();
+            let is_waiting = last.queued_bytes > 0 && now.queued_bytes > 0 && now.syncs == last.syncs;
+            let has_caught_up = now.queued_bytes == 0 || now.syncs > last.syncs + 1;
+            last = now;
+            self.0.disk_health.send_if_modified(|health| {
+                let before = *health;
+                health.waiting_for = if is_waiting { health.waiting_for + self.interval() } else { Duration::ZERO };
+                health.is_slow = is_waiting || health.is_slow && !has_caught_up;
+                health.is_stalled = health.waiting_for >= self.0.config.route_lease * 3 / 2;
+                health.is_sick &= health.is_slow;
+                match (before.is_stalled, health.is_stalled) {
+                    (false, true) => tracing::warn!("the disk does not complete a write: this node is not ready"),
+                    (true, false) => tracing::info!(waited = ?before.waiting_for, "the disk has completed the write"),
+                    _ => {}
+                }
+                *health != before
+            });
+        }
+    }
+
+    async fn react(&self) {
+        let config = &self.0.config;
+        let mut health = self.0.disk_health.subscribe();
+        while health.wait_for(|health| health.waiting_for >= config.route_lease / 2).await.is_ok() {
+            let fast = self.nodes_with_fast_disks().await;
+            let roster = self.0.groups.get(GroupId::ROSTER);
+            let can_do_without = roster.is_some_and(|roster| is_majority(&fast, &roster));
+            self.0.disk_health.send_modify(|health| {
+                let is_sick = can_do_without && health.is_slow;
+                if is_sick && !health.is_sick {
+                    tracing::warn!("the disk is much slower than those of the other nodes: handing over all groups");
+                }
+                health.is_sick = is_sick;
+            });
+            let now = *health.borrow();
+            if now.is_slow {
+                // A Raft that waits for the disk may not take the request.
+                let groups = self.0.groups.all();
+                let handing_over = join_all(groups.iter().map(|group| hand_over(group, &fast)));
+                let _ = tokio::time::timeout(self.interval(), handing_over).await;
+            }
+            if now.is_sick && now.waiting_for >= config.disk_stall_timeout {
+                let why =
+                    format!("a write has not completed within disk.stall_timeout ({:?})", config.disk_stall_timeout);
+                return config.supervisor.fail(NodeFailure::Disk(why));
+            }
+            next_tick(config.route_lease / 4).await;
+        }
+    }
+
+    /// The other nodes that complete a write right now. An idle disk may hang without knowing it, so each has to try.
+    async fn nodes_with_fast_disks(&self) -> BTreeSet<NodeId> {
+        let NodeContext { config, replica, peers, .. } = &*self.0;
+        let others: Vec<(NodeId, String)> = {
+            let roster = replica.roster();
+            let others = roster.nodes().filter(|node| node.id() != replica.me());
+            others.map(|node| (node.id(), node.rpc_address.clone())).collect()
+        };
+        let probes = others.into_iter().map(|(node, address)| async move {
+            let reply = peers.probe_disk(node, &address, config.route_lease / 4).await?;
+            (!reply.fenced).then_some(node)
+        });
+        join_all(probes).await.into_iter().flatten().collect()
+    }
+}
+
+fn is_majority(nodes: &BTreeSet<NodeId>, group: &RaftGroup) -> bool {
+    let voters = group.voters();
+    voters.intersection(nodes).count() * 2 > voters.len()
+}
+
+/// An election needs a majority that can save its votes. Without one, the group would have no leader at all.
+async fn hand_over(group: &RaftGroup, fast: &BTreeSet<NodeId>) {
+    if group.leading().is_none_or(|term| group.liveness.is_handed_over(term)) || !is_majority(fast, group) {
+        return;
+    }
+    let replication = group.metrics().replication.unwrap_or_default();
+    let successor = group.voters().intersection(fast).copied().max_by_key(|node| replication.get(node).copied());
+    if let Some(successor) = successor
+        && let Err(error) = group.transfer_leader(successor).await
+    {
+        tracing::warn!(group = group.number.0, %error, "leadership could not be handed over");
+    }
+}

@@ -1,0 +1,96 @@
+//! Runs a node's long-lived tasks, and records the first failure from which the node cannot recover.
+//!
+//! A node without one of these tasks would look alive and not work. So it is not restarted piece by piece: the node stops serving,
+//! and its process exits. Tasks for one connection or one request do not belong here, as their failure affects nobody else.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+/// Why a node cannot go on.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NodeFailure {
+    #[error("the background task `{0}` has panicked")]
+    TaskPanicked(&'static str),
+    #[error("the disk failed: {0}")]
+    Disk(String),
+    #[error(
+        "this node runs already at {0}: this data directory is a copy of its. Empty node.data_dir and choose another node.name, \
+         or stop the other process"
+    )]
+    Duplicate(String),
+}
+
+/// Clones share their state.
+#[derive(Clone, Debug, Default)]
+pub struct Supervisor(Arc<watch::Sender<Option<NodeFailure>>>);
+
+impl Supervisor {
+    /// Spawns a task whose panic fails the node. It may return, as tasks do when what they work on has stopped.
+    pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        let guard = PanicGuard { supervisor: self.clone(), name };
+        let task = Box::pin(task);
+        tokio::spawn(async move {
+            // A panic drops it while it unwinds.
+            let _guard = guard;
+            task.await;
+        });
+    }
+
+    /// Only the first failure is kept and logged.
+    pub fn fail(&self, failure: NodeFailure) {
+        self.0.send_if_modified(|first| {
+            let is_first = first.is_none();
+            if is_first {
+                tracing::error!(%failure, "this node stops serving, and will exit");
+                *first = Some(failure);
+            }
+            is_first
+        });
+    }
+
+    pub fn failure(&self) -> Option<NodeFailure> {
+        self.0.borrow().clone()
+    }
+
+    /// Waits for the first failure.
+    pub async fn failed(&self) -> NodeFailure {
+        let mut failures = self.0.subscribe();
+        loop {
+            if let Some(failure) = self.failure() {
+                return failure;
+            }
+            // It is never closed, because `self` holds the sender.
+            let _ = failures.changed().await;
+        }
+    }
+}
+
+struct PanicGuard {
+    supervisor: Supervisor,
+    name: &'static str,
+}
+
+impl Drop for PanicGuard {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.supervisor.fail(NodeFailure::TaskPanicked(self.name));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_first_panic_fails_the_node_and_a_return_does_not() {
+        let supervisor = Supervisor::default();
+        supervisor.spawn("returns", async {});
+        supervisor.spawn("panics", async { panic!("injected") });
+        assert_eq!(supervisor.failed().await, NodeFailure::TaskPanicked("panics"));
+        supervisor.fail(NodeFailure::Disk("later".into()));
+        assert_eq!(supervisor.failure(), Some(NodeFailure::TaskPanicked("panics")));
+    }
+}

@@ -1,0 +1,107 @@
+//! Finds damaged segments while the log is in use, and replaces them by intact copies of their events.
+
+use std::io;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::segment::{Segment, View};
+use super::{EventLog, EventLogError};
+use crate::disk::remove_file;
+use crate::failure::misuse;
+
+/// One file of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EventSegment(u64);
+
+impl EventLog {
+    /// Oldest first.
+    pub fn segments(&self) -> Vec<EventSegment> {
+        self.segments.read().iter().map(|segment| EventSegment(segment.ordinal())).collect()
+    }
+
+    /// Reads a segment from the disk and checks it. Returns the bytes read; 0 if it has been deleted.
+    ///
+    /// # Errors
+    /// If it is damaged or cannot be read. This does not fail the log.
+    pub fn verify(&self, segment: EventSegment) -> Result<u64, EventLogError> {
+        let Some((view, _)) = self.find(segment) else { return Ok(0) };
+        match view.verify() {
+            Err(_) if self.find(segment).is_none() => Ok(0),
+            verified => verified.map(|()| view.end),
+        }
+    }
+
+    /// Nothing more is appended to the segment. Returns the numbers of its events; `None` if it has been deleted.
+    ///
+    /// # Errors
+    /// If the disk fails; the log then takes no more.
+    pub fn seal(&self, segment: EventSegment) -> io::Result<Option<Range<u64>>> {
+        let mut appender = self.lock()?;
+        let active = self.active_view()?;
+        if active.ordinal == segment.0 {
+            let rotated = self.rotate(&mut appender, &active);
+            appender.watch("beginning a segment", rotated)?;
+        }
+        Ok(self.find(segment).map(|(_, numbers)| numbers))
+    }
+
+    /// Rewrites a sealed segment with its last events. If these are not all of them, everything older is dropped.
+    ///
+    /// # Errors
+    /// `InvalidInput` if they are not its last events; otherwise the disk failed.
+    pub fn rewrite(&self, segment: EventSegment, events: &[(u64, Bytes)]) -> io::Result<()> {
+        let _appender = self.lock()?;
+        let Some((_, numbers)) = self.find(segment) else { return Ok(()) };
+        let first = numbers.end.saturating_sub(events.len() as u64).max(numbers.start);
+        if !events.iter().map(|(seq, _)| *seq).eq(first..numbers.end) {
+            return Err(misuse(format!("these are not the last of the events {numbers:?}")));
+        }
+        let drops_older = first > numbers.start;
+        let rewritten = Segment::create_with(&self.dir, segment.0, first, drops_older, events, &self.options)?;
+        let mut segments = self.segments.write();
+        let Some(place) = segments.iter().position(|other| other.ordinal() == segment.0) else { return Ok(()) };
+        segments[place] = rewritten;
+        let older: Vec<Segment> = segments.drain(..if drops_older { place } else { 0 }).collect();
+        drop(segments);
+        older.iter().try_for_each(|segment| remove_file(segment.path()))
+    }
+
+    fn find(&self, wanted: EventSegment) -> Option<(View, Range<u64>)> {
+        let segments = self.segments.read();
+        let segment = segments.iter().find(|segment| segment.ordinal() == wanted.0)?;
+        Some((segment.view(segment.first()), segment.first()..segment.next()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::EventLogOptions;
+
+    #[test]
+    fn a_damaged_segment_is_found_and_rewritten() {
+        // The middle segment with all of its events, and the last one with only two.
+        for (place, kept) in [(1, u64::MAX), (2, 2)] {
+            let dir = tempfile::tempdir().unwrap();
+            let open =
+                || EventLog::open(dir.path(), EventLogOptions { segment_size: 4096, ..Default::default() }).unwrap();
+            let events: Vec<(u64, Bytes)> = (1..=80).map(|seq| (seq, vec![seq as u8; 100].into())).collect();
+            let log = open();
+            log.append(&events).unwrap();
+            let segment = log.segments()[place];
+            let (view, _) = log.find(segment).unwrap();
+            assert_eq!(log.verify(segment).unwrap(), view.end);
+            view.file.write_all_at(&[0xff], view.end / 2).unwrap();
+            assert!(log.verify(segment).unwrap_err().is_damage());
+
+            let numbers = log.seal(segment).unwrap().unwrap();
+            let first = numbers.end.saturating_sub(kept).max(numbers.start) as usize;
+            assert!(log.rewrite(segment, &events[..3]).is_err());
+            log.rewrite(segment, &events[first - 1..numbers.end as usize - 1]).unwrap();
+            let expected = if kept == u64::MAX { &events[..] } else { &events[first - 1..] };
+            assert_eq!(log.read(0, 100).unwrap(), expected);
+            assert_eq!(open().read(0, 100).unwrap(), expected);
+        }
+    }
+}

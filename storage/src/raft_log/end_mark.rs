@@ -1,0 +1,56 @@
+//! A small file that says how far the log has been durable.
+//!
+//! A log that has lost its last records looks like one whose last write was torn by a crash. This file tells them apart. It is
+//! written after each sync of the log, and is not synced itself: after a power cut it may be old or missing, but it is never ahead.
+//!
+//! ```text
+//! segment u64 | offset u64 | crc u32
+//! ```
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use crate::disk::Fields;
+
+const FILE_NAME: &str = "end";
+
+/// A place in the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    pub segment: u64,
+    pub offset: u64,
+}
+
+impl Position {
+    fn encode(self) -> [u8; 20] {
+        let mut bytes = [0; 20];
+        bytes[..8].copy_from_slice(&self.segment.to_le_bytes());
+        bytes[8..16].copy_from_slice(&self.offset.to_le_bytes());
+        let crc = crc32fast::hash(&bytes[..16]);
+        bytes[16..].copy_from_slice(&crc.to_le_bytes());
+        bytes
+    }
+}
+
+pub(crate) struct EndMark(File);
+
+impl EndMark {
+    /// `None` if there is no mark, or it is incomplete.
+    pub(crate) fn read(dir: &Path) -> Option<Position> {
+        let bytes = std::fs::read(dir.join(FILE_NAME)).ok()?;
+        let mut fields = Fields(&bytes);
+        let position = Position { segment: fields.u64()?, offset: fields.u64()? };
+        (position.encode() == *bytes).then_some(position)
+    }
+
+    pub(crate) fn open(dir: &Path) -> io::Result<EndMark> {
+        OpenOptions::new().write(true).create(true).truncate(false).open(dir.join(FILE_NAME)).map(EndMark)
+    }
+
+    /// An error is ignored: an older mark is still true, and a failing disk fails the log itself.
+    pub(crate) fn write(&self, position: Position) {
+        let _ = self.0.write_all_at(&position.encode(), 0);
+    }
+}
