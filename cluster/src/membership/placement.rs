@@ -95,7 +95,8 @@ impl ShardManager {
 
     async fn start(&mut self, shard: GroupId) {
         let client = self.shards.client(shard);
-        let replica = ShardReplica::new(shard, self.context.replica.me(), client, self.spill.clone());
+        let roster = &self.context.replica;
+        let replica = ShardReplica::new(shard, roster.me(), client, self.spill.clone(), roster.clock().clone());
         match self.context.groups.start_shard(replica.clone()).await {
             Ok(group) => {
                 self.lead(&group, replica);

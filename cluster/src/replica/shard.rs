@@ -35,6 +35,7 @@ pub struct ShardReplica {
     me: NodeId,
     shard: RwLock<Shard>,
     clock: LogClock,
+    roster_clock: Arc<LogClock>,
     /// Index of the last entry that the shard has seen; stored under its lock.
     seen: AtomicU64,
     spill: Arc<Spill>,
@@ -80,12 +81,19 @@ impl Drop for Watch {
 }
 
 impl ShardReplica {
-    pub(crate) fn new(number: GroupId, me: NodeId, submitter: Arc<dyn Submitter>, spill: Arc<Spill>) -> Arc<Self> {
+    pub(crate) fn new(
+        number: GroupId,
+        me: NodeId,
+        submitter: Arc<dyn Submitter>,
+        spill: Arc<Spill>,
+        roster_clock: Arc<LogClock>,
+    ) -> Arc<Self> {
         Arc::new(ShardReplica {
             number,
             me,
             shard: RwLock::new(Shard::new(number)),
             clock: LogClock::default(),
+            roster_clock,
             seen: AtomicU64::new(0),
             space: Mutex::new(spill.space()),
             spill,
@@ -141,7 +149,8 @@ impl ShardReplica {
 
     /// The time of the shard's log, also between entries.
     pub(crate) fn log_now(&self) -> LogTime {
-        self.clock.now()
+        // After all nodes were stopped, only the roster knows for how long, until the shard's next entry.
+        self.clock.now().max(self.roster_clock.now())
     }
 
     /// Is told from now on what comes into that inbox.

@@ -89,7 +89,7 @@ async fn damaged_files_of_a_running_leader_are_repaired_and_a_new_node_gets_its_
     let leader = cluster.leader().await;
     let mut client = RawClient::connect(cluster.nodes[leader].mqtt(), &Options::v5("client")).await;
     // Enough entries for the beginning of the log to be dropped.
-    for number in 0..800 {
+    for number in 0..1_500 {
         client.subscribe(&format!("{number:0200}"), QoS::AtMostOnce).await;
     }
     cluster.same_position().await;

@@ -1,10 +1,12 @@
 //! A node is known by its data directory: it may move to another address, but it may not run twice. Its clients wait while it starts.
 
 use std::fs;
+use std::time::Instant;
 
 use rollcall_chaos::disk::damage;
-use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_proto::packet::{Publish, QoS};
+use rollcall_proto::properties::PublishProperties;
+use rollcall_tests::client::{Options, RawClient, SOON, publication};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
@@ -59,4 +61,36 @@ async fn a_client_that_comes_while_the_node_starts_is_not_refused() {
     })
     .await;
     assert!(!ack.reason.is_error(), "{ack:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_client_after_a_restart_gets_nothing_that_has_expired_meanwhile() {
+    let mut cluster = PROFILE.start(1).await;
+    let node = &mut cluster.nodes[0];
+    let mut publisher = RawClient::connect(node.mqtt(), &Options::v5("publisher")).await;
+    let properties = Some(Box::new(PublishProperties { message_expiry: Some(2), ..PublishProperties::default() }));
+    publisher.publish_with(Publish { retain: true, properties, ..publication("state", "old", QoS::AtLeastOnce) }).await;
+    publisher.disconnect().await;
+    let mut connect = Options::v5("short").persistent().packet();
+    connect.properties.session_expiry = Some(2);
+    RawClient::connect(node.mqtt(), connect.clone()).await.disconnect().await;
+    until("the session is offline", SOON, || async {
+        let connections = node.api().get("cluster").await?["connections"].take();
+        if connections == 0 { Ok(()) } else { Err(connections.to_string()) }
+    })
+    .await;
+    node.kill();
+    let stopped = Instant::now();
+    until("it has expired", SOON, || async { (stopped.elapsed().as_secs() >= 4).then_some(()).ok_or(String::new()) })
+        .await;
+    node.spawn();
+    let (_, ack) = until("the node listens", SOON, || async {
+        RawClient::try_connect(node.mqtt(), connect.clone()).await.map_err(|error| error.to_string())
+    })
+    .await;
+    assert!(!ack.reason.is_error() && !ack.session_present, "{ack:?}");
+    let mut client = RawClient::connect(node.mqtt(), &Options::v5("late")).await;
+    client.subscribe("state", QoS::AtLeastOnce).await;
+    client.publish("state", b"end", QoS::AtLeastOnce).await;
+    assert_eq!(client.messages_before(b"end").await, []);
 }

@@ -115,3 +115,35 @@ async fn a_client_that_stays_connected_gets_its_messages_also_after_its_shard_ha
         assert_eq!(client.message(SOON).await.payload, "still here", "awake-{index}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acknowledgements_do_not_wait_for_a_replica_that_has_moved_away() {
+    // Longer than a client waits for its PUBACK.
+    let mut cluster = PROFILE.start_with(3, &["cluster.claim_timeout=60s"]).await;
+    let stop = Arc::new(AtomicBool::new(false));
+    let publish = |index: usize| {
+        let address = cluster.nodes[index].mqtt();
+        let stop = stop.clone();
+        tokio::spawn(async move {
+            let mut publisher = RawClient::connect(address, &Options::v5(format!("publisher-{index}"))).await;
+            // These topics fall into all shards.
+            for number in (0..64).cycle().take_while(|_| !stop.load(Ordering::Relaxed)) {
+                publisher.retain(&format!("state/{index}/{number}"), b"x").await;
+            }
+        })
+    };
+    let publishers = [0, 1, 2].map(publish);
+    cluster.join(&PROFILE.prepare(&[]));
+    cluster.all_ready().await;
+    until("the new node holds its share", MOVED, || async {
+        let view = cluster.nodes[3].api().get("cluster").await?;
+        let held = view["groups"].as_array().into_iter().flatten().filter(|group| group["held"] == true).count();
+        // The roster, and a quarter of 24 replicas.
+        if held == 7 { Ok(()) } else { Err(format!("{held} groups")) }
+    })
+    .await;
+    stop.store(true, Ordering::Relaxed);
+    for publisher in publishers {
+        publisher.await.expect("every message is acknowledged");
+    }
+}

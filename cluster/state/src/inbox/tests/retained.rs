@@ -130,3 +130,17 @@ fn what_was_handed_on_once_is_not_retained_again() {
     assert_eq!(bench.run(from(4, "a")).0, done(0));
     assert_eq!(all(&bench, "t"), ["t=newer"]);
 }
+
+#[test]
+fn the_copy_of_a_retained_message_does_not_follow_a_newer_value_into_an_inbox() {
+    let live = Enqueue { message: crate::message::with_retained_at(&message("t", "new"), 9), ..enqueue(&["x"], "") };
+    for (orders_retained, copy_as_of, waiting) in [(true, 8, 1), (true, 9, 2), (false, 8, 2)] {
+        let mut shard = Bench::with(&["x"]).shard;
+        for (number, enqueue) in [(1, live.clone()), (2, Enqueue { copy_as_of, ..enqueue(&["x"], "old") })] {
+            let batch = Batch { orders_retained, ..batch(2, Epoch(1), number, [command::Kind::Enqueue(enqueue)]) };
+            shard.apply(LogTime(1_000_000), &batch);
+            shard = super::reread::reread(&shard);
+        }
+        assert_eq!(shard.inbox("x").unwrap().len(), waiting, "{orders_retained} {copy_as_of}");
+    }
+}
