@@ -12,11 +12,8 @@ use crate::consensus::calendar::Calendar;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::propose::Proposals;
 use crate::consensus::reach::Reach;
-use crate::node::away::{Away, by_majority, middle};
+use crate::node::away::{Away, TOLERANCE, by_majority, middle};
 use crate::replica::Replica;
-
-/// Milliseconds by which others may be ahead before the log follows: what it applies late sets it back a little.
-const TOLERANCE: u64 = 1_000;
 
 pub(crate) struct Timekeeper {
     pub replica: Arc<Replica>,

@@ -22,6 +22,9 @@ const EVERY: Duration = Duration::from_secs(10);
 /// Between two looks at whether the log has begun.
 const SOON: Duration = Duration::from_millis(50);
 
+/// Milliseconds by which others may be ahead before the log follows: what it applies late sets it back a little.
+pub(crate) const TOLERANCE: u64 = 1_000;
+
 /// One moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Moment {
@@ -90,9 +93,12 @@ impl Away {
 
     /// Notes the roster's time again and again.
     pub(crate) async fn keep_noting(self: Arc<Self>, clock: Arc<LogClock>) {
+        let started = boottime();
         loop {
             let (note, log) = (self.note.clone(), clock.now());
-            if log == LogTime(0) {
+            // Until the log has been told of the downtime, the old note is the better one.
+            let lacks_downtime = log.after(TOLERANCE) < self.now() && boottime() < started + EVERY;
+            if log == LogTime(0) || lacks_downtime {
                 sleep(SOON).await;
                 continue;
             }
