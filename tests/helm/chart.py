@@ -78,7 +78,9 @@ def environment(container, fields, secret):
                 continue
             value = values[reference["key"]].decode()
         else:
-            value = fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
+            path = variable["valueFrom"]["fieldRef"]["fieldPath"]
+            # A label that the pod does not have gives an empty value.
+            value = fields.get(path, "") if path.startswith("metadata.labels[") else fields[path]
         found[variable["name"]] = value
     return found
 

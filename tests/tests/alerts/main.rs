@@ -15,6 +15,7 @@ use rollcall_chaos::clock::Clock;
 use rollcall_chaos::disk::{Errno, Operation, SmallDisk, Trouble, damage};
 use rollcall_chaos::net::Condition;
 use rollcall_tests::authority::Authority;
+use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
 use rollcall_tests::prometheus::{Prometheus, alerts_file, in_seconds};
@@ -38,6 +39,24 @@ fn together(one: Vec<(String, String)>, other: Vec<(String, String)>) -> Vec<(St
     let both: Vec<String> = [preloaded(&one), preloaded(&other)].into_iter().flatten().collect();
     let rest = one.into_iter().chain(other).filter(|(key, _)| key != "LD_PRELOAD");
     rest.chain([("LD_PRELOAD".into(), both.join(":"))]).collect()
+}
+
+/// First Prometheus loses a target, then the node with the failed disk loses data, and then the cluster its majority.
+async fn lose_nodes(cluster: &mut TestCluster, prometheus: &Prometheus, leader: usize, sick: usize) {
+    prometheus.find(&cluster.nodes[..2]);
+    fire(prometheus, &["RollcallNodeMissing"]).await;
+    prometheus.find(&cluster.nodes);
+    assert!(!prometheus.fired().await.expect("an answer").contains("RollcallNoLeader"), "only a target was missing");
+    cluster.nodes[sick].kill();
+    Trouble::over(&cluster.nodes[sick].spec.data_dir).end();
+    damage::truncate_log(&cluster.nodes[sick].spec.data_dir).expect("a log");
+    cluster.nodes[sick].spawn();
+    fire(prometheus, &["RollcallDataDamaged"]).await;
+    cluster.nodes[sick].kill();
+    cluster.nodes[leader].kill();
+    fire(prometheus, &["RollcallDown", "RollcallNoLeader", "RollcallNoService"]).await;
+    prometheus.find(&[]);
+    fire(prometheus, &["RollcallNoTargets"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -108,20 +127,7 @@ async fn every_alert_fires_when_its_cause_is_there() {
     files::assert_dashboards_show_something(&prometheus).await;
     drop((staying, busy));
 
-    prometheus.find(&cluster.nodes[..2]);
-    fire(&prometheus, &["RollcallNodeMissing"]).await;
-    prometheus.find(&cluster.nodes);
-    assert!(!prometheus.fired().await.expect("an answer").contains("RollcallNoLeader"), "only a target was missing");
-    cluster.nodes[sick].kill();
-    trouble.end();
-    damage::truncate_log(&cluster.nodes[sick].spec.data_dir).expect("a log");
-    cluster.nodes[sick].spawn();
-    fire(&prometheus, &["RollcallDataDamaged"]).await;
-    cluster.nodes[sick].kill();
-    cluster.nodes[leader].kill();
-    fire(&prometheus, &["RollcallDown", "RollcallNoLeader", "RollcallNoService"]).await;
-    prometheus.find(&[]);
-    fire(&prometheus, &["RollcallNoTargets"]).await;
+    lose_nodes(&mut cluster, &prometheus, leader, sick).await;
     let all: BTreeSet<String> = files::alerts(&rules).into_iter().collect();
     assert_eq!(prometheus.fired().await, Ok(all), "an alert that nothing here causes");
 }
