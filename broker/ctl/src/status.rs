@@ -105,7 +105,7 @@ impl Node<'_> {
         })
     }
 
-    /// Returns when `nodes` nodes are up, and every Raft group with a replica on this node has a leader.
+    /// Returns when `nodes` nodes are up, this node serves, and every Raft group with a replica on it has a leader.
     pub(super) fn wait(&self, nodes: usize, replicas: usize, limit: Duration) -> Result<(), Error> {
         let began = Instant::now();
         loop {
@@ -140,6 +140,10 @@ impl Node<'_> {
         let leaderless = groups.iter().find(|group| group["held"] == true && group["leader"].is_null());
         if let Some(group) = leaderless {
             return Ok(Some(format!("{} has no leader", cell(&group["group"]))));
+        }
+        // A shard that is still forming may have no replica on this node yet.
+        if cluster["health"]["state"] == "not_serving" {
+            return Ok(Some(cell(&cluster["health"]["text"])));
         }
         if replicas == 1 {
             return Ok(None);

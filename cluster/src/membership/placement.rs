@@ -122,7 +122,8 @@ impl ShardManager {
         supervisor.spawn("shard janitor", Janitor { shards, roster, proposals, replica, leading }.run());
     }
 
-    /// The first member alone begins a shard that has never had a leader: two beginnings could contradict each other.
+    /// The first member that is up begins a shard that has never had a leader. If that member dies, the next one does. Raft
+    /// allows two beginnings with the same members, and the members of a shard do not change while it forms.
     async fn form(&mut self, placement: &Placement) {
         let shard = placement.shard();
         let Some(group) = self.context.groups.get(shard) else { return };
@@ -130,7 +131,11 @@ impl ShardManager {
         if *self.context.replica.epoch().borrow() == NodeEpoch(0) {
             return;
         }
-        if placement.members().next() != Some(self.context.replica.me()) || group.is_formed_here().await {
+        let founder = {
+            let roster = self.context.replica.roster();
+            placement.members().find(|id| roster.node(*id).is_some_and(|node| roster.is_current(*id, node.epoch())))
+        };
+        if founder != Some(self.context.replica.me()) || group.is_formed_here().await {
             return;
         }
         let members: Option<BTreeMap<NodeId, Member>> = {
