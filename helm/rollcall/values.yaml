@@ -211,8 +211,10 @@ backup:
   s3:
     # Where backups go in object storage, such as `s3://BUCKET/PATH/`. Empty: to the volume.
     url: ""
-    # A Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`.
+    # A Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Empty: the job uses the role of its service account (IRSA or Pod Identity).
     secretName: ""
+    # An existing service account for the job, so that only backups get that role. Empty: that of the nodes.
+    serviceAccountName: ""
     region: ""
     # The address of a storage that is not Amazon's, such as `https://minio.example.com`.
     endpoint: ""

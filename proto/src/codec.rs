@@ -46,18 +46,25 @@ pub struct Oversized {
 pub struct Decoder {
     version: Option<Version>,
     max_packet: usize,
+    allows_any_ack_error: bool,
 }
 
 impl Decoder {
     /// For a connection whose first packet will be a CONNECT, which sets the version. `max_packet` is in bytes, fixed
     /// header included.
     pub fn new(max_packet: usize) -> Self {
-        Decoder { version: None, max_packet }
+        Decoder { version: None, max_packet, allows_any_ack_error: false }
     }
 
     /// For the direction that has no CONNECT.
     pub fn with_version(version: Version, max_packet: usize) -> Self {
-        Decoder { version: Some(version), max_packet }
+        Decoder { version: Some(version), max_packet, allows_any_ack_error: false }
+    }
+
+    /// Also accepts error codes in PUBACK and PUBREC that the standard does not list there. Mosquitto sends 0x95, for example.
+    #[must_use]
+    pub fn allowing_any_ack_error(self) -> Self {
+        Decoder { allows_any_ack_error: true, ..self }
     }
 
     /// Known as soon as a CONNECT showed its level, even if the rest of that CONNECT was refused.
@@ -111,10 +118,10 @@ impl Decoder {
             PacketType::Connect => Packet::Connect(connect::decode(header, r, &mut self.version)?),
             PacketType::ConnAck => Packet::ConnAck(Box::new(connack::decode(r, version)?)),
             PacketType::Publish => return publish::decode(header, r.take_rest(), version),
-            PacketType::PubAck => Packet::PubAck(ack::decode(packet_type, r, version)?),
-            PacketType::PubRec => Packet::PubRec(ack::decode(packet_type, r, version)?),
-            PacketType::PubRel => Packet::PubRel(ack::decode(packet_type, r, version)?),
-            PacketType::PubComp => Packet::PubComp(ack::decode(packet_type, r, version)?),
+            PacketType::PubAck => Packet::PubAck(ack::decode(packet_type, r, version, self.allows_any_ack_error)?),
+            PacketType::PubRec => Packet::PubRec(ack::decode(packet_type, r, version, self.allows_any_ack_error)?),
+            PacketType::PubRel => Packet::PubRel(ack::decode(packet_type, r, version, false)?),
+            PacketType::PubComp => Packet::PubComp(ack::decode(packet_type, r, version, false)?),
             PacketType::Subscribe => Packet::Subscribe(Box::new(subscribe::decode(r, version)?)),
             PacketType::SubAck => Packet::SubAck(Box::new(suback::decode(r, version)?)),
             PacketType::Unsubscribe => Packet::Unsubscribe(Box::new(subscribe::decode_unsubscribe(r, version)?)),

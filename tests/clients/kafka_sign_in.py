@@ -1,6 +1,7 @@
 """Puts TLS and SASL in front of a Kafka broker that has neither, and prints its own address.
 
-kafka_sign_in.py BROKER CERT KEY: the user is `ann`; her password, and the token, are `right`.
+kafka_sign_in.py BROKER CERT KEY: the user is `ann`; her password, and the token, are `right`. The token `pooled`
+needs the extension `logicalCluster=lkc-1`.
 """
 import base64
 import hashlib
@@ -31,7 +32,8 @@ def exchange(mechanism):
     """Is sent each message of the client, and yields the answer and whether the client is signed in."""
     first = yield
     if not mechanism.startswith("SCRAM"):
-        assert first == {"PLAIN": b"\0ann\0right", "OAUTHBEARER": b"n,,\x01auth=Bearer right\x01\x01"}[mechanism]
+        tokens = [b"n,,\x01auth=Bearer right\x01\x01", b"n,,\x01auth=Bearer pooled\x01logicalCluster=lkc-1\x01\x01"]
+        assert first in {"PLAIN": [b"\0ann\0right"], "OAUTHBEARER": tokens}[mechanism]
         yield b"", True
     digest, bare = "sha" + mechanism[-3:], first.split(b",", 2)[2]
     assert bare.startswith(b"n=ann,")

@@ -44,7 +44,6 @@ REFUSED = [
     ({"listeners": {"more": {"type": "tcp"}}}, ["/listeners/more", "missing property 'port'"]),
     ({"listeners": {"tcp": {"port": 883}}}, ["/listeners/tcp/port", "1,024"]),
     ({"terminationGracePeriodSeconds": 20, "config": {"drain": {"timeout": "1m"}}}, ["a pod that stops needs 80 seconds, and has only 20"]),
-    ({"backup": {"enabled": True, "s3": {"url": "s3://backups/"}}}, ["backup.s3.secretName: must name a Secret"]),
     ({"backup": {"s3": {"url": "s3://backups/mqtt"}}}, ["/backup/s3/url"]),
     ({"initialMembers": 1}, ["initialMembers: 1 with replicaCount 3", "set initialMembers to 3"]),
     ({"services": {"mqtt": {"listeners": ["quic"]}}}, ['the listener "quic", which is not there']),
@@ -147,6 +146,13 @@ class Rendered(unittest.TestCase):
         expected = {"record": "rollcall:expected_nodes", "expr": "vector(3)", "labels": {"namespace": "mqtt", "job": job}}
         self.assertEqual(nodes["rules"], [expected])
         self.assertEqual(watched.data("ConfigMap", "rollcall-dashboard-test"), {"test.json": b'{"title": "{{ instance }}"}'})
+
+    def test_a_backup_without_keys_uses_the_role_of_a_service_account(self):
+        for given, expected in [("", "rollcall"), ("backups", "backups")]:
+            manifests = render({"backup": {"enabled": True, "s3": {"url": "s3://backups/", "serviceAccountName": given}}})
+            pod = manifests.get("CronJob")["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+            self.assertEqual(pod["serviceAccountName"], expected)
+            self.assertNotIn("envFrom", pod["containers"][0])
 
     def test_prometheus_names_nodes_by_their_pods_as_the_cluster_does(self):
         (endpoint,) = render({"metrics": {"serviceMonitor": {"enabled": True}}}).get("ServiceMonitor")["spec"]["endpoints"]

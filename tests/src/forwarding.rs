@@ -3,6 +3,7 @@
 mod kafka;
 mod numbered;
 mod postgres;
+mod proxy;
 
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use crate::patience::until;
 pub use kafka::Kafka;
 pub use numbered::{Numbered, PUBLISHERS};
 pub use postgres::Postgres;
+pub use proxy::{FaultProxy, ProxyMode};
 
 /// Longer than a sink needs to come back after an outage.
 pub const PATIENCE: Duration = Duration::from_secs(120);
@@ -38,15 +40,17 @@ pub async fn sink_when(cluster: &TestCluster, name: &str, is_wanted: impl Fn(&Va
     .await
 }
 
-/// Kills the node that serves the sinks, and starts it again when another one has taken over.
-pub async fn kill_leader(cluster: &mut TestCluster) {
-    let leader = cluster.leader().await;
-    cluster.nodes[leader].kill();
-    let (dead, other) = (cluster.nodes[leader].spec.name.clone(), cluster.nodes[cluster.others(leader)[0]].api());
-    until("another node leads", PATIENCE, || async {
-        (other.leader().await? != dead).then_some(()).ok_or(dead.clone())
+/// Kills the node that serves a sink, and starts it again when another one has taken over.
+pub async fn kill_node_of_sink(cluster: &mut TestCluster, name: &str) {
+    let dead = sink_when(cluster, name, |sink| sink["node"].is_string()).await["node"].clone();
+    let index = cluster.nodes.iter().position(|node| dead == node.spec.name).expect("a node of this cluster");
+    cluster.nodes[index].kill();
+    let other = cluster.nodes[cluster.others(index)[0]].api();
+    until("another node serves the sink", PATIENCE, || async {
+        let node = other.get(&format!("sinks/{name}")).await?["node"].take();
+        (node != dead).then_some(()).ok_or(node.to_string())
     })
     .await;
-    cluster.nodes[leader].spawn();
-    cluster.ready(leader).await;
+    cluster.nodes[index].spawn();
+    cluster.ready(index).await;
 }

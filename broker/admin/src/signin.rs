@@ -187,7 +187,7 @@ async fn callback(State(state): State<AdminState>, request: Request) -> Result<R
             let record = record.of_person(&person.name, Some(person.role), words);
             (record, welcome(&state, person, is_secure))
         }
-        Err(Trouble::NoRole { ref user, .. }) => {
+        Err(Trouble::NoRole { ref user, .. } | Trouble::GroupOverage { ref user, .. }) => {
             let record = record.of_person(user, None, "sign in without a role here".to_owned());
             (record, found.map_or_else(|trouble| told(&trouble), |_| StatusCode::OK.into_response()))
         }
@@ -228,7 +228,9 @@ fn welcome(state: &AdminState, person: Person, is_secure: bool) -> Response {
 fn told(trouble: &Trouble) -> Response {
     tracing::warn!(%trouble, "somebody could not sign in at the provider");
     let status = match trouble {
-        Trouble::Refused(_) | Trouble::Token(_) | Trouble::NoRole { .. } => StatusCode::FORBIDDEN,
+        Trouble::Refused(_) | Trouble::Token(_) | Trouble::NoRole { .. } | Trouble::GroupOverage { .. } => {
+            StatusCode::FORBIDDEN
+        }
         Trouble::Busy => StatusCode::SERVICE_UNAVAILABLE,
         Trouble::Web(_) | Trouble::Authorities(_) | Trouble::OtherIssuer { .. } | Trouble::Exposed(_) => {
             StatusCode::BAD_GATEWAY

@@ -2,6 +2,7 @@
 //! for its own subscribers, and only while it has any.
 
 pub mod census;
+pub mod cursor;
 pub mod emqx;
 mod mosquitto;
 

@@ -83,7 +83,7 @@ pub(super) struct Sink {
     /// Publish events to this MQTT topic. ${ClientId} stands for the id of the client. With --kafka: the Kafka topic
     #[arg(long, value_name = "TOPIC", conflicts_with_all = ["file", "pull"])]
     topic: Option<String>,
-    /// Write events to a file on the leading node (`sinks.directory`)
+    /// Write events to a file on the node that serves the sink (`sinks.directory`)
     #[arg(long, group = "kind")]
     #[serde(skip)]
     file: bool,
@@ -121,7 +121,7 @@ pub(super) struct Sink {
     #[serde(skip)]
     column: Vec<(String, String)>,
     /// How to sign in to Kafka
-    #[arg(long, value_parser = ["plain", "scram-sha-256", "scram-sha-512", "oauthbearer"])]
+    #[arg(long, value_parser = ["plain", "scram-sha-256", "scram-sha-512", "oauthbearer", "aws-msk-iam"])]
     sasl: Option<String>,
     /// The user at Kafka, PostgreSQL or the other broker
     #[arg(long)]
@@ -191,9 +191,11 @@ impl Node<'_> {
             Sinks::List => {
                 let progress =
                     ["lag", "lag_seconds", "waiting", "dead_letters", "position.failing_since", "last_error"];
-                let columns =
-                    [&["name", "type", "url", "topic", "enabled", "paused", "position.delivered"][..], &progress]
-                        .concat();
+                let columns = [
+                    &["name", "type", "url", "topic", "enabled", "paused", "node", "position.delivered"][..],
+                    &progress,
+                ]
+                .concat();
                 self.pages("sinks", "", &columns)
             }
             Sinks::Show { name } => self.show_entry("sinks", name),

@@ -1,5 +1,7 @@
-//! Connections that the broker opens to other servers: [`dial`] for TCP and TLS, [`web`] for HTTP requests.
+//! Connections that the broker opens to other servers: [`dial`] for TCP and TLS, [`web`] for HTTP requests, and [`aws`] for
+//! the credentials that Amazon's services need.
 
+pub mod aws;
 pub mod dial;
 mod url;
 pub mod web;

@@ -143,8 +143,7 @@ async fn start_node(
         status_format: None,
     };
     alibaba.start(config, joined.cluster.clone(), joined.router.clone(), directory, &mut plugins);
-    let sinks =
-        Sinks::start(config, joined.cluster.clone(), joined.router.clone(), seal, plugins.status_format.clone());
+    let sinks = Sinks::start(config, &joined, seal, plugins.status_format.clone());
     listed::start(config, &sinks);
     Ok((Arc::new(joined.listen(plugins)), sinks))
 }

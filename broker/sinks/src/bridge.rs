@@ -2,74 +2,116 @@
 //!
 //! - `configured`: a bridge from the configuration
 //! - `mapping`: which topics go which way, and their names on each side
-//! - `remote`: how to connect; `link`: one connection while it lasts
+//! - `remote`: how to connect; `connector`: keeps it connected; `link`: one connection while it lasts
+//! - `retained`: makes retained messages agree after an outage; `notification`: announces the state of the connection
 //! - `outgoing`: sends what the sink's worker hands over; `incoming`: publishes what the other broker sends
 //! - `receipts`: the state of QoS 2 in both directions
 //! - `trail`: the brokers that a message has passed, which breaks loops
 
 mod configured;
+mod connector;
 mod incoming;
 mod link;
 pub mod mapping;
+mod notification;
 mod outgoing;
 mod receipts;
 mod remote;
+mod retained;
 pub mod trail;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
+use rollcall_cluster::{Cluster, InboxReader};
+use rollcall_core::router::Router;
+use rollcall_core::router::own_session::OwnSession;
+use rollcall_core::system_topics::SystemTopics;
+use rollcall_proto::packet::PacketId;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
+use tracing::Instrument as _;
 
-use super::outcome::{Backoff, Outcome, SharedIntake};
+use super::outcome::{Outcome, SharedIntake};
 use super::record::Record;
 use crate::destination::{Attempt, Batching, Destination, send_async};
+use crate::journal::Position;
+use crate::messages::InboxAddress;
 pub use configured::configured;
-pub use incoming::Incoming;
-use link::Link;
+use connector::{Connector, LinkSlot};
+use incoming::Incoming;
 use outgoing::Outgoing;
-pub use receipts::Receipts;
+use receipts::Receipts;
 pub use remote::Remote;
+use retained::RetainedSync;
 
 /// How long a batch waits for a connection before it counts as failed.
 const LINK_WAIT: Duration = Duration::from_secs(5);
-/// A connection that ends sooner does not shorten the wait for the next one.
-const STABLE: Duration = Duration::from_secs(10);
+
+/// The end of a bridge in this cluster.
+pub struct LocalEnd<'a> {
+    pub cluster: &'a Cluster,
+    pub router: &'a Arc<Router>,
+    pub system_topics: &'a Arc<SystemTopics>,
+    pub session: &'a OwnSession,
+    pub reader: &'a InboxReader,
+    pub position: &'a Position,
+    /// Bytes that an incoming payload may have.
+    pub max_payload_bytes: usize,
+}
 
 pub struct Bridge {
     outgoing: Outgoing,
-    slot: Arc<Slot>,
+    slot: Arc<LinkSlot>,
+    retained: Arc<RetainedSync>,
     intake: SharedIntake,
     /// Connects again and again, until this is dropped.
     _task: JoinSet<()>,
 }
 
-/// The present connection. It is taken out while it is used, and closes if it is not put back.
-#[derive(Default)]
-struct Slot {
-    link: Mutex<Option<Link>>,
-    filled: Notify,
-}
-
 impl Bridge {
-    pub fn start(incoming: Incoming) -> Self {
-        let outgoing = Outgoing::new(incoming.remote.clone(), Some(incoming.receipts.clone()));
-        let (slot, intake) = (Arc::<Slot>::default(), incoming.intake.clone());
-        Bridge { _task: JoinSet::from_iter([stay_connected(incoming, slot.clone())]), outgoing, slot, intake }
+    pub fn start(remote: Remote, local: &LocalEnd<'_>, intake: SharedIntake) -> Self {
+        let remote = Arc::new(remote);
+        let slot = Arc::<LinkSlot>::default();
+        let retained = Arc::<RetainedSync>::default();
+        let receipts = Receipts::new(local.cluster, local.session, local.reader);
+        intake.lock().must_resend_retained = local.position.must_resend_retained;
+        let incoming = Incoming {
+            remote: remote.clone(),
+            router: local.router.clone(),
+            receipts: receipts.clone(),
+            intake: intake.clone(),
+            retained: retained.clone(),
+            largest: local.max_payload_bytes,
+            held: local.reader.state().held.iter().copied().filter_map(PacketId::new).collect(),
+        };
+        let connector = Connector {
+            cluster: local.cluster.clone(),
+            remote: remote.clone(),
+            intake: intake.clone(),
+            retained: retained.clone(),
+            slot: slot.clone(),
+            inbox: InboxAddress::of(local.session, local.reader),
+            mailbox: local.session.mailbox.clone(),
+            system_topics: local.system_topics.clone(),
+            has_connected_before: local.position.delivered + local.position.received > 0,
+        };
+        let task = JoinSet::from_iter([connector.run(incoming).in_current_span()]);
+        Bridge { outgoing: Outgoing::new(remote, Some(receipts)), slot, retained, intake, _task: task }
     }
 
     async fn send_batch(&self, records: &[Arc<Record>]) -> Result<(), Outcome> {
         let Ok(mut link) = timeout(LINK_WAIT, self.slot.take()).await else {
             return Err(Outcome::down(self.intake.lock().error.as_deref().unwrap_or("it is not connected yet")));
         };
+        self.slot.is_sending.store(true, Ordering::Relaxed);
         let sent = self.outgoing.send(&mut link, records).await;
-        if !matches!(sent, Err(Outcome::Down(_))) {
-            // There may be a newer one by now.
-            self.slot.link.lock().get_or_insert(link);
+        if link.is_open() && !matches!(sent, Err(Outcome::Down(_))) {
+            self.slot.is_sending.store(false, Ordering::Relaxed);
+            self.slot.put_back(link);
         }
         sent
     }
@@ -94,36 +136,12 @@ impl Destination for Bridge {
     fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
         send_async(async move { self.send_batch(&attempt.records).await })
     }
-}
 
-impl Slot {
-    async fn take(&self) -> Link {
-        loop {
-            if let Some(link) = self.link.lock().take().filter(Link::is_open) {
-                return link;
-            }
-            self.filled.notified().await;
-        }
+    fn connected(&self) -> Option<&Notify> {
+        Some(&self.slot.connected)
     }
-}
 
-async fn stay_connected(mut incoming: Incoming, slot: Arc<Slot>) {
-    let (remote, intake, mut backoff) = (incoming.remote.clone(), incoming.intake.clone(), Backoff::default());
-    loop {
-        let why = match remote.connect().await {
-            Ok(connected) => {
-                let (began, (link, running)) = (Instant::now(), link::open(connected, Some(&mut incoming)));
-                (*slot.link.lock(), intake.lock().error) = (Some(link), None);
-                slot.filled.notify_one();
-                let why = running.await;
-                if began.elapsed() > STABLE {
-                    backoff = Backoff::default();
-                }
-                why
-            }
-            Err(why) => why,
-        };
-        intake.lock().error = Some(why);
-        sleep(backoff.fail()).await;
+    fn observe_queue(&self, times: &mut dyn Iterator<Item = u64>) {
+        self.retained.observe_queue(times);
     }
 }

@@ -10,6 +10,7 @@ use rollcall_proto::schema::roster::{CertificateStep, ClientChange, Disconnected
 use rollcall_state::roster::SESSION_OVERFLOW;
 use serde::Serialize;
 use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 
 /// All types of events.
 pub const TYPES: [&str; 10] = [
@@ -149,7 +150,7 @@ impl Source {
     pub fn event<'a>(&'a self, event: &'a Event) -> CloudEvent<'a> {
         CloudEvent {
             specversion: "1.0",
-            id: self.id(event.seq),
+            id: self.id(event),
             time: rfc3339(event.time),
             r#type: type_of(event).unwrap_or("Rollcall.Unknown"),
             source: &self.path,
@@ -212,16 +213,30 @@ impl Source {
     }
 
     /// Always the same for one event. It is a UUID (version 8), because some consumers expect one.
-    fn id(&self, seq: u64) -> String {
-        let (cluster, seq) = (self.cluster, seq & ((1 << 62) - 1));
+    fn id(&self, event: &Event) -> String {
+        let prefix = if event.has_unique_id { self.fingerprint(event) } else { self.cluster };
+        let seq = event.seq & ((1 << 62) - 1);
         format!(
             "{:08x}-{:04x}-8{:03x}-{:04x}-{:012x}",
-            cluster >> 32,
-            (cluster >> 16) & 0xffff,
-            (cluster >> 4) & 0xfff,
+            prefix >> 32,
+            (prefix >> 16) & 0xffff,
+            (prefix >> 4) & 0xfff,
             0x8000 | (seq >> 48),
             seq & 0xffff_ffff_ffff
         )
+    }
+
+    /// Tells apart events with the same `seq`: those of different clusters, and those before and after a restore.
+    fn fingerprint(&self, event: &Event) -> u64 {
+        let mut hash = Sha256::new();
+        for number in [self.cluster, event.time, event.epoch] {
+            hash.update(number.to_be_bytes());
+        }
+        for text in [&event.client_id, &event.node_name, &event.peername] {
+            hash.update(text);
+            hash.update([0]);
+        }
+        hash.finalize()[..8].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
 }
 
@@ -317,6 +332,14 @@ mod tests {
         let end = Disconnected { reason: Reason::NotAuthenticated.into(), ..Disconnected::default() };
         let refused = told(&Event { epoch: 0, ..of_session(event::Body::Disconnected(end)) });
         assert_eq!((&refused["type"], &refused["data"]["event"]), (&json!(TYPES[4]), &json!("client.disconnected")));
+    }
+
+    #[test]
+    fn an_event_that_reuses_a_seq_gets_another_id() {
+        let lost = Event { has_unique_id: true, ..of_session(event::Body::Connected(Connected::default())) };
+        let after_restore = Event { time: lost.time + 1, ..lost.clone() };
+        assert_ne!(told(&lost)["id"], told(&after_restore)["id"]);
+        assert_eq!(told(&lost)["id"], told(&lost.clone())["id"]);
     }
 
     #[test]

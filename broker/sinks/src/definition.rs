@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use rollcall_outbound::SecretUrl;
 use rollcall_proto::schema::roster::Event;
+use rollcall_state::roster::level::{BRIDGES, SINK_PLACEMENT};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -19,7 +20,7 @@ pub enum Kind {
     Webhook,
     /// An MQTT topic.
     Topic,
-    /// A file on the node that leads, with one event on each line.
+    /// A file on the node that serves the sink, with one event on each line.
     File,
     /// Consumers ask for the events, as in a namespace of Azure Event Grid.
     Pull,
@@ -50,6 +51,9 @@ pub enum Sasl {
     #[serde(rename = "scram-sha-512")]
     ScramSha512,
     OAuthBearer,
+    /// IAM access control of Amazon MSK, with the AWS credentials of the nodes.
+    #[serde(rename = "aws-msk-iam")]
+    AwsMskIam,
 }
 
 /// How batches for Kafka are compressed.
@@ -213,6 +217,9 @@ pub struct Sink {
     /// The scope to ask for there.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scope: Option<String>,
+    /// For `oauthbearer`: SASL extensions, such as `logicalCluster` and `identityPoolId` for Confluent Cloud.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sasl_extensions: BTreeMap<String, String>,
     /// For type `kafka`: a template for the key of each record. Left out: `${ClientId}`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub key: Option<String>,
@@ -231,6 +238,9 @@ pub struct Sink {
     /// For a Kafka source. Left out: `latest`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub start: Option<Start>,
+    /// For a Kafka source: the consumer group in which it shows its offsets. Left out: `rollcall-CLUSTER-SINK`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub group: Option<String>,
     /// For a bridge. Left out: `5.0`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub version: Option<Protocol>,
@@ -240,6 +250,18 @@ pub struct Sink {
     /// For a bridge: what the other broker is called, to find loops. Left out: its `HOST:PORT`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub remote_name: Option<String>,
+    /// For a bridge: false sends all messages without the RETAIN flag. Left out: true.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub outgoing_retain: Option<bool>,
+    /// For a bridge: publishes a retained `1` or `0` at both brokers when it connects or disconnects.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub notifications: bool,
+    /// The topic for that. It turns `notifications` on. Left out: `$SYS/broker/connection/CLIENT_ID/state`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub notification_topic: Option<String>,
+    /// Publishes notifications only in this cluster.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub notifications_local_only: bool,
 }
 
 fn yes() -> bool {
@@ -262,14 +284,24 @@ impl Sink {
         self.messages.is_empty() && !matches!(self.r#type, Kind::Bridge | Kind::KafkaSource)
     }
 
-    /// Whether nodes from before bridges can serve it.
-    pub fn is_known_to_older_nodes(&self) -> bool {
+    /// The feature level from which all nodes can read and serve it; `None` if all versions can.
+    pub fn required_level(&self) -> Option<u32> {
+        let has_newer_kafka_fields =
+            self.sasl == Some(Sasl::AwsMskIam) || !self.sasl_extensions.is_empty() || self.group.is_some();
+        let has_newer_bridge_fields = self.outgoing_retain.is_some()
+            || self.notifications
+            || self.notification_topic.is_some()
+            || self.notifications_local_only;
+        if has_newer_kafka_fields || has_newer_bridge_fields {
+            return Some(SINK_PLACEMENT);
+        }
         let is_old_type = match self.r#type {
             Kind::Webhook => true,
             Kind::Topic | Kind::File | Kind::Pull => self.messages.is_empty(),
             Kind::Kafka | Kind::Postgres | Kind::Bridge | Kind::KafkaSource => false,
         };
-        is_old_type && self.keep == 0 && !matches!(self.mode, Mode::Raw | Mode::Json)
+        let is_old = is_old_type && self.keep == 0 && !matches!(self.mode, Mode::Raw | Mode::Json);
+        (!is_old).then_some(BRIDGES)
     }
 
     /// The same sink without its secrets.

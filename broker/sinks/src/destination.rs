@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -26,6 +27,14 @@ pub trait Destination: Send + Sync + 'static {
     ///
     /// The future must end even if the other side never answers.
     fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome>;
+
+    /// For a destination that connects by itself: notified when it has connected, which ends the worker's backoff.
+    fn connected(&self) -> Option<&Notify> {
+        None
+    }
+
+    /// Called whenever the worker has refilled its queue, with the publish time of each record that has not arrived.
+    fn observe_queue(&self, _times: &mut dyn Iterator<Item = u64>) {}
 }
 
 /// One attempt to send a batch.

@@ -55,7 +55,7 @@ impl From<Stored> for Entry {
 }
 
 impl Entry {
-    /// Whether the node that leads has to serve it. Consumers ask for what is in a pull sink.
+    /// Whether a node has to serve it. Consumers ask for what is in a pull sink.
     pub fn has_worker(&self) -> bool {
         self.sink.enabled && !self.paused && self.sink.r#type != Kind::Pull
     }

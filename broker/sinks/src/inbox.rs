@@ -38,6 +38,10 @@ impl Item for Waiting {
         &self.record.message.publisher
     }
 
+    fn time(&self) -> u64 {
+        self.record.time
+    }
+
     fn bytes(&self) -> usize {
         self.record.message.weight()
     }
@@ -47,8 +51,8 @@ impl Item for Waiting {
 enum Known {
     /// How often it was sent.
     Tried(Kept),
-    /// It has the message itself, so that the one in the inbox is not needed.
-    Whole,
+    /// It has the message with this id itself, so that the one in the inbox is not needed.
+    Whole(String),
 }
 
 pub struct Inbox {
@@ -99,7 +103,7 @@ impl Inbox {
             match &kept.content {
                 Content::Message(message) => {
                     if let Some(position) = position {
-                        self.progress.known.insert(position, (name.clone(), Known::Whole));
+                        self.progress.known.insert(position, (name.clone(), Known::Whole(message.id.clone())));
                     }
                     if kept.given_up_at.is_none() {
                         let item = Waiting { seq: self.next_seq(), name: Some(name), record: message.record().into() };
@@ -138,9 +142,17 @@ impl Inbox {
         (self.name_of(&letter.item), Kept::new(letter, position.map_or_else(message, Content::Inbox)))
     }
 
-    fn record_of(&self, InboxMessage { position, qos, message, queued_at, .. }: InboxMessage) -> Record {
+    /// Positions repeat in another cluster and after a restore, so the id ends with the message's nonce. Messages that
+    /// earlier versions have queued have none, and keep the ids that they had.
+    fn id_of(&self, position: u64, nonce: u64) -> String {
         let id = format!("{}-{}-{position}", self.session.client_id, self.reader.incarnation());
-        let (time, is_received) = (if queued_at == 0 { wall_ms() } else { queued_at }, message.is_none());
+        if nonce == 0 { id } else { format!("{id}-{nonce:016x}") }
+    }
+
+    fn record_of(&self, InboxMessage { position, qos, message, stamp, .. }: InboxMessage) -> Record {
+        let id = self.id_of(position, stamp.nonce);
+        let time = if stamp.queued_at == 0 { wall_ms() } else { stamp.queued_at };
+        let is_received = message.is_none();
         let message = message.unwrap_or_else(|| Message::from_server("", "", qos).into());
         Record { is_received, ..Record::new(id, Some(position), time, message) }
     }
@@ -180,10 +192,13 @@ impl Inbox {
                     }
                 }
                 let known = self.progress.known.remove(&position);
-                self.progress.newest = self.progress.newest.max(one.queued_at);
+                self.progress.newest = self.progress.newest.max(one.stamp.queued_at);
                 // After a restore from a backup, newer messages can have positions that were used before.
                 let InboxPosition { after, newest, .. } = self.progress.delivered;
-                if position <= after && one.queued_at <= newest || matches!(known, Some((_, Known::Whole))) {
+                let is_delivered = position <= after && one.stamp.queued_at <= newest;
+                let is_stored =
+                    matches!(&known, Some((_, Known::Whole(id))) if *id == self.id_of(position, one.stamp.nonce));
+                if is_delivered || is_stored {
                     self.progress.done.insert(position);
                     continue;
                 }

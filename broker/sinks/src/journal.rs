@@ -62,6 +62,13 @@ pub struct Position {
     /// Only for Kafka sources: for each `TOPIC/PARTITION`, the first offset that is not published yet.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub offsets: BTreeMap<String, i64>,
+    /// Only for Kafka sources: for each `TOPIC/PARTITION`, the highest timestamp of the records that were read.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub timestamps: BTreeMap<String, i64>,
+    /// Only for bridges: the other broker has lost its session, and has still to get the retained messages again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub must_resend_retained: bool,
 }
 
 /// How far a sink has come with its QoS 1 and 2 messages. They are numbered from 1.
@@ -86,6 +93,9 @@ pub struct Depth {
     pub dropped: u64,
     /// How much of the limit is used, from 0 to 1.
     pub used: f64,
+    /// Since when something waits and the position has not moved, once that has lasted too long.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stalled_since: Option<u64>,
 }
 
 pub fn depth(roster: &Roster, sink: &str) -> Depth {

@@ -1,14 +1,18 @@
-//! Kafka, in both directions.
+//! Kafka, in both directions, through librdkafka.
 //!
-//! - `brokers`: how to reach them and sign in
-//! - `producer`: sends records to their partitions
-//! - `consumer`: fetches what a source has still to publish; `publisher` publishes it
+//! - `brokers`: the settings of a client; `token`: its OAuth tokens; `ffi`: what the Rust wrapper lacks
+//! - `producer`: sends records
+//! - `fetcher`: reads the records of a source; `consumer` queues them, and `publisher` publishes them
 
 mod brokers;
 mod consumer;
+mod fetcher;
+mod ffi;
 mod producer;
 mod publisher;
+mod token;
 
-pub use consumer::{Consumer, Topics};
+pub use consumer::Consumer;
+pub use fetcher::Topics;
 pub use producer::Producer;
 pub use publisher::Publisher;

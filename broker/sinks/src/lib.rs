@@ -1,12 +1,12 @@
 //! Sinks: events and messages go to webhooks, topics, files, Kafka, PostgreSQL and other brokers, or consumers ask for them.
 //! Each arrives at least once, and those of one client in order. What comes in from Kafka is served the same way.
 //!
-//! A sink and its position are stored in the registry. The node that leads the roster serves it; when another one leads, it
-//! goes on from the stored position.
+//! A sink and its position are stored in the registry. One node serves it; when it moves to another one, that goes on from
+//! the stored position.
 //!
 //! - `definition`: what an operator says about a sink, over HTTP or in a file (`listed`); `entry`: how that is stored,
 //!   `seal`: encrypted
-//! - `sinks`: enters and starts them; `setup`: puts one together; `progress`: how far it is
+//! - `sinks`: enters and starts them; `placement`: assigns them to nodes; `setup`: puts one together; `progress`: how far it is
 //! - `worker`: serves one sink, with its `queue` (what is next, and when) and its `journal` (what is stored in the
 //!   registry); `outcome`: what an attempt comes to
 //! - `log`: the events that a sink has still to get; `inbox`: the same for messages, for which `messages` has a session.
@@ -32,6 +32,7 @@ mod log;
 pub mod messages;
 mod outcome;
 pub mod permission;
+pub mod placement;
 #[cfg(feature = "postgres")]
 mod postgres;
 pub mod progress;

@@ -30,6 +30,10 @@ impl Item for Arc<Recorded> {
         events::about(&self.event)
     }
 
+    fn time(&self) -> u64 {
+        self.event.time
+    }
+
     fn bytes(&self) -> usize {
         0
     }

@@ -8,7 +8,8 @@ use rollcall_cluster::{Cluster, InboxReader, Most, Unavailable};
 use rollcall_core::router::Router;
 use rollcall_core::router::mailbox::MailboxLimits;
 use rollcall_core::router::own_session::OwnSession;
-use rollcall_proto::message::Delivery;
+use rollcall_proto::ids::{Epoch, GroupId};
+use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::roster::{Claim, Subscription, SubscriptionOptions};
 
@@ -74,37 +75,51 @@ pub async fn open(
     if !too_many.is_empty() {
         cluster.unsubscribe(&session.client_id, session.epoch, too_many).await?;
     }
-    for filter in wanted.keys() {
-        if sink.r#type == Kind::Bridge && !present.contains_key(filter) {
-            queue_retained(cluster, &session, &reader, filter).await?;
-        }
+    // The other end of a bridge also gets what was retained before there was a bridge.
+    for filter in wanted.keys().filter(|filter| sink.r#type == Kind::Bridge && !present.contains_key(*filter)) {
+        let select = |message: Arc<Message>| (*message.publisher != session.client_id).then_some(message);
+        queue_retained(cluster, &InboxAddress::of(&session, &reader), filter, select).await?;
     }
     Ok((session, reader))
 }
 
-/// The other end of a bridge also gets what was retained before there was a bridge.
-async fn queue_retained(
+/// Identifies the inbox of a sink.
+pub struct InboxAddress {
+    pub client_id: String,
+    shard: GroupId,
+    incarnation: Epoch,
+}
+
+impl InboxAddress {
+    pub fn of(session: &OwnSession, reader: &InboxReader) -> Self {
+        InboxAddress { client_id: session.client_id.clone(), shard: reader.shard(), incarnation: reader.incarnation() }
+    }
+}
+
+/// Puts the retained messages that match `filter` into an inbox. `select` may skip or replace each of them.
+///
+/// # Errors
+/// [`Unavailable`]
+pub async fn queue_retained(
     cluster: &Cluster,
-    session: &OwnSession,
-    inbox: &InboxReader,
+    inbox: &InboxAddress,
     filter: &str,
+    select: impl Fn(Arc<Message>) -> Option<Arc<Message>>,
 ) -> Result<(), Unavailable> {
     for shard in cluster.all_shards() {
         let (mark, mut after) = (cluster.retained_mark(shard).await?, None);
         loop {
             let page = cluster.retained(shard, filter, after.as_deref(), PAGE, mark).await?;
             let mut queued = Vec::new();
-            for message in page.messages {
-                if *message.publisher != session.client_id {
-                    let delivery = Delivery::unasked(message.clone(), message.qos);
-                    queued.push(cluster.enqueue_for(
-                        inbox.shard(),
-                        &session.client_id,
-                        inbox.incarnation(),
-                        &delivery,
-                        Some(mark),
-                    ));
-                }
+            for message in page.messages.into_iter().filter_map(&select) {
+                let delivery = Delivery::unasked(message.clone(), message.qos);
+                queued.push(cluster.enqueue_for(
+                    inbox.shard,
+                    &inbox.client_id,
+                    inbox.incarnation,
+                    &delivery,
+                    Some(mark),
+                ));
             }
             try_join_all(queued).await?;
             after = page.next;

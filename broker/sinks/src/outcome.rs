@@ -25,6 +25,8 @@ pub enum Outcome {
     Down(String),
     /// The sink will never accept this.
     Refused(String),
+    /// Either the sink or one of the records may be the cause. The queue finds out which.
+    Unknown(String),
 }
 
 impl Outcome {
@@ -36,11 +38,17 @@ impl Outcome {
         Outcome::Down(why.to_string())
     }
 
+    pub fn unknown(why: impl ToString) -> Self {
+        Outcome::Unknown(why.to_string())
+    }
+
     /// Why it did not arrive.
-    pub fn error(self) -> Option<String> {
+    pub fn error(&self) -> Option<&str> {
         match self {
             Outcome::Arrived => None,
-            Outcome::Later { why, .. } | Outcome::Down(why) | Outcome::Refused(why) => Some(why),
+            Outcome::Later { why, .. } | Outcome::Down(why) | Outcome::Refused(why) | Outcome::Unknown(why) => {
+                Some(why)
+            }
         }
     }
 }
@@ -76,10 +84,6 @@ impl Backoff {
         self.0 = self.0.saturating_add(1);
         wait.mul_f32(rand::random_range(0.5..=1.0))
     }
-
-    pub fn has_failed(&self) -> bool {
-        self.0 > 0
-    }
 }
 
 /// How a connection is doing that brings messages in. The worker of the sink stores this with its position.
@@ -91,6 +95,8 @@ pub struct Intake {
     pub received: u64,
     /// Messages that were lost since then.
     pub missed: u64,
+    /// Only for bridges: the other broker has lost its session, and the retained messages are not queued for it yet.
+    pub must_resend_retained: bool,
 }
 
 pub type SharedIntake = std::sync::Arc<Mutex<Intake>>;

@@ -11,11 +11,17 @@ use super::definition::{Kind, Sink};
 use super::journal::{self, Depth, InboxPosition, Journal, Position};
 use super::messages::session_of;
 use super::outcome::{outcome_without_content, without_content};
-use super::pull;
+use super::{placement, pull};
+
+/// Longer than the pause between two requests to a webhook that allows one a minute.
+const STALL_TIMEOUT_MS: u64 = 120_000;
 
 /// How far a sink is.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Progress {
+    /// The node that serves it. Left out for type `pull`, and while a node runs an earlier version: then the leader serves all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
     pub position: Position,
     /// Events or QoS 1 and 2 messages that the sink has not been sent yet. For a Kafka source: records that are not
     /// published yet.
@@ -41,10 +47,15 @@ impl Progress {
         let mut position = journal::position(roster, name).unwrap_or_else(new);
         let (count, depth) = (journal::count(roster, name), journal::depth(roster, name));
         position.missed += depth.dropped;
+        if position.failing_since.is_none() && depth.stalled_since.is_some() {
+            position.failing_since = depth.stalled_since;
+            position.error = Some("it makes no progress: see the log of the node that serves it".into());
+        }
         let unsent = || depth.messages.saturating_sub(count.waiting as u64);
         let lag = if sink.gets_events() { last.saturating_sub(position.after) } else { unsent() };
         let oldest = count.waits_since.into_iter().chain(Some(depth.oldest_at).filter(|at| *at > 0 && lag > 0)).min();
         Progress {
+            node: placement::node_of(roster, name),
             lag,
             lag_seconds: oldest.map_or(0, seconds_since),
             waiting: count.waiting + pull::received(roster, name),
@@ -76,9 +87,43 @@ pub(super) async fn measure(cluster: &Cluster, sink: &Sink, journal: &Journal) -
     let InboxDepth { messages, bytes, dropped, oldest_at } = cluster.inbox_depth(&session_of(journal.sink()), after)?;
     let limits = cluster.config().own_inbox_limits;
     let used = ((messages + kept) as f64 / limits.max_messages as f64).max(bytes as f64 / limits.max_bytes as f64);
-    Some(Depth { messages, oldest_at, dropped, used })
+    Some(Depth { messages, oldest_at, dropped, used, stalled_since: None })
+}
+
+/// Notices a sink that stands still without reporting an error, for example because its worker cannot start.
+#[derive(Default)]
+pub(super) struct StallDetector {
+    /// The counters of the position, and since when they are unchanged while something waits.
+    last: Option<([u64; 3], u64)>,
+}
+
+impl StallDetector {
+    /// Returns since when the sink stands still, if that is longer than [`STALL_TIMEOUT_MS`].
+    pub fn observe(&mut self, position: &Position, depth: &Depth, now: u64) -> Option<u64> {
+        let counters = [position.after, position.delivered, position.inbox.map_or(0, |inbox| inbox.after)];
+        let has_backlog = depth.messages > 0 || depth.oldest_at > 0;
+        let unchanged = self.last.filter(|(last, _)| *last == counters);
+        self.last = has_backlog.then(|| unchanged.unwrap_or((counters, now)));
+        self.last.map(|(_, since)| since).filter(|since| now.saturating_sub(*since) > STALL_TIMEOUT_MS)
+    }
 }
 
 fn seconds_since(time: u64) -> u64 {
     wall_ms().saturating_sub(time) / 1_000
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sink_is_stalled_only_while_something_waits_and_nothing_moves() {
+        let backlog = Depth { messages: 1, ..Depth::default() };
+        let moved = Position { delivered: 1, ..Position::default() };
+        let mut detector = StallDetector::default();
+        assert_eq!(detector.observe(&Position::default(), &Depth::default(), 1), None);
+        assert_eq!(detector.observe(&Position::default(), &backlog, 500_000), None);
+        assert_eq!(detector.observe(&Position::default(), &backlog, 700_000), Some(500_000));
+        assert_eq!(detector.observe(&moved, &backlog, 900_000), None);
+    }
 }

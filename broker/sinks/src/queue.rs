@@ -1,9 +1,15 @@
 //! What one sink has still to get. Events and messages of the same client are sent in order; one that fails only holds
-//! up later ones of the same client. This is a pure state machine; times are in milliseconds.
+//! up later ones of the same client. This is a pure state machine; times are in milliseconds. `retry` decides
+//! what happens after a failure.
+
+mod retry;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use rollcall_proto::ids::Seq;
+
+use retry::Isolation;
+pub use retry::RetryPolicy;
 
 /// After so many failures in a row, the sink itself counts as down.
 const DOWN: u32 = 3;
@@ -17,31 +23,10 @@ pub trait Item: Clone {
     fn seq(&self) -> Seq;
     /// The client whose items have to stay in order.
     fn about(&self) -> &str;
+    /// When it happened or was published, in milliseconds since 1970.
+    fn time(&self) -> u64;
     /// Bytes that it takes in memory, if they count.
     fn bytes(&self) -> usize;
-}
-
-#[derive(Debug, Clone)]
-pub struct Patience {
-    /// How long to wait before each next attempt. The last one repeats.
-    pub retry: Vec<u64>,
-    /// By how many percent a wait may be longer, so that what has failed together is not sent again together.
-    pub jitter: u64,
-    pub attempts: u32,
-    /// How long after its first attempt an item is given up.
-    pub expiry: u64,
-    /// How many items may be in this queue.
-    pub window: usize,
-    /// How many bytes they may have. The last one may exceed this.
-    pub bytes: usize,
-    /// All items stay in order, as if they were those of one client.
-    pub is_one_line: bool,
-}
-
-impl Patience {
-    fn line<'a>(&self, item: &'a impl Item) -> &'a str {
-        if self.is_one_line { "" } else { item.about() }
-    }
 }
 
 /// One item that has not arrived.
@@ -110,7 +95,7 @@ impl<T> Letter<T> {
 
 #[derive(Debug)]
 pub struct Queue<T> {
-    patience: Patience,
+    policy: RetryPolicy,
     /// The last item that was taken.
     after: Seq,
     letters: BTreeMap<Seq, Letter<T>>,
@@ -125,16 +110,13 @@ pub struct Queue<T> {
     /// Failures in a row.
     failures: u32,
     probe_at: u64,
-    /// When the queue is full: the item that is tried to find out whether only the one before it fails, and that one.
-    trial: Option<(Seq, Seq)>,
-    /// When the next trial may begin.
-    trial_at: u64,
+    isolation: Isolation,
 }
 
 impl<T: Item> Queue<T> {
-    pub fn new(patience: Patience, after: Seq) -> Self {
+    pub fn new(policy: RetryPolicy, after: Seq) -> Self {
         Queue {
-            patience,
+            policy,
             after,
             letters: BTreeMap::new(),
             bytes: 0,
@@ -143,8 +125,7 @@ impl<T: Item> Queue<T> {
             later: BTreeSet::new(),
             failures: 0,
             probe_at: 0,
-            trial: None,
-            trial_at: 0,
+            isolation: Isolation::default(),
         }
     }
 
@@ -154,12 +135,12 @@ impl<T: Item> Queue<T> {
 
     /// How many more items it takes.
     pub fn room(&self) -> usize {
-        if self.bytes >= self.patience.bytes { 0 } else { self.patience.window.saturating_sub(self.letters.len()) }
+        if self.bytes >= self.policy.bytes { 0 } else { self.policy.window.saturating_sub(self.letters.len()) }
     }
 
     pub fn restore(&mut self, letter: Letter<T>) {
         let seq = letter.item.seq();
-        let line = self.lines.entry(self.patience.line(&letter.item).to_owned()).or_default();
+        let line = self.lines.entry(self.policy.line(&letter.item).to_owned()).or_default();
         line.push_back(seq);
         let is_first = line.len() == 1;
         self.bytes += letter.item.bytes();
@@ -220,7 +201,7 @@ impl<T: Item> Queue<T> {
             return Some(seq);
         }
         let Some(seq) = self.fresh.first().copied() else {
-            return if len == 0 { self.begin_trial(now) } else { None };
+            return if len == 0 { self.retry_early(now) } else { None };
         };
         if len > 0 && self.most_with(seq) <= len {
             return None;
@@ -239,23 +220,6 @@ impl<T: Item> Queue<T> {
         PROBE.saturating_mul(1 << (self.failures - DOWN).min(16)).min(PROBE_LONGEST)
     }
 
-    /// When the queue is full of items that wait for others, nothing comes in any more. So the item that holds up the
-    /// most is tried before its time, once in a minute. If it fails, and the next one of its client does not, it is
-    /// given up: see [`Self::failed`] and [`Self::arrived`].
-    fn begin_trial(&mut self, now: u64) -> Option<Seq> {
-        if self.room() > 0 || self.trial.is_some() || now < self.trial_at {
-            return None;
-        }
-        let held_up = |seq: Seq| {
-            let line = self.line_of(seq);
-            line.map_or(0, VecDeque::len)
-        };
-        let worst = self.later.iter().copied().max_by_key(|(_, seq)| held_up(*seq))?;
-        self.trial_at = now + PROBE_LONGEST;
-        self.later.remove(&worst);
-        Some(worst.1)
-    }
-
     /// The first item of a client, and the next ones that may be sent with it: at most `room`, in a request of `most`.
     fn of_line(&self, first: Seq, room: usize, most: usize) -> Vec<Seq> {
         let line = self.line_of(first);
@@ -265,8 +229,8 @@ impl<T: Item> Queue<T> {
         std::iter::once(first).chain(together).take(room).collect()
     }
 
-    /// These items have arrived, and are removed. Also returns the items to give up, as [`Self::failed`] does.
-    pub fn arrived(&mut self, seqs: &[Seq], now: u64) -> (Vec<Letter<T>>, Vec<Seq>) {
+    /// Removes items that have arrived, and returns them.
+    pub fn arrived(&mut self, seqs: &[Seq], now: u64) -> Vec<Letter<T>> {
         if self.is_down() {
             // The sink works again, so nothing has to wait any longer.
             for (_, seq) in std::mem::take(&mut self.later) {
@@ -277,8 +241,8 @@ impl<T: Item> Queue<T> {
             }
         }
         self.failures = 0;
-        let guilty = self.trial.take_if(|(tried, _)| seqs.contains(tried)).map(|(_, before)| before);
-        (self.settle(seqs), guilty.into_iter().collect())
+        self.note_success(seqs, now);
+        self.settle(seqs)
     }
 
     /// Removes items that have arrived or were given up.
@@ -287,11 +251,11 @@ impl<T: Item> Queue<T> {
         for seq in seqs {
             let Some(letter) = self.letters.remove(seq) else { continue };
             self.bytes -= letter.item.bytes();
-            if let Some(line) = self.lines.get_mut(self.patience.line(&letter.item)) {
+            if let Some(line) = self.lines.get_mut(self.policy.line(&letter.item)) {
                 // Only those behind a first one that was removed may be next.
                 if line.front() == Some(seq) {
                     line.pop_front();
-                    lines.insert(self.patience.line(&letter.item).to_owned());
+                    lines.insert(self.policy.line(&letter.item).to_owned());
                 } else {
                     line.retain(|other| other != seq);
                 }
@@ -307,107 +271,9 @@ impl<T: Item> Queue<T> {
         settled
     }
 
-    /// An attempt has failed. `wait` is how long the sink has asked to wait. Returns the items to give up, which stay
-    /// here until [`Self::settle`] or [`Self::spare`].
-    pub fn failed(&mut self, seqs: &[Seq], why: &str, wait: u64, now: u64) -> Vec<Seq> {
-        self.failures = self.failures.saturating_add(1);
-        if self.is_down() {
-            self.probe_at = now + self.probe().max(wait);
-        }
-        let (mut given_up, is_full) = (Vec::new(), self.room() == 0);
-        for seq in self.returned(seqs, why, now) {
-            let Some(letter) = self.letters.get_mut(&seq) else { continue };
-            // A trial before its time does not change the schedule.
-            if now >= letter.due {
-                letter.failures += 1;
-                let Patience { retry, jitter, attempts, expiry, .. } = &self.patience;
-                if letter.failures >= *attempts || now - letter.first_tried >= *expiry {
-                    given_up.push(seq);
-                    continue;
-                }
-                let step = retry.get(letter.failures as usize - 1).or(retry.last()).copied().unwrap_or(PROBE_LONGEST);
-                let spread = u64::from(crc32fast::hash(&(seq.0 ^ now).to_le_bytes())) % (step * jitter / 100 + 1);
-                letter.due = now + (step + spread).max(wait);
-            }
-            if !(is_full && seqs.len() == 1 && self.try_next_of(seq, now)) {
-                self.line_up(seq);
-            }
-        }
-        if !given_up.is_empty() {
-            // What comes after it may work.
-            self.probe_at = now + wait;
-        }
-        given_up
-    }
-
-    /// The sink is down. These items are next again, and the attempt does not count.
-    pub fn put_back(&mut self, seqs: &[Seq]) {
-        for seq in seqs {
-            let line = self.line_of(*seq);
-            if line.and_then(VecDeque::front) == Some(seq) {
-                self.line_up(*seq);
-            }
-        }
-    }
-
-    /// The second half of a trial: the item after this one is sent. Returns whether there is one.
-    fn try_next_of(&mut self, seq: Seq, now: u64) -> bool {
-        let line = self.line_of(seq);
-        let Some(next) = line.and_then(|line| line.get(1).copied()).filter(|_| self.trial.is_none()) else {
-            return false;
-        };
-        if let Some(letter) = self.letters.get_mut(&next) {
-            letter.due = now;
-            self.later.insert((now, next));
-        }
-        (self.trial, self.trial_at) = (Some((next, seq)), now + PROBE_LONGEST);
-        true
-    }
-
-    /// The sink will never accept this. If these are several items, they are sent again in two halves, until it is clear
-    /// which one it is. Returns the items to give up.
-    pub fn refused(&mut self, seqs: &[Seq], why: &str, now: u64) -> Vec<Seq> {
-        self.failures = 0;
-        let firsts = self.returned(seqs, why, now);
-        if seqs.len() == 1 {
-            return firsts;
-        }
-        for seq in seqs {
-            if let Some(letter) = self.letters.get_mut(seq) {
-                letter.together = seqs.len().div_ceil(2);
-            }
-        }
-        firsts.into_iter().for_each(|seq| self.line_up(seq));
-        Vec::new()
-    }
-
-    /// These items are no longer on their way. Returns those that are the first of their client.
-    fn returned(&mut self, seqs: &[Seq], why: &str, now: u64) -> Vec<Seq> {
-        let mut firsts = Vec::new();
-        for seq in seqs {
-            let Some(letter) = self.letters.get_mut(seq) else { continue };
-            letter.attempts += 1;
-            if letter.first_tried == 0 {
-                letter.first_tried = now;
-            }
-            letter.note(why);
-            if self.lines.get(self.patience.line(&letter.item)).and_then(VecDeque::front) == Some(seq) {
-                firsts.push(*seq);
-            }
-        }
-        if let Some((tried, before)) = self.trial.take_if(|(tried, _)| seqs.contains(tried)) {
-            // Both fail, so neither is at fault. They wait again, in their order.
-            if let Some(letter) = self.letters.get_mut(&tried) {
-                letter.due = 0;
-            }
-            self.line_up(before);
-        }
-        firsts
-    }
-
     /// There is no room for another dead letter, so the item is tried again, after the longest wait.
     pub fn spare(&mut self, seq: Seq, now: u64) {
-        let late = self.patience.retry.last().copied().unwrap_or(PROBE_LONGEST);
+        let late = self.policy.retry.last().copied().unwrap_or(PROBE_LONGEST);
         if let Some(letter) = self.letters.get_mut(&seq) {
             letter.due = now + late;
         }
@@ -415,7 +281,7 @@ impl<T: Item> Queue<T> {
     }
 
     fn line_of(&self, seq: Seq) -> Option<&VecDeque<Seq>> {
-        self.lines.get(self.patience.line(&self.letters.get(&seq)?.item))
+        self.lines.get(self.policy.line(&self.letters.get(&seq)?.item))
     }
 
     /// In their order.
@@ -431,7 +297,7 @@ impl<T: Item> Queue<T> {
     /// clients.
     pub fn to_keep(&self) -> Vec<Seq> {
         let waiting = self.later.iter().filter_map(|(_, seq)| self.letters.get(seq));
-        let lines = waiting.filter_map(|letter| self.lines.get(self.patience.line(&letter.item))).flatten();
+        let lines = waiting.filter_map(|letter| self.lines.get(self.policy.line(&letter.item))).flatten();
         let lacks = |seq: &Seq| self.letters.get(seq).is_some_and(|letter| letter.stored != Stored::Yes);
         lines.copied().filter(lacks).collect()
     }
@@ -452,9 +318,8 @@ impl<T: Item> Queue<T> {
     pub fn wakes_at(&self) -> Option<u64> {
         let later = self.later.first().map(|(due, _)| *due);
         let fresh = (!self.fresh.is_empty()).then_some(if self.is_down() { self.probe_at } else { 0 });
-        let may_try = self.fresh.is_empty() && self.room() == 0 && self.trial.is_none();
-        let trial = later.filter(|_| may_try).map(|_| self.trial_at);
-        later.into_iter().chain(fresh).chain(trial).min()
+        let early_retry = later.and(self.early_retry_at());
+        later.into_iter().chain(fresh).chain(early_retry).min()
     }
 }
 

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use rollcall_cluster::{Cluster, Refused, Unavailable};
 use rollcall_config::{self as config, Config};
+use rollcall_core::node::JoinedNode;
 use rollcall_core::plugin::StatusFormat;
 use rollcall_core::router::Router;
 use rollcall_core::router::mailbox::MailboxLimits;
+use rollcall_core::system_topics::SystemTopics;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::Message;
-use rollcall_proto::packet::PacketId;
 
-use super::bridge::{Bridge, Incoming, Receipts, Remote};
+use super::bridge::{Bridge, LocalEnd, Remote};
 use super::cloudevents::Source;
 use super::definition::{Kind, Sink};
 use super::destination::{Attempt, Batching, Destination, within};
@@ -28,7 +29,7 @@ use super::outcome::{Outcome, SharedIntake};
 use super::permission::Asker;
 #[cfg(feature = "postgres")]
 use super::postgres::Postgres;
-use super::queue::{Item, Patience, Queue};
+use super::queue::{Item, Queue, RetryPolicy};
 use super::record::Record;
 use super::topic::Topic;
 use super::webhook::Webhook;
@@ -41,6 +42,7 @@ const JITTER: u64 = 10;
 pub struct Setup {
     pub cluster: Cluster,
     router: Arc<Router>,
+    system_topics: Arc<SystemTopics>,
     config: config::Sinks,
     directory: PathBuf,
     /// The name under which this cluster asks webhooks for permission.
@@ -80,16 +82,11 @@ impl Target {
 }
 
 impl Setup {
-    pub fn new(
-        config: &Config,
-        cluster: Cluster,
-        router: Arc<Router>,
-        url: String,
-        status: Option<Arc<dyn StatusFormat>>,
-    ) -> Self {
+    pub fn new(config: &Config, node: &JoinedNode<'_>, url: String, status: Option<Arc<dyn StatusFormat>>) -> Self {
         Setup {
-            cluster,
-            router,
+            cluster: node.cluster.clone(),
+            router: node.router.clone(),
+            system_topics: node.system_topics.clone(),
             config: config.sinks.clone(),
             directory: config.sinks.directory.clone().unwrap_or_else(|| config.node.data_dir.join("sinks")),
             origin: config.cluster.name.clone(),
@@ -123,7 +120,8 @@ impl Setup {
             #[cfg(feature = "kafka")]
             Kind::KafkaSource => {
                 let publisher = Publisher::new(messages::session_of(name), sink, router, self.largest)?;
-                Plan::KafkaSource(Topics::new(sink)?.into(), Target::new(publisher))
+                let default_group = format!("rollcall-{}-{name}", self.origin);
+                Plan::KafkaSource(Topics::new(sink, default_group)?.into(), Target::new(publisher))
             }
             #[cfg(not(feature = "kafka"))]
             Kind::Kafka | Kind::KafkaSource => return Err("this program was built without the feature kafka".into()),
@@ -176,14 +174,16 @@ impl Setup {
             }
             Plan::Bridge(remote) => {
                 let (session, reader) = open().await?;
-                let bridge = Bridge::start(Incoming {
-                    remote: remote.into(),
-                    router: self.router.clone(),
-                    receipts: Receipts::new(&self.cluster, &session, &reader),
-                    intake: intake.clone(),
-                    largest: self.largest,
-                    held: reader.state().held.iter().copied().filter_map(PacketId::new).collect(),
-                });
+                let local = LocalEnd {
+                    cluster: &self.cluster,
+                    router: &self.router,
+                    system_topics: &self.system_topics,
+                    session: &session,
+                    reader: &reader,
+                    position: &journal.position,
+                    max_payload_bytes: self.largest,
+                };
+                let bridge = Bridge::start(*remote, &local, intake.clone());
                 (session, reader, Target::new(bridge), Some(intake))
             }
         };
@@ -202,9 +202,7 @@ impl Setup {
         let failure = match self.plan(name, sink)? {
             Plan::Pull => return Err("nothing is sent to a sink of type pull: its consumers ask".into()),
             #[cfg(feature = "kafka")]
-            Plan::KafkaSource(topics, _) => {
-                within(limit, async { topics.open().await.map(drop).map_err(Outcome::Down) }).await.err()
-            }
+            Plan::KafkaSource(topics, _) => within(limit, topics.test()).await.err(),
             Plan::Bridge(remote) => within(limit, Bridge::test(*remote, record)).await.err(),
             Plan::Send(Target { destination, asker }) => {
                 if let Some(asker) = asker {
@@ -213,7 +211,7 @@ impl Setup {
                 Some(destination.send(Attempt { records: vec![record], earlier_attempts: 0, timeout: limit }).await)
             }
         };
-        failure.and_then(Outcome::error).map_or(Ok(()), Err)
+        failure.as_ref().and_then(Outcome::error).map_or(Ok(()), |why| Err(why.to_owned()))
     }
 
     fn cluster_id(&self) -> u64 {
@@ -226,16 +224,16 @@ impl Setup {
     }
 
     fn queue<T: Item>(&self, sink: &Sink, after: Seq) -> Queue<T> {
-        let patience = Patience {
+        let policy = RetryPolicy {
             retry: self.config.retry.iter().map(|wait| wait.as_millis() as u64).collect(),
             jitter: JITTER,
             attempts: self.config.attempts,
             expiry: self.config.expiry.as_millis() as u64,
             window: self.config.window,
             bytes: self.limits.bytes,
-            is_one_line: sink.r#type.keeps_total_order(),
+            keeps_total_order: false,
         };
-        Queue::new(patience, after)
+        Queue::new(if sink.r#type.keeps_total_order() { policy.with_total_order() } else { policy }, after)
     }
 
     fn worker<B: Backlog>(

@@ -1,4 +1,4 @@
-//! All sinks of a cluster: enters them in the registry, and serves them while this node leads.
+//! All sinks of a cluster: enters them in the registry, and serves those that are assigned to this node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,26 +6,30 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rollcall_access::registry::parsed;
-use rollcall_cluster::{Cluster, Refused, Supervisor, next_tick};
+use rollcall_cluster::{Refused, Supervisor, next_tick};
 use rollcall_config::{self as config, Config};
 use rollcall_core::listener::socket::reachable;
+use rollcall_core::node::JoinedNode;
 use rollcall_core::plugin::StatusFormat;
-use rollcall_core::router::Router;
 use rollcall_proto::message::Message;
+use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::BRIDGES;
+use rollcall_util::clock::wall_ms;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
+use tracing::Instrument as _;
 
 use super::definition::Sink;
 use super::entry::{Entry, SINKS};
 use super::journal::Journal;
-use super::progress;
+use super::placement::{self, Duty};
+use super::progress::{self, StallDetector};
 use super::seal::Seal;
 use super::setup::Setup;
 use super::worker::Stop;
 
-/// How often a node checks which sinks there are, and whether it leads.
+/// How often a node checks which sinks there are, and which of them it has to serve.
 const LOOK: Duration = Duration::from_millis(200);
 /// How often it is stored how many messages wait for each sink.
 const MEASURE: Duration = Duration::from_secs(2);
@@ -71,18 +75,18 @@ impl Sinks {
     /// `status` is the format of sinks with the mode `status`.
     pub fn start(
         config: &Config,
-        cluster: Cluster,
-        router: Arc<Router>,
+        node: &JoinedNode<'_>,
         seal: Seal,
         status: Option<Arc<dyn StatusFormat>>,
     ) -> Arc<Self> {
-        let sinks = Arc::new(Sinks { setup: Setup::new(config, cluster, router, url_of(&config.http), status), seal });
+        let sinks = Arc::new(Sinks { setup: Setup::new(config, node, url_of(&config.http), status), seal });
+        sinks.supervisor().spawn("sink placement", placement::run(node.cluster.clone()));
         sinks.supervisor().spawn("sinks", sinks.clone().serve_all());
         sinks.supervisor().spawn("sink metrics", sinks.clone().measure());
         sinks
     }
 
-    /// Whether this node serves the sinks.
+    /// Whether this node leads the roster and is ready.
     pub fn leads(&self) -> bool {
         self.setup.cluster.leading().is_some() && self.setup.cluster.readiness().is_ok()
     }
@@ -101,8 +105,8 @@ impl Sinks {
         };
         sink.check().and_then(|()| Entry::check_type(before.as_ref(), &sink)).map_err(EnterError::Invalid)?;
         self.setup.plan(name, &sink).map_err(EnterError::Invalid)?;
-        if !sink.is_known_to_older_nodes() {
-            self.require_upgrade().await?;
+        if let Some(level) = sink.required_level() {
+            self.require_level(level).await?;
         }
         let Some(entry) = Entry::replacing(before.as_ref(), sink, cluster.events().last().0, &self.seal) else {
             return Ok(true);
@@ -114,8 +118,12 @@ impl Sinks {
     /// # Errors
     /// [`Refused::Now`] while a node runs a version without bridges.
     pub async fn require_upgrade(&self) -> Result<(), Refused> {
+        self.require_level(BRIDGES).await
+    }
+
+    async fn require_level(&self, level: u32) -> Result<(), Refused> {
         let older = || Refused::Now("a node of an earlier version does not know this yet: upgrade it first".into());
-        self.setup.cluster.has_level(BRIDGES).await.then_some(()).ok_or_else(older)
+        self.setup.cluster.has_level(level).await.then_some(()).ok_or_else(older)
     }
 
     async fn store(&self, name: &str, before: Option<Bytes>, entry: &Entry) -> Result<bool, Refused> {
@@ -149,43 +157,57 @@ impl Sinks {
             // Where there are sinks, this node may have to take them over, or to stop them.
             let has_sinks = self.setup.cluster.roster().entries(SINKS, None).next().is_some();
             pace.next_look(has_sinks).await;
-            let wanted = if self.leads() { self.definitions() } else { BTreeMap::new() };
-            working.retain(|name, work| wanted.contains_key(name) && !work.task.is_finished());
-            let level = self.setup.cluster.roster().level();
+            let roster: Roster = self.setup.cluster.roster().clone();
+            working.retain(|name, work| roster.entry(SINKS, name).is_some() && !work.task.is_finished());
+            let level = roster.level();
             let has_level_risen = std::mem::replace(&mut known_level, level) < level;
-            for (name, definition) in wanted {
-                // More of its secrets may be encrypted now. That is done when it starts again.
-                let needs_sealing = has_level_risen
-                    && parsed::<Entry>(&definition).is_some_and(|entry| self.seal.is_wanted(&entry.sink, level));
-                let work = working.entry(name).or_insert_with_key(|name| self.begin(name, &definition));
-                if work.definition != definition || needs_sealing {
-                    work.stop.send_replace(true);
+            for (name, definition) in roster.entries(SINKS, None) {
+                let duty = placement::duty(&self.setup.cluster, &roster, name, definition);
+                if let Some(work) = working.get(name) {
+                    // More of its secrets may be encrypted now. That is done when it starts again.
+                    let needs_sealing = has_level_risen
+                        && parsed::<Entry>(definition).is_some_and(|entry| self.seal.is_wanted(&entry.sink, level));
+                    if duty != Duty::Serve || work.definition != definition || needs_sealing {
+                        work.stop.send_replace(true);
+                    }
+                } else if duty != Duty::None {
+                    working.insert(name.to_owned(), self.begin(name, definition, duty));
                 }
             }
         }
     }
 
-    fn begin(self: &Arc<Self>, name: &str, definition: &Bytes) -> Work {
-        let (ask, is_asked) = watch::channel(false);
+    fn begin(self: &Arc<Self>, name: &str, definition: &Bytes, duty: Duty) -> Work {
+        let (ask, is_asked) = watch::channel(duty != Duty::Serve);
         let cluster = self.setup.cluster.clone();
         let stop = Stop { cluster, sink: name.to_owned(), definition: definition.clone(), is_asked };
-        let task = tokio::spawn(self.clone().serve(name.to_owned(), definition.clone(), stop));
+        let task = tokio::spawn(self.clone().serve(stop).instrument(tracing::info_span!("sink", sink = name)));
         Work { definition: definition.clone(), task, stop: ask }
     }
 
-    async fn serve(self: Arc<Self>, name: String, definition: Bytes, mut stop: Stop) {
-        let serving = self.try_to_serve(&name, definition, stop.clone());
+    /// Serves a sink until it is asked to stop, and then passes it on if another node is to get it.
+    async fn serve(self: Arc<Self>, mut stop: Stop) {
+        let serving = self.serve_with_restarts(stop.clone());
         let overdue = async {
             stop.asked().await;
             sleep(GRACE).await;
         };
         tokio::select! {
-            served = serving => if let Err(why) = served {
-                tracing::info!(sink = name, %why, "this node has stopped sending to a sink");
-            },
+            () = serving => {}
             () = overdue => {}
         }
-        let _ = timeout(AGAIN, stop.asked()).await;
+        if let Err(error) = placement::complete_handover(&self.setup.cluster, &stop.sink).await {
+            tracing::debug!(%error, "failed to hand a sink over");
+        }
+    }
+
+    async fn serve_with_restarts(&self, mut stop: Stop) {
+        while !*stop.is_asked.borrow() {
+            if let Err(why) = self.try_to_serve(&stop.sink, stop.definition.clone(), stop.clone()).await {
+                tracing::info!(%why, "this node has stopped sending to a sink");
+            }
+            let _ = timeout(AGAIN, stop.asked()).await;
+        }
     }
 
     async fn try_to_serve(&self, name: &str, definition: Bytes, mut stop: Stop) -> Result<(), Refused> {
@@ -218,12 +240,20 @@ impl Sinks {
 
     /// Stores how much waits for each sink, also for those that do not run.
     async fn measure(self: Arc<Self>) {
+        let mut detectors = BTreeMap::<String, StallDetector>::new();
         loop {
             next_tick(MEASURE).await;
+            let mut earlier = std::mem::take(&mut detectors);
             for (name, definition) in self.definitions() {
-                let Some(Entry { sink, .. }) = parsed(&definition) else { continue };
-                let journal = Journal::open(self.setup.cluster.clone(), name, sink.after.unwrap_or_default());
-                if let Some(depth) = progress::measure(&self.setup.cluster, &sink, &journal).await {
+                let Some(entry) = parsed::<Entry>(&definition) else { continue };
+                let after = entry.sink.after.unwrap_or_default();
+                let journal = Journal::open(self.setup.cluster.clone(), name.clone(), after);
+                if let Some(mut depth) = progress::measure(&self.setup.cluster, &entry.sink, &journal).await {
+                    if entry.has_worker() {
+                        let mut detector = earlier.remove(&name).unwrap_or_default();
+                        depth.stalled_since = detector.observe(&journal.position, &depth, wall_ms());
+                        detectors.insert(name, detector);
+                    }
                     // If this fails, the next round stores it.
                     let _ = journal.set_depth(depth).await;
                 }

@@ -1,4 +1,7 @@
-//! TLS towards Kafka, PostgreSQL and other brokers. The certificate of the other side is always checked.
+//! TLS towards Kafka, PostgreSQL and other brokers.
+
+#[cfg(feature = "postgres")]
+mod unverified;
 
 use std::sync::Arc;
 
@@ -33,6 +36,12 @@ pub fn client(sink: &Sink) -> Result<ClientConfig, String> {
         }
         _ => Err("a client certificate needs both the certificate and its key".into()),
     }
+}
+
+/// Encrypts without finding out who the server is.
+#[cfg(feature = "postgres")]
+pub fn accept_any_certificate(config: &mut ClientConfig) {
+    config.dangerous().set_certificate_verifier(Arc::new(unverified::AnyServer::default()));
 }
 
 /// The `host:port` addresses in a URL such as `kafka://a,b:9093`, and TLS if the scheme ends with a further `s`. `ports`

@@ -221,8 +221,9 @@ fn judge(mut answer: Response<ureq::Body>) -> Outcome {
         StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE => Outcome::Refused(format!("it answered {status}")),
         _ if (200..=204).contains(&status.as_u16()) => Outcome::Arrived,
         _ => {
+            let why = format!("it answered {status}");
             let is_busy = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-            Outcome::Later { why: format!("it answered {status}"), wait, is_busy }
+            if is_busy || wait > 0 { Outcome::Later { why, wait, is_busy } } else { Outcome::Unknown(why) }
         }
     }
 }

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
 use metrics::Counter;
 use rollcall_cluster::{Cluster, Refused};
 use rollcall_proto::ids::Seq;
 use rollcall_telemetry::table;
 use rollcall_util::clock::wall_ms;
+use tokio::sync::Notify;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
@@ -27,6 +29,8 @@ use super::record::Record;
 const SAVE: Duration = Duration::from_secs(1);
 /// How often the log says that a sink accepts nothing.
 const LOG_AGAIN: Duration = Duration::from_secs(60);
+
+const DEAD_LETTERS_FULL: &str = "no more dead letters are kept (sinks.dead_letters, or 32 MiB): retry or discard them";
 
 /// Where the events or messages of a sink come from, and where they stay until they have arrived.
 pub trait Backlog {
@@ -129,6 +133,10 @@ pub struct Worker<B: Backlog> {
     next_at: Instant,
     /// When the log said last that the sink accepts nothing.
     logged_at: Option<Instant>,
+    /// Why the last attempt has failed, until one succeeds.
+    send_error: Option<String>,
+    /// When the last attempt ended, or the first one after a pause began.
+    active_at: Instant,
 }
 
 impl<B: Backlog> Worker<B> {
@@ -139,8 +147,16 @@ impl<B: Backlog> Worker<B> {
             failed: table::SINK_FAILURES.counter(&name),
             received: table::SINK_RECEIVED.counter(&name),
         };
-        let (sending, backoff, next_at) = (FuturesUnordered::new(), Backoff::default(), Instant::now());
-        Worker { parts, sending, meters, backoff, next_at, logged_at: None }
+        Worker {
+            parts,
+            sending: FuturesUnordered::new(),
+            meters,
+            backoff: Backoff::default(),
+            next_at: Instant::now(),
+            logged_at: None,
+            send_error: None,
+            active_at: Instant::now(),
+        }
     }
 
     /// Runs until it is asked to stop. Then it stores how far it is, so that nothing is sent twice.
@@ -149,11 +165,13 @@ impl<B: Backlog> Worker<B> {
     /// Another node has taken over, or the cluster does not answer.
     pub async fn run(mut self, mut stop: Stop) -> Result<(), Refused> {
         self.ask_permission().await?;
+        let destination = self.parts.destination.clone();
         let mut saving = interval(SAVE);
         saving.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let Parts { backlog, queue, journal, .. } = &mut self.parts;
             backlog.fill(queue, journal).await?;
+            destination.observe_queue(&mut queue.items().map(Item::time));
             // What was published after a change must not go to the old address.
             let wakes_at = if stop.is_due() {
                 None
@@ -173,6 +191,9 @@ impl<B: Backlog> Worker<B> {
                 Some((seqs, outcome)) = sending.next(), if is_sending => self.take(&seqs, outcome).await?,
                 () = parts.backlog.more(), if has_room => {}
                 () = wake => {}
+                Some(()) = OptionFuture::from(destination.connected().map(Notify::notified)) => {
+                    self.next_at = Instant::now();
+                }
                 _ = saving.tick() => self.save().await?,
                 () = stop.asked() => break,
             }
@@ -186,7 +207,8 @@ impl<B: Backlog> Worker<B> {
     }
 
     async fn save(&mut self) -> Result<(), Refused> {
-        self.note_intake();
+        self.count_intake();
+        self.update_state();
         let Parts { backlog, queue, journal, .. } = &mut self.parts;
         backlog.save(queue, journal).await
     }
@@ -219,6 +241,9 @@ impl<B: Backlog> Worker<B> {
             let records = items.into_iter().map(|item| backlog.record(item)).collect();
             let sending = destination.clone().send(Attempt { records, earlier_attempts: attempts, timeout: *timeout });
             self.next_at = Instant::now() + self.parts.pace;
+            if self.sending.is_empty() {
+                self.active_at = Instant::now();
+            }
             self.sending.push(Box::pin(async move { (seqs, sending.await) }));
         }
     }
@@ -238,76 +263,78 @@ impl<B: Backlog> Worker<B> {
         }
     }
 
-    fn note_intake(&mut self) {
-        let Some(intake) = self.parts.intake.clone() else { return };
-        let (mut intake, position) = (intake.lock(), &mut self.parts.journal.position);
+    fn count_intake(&mut self) {
+        let Some(intake) = &self.parts.intake else { return };
+        let mut intake = intake.lock();
+        let position = &mut self.parts.journal.position;
         self.meters.received.increment(intake.received);
         position.received += std::mem::take(&mut intake.received);
         position.missed += std::mem::take(&mut intake.missed);
-        match &intake.error {
-            Some(why) => self.fails(why),
-            None if self.backoff.has_failed() => {}
-            None => position.works(),
+        position.must_resend_retained = intake.must_resend_retained;
+    }
+
+    /// Sets the sink to failing if anything keeps it from making progress.
+    fn update_state(&mut self) {
+        let Parts { intake, queue, timeout, .. } = &self.parts;
+        let is_stalled = !self.sending.is_empty() && self.active_at.elapsed() > *timeout;
+        let intake_error = intake.as_ref().and_then(|intake| intake.lock().error.clone());
+        let stall = is_stalled.then(|| "it does not answer in time (sinks.timeout)".to_owned());
+        match intake_error.or_else(|| self.send_error.clone()).or(stall) {
+            Some(why) => self.fails(&why),
+            // An error that an earlier worker has stored stands while items still wait for an attempt.
+            None if queue.items().len() > 0 && intake.is_none() => {}
+            None => self.parts.journal.position.works(),
         }
     }
 
     async fn take(&mut self, seqs: &[Seq], outcome: Outcome) -> Result<(), Refused> {
-        if let Outcome::Later { why, wait, is_busy } = &outcome {
-            self.fails(why);
-            if *is_busy {
-                self.next_at = self.next_at.max(Instant::now() + Duration::from_millis(*wait));
-            }
-        }
-        if let Outcome::Down(why) = &outcome {
-            self.fails(why);
-            self.next_at = Instant::now() + self.backoff.fail();
-        } else if std::mem::take(&mut self.backoff).has_failed() {
-            self.parts.journal.position.works();
-        }
-        let (Parts { backlog, queue, journal, .. }, meters) = (&mut self.parts, &self.meters);
-        let given_up = match outcome {
-            Outcome::Arrived => {
-                meters.arrived.increment(seqs.len() as u64);
-                journal.position.delivered += seqs.len() as u64;
-                journal.position.works();
-                let (letters, given_up) = queue.arrived(seqs, wall_ms());
-                backlog.arrived(&letters, journal).await?;
-                given_up
-            }
-            Outcome::Later { why, wait, .. } => {
-                meters.failed.increment(1);
-                queue.failed(seqs, &why, wait, wall_ms())
-            }
-            Outcome::Down(_) => {
-                meters.failed.increment(1);
-                queue.put_back(seqs);
-                Vec::new()
-            }
-            Outcome::Refused(why) => {
-                meters.failed.increment(1);
-                queue.refused(seqs, &why, wall_ms())
-            }
+        self.active_at = Instant::now();
+        self.delay_next_request(&outcome);
+        let Parts { backlog, queue, journal, .. } = &mut self.parts;
+        let Some(why) = outcome.error() else {
+            self.send_error = None;
+            self.meters.arrived.increment(seqs.len() as u64);
+            journal.position.delivered += seqs.len() as u64;
+            journal.position.works();
+            return backlog.arrived(&queue.arrived(seqs, wall_ms()), journal).await;
         };
+        self.meters.failed.increment(1);
+        let is_sink_working = matches!(outcome, Outcome::Refused(_)) || queue.is_at_fault(seqs, why);
+        let given_up = queue.failed(seqs, &outcome, wall_ms());
+        if is_sink_working {
+            self.send_error = None;
+        } else {
+            self.send_error = Some(why.to_owned());
+            self.fails(why);
+        }
         for seq in given_up {
             self.give_up(seq).await?;
         }
         Ok(())
     }
 
+    fn delay_next_request(&mut self, outcome: &Outcome) {
+        if let Outcome::Down(_) = outcome {
+            self.next_at = Instant::now() + self.backoff.fail();
+            return;
+        }
+        self.backoff = Backoff::default();
+        if let Outcome::Later { wait, is_busy: true, .. } = outcome {
+            self.next_at = self.next_at.max(Instant::now() + Duration::from_millis(*wait));
+        }
+    }
+
     async fn give_up(&mut self, seq: Seq) -> Result<(), Refused> {
         let Parts { backlog, queue, journal, most_dead, .. } = &mut self.parts;
-        let name = journal.sink();
         let Some(letter) = queue.letter(seq) else { return Ok(()) };
         if !journal.has_room(*most_dead) {
-            tracing::warn!(
-                sink = name,
-                "no more dead letters are kept: look at them, and send them again or remove them"
-            );
             queue.spare(seq, wall_ms());
+            self.send_error = Some(DEAD_LETTERS_FULL.to_owned());
+            self.fails(DEAD_LETTERS_FULL);
             return Ok(());
         }
         let (attempts, outcome) = (letter.attempts, &letter.outcome);
-        tracing::warn!(sink = name, seq = seq.0, attempts, outcome, "an event or a message is given up");
+        tracing::warn!(sink = journal.sink(), seq = seq.0, attempts, outcome, "an event or a message is given up");
         backlog.give_up(letter, journal).await?;
         queue.settle(&[seq]);
         Ok(())

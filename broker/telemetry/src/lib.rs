@@ -52,8 +52,9 @@ pub enum LogFormat {
 /// level.
 pub fn start_logging(format: Option<LogFormat>) {
     // openraft reports errors whenever a group stops, also at a shutdown. Why a group has failed, we log ourselves.
-    // The same goes for rskafka, which reports each retry.
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info,openraft=off,rskafka=off"));
+    // The same goes for the Kafka client, which reports each retry.
+    let filter = EnvFilter::try_from_default_env()
+        .unwrap_or_else(|_| EnvFilter::new("info,openraft=off,rdkafka=off,librdkafka=off"));
     let terminal = std::io::stderr().is_terminal();
     let logs = tracing_subscriber::fmt::layer().with_ansi(terminal);
     let format = format.unwrap_or(if terminal { LogFormat::Human } else { LogFormat::Json });

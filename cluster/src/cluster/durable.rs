@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use rollcall_proto::ids::{Epoch, GroupId, LogIndex};
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::PacketId;
@@ -10,13 +11,14 @@ use rollcall_proto::schema::node::{ReadRetained, RetainedChunk};
 use rollcall_proto::schema::shard::{
     Acknowledge, Enqueue, Open, Receive, Retain, ShardTargets, Target, command, outcome,
 };
-use rollcall_state::message::{self, from_wire, to_body, to_dated_body};
-use rollcall_state::roster::Session;
+use rollcall_state::message::{self, QueueStamp, from_wire, to_body, to_stamped_body};
+use rollcall_state::roster::{CLUSTERS_OWN, Session};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
 use crate::consensus::unavailable::Unavailable;
 use crate::node::clock::{boottime, wall_ms};
+use crate::replica::Replica;
 use crate::shard::reader::Address;
 use crate::shard::{Answer, InboxDepth, InboxReader, Mark, Most, Retained, RetainedMessages};
 
@@ -78,7 +80,8 @@ impl Cluster {
         if targets.is_empty() {
             return Vec::new();
         }
-        let (body, expires_in) = (to_dated_body(message, wall_ms()), expires_in(message));
+        let body = self.inbox_body(message, targets.iter().flat_map(|shard| &shard.targets));
+        let expires_in = expires_in(message);
         let enqueue = |ShardTargets { shard, targets }| {
             let enqueue = Enqueue { message: body.clone(), targets, expires_in, origin: None, copy_as_of: 0 };
             self.shards().publish(GroupId(shard), command::Kind::Enqueue(enqueue))
@@ -102,7 +105,8 @@ impl Cluster {
             retain: delivery.retain,
             subscription_ids: delivery.subscription_ids.as_slice().to_vec(),
         };
-        let (message, expires_in) = (to_dated_body(&delivery.message, wall_ms()), expires_in(&delivery.message));
+        let message = self.inbox_body(&delivery.message, [&target]);
+        let expires_in = expires_in(&delivery.message);
         let copy_as_of = mark.map_or(0, |mark| mark.index.0);
         let enqueue = Enqueue { message, targets: vec![target], expires_in, origin: None, copy_as_of };
         self.shards().submit(shard, command::Kind::Enqueue(enqueue))
@@ -123,11 +127,16 @@ impl Cluster {
             incarnation: incarnation.0,
             epoch: epoch.0,
             packet_id: packet_id.get().into(),
-            message: to_dated_body(message, wall_ms()),
+            message: self.inbox_body(message, targets.iter().flat_map(|shard| &shard.targets)),
             expires_in: expires_in(message),
             targets,
         };
         self.shards().submit(shard, command::Kind::Receive(receive))
+    }
+
+    fn inbox_body<'a>(&self, message: &Message, targets: impl IntoIterator<Item = &'a Target>) -> Bytes {
+        let nonce = nonce_for(self.replica(), targets);
+        to_stamped_body(message, QueueStamp { queued_at: wall_ms(), nonce })
     }
 
     pub fn acknowledge(&self, shard: GroupId, record: Acknowledge) -> Answer {
@@ -252,6 +261,12 @@ fn page_of(chunk: RetainedChunk) -> RetainedMessages {
         from_wire(retained.message?, message::expires_at(retained.expires_in, now)).map(Arc::new)
     });
     RetainedMessages { messages: messages.collect(), next: chunk.next }
+}
+
+/// The [`QueueStamp::nonce`] of a message for these inboxes. Only sinks need one, so other messages do not pay for it.
+pub(crate) fn nonce_for<'a>(replica: &Replica, targets: impl IntoIterator<Item = &'a Target>) -> u64 {
+    let is_for_sink = targets.into_iter().any(|target| target.client_id.starts_with(CLUSTERS_OWN));
+    if is_for_sink && replica.roster().has_unique_ids() { rand::random::<u64>() | 1 } else { 0 }
 }
 
 /// Milliseconds; `None` never.

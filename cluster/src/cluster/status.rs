@@ -149,6 +149,11 @@ impl Cluster {
         self.inner.reach.of(node).0.filter(|silence| *silence > self.inner.config.route_lease)
     }
 
+    /// Whether another node answers this one, and does not report a sick disk.
+    pub fn is_responsive(&self, node: NodeId) -> bool {
+        self.silence_of(node).is_none() && !self.inner.reach.has_sick_disk(node)
+    }
+
     pub fn queues(&self) -> Queues {
         let mut sum = Queues::default();
         for group in self.inner.groups.all() {

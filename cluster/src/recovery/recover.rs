@@ -196,7 +196,7 @@ impl Disk {
         let mut payloads = vec![EntryPayload::Membership(alone(me, survivor)?)];
         if group == GroupId::ROSTER {
             let shards = held.iter().filter(|group| **group != GroupId::ROSTER).map(|shard| shard.0).collect();
-            let kind = command::Kind::Recovered(Recovered { node: me.0, shards });
+            let kind = command::Kind::Recovered(Recovered { node: me.0, shards, unique_ids: true });
             let commands = vec![Command { kind: Some(kind) }];
             let batch = Batch { node: me.0, number: 1, commands, ..Batch::default() };
             payloads

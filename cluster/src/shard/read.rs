@@ -9,7 +9,7 @@ use rollcall_proto::message::{Message, SubscriptionIds};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::time::BootTime;
 use rollcall_state::inbox::{BodyRef, RetainedItem, Waiting};
-use rollcall_state::message;
+use rollcall_state::message::{self, QueueStamp};
 
 use crate::node::clock::boottime;
 use crate::replica::shard::ShardReplica;
@@ -28,8 +28,7 @@ pub struct InboxMessage {
     pub subscription_ids: SubscriptionIds,
     /// `None` where the client has it already: only its PUBREL is due.
     pub message: Option<Arc<Message>>,
-    /// When it was published, in milliseconds since 1970. 0 for wills, and for what earlier versions have queued.
-    pub queued_at: u64,
+    pub stamp: QueueStamp,
 }
 
 /// How much waits in an inbox.
@@ -40,7 +39,7 @@ pub struct InboxDepth {
     pub bytes: u64,
     /// Messages that were dropped because it was full.
     pub dropped: u64,
-    /// [`InboxMessage::queued_at`] of the oldest message.
+    /// [`QueueStamp::queued_at`] of the oldest message.
     pub oldest_at: u64,
 }
 
@@ -105,7 +104,12 @@ impl ShardReplica {
             (inbox.incarnation(), later.min(inbox.len() as u64), inbox.bytes(), inbox.dropped())
         };
         let (oldest, _) = self.read_inbox(client_id, incarnation, after, 1).ok()?;
-        Some(InboxDepth { messages, bytes, dropped, oldest_at: oldest.first().map_or(0, |oldest| oldest.queued_at) })
+        Some(InboxDepth {
+            messages,
+            bytes,
+            dropped,
+            oldest_at: oldest.first().map_or(0, |oldest| oldest.stamp.queued_at),
+        })
     }
 
     /// What waits after that position, at most `limit`; and whether some of it was left out because all together would be too large.
@@ -137,7 +141,7 @@ impl ShardReplica {
 
     fn inbox_message(&self, waiting: Waiting, clock: &Now) -> io::Result<InboxMessage> {
         let read = waiting.body.map(|body| self.message(body, clock.local(waiting.expires_at)));
-        let (message, queued_at) = read.transpose()?.unzip();
+        let (message, stamp) = read.transpose()?.unzip();
         let queued = waiting.queued;
         Ok(InboxMessage {
             position: waiting.position,
@@ -145,7 +149,7 @@ impl ShardReplica {
             retain: queued.retain,
             subscription_ids: queued.subscription_ids,
             message,
-            queued_at: queued_at.unwrap_or_default(),
+            stamp: stamp.unwrap_or_default(),
         })
     }
 
@@ -188,10 +192,9 @@ impl ShardReplica {
         last
     }
 
-    /// With the date at which it was queued.
-    fn message(&self, body: BodyRef, expires_at: Option<BootTime>) -> io::Result<(Arc<Message>, u64)> {
+    fn message(&self, body: BodyRef, expires_at: Option<BootTime>) -> io::Result<(Arc<Message>, QueueStamp)> {
         let bytes = self.body(body)?;
-        let message = message::from_dated_body(bytes, expires_at).map(|(message, at)| (Arc::new(message), at));
+        let message = message::from_stamped_body(bytes, expires_at).map(|(message, stamp)| (Arc::new(message), stamp));
         message.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a message does not decode"))
     }
 }

@@ -10,10 +10,9 @@ use parking_lot::Mutex;
 use rollcall_proto::ids::{Epoch, GroupId, LogIndex};
 use rollcall_proto::message::SubscriptionIds;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::message::Message as Body;
 use rollcall_proto::schema::node as wire;
 use rollcall_proto::time::BootTime;
-use rollcall_state::message;
+use rollcall_state::message::{self, QueueStamp};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
@@ -272,12 +271,12 @@ pub(super) fn to_wire(message: InboxMessage, now: BootTime) -> wire::InboxMessag
         received: message.message.is_none(),
         subscription_ids: message.subscription_ids.as_slice().to_vec(),
         expires_in: message.message.as_ref().and_then(|message| message::expires_in(message, now)),
-        message: message.message.as_deref().map(|body| Body { queued_at: message.queued_at, ..message::to_wire(body) }),
+        message: message.message.as_deref().map(|body| message.stamp.add_to(message::to_wire(body))),
     }
 }
 
 fn from_wire(message: wire::InboxMessage, now: BootTime) -> Option<InboxMessage> {
-    let queued_at = message.message.as_ref().map_or(0, |body| body.queued_at);
+    let stamp = message.message.as_ref().map(QueueStamp::of).unwrap_or_default();
     let body = match message.message {
         Some(body) => Some(Arc::new(message::from_wire(body, message::expires_at(message.expires_in, now))?)),
         None => None,
@@ -288,6 +287,6 @@ fn from_wire(message: wire::InboxMessage, now: BootTime) -> Option<InboxMessage>
         retain: message.retain,
         subscription_ids: SubscriptionIds::from(message.subscription_ids.as_slice()),
         message: body,
-        queued_at,
+        stamp,
     })
 }

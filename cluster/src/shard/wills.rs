@@ -8,13 +8,14 @@ use rollcall_proto::ids::{GroupId, LogIndex, LogTime};
 use rollcall_proto::message::Message;
 use rollcall_proto::schema::roster::{DeliveredWills, DropWills, FireWills, MatchWills, WillId, command};
 use rollcall_proto::schema::shard::{self, Enqueue, Origin, OriginKind, Retain, ShardTargets};
-use rollcall_state::message::{from_body, with_retained_at};
+use rollcall_state::message::{from_body, with_nonce, with_retained_at};
 use rollcall_state::roster::PendingWill;
 use rollcall_state::roster::level::LAST_WORD;
 use rollcall_state::targets::{Gathering, add};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::cluster::durable::nonce_for;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::propose::Proposals;
 use crate::consensus::unavailable::Unavailable;
@@ -125,8 +126,9 @@ impl Executor {
         for will in &matched {
             let Some(message) = from_body(will.will.message.clone(), None) else { continue };
             for ShardTargets { shard, targets } in self.targets(&message) {
+                let body = with_retained_at(&will.will.message, will.retained_at);
                 let enqueue = Enqueue {
-                    message: with_retained_at(&will.will.message, will.retained_at),
+                    message: with_nonce(&body, nonce_for(&self.replica, &targets)),
                     targets,
                     expires_in: will.will.expires_in,
                     origin: Some(origin_of(will)),

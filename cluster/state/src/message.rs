@@ -32,6 +32,7 @@ pub fn to_wire(message: &Message) -> wire::Message {
         properties: properties.map(|properties| properties.encode_to_vec().into()),
         retained_at: message.retained_at,
         queued_at: 0,
+        nonce: 0,
         recipient: message.recipient.as_ref().map(|recipient| recipient.username.clone()),
     }
 }
@@ -83,20 +84,49 @@ pub fn from_body(body: Bytes, expires_at: Option<BootTime>) -> Option<Message> {
     from_wire(wire::Message::decode(body).ok()?, expires_at)
 }
 
-/// As [`to_body`], for an inbox. `queued_at` is in milliseconds since 1970.
-pub fn to_dated_body(message: &Message, queued_at: u64) -> Bytes {
-    wire::Message { queued_at, ..to_wire(message) }.encode_to_vec().into()
+/// What is added to a message when it is put into an inbox.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QueueStamp {
+    /// In milliseconds since 1970. 0 for wills, and for what earlier versions have queued.
+    pub queued_at: u64,
+    /// A random number that makes the id of a message for a sink unique. 0 for all other messages.
+    pub nonce: u64,
 }
 
-/// The same body, with the index at which it was retained. A field that is appended replaces an earlier value.
+impl QueueStamp {
+    pub fn of(message: &wire::Message) -> Self {
+        QueueStamp { queued_at: message.queued_at, nonce: message.nonce }
+    }
+
+    pub fn add_to(self, message: wire::Message) -> wire::Message {
+        wire::Message { queued_at: self.queued_at, nonce: self.nonce, ..message }
+    }
+}
+
+/// As [`to_body`], for an inbox.
+pub fn to_stamped_body(message: &Message, stamp: QueueStamp) -> Bytes {
+    stamp.add_to(to_wire(message)).encode_to_vec().into()
+}
+
+/// The same body, with the index at which it was retained.
 pub fn with_retained_at(body: &Bytes, retained_at: u64) -> Bytes {
-    let field = wire::Message { retained_at, ..wire::Message::default() }.encode_to_vec();
-    if field.is_empty() { body.clone() } else { [&body[..], &field].concat().into() }
+    with_fields(body, &wire::Message { retained_at, ..wire::Message::default() })
 }
 
-/// As [`from_body`], with the date of [`to_dated_body`], or 0.
-pub fn from_dated_body(body: Bytes, expires_at: Option<BootTime>) -> Option<(Message, u64)> {
+/// The same body, with a [`QueueStamp::nonce`].
+pub fn with_nonce(body: &Bytes, nonce: u64) -> Bytes {
+    with_fields(body, &wire::Message { nonce, ..wire::Message::default() })
+}
+
+/// In Protocol Buffers, a field that is appended replaces an earlier value.
+fn with_fields(body: &Bytes, fields: &wire::Message) -> Bytes {
+    let fields = fields.encode_to_vec();
+    if fields.is_empty() { body.clone() } else { [&body[..], &fields].concat().into() }
+}
+
+/// As [`from_body`], with the stamp of [`to_stamped_body`].
+pub fn from_stamped_body(body: Bytes, expires_at: Option<BootTime>) -> Option<(Message, QueueStamp)> {
     let message = wire::Message::decode(body).ok()?;
-    let queued_at = message.queued_at;
-    Some((from_wire(message, expires_at)?, queued_at))
+    let stamp = QueueStamp::of(&message);
+    Some((from_wire(message, expires_at)?, stamp))
 }

@@ -88,7 +88,9 @@ impl Contents {
         }
     }
 
-    fn key(&self) -> Result<PrivateKeyDer<'static>, PemError> {
+    /// # Errors
+    /// [`PemError`]
+    pub fn key(&self) -> Result<PrivateKeyDer<'static>, PemError> {
         let (path, text) = (|| self.path.clone(), self.text()?);
         PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|source| match source {
             _ if text.contains("ENCRYPTED") => PemError::Encrypted { path: path() },

@@ -1,6 +1,6 @@
 {{/*
 The pod template of a Job, or of the test: `args` of the program, whether it asks the `cluster` or Kubernetes (`account`), and what
-else it needs: `env`, `envFrom`, `volumes` and `mounts`.
+else it needs: `serviceAccountName`, `env`, `envFrom`, `volumes` and `mounts`.
 */}}
 {{- define "rollcall.jobPod" -}}
 {{- include "rollcall.hasDefaults" .root }}
@@ -13,7 +13,7 @@ metadata:
   {{- end }}
 spec:
   restartPolicy: Never
-  serviceAccountName: {{ .account | default (include "rollcall.serviceAccount" .root) }}
+  serviceAccountName: {{ .account | default .serviceAccountName | default (include "rollcall.serviceAccount" .root) }}
   automountServiceAccountToken: {{ not (empty .account) }}
   enableServiceLinks: false
   securityContext: {{- toYaml .root.Values.podSecurityContext | nindent 4 }}

@@ -13,11 +13,6 @@
 {{- if and $grace (lt (int $grace) (int $needed)) }}
 {{- fail (printf "terminationGracePeriodSeconds: a pod that stops needs %d seconds, and has only %d: raise it, or lower preStopSeconds or config.drain.timeout" $needed (int $grace)) }}
 {{- end }}
-{{- with .Values.backup }}
-{{- if and .enabled .s3.url (not .s3.secretName) }}
-{{- fail "backup.s3.secretName: must name a Secret with the keys for backup.s3.url" }}
-{{- end }}
-{{- end }}
 {{- range $kind, $file := .Values.accessFiles }}
 {{- if and $file.secretName $file.configMapName }}
 {{- fail (printf "accessFiles.%s: give either secretName or configMapName" $kind) }}

@@ -9,7 +9,10 @@
 {{- if $value }}{{ $env = append $env (dict "name" $variable "value" $value) }}{{ end }}
 {{- end }}
 {{- $_ := set $pod "env" $env }}
-{{- $_ := set $pod "envFrom" (list (dict "secretRef" (dict "name" .s3.secretName))) }}
+{{- $_ := set $pod "serviceAccountName" .s3.serviceAccountName }}
+{{- with .s3.secretName }}
+{{- $_ := set $pod "envFrom" (list (dict "secretRef" (dict "name" .))) }}
+{{- end }}
 {{- else }}
 {{- $claim := .volume.existingClaim | default $name }}
 {{- $_ := set $pod "volumes" (list (dict "name" "backups" "persistentVolumeClaim" (dict "claimName" $claim))) }}

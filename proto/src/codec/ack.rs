@@ -9,12 +9,22 @@ use crate::packet::{Ack, PacketType, Version};
 use crate::properties::AckProperties;
 use crate::reason::ReasonCode;
 
-pub(super) fn decode(packet_type: PacketType, r: &mut Reader, version: Version) -> Result<Ack, DecodeError> {
+pub(super) fn decode(
+    packet_type: PacketType,
+    r: &mut Reader,
+    version: Version,
+    allows_any_error: bool,
+) -> Result<Ack, DecodeError> {
     let packet_id = r.packet_id()?;
     let mut ack = Ack { packet_id, reason: ReasonCode::Success, properties: None };
     // Reason and properties may be cut off from the end [MQTT 5.0 §3.4.2.1].
     if version == Version::V5 && !r.is_empty() {
-        ack.reason = reasons::read(packet_type, r)?;
+        ack.reason = match reasons::read(packet_type, r) {
+            Err(DecodeError::ReasonNotAllowed { code: code @ 0x80.., .. }) if allows_any_error => {
+                ReasonCode::from_byte(code).unwrap_or(ReasonCode::UnspecifiedError)
+            }
+            reason => reason?,
+        };
         if !r.is_empty() {
             let block = Block::read(r, packet_type.name())?;
             ack.properties = if block.is_empty() { None } else { Some(Box::new(properties(block)?)) };

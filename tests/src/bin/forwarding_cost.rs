@@ -3,23 +3,21 @@
 //!
 //! The consumer has a persistent session, writes all that it has read in one batch, and acknowledges it afterwards.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
 use clap::Parser;
 use futures_util::future::try_join_all;
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{FutureProducer, FutureRecord};
 use rollcall_proto::codec::{self, Decoder};
 use rollcall_proto::packet::{Packet, Publish, QoS, Version};
 use rollcall_tests::client::{Options, RawClient, ack};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::forwarding::{Kafka, Numbered, PATIENCE, Postgres, set_sink, sink_when};
 use rollcall_tests::{footprint, passage};
-use rskafka::chrono::Utc;
-use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};
-use rskafka::record::Record;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -48,7 +46,7 @@ enum Store {
 }
 
 enum Writer {
-    Kafka(Vec<PartitionClient>),
+    Kafka(FutureProducer, String),
     Postgres(tokio_postgres::Client, tokio_postgres::Statement),
 }
 
@@ -78,10 +76,9 @@ impl Store {
     async fn writer(&self) -> Writer {
         match self {
             Store::Kafka(kafka, topic) => {
-                let client = kafka.client().await;
-                let each = (0..Kafka::PARTITIONS)
-                    .map(|number| client.partition_client(topic, number, UnknownTopicHandling::Error));
-                Writer::Kafka(try_join_all(each).await.expect("its partitions"))
+                let mut config = kafka.client_config();
+                config.set("enable.idempotence", "true").set("compression.type", "lz4").set("linger.ms", "2");
+                Writer::Kafka(config.create().expect("a producer"), topic.clone())
             }
             Store::Postgres(postgres) => {
                 let client = postgres.client().await.expect("a connection");
@@ -96,15 +93,10 @@ impl Store {
 impl Writer {
     async fn write(&self, messages: &[Publish]) {
         match self {
-            Writer::Kafka(partitions) => {
-                let mut batches = vec![Vec::new(); partitions.len()];
-                for message in messages {
-                    batches[message.topic.bytes().map(usize::from).sum::<usize>() % partitions.len()]
-                        .push(record(message));
-                }
-                let each =
-                    partitions.iter().zip(batches).map(|(partition, batch)| partition.produce(batch, Compression::Lz4));
-                try_join_all(each).await.expect("Kafka takes them");
+            Writer::Kafka(producer, topic) => {
+                let send = |message| producer.send_result(record(topic, message)).map_err(|(error, _)| error);
+                let deliveries: Vec<_> = messages.iter().map(|message| send(message).expect("it is queued")).collect();
+                assert!(try_join_all(deliveries).await.expect("reports").iter().all(Result::is_ok));
             }
             Writer::Postgres(client, insert) => {
                 let (topics, payloads): (Vec<&str>, Vec<&[u8]>) =
@@ -116,21 +108,33 @@ impl Writer {
 }
 
 /// With those headers of a sink that a subscriber can know.
-fn record(message: &Publish) -> Record {
-    let timestamp = Utc::now();
+fn record<'a>(topic: &'a str, message: &'a Publish) -> FutureRecord<'a, str, [u8]> {
+    let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let headers = [
         ("mqtt_qos", (message.qos as u8).to_string()),
         ("mqtt_retain", message.retain.to_string()),
-        ("mqtt_time", timestamp.to_rfc3339()),
+        ("mqtt_time", time.as_millis().to_string()),
         ("mqtt_topic", message.topic.to_string()),
     ];
-    let headers = BTreeMap::from(headers.map(|(name, value)| (name.to_owned(), value.into_bytes())));
-    Record { key: Some(message.topic.as_bytes().to_vec()), value: Some(message.payload.to_vec()), headers, timestamp }
+    let headers =
+        headers.iter().fold(OwnedHeaders::new(), |all, (key, value)| all.insert(Header { key, value: Some(value) }));
+    FutureRecord::to(topic).key(&*message.topic).payload(&*message.payload).headers(headers)
 }
 
-/// Returns the CPU time of its thread.
+/// The CPU time of the threads of the Kafka client in this process.
+fn kafka_client_cpu() -> Duration {
+    let threads = std::fs::read_dir("/proc/self/task").expect("Linux").flatten().map(|thread| thread.path());
+    let read = |path: PathBuf| std::fs::read_to_string(path).unwrap_or_default();
+    let of_client =
+        threads.filter(|thread| ["rdk:", "producer poll"].iter().any(|it| read(thread.join("comm")).starts_with(it)));
+    let nanoseconds =
+        of_client.filter_map(|thread| read(thread.join("schedstat")).split(' ').next()?.parse::<u64>().ok());
+    Duration::from_nanos(nanoseconds.sum())
+}
+
+/// Returns the CPU time of its thread, and of those of the Kafka client.
 async fn consume(node: SocketAddr, store: &Store, subscribed: oneshot::Sender<()>) -> Duration {
-    let cpu = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a duration");
+    let cpu = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a duration") + kafka_client_cpu();
     let (writer, mut client) =
         (store.writer().await, RawClient::connect(node, &Options::v5("consumer").persistent()).await);
     client.subscribe("meters/#", QoS::AtLeastOnce).await;

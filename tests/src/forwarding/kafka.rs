@@ -3,7 +3,8 @@
 
 use std::process::Stdio;
 
-use rskafka::client::{Client, ClientBuilder};
+use rdkafka::ClientConfig;
+use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
@@ -17,7 +18,8 @@ use crate::patience::until;
 pub struct Kafka {
     /// `host:port`.
     pub address: String,
-    small: Option<Child>,
+    creates_topics_on_demand: bool,
+    _process: Option<Child>,
 }
 
 impl Kafka {
@@ -26,7 +28,7 @@ impl Kafka {
 
     pub async fn start() -> Self {
         match std::env::var("KAFKA") {
-            Ok(address) => Kafka { address, small: None },
+            Ok(address) => Kafka { address, creates_topics_on_demand: false, _process: None },
             Err(_) => Self::small().await,
         }
     }
@@ -38,28 +40,34 @@ impl Kafka {
         let mut log = BufReader::new(child.stderr.as_mut().expect("its log")).lines();
         let line = timeout(SOON, log.next_line()).await.expect("in time").expect("text").expect("a line");
         let (_, address) = line.split_once("replaced with ").unwrap_or_else(|| panic!("no address in {line}"));
-        Kafka { address: address.to_owned(), small: Some(child) }
+        Kafka { address: address.to_owned(), creates_topics_on_demand: true, _process: Some(child) }
+    }
+
+    /// A broker of librdkafka that runs in the test's own process, where faults can be injected.
+    pub fn mock(address: String) -> Self {
+        Kafka { address, creates_topics_on_demand: true, _process: None }
     }
 
     pub fn url(&self) -> String {
         format!("kafka://{}", self.address)
     }
 
-    pub async fn client(&self) -> Client {
-        timeout(SOON, ClientBuilder::new(vec![self.address.clone()]).build())
-            .await
-            .expect("in time")
-            .expect("Kafka answers")
+    pub fn client_config(&self) -> ClientConfig {
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", &self.address);
+        config
     }
 
     /// Creates a topic whose name begins like this.
     pub async fn topic(&self, name: &str) -> String {
         let topic = format!("{name}-{:08x}", rand::random::<u32>());
-        if self.small.is_some() {
+        if self.creates_topics_on_demand {
             succeed(command("kcat", &["-L", "-b", &self.address, "-t", &topic])).await;
         } else {
-            let controller = self.client().await.controller_client().expect("a controller");
-            controller.create_topic(&topic, Self::PARTITIONS, 1, SOON.as_millis() as i32).await.expect("a topic");
+            let admin: AdminClient<_> = self.client_config().create().expect("a client");
+            let new = NewTopic::new(&topic, Self::PARTITIONS, TopicReplication::Fixed(1));
+            let mut created = admin.create_topics([&new], &AdminOptions::new()).await.expect("Kafka answers");
+            created.remove(0).expect("a topic");
         }
         topic
     }

@@ -1,5 +1,6 @@
 //! A PostgreSQL server from Debian's package, with TLS and a password.
 
+use std::net::SocketAddr;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -77,6 +78,10 @@ impl Postgres {
         if let Some(pid) = self.server.as_ref().and_then(Child::id).and_then(|pid| Pid::from_raw(pid as i32)) {
             let _ = kill_process(pid, signal);
         }
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        ([127, 0, 0, 1], self.port).into()
     }
 
     pub fn url(&self) -> String {

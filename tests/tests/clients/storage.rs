@@ -6,11 +6,14 @@ use std::path::Path;
 use std::process::Output;
 use std::thread;
 
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use rollcall_harness::http_server::{HttpServer, Request};
 use rollcall_proto::packet::QoS;
 use rollcall_tests::binary::rollcall;
 use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{Running, clients_folder, command};
+use rollcall_tests::external::{Running, clients_folder, command, succeed};
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
 
@@ -129,5 +132,50 @@ async fn a_backup_in_object_storage_is_restored_and_one_that_broke_off_is_not_th
         let message = client.message(SOON).await;
         let number = message.topic.strip_prefix("kept/").expect("its topic");
         assert!(message.payload == number.repeat(PAYLOAD).split_at(PAYLOAD).0, "{}", message.topic);
+    }
+}
+
+/// STS, the agent of a container, and a bucket with Object Lock, as their documentation describes them.
+fn answer_as_aws(request: &Request) -> Response {
+    let query = request.uri().query().unwrap_or_default();
+    let body = String::from_utf8_lossy(request.body());
+    let has =
+        |name: &str, value: &str| request.headers().get(name).is_some_and(|given| value.is_empty() || given == value);
+    match request.uri().path() {
+        "/sts" if body.contains("WebIdentityToken=pod-token") && body.contains("RoleArn=arn%3Aaws") => {
+            "<Credentials><AccessKeyId>id</AccessKeyId><SecretAccessKey>key</SecretAccessKey>\
+             <SessionToken>temporary</SessionToken></Credentials>"
+                .into_response()
+        }
+        "/agent" if has("authorization", "pod-token") => {
+            r#"{"AccessKeyId":"id","SecretAccessKey":"key","Token":"temporary"}"#.into_response()
+        }
+        _ if !query.contains("X-Amz-Security-Token=temporary") => StatusCode::FORBIDDEN.into_response(),
+        _ if query.contains("partNumber") && !has("content-md5", "") => StatusCode::BAD_REQUEST.into_response(),
+        _ => ([("etag", "1")], "<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>")
+            .into_response(),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_uses_the_role_of_its_pod_and_sends_checksums() {
+    let cluster = TestCluster::start(1).await;
+    let aws = HttpServer::start(|request| std::future::ready(answer_as_aws(&request))).await;
+    let url = format!("http://127.0.0.1:{}", aws.port());
+    let token = cluster.scratch("token").display().to_string();
+    std::fs::write(&token, "pod-token\n").expect("it is written");
+    let web_identity = vec![
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", token.clone()),
+        ("AWS_ROLE_ARN", "arn:aws:iam::1:role/backup".to_owned()),
+        ("AWS_ENDPOINT_URL_STS", format!("{url}/sts")),
+    ];
+    let pod_identity = vec![
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", format!("{url}/agent")),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token),
+    ];
+    for variables in [web_identity, pod_identity] {
+        let mut backup = command(&rollcall().display().to_string(), &["backup", "--out", "s3://locked/one"]);
+        backup.args(["--url", cluster.nodes[0].api().base()]).env_clear().env("AWS_ENDPOINT_URL", &url).envs(variables);
+        succeed(backup).await;
     }
 }

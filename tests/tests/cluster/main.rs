@@ -59,6 +59,7 @@ mod retained;
 mod rolling_restart;
 mod same_log;
 mod shared;
+mod sink_placement;
 mod sinks;
 mod spilling;
 mod stopped_nodes;

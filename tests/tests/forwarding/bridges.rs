@@ -10,7 +10,7 @@ use rollcall_tests::authority::Authority;
 use rollcall_tests::bench::Broker;
 use rollcall_tests::client::{Options, RawClient, SOON, publication};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{kill_leader, set_sink, sink_when};
+use rollcall_tests::forwarding::{kill_node_of_sink, set_sink, sink_when};
 use rollcall_tests::ports;
 use serde_json::{Value, json};
 
@@ -180,7 +180,7 @@ async fn qos_2_arrives_once_in_both_directions_while_both_ends_are_killed() {
     let mut watcher = subscriber(ends[1].0, "up").await;
     watcher.message(3 * SOON).await;
     let killed_at = Instant::now();
-    kill_leader(&mut here).await;
+    kill_node_of_sink(&mut here, "far").await;
     for (broker, ..) in ends {
         let mut client = RawClient::connect(broker, &user).await;
         let messages: Vec<Publish> = client.messages_before(COUNT.to_string().as_bytes()).await;

@@ -8,7 +8,7 @@ use rollcall_tests::authority::Authority;
 use rollcall_tests::client::{Options, RawClient, SOON};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::{Running, clients_folder, command, succeed};
-use rollcall_tests::forwarding::{Kafka, Numbered, PATIENCE, kill_leader, set_sink, sink_when};
+use rollcall_tests::forwarding::{Kafka, Numbered, PATIENCE, kill_node_of_sink, set_sink, sink_when};
 use rollcall_tests::patience::until;
 use rollcall_tests::receiver::Receiver;
 use serde_json::{Value, json};
@@ -31,7 +31,7 @@ async fn while_nodes_are_killed_no_message_is_lost_and_each_key_stays_in_order()
     let (began, publishing) = (Instant::now(), load.publish(&cluster));
     for kill in 1..=kills {
         sleep_until(began + every * kill).await;
-        kill_leader(&mut cluster).await;
+        kill_node_of_sink(&mut cluster, "kafka").await;
     }
     publishing.await.expect("all are acknowledged");
     sink_when(&cluster, "kafka", |sink| sink["position"]["inbox"]["after"].as_u64() >= Some(load.messages)).await;
@@ -105,7 +105,7 @@ async fn a_source_publishes_every_record_although_its_node_dies_and_none_goes_ba
 
     let lines = |from| (from..from + 50).map(|n| format!("a:{n}\nb:{n}\nc:{n}\n")).collect::<String>();
     kafka.write(&topic, &(lines(0) + "#:no topic\n"), &["-z", "gzip", "-H", "unit=bar"]).await;
-    kill_leader(&mut cluster).await;
+    kill_node_of_sink(&mut cluster, "source").await;
     kafka.write(&topic, &lines(50), &["-z", "lz4", "-H", "unit=bar"]).await;
     sink_when(&cluster, "source", |sink| offsets(sink).iter().sum::<u64>() == 302 && sink["dead_letters"] == 1).await;
     publish(&cluster, &[("commands/end", b"end")]).await;
@@ -150,6 +150,7 @@ async fn a_sink_signs_in_over_tls_with_each_mechanism_and_waits_while_its_passwo
         json!({ "sasl": "scram-sha-256" }),
         json!({ "sasl": "scram-sha-512" }),
         json!({ "sasl": "oauthbearer", "username": null }),
+        json!({ "sasl": "oauthbearer", "username": null, "secret": "pooled", "sasl_extensions": { "logicalCluster": "lkc-1" } }),
         json!({ "sasl": "oauthbearer", "secret": "x", "token_url": provider.url, "scope": "kafka" }),
     ] {
         set_sink(&cluster, "secure", with(&sink, change.clone())).await;
@@ -164,9 +165,10 @@ async fn a_sink_signs_in_over_tls_with_each_mechanism_and_waits_while_its_passwo
     set_sink(&cluster, "secure", with(&sink, json!({ "sasl": "plain", "secret": "hunter2" }))).await;
     publish(&cluster, &[("a", b"waits")]).await;
     let failing =
-        sink_when(&cluster, "secure", |sink| sink["last_error"].to_string().contains("SaslAuthenticationFailed")).await;
+        sink_when(&cluster, "secure", |sink| sink["last_error"].to_string().contains("SASL authentication error"))
+            .await;
     assert!(!failing.to_string().contains("hunter2") && cluster.nodes[0].log_lines("hunter2").is_empty());
     set_sink(&cluster, "secure", with(&sink, json!({ "sasl": "plain" }))).await;
-    let keys: BTreeSet<_> = kafka.records(&topic, 6).await.iter().map(|record| record["key"].to_string()).collect();
+    let keys: BTreeSet<_> = kafka.records(&topic, 7).await.iter().map(|record| record["key"].to_string()).collect();
     assert_eq!(keys.len(), 2, "those of the tests, and the one that has waited");
 }

@@ -2,9 +2,13 @@
 //! `cargo xtask` also runs the long forms.
 
 mod bridges;
+mod bridges_outages;
 mod control;
+mod faults;
 mod kafka;
+mod kafka_faults;
 mod postgres;
+mod postgres_faults;
 
 use std::path::Path;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{Numbered, PATIENCE, Postgres, kill_leader, set_sink, sink_when};
+use rollcall_tests::forwarding::{Numbered, PATIENCE, Postgres, kill_node_of_sink, set_sink, sink_when};
 use rollcall_tests::patience::until;
 use serde_json::json;
 
@@ -28,7 +28,7 @@ async fn after_an_outage_every_row_is_there_once_and_in_order_with_the_time_of_i
     publishing.await.expect("all are acknowledged");
     let waiting =
         sink_when(&cluster, "db", |sink| sink["lag"].as_u64() > Some(0) && sink["last_error"].is_string()).await;
-    kill_leader(&mut cluster).await;
+    kill_node_of_sink(&mut cluster, "db").await;
     postgres.start_again().await;
 
     let rows = || async { load.judge(&postgres.sql("SELECT client_id, payload FROM readings ORDER BY n").await) };
@@ -60,7 +60,8 @@ async fn templates_fill_columns_over_tls_and_a_row_that_does_not_fit_is_a_dead_l
         let refusal = test_delivery(&cluster, "events").await.expect_err(why);
         assert!(refusal.contains(why), "{refusal}");
     }
-    set_sink(&cluster, "events", with(&server, json!({ "client_id_prefix": "pump" }))).await;
+    let plain = format!("{}?sslmode=disable", postgres.url());
+    set_sink(&cluster, "events", with(&server, json!({ "client_id_prefix": "pump", "url": plain }))).await;
     let rooms = json!({ "table": "\"My Table\"", "columns": columns, "messages": ["rooms/#"], "ca": text_of(postgres.authority()) });
     set_sink(&cluster, "rooms", with(&server, rooms)).await;
     let messages: [(&str, &[u8]); 4] = [

@@ -14,7 +14,7 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("rollcall-config", &["rollcall-cluster", "openraft", "tonic"]),
     ("rollcall-cluster", &["rollcall-config", "rollcall-telemetry"]),
     ("rollcall-core", &["rollcall-sinks", "rollcall-alibaba", "rollcall-tencent", "rollcall-web"]),
-    ("rollcall-core", &["axum*", "rskafka", "tokio-postgres", "utoipa*"]),
+    ("rollcall-core", &["axum*", "rdkafka", "tokio-postgres", "utoipa*"]),
     // Editing the page must not recompile them.
     ("rollcall-cli", &["rollcall-web"]),
     // Chaos must not inherit a mistake of the code that it checks.
@@ -52,7 +52,7 @@ fn no_crate_depends_on_what_belongs_above_it() {
 fn optional_dependencies_come_only_with_the_default_features() {
     let with_features = dependencies("rollcall", &[]);
     let without_features = dependencies("rollcall", &["--no-default-features"]);
-    for name in ["ratatui", "rskafka", "rusty-s3", "tokio-postgres"] {
+    for name in ["ratatui", "rdkafka", "rusty-s3", "tokio-postgres"] {
         assert!(with_features.contains(name) && !without_features.contains(name), "{name}");
     }
 }

@@ -20,6 +20,8 @@ const ALLOWED: &[(&str, usize)] = &[
     ("cluster/measurements.rs", 2),
     // Clients that reconnect slowly.
     ("cluster/membership.rs", 1),
+    // The length of a fault.
+    ("forwarding/faults.rs", 1),
     // The schedule of kills.
     ("forwarding/kafka.rs", 1),
     // The length of an outage.

@@ -58,6 +58,12 @@ pub enum Trouble {
          a role with http.oidc.admins, operators or viewers"
     )]
     NoRole { user: String, claim: String, found: String },
+    #[error(
+        "{user}, you are in more groups than fit into a token, so the provider has left out the claim {claim} (Entra ID calls this a \
+         group overage). An administrator can send only the groups that are assigned to this application, or use app roles with \
+         http.oidc.claim = \"roles\""
+    )]
+    GroupOverage { user: String, claim: String },
 }
 
 /// What the provider says about itself.
@@ -67,9 +73,16 @@ struct Metadata {
     authorization_endpoint: String,
     token_endpoint: String,
     jwks_uri: String,
+    userinfo_endpoint: Option<String>,
     #[serde(default)]
     scopes_supported: Vec<String>,
     token_endpoint_auth_methods_supported: Option<Vec<String>>,
+}
+
+struct Tokens {
+    id: String,
+    /// For the UserInfo endpoint.
+    access: Option<String>,
 }
 
 /// One attempt to sign in. The browser keeps its ticket in a cookie. What the provider gets follows from it and from a key that all
@@ -175,10 +188,21 @@ impl Provider {
     pub fn finish(&self, attempt: &Attempt, code: &str) -> Result<Person, Trouble> {
         let agent = self.agent()?;
         let provider = self.metadata(&agent)?;
-        let token = self.exchange(&agent, &provider, attempt, code)?;
+        let tokens = self.exchange(&agent, &provider, attempt, code)?;
         // Asked for each time: people seldom sign in, and providers change their keys.
         let keys = web::read(&provider.jwks_uri.as_str().into(), agent.get(&provider.jwks_uri).call())?;
-        self.person(&self.claims(&provider.issuer, &keys, &token, &attempt.nonce)?)
+        let mut claims = self.claims(&provider.issuer, &keys, &tokens.id, &attempt.nonce)?;
+        // In the code flow, the claims of the scopes need not be in the ID token [OpenID Connect Core 1.0 §5.4].
+        let lacks_claim = values(&claims, self.role_claim()).is_empty() && !has_overage(&claims, self.role_claim());
+        if let (Some(url), Some(token), true) = (&provider.userinfo_endpoint, &tokens.access, lacks_claim) {
+            let user_info = user_info(&agent, url, token)?;
+            merge_user_info(&mut claims, user_info)?;
+        }
+        self.person(&claims)
+    }
+
+    fn role_claim(&self) -> &str {
+        self.config.claim.as_deref().unwrap_or("groups")
     }
 
     fn agent(&self) -> Result<Agent, Trouble> {
@@ -207,8 +231,8 @@ impl Provider {
         Ok(found)
     }
 
-    /// The ID token for a code.
-    fn exchange(&self, agent: &Agent, provider: &Metadata, attempt: &Attempt, code: &str) -> Result<String, Trouble> {
+    /// The tokens for a code.
+    fn exchange(&self, agent: &Agent, provider: &Metadata, attempt: &Attempt, code: &str) -> Result<Tokens, Trouble> {
         let redirect_uri = self.redirect_uri();
         let mut form = vec![
             ("grant_type", "authorization_code"),
@@ -232,7 +256,9 @@ impl Provider {
         let (status, answer) = web::read_any(url, request.send_form(form))?;
         let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
         match answer["id_token"].as_str() {
-            Some(token) if status == 200 => Ok(token.to_owned()),
+            Some(token) if status == 200 => {
+                Ok(Tokens { id: token.to_owned(), access: answer["access_token"].as_str().map(str::to_owned) })
+            }
             _ if answer["error"].is_string() => {
                 Err(Trouble::Refused(refusal(&answer["error"], &answer["error_description"])))
             }
@@ -279,18 +305,51 @@ impl Provider {
             .filter_map(|name| shown(claims.get(name)))
             .filter(|name| !name.starts_with("http.") && !name.starts_with(API_KEY));
         let name = names.next().unwrap_or_else(|| subject.clone());
-        let claim = self.config.claim.as_deref().unwrap_or("groups");
+        let claim = self.role_claim();
         let found = values(claims, claim);
         let has_role = |group: &&String| Role::of_groups(&self.config, std::slice::from_ref(group)).is_some();
         match Role::of_groups(&self.config, &found) {
             // Only these are kept, as a cookie has little room.
             Some(role) => Ok(Person { name, subject, role, groups: found.iter().filter(has_role).cloned().collect() }),
+            None if has_overage(claims, claim) => Err(Trouble::GroupOverage { user: name, claim: claim.to_owned() }),
             None => {
                 let found = if found.is_empty() { "no value".to_owned() } else { found.join(", ") };
                 Err(Trouble::NoRole { user: name, claim: claim.to_owned(), found: found.chars().take(300).collect() })
             }
         }
     }
+}
+
+fn user_info(agent: &Agent, url: &str, access_token: &str) -> Result<Map<String, Value>, Trouble> {
+    if !web::is_private(url) {
+        return Err(Trouble::Exposed(url.to_owned()));
+    }
+    let request = agent.get(url).header("accept", "application/json");
+    let url = SecretUrl::from(url);
+    let answer = web::read(&url, request.header("authorization", format!("Bearer {access_token}")).call())?;
+    Ok(serde_json::from_slice(&answer).map_err(|source| WebError::NotUnderstood { url, source })?)
+}
+
+/// Adds the claims that the ID token lacks.
+fn merge_user_info(claims: &mut Map<String, Value>, mut user_info: Map<String, Value>) -> Result<(), Trouble> {
+    // [OpenID Connect Core 1.0 §5.3.2]
+    if user_info.get("sub") != claims.get("sub") {
+        return Err(Trouble::Token("its UserInfo is about another person".into()));
+    }
+    // The confirmation of one address must not count for another.
+    if claims.get("email").is_some_and(|email| user_info.get("email") != Some(email)) {
+        user_info.remove("email_verified");
+    }
+    for (name, value) in user_info {
+        claims.entry(name).or_insert(value);
+    }
+    Ok(())
+}
+
+/// Whether the token refers to another source for the claim, as Entra ID does for more than 200 groups.
+fn has_overage(claims: &Map<String, Value>, claim: &str) -> bool {
+    let is_elsewhere = claims.get("_claim_names").is_some_and(|names| names.get(claim).is_some());
+    is_elsewhere || claim == "groups" && claims.contains_key("hasgroups") && !claims.contains_key(claim)
 }
 
 /// An error as the provider tells it.
@@ -367,6 +426,26 @@ mod tests {
         );
         assert_eq!(role("groups", json!({ "sub": "1", "groups": ["others"] })), None);
         assert_eq!(role("groups", json!({ "sub": "1" })), None);
+    }
+
+    fn object(value: Value) -> Map<String, Value> {
+        serde_json::from_value(value).expect("an object")
+    }
+
+    #[test]
+    fn user_info_adds_claims_only_about_the_same_person_and_address() {
+        let mut claims = object(json!({ "sub": "1", "email": "ann@example.org" }));
+        assert!(merge_user_info(&mut claims, object(json!({ "sub": "2", "groups": ["ops"] }))).is_err());
+        let user_info = json!({ "sub": "1", "groups": ["ops"], "email": "eve@example.org", "email_verified": true });
+        merge_user_info(&mut claims, object(user_info)).expect("the same person");
+        assert_eq!(claims, object(json!({ "sub": "1", "email": "ann@example.org", "groups": ["ops"] })));
+    }
+
+    #[test]
+    fn a_group_overage_is_explained() {
+        let claims = object(json!({ "sub": "1", "_claim_names": { "groups": "src1" } }));
+        let error = provider("groups").person(&claims).expect_err("no role").to_string();
+        assert!(error.contains("group overage") && error.contains("app roles"), "{error}");
     }
 
     #[test]

@@ -1,11 +1,15 @@
 //! Object storage that speaks the protocol of Amazon S3.
 
+use std::cell::RefCell;
 use std::env::var;
 use std::io::{self, Read, Write};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use rollcall_outbound::web;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use md5::{Digest as _, Md5};
+use rollcall_outbound::{aws, web};
 use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
 use rusty_s3::{Credentials, S3Action, UrlStyle};
 use ureq::http::{Request, Response, header::ETAG};
@@ -21,26 +25,24 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const ATTEMPTS: u32 = 4;
 /// After the first attempt. It doubles each time.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Temporary credentials may expire during a long upload.
+const CREDENTIALS_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
 /// A bucket, as the environment describes the way to it.
 pub struct Bucket {
     agent: Agent,
     bucket: rusty_s3::Bucket,
-    credentials: Credentials,
+    /// With the time at which they were fetched.
+    credentials: RefCell<(Credentials, Instant)>,
 }
 
 impl Bucket {
     pub fn open(name: &str) -> io::Result<Self> {
         let wrong = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
         let set = |key| var(key).ok().filter(|value| !value.is_empty());
-        let needed = |key| set(key).ok_or_else(|| wrong(format!("set {key} in the environment")));
-        let (id, secret) = (needed("AWS_ACCESS_KEY_ID")?, needed("AWS_SECRET_ACCESS_KEY")?);
-        let credentials = match set("AWS_SESSION_TOKEN") {
-            Some(token) => Credentials::new_with_token(id, secret, token),
-            None => Credentials::new(id, secret),
-        };
-        let region = set("AWS_REGION").unwrap_or_else(|| "us-east-1".into());
-        let endpoint = set("AWS_ENDPOINT_URL");
+        let credentials = RefCell::new((fetch_credentials()?, Instant::now()));
+        let region = aws::region().unwrap_or_else(|| "us-east-1".into());
+        let endpoint = set("AWS_ENDPOINT_URL_S3").or_else(|| set("AWS_ENDPOINT_URL"));
         // Servers of one's own seldom have a host name for each bucket. Some clouds accept nothing else.
         let has_hosts = endpoint.is_none() || set("AWS_VIRTUAL_HOSTED_STYLE_REQUEST").as_deref() == Some("true");
         let style = if has_hosts { UrlStyle::VirtualHost } else { UrlStyle::Path };
@@ -61,6 +63,18 @@ impl Bucket {
         Ok(Self { agent, bucket, credentials })
     }
 
+    fn credentials(&self) -> Credentials {
+        let (credentials, fetched_at) = &mut *self.credentials.borrow_mut();
+        // After an error, the old ones may still be valid.
+        if fetched_at.elapsed() > CREDENTIALS_REFRESH_INTERVAL
+            && let Ok(fresh) = fetch_credentials()
+        {
+            *credentials = fresh;
+            *fetched_at = Instant::now();
+        }
+        credentials.clone()
+    }
+
     /// Signs a request and sends it, again if the storage is busy or does not answer. Errors do not show the URL, because it
     /// contains the signature.
     fn send<'a>(&self, action: &impl S3Action<'a>, body: &[u8]) -> io::Result<Response<Body>> {
@@ -79,7 +93,12 @@ impl Bucket {
 
     fn try_send<'a, A: S3Action<'a>>(&self, action: &A, body: &[u8]) -> io::Result<Response<Body>> {
         let url = action.sign(VALID);
-        let request = Request::builder().method(A::METHOD.to_str()).uri(url.as_str()).body(body);
+        let mut request = Request::builder().method(A::METHOD.to_str()).uri(url.as_str());
+        if !body.is_empty() {
+            // A bucket with Object Lock accepts no upload without a checksum.
+            request = request.header("content-md5", BASE64_STANDARD.encode(Md5::digest(body)));
+        }
+        let request = request.body(body);
         let answer = request.map_err(ureq::Error::from).and_then(|request| self.agent.run(request));
         let server = self.bucket.base_url().host_str().unwrap_or_default();
         answer.map_err(|cause| io::Error::other(format!("no answer from {server}: {cause}")))
@@ -87,7 +106,7 @@ impl Bucket {
 
     /// The content of an object, and its length.
     pub fn read(&self, key: &str) -> io::Result<(Box<dyn Read>, Option<u64>)> {
-        let body = self.send(&self.bucket.get_object(Some(&self.credentials), key), &[])?.into_body();
+        let body = self.send(&self.bucket.get_object(Some(&self.credentials()), key), &[])?.into_body();
         let length = body.content_length();
         Ok((Box::new(body.into_reader()), length))
     }
@@ -97,7 +116,8 @@ impl Bucket {
         let mut names = Vec::new();
         let mut next = None;
         loop {
-            let mut page = self.bucket.list_objects_v2(Some(&self.credentials));
+            let credentials = self.credentials();
+            let mut page = self.bucket.list_objects_v2(Some(&credentials));
             page.with_prefix(folder);
             page.with_delimiter("/");
             if let Some(token) = next {
@@ -114,7 +134,7 @@ impl Bucket {
     }
 
     pub fn remove(&self, key: &str) -> io::Result<()> {
-        self.send(&self.bucket.delete_object(Some(&self.credentials), key), &[]).map(drop)
+        self.send(&self.bucket.delete_object(Some(&self.credentials()), key), &[]).map(drop)
     }
 }
 
@@ -131,13 +151,14 @@ pub struct Upload {
 impl Upload {
     pub fn begin(bucket: &str, key: &str) -> io::Result<Self> {
         let bucket = Bucket::open(bucket)?;
-        let answer = text(bucket.send(&bucket.bucket.create_multipart_upload(Some(&bucket.credentials), key), &[])?)?;
+        let answer = text(bucket.send(&bucket.bucket.create_multipart_upload(Some(&bucket.credentials()), key), &[])?)?;
         let id = CreateMultipartUpload::parse_response(&answer).map_err(io::Error::other)?.upload_id().to_owned();
         Ok(Self { bucket, key: key.into(), id, parts: vec![], next: Vec::with_capacity(PART) })
     }
 
     fn send_part(&mut self) -> io::Result<()> {
-        let Bucket { bucket, credentials, .. } = &self.bucket;
+        let bucket = &self.bucket.bucket;
+        let credentials = &self.bucket.credentials();
         let number = u16::try_from(self.parts.len() + 1).map_err(io::Error::other)?;
         let part = bucket.upload_part(Some(credentials), &self.key, number, &self.id);
         let answer = self.bucket.send(&part, &self.next)?;
@@ -149,7 +170,8 @@ impl Upload {
 
     pub fn finish(&mut self) -> io::Result<()> {
         self.send_part()?;
-        let Bucket { bucket, credentials, .. } = &self.bucket;
+        let bucket = &self.bucket.bucket;
+        let credentials = &self.bucket.credentials();
         let parts = self.parts.iter().map(String::as_str);
         let action = bucket.complete_multipart_upload(Some(credentials), &self.key, &self.id, parts);
         let answer = text(self.bucket.send(&action, action.clone().body().as_bytes())?)?;
@@ -159,7 +181,8 @@ impl Upload {
 
     /// Has the storage forget the parts.
     pub fn abort(&self) -> io::Result<()> {
-        let Bucket { bucket, credentials, .. } = &self.bucket;
+        let bucket = &self.bucket.bucket;
+        let credentials = &self.bucket.credentials();
         self.bucket.send(&bucket.abort_multipart_upload(Some(credentials), &self.key, &self.id), &[]).map(drop)
     }
 }
@@ -179,6 +202,14 @@ impl Write for Upload {
     }
 }
 
+fn fetch_credentials() -> io::Result<Credentials> {
+    let found = aws::credentials().map_err(io::Error::other)?;
+    Ok(match found.session_token {
+        Some(token) => Credentials::new_with_token(found.access_key_id, found.secret_access_key, token),
+        None => Credentials::new(found.access_key_id, found.secret_access_key),
+    })
+}
+
 fn text(answer: Response<Body>) -> io::Result<String> {
     answer.into_body().read_to_string().map_err(io::Error::other)
 }
@@ -190,7 +221,7 @@ fn accepted(answer: Response<Body>) -> io::Result<Response<Body>> {
 
 /// What the storage says about it.
 fn refusal(status: u16, answer: &str) -> io::Error {
-    let field = |name| Some(answer.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
+    let field = |name| aws::xml_field(answer, name);
     let code = field("Code").unwrap_or("no reason");
     io::Error::other(format!("the storage answers {status}, {code}: {}", field("Message").unwrap_or_default()))
 }

@@ -40,6 +40,30 @@ pub const KEYS: &[Key] = &[
          Rollcall. Not set: its `HOST:PORT`.",
     ),
     key(
+        "bridges.NAME.outgoing_retain",
+        Kind::Bool,
+        "true",
+        "Whether messages keep their RETAIN flag on the way out. Turn it off for a broker that refuses retained messages.",
+    ),
+    key(
+        "bridges.NAME.notifications",
+        Kind::Bool,
+        "false",
+        "Whether the bridge publishes a retained `1` when it connects and `0` when it disconnects, at both brokers.",
+    ),
+    key(
+        "bridges.NAME.notification_topic",
+        Kind::OptionalText,
+        "",
+        "The topic for that. Setting it turns `notifications` on. Not set: `$SYS/broker/connection/CLIENT_ID/state`.",
+    ),
+    key(
+        "bridges.NAME.notifications_local_only",
+        Kind::Bool,
+        "false",
+        "Whether notifications are only published in this cluster.",
+    ),
+    key(
         "bridges.NAME.tls.ca",
         Kind::OptionalPath,
         "",

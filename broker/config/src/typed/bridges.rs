@@ -17,6 +17,10 @@ pub struct Bridge {
     pub username: Option<String>,
     pub password: Option<Secret>,
     pub remote_name: Option<String>,
+    pub outgoing_retain: bool,
+    pub notifications: bool,
+    pub notification_topic: Option<String>,
+    pub notifications_local_only: bool,
     pub tls: BridgeTls,
 }
 

@@ -1,8 +1,6 @@
 //! A connection's place in the event log: subscriptions to events are read from there, not routed. When a device
 //! connects or disconnects, there are two messages, one on `$events/…` and one in the [`StatusFormat`].
 
-pub(super) mod system;
-
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -20,7 +18,7 @@ use tokio::sync::watch;
 
 use crate::events;
 use crate::plugin::StatusFormat;
-use system::SystemCursor;
+use crate::system_topics::cursor::SystemCursor;
 
 /// The QoS of events, unless the subscription's own is lower. Each event has a `seq`, by which a subscriber knows one
 /// that comes twice.

@@ -7,7 +7,7 @@ use rollcall_proto::topic::Filter;
 
 use super::Connection;
 use super::events::EventCursor;
-use super::events::system::{Subscription, SystemCursor};
+use crate::system_topics::cursor::{Subscription, SystemCursor};
 
 impl Connection {
     /// Does nothing for a filter that matches no system topic. `since` is the last event before the subscription.

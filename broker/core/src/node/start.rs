@@ -49,6 +49,7 @@ pub enum NodeStartError {
 pub struct JoinedNode<'a> {
     pub cluster: Cluster,
     pub router: Arc<Router>,
+    pub system_topics: Arc<SystemTopics>,
     config: &'a Config,
     directory: Arc<Directory>,
     authenticators: Arc<Authenticators>,
@@ -86,15 +87,17 @@ impl<'a> JoinedNode<'a> {
             supervisor.spawn("access file", watcher.run(cluster.clone()));
         }
         supervisor.spawn("token keys", authenticators.clone().keep_fresh());
-        Ok(JoinedNode { cluster, router, config, directory, authenticators, meters, drain, listeners })
+        let system_topics = SystemTopics::start(config, cluster.clone());
+        Ok(JoinedNode { cluster, router, system_topics, config, directory, authenticators, meters, drain, listeners })
     }
 
     /// Starts to accept connections. They wait until the node is ready.
     pub fn listen(self, plugins: Plugins) -> Node {
-        let JoinedNode { cluster, router, config, directory, authenticators, meters, drain, listeners } = self;
+        let JoinedNode { cluster, router, system_topics, config, directory, authenticators, meters, drain, listeners } =
+            self;
         let (closed, stop) = watch::channel(false);
         let mut node = Node {
-            system_topics: SystemTopics::start(config, cluster.clone()),
+            system_topics,
             refusals: Arc::new(Refusals::new(&config.events, meters.refusal_events_dropped.clone())),
             listeners: BTreeMap::new(),
             addresses: BTreeMap::new(),

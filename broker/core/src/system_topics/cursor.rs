@@ -1,5 +1,5 @@
-//! A connection's subscriptions below `$SYS`. It fetches their messages as fast as its client takes them, so none is dropped,
-//! although they have QoS 0.
+//! The subscriptions of a connection or a bridge below `$SYS`. Their messages are fetched as fast as they are consumed, so none
+//! is dropped, although they have QoS 0.
 
 use std::collections::BTreeMap;
 use std::io;

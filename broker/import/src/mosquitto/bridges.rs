@@ -34,7 +34,7 @@ pub fn translate(first: &Line, lines: &mut Lines, root: &Root, plan: &mut Plan) 
     }
     let name = free_name(first.word(), plan);
     let key = |leaf: &str| format!("bridges.{name}.{leaf}");
-    let differences = "it connects when the cluster starts, keeps its session, and publishes no notifications";
+    let differences = "it connects when the cluster starts, and keeps its session";
     plan.note(Differs, &what, format!("[bridges.{name}]: {differences}"));
     let is_tls = lines.get("bridge_cafile").or(lines.get("bridge_capath")).is_some()
         || lines.is_on("bridge_tls_use_os_certs")?;
@@ -62,6 +62,11 @@ pub fn translate(first: &Line, lines: &mut Lines, root: &Root, plan: &mut Plan) 
             plan.put(&key(ours), line.value);
         }
     }
+    if let Some(line) = lines.take("bridge_outgoing_retain") {
+        let keeps_retain = line.flag()?;
+        plan.set(line, &key("outgoing_retain"), keeps_retain);
+    }
+    translate_notifications(lines, &key, plan)?;
     for part in ["ca", "cert", "key"] {
         if let Some(line) = lines.take(&format!("bridge_{part}file")) {
             let text = source::read(&root.find(&line.value))?;
@@ -78,6 +83,25 @@ pub fn translate(first: &Line, lines: &mut Lines, root: &Root, plan: &mut Plan) 
             _ => (LeftOut, "bridges have no such setting"),
         };
         plan.note(verdict, line, result);
+    }
+    Ok(())
+}
+
+/// In Mosquitto, notifications are on by default.
+fn translate_notifications(lines: &mut Lines, key: &dyn Fn(&str) -> String, plan: &mut Plan) -> Result<(), Error> {
+    let is_on = lines.get("notifications").map_or(Ok(true), Line::flag)?;
+    match lines.take("notifications") {
+        Some(line) => plan.set(line, &key("notifications"), is_on),
+        None => plan.put(&key("notifications"), is_on),
+    }
+    match lines.take("notification_topic") {
+        Some(line) if is_on => plan.set(&line, &key("notification_topic"), line.value.clone()),
+        Some(line) => plan.note(Same, line, "notifications are off"),
+        None => {}
+    }
+    if let Some(line) = lines.take("notifications_local_only") {
+        let is_local_only = line.flag()?;
+        plan.set(line, &key("notifications_local_only"), is_local_only);
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::definition::{Kind, Protocol, Sink};
 pub fn configured(name: &str, bridge: &config::Bridge) -> Result<Sink, String> {
     let wrong = |error| format!("bridges.{name}: {error}");
     let read = |path: &PathBuf| text::read(path).map_err(|error| wrong(format!("{}: {error}", path.display())));
-    let config::Bridge { url, topics, version, client_id, username, password, remote_name, tls } = bridge.clone();
+    let config::Bridge { url, topics, version, client_id, username, password, remote_name, tls, .. } = bridge.clone();
     let sink = Sink {
         url,
         topics,
@@ -24,6 +24,10 @@ pub fn configured(name: &str, bridge: &config::Bridge) -> Result<Sink, String> {
         username,
         secret: password.as_deref().map(Into::into),
         remote_name,
+        outgoing_retain: (!bridge.outgoing_retain).then_some(false),
+        notifications: bridge.notifications,
+        notification_topic: bridge.notification_topic.clone(),
+        notifications_local_only: bridge.notifications_local_only,
         ca: tls.ca.as_ref().map(read).transpose()?,
         cert: tls.cert.as_ref().map(read).transpose()?,
         cert_key: tls.key.as_ref().map(read).transpose()?,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytestring::ByteString;
 use rollcall_cluster::Unavailable;
 use rollcall_core::router::Router;
 use rollcall_proto::message::Message;
@@ -14,16 +15,37 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::topic;
 use rollcall_util::clock::boottime;
 
+use super::mapping::Mapping;
 use super::receipts::Receipts;
 use super::remote::Remote;
+use super::retained::{Admission, RetainedSync};
 use super::trail::{Hop, Trail};
 use crate::outcome::SharedIntake;
+
+/// AWS IoT closes the connection after a SUBSCRIBE with more.
+const MAX_FILTERS_PER_SUBSCRIBE: usize = 8;
+
+/// The subscriptions of a bridge. Their packet ids count down from the highest one, which no outgoing message has.
+pub fn subscribe_packets(mapping: &Mapping, retain_handling: RetainHandling) -> Vec<Packet> {
+    let subscription = |(filter, qos): (String, QoS)| {
+        let no_local = !filter.starts_with(topic::SHARE_PREFIX);
+        (filter.into(), SubscribeOptions { qos, no_local, retain_as_published: true, retain_handling })
+    };
+    let filters: Vec<_> = mapping.incoming.filters().into_iter().map(subscription).collect();
+    let packet_ids = (1..=u16::MAX).rev().filter_map(PacketId::new);
+    let packet = |(filters, packet_id): (&[_], _)| {
+        let subscribe = Subscribe { packet_id, filters: filters.to_vec(), properties: SubscribeProperties::default() };
+        Packet::Subscribe(Box::new(subscribe))
+    };
+    filters.chunks(MAX_FILTERS_PER_SUBSCRIBE).zip(packet_ids).map(packet).collect()
+}
 
 pub struct Incoming {
     pub remote: Arc<Remote>,
     pub router: Arc<Router>,
     pub receipts: Receipts,
     pub intake: SharedIntake,
+    pub retained: Arc<RetainedSync>,
     /// Bytes that a payload may have.
     pub largest: usize,
     /// QoS 2 messages that are published, and whose PUBREL has not come. The bridge's inbox stores them, too.
@@ -31,20 +53,13 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// The first packets of a new connection.
-    pub(super) async fn begin(&mut self, is_resumed: bool) -> Result<Vec<Packet>, Unavailable> {
+    /// Prepares for a new connection.
+    pub(super) async fn begin(&mut self, is_resumed: bool) -> Result<(), Unavailable> {
         if !is_resumed {
             // A new session uses these packet ids for other messages.
             self.release(self.held.iter().copied().collect()).await?;
         }
-        let subscription = |(filter, qos): (String, QoS)| {
-            let (no_local, retain_handling) = (!filter.starts_with(topic::SHARE_PREFIX), RetainHandling::SendIfNew);
-            (filter.into(), SubscribeOptions { qos, no_local, retain_as_published: true, retain_handling })
-        };
-        let filters: Vec<_> = self.remote.mapping.incoming.filters().into_iter().map(subscription).collect();
-        // No outgoing message has this packet id.
-        let subscribe = Subscribe { packet_id: PacketId::MAX, filters, properties: SubscribeProperties::default() };
-        Ok(if subscribe.filters.is_empty() { Vec::new() } else { vec![Packet::Subscribe(Box::new(subscribe))] })
+        Ok(())
     }
 
     /// Returns the answers to these packets.
@@ -63,6 +78,7 @@ impl Incoming {
                 released.push(release.packet_id);
                 answers.push(Packet::PubComp(Ack::new(release.packet_id, ReasonCode::Success)));
             } else if let Packet::SubAck(ack) = packet {
+                self.retained.note_suback();
                 self.check(&ack);
             }
         }
@@ -84,27 +100,37 @@ impl Incoming {
 
     /// A refused filter is reported, and the others go on.
     fn check(&self, ack: &SubAck) {
-        let mut answers = self.remote.mapping.incoming.filters().into_keys().zip(&ack.reasons);
+        let earlier_filters = usize::from(u16::MAX - ack.packet_id.get()) * MAX_FILTERS_PER_SUBSCRIBE;
+        let mut answers = self.remote.mapping.incoming.filters().into_keys().skip(earlier_filters).zip(&ack.reasons);
         if let Some((filter, reason)) = answers.find(|(_, reason)| reason.is_error()) {
             self.intake.lock().error = Some(format!("the other broker refuses a subscription to {filter}: {reason:?}"));
         }
     }
 
-    /// `None` if the bridge no longer has a rule for it, if it has been here before, or if no client could publish it.
+    /// `None` if the bridge no longer has a rule for it, if it has been here before, or if it may not be published.
     fn message(&self, publish: Publish, there: &Hop) -> Option<Message> {
         let (topic, _) = self.remote.mapping.incoming.map(&publish.topic)?;
         let mut message = Message::from_publish(publish, self.receipts.client_id().into(), boottime());
         let mut trail = Trail::of(&message).unwrap_or_default();
-        if trail.rules_out(&self.remote.here) {
+        let topic = ByteString::from(topic);
+        let is_own = trail.rules_out(&self.remote.here);
+        if message.retain && self.remote.mapping.outgoing.map(&topic).is_some() {
+            match self.retained.admit(&topic, message.payload.is_empty(), is_own) {
+                Admission::Publish => {}
+                Admission::PublishWithoutRetain => message.retain = false,
+                Admission::Drop => return None,
+            }
+        } else if is_own {
             return None;
         }
-        if topic::validate_name(&topic).is_err() || topic::is_closed(&topic) || message.content_len() > self.largest {
+        let is_closed = topic::is_closed(&topic) && !self.remote.mapping.incoming.targets_system_topic(&topic);
+        if topic::validate_name(&topic).is_err() || is_closed || message.content_len() > self.largest {
             let mut intake = self.intake.lock();
             if intake.missed == 0 {
                 let (bridge, bytes) = (self.receipts.client_id(), message.content_len());
                 tracing::warn!(
                     bridge,
-                    topic,
+                    topic = &*topic,
                     bytes,
                     "a message is dropped: it is too large, or its topic is not allowed"
                 );
@@ -112,10 +138,26 @@ impl Incoming {
             intake.missed += 1;
             return None;
         }
-        message.topic = topic.into();
+        message.topic = topic;
         trail.add(there.clone());
         trail.add(self.remote.here.clone());
         trail.write_to(&mut message);
         Some(message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_subscribe_has_more_filters_than_aws_accepts() {
+        let lines: Vec<_> = (0..17).map(|number| format!("commands/{number} in")).collect();
+        let packets = subscribe_packets(&Mapping::new(&lines).expect("good lines"), RetainHandling::Send);
+        let shapes = packets.iter().filter_map(|packet| match packet {
+            Packet::Subscribe(subscribe) => Some((subscribe.packet_id.get(), subscribe.filters.len())),
+            _ => None,
+        });
+        assert_eq!(shapes.collect::<Vec<_>>(), [(65_535, 8), (65_534, 8), (65_533, 1)]);
     }
 }

@@ -42,7 +42,12 @@ pub struct Link {
 
 impl Link {
     pub fn is_open(&self) -> bool {
-        !self.packets.is_closed()
+        !self.packets.is_closed() && !self.acks.is_closed()
+    }
+
+    /// Sends packets that need no acknowledgement from [`Self::ack`].
+    pub fn sender(&self) -> mpsc::Sender<Vec<Packet>> {
+        self.packets.clone()
     }
 
     pub fn window(&self) -> usize {
@@ -55,8 +60,12 @@ impl Link {
     }
 
     pub async fn ack(&mut self) -> Result<Ack, &'static str> {
-        let ack = timeout(ACK_TIMEOUT, self.acks.recv()).await;
-        ack.map_err(|_| "the other broker does not acknowledge a message")?.ok_or(CLOSED)
+        let Ok(ack) = timeout(ACK_TIMEOUT, self.acks.recv()).await else {
+            // This ends the connection.
+            self.acks.close();
+            return Err("the other broker does not acknowledge a message");
+        };
+        ack.ok_or(CLOSED)
     }
 }
 
@@ -65,7 +74,9 @@ pub fn open(connected: Connected, incoming: Option<&mut Incoming>) -> (Link, imp
     let Connected { stream, decoder, unread, version, ack, there } = connected;
     let keep_alive = ack.properties.server_keep_alive.filter(|seconds| *seconds > 0).unwrap_or(KEEP_ALIVE);
     let keep_alive = Duration::from_secs(keep_alive.min(KEEP_ALIVE).into());
-    let ((packets, unwritten), (acked, acks)) = (mpsc::channel(UNWRITTEN), mpsc::channel(WINDOW.into()));
+    let (packets, unwritten) = mpsc::channel(UNWRITTEN);
+    // One more for the late acknowledgement of a notification.
+    let (acked, acks) = mpsc::channel(usize::from(WINDOW) + 1);
     let ((socket, writer), is_resumed) = (tokio::io::split(stream), ack.session_present);
     let reader =
         Reader { socket, decoder, unread, acked: acked.clone(), answers: packets.clone(), there: there.clone() };
@@ -111,8 +122,7 @@ struct Reader {
 impl Reader {
     async fn run(mut self, mut incoming: Option<&mut Incoming>, is_resumed: bool) -> io::Result<Infallible> {
         if let Some(incoming) = &mut incoming {
-            let first = incoming.begin(is_resumed).await.map_err(io::Error::other)?;
-            self.answers.send(first).await.map_err(io::Error::other)?;
+            incoming.begin(is_resumed).await.map_err(io::Error::other)?;
         }
         loop {
             let packets = self.decode()?;

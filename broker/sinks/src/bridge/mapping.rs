@@ -35,6 +35,12 @@ impl Mapping {
         if lines.is_empty() { Err("a bridge needs topics, such as \"sensors/# out 1\"".into()) } else { Ok(mapping) }
     }
 
+    /// Whether some topic of this cluster goes both ways.
+    pub fn has_two_way_topics(&self) -> bool {
+        let goes_out = |local: &str| self.outgoing.0.iter().any(|rule| topic::overlap(&rule.filter, local));
+        self.incoming.0.iter().any(|rule| goes_out(&rule.target_filter()))
+    }
+
     fn add(&mut self, line: &str) -> Result<(), String> {
         let words = words(line).filter(|words| (1..=5).contains(&words.len())).ok_or(SHAPE)?;
         let word = |place: usize, default| words.get(place).copied().unwrap_or(default);
@@ -75,7 +81,20 @@ pub fn words(line: &str) -> Option<Vec<&str>> {
     Some(words)
 }
 
+impl Rule {
+    /// The filter on the side where messages go to.
+    fn target_filter(&self) -> String {
+        format!("{}{}", self.to, self.filter.strip_prefix(&self.from).unwrap_or(&self.filter))
+    }
+}
+
 impl Direction {
+    /// Whether a rule spells out `$SYS` for this topic on the side where messages go to. A wildcard is not enough.
+    pub fn targets_system_topic(&self, name: &str) -> bool {
+        let mut targets = self.0.iter().map(Rule::target_filter);
+        targets.any(|filter| filter.starts_with("$SYS") && topic::matches(&filter, name))
+    }
+
     /// What to subscribe to where the messages come from.
     pub fn filters(&self) -> BTreeMap<String, QoS> {
         self.0.iter().rev().map(|rule| (rule.filter.clone(), rule.qos)).collect()

@@ -86,7 +86,8 @@ impl Outgoing {
         }
         link.send(packets).await.map_err(Outcome::down)?;
         while !awaited.is_empty() {
-            let Ack { packet_id, reason, .. } = link.ack().await.map_err(Outcome::down)?;
+            // Without error codes, MQTT 3.1.1 can only refuse a message by closing the connection.
+            let Ack { packet_id, reason, .. } = link.ack().await.map_err(Outcome::unknown)?;
             let Some((record, qos)) = awaited.remove(&packet_id) else { continue };
             if reason.is_error() {
                 self.stages.lock().remove(&record.id);
@@ -140,7 +141,7 @@ impl Outgoing {
         Some(Publish {
             dup,
             qos,
-            retain: message.retain && link.offer.retain_available != Some(false),
+            retain: message.retain && self.remote.outgoing_retain && link.offer.retain_available != Some(false),
             topic: message.topic,
             packet_id: (qos != QoS::AtMostOnce).then_some(id),
             properties: message.properties.filter(|_| link.version == Version::V5),
@@ -167,11 +168,13 @@ fn check(link: &Link, packet: &Packet) -> Result<(), String> {
 }
 
 fn judge(reason: ReasonCode) -> Outcome {
-    use ReasonCode::{NotAuthorized, PayloadFormatInvalid, TopicNameInvalid};
+    const ABOUT_THE_MESSAGE: [ReasonCode; 5] = [
+        ReasonCode::ImplementationSpecificError,
+        ReasonCode::NotAuthorized,
+        ReasonCode::PacketTooLarge,
+        ReasonCode::PayloadFormatInvalid,
+        ReasonCode::TopicNameInvalid,
+    ];
     let why = format!("the other broker answers {reason:?}");
-    if [NotAuthorized, PayloadFormatInvalid, TopicNameInvalid].contains(&reason) {
-        Outcome::Refused(why)
-    } else {
-        Outcome::Down(why)
-    }
+    if ABOUT_THE_MESSAGE.contains(&reason) { Outcome::Refused(why) } else { Outcome::Unknown(why) }
 }

@@ -15,6 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::mapping::Mapping;
+use super::notification::Notification;
 use super::trail::{self, Hop};
 use crate::definition::{Protocol, Sink};
 use crate::tls;
@@ -34,6 +35,9 @@ pub struct Remote {
     tls: Option<Arc<ClientConfig>>,
     connect: Connect,
     pub mapping: Mapping,
+    /// Whether outgoing messages keep their RETAIN flag.
+    pub outgoing_retain: bool,
+    pub notification: Option<Notification>,
     /// This cluster.
     pub here: Hop,
     /// The other broker, unless it says who it is.
@@ -58,15 +62,17 @@ impl Remote {
         let (addresses, tls) = tls::servers(sink, "mqtt", [1883, 8883])?;
         let version = if sink.version == Some(Protocol::V311) { Version::V311 } else { Version::V5 };
         let cluster = trail::cluster_name(cluster_id);
+        let client_id = sink.client_id.clone().unwrap_or_else(|| format!("rollcall-{cluster}-{name}"));
+        let notification = Notification::new(sink, &client_id)?;
         let connect = Connect {
             version,
             is_bridge: version != Version::V5,
             clean_start: false,
             keep_alive: KEEP_ALIVE,
-            client_id: sink.client_id.clone().unwrap_or_else(|| format!("rollcall-{cluster}-{name}")).into(),
+            client_id: client_id.into(),
             username: sink.username.clone().map(Into::into),
             password: sink.secret.clone().map(Into::into),
-            will: None,
+            will: notification.as_ref().and_then(Notification::will),
             properties: ConnectProperties {
                 session_expiry: Some(SESSION_EXPIRY),
                 user: [(trail::CLUSTER, &*cluster)].into(),
@@ -75,14 +81,23 @@ impl Remote {
         };
         codec::encoded_len(&Packet::Connect(Box::new(connect.clone())), version).map_err(|error| error.to_string())?;
         let there = Hop::named(sink.remote_name.as_ref().unwrap_or(&addresses[0]));
-        let (mapping, here) = (Mapping::new(&sink.topics)?, Hop::of_cluster(cluster_id));
-        Ok(Remote { addresses, tls, connect, mapping, here, there })
+        Ok(Remote {
+            addresses,
+            tls,
+            connect,
+            mapping: Mapping::new(&sink.topics)?,
+            outgoing_retain: sink.outgoing_retain != Some(false),
+            notification,
+            here: Hop::of_cluster(cluster_id),
+            there,
+        })
     }
 
     /// With a session that does not take the place of the bridge's own.
     pub(super) fn for_test(mut self) -> Self {
         self.connect.client_id = format!("{}-test", self.connect.client_id).into();
         (self.connect.clean_start, self.connect.properties.session_expiry) = (true, None);
+        self.connect.will = None;
         self
     }
 
@@ -119,7 +134,7 @@ impl Remote {
         codec::encode(&Packet::Connect(Box::new(connect)), version, &mut buffer).map_err(io::Error::other)?;
         stream.write_all_buf(&mut buffer).await?;
         stream.flush().await?;
-        let mut decoder = Decoder::with_version(version, MAX_PACKET);
+        let mut decoder = Decoder::with_version(version, MAX_PACKET).allowing_any_ack_error();
         let unsupported =
             || io::Error::new(io::ErrorKind::Unsupported, format!("it does not speak MQTT {}", version.name()));
         let ack = loop {

@@ -74,11 +74,16 @@ impl Trail {
         }
     }
 
+    pub fn remove_from(message: &mut Message) {
+        if let Some(properties) = &mut message.properties {
+            properties.user = properties.user.iter().filter(|(name, _)| *name != PROPERTY).collect();
+        }
+    }
+
     pub fn write_to(&self, message: &mut Message) {
         let value = self.0.iter().fold(fingerprint(message), |value, hop| format!("{value} {:.12}", hop.0));
-        let user = &mut message.properties.get_or_insert_default().user;
-        *user = user.iter().filter(|(name, _)| *name != PROPERTY).collect();
-        user.push(PROPERTY, &value);
+        Trail::remove_from(message);
+        message.properties.get_or_insert_default().user.push(PROPERTY, &value);
     }
 }
 

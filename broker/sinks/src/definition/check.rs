@@ -83,7 +83,7 @@ impl Sink {
     fn check_fields(&self) -> Result<(), String> {
         use Kind::{Bridge, File, Kafka, KafkaSource, Postgres, Pull, Topic, Webhook};
         const CLIENTS: &[Kind] = &[Kafka, KafkaSource, Postgres, Bridge];
-        let fields: [(&[&str], &[Kind]); 15] = [
+        let fields: [(&[&str], &[Kind]); 16] = [
             (&["secret"], &[Webhook, Pull, Kafka, KafkaSource, Postgres, Bridge]),
             (&["ca"], &[Webhook, Kafka, KafkaSource, Postgres, Bridge]),
             (&["headers", "origin"], &[Webhook]),
@@ -96,12 +96,13 @@ impl Sink {
             (&["mode"], &[Webhook, Topic, File, Pull, Kafka]),
             (&["topic"], &[Topic, Kafka, KafkaSource]),
             (&["username", "cert", "cert_key"], CLIENTS),
-            (&["sasl", "token_url", "scope"], &[Kafka, KafkaSource]),
+            (&["sasl", "token_url", "scope", "sasl_extensions"], &[Kafka, KafkaSource]),
             (&["key", "compression"], &[Kafka]),
             (&["table", "columns"], &[Postgres]),
             (&["topics"], &[Bridge, KafkaSource]),
-            (&["start"], &[KafkaSource]),
-            (&["version", "client_id", "remote_name"], &[Bridge]),
+            (&["start", "group"], &[KafkaSource]),
+            (&["version", "client_id", "remote_name", "outgoing_retain"], &[Bridge]),
+            (&["notifications", "notification_topic", "notifications_local_only"], &[Bridge]),
         ];
         let (given, unset) = (serde_json::json!(self), serde_json::json!(Sink::default()));
         let mut foreign =

@@ -1,33 +1,41 @@
-//! How to reach the brokers of a Kafka cluster, and how to sign in there.
+//! The settings that every Kafka client of a sink has, and the errors that it reports in the background.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use rollcall_outbound::{SecretUrl, web};
-use rskafka::BackoffConfig;
-use rskafka::client::{Client, ClientBuilder, Credentials, OauthBearerCredentials, OauthCallback, SaslConfig};
-use rustls::ClientConfig;
-use serde::Deserialize;
-use tokio::task::spawn_blocking;
+use parking_lot::Mutex;
+use rdkafka::consumer::ConsumerContext;
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
+use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
+use rollcall_outbound::web::{self, SYSTEM_AUTHORITIES};
+use rollcall_util::pem::{Contents, PemError};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::sync::Notify;
 
+use super::token::TokenRefresher;
 use crate::definition::{Sasl, Sink};
 use crate::tls;
 
-/// Connections are opened anew after this time, to find new partitions and to show a new token.
-pub const RENEW: Duration = Duration::from_secs(300);
-/// For how long the library repeats a request by itself, such as while a partition gets a new leader.
-const RETRIES: Duration = Duration::from_secs(2);
-const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Characters in the name of a topic, as in Kafka.
 const LONGEST_TOPIC: usize = 249;
+const COMMON_SETTINGS: [(&str, &str); 6] = [
+    ("client.id", "rollcall"),
+    ("reconnect.backoff.max.ms", "5000"),
+    // Azure's load balancers silently drop a connection that is idle for four minutes.
+    ("socket.keepalive.enable", "true"),
+    ("connections.max.idle.ms", "180000"),
+    ("topic.metadata.refresh.interval.ms", "60000"),
+    // Brokers could otherwise subscribe to the client's metrics.
+    ("enable.metrics.push", "false"),
+];
 
+#[derive(Clone)]
 pub struct Brokers {
-    addresses: Vec<String>,
-    tls: Option<Arc<ClientConfig>>,
-    sink: Sink,
+    pub config: ClientConfig,
+    /// Each client needs a copy of its own.
+    pub tokens: Option<TokenRefresher>,
 }
 
 impl Brokers {
@@ -35,73 +43,146 @@ impl Brokers {
     /// What is wrong with the sink.
     pub fn new(sink: &Sink) -> Result<Self, String> {
         let (addresses, tls) = tls::servers(sink, "kafka", [9092, 9093])?;
-        let is_oauth = sink.sasl == Some(Sasl::OAuthBearer);
-        if sink
-            .token_url
-            .as_ref()
-            .is_some_and(|url| !is_oauth || !web::is_url(url.expose()) || !web::is_private(url.expose()))
-        {
-            return Err("token_url: it is for the sasl mechanism oauthbearer, and begins with https://".into());
-        }
-        let needs_username = sink.sasl.is_some() && (!is_oauth || sink.token_url.is_some());
-        if sink.sasl.is_some() != sink.secret.is_some() || needs_username != sink.username.is_some() {
-            return Err("to sign in, give sasl, username and secret; for a fixed token, only sasl and secret".into());
-        }
-        Ok(Brokers { addresses, tls, sink: sink.clone() })
-    }
-
-    /// # Errors
-    /// Why no broker can be used.
-    pub async fn connect(&self) -> Result<Client, String> {
-        let backoff = BackoffConfig { max_backoff: RETRIES / 4, deadline: Some(RETRIES), ..BackoffConfig::default() };
-        let mut builder = ClientBuilder::new(self.addresses.clone()).client_id("rollcall").backoff_config(backoff);
-        if let Some(tls) = &self.tls {
-            builder = builder.tls_config(tls.clone());
-        }
-        if let Some(mechanism) = self.sink.sasl {
-            builder = builder.sasl_config(self.sasl(mechanism).await?);
-        }
-        builder.build().await.map_err(|error| described(&error))
-    }
-
-    async fn sasl(&self, mechanism: Sasl) -> Result<SaslConfig, String> {
-        let Sink { username, secret, token_url, scope, .. } = self.sink.clone();
-        let credentials = Credentials::new(username.unwrap_or_default(), secret.unwrap_or_default());
-        let token = match (mechanism, token_url) {
-            (Sasl::Plain, _) => return Ok(SaslConfig::Plain(credentials)),
-            (Sasl::ScramSha256, _) => return Ok(SaslConfig::ScramSha256(credentials)),
-            (Sasl::ScramSha512, _) => return Ok(SaslConfig::ScramSha512(credentials)),
-            (Sasl::OAuthBearer, None) => credentials.password,
-            (Sasl::OAuthBearer, Some(url)) => {
-                let asking = spawn_blocking(move || token(&url, &credentials, scope.as_deref()));
-                asking.await.map_err(|error| error.to_string())??
-            }
+        check_sasl(sink, tls.is_some())?;
+        let protocol = match (sink.sasl.is_some(), tls.is_some()) {
+            (false, false) => "plaintext",
+            (false, true) => "ssl",
+            (true, false) => "sasl_plaintext",
+            (true, true) => "sasl_ssl",
         };
-        let callback: OauthCallback = Arc::new(move || Box::pin(std::future::ready(Ok(token.clone()))));
-        Ok(SaslConfig::Oauthbearer(OauthBearerCredentials { callback, authz_id: None, bearer_kvs: Vec::new() }))
+        let mut config: ClientConfig =
+            COMMON_SETTINGS.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+        config.set("bootstrap.servers", addresses.join(",")).set("security.protocol", protocol);
+        if tls.is_some() {
+            set_certificates(&mut config, sink).map_err(|error| error.to_string())?;
+        }
+        let tokens = TokenRefresher::new(sink, &addresses[0]);
+        if let Some(sasl) = sink.sasl {
+            config.set("sasl.mechanism", mechanism_name(sasl));
+        }
+        if let (Some(username), Some(password), None) = (&sink.username, &sink.secret, &tokens) {
+            config.set("sasl.username", username).set("sasl.password", password);
+        }
+        Ok(Brokers { config, tokens })
     }
 }
 
-/// Asks for a token with the client credentials grant [RFC 6749 §4.4]. This blocks.
-fn token(url: &SecretUrl, client: &Credentials, scope: Option<&str>) -> Result<String, String> {
-    #[derive(Deserialize)]
-    struct Answer {
-        access_token: String,
+fn mechanism_name(sasl: Sasl) -> &'static str {
+    match sasl {
+        Sasl::Plain => "PLAIN",
+        Sasl::ScramSha256 => "SCRAM-SHA-256",
+        Sasl::ScramSha512 => "SCRAM-SHA-512",
+        Sasl::OAuthBearer | Sasl::AwsMskIam => "OAUTHBEARER",
     }
-    let [id, secret] = [&client.username, &client.password].map(|text| web::encoded(text));
-    let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("{id}:{secret}")));
-    let form = [("grant_type", "client_credentials")].into_iter().chain(scope.map(|scope| ("scope", scope)));
-    let answer = web::agent(TOKEN_TIMEOUT).post(url.expose()).header("authorization", basic).send_form(form);
-    let body = web::read(url, answer).map_err(|error| error.to_string())?;
-    let answer: Answer = serde_json::from_slice(&body).map_err(|_| format!("{url} answers without an access_token"))?;
-    Ok(answer.access_token)
 }
 
-/// How many partitions each topic has.
-pub async fn partitions(client: &Client) -> Result<BTreeMap<String, u32>, String> {
-    let topics = client.list_topics().await.map_err(|error| described(&error))?;
-    let counted = topics.into_iter().map(|topic| (topic.name, topic.partitions.len() as u32));
-    Ok(counted.filter(|(_, count)| *count > 0).collect())
+fn check_sasl(sink: &Sink, is_tls: bool) -> Result<(), &'static str> {
+    let is_oauth = sink.sasl == Some(Sasl::OAuthBearer);
+    let is_protected = |url: &str| web::is_url(url) && web::is_private(url);
+    if sink.token_url.as_ref().is_some_and(|url| !is_oauth || !is_protected(url.expose())) {
+        return Err("token_url: it is for the sasl mechanism oauthbearer, and begins with https://");
+    }
+    // [RFC 7628 §3.1]
+    let is_name = |name: &String| !name.is_empty() && name != "auth" && name.bytes().all(|b| b.is_ascii_alphabetic());
+    if !sink.sasl_extensions.keys().all(|name| is_oauth && is_name(name)) {
+        return Err("sasl_extensions: they are for the sasl mechanism oauthbearer, and their names have only letters");
+    }
+    if sink.sasl == Some(Sasl::AwsMskIam) {
+        let is_valid = is_tls && sink.username.is_none() && sink.secret.is_none();
+        return is_valid.then_some(()).ok_or("sasl: aws-msk-iam needs kafkas://, and takes no username and no secret");
+    }
+    let needs_username = sink.sasl.is_some() && (!is_oauth || sink.token_url.is_some());
+    if sink.sasl.is_some() != sink.secret.is_some() || needs_username != sink.username.is_some() {
+        return Err("to sign in, give sasl, username and secret; for a fixed token, only sasl and secret");
+    }
+    Ok(())
+}
+
+/// OpenSSL gets them in normal form, so that Kafka accepts the same files as all other sinks.
+fn set_certificates(config: &mut ClientConfig, sink: &Sink) -> Result<(), PemError> {
+    let to_pem = |all: &[CertificateDer<'_>]| all.iter().map(|der| pem("CERTIFICATE", der)).collect::<String>();
+    let authorities = match sink.ca.as_deref() {
+        Some(ca) => Contents::new("ca", ca).certificates()?,
+        None => SYSTEM_AUTHORITIES.clone(),
+    };
+    config.set("ssl.ca.pem", to_pem(&authorities));
+    if let (Some(cert), Some(key)) = (sink.cert.as_deref(), sink.cert_key.as_deref()) {
+        let key = Contents::new("cert_key", key);
+        config.set("ssl.certificate.pem", to_pem(&Contents::new("cert", cert).with_key(&key)?.cert));
+        let key = key.key()?;
+        let label = match key {
+            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+            _ => "PRIVATE KEY",
+        };
+        config.set("ssl.key.pem", pem(label, key.secret_der()));
+    }
+    Ok(())
+}
+
+fn pem(label: &str, der: &[u8]) -> String {
+    let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
+    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
+}
+
+/// Why a client could not be created. The library's own text would quote the value of a setting, which may be a secret.
+pub fn describe_creation_error(error: KafkaError) -> String {
+    match error {
+        KafkaError::ClientConfig(_, _, key, _) => format!("the Kafka client does not accept the value for {key}"),
+        KafkaError::Nul(_) => "a setting of the Kafka client contains a NUL character".to_owned(),
+        error => error.to_string(),
+    }
+}
+
+/// What a client reports from its own threads.
+#[derive(Default)]
+pub struct ClientState {
+    last_error: Mutex<Option<String>>,
+    /// Notified when no broker can be used, or the client has failed for good.
+    pub failed: Notify,
+    /// Only for consumers.
+    pub is_committing: AtomicBool,
+    has_commit_failed: AtomicBool,
+}
+
+impl ClientState {
+    /// The last error since [`Self::clear_error`]. It names the cause, where a request only says that it has timed out.
+    pub fn last_error(&self) -> Option<String> {
+        self.last_error.lock().clone()
+    }
+
+    pub fn clear_error(&self) {
+        *self.last_error.lock() = None;
+    }
+}
+
+/// The callbacks of a client.
+#[derive(Clone, Default)]
+pub struct Callbacks(pub Arc<ClientState>);
+
+impl ClientContext for Callbacks {
+    fn error(&self, error: KafkaError, reason: &str) {
+        use RDKafkaErrorCode::{AllBrokersDown, Authentication, Fatal, SSL};
+        let code = error.rdkafka_error_code();
+        let mut last_error = self.0.last_error.lock();
+        // The error of a single broker comes first, and says more.
+        if code != Some(AllBrokersDown) || last_error.is_none() {
+            *last_error = Some(reason.to_owned());
+        }
+        if matches!(code, Some(AllBrokersDown | Authentication | Fatal | SSL)) {
+            self.0.failed.notify_one();
+        }
+    }
+}
+
+impl ConsumerContext for Callbacks {
+    fn commit_callback(&self, result: KafkaResult<()>, _offsets: &TopicPartitionList) {
+        let had_failed = self.0.has_commit_failed.swap(result.is_err(), Ordering::Relaxed);
+        if let Some(error) = result.err().filter(|_| !had_failed) {
+            tracing::warn!(%error, "failed to commit offsets, so Kafka's tools do not show the lag of this source");
+        }
+        self.0.is_committing.store(false, Ordering::Relaxed);
+    }
 }
 
 pub fn is_topic_byte(byte: u8) -> bool {
@@ -115,10 +196,4 @@ pub fn check_topic(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!("the name of a Kafka topic has 1 to {LONGEST_TOPIC} of the characters a-z A-Z 0-9 . _ -"))
-}
-
-/// The cause, without the library's remarks about its retries.
-pub fn described(error: &rskafka::client::error::Error) -> String {
-    let text = error.to_string();
-    text.rsplit("Source: ").next().unwrap_or_default().to_owned()
 }

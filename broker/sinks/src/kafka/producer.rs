@@ -1,38 +1,51 @@
-//! Sends records to Kafka with `acks=all`. Each partition has one request on its way at a time, which keeps the order.
+//! Sends records to Kafka with an idempotent producer and `acks=all`.
+//!
+//! librdkafka retries a record until Kafka answers for it, however long that takes. An attempt that times out leaves its records
+//! with the library, and the next one waits for the same deliveries. So neither an outage nor a quota causes duplicates.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use futures_util::future::join_all;
 use parking_lot::Mutex;
-use rskafka::chrono::DateTime;
-use rskafka::client::Client;
-use rskafka::client::error::{Error, ProtocolError};
-use rskafka::client::partition::{self, PartitionClient, UnknownTopicHandling};
-use rskafka::record::Record as KafkaRecord;
-use tokio::time::Instant;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer as _};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
 
-use super::brokers::{self, Brokers, RENEW, check_topic, described, is_topic_byte};
+use super::brokers::{Brokers, Callbacks, ClientState, check_topic, describe_creation_error, is_topic_byte};
 use super::publisher::came_from;
+use super::token::TokenRefresher;
 use crate::cloudevents::rfc3339;
 use crate::definition::Compression;
-use crate::destination::{Attempt, Batching, Destination, send_async, within};
+use crate::destination::{Attempt, Batching, Destination, send_async};
 use crate::format::{Format, Formatted};
 use crate::outcome::{Outcome, with_content};
 use crate::record::Record;
 use crate::template::Template;
 
-/// Bytes of records in one request. Kafka takes a batch of 1 MiB by default.
-const REQUEST_BYTES: usize = 900 << 10;
-/// Each partition has a connection of its own. With more than this, all are closed before the next batch.
-const MOST_CONNECTIONS: usize = 1_024;
-/// For how long Kafka is not asked again about a topic that it does not have.
-const MISSING: Duration = Duration::from_secs(10);
-
-/// A topic and one of its partitions.
-type Place = (String, i32);
+/// Bytes of records in one request, unless a single one has more. Kafka and Event Hubs take about 1 MiB by default.
+const MAX_BATCH_BYTES: usize = 900 << 10;
+/// The library never forgets a topic, so a client that has seen more is replaced.
+const MAX_TOPICS_PER_CLIENT: usize = 1_024;
+/// How long a client that has failed for good may take to report on the requests that were under way.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const SETTINGS: [(&str, &str); 7] = [
+    ("acks", "all"),
+    ("message.timeout.ms", "0"),
+    ("request.timeout.ms", "60000"),
+    // Kafka decides what is too large.
+    ("message.max.bytes", "1000000000"),
+    // The worker has already let the batch fill.
+    ("linger.ms", "2"),
+    // The same partition that Kafka's Java client chooses.
+    ("partitioner", "murmur2"),
+    // How long Kafka has to create a missing topic.
+    ("topic.metadata.propagation.max.ms", "3000"),
+];
 
 const UNUSABLE_TOPIC: &str = "the Kafka topic of the message cannot be used";
 
@@ -41,21 +54,29 @@ pub struct Producer {
     format: Format,
     topic: Template,
     key: Template,
-    compression: partition::Compression,
-    /// Taken out while it is used. So an attempt that fails or takes too long closes it.
-    connection: Mutex<Option<Connection>>,
-    /// Ids of records that Kafka has, although others of their batch have failed. They are not sent again.
+    /// False after Kafka has refused idempotence.
+    is_idempotent: AtomicBool,
+    /// Taken out while it is used.
+    client: Mutex<Option<ProducerClient>>,
+    /// Ids of records that Kafka has, although others of their batch have not arrived. They are not sent again.
     arrived: Mutex<HashSet<String>>,
 }
 
-struct Connection {
-    client: Client,
-    opened_at: Instant,
-    /// How many each topic has.
-    partitions: BTreeMap<String, u32>,
-    /// Topics that Kafka did not have, and when.
-    missing: HashMap<String, Instant>,
-    leaders: HashMap<Place, PartitionClient>,
+struct ProducerClient {
+    /// `None` only while this is being dropped.
+    producer: Option<FutureProducer<Callbacks>>,
+    state: Arc<ClientState>,
+    tokens: Option<TokenRefresher>,
+    topics: HashSet<String>,
+    /// The records that the library is delivering, by id.
+    pending: HashMap<String, DeliveryFuture>,
+}
+
+/// A record that Kafka does not have yet.
+struct Unsent<'a> {
+    record: &'a Record,
+    topic: String,
+    error: Option<RDKafkaErrorCode>,
 }
 
 impl Producer {
@@ -66,59 +87,34 @@ impl Producer {
         let topic = Template::new(sink.topic.as_deref().ok_or("a sink of type kafka needs a topic")?);
         let topic = topic.and_then(|topic| check_topic(&topic.example()).map(|()| topic));
         let key = Template::new(sink.key.as_deref().unwrap_or("${ClientId}"));
+        let compression = match sink.compression {
+            Some(Compression::None) => "none",
+            Some(Compression::Gzip) => "gzip",
+            Some(Compression::Snappy) => "snappy",
+            Some(Compression::Lz4) | None => "lz4",
+            Some(Compression::Zstd) => "zstd",
+        };
+        let mut brokers = Brokers::new(sink)?;
+        brokers.config.extend(SETTINGS.map(|(key, value)| (key.into(), value.into())));
+        brokers.config.set("compression.type", compression).set("batch.size", MAX_BATCH_BYTES.to_string());
         Ok(Producer {
-            brokers: Brokers::new(sink)?,
+            brokers,
             topic: topic.map_err(|error| format!("topic: {error}"))?,
             key: key.map_err(|error| format!("key: {error}"))?,
-            compression: match sink.compression {
-                Some(Compression::None) => partition::Compression::NoCompression,
-                Some(Compression::Gzip) => partition::Compression::Gzip,
-                Some(Compression::Snappy) => partition::Compression::Snappy,
-                Some(Compression::Lz4) | None => partition::Compression::Lz4,
-                Some(Compression::Zstd) => partition::Compression::Zstd,
-            },
             format,
-            connection: Mutex::default(),
+            is_idempotent: AtomicBool::new(true),
+            client: Mutex::default(),
             arrived: Mutex::default(),
         })
     }
 
-    async fn send_batch(&self, records: &[Arc<Record>]) -> Result<(), Outcome> {
-        let is_fresh = |open: &Connection| open.opened_at.elapsed() < RENEW && open.leaders.len() <= MOST_CONNECTIONS;
-        let open = self.connection.lock().take().filter(is_fresh);
-        let mut connection = match open {
-            Some(connection) => connection,
-            None => Connection::open(&self.brokers).await.map_err(Outcome::Down)?,
-        };
-        let sent = self.send_by(&mut connection, records).await;
-        if !matches!(sent, Err(Outcome::Down(_))) {
-            *self.connection.lock() = Some(connection);
+    async fn send_batch(&self, records: &[Arc<Record>], limit: Duration) -> Result<(), Outcome> {
+        let was_idempotent = self.is_idempotent.load(Ordering::Relaxed);
+        let mut sent = self.try_send(records, limit).await;
+        if was_idempotent != self.is_idempotent.load(Ordering::Relaxed) {
+            sent = self.try_send(records, limit).await;
         }
-        sent
-    }
-
-    async fn send_by(&self, connection: &mut Connection, records: &[Arc<Record>]) -> Result<(), Outcome> {
-        let mut places = BTreeMap::<Place, Vec<(&str, KafkaRecord)>>::new();
-        for record in records {
-            let topic = self.topic_of(record).map_err(Outcome::Refused)?;
-            if came_from(record, &topic) || self.arrived.lock().contains(&record.id) {
-                continue;
-            }
-            let Some(count) = connection.partitions_of(&topic).await.map_err(Outcome::Down)? else {
-                let why = format!("Kafka has no topic {topic}, or does not allow it to be used");
-                // If clients have a say in the name, one of them must not hold up all the others.
-                return Err(if self.topic.has_variables() {
-                    Outcome::Refused(with_content(UNUSABLE_TOPIC, &why))
-                } else {
-                    Outcome::Down(why)
-                });
-            };
-            let key = self.key.fill(record).unwrap_or_default().into_owned();
-            places.entry((topic, partition_of(&key, count))).or_default().push((&record.id, self.encode(record, key)));
-        }
-        connection.reach(places.keys()).await.map_err(|error| judge(&error))?;
-        let producing = places.into_iter().map(|(place, records)| self.produce(&connection.leaders[&place], records));
-        join_all(producing).await.into_iter().collect::<Result<(), _>>().map_err(|error| judge(&error))?;
+        sent?;
         let mut arrived = self.arrived.lock();
         for record in records {
             arrived.remove(&record.id);
@@ -126,19 +122,152 @@ impl Producer {
         Ok(())
     }
 
-    async fn produce(&self, leader: &PartitionClient, mut records: Vec<(&str, KafkaRecord)>) -> Result<(), Error> {
-        while !records.is_empty() {
-            let mut bytes = 0;
-            let too_many = records.iter().position(|(_, record)| {
-                bytes += record.approximate_size();
-                bytes > REQUEST_BYTES
-            });
-            let count = too_many.unwrap_or(records.len()).max(1);
-            let (ids, request): (Vec<&str>, _) = records.drain(..count).unzip();
-            leader.produce(request, self.compression).await?;
-            self.arrived.lock().extend(ids.into_iter().map(str::to_owned));
+    async fn try_send(&self, records: &[Arc<Record>], limit: Duration) -> Result<(), Outcome> {
+        let mut unsent = Vec::with_capacity(records.len());
+        for record in records {
+            let topic = self.topic_of(record).map_err(Outcome::Refused)?;
+            if !came_from(record, &topic) && !self.arrived.lock().contains(&record.id) {
+                unsent.push(Unsent { record, topic, error: None });
+            }
         }
+        let mut client = self.take_client().await?;
+        for one in &mut unsent {
+            if let Err(error) = self.enqueue(&mut client, one) {
+                // Later records must not overtake it.
+                one.error = Some(code_of(&error));
+                break;
+            }
+        }
+        let state = client.state.clone();
+        let is_complete = tokio::select! {
+            biased;
+            () = self.await_deliveries(&mut client, &mut unsent) => true,
+            () = state.failed.notified() => false,
+            () = sleep(limit) => false,
+        };
+        if let Some((code, reason)) = client.producer().client().fatal_error() {
+            let _ = timeout(DRAIN_TIMEOUT, self.await_deliveries(&mut client, &mut unsent)).await;
+            self.note_fatal_error(code, &reason);
+            return Err(self.first_failure(&unsent).unwrap_or(Outcome::Down(reason)));
+        }
+        if !is_complete {
+            let why = state.last_error().unwrap_or_else(|| "it does not answer in time (sinks.timeout)".into());
+            // Event Hubs closes the connection instead of refusing a large record, which the library would retry for ever.
+            let is_oversized = |one: &Unsent<'_>| one.record.message.content_len() > MAX_BATCH_BYTES / 2;
+            if unsent.iter().any(|one| is_oversized(one) && client.pending.contains_key(&one.record.id))
+                && state.last_error().is_some()
+            {
+                return Err(Outcome::Unknown(with_content("the connection to Kafka has failed", &why)));
+            }
+            *self.client.lock() = Some(client);
+            return Err(Outcome::Down(why));
+        }
+        state.clear_error();
+        let failure = self.first_failure(&unsent);
+        // A new client asks again about a topic that was missing.
+        if !matches!(failure, Some(Outcome::Down(_))) && client.topics.len() <= MAX_TOPICS_PER_CLIENT {
+            *self.client.lock() = Some(client);
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// The current client or a new one, with a valid token.
+    async fn take_client(&self) -> Result<ProducerClient, Outcome> {
+        let current = self.client.lock().take();
+        let mut client = match current {
+            Some(client) => client,
+            None => {
+                let brokers = self.brokers.clone();
+                let is_idempotent = self.is_idempotent.load(Ordering::Relaxed);
+                spawn_blocking(move || ProducerClient::new(brokers, is_idempotent)).await.map_err(Outcome::down)??
+            }
+        };
+        if let Some(mut tokens) = client.tokens.clone().filter(TokenRefresher::is_due) {
+            let producer = client.producer().clone();
+            let refreshing = spawn_blocking(move || tokens.refresh(producer.client().native_client()).map(|()| tokens));
+            match refreshing.await.map_err(Outcome::down)? {
+                Ok(tokens) => client.tokens = Some(tokens),
+                Err(error) => {
+                    *self.client.lock() = Some(client);
+                    return Err(Outcome::down(error));
+                }
+            }
+        }
+        Ok(client)
+    }
+
+    fn enqueue(
+        &self,
+        client: &mut ProducerClient,
+        Unsent { record, topic, .. }: &Unsent<'_>,
+    ) -> Result<(), KafkaError> {
+        if client.pending.contains_key(&record.id) {
+            return Ok(());
+        }
+        if !client.topics.contains(topic) {
+            client.topics.insert(topic.clone());
+        }
+        let key = self.key.fill(record).unwrap_or_default();
+        let Formatted { body, content_type, attributes } = self.format.apply(record);
+        let encoded = FutureRecord::to(topic).key(&*key).payload(&body).timestamp(record.time as i64);
+        let encoded = encoded.headers(headers_of(record, content_type.as_deref(), &attributes));
+        let delivery = client.producer().send_result(encoded).map_err(|(error, _)| error)?;
+        client.pending.insert(record.id.clone(), delivery);
         Ok(())
+    }
+
+    /// If this future is dropped, the deliveries that have not ended stay pending.
+    async fn await_deliveries(&self, client: &mut ProducerClient, unsent: &mut [Unsent<'_>]) {
+        for one in unsent {
+            let Some(delivery) = client.pending.get_mut(&one.record.id) else { continue };
+            let report = delivery.await;
+            let id = client.pending.remove_entry(&one.record.id).map(|(id, _)| id);
+            match report {
+                Ok(Ok(_)) => self.arrived.lock().extend(id),
+                Ok(Err((error, _))) => one.error = Some(code_of(&error)),
+                Err(_) => one.error = Some(RDKafkaErrorCode::PurgeQueue),
+            }
+        }
+    }
+
+    /// Brokers before Kafka 2.8 need a permission for idempotence, and some other brokers do not offer it.
+    fn note_fatal_error(&self, code: RDKafkaErrorCode, reason: &str) {
+        let is_refusal =
+            matches!(code, RDKafkaErrorCode::UnsupportedFeature | RDKafkaErrorCode::ClusterAuthorizationFailed);
+        if is_refusal && self.is_idempotent.swap(false, Ordering::Relaxed) {
+            tracing::warn!(reason, "Kafka does not allow an idempotent producer, so retries may cause duplicates");
+        }
+    }
+
+    fn first_failure(&self, unsent: &[Unsent<'_>]) -> Option<Outcome> {
+        use RDKafkaErrorCode::{Fatal, OutOfOrderSequenceNumber, PurgeInflight, PurgeQueue};
+        let mut failures = unsent.iter().filter_map(|one| Some((one, one.error?)));
+        let is_consequence = |code| matches!(code, Fatal | OutOfOrderSequenceNumber | PurgeInflight | PurgeQueue);
+        let (one, code) = failures.clone().find(|(_, code)| !is_consequence(*code)).or_else(|| failures.next())?;
+        Some(if is_consequence(code) { Outcome::down(code) } else { self.classify(code, &one.topic) })
+    }
+
+    fn classify(&self, code: RDKafkaErrorCode, topic: &str) -> Outcome {
+        use RDKafkaErrorCode as Code;
+        match code {
+            Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidRecord | Code::InvalidTimestamp => {
+                Outcome::Refused(format!("Kafka answers {code}"))
+            }
+            Code::UnknownTopic
+            | Code::UnknownTopicOrPartition
+            | Code::UnknownPartition
+            | Code::InvalidTopic
+            | Code::TopicAuthorizationFailed => {
+                let why = format!("Kafka has no topic {topic}, or does not allow it to be used");
+                // If clients have a say in the name, one of them must not hold up all the others.
+                if self.topic.has_variables() {
+                    Outcome::Refused(with_content(UNUSABLE_TOPIC, &why))
+                } else {
+                    Outcome::Down(why)
+                }
+            }
+            code => Outcome::Unknown(format!("Kafka answers {code}")),
+        }
     }
 
     fn topic_of(&self, record: &Record) -> Result<String, String> {
@@ -151,31 +280,6 @@ impl Producer {
         let name: String = filled.iter().map(allowed).collect();
         check_topic(&name).map(|()| name).map_err(|why| with_content(UNUSABLE_TOPIC, &why))
     }
-
-    fn encode(&self, record: &Record, key: Vec<u8>) -> KafkaRecord {
-        let Formatted { body, content_type, attributes } = self.format.apply(record);
-        let message = &record.message;
-        let own = [
-            ("content-type", content_type),
-            ("mqtt_client_id", Some(message.publisher.to_string())),
-            ("mqtt_qos", Some((message.qos as u8).to_string())),
-            ("mqtt_retain", Some(message.retain.to_string())),
-            ("mqtt_time", Some(rfc3339(record.time))),
-            ("mqtt_topic", Some(message.topic.to_string())),
-            ("rollcall_id", Some(record.id.clone())),
-            ("rollcall_position", record.position.map(|position| position.to_string())),
-        ];
-        let own = own.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
-        // With a prefix, so that no client can forge one of the other headers.
-        let properties = record.properties().map(|(name, value)| (format!("user_{name}"), value.to_owned()));
-        let attributes = attributes.into_iter().map(|(name, value)| (format!("ce_{name}"), value));
-        KafkaRecord {
-            key: Some(key),
-            value: Some(body),
-            headers: attributes.chain(own).chain(properties).map(|(name, value)| (name, value.into_bytes())).collect(),
-            timestamp: DateTime::from_timestamp_millis(record.time as i64).unwrap_or_default(),
-        }
-    }
 }
 
 impl Destination for Producer {
@@ -184,60 +288,67 @@ impl Destination for Producer {
     }
 
     fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
-        send_async(async move { within(attempt.timeout, self.send_batch(&attempt.records)).await })
+        send_async(async move { self.send_batch(&attempt.records, attempt.timeout).await })
     }
 }
 
-impl Connection {
-    async fn open(brokers: &Brokers) -> Result<Self, String> {
-        let client = brokers.connect().await?;
-        let partitions = brokers::partitions(&client).await?;
-        Ok(Connection {
-            client,
-            opened_at: Instant::now(),
-            partitions,
-            missing: HashMap::new(),
-            leaders: HashMap::new(),
-        })
+impl ProducerClient {
+    /// This blocks.
+    fn new(Brokers { mut config, tokens }: Brokers, is_idempotent: bool) -> Result<Self, Outcome> {
+        if is_idempotent {
+            // With the second setting, nothing overtakes a batch that Kafka has refused: the client fails instead.
+            config.set("enable.idempotence", "true").set("enable.gapless.guarantee", "true");
+        } else {
+            config.set("max.in.flight", "1");
+        }
+        let callbacks = Callbacks::default();
+        let state = callbacks.0.clone();
+        let producer = config.create_with_context(callbacks).map_err(describe_creation_error).map_err(Outcome::Down)?;
+        Ok(ProducerClient { producer: Some(producer), state, tokens, topics: HashSet::new(), pending: HashMap::new() })
     }
 
-    /// `None` if there is no such topic.
-    async fn partitions_of(&mut self, topic: &str) -> Result<Option<u32>, String> {
-        if !self.partitions.contains_key(topic) && self.missing.get(topic).is_none_or(|at| at.elapsed() > MISSING) {
-            // Asking for a topic creates it, if Kafka is set up that way. The list then tells whether it did.
-            let _ = self.client.partition_client(topic, 0, UnknownTopicHandling::Retry).await;
-            self.partitions = brokers::partitions(&self.client).await?;
-            self.missing.insert(topic.to_owned(), Instant::now());
-        }
-        Ok(self.partitions.get(topic).copied())
-    }
-
-    /// Connects to the leaders of these partitions.
-    async fn reach(&mut self, places: impl Iterator<Item = &Place>) -> Result<(), Error> {
-        let mut connecting = Vec::new();
-        for (topic, number) in places.filter(|place| !self.leaders.contains_key(*place)) {
-            connecting.push(self.client.partition_client(topic.clone(), *number, UnknownTopicHandling::Retry));
-        }
-        for leader in join_all(connecting).await {
-            let leader = leader?;
-            self.leaders.insert((leader.topic().to_owned(), leader.partition()), leader);
-        }
-        Ok(())
+    fn producer(&self) -> &FutureProducer<Callbacks> {
+        self.producer.as_ref().expect("it is only taken by drop")
     }
 }
 
-/// The same partition that Kafka's Java client chooses.
-fn partition_of(key: &[u8], count: u32) -> i32 {
-    ((murmur2::murmur2(key, murmur2::KAFKA_SEED) & 0x7FFF_FFFF) % count) as i32
+impl Drop for ProducerClient {
+    fn drop(&mut self) {
+        // Dropping a producer waits for the library's threads, which a runtime thread must not do.
+        let producer = self.producer.take();
+        // If no thread can be started, it is dropped here after all.
+        let _ = std::thread::Builder::new().name("kafka-close".into()).spawn(move || drop(producer));
+    }
 }
 
-fn judge(error: &Error) -> Outcome {
-    use ProtocolError::{InvalidRecord, InvalidTimestamp, MessageTooLarge, RecordListTooLarge};
-    match error {
-        Error::ServerError {
-            protocol_error: code @ (MessageTooLarge | RecordListTooLarge | InvalidRecord | InvalidTimestamp),
-            ..
-        } => Outcome::Refused(format!("Kafka answers {code}")),
-        _ => Outcome::Down(described(error)),
+fn code_of(error: &KafkaError) -> RDKafkaErrorCode {
+    error.rdkafka_error_code().unwrap_or(RDKafkaErrorCode::Fail)
+}
+
+fn headers_of(record: &Record, content_type: Option<&str>, attributes: &[(String, String)]) -> OwnedHeaders {
+    let message = &record.message;
+    let time = rfc3339(record.time);
+    let position = record.position.map(|position| position.to_string());
+    let own = [
+        ("content-type", content_type),
+        ("mqtt_client_id", Some(&*message.publisher)),
+        ("mqtt_qos", Some(["0", "1", "2"][message.qos as usize])),
+        ("mqtt_retain", Some(if message.retain { "true" } else { "false" })),
+        ("mqtt_time", Some(&*time)),
+        ("mqtt_topic", Some(&*message.topic)),
+        ("rollcall_id", Some(&*record.id)),
+        ("rollcall_position", position.as_deref()),
+    ];
+    let mut headers = OwnedHeaders::new_with_capacity(own.len() + attributes.len());
+    for (name, value) in attributes {
+        headers = headers.insert(Header { key: &format!("ce_{name}"), value: Some(value) });
     }
+    for (key, value) in own.into_iter().filter(|(_, value)| value.is_some()) {
+        headers = headers.insert(Header { key, value });
+    }
+    // With a prefix, so that no client can forge one of the other headers.
+    for (name, value) in record.properties() {
+        headers = headers.insert(Header { key: &format!("user_{name}"), value: Some(value) });
+    }
+    headers
 }

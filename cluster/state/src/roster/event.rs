@@ -35,6 +35,7 @@ impl Roster {
         self.seq = self.seq.next();
         event.seq = self.seq.0;
         event.time = self.date;
+        event.has_unique_id = self.has_unique_ids();
         effects.events.push(event);
     }
 

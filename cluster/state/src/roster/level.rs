@@ -4,6 +4,7 @@
 //! Who changes what `apply` does adds a command or a field, and a level; below that level `apply` answers it as versions do
 //! that have never heard of it.
 
+use bytes::Bytes;
 use rollcall_proto::schema::roster::{RaiseLevel, outcome};
 
 use super::Roster;
@@ -33,13 +34,32 @@ pub const SEALED_TOKEN_URL: u32 = SUBSCRIPTION_BUDGET;
 pub const ZONES: u32 = SUBSCRIPTION_BUDGET;
 /// From which on inboxes drop the copy of a retained message that a newer one has overtaken.
 pub const RETAINED_ORDER: u32 = SUBSCRIPTION_BUDGET;
+/// From which on the ids of events and messages are unique across clusters and restores.
+pub const UNIQUE_IDS: u32 = SUBSCRIPTION_BUDGET;
+/// From which on sinks are spread over the nodes, and may have the fields that were added with that.
+pub const SINK_PLACEMENT: u32 = SUBSCRIPTION_BUDGET;
 /// The highest that this version knows: 2 is [`RaiseLevel`] itself.
 pub const LEVEL: u32 = SUBSCRIPTION_BUDGET;
+
+/// The registry key that marks a cluster which was recovered below [`UNIQUE_IDS`].
+const UNIQUE_IDS_KEY: &str = "features/unique-ids";
 
 impl Roster {
     /// What the log may hold.
     pub fn level(&self) -> u32 {
         FIRST + self.raised
+    }
+
+    /// Whether new events and messages get ids that are unique across clusters and restores.
+    pub fn has_unique_ids(&self) -> bool {
+        self.level() >= UNIQUE_IDS || self.registry.get(UNIQUE_IDS_KEY).is_some()
+    }
+
+    /// A recovered cluster cannot wait for the level: its first events already reuse the `seq` of lost ones.
+    pub(super) fn enable_unique_ids(&mut self) {
+        if !self.has_unique_ids() {
+            self.registry.insert(UNIQUE_IDS_KEY.into(), Bytes::from_static(b"true"));
+        }
     }
 
     /// One by one. Whoever does not know the new level must not go on; that is up to the shell.

@@ -101,6 +101,9 @@ impl Roster {
 
     /// Written into the log by hand, where no majority will ever be again.
     pub(super) fn recovered(&mut self, recovered: &Recovered, effects: &mut Effects) -> outcome::Kind {
+        if recovered.unique_ids {
+            self.enable_unique_ids();
+        }
         let others: Vec<(NodeId, NodeEpoch)> = self.nodes.values().map(|node| (node.id(), node.epoch())).collect();
         for (id, epoch) in others.into_iter().filter(|(id, _)| *id != recovered.node()) {
             if self.is_current(id, epoch) {

@@ -1,5 +1,6 @@
 //! The answers of servers that were written for EMQX 5 or for mosquitto-go-auth.
 
+use percent_encoding::percent_decode_str;
 use rollcall_config::access::GoAuthResponse;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -28,6 +29,7 @@ pub fn go_auth(reply: &Reply, response: GoAuthResponse) -> Result<bool, String> 
 /// Whether a server for EMQX allows it, or `None` for `ignore`; and all fields of its answer.
 pub fn emqx(reply: &Reply) -> Result<(Option<bool>, Fields), String> {
     let fields = match reply.status {
+        200 if reply.is_form => object(&reply.body).unwrap_or_else(|_| form(&reply.body)),
         200 => object(&reply.body)?,
         status => return Ok(((status == 204).then_some(true), Fields::new())),
     };
@@ -43,6 +45,13 @@ fn object(body: &[u8]) -> Result<Fields, String> {
     serde_json::from_slice(body).map_err(|_| "the answer is not a JSON object".into())
 }
 
+fn form(body: &[u8]) -> Fields {
+    let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned();
+    let body = String::from_utf8_lossy(body);
+    let pairs = body.trim().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.map(|(name, value)| (decode(name), decode(value).into())).collect()
+}
+
 /// What EMQX's fields say about a client that is allowed.
 #[derive(Deserialize)]
 struct Allowed {
@@ -54,8 +63,8 @@ struct Allowed {
     acl: Option<Vec<Rule>>,
 }
 
+/// EMQX ignores other fields.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Rule {
     permission: Effect,
     action: String,
@@ -63,8 +72,9 @@ struct Rule {
     #[serde(default)]
     topics: Vec<String>,
     #[serde(default)]
-    qos: Vec<u8>,
-    retain: Option<bool>,
+    qos: Value,
+    #[serde(default)]
+    retain: Value,
 }
 
 /// # Errors
@@ -77,9 +87,8 @@ pub fn proof(fields: Fields) -> Result<Proof, String> {
         policies.extend(rule.policies()?);
     }
     let attributes = allowed.client_attrs.into_iter().flatten();
-    let said = &allowed.is_superuser;
     Ok(Proof {
-        is_superuser: *said == true || *said == 1 || *said == "true" || *said == "1",
+        is_superuser: is_true(&allowed.is_superuser),
         attributes: attributes
             .filter_map(|(name, value)| Some((format!("Claim.{name}"), value.as_str()?.to_owned())))
             .collect(),
@@ -89,7 +98,37 @@ pub fn proof(fields: Fields) -> Result<Proof, String> {
     })
 }
 
+/// A number, also if it is written as a string.
+fn integer(value: &Value) -> Option<u64> {
+    value.as_u64().or_else(|| value.as_str()?.parse().ok())
+}
+
+fn is_true(value: &Value) -> bool {
+    *value == true || *value == "true" || integer(value).is_some_and(|number| number >= 1)
+}
+
 impl Rule {
+    /// One level, a list, or levels with commas between them. Empty stands for all.
+    fn qos(&self) -> Result<Vec<u8>, String> {
+        let levels = match &self.qos {
+            Value::Null => Vec::new(),
+            Value::String(text) => text.split(',').map(Value::from).collect(),
+            Value::Array(levels) => levels.clone(),
+            level => vec![level.clone()],
+        };
+        let levels = levels.iter().map(|level| u8::try_from(integer(level)?).ok()).collect::<Option<_>>();
+        levels.ok_or_else(|| format!("acl: qos: {} is not a list of 0, 1 and 2", self.qos))
+    }
+
+    fn retain(&self) -> Result<Option<bool>, String> {
+        match (&self.retain, self.retain.as_str(), integer(&self.retain)) {
+            (Value::Null, ..) | (_, Some("all"), _) => Ok(None),
+            (Value::Bool(true), ..) | (_, Some("true"), _) | (.., Some(1)) => Ok(Some(true)),
+            (Value::Bool(false), ..) | (_, Some("false"), _) | (.., Some(0)) => Ok(Some(false)),
+            (other, ..) => Err(format!("acl: retain: {other} is none of true, false and \"all\"")),
+        }
+    }
+
     fn policies(&self) -> Result<Vec<Policy>, String> {
         let actions = match self.action.as_str() {
             "publish" | "pub" => vec![Action::Publish],
@@ -97,14 +136,53 @@ impl Rule {
             "all" => vec![Action::Publish, Action::Subscribe],
             other => return Err(format!("acl: {other:?} is none of publish, subscribe and all")),
         };
+        if self.qos.as_array().is_some_and(Vec::is_empty) {
+            // In EMQX, such a rule matches nothing.
+            return Ok(Vec::new());
+        }
+        let qos = self.qos()?;
+        let retain = if actions == [Action::Subscribe] { None } else { self.retain()? };
         let mut topics = RuleTopics::new(self.permission).with_attributes();
         self.topic.iter().chain(&self.topics).for_each(|topic| topics.add(topic));
         let policies = topics.into_policies().into_iter().map(|(matching, resources)| {
             let plain = Policy::of(self.permission, Action::Publish, resources);
-            let policy =
-                Policy { actions: actions.clone(), matching, qos: self.qos.clone(), retain: self.retain, ..plain };
+            let policy = Policy { actions: actions.clone(), matching, qos: qos.clone(), retain, ..plain };
             policy.check().map(|()| policy)
         });
         policies.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn conditions(extra: Value) -> Result<(Vec<u8>, Option<bool>), String> {
+        let mut rule = json!({ "permission": "allow", "action": "publish", "topic": "a/#" });
+        rule.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
+        let proof = proof(Fields::from_iter([("acl".to_owned(), json!([rule]))]))?;
+        Ok((proof.policies[1].qos.clone(), proof.policies[1].retain))
+    }
+
+    /// The forms are those of `emqx_authz_rule_raw.erl` in EMQX 5.8.9.
+    #[test]
+    fn rules_may_be_written_in_every_form_that_emqx_accepts() {
+        assert_eq!(conditions(json!({ "qos": 1, "retain": "all", "id": 7 })), Ok((vec![1], None)));
+        assert_eq!(conditions(json!({ "qos": "0,1", "retain": 0 })), Ok((vec![0, 1], Some(false))));
+        assert_eq!(conditions(json!({ "qos": ["1", 2], "retain": "true" })), Ok((vec![1, 2], Some(true))));
+        assert_eq!(conditions(json!({ "qos": null, "retain": "1" })), Ok((vec![], Some(true))));
+        for bad in [json!({ "qos": 3 }), json!({ "qos": "one" }), json!({ "retain": 2 })] {
+            assert!(conditions(bad.clone()).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn an_answer_may_be_a_form() {
+        let reply = Reply { status: 200, is_form: true, body: b"result=allow&is_superuser=2&note=a+b%21".to_vec() };
+        let (result, fields) = emqx(&reply).expect("a form");
+        assert_eq!((result, &fields["note"]), (Some(true), &json!("a b!")));
+        assert!(proof(fields).expect("a proof").is_superuser);
     }
 }

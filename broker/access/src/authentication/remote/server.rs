@@ -39,6 +39,8 @@ struct Health {
 /// What the server has answered.
 pub struct Reply {
     pub status: u16,
+    /// Whether its content type is that of a form.
+    pub is_form: bool,
     pub body: Vec<u8>,
 }
 
@@ -130,11 +132,13 @@ fn is_unusual(request: &Request<Vec<u8>>) -> bool {
 
 fn send(agent: &Agent, key: &str, request: Request<Vec<u8>>) -> Result<Reply, WebError> {
     let answer = if request.method() == Method::GET { agent.run(request.map(drop)) } else { agent.run(request) };
+    let content_type = answer.as_ref().ok().and_then(|answer| answer.headers().get("content-type"));
+    let is_form = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/x-www-form-urlencoded"));
     let name = SecretUrl::from(key);
     let (status, body) = web::read_any(&name, answer)?;
     // None of these says anything about the client. A redirect often leads to a page for signing in, which answers 200.
     if matches!(status, 300..400 | 500..) {
         return Err(WebError::Status { url: name, status });
     }
-    Ok(Reply { status, body })
+    Ok(Reply { status, is_form, body })
 }

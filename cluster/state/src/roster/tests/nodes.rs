@@ -288,7 +288,7 @@ fn a_recovered_cluster_has_one_node_and_the_shards_that_it_held() {
     let mut bench = Bench::new();
     fill(&mut bench, A, 3);
     let found = command::Kind::Found(super::super::Found { shards: 2, replicas: 3, cluster_id: 1, limits: None });
-    let recovered = || command::Kind::Recovered(Recovered { node: 9, shards: vec![2] });
+    let recovered = || command::Kind::Recovered(Recovered { node: 9, shards: vec![2], unique_ids: true });
     assert!(why(&bench.run(A, recovered()).0).contains("at work"), "only by hand");
     let mut roster = Roster::default();
     roster.apply(LogTime(1), &batch(A, Epoch(0), 1, [found, command::Kind::NodeUp(arrival(A, 5))]));

@@ -1,0 +1,136 @@
+//! AWS credentials, from the environment variables that Amazon's SDKs read.
+//!
+//! The sources are tried in this order: fixed keys, a web identity (IRSA on Kubernetes), and the endpoint of a container (EKS Pod
+//! Identity, ECS). Everything here blocks.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use ureq::Agent;
+use ureq::http::Uri;
+
+use crate::SecretUrl;
+use crate::web::{self, WebError};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const ECS_HOST: &str = "169.254.170.2";
+/// Besides loopback, the only hosts that may hand out credentials without TLS: the agents of ECS and EKS.
+const AGENT_HOSTS: [&str; 3] = [ECS_HOST, "169.254.170.23", "[fd00:ec2::23]"];
+
+#[derive(Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Credentials {
+    pub access_key_id: String,
+    pub secret_access_key: String,
+    /// Only temporary credentials have one.
+    #[serde(rename = "Token")]
+    pub session_token: Option<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum CredentialsError {
+    #[error(
+        "there are no AWS credentials: set AWS_ACCESS_KEY_ID in the environment, or give the pod a role (IRSA or Pod Identity)"
+    )]
+    NotFound,
+    #[error("set {0} in the environment")]
+    MissingVariable(&'static str),
+    #[error("failed to read {variable} ({path}): {source}")]
+    TokenFile { variable: &'static str, path: String, source: std::io::Error },
+    #[error("AWS_CONTAINER_CREDENTIALS_FULL_URI must use https://, loopback, or the address of the ECS or EKS agent")]
+    InsecureUrl,
+    #[error("failed to get AWS credentials: {0}")]
+    Web(#[from] WebError),
+    #[error("STS refuses the web identity with status {status}, {code}: {message}")]
+    Refused { status: u16, code: String, message: String },
+    #[error("{0} answers without AWS credentials")]
+    Malformed(SecretUrl),
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn required(name: &'static str) -> Result<String, CredentialsError> {
+    variable(name).ok_or(CredentialsError::MissingVariable(name))
+}
+
+pub fn region() -> Option<String> {
+    variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"))
+}
+
+/// Temporary credentials expire, so call this again every few minutes.
+///
+/// # Errors
+/// [`CredentialsError`]
+pub fn credentials() -> Result<Credentials, CredentialsError> {
+    if let Some(access_key_id) = variable("AWS_ACCESS_KEY_ID") {
+        let secret_access_key = required("AWS_SECRET_ACCESS_KEY")?;
+        return Ok(Credentials { access_key_id, secret_access_key, session_token: variable("AWS_SESSION_TOKEN") });
+    }
+    if let Some(token) = read_token("AWS_WEB_IDENTITY_TOKEN_FILE")? {
+        return assume_role(&token);
+    }
+    let relative = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI").map(|path| format!("http://{ECS_HOST}{path}"));
+    let url = relative.or_else(|| variable("AWS_CONTAINER_CREDENTIALS_FULL_URI"));
+    ask_container_agent(&url.ok_or(CredentialsError::NotFound)?.into())
+}
+
+/// Kubernetes rotates these files, so they are read each time.
+fn read_token(name: &'static str) -> Result<Option<String>, CredentialsError> {
+    let Some(path) = variable(name) else { return Ok(None) };
+    match std::fs::read_to_string(&path) {
+        Ok(token) => Ok(Some(token.trim().to_owned())),
+        Err(source) => Err(CredentialsError::TokenFile { variable: name, path, source }),
+    }
+}
+
+fn assume_role(token: &str) -> Result<Credentials, CredentialsError> {
+    let default_url = || match region() {
+        Some(region) if region.starts_with("cn-") => format!("https://sts.{region}.amazonaws.com.cn"),
+        Some(region) => format!("https://sts.{region}.amazonaws.com"),
+        None => "https://sts.amazonaws.com".to_owned(),
+    };
+    let url = variable("AWS_ENDPOINT_URL_STS").or_else(|| variable("AWS_ENDPOINT_URL"));
+    let url = SecretUrl::from(url.unwrap_or_else(default_url));
+    let form = [
+        ("Action", "AssumeRoleWithWebIdentity"),
+        ("Version", "2011-06-15"),
+        ("RoleArn", &required("AWS_ROLE_ARN")?),
+        ("RoleSessionName", &variable("AWS_ROLE_SESSION_NAME").unwrap_or_else(|| "rollcall".into())),
+        ("WebIdentityToken", token),
+    ];
+    let answer = web::agent_for(REQUEST_TIMEOUT, None, 0).post(url.expose()).send_form(form);
+    let (status, body) = web::read_any(&url, answer)?;
+    let body = String::from_utf8_lossy(&body);
+    let field = |name| xml_field(&body, name).map(str::to_owned);
+    if status != 200 {
+        let message = field("Message").unwrap_or_default().replace(token, "…");
+        return Err(CredentialsError::Refused { status, code: field("Code").unwrap_or_default(), message });
+    }
+    let keys = field("AccessKeyId").zip(field("SecretAccessKey"));
+    let (access_key_id, secret_access_key) = keys.ok_or(CredentialsError::Malformed(url))?;
+    Ok(Credentials { access_key_id, secret_access_key, session_token: field("SessionToken") })
+}
+
+fn ask_container_agent(url: &SecretUrl) -> Result<Credentials, CredentialsError> {
+    let is_agent = url.expose().parse::<Uri>().is_ok_and(|uri| AGENT_HOSTS.contains(&uri.host().unwrap_or_default()));
+    if !is_agent && !web::is_private(url.expose()) {
+        return Err(CredentialsError::InsecureUrl);
+    }
+    // The agent is on this machine, so no proxy may see its answer.
+    let config = Agent::config_builder().proxy(None).timeout_global(Some(REQUEST_TIMEOUT));
+    let agent = config.http_status_as_error(false).max_redirects(0).tls_config(web::tls(None)).build().new_agent();
+    let mut request = agent.get(url.expose());
+    let token = read_token("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?;
+    if let Some(token) = token.or_else(|| variable("AWS_CONTAINER_AUTHORIZATION_TOKEN")) {
+        request = request.header("authorization", token);
+    }
+    serde_json::from_slice(&web::read(url, request.call())?).map_err(|_| CredentialsError::Malformed(url.clone()))
+}
+
+/// The text of the first element with this name in an answer of AWS.
+pub fn xml_field<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = xml.split_once(&format!("<{name}>"))?;
+    Some(rest.split_once('<')?.0.trim())
+}

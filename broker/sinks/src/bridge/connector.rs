@@ -1,0 +1,198 @@
+//! Keeps a bridge connected, and does what each new connection needs: notifications, subscriptions, retained messages and
+//! `$SYS`.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rollcall_cluster::{Cluster, Unavailable};
+use rollcall_core::router::mailbox::Mailbox;
+use rollcall_core::system_topics::SystemTopics;
+use rollcall_core::system_topics::cursor::{Subscription, SystemCursor};
+use rollcall_proto::packet::{RetainHandling, SubscribeOptions, Version};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use super::incoming::{Incoming, subscribe_packets};
+use super::link::{self, Link};
+use super::notification::LocalNotifier;
+use super::remote::{Connected, Remote};
+use super::retained::RetainedSync;
+use crate::messages::{InboxAddress, queue_retained};
+use crate::outcome::{Backoff, SharedIntake};
+
+/// A connection that ends sooner does not shorten the wait for the next one.
+const STABLE_CONNECTION: Duration = Duration::from_secs(10);
+/// The wait after a connection that has ended while a message was being sent.
+const QUICK_RECONNECT_DELAY: Duration = Duration::from_millis(100);
+/// Before retained messages are read again, if that has failed.
+const RESEND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_SYSTEM_EVENTS_PER_READ: usize = 100;
+
+/// The current connection. It is taken out while it is used, and closes if it is not put back.
+#[derive(Default)]
+pub struct LinkSlot {
+    link: Mutex<Option<Link>>,
+    filled: Notify,
+    /// Wakes the sink's worker.
+    pub connected: Notify,
+    /// True from the start of an attempt until it succeeds.
+    pub is_sending: AtomicBool,
+}
+
+impl LinkSlot {
+    pub async fn take(&self) -> Link {
+        loop {
+            if let Some(link) = self.link.lock().take().filter(Link::is_open) {
+                return link;
+            }
+            self.filled.notified().await;
+        }
+    }
+
+    /// There may be a newer connection by now, which stays.
+    pub fn put_back(&self, link: Link) {
+        self.link.lock().get_or_insert(link);
+    }
+
+    fn fill(&self, link: Link) {
+        *self.link.lock() = Some(link);
+        self.filled.notify_one();
+        self.connected.notify_one();
+    }
+}
+
+pub struct Connector {
+    pub cluster: Cluster,
+    pub remote: Arc<Remote>,
+    pub intake: SharedIntake,
+    pub retained: Arc<RetainedSync>,
+    pub slot: Arc<LinkSlot>,
+    pub inbox: InboxAddress,
+    /// Takes the QoS 0 messages of the bridge's session.
+    pub mailbox: Arc<Mailbox>,
+    pub system_topics: Arc<SystemTopics>,
+    /// Until the first connection, the inbox still has all retained messages.
+    pub has_connected_before: bool,
+}
+
+impl Connector {
+    pub async fn run(mut self, mut incoming: Incoming) {
+        let notification = self.remote.notification.as_ref();
+        let mut notifier =
+            notification.map(|it| LocalNotifier::new(it, incoming.router.clone(), &self.inbox.client_id));
+        let mut backoff = Backoff::default();
+        loop {
+            if let Some(notifier) = &mut notifier {
+                notifier.set(false).await;
+            }
+            let why = match self.remote.connect().await {
+                Ok(connected) => {
+                    if let Some(notifier) = &mut notifier {
+                        notifier.set(true).await;
+                    }
+                    let began = Instant::now();
+                    let why = self.serve(connected, &mut incoming).await;
+                    if began.elapsed() > STABLE_CONNECTION {
+                        backoff = Backoff::default();
+                    }
+                    if let Some(notifier) = &mut notifier {
+                        notifier.set(false).await;
+                    }
+                    why
+                }
+                Err(why) => why,
+            };
+            self.intake.lock().error = Some(why);
+            // If a message has caused the disconnect, the worker paces the retries, and other messages must get through.
+            let was_sending = self.slot.is_sending.swap(false, Ordering::Relaxed);
+            sleep(if was_sending { QUICK_RECONNECT_DELAY } else { backoff.fail() }).await;
+        }
+    }
+
+    /// Returns why the connection has ended.
+    async fn serve(&mut self, connected: Connected, incoming: &mut Incoming) -> String {
+        let is_resumed = connected.ack.session_present;
+        let sends_retained = self.remote.outgoing_retain && connected.ack.properties.retain_available != Some(false);
+        let has_lost_session = std::mem::replace(&mut self.has_connected_before, true) && !is_resumed;
+        {
+            let mut intake = self.intake.lock();
+            intake.error = None;
+            intake.must_resend_retained |= has_lost_session && sends_retained;
+        }
+        // A new session must subscribe at once, and only MQTT 5 can do that without getting the retained messages.
+        let can_defer_fetch = is_resumed || connected.version == Version::V5;
+        let needs_flush = can_defer_fetch && self.remote.mapping.has_two_way_topics();
+        self.retained.begin(needs_flush);
+        let (link, running) = link::open(connected, Some(incoming));
+        let setting_up = async {
+            self.set_up(link, needs_flush).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            why = running => why,
+            why = setting_up => why,
+            Err(error) = self.forward_system_topics() => format!("failed to read events for $SYS: {error}"),
+        }
+    }
+
+    /// Failures to send are ignored here, since the connection reports its own end.
+    async fn set_up(&self, mut link: Link, needs_flush: bool) {
+        let mapping = &self.remote.mapping;
+        let sender = link.sender();
+        if !needs_flush {
+            let _ = sender.send(subscribe_packets(mapping, RetainHandling::Send)).await;
+        } else if link.version == Version::V5 {
+            let _ = sender.send(subscribe_packets(mapping, RetainHandling::DoNotSend)).await;
+        }
+        if let Some(notification) = &self.remote.notification {
+            notification.publish_remotely(&mut link).await;
+        }
+        self.slot.fill(link);
+        if needs_flush {
+            self.retained.flush(&self.slot.connected).await;
+            let _ = sender.send(subscribe_packets(mapping, RetainHandling::Send)).await;
+        }
+        if mapping.has_two_way_topics() {
+            self.retained.wait_for_fetch().await;
+        }
+        while self.intake.lock().must_resend_retained {
+            match self.resend_retained().await {
+                Ok(()) => self.intake.lock().must_resend_retained = false,
+                Err(error) => {
+                    tracing::warn!(%error, "failed to queue the retained messages for a bridge");
+                    sleep(RESEND_RETRY_INTERVAL).await;
+                }
+            }
+        }
+        self.retained.finish();
+    }
+
+    async fn resend_retained(&self) -> Result<(), Unavailable> {
+        for filter in self.remote.mapping.outgoing.filters().keys() {
+            let select = |message| self.retained.copy_to_resend(message, &self.inbox.client_id);
+            queue_retained(&self.cluster, &self.inbox, filter, select).await?;
+        }
+        Ok(())
+    }
+
+    /// The node's own messages below `$SYS` are not routed, so the bridge fetches them as a connection does.
+    async fn forward_system_topics(&self) -> std::io::Result<Infallible> {
+        let client_id = self.inbox.client_id.as_str().into();
+        let mut cursor = SystemCursor::new(self.system_topics.clone(), self.cluster.clone(), client_id);
+        let options = SubscribeOptions { retain_as_published: true, ..SubscribeOptions::default() };
+        let since = self.cluster.events().last();
+        for filter in self.remote.mapping.outgoing.filters().into_keys().filter(|filter| filter.starts_with("$SYS")) {
+            let topics = filter.as_str().into();
+            cursor.follow(Subscription { filter: filter.into(), topics, options, id: None, since });
+        }
+        loop {
+            cursor.changed().await;
+            self.mailbox.deliver_all(cursor.next_messages(MAX_SYSTEM_EVENTS_PER_READ)?.into_iter());
+            // A long backlog of events must not starve the connection.
+            tokio::task::yield_now().await;
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Announces the state of a bridge as Mosquitto does: a retained `1` while it is connected, and `0` otherwise.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytestring::ByteString;
+use rollcall_core::router::Router;
+use rollcall_proto::message::Message;
+use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, Will};
+use rollcall_proto::properties::WillProperties;
+use rollcall_proto::topic;
+use tokio::time::timeout;
+
+use super::link::Link;
+use crate::definition::Sink;
+
+const CONNECTED: &str = "1";
+const DISCONNECTED: &str = "0";
+/// Above the packet ids of outgoing messages, and below those of subscriptions.
+const PACKET_ID: u16 = 40_000;
+/// A notification must not hold up the bridge, nor arrive after that of the next node.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone)]
+pub struct Notification {
+    topic: ByteString,
+    is_local_only: bool,
+    retain_remotely: bool,
+}
+
+impl Notification {
+    /// `None` if the bridge has no notifications.
+    ///
+    /// # Errors
+    /// What is wrong with the topic.
+    pub fn new(sink: &Sink, client_id: &str) -> Result<Option<Self>, String> {
+        let topic = match &sink.notification_topic {
+            Some(topic) => topic.clone(),
+            None if sink.notifications => format!("$SYS/broker/connection/{client_id}/state"),
+            None => return Ok(None),
+        };
+        topic::validate_name(&topic).map_err(|error| format!("notification_topic: {topic:?}: {error}"))?;
+        if topic::is_event_topic(&topic) {
+            return Err(format!("notification_topic: {topic:?}: only the cluster itself publishes there"));
+        }
+        Ok(Some(Notification {
+            topic: topic.into(),
+            is_local_only: sink.notifications_local_only,
+            retain_remotely: sink.outgoing_retain != Some(false),
+        }))
+    }
+
+    /// The other broker announces the end of a connection by this will.
+    pub fn will(&self) -> Option<Will> {
+        (!self.is_local_only).then(|| Will {
+            topic: self.topic.clone(),
+            payload: DISCONNECTED.into(),
+            qos: QoS::AtLeastOnce,
+            retain: self.retain_remotely,
+            properties: WillProperties::default(),
+        })
+    }
+
+    /// Announces a new connection at the other broker. Errors are ignored, since the connection reports its own end.
+    pub async fn publish_remotely(&self, link: &mut Link) {
+        if self.is_local_only {
+            return;
+        }
+        let publish = Publish {
+            dup: false,
+            qos: QoS::AtLeastOnce,
+            retain: self.retain_remotely,
+            topic: self.topic.clone(),
+            packet_id: PacketId::new(PACKET_ID),
+            properties: None,
+            payload: CONNECTED.into(),
+        };
+        if link.send(vec![Packet::Publish(publish)]).await.is_ok() {
+            let _ = timeout(PUBLISH_TIMEOUT, link.ack()).await;
+        }
+    }
+}
+
+/// Publishes the state of a bridge in this cluster, and `0` when it is dropped.
+pub struct LocalNotifier {
+    router: Arc<Router>,
+    /// Without its payload.
+    message: Message,
+    /// The state that was published last.
+    is_connected: Option<bool>,
+}
+
+impl LocalNotifier {
+    /// `publisher` is the bridge's own session, so that the bridge does not carry these messages out.
+    pub fn new(notification: &Notification, router: Arc<Router>, publisher: &str) -> Self {
+        let message = Message::from_server(notification.topic.clone(), "", QoS::AtLeastOnce);
+        let message = Message { retain: true, publisher: publisher.into(), ..message };
+        LocalNotifier { router, message, is_connected: None }
+    }
+
+    pub async fn set(&mut self, is_connected: bool) {
+        if self.is_connected.replace(is_connected) != Some(is_connected) && !self.publish(is_connected).await {
+            tracing::warn!(topic = &*self.message.topic, "failed to publish the state of a bridge");
+            self.is_connected = None;
+        }
+    }
+
+    /// Returns whether it was published.
+    fn publish(&self, is_connected: bool) -> impl Future<Output = bool> + use<> {
+        let payload = if is_connected { CONNECTED } else { DISCONNECTED };
+        let message = Message { payload: payload.into(), ..self.message.clone() };
+        let router = self.router.clone();
+        async move { matches!(timeout(PUBLISH_TIMEOUT, router.publish_all(vec![(message, None)])).await, Ok(Ok(()))) }
+    }
+}
+
+impl Drop for LocalNotifier {
+    fn drop(&mut self) {
+        if self.is_connected != Some(false) {
+            tokio::spawn(self.publish(false));
+        }
+    }
+}

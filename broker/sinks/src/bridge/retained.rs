@@ -1,0 +1,144 @@
+//! Makes the retained messages of both brokers agree after a bridge has connected.
+//!
+//! 1. *Flush*: if topics go both ways, what was published here during the outage is sent first. The other broker then has the
+//!    newest value of every topic, including deletions.
+//! 2. *Fetch*: the bridge subscribes, and so gets the other broker's retained messages.
+//! 3. *Resend*: if the other broker has lost the session, it gets the retained messages that it did not send in step 2.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytestring::ByteString;
+use parking_lot::Mutex;
+use rollcall_proto::message::Message;
+use rollcall_util::clock::wall_ms;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::trail::Trail;
+
+/// A flush that makes no progress for this long no longer delays the subscriptions.
+const FLUSH_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// MQTT does not mark the last retained message of a subscription, so the fetch ends after this long without one.
+const FETCH_QUIET_PERIOD: Duration = Duration::from_secs(1);
+/// Ends the fetch from a broker where retained messages are published all the time.
+const MAX_FETCH_DURATION: Duration = Duration::from_secs(30);
+/// Topics that are remembered during a fetch. Those beyond it are resent although the other broker has them.
+const MAX_TRACKED_TOPICS: usize = 100_000;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    Flush,
+    Fetch,
+    #[default]
+    Done,
+}
+
+#[derive(Default)]
+struct State {
+    phase: Phase,
+    /// The topics on which a retained message has come in, and whether the last one was first published in this cluster.
+    received: HashMap<ByteString, bool>,
+}
+
+/// What to do with a retained message that comes in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    Publish,
+    /// A newer value may be on its way out. The fetch brings the one that counts.
+    PublishWithoutRetain,
+    Drop,
+}
+
+#[derive(Default)]
+pub struct RetainedSync {
+    state: Mutex<State>,
+    /// When the oldest record that has not arrived was published. Only kept up to date during a flush.
+    oldest_pending: watch::Sender<Option<u64>>,
+    /// Notified for each SUBACK and each retained message.
+    activity: Notify,
+}
+
+impl RetainedSync {
+    /// Call it before the first packet of a connection is read.
+    pub fn begin(&self, needs_flush: bool) {
+        let phase = if needs_flush { Phase::Flush } else { Phase::Fetch };
+        *self.state.lock() = State { phase, received: HashMap::new() };
+    }
+
+    pub fn observe_queue(&self, times: &mut dyn Iterator<Item = u64>) {
+        if self.oldest_pending.receiver_count() > 0 {
+            self.oldest_pending.send_replace(times.min());
+        }
+    }
+
+    /// Waits until all that was published before this call has arrived. `wake_worker` makes the worker report its queue.
+    pub async fn flush(&self, wake_worker: &Notify) {
+        let started_at = wall_ms();
+        let mut oldest_pending = self.oldest_pending.subscribe();
+        wake_worker.notify_one();
+        let mut last_seen = None;
+        let mut deadline = Instant::now() + FLUSH_STALL_TIMEOUT;
+        while let Ok(Ok(())) = timeout_at(deadline, oldest_pending.changed()).await {
+            let Some(oldest) = oldest_pending.borrow().filter(|oldest| *oldest <= started_at) else { break };
+            if last_seen.replace(oldest) != Some(oldest) {
+                deadline = Instant::now() + FLUSH_STALL_TIMEOUT;
+            }
+        }
+        self.state.lock().phase = Phase::Fetch;
+    }
+
+    pub fn note_suback(&self) {
+        self.activity.notify_one();
+    }
+
+    /// Waits until the retained messages of new subscriptions have come in.
+    pub async fn wait_for_fetch(&self) {
+        let quiet = async {
+            self.activity.notified().await;
+            while timeout(FETCH_QUIET_PERIOD, self.activity.notified()).await.is_ok() {}
+        };
+        let _ = timeout(MAX_FETCH_DURATION, quiet).await;
+    }
+
+    /// Decides about a retained message on a topic that goes both ways. `is_own`: it was first published in this cluster.
+    pub fn admit(&self, topic: &ByteString, is_deletion: bool, is_own: bool) -> Admission {
+        let mut state = self.state.lock();
+        if state.phase == Phase::Done {
+            return if is_own { Admission::Drop } else { Admission::Publish };
+        }
+        self.activity.notify_one();
+        // Both sides have changed the topic, and ours came last there. Subscribers here must end with it, too.
+        let was_overtaken = state.received.get(topic) == Some(&false);
+        if state.received.len() < MAX_TRACKED_TOPICS {
+            // A copy, so that the map does not keep the buffer of the whole packet alive.
+            state.received.insert(topic.to_string().into(), is_own);
+        }
+        if is_own && !was_overtaken {
+            Admission::Drop
+        } else if state.phase == Phase::Flush && !is_deletion {
+            Admission::PublishWithoutRetain
+        } else {
+            Admission::Publish
+        }
+    }
+
+    /// The copy of a retained message to resend; `None` if the other broker has a value for its topic.
+    pub fn copy_to_resend(&self, message: Arc<Message>, bridge: &str) -> Option<Arc<Message>> {
+        if self.state.lock().received.contains_key(&message.topic) {
+            return None;
+        }
+        if *message.publisher != *bridge {
+            return Some(message);
+        }
+        // It came from the other broker, so its trail would keep it from going back.
+        let mut copy = Message::clone(&message);
+        Trail::remove_from(&mut copy);
+        Some(copy.into())
+    }
+
+    pub fn finish(&self) {
+        *self.state.lock() = State::default();
+    }
+}

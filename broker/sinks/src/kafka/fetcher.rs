@@ -1,0 +1,415 @@
+//! Reads the committed records of a Kafka source, on threads of its own.
+//!
+//! The source assigns all partitions to itself, and its offsets are stored in the registry. It commits a copy of them to a
+//! consumer group only so that Kafka's tools show its lag.
+
+mod start;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc as blocking};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::message::BorrowedMessage;
+use rdkafka::{Message as _, Offset, TopicPartitionList};
+use rollcall_proto::message::Message;
+use rollcall_proto::packet::QoS;
+use rollcall_proto::properties::PublishProperties;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+
+use super::brokers::{Brokers, Callbacks, check_topic, describe_creation_error};
+use super::ffi;
+use super::publisher::KAFKA_TOPIC;
+use super::token::{TokenError, TokenRefresher};
+use crate::definition::{Sink, Start};
+use crate::journal::Offsets;
+use crate::outcome::{Backoff, Outcome, SharedIntake};
+use crate::record::Record;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a poll waits for a record. After it, the thread checks whether it should stop.
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often the ends of the partitions are read, and changed offsets are committed.
+const MONITOR_INTERVAL: Duration = Duration::from_secs(2);
+/// How often new partitions are looked for. Offsets are then committed again, so that Kafka does not expire them.
+const METADATA_INTERVAL: Duration = Duration::from_secs(60);
+/// A batch for the worker ends at this size, or when nothing more is ready.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+const SETTINGS: [(&str, &str); 7] = [
+    ("isolation.level", "read_committed"),
+    ("enable.auto.commit", "false"),
+    ("enable.auto.offset.store", "false"),
+    // Neither end of the partition is right in every case: see `start`.
+    ("auto.offset.reset", "error"),
+    ("queued.max.messages.kbytes", "16384"),
+    ("fetch.queue.backoff.ms", "10"),
+    // Bounds the wait for a commit, also when the client closes.
+    ("session.timeout.ms", "10000"),
+];
+/// The library deals with these by itself, or they only concern the consumer group.
+const HARMLESS_ERRORS: [RDKafkaErrorCode; 10] = [
+    RDKafkaErrorCode::AllBrokersDown,
+    RDKafkaErrorCode::Authentication,
+    RDKafkaErrorCode::BrokerTransportFailure,
+    RDKafkaErrorCode::CoordinatorNotAvailable,
+    RDKafkaErrorCode::GroupAuthorizationFailed,
+    RDKafkaErrorCode::InvalidGroupId,
+    RDKafkaErrorCode::NotCoordinator,
+    RDKafkaErrorCode::OperationTimedOut,
+    RDKafkaErrorCode::Resolve,
+    RDKafkaErrorCode::SSL,
+];
+
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    /// As the library describes it.
+    #[error("{0}")]
+    Kafka(String),
+    #[error("Kafka has no topic {0}, or does not show it")]
+    MissingTopic(String),
+    #[error("Kafka no longer has the offset that comes next")]
+    OffsetOutOfRange,
+    #[error(transparent)]
+    Token(#[from] TokenError),
+}
+
+/// The Kafka topics of a source.
+pub struct Topics {
+    brokers: Brokers,
+    names: Vec<String>,
+    /// Where a new source begins.
+    start: Offset,
+}
+
+/// How far a partition has been read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cursor {
+    pub next: i64,
+    /// The highest timestamp of its records so far.
+    pub max_timestamp: Option<i64>,
+}
+
+/// By `TOPIC/PARTITION`.
+pub type Cursors = BTreeMap<String, Cursor>;
+
+/// A batch for the worker.
+#[derive(Default)]
+pub struct Fetched {
+    /// Each with its `TOPIC/PARTITION`.
+    pub records: VecDeque<(Arc<str>, Record)>,
+    /// The cursors that have moved, as they are after these records.
+    pub cursors: Cursors,
+}
+
+/// What the worker and the threads tell each other.
+#[derive(Default)]
+pub struct SharedOffsets {
+    /// As they are stored in the registry.
+    pub stored: Offsets,
+    /// The end of the committed records in each partition.
+    pub ends: Offsets,
+}
+
+impl Topics {
+    /// # Errors
+    /// What is wrong with the sink.
+    pub fn new(sink: &Sink, default_group: String) -> Result<Self, String> {
+        let mut names = sink.topics.clone();
+        names.sort();
+        names.dedup();
+        if names.is_empty() {
+            return Err("a Kafka source needs topics: the Kafka topics to read".into());
+        }
+        names.iter().try_for_each(|name| check_topic(name).map_err(|error| format!("topics: {name:?}: {error}")))?;
+        if sink.group.as_ref().is_some_and(String::is_empty) {
+            return Err("group: it must not be empty".into());
+        }
+        let mut brokers = Brokers::new(sink)?;
+        brokers.config.extend(SETTINGS.map(|(key, value)| (key.into(), value.into())));
+        brokers.config.set("group.id", sink.group.clone().unwrap_or(default_group));
+        let start = if sink.start == Some(Start::Earliest) { Offset::Beginning } else { Offset::End };
+        Ok(Topics { brokers, names, start })
+    }
+
+    /// Checks that all topics can be reached.
+    pub async fn test(self) -> Result<(), Outcome> {
+        let testing = spawn_blocking(move || {
+            let (client, _) = self.connect()?;
+            client.partitions(&self.names).map(drop).map_err(|error| client.explain_startup(error))
+        });
+        testing.await.map_err(Outcome::down)?.map_err(Outcome::down)
+    }
+
+    fn connect(&self) -> Result<(ConsumerClient, Option<TokenRefresher>), FetchError> {
+        let consumer = self.brokers.config.create_with_context(Callbacks::default());
+        let client = ConsumerClient(consumer.map_err(|error| FetchError::Kafka(describe_creation_error(error)))?);
+        let mut tokens = self.brokers.tokens.clone();
+        client.refresh_token(&mut tokens)?;
+        Ok((client, tokens))
+    }
+}
+
+struct ConsumerClient(BaseConsumer<Callbacks>);
+
+impl ConsumerClient {
+    fn refresh_token(&self, tokens: &mut Option<TokenRefresher>) -> Result<(), TokenError> {
+        tokens.as_mut().map_or(Ok(()), |tokens| tokens.refresh(self.0.client().native_client()))
+    }
+
+    /// All partitions of these topics, as `TOPIC/PARTITION`.
+    fn partitions(&self, topics: &[String]) -> Result<Vec<String>, FetchError> {
+        let mut partitions = Vec::new();
+        for topic in topics {
+            let metadata = self.0.fetch_metadata(Some(topic), REQUEST_TIMEOUT).map_err(|error| self.explain(&error))?;
+            let found = metadata.topics().iter().find(|it| it.name() == topic && !it.partitions().is_empty());
+            let found = found.ok_or_else(|| FetchError::MissingTopic(topic.clone()))?;
+            partitions.extend(found.partitions().iter().map(|partition| format!("{topic}/{}", partition.id())));
+        }
+        partitions.sort();
+        Ok(partitions)
+    }
+
+    /// Resolves the beginning, the end, or a timestamp to an offset. The result lacks partitions that have no such offset.
+    fn look_up<'a>(&self, queries: impl IntoIterator<Item = (&'a String, Offset)>) -> Result<Offsets, FetchError> {
+        let queries: Vec<_> = queries.into_iter().collect();
+        if queries.is_empty() {
+            return Ok(Offsets::new());
+        }
+        let found = self.0.offsets_for_times(partition_list(queries.iter().copied()), REQUEST_TIMEOUT);
+        let found =
+            found.and_then(|list| list.elements().iter().try_for_each(|it| it.error()).map(|()| offsets_in(&list)));
+        match found {
+            Ok(offsets) => Ok(offsets),
+            Err(error) if queries.len() == 1 => Err(self.explain(&error)),
+            // Some brokers only answer correctly about one partition at a time, such as the mock broker of librdkafka 2.0.
+            Err(_) => {
+                let each: Result<Vec<_>, _> = queries.into_iter().map(|query| self.look_up(vec![query])).collect();
+                Ok(each?.into_iter().flatten().collect())
+            }
+        }
+    }
+
+    fn explain(&self, error: &KafkaError) -> FetchError {
+        FetchError::Kafka(self.0.context().0.last_error().unwrap_or_else(|| error.to_string()))
+    }
+
+    /// Before the first poll, the cause of an error still waits in the client's queue. Call it only before an assignment.
+    fn explain_startup(&self, error: FetchError) -> FetchError {
+        while self.0.poll(Duration::from_millis(10)).is_some() {}
+        match (error, self.0.context().0.last_error()) {
+            (FetchError::Kafka(_), Some(cause)) => FetchError::Kafka(cause),
+            (error, _) => error,
+        }
+    }
+}
+
+fn partition_list<'a>(offsets: impl IntoIterator<Item = (&'a String, Offset)>) -> TopicPartitionList {
+    let mut list = TopicPartitionList::new();
+    for (name, offset) in offsets {
+        let parts = name.rsplit_once('/').and_then(|(topic, number)| Some((topic, number.parse().ok()?)));
+        if let Some((topic, number)) = parts {
+            // It only refuses negative offsets, which then count as invalid.
+            let _ = list.add_partition(topic, number).set_offset(offset);
+        }
+    }
+    list
+}
+
+fn offsets_in(list: &TopicPartitionList) -> Offsets {
+    let elements = list.elements();
+    let known = elements.iter().filter_map(|it| match it.offset() {
+        Offset::Offset(offset) => Some((format!("{}/{}", it.topic(), it.partition()), offset)),
+        _ => None,
+    });
+    known.collect()
+}
+
+pub struct Fetcher {
+    pub topics: Topics,
+    /// They are ahead of the offsets that are stored.
+    pub cursors: Cursors,
+    pub batches: mpsc::Sender<Fetched>,
+    pub offsets: Arc<Mutex<SharedOffsets>>,
+    pub intake: SharedIntake,
+}
+
+impl Fetcher {
+    /// Blocks until the receiver of the batches is dropped.
+    pub fn run(mut self) {
+        let mut backoff = Backoff::default();
+        let mut is_out_of_range = false;
+        while !self.batches.is_closed() {
+            match self.run_client(&mut is_out_of_range) {
+                Ok(()) => {}
+                Err(error) => {
+                    is_out_of_range |= matches!(error, FetchError::OffsetOutOfRange);
+                    if self.intake.lock().error.replace(error.to_string()).is_none() {
+                        backoff = Backoff::default();
+                    }
+                    thread::sleep(backoff.fail());
+                }
+            }
+        }
+    }
+
+    /// Reads with one client, until it fails or the partitions change.
+    fn run_client(&mut self, is_out_of_range: &mut bool) -> Result<(), FetchError> {
+        let (client, tokens) = self.topics.connect()?;
+        let partitions =
+            self.place_cursors(&client, *is_out_of_range).map_err(|error| client.explain_startup(error))?;
+        *is_out_of_range = false;
+        let cursors: Cursors = partitions.iter().filter_map(|it| Some((it.clone(), *self.cursors.get(it)?))).collect();
+        let assignment = partition_list(cursors.iter().map(|(name, cursor)| (name, Offset::Offset(cursor.next))));
+        if self.batches.blocking_send(Fetched { records: VecDeque::new(), cursors }).is_err() {
+            return Ok(());
+        }
+        client.0.assign(&assignment).map_err(|error| client.explain(&error))?;
+        let monitor = Monitor {
+            client: &client,
+            tokens,
+            topics: self.topics.names.clone(),
+            partitions,
+            offsets: self.offsets.clone(),
+            intake: self.intake.clone(),
+        };
+        let span = tracing::Span::current();
+        thread::scope(|scope| {
+            // Dropping the sender stops the monitor.
+            let (_stop, stopped) = blocking::channel();
+            let monitor = scope.spawn(move || span.in_scope(|| monitor.run(&stopped)));
+            while !monitor.is_finished() && !self.batches.is_closed() {
+                self.poll(&client)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Sends the worker the records that are ready, also if an error follows them.
+    fn poll(&mut self, client: &ConsumerClient) -> Result<(), FetchError> {
+        let mut fetched = Fetched::default();
+        let mut bytes = 0;
+        let mut result = Ok(());
+        while bytes < MAX_BATCH_BYTES && result.is_ok() {
+            match client.0.poll(if bytes == 0 { POLL_TIMEOUT } else { Duration::ZERO }) {
+                None => break,
+                Some(Ok(message)) => {
+                    let record = record_of(&message);
+                    bytes += record.message.weight();
+                    fetched.records.push_back((self.advance(&message, &mut fetched.cursors), record));
+                }
+                Some(Err(error)) => match error.rdkafka_error_code() {
+                    Some(RDKafkaErrorCode::AutoOffsetReset) => result = Err(FetchError::OffsetOutOfRange),
+                    Some(code) if HARMLESS_ERRORS.contains(&code) => break,
+                    Some(_) | None => result = Err(client.explain(&error)),
+                },
+            }
+        }
+        // The markers of transactions have offsets too, but are no records.
+        for (name, next) in client.0.position().as_ref().map(offsets_in).unwrap_or_default() {
+            if let Some(cursor) = self.cursors.get_mut(&name).filter(|cursor| cursor.next < next) {
+                cursor.next = next;
+                fetched.cursors.insert(name, *cursor);
+            }
+        }
+        if !fetched.cursors.is_empty() {
+            // If the worker is gone, the caller notices.
+            let _ = self.batches.blocking_send(fetched);
+        }
+        result
+    }
+
+    /// Moves the cursor past a record, and returns the name of its partition.
+    fn advance(&mut self, message: &BorrowedMessage<'_>, moved: &mut Cursors) -> Arc<str> {
+        let name = format!("{}/{}", message.topic(), message.partition());
+        let partition = name.as_str().into();
+        if let Some(cursor) = self.cursors.get_mut(&name) {
+            cursor.next = message.offset() + 1;
+            cursor.max_timestamp = cursor.max_timestamp.max(message.timestamp().to_millis());
+            moved.insert(name, *cursor);
+        }
+        partition
+    }
+}
+
+/// Does all that may block beside the polling: tokens, lag, commits, and the search for new partitions.
+struct Monitor<'a> {
+    client: &'a ConsumerClient,
+    tokens: Option<TokenRefresher>,
+    topics: Vec<String>,
+    partitions: Vec<String>,
+    offsets: Arc<Mutex<SharedOffsets>>,
+    intake: SharedIntake,
+}
+
+impl Monitor<'_> {
+    /// Returns when it is stopped, or the partitions have changed.
+    fn run(mut self, stopped: &blocking::Receiver<()>) {
+        let mut committed = Offsets::new();
+        let mut metadata_read_at = Instant::now();
+        // Waiting first keeps the error of a client that fails at once from being cleared.
+        while stopped.recv_timeout(MONITOR_INTERVAL) == Err(blocking::RecvTimeoutError::Timeout) {
+            let checked = self.read_ends();
+            self.intake.lock().error = checked.err().map(|error| error.to_string());
+            if metadata_read_at.elapsed() >= METADATA_INTERVAL {
+                metadata_read_at = Instant::now();
+                committed.clear();
+                if self.client.partitions(&self.topics).is_ok_and(|partitions| partitions != self.partitions) {
+                    return;
+                }
+            }
+            self.commit(&mut committed);
+        }
+    }
+
+    fn read_ends(&mut self) -> Result<(), FetchError> {
+        self.client.refresh_token(&mut self.tokens)?;
+        let ends = self.client.look_up(self.partitions.iter().map(|name| (name, Offset::End)))?;
+        self.offsets.lock().ends = ends;
+        self.client.0.context().0.clear_error();
+        Ok(())
+    }
+
+    fn commit(&self, committed: &mut Offsets) {
+        let mut stored = self.offsets.lock().stored.clone();
+        stored.retain(|name, _| self.partitions.binary_search(name).is_ok());
+        let is_committing = &self.client.0.context().0.is_committing;
+        if stored.is_empty() || stored == *committed || is_committing.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let list = partition_list(stored.iter().map(|(name, next)| (name, Offset::Offset(*next))));
+        match self.client.0.commit(&list, CommitMode::Async) {
+            Ok(()) => *committed = stored,
+            Err(_) => is_committing.store(false, Ordering::Relaxed),
+        }
+    }
+}
+
+/// With the Kafka topic as its topic, the key as its publisher, and the offset as its position.
+fn record_of(record: &BorrowedMessage<'_>) -> Record {
+    let topic = record.topic();
+    let partition = record.partition().to_string();
+    let offset = record.offset();
+    let offset_text = offset.to_string();
+    let own = [(KAFKA_TOPIC, topic), ("kafka_partition", &partition), ("kafka_offset", &offset_text)];
+    let headers = ffi::headers(record).into_iter();
+    let headers = headers.filter_map(|(name, value)| Some((as_mqtt_string(name)?, as_mqtt_string(value)?)));
+    let user = own.into_iter().chain(headers).collect();
+    let message = Message {
+        publisher: String::from_utf8_lossy(record.key().unwrap_or_default()).into_owned().into(),
+        properties: Some(Box::new(PublishProperties { user, ..PublishProperties::default() })),
+        ..Message::from_server(topic, record.payload().unwrap_or_default().to_vec(), QoS::AtLeastOnce)
+    };
+    let time = record.timestamp().to_millis().unwrap_or_default().max(0) as u64;
+    Record::new(format!("{offset:020}-{topic}-{partition}"), Some(offset as u64), time, Arc::new(message))
+}
+
+/// [MQTT 5.0 §1.5.4]
+fn as_mqtt_string(bytes: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(bytes).ok()?;
+    (text.len() <= usize::from(u16::MAX) && !text.chars().any(char::is_control)).then_some(text)
+}

@@ -1,0 +1,64 @@
+//! Calls of librdkafka for which the `rdkafka` crate has no safe counterpart.
+#![expect(unsafe_code, reason = "calls into C")]
+
+use std::collections::BTreeMap;
+use std::ffi::{CStr, CString, c_char};
+use std::{ptr, slice};
+
+use rdkafka::bindings::{rd_kafka_header_get_all, rd_kafka_message_headers, rd_kafka_oauthbearer_set_token};
+use rdkafka::client::NativeClient;
+use rdkafka::message::BorrowedMessage;
+use rdkafka::types::RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR;
+
+/// Sets the token for SASL/OAUTHBEARER, and returns whether it is well-formed. The crate's own callback cannot pass extensions.
+pub fn set_token(
+    client: &NativeClient,
+    token: &str,
+    expires_at_ms: u64,
+    extensions: &BTreeMap<String, String>,
+) -> bool {
+    let texts = extensions.iter().flat_map(|(name, value)| [name, value]).map(|text| CString::new(text.as_str()));
+    let (Ok(token), Ok(texts)) = (CString::new(token), texts.collect::<Result<Vec<_>, _>>()) else { return false };
+    let mut pointers: Vec<*const c_char> = texts.iter().map(|text| text.as_ptr()).collect();
+    // It would quote a part of the token, so it is not used.
+    let mut error_text = [0; 256];
+    // SAFETY: The client is alive, all strings end with NUL, and both lengths are those of their buffers. The call copies what
+    // it keeps.
+    let result = unsafe {
+        rd_kafka_oauthbearer_set_token(
+            client.ptr(),
+            token.as_ptr(),
+            expires_at_ms as i64,
+            c"rollcall".as_ptr(),
+            pointers.as_mut_ptr(),
+            pointers.len(),
+            error_text.as_mut_ptr(),
+            error_text.len(),
+        )
+    };
+    result == RD_KAFKA_RESP_ERR_NO_ERROR
+}
+
+/// The names and values of a record's headers; a missing value is empty. The crate panics on a name that is not UTF-8.
+pub fn headers<'a>(message: &'a BorrowedMessage<'_>) -> Vec<(&'a [u8], &'a [u8])> {
+    let mut list = ptr::null_mut();
+    // SAFETY: The message is alive. It owns the list.
+    if unsafe { rd_kafka_message_headers(message.ptr(), &raw mut list) } != RD_KAFKA_RESP_ERR_NO_ERROR {
+        return Vec::new();
+    }
+    let header = |index| {
+        let mut name = ptr::null();
+        let mut value = ptr::null();
+        let mut length = 0;
+        // SAFETY: The list lives as long as the message. After a success, `name` ends with NUL, and `value` is null or has
+        // `length` bytes. Both belong to the list.
+        unsafe {
+            let result = rd_kafka_header_get_all(list, index, &raw mut name, &raw mut value, &raw mut length);
+            (result == RD_KAFKA_RESP_ERR_NO_ERROR).then(|| {
+                let value = if value.is_null() { &[][..] } else { slice::from_raw_parts(value.cast::<u8>(), length) };
+                (CStr::from_ptr(name).to_bytes(), value)
+            })
+        }
+    };
+    (0..).map_while(header).collect()
+}

@@ -1,0 +1,188 @@
+//! Tokens for SASL/OAUTHBEARER: a fixed one, one from an OAuth server, or a signed request for IAM access to Amazon MSK.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
+use chrono::{DateTime, Utc};
+use rdkafka::client::NativeClient;
+use ring::hmac;
+use rollcall_outbound::web::{self, WebError};
+use rollcall_outbound::{SecretUrl, aws};
+use rollcall_util::clock::wall_ms;
+use rollcall_util::text::hex;
+use serde::Deserialize;
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+
+use super::ffi;
+use crate::definition::{Sasl, Sink};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// For tokens whose server names none, and for those of Amazon MSK.
+const DEFAULT_LIFETIME: Duration = Duration::from_secs(900);
+const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+const MAX_LIFETIME_SECONDS: u64 = 86_400;
+
+#[derive(Debug, thiserror::Error)]
+pub enum TokenError {
+    #[error(transparent)]
+    Web(#[from] WebError),
+    #[error("{0} answers without an access_token")]
+    Missing(SecretUrl),
+    #[error(transparent)]
+    Aws(#[from] aws::CredentialsError),
+    #[error("the region of Amazon MSK is not in the broker's name: set AWS_REGION")]
+    NoRegion,
+    #[error("the token or sasl_extensions contain characters that SASL/OAUTHBEARER does not allow")]
+    Malformed,
+}
+
+#[derive(Clone)]
+enum TokenSource {
+    Fixed(String),
+    ClientCredentials { url: SecretUrl, id: String, secret: String, scope: Option<String> },
+    AwsMskIam { broker: String },
+}
+
+/// Keeps the token of one client fresh.
+#[derive(Clone)]
+pub struct TokenRefresher {
+    source: TokenSource,
+    extensions: BTreeMap<String, String>,
+    refresh_at: Option<Instant>,
+}
+
+impl TokenRefresher {
+    /// `None` if the sink's mechanism has no tokens. `broker` is one of its addresses.
+    pub fn new(sink: &Sink, broker: &str) -> Option<Self> {
+        let secret = sink.secret.clone().unwrap_or_default();
+        let source = match (sink.sasl?, sink.token_url.clone()) {
+            (Sasl::Plain | Sasl::ScramSha256 | Sasl::ScramSha512, _) => return None,
+            (Sasl::OAuthBearer, None) => TokenSource::Fixed(secret),
+            (Sasl::OAuthBearer, Some(url)) => {
+                let id = sink.username.clone().unwrap_or_default();
+                TokenSource::ClientCredentials { url, id, secret, scope: sink.scope.clone() }
+            }
+            (Sasl::AwsMskIam, _) => TokenSource::AwsMskIam { broker: broker.to_owned() },
+        };
+        Some(TokenRefresher { source, extensions: sink.sasl_extensions.clone(), refresh_at: None })
+    }
+
+    pub fn is_due(&self) -> bool {
+        self.refresh_at.is_none_or(|at| at <= Instant::now())
+    }
+
+    /// Gives the client a new token if it is time for one. This blocks.
+    ///
+    /// # Errors
+    /// [`TokenError`]
+    pub fn refresh(&mut self, client: &NativeClient) -> Result<(), TokenError> {
+        if !self.is_due() {
+            return Ok(());
+        }
+        let (token, lifetime) = self.source.fetch()?;
+        if !ffi::set_token(client, &token, wall_ms() + lifetime.as_millis() as u64, &self.extensions) {
+            return Err(TokenError::Malformed);
+        }
+        self.refresh_at = Some(Instant::now() + MAX_REFRESH_INTERVAL.min(lifetime / 2));
+        Ok(())
+    }
+}
+
+impl TokenSource {
+    /// A token and its lifetime.
+    fn fetch(&self) -> Result<(String, Duration), TokenError> {
+        match self {
+            TokenSource::Fixed(token) => Ok((token.clone(), DEFAULT_LIFETIME)),
+            TokenSource::ClientCredentials { url, id, secret, scope } => {
+                request_token(url, id, secret, scope.as_deref())
+            }
+            TokenSource::AwsMskIam { broker } => {
+                let region = region_in(broker).or_else(aws::region).ok_or(TokenError::NoRegion)?;
+                let url = presigned_msk_url(&aws::credentials()?, &region, Utc::now());
+                Ok((BASE64_URL_SAFE_NO_PAD.encode(url + "&User-Agent=rollcall"), DEFAULT_LIFETIME))
+            }
+        }
+    }
+}
+
+/// The client credentials grant [RFC 6749 §4.4].
+fn request_token(
+    url: &SecretUrl,
+    id: &str,
+    secret: &str,
+    scope: Option<&str>,
+) -> Result<(String, Duration), TokenError> {
+    #[derive(Deserialize)]
+    struct Answer {
+        access_token: String,
+        /// Seconds. Some servers write them as a string.
+        #[serde(default)]
+        expires_in: Value,
+    }
+    let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", web::encoded(id), web::encoded(secret))));
+    let form = [("grant_type", "client_credentials")].into_iter().chain(scope.map(|scope| ("scope", scope)));
+    let answer = web::agent(REQUEST_TIMEOUT).post(url.expose()).header("authorization", basic).send_form(form);
+    let answer: Answer =
+        serde_json::from_slice(&web::read(url, answer)?).map_err(|_| TokenError::Missing(url.clone()))?;
+    let seconds = answer.expires_in.as_u64().or_else(|| answer.expires_in.as_str()?.parse().ok());
+    let lifetime = seconds.map(|seconds| Duration::from_secs(seconds.clamp(1, MAX_LIFETIME_SECONDS)));
+    Ok((answer.access_token, lifetime.unwrap_or(DEFAULT_LIFETIME)))
+}
+
+/// The region in a name such as `b-1.fleet.c2.kafka.eu-central-1.amazonaws.com`.
+fn region_in(broker: &str) -> Option<String> {
+    let (before, _) = broker.split_once(".amazonaws.com")?;
+    before.rsplit('.').next().map(str::to_owned)
+}
+
+/// A request for `kafka-cluster:Connect`, with AWS Signature Version 4 in its query. The broker passes it on to IAM.
+fn presigned_msk_url(credentials: &aws::Credentials, region: &str, now: DateTime<Utc>) -> String {
+    const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+    let host = format!("kafka.{region}.amazonaws.com");
+    let time = now.format("%Y%m%dT%H%M%SZ").to_string();
+    let scope = format!("{}/{region}/kafka-cluster/aws4_request", now.format("%Y%m%d"));
+    // Sorted by name, as the signature requires.
+    let parameters = [
+        ("Action", Some("kafka-cluster:Connect".to_owned())),
+        ("X-Amz-Algorithm", Some(ALGORITHM.to_owned())),
+        ("X-Amz-Credential", Some(format!("{}/{scope}", credentials.access_key_id))),
+        ("X-Amz-Date", Some(time.clone())),
+        ("X-Amz-Expires", Some(DEFAULT_LIFETIME.as_secs().to_string())),
+        ("X-Amz-Security-Token", credentials.session_token.clone()),
+        ("X-Amz-SignedHeaders", Some("host".to_owned())),
+    ];
+    let query = parameters.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", web::encoded(&value?))));
+    let query = query.collect::<Vec<_>>().join("&");
+    let request = format!("GET\n/\n{query}\nhost:{host}\n\nhost\n{}", hex(&Sha256::digest("")));
+    let to_sign = format!("{ALGORITHM}\n{time}\n{scope}\n{}", hex(&Sha256::digest(request)));
+    let sign = |key: Vec<u8>, text: &str| {
+        hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
+    };
+    let key = scope.split('/').fold(format!("AWS4{}", credentials.secret_access_key).into_bytes(), sign);
+    format!("https://{host}/?{query}&X-Amz-Signature={}", hex(&sign(key, &to_sign)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The expected signature was computed by aws-msk-iam-sasl-signer-python, for the same credentials and time.
+    #[test]
+    fn the_msk_signature_is_that_of_amazons_signer() {
+        let credentials = aws::Credentials {
+            access_key_id: "AKIDEXAMPLE".into(),
+            secret_access_key: "secret/key+1".into(),
+            session_token: Some("session/token+1==".into()),
+        };
+        let region = region_in("b-1.fleet.abc123.c2.kafka.eu-central-1.amazonaws.com:9098").expect("a region");
+        let url = presigned_msk_url(&credentials, &region, "2026-12-26T07:15:35Z".parse().expect("a time"));
+        assert!(url.starts_with("https://kafka.eu-central-1.amazonaws.com/?Action=kafka-cluster%3AConnect&"), "{url}");
+        assert!(
+            url.ends_with("X-Amz-Signature=b52faede899879e7d90893e7af9996347810f7b019569c4814ec6b1ab9849d64"),
+            "{url}"
+        );
+    }
+}

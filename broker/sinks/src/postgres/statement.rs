@@ -1,0 +1,151 @@
+//! Builds the INSERT for a table: one array for each column, whose values the server casts to the column's type.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{Client, Error};
+
+use crate::definition::Sink;
+use crate::outcome::Outcome;
+use crate::record::Record;
+use crate::template::Template;
+
+/// If a sink names no columns, those of its table that have these names are filled.
+const DEFAULT_COLUMNS: [(&str, &str); 8] = [
+    ("message_id", "${Id}"),
+    ("position", "${Position}"),
+    ("time", "${Time}"),
+    ("topic", "${Topic}"),
+    ("client_id", "${ClientId}"),
+    ("qos", "${QoS}"),
+    ("retain", "${Retain}"),
+    ("payload", "${Payload}"),
+];
+/// The server quotes all names. Types come without their length, because a cast would silently cut a value that is too long.
+const COLUMNS_QUERY: &str = "SELECT attname::text, quote_ident(attname), format_type(atttypid, -1), attrelid::regclass::text \
+     FROM pg_attribute WHERE attrelid = $1::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum";
+
+/// The values of one column for all rows, and the type of that array.
+pub type Parameter = (Box<dyn ToSql + Send + Sync>, Type);
+
+/// What a sink writes into which column.
+pub struct TableMapping {
+    table: String,
+    templates: BTreeMap<String, Template>,
+    /// The sink names its columns, so the table must have them all.
+    are_named: bool,
+}
+
+/// A column as the server describes it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct TableColumn {
+    name: String,
+    quoted_name: String,
+    type_name: String,
+    quoted_table: String,
+}
+
+pub struct InsertStatement {
+    /// The columns of the table for which it was built.
+    pub schema: Vec<TableColumn>,
+    pub insert: String,
+    /// Takes the same parameters, and only converts them.
+    pub convert: String,
+    /// In the order of the parameters.
+    columns: Vec<MappedColumn>,
+}
+
+struct MappedColumn {
+    name: String,
+    template: Template,
+    is_binary: bool,
+}
+
+impl TableMapping {
+    /// # Errors
+    /// What is wrong with the sink.
+    pub fn new(sink: &Sink) -> Result<Self, String> {
+        let are_named = !sink.columns.is_empty();
+        let named = sink.columns.iter().map(|(name, template)| (&**name, &**template));
+        let templates = named.chain(DEFAULT_COLUMNS.into_iter().filter(|_| !are_named)).map(|(name, template)| {
+            Ok((name.to_owned(), Template::new(template).map_err(|error| format!("columns: {name}: {error}"))?))
+        });
+        Ok(TableMapping {
+            table: sink.table.clone().ok_or("a sink of type postgres needs a table")?,
+            templates: templates.collect::<Result<_, String>>()?,
+            are_named,
+        })
+    }
+
+    pub async fn read_schema(&self, client: &Client) -> Result<Vec<TableColumn>, Error> {
+        let rows = client.query_typed(COLUMNS_QUERY, &[(&self.table, Type::TEXT)]).await?;
+        let columns = rows.iter().map(|row| {
+            Ok(TableColumn {
+                name: row.try_get(0)?,
+                quoted_name: row.try_get(1)?,
+                type_name: row.try_get(2)?,
+                quoted_table: row.try_get(3)?,
+            })
+        });
+        columns.collect()
+    }
+
+    /// # Errors
+    /// [`Outcome::Down`] if the table lacks columns.
+    pub fn statement(&self, schema: Vec<TableColumn>) -> Result<InsertStatement, Outcome> {
+        let is_missing = |name: &&String| schema.iter().all(|column| column.name != **name);
+        if let Some(name) = self.templates.keys().find(is_missing).filter(|_| self.are_named) {
+            return Err(Outcome::Down(format!("the table {} has no column {name}", self.table)));
+        }
+        let mapped: Vec<_> = schema.iter().filter_map(|it| Some((it, self.templates.get(&it.name)?))).collect();
+        let Some((TableColumn { quoted_table, .. }, _)) = mapped.first() else {
+            let names = DEFAULT_COLUMNS.map(|(name, _)| name).join(", ");
+            let why = format!("the table {} has none of the columns {names}: name its columns", self.table);
+            return Err(Outcome::Down(why));
+        };
+        let list = |item: fn(usize, &TableColumn) -> String| {
+            (1..).zip(&mapped).map(|(number, (column, _))| item(number, column)).collect::<Vec<_>>().join(", ")
+        };
+        let names = list(|_, column| column.quoted_name.clone());
+        let casts = list(|number, column| format!("c{number}::{}", column.type_name));
+        let arrays = list(|number, _| format!("${number}"));
+        let aliases = list(|number, _| format!("c{number}"));
+        let source = format!("FROM unnest({arrays}) WITH ORDINALITY AS batch({aliases}, n)");
+        let insert =
+            format!("INSERT INTO {quoted_table} ({names}) SELECT {casts} {source} ORDER BY n ON CONFLICT DO NOTHING");
+        let convert = format!("SELECT num_nulls({casts}) {source}");
+        let columns = mapped.iter().map(|(column, template)| MappedColumn {
+            name: column.name.clone(),
+            template: Template::clone(template),
+            is_binary: column.type_name == "bytea",
+        });
+        let columns = columns.collect();
+        Ok(InsertStatement { schema, insert, convert, columns })
+    }
+}
+
+impl InsertStatement {
+    /// # Errors
+    /// [`Outcome::Refused`] if a binary value is meant for a column of another type.
+    pub fn parameters(&self, records: &[Arc<Record>]) -> Result<Vec<Parameter>, Outcome> {
+        self.columns.iter().map(|column| column.parameter(records)).collect()
+    }
+}
+
+impl MappedColumn {
+    /// A variable without a value gives NULL.
+    fn parameter(&self, records: &[Arc<Record>]) -> Result<Parameter, Outcome> {
+        let values = records.iter().map(|record| self.template.fill(record).map(Cow::into_owned));
+        if self.is_binary {
+            return Ok((Box::new(values.collect::<Vec<_>>()), Type::BYTEA_ARRAY));
+        }
+        match values.map(|value| value.map(String::from_utf8).transpose()).collect::<Result<Vec<_>, _>>() {
+            Ok(texts) => Ok((Box::new(texts), Type::TEXT_ARRAY)),
+            Err(_) => {
+                Err(Outcome::Refused(format!("the value for {} is not text, and needs a bytea column", self.name)))
+            }
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Sinks are spread over the nodes, and move when a node drains or dies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::http::StatusCode;
+use rollcall_proto::packet::QoS;
+use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::forwarding::{PATIENCE, set_sink, sink_when};
+use rollcall_tests::patience::until;
+use rollcall_tests::receiver::Receiver;
+use serde_json::json;
+
+const SINKS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+
+/// Waits until the API shows these loads. Then publishes a message, and checks which nodes write it to their files.
+async fn expect_loads(cluster: &TestCluster, round: &str, expected: &[(usize, usize)]) {
+    let expected: BTreeMap<_, _> =
+        expected.iter().map(|(node, load)| (cluster.nodes[*node].spec.name.clone(), *load)).collect();
+    until("the sinks are spread evenly", PATIENCE, || async {
+        let mut loads = BTreeMap::new();
+        for sink in cluster.nodes[0].api().get("sinks").await?["items"].as_array().into_iter().flatten() {
+            *loads.entry(sink["node"].as_str().unwrap_or_default().to_owned()).or_insert(0) += 1;
+        }
+        (loads == expected).then_some(()).ok_or(format!("{loads:?}"))
+    })
+    .await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("pump")).await;
+    client.publish("m", round.as_bytes(), QoS::AtLeastOnce).await;
+    until("each sink has the message once", PATIENCE, || async {
+        let mut loads = BTreeMap::new();
+        let mut served = BTreeSet::new();
+        for node in &cluster.nodes {
+            for sink in SINKS {
+                let file = node.spec.data_dir.join(format!("sinks/{sink}.ndjson"));
+                if std::fs::read_to_string(file).is_ok_and(|text| text.contains(round)) {
+                    *loads.entry(node.spec.name.clone()).or_insert(0) += 1;
+                    served.insert(sink);
+                }
+            }
+        }
+        (loads == expected && served.len() == SINKS.len()).then_some(()).ok_or(format!("{loads:?}"))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn six_sinks_are_spread_over_three_nodes_and_leave_one_that_dies_or_drains() {
+    let mut cluster = TestCluster::start(3).await;
+    for name in SINKS {
+        set_sink(&cluster, name, json!({ "type": "file", "mode": "json", "messages": ["m"] })).await;
+    }
+    expect_loads(&cluster, "at first", &[(0, 2), (1, 2), (2, 2)]).await;
+    cluster.nodes[2].kill();
+    expect_loads(&cluster, "after a crash", &[(0, 3), (1, 3)]).await;
+    cluster.nodes[2].spawn();
+    cluster.ready(2).await;
+    expect_loads(&cluster, "after its return", &[(0, 2), (1, 2), (2, 2)]).await;
+    cluster.nodes[1].terminate();
+    cluster.nodes[1].ended(PATIENCE).await;
+    expect_loads(&cluster, "after a drain", &[(0, 3), (2, 3)]).await;
+}
+
+#[tokio::test]
+async fn a_sink_that_stands_still_because_its_dead_letters_are_full_says_so() {
+    let cluster = TestCluster::start_with(1, &["sinks.dead_letters=0"]).await;
+    let receiver = Receiver::answering(|_| StatusCode::BAD_REQUEST).await;
+    set_sink(&cluster, "full", json!({ "type": "webhook", "url": receiver.url, "messages": ["m"] })).await;
+    RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("pump"))
+        .await
+        .publish("m", b"bad", QoS::AtLeastOnce)
+        .await;
+    sink_when(&cluster, "full", |sink| sink["position"]["error"].to_string().contains("sinks.dead_letters")).await;
+    assert_eq!(cluster.nodes[0].api().metric("rollcall_sink_failing{sink=\"full\"}").await, 1.0);
+}
