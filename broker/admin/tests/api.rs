@@ -67,9 +67,9 @@ async fn serving() -> Serving {
     let set = [&binds[..], &[&data, "http.max_followers=1"]].concat();
     let config = config(&set);
     let directory = Arc::new(Directory::new(&config.access, None));
-    let node = JoinedNode::join(&config, directory).await.unwrap().listen(Plugins::default());
-    let sinks =
-        Sinks::start(&config, node.cluster.clone(), node.router.clone(), Seal::new(&config.node).unwrap(), None);
+    let joined = JoinedNode::join(&config, directory).await.unwrap();
+    let sinks = Sinks::start(&config, &joined, Seal::new(&config.node).unwrap(), None);
+    let node = joined.listen(Plugins::default());
     let (state, cluster) = (starting(&set), node.cluster.clone());
     state.attach(&node, sinks);
     tokio::time::timeout(Duration::from_secs(120), async {

@@ -346,6 +346,7 @@ mod tests {
 
     fn event(body: event::Body) -> Event {
         Event {
+            has_unique_id: false,
             seq: 7,
             time: 1_700_000_000_123,
             client_id: "plant/7 \"a\"".into(),
