@@ -1,4 +1,4 @@
-//! A map of copy-on-write pages: cloning it, for a snapshot, clones pointers only.
+//! A map of copy-on-write pages: cloning it copies one pointer. The first write while a clone exists copies the table of pages.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ pub const PAGES: usize = 32_768;
 /// Keys are spread over pages by a fixed hash, so that its order is the same on every node and in every run.
 #[derive(Debug, Clone)]
 pub struct PageMap<V> {
-    pages: Vec<Arc<Page<V>>>,
+    pages: Arc<[Arc<Page<V>>]>,
     len: usize,
 }
 
@@ -124,14 +124,18 @@ impl<V: Clone> PageMap<V> {
     /// Copies nothing for an entry that is not to be changed.
     pub fn entry_mut_if(&mut self, key: &str, is_to_change: impl FnOnce(&V) -> bool) -> Option<&mut Entry<V>> {
         let (page, rank) = place_of(key);
-        let page = &mut self.pages[page];
-        let at = page.find(rank, key).ok().filter(|at| is_to_change(&page.0[*at].entry.value))?;
-        Some(Arc::make_mut(&mut Arc::make_mut(page).0[at].entry))
+        let shared = &self.pages[page];
+        let at = shared.find(rank, key).ok().filter(|at| is_to_change(&shared.0[*at].entry.value))?;
+        Some(Arc::make_mut(&mut Self::page_mut(&mut self.pages, page).0[at].entry))
+    }
+
+    fn page_mut(pages: &mut Arc<[Arc<Page<V>>]>, number: usize) -> &mut Page<V> {
+        Arc::make_mut(&mut Arc::make_mut(pages)[number])
     }
 
     pub fn insert(&mut self, key: &str, value: V) {
         let (page, rank) = place_of(key);
-        let page = Arc::make_mut(&mut self.pages[page]);
+        let page = Self::page_mut(&mut self.pages, page);
         match page.find(rank, key) {
             Ok(at) => {
                 let entry = &mut page.0[at].entry;
@@ -147,10 +151,9 @@ impl<V: Clone> PageMap<V> {
 
     pub fn remove(&mut self, key: &str) -> Option<Arc<Entry<V>>> {
         let (page, rank) = place_of(key);
-        let page = &mut self.pages[page];
-        let at = page.find(rank, key).ok()?;
+        let at = self.pages[page].find(rank, key).ok()?;
         self.len -= 1;
-        let page = Arc::make_mut(page);
+        let page = Self::page_mut(&mut self.pages, page);
         let item = page.0.remove(at);
         shrink(&mut page.0);
         Some(item.entry)

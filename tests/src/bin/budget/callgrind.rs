@@ -119,6 +119,7 @@ impl Counted {
         let text = std::fs::read_to_string(written).expect("it is text");
         std::fs::remove_file(written).expect("it can go");
         if let Some(profile) = profile {
+            std::fs::create_dir_all(profile.parent().expect("a folder")).expect("the folder can be made");
             std::fs::write(profile, &text).expect("the profile can be written");
         }
         Counts::read(&text)
