@@ -223,7 +223,7 @@ impl Framed {
 
     /// Whether the client sends requests without reading the replies. Nothing more is read until it does.
     pub(super) fn has_too_many_unsent_replies(&self) -> bool {
-        self.output.len().min(self.unsent_replies as usize) > MAX_UNSENT_REPLY_BYTES
+        self.unsent_replies as usize > MAX_UNSENT_REPLY_BYTES && self.output.len() > MAX_UNSENT_REPLY_BYTES
     }
 
     /// # Errors

@@ -137,7 +137,7 @@ impl Publishing {
 
     /// Whether no more may be read from the client now.
     pub(super) fn blocks_reading(&self) -> bool {
-        self.held.is_some() || self.pause.is_some() || self.is_full()
+        self.held.is_some() || self.pause.is_some() || (self.has_deferred() && self.is_full())
     }
 
     /// Whether nothing more is deferred: there is too much already, the client has said that it leaves, or a question

@@ -46,7 +46,8 @@ impl Connection {
         };
         // Begins after the source that was ready last, so that none can keep the others from being handled.
         poll_fn(|task| {
-            for _ in 0..SOURCES {
+            let first = self.next_source;
+            loop {
                 let woken = match self.next_source {
                     0 if moving => self.framed.poll_ready(task, reading).map(Woken::Transport),
                     1 => self.mailbox.poll_changed(task).map(|()| Woken::Mailbox),
@@ -57,11 +58,10 @@ impl Connection {
                     _ => Poll::Pending,
                 };
                 self.next_source = (self.next_source + 1) % SOURCES;
-                if woken.is_ready() {
+                if woken.is_ready() || self.next_source == first {
                     return woken;
                 }
             }
-            Poll::Pending
         })
         .await
     }
