@@ -21,11 +21,20 @@ pub fn check(context: &Context<'_>) -> Result {
 
     let packages: Vec<Value> = serde_json::from_value(metadata["packages"].clone())?;
     context.log.line(&format!("checking {} packages", packages.len()));
-    let violations: Vec<_> = packages.iter().flat_map(|package| violations(&policy, package)).collect();
+    let violations: Vec<_> =
+        packages.iter().flat_map(|package| violations(&policy, package, &dependents(&metadata, package))).collect();
     if violations.is_empty() { Ok(()) } else { Err(Error::DeniedDependencies(violations)) }
 }
 
-fn violations(policy: &Value, package: &Value) -> Vec<String> {
+/// The names of the packages that depend directly on `package`.
+fn dependents<'a>(metadata: &'a Value, package: &Value) -> Vec<&'a str> {
+    let depends = |node: &&Value| items(&node["dependencies"]).any(|id| *id == package["id"]);
+    let ids: Vec<_> = items(&metadata["resolve"]["nodes"]).filter(depends).map(|node| &node["id"]).collect();
+    let packages = items(&metadata["packages"]).filter(|other| ids.contains(&&other["id"]));
+    packages.filter_map(|other| other["name"].as_str()).collect()
+}
+
+fn violations(policy: &Value, package: &Value, dependents: &[&str]) -> Vec<String> {
     let name = package["name"].as_str().unwrap_or_default();
     let version = package["version"].as_str().unwrap_or_default();
     let licence = package["license"].as_str().unwrap_or("none");
@@ -38,7 +47,11 @@ fn violations(policy: &Value, package: &Value) -> Vec<String> {
     if !is_satisfied(licence, &allowed) {
         violations.push(format!("{name} {version}: the licence `{licence}` is not allowed"));
     }
-    if items(&policy["bans"]["deny"]).any(|ban| ban["crate"] == name) {
+    // As in cargo-deny, a ban with `wrappers` lets only those packages depend on the crate.
+    let is_wrapped = |ban: &Value| {
+        !dependents.is_empty() && dependents.iter().all(|name| items(&ban["wrappers"]).any(|wrapper| wrapper == name))
+    };
+    if items(&policy["bans"]["deny"]).any(|ban| ban["crate"] == name && !is_wrapped(ban)) {
         violations.push(format!("{name} {version}: banned; `cargo tree --invert {name}` shows what depends on it"));
     }
     if let Some(source) = package["source"].as_str().filter(|source| *source != CRATES_IO) {
@@ -120,12 +133,24 @@ mod tests {
             "bans": { "deny": [{ "crate": "banned" }] },
         });
         let count = |name, licence, source| {
-            violations(&policy, &json!({ "name": name, "version": "1.0.0", "license": licence, "source": source }))
-                .len()
+            violations(
+                &policy,
+                &json!({ "name": name, "version": "1.0.0", "license": licence, "source": source }),
+                &["user"],
+            )
+            .len()
         };
         assert_eq!(count("excepted", "Unlicense", CRATES_IO), 0);
         assert_eq!(count("other", "Unlicense", CRATES_IO), 1);
         assert_eq!(count("banned", "MIT", CRATES_IO), 1);
         assert_eq!(count("other", "MIT", "git+https://example.com/other"), 1);
+    }
+
+    #[test]
+    fn only_its_wrappers_may_depend_on_a_banned_crate() {
+        let policy = json!({ "licenses": { "allow": ["MIT"] }, "bans": { "deny": [{ "crate": "banned", "wrappers": ["one"] }] } });
+        let package = json!({ "name": "banned", "license": "MIT" });
+        assert_eq!(violations(&policy, &package, &["one"]).len(), 0);
+        assert_eq!(violations(&policy, &package, &["one", "other"]).len(), 1);
     }
 }
