@@ -100,7 +100,8 @@ SECTIONS = [
         ctl("authorities activate 01"), ctl("authorities remove 01"),
     ]),
     ("Where events go", [
-        ctl("sinks set backend --webhook http://127.0.0.1:9/events --mode batch"), ctl("sinks list"), ctl("sinks show backend"),
+        ctl("sinks set backend --webhook http://127.0.0.1:9/events --mode batch"),
+        ctl("sinks list", before=lambda: wait_for_node_of("backend")), ctl("sinks show backend"),
         ctl("sinks dead-letters backend"), ctl("sinks retry backend"), ctl("sinks discard backend"),
         ctl("sinks pause backend"), ctl("sinks resume backend"), ctl("sinks remove backend"),
         ctl("sinks set audit --file"), ctl("sinks test audit"), ctl("sinks replay audit --after 0"), ctl("sinks remove audit"),
@@ -222,6 +223,8 @@ def run(step, url):
     assert code == step.code, f"{step.line}: it ended with {code}:\n{text}"
     if step.line.endswith("authorities code"):
         CODE["code"] = text.strip()
+    if " sinks " in step.line:
+        text = re.sub(r"node-\d", "node-0", text)  # any node may serve a sink
     lines = tidy(text).split("\n")
     shown = lines if len(lines) <= step.most else [*lines[:step.most], "…"]
     return "\n".join(line for line in [f"$ {step.line}", *shown] if line or shown != [""])
@@ -237,6 +240,13 @@ def connect(client_id, node, filter):
     client.loop_start()
     assert ready.wait(10), f"{client_id} does not connect"
     return client
+
+
+def wait_for_node_of(sink):
+    deadline = time.monotonic() + 30
+    while "node" not in json.load(urllib.request.urlopen(f"http://127.0.0.1:{CLUSTER['http'][0]}/api/v1/sinks/{sink}")):
+        assert time.monotonic() < deadline, f"no node serves {sink}"
+        time.sleep(0.05)
 
 
 def watch(url):

@@ -152,7 +152,11 @@ fn answer_as_aws(request: &Request) -> Response {
         }
         _ if !query.contains("X-Amz-Security-Token=temporary") => StatusCode::FORBIDDEN.into_response(),
         _ if query.contains("partNumber") && !has("content-md5", "") => StatusCode::BAD_REQUEST.into_response(),
-        _ => ([("etag", "1")], "<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>")
+        _ => (
+            [("etag", "1")],
+            "<InitiateMultipartUploadResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
+             <UploadId>1</UploadId></InitiateMultipartUploadResult>",
+        )
             .into_response(),
     }
 }

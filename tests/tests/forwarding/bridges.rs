@@ -171,14 +171,17 @@ async fn qos_2_arrives_once_in_both_directions_while_both_ends_are_killed() {
     }))
     .await;
 
-    let mut watcher = subscriber(ends[1].0, "up").await;
+    // Its session is stored, so it also sees what crosses the bridge before it has reconnected.
+    let watcher_options = Options::v5("watcher").persistent();
+    let mut watcher = RawClient::connect(ends[1].0, &watcher_options).await;
+    watcher.subscribe("up", QoS::AtLeastOnce).await;
     ctl(&here, &["resume", "far"], "").await;
     watcher.message(SOON).await;
     there.nodes[0].kill();
     there.nodes[0].spawn();
     there.ready(0).await;
-    let mut watcher = subscriber(ends[1].0, "up").await;
-    watcher.message(3 * SOON).await;
+    let mut watcher = RawClient::connect(ends[1].0, &watcher_options).await;
+    watcher.messages_before((COUNT / 3).to_string().as_bytes()).await;
     let killed_at = Instant::now();
     kill_node_of_sink(&mut here, "far").await;
     for (broker, ..) in ends {
