@@ -16,6 +16,7 @@ use crate::client::{Options, RawClient};
 use crate::cluster::TestCluster;
 use crate::external::{PROGRAM_LIMIT, command};
 use crate::ports;
+use crate::profile::Profile;
 
 pub const TOKEN: &str = "the-token-of-the-administrator";
 
@@ -81,6 +82,19 @@ impl Machine {
         })
     }
 
+    /// A ready node with the configuration in `out`, which listens on the ports of the old broker.
+    pub async fn start_in_place(&self, settings: &[&str]) -> TestCluster {
+        let file = self.path("out/rollcall.toml");
+        let has_tcp_listener = self.read("out/rollcall.toml").contains("[listeners.tcp]");
+        Profile::Functional
+            .start_changed(1, settings, |spec| {
+                spec.file = Some(file.clone());
+                let own_port = format!("listeners.tcp.bind=127.0.0.1:{}", spec.mqtt_port);
+                spec.settings.retain(|setting| !has_tcp_listener || *setting != own_port);
+            })
+            .await
+    }
+
     /// Runs the first command of the guide with an empty folder: what it prints, and the files that it writes.
     pub async fn write_configuration(&self, broker: &str) -> (String, BTreeMap<PathBuf, String>) {
         let folder = self.path("etc/rollcall/imported");
@@ -136,6 +150,11 @@ pub fn assert_says(text: &str, parts: &[&str]) {
 /// The part of the table below a heading.
 pub fn below<'a>(printed: &'a str, heading: &str) -> &'a str {
     printed.split("\n\n").find(|part| part.starts_with(heading)).unwrap_or_default()
+}
+
+/// A free port on 127.0.0.1.
+pub fn free_address() -> SocketAddr {
+    ([127, 0, 0, 1], ports::consecutive(1)).into()
 }
 
 pub async fn connects(broker: SocketAddr, options: &Options) -> bool {

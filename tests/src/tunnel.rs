@@ -4,14 +4,19 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use bytes::BytesMut;
+use futures_util::{SinkExt as _, StreamExt as _};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_tungstenite::client_async;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
 use crate::authority::Issued;
 
@@ -19,6 +24,7 @@ use crate::authority::Issued;
 /// No connection, or a handshake that fails. With TLS 1.3 the server's no may come only after it.
 pub async fn encrypted(node: SocketAddr, config: Arc<ClientConfig>) -> io::Result<TlsStream<TcpStream>> {
     let stream = TcpStream::connect(node).await?;
+    stream.set_nodelay(true)?;
     let name = ServerName::try_from("localhost").expect("a name");
     TlsConnector::from(config).connect(name, stream).await
 }
@@ -29,9 +35,42 @@ pub async fn tls(node: SocketAddr, config: Arc<ClientConfig>) -> SocketAddr {
     let address = listener.local_addr().expect("it is bound");
     tokio::spawn(async move {
         let (mut inner, _) = listener.accept().await.expect("a client comes");
+        inner.set_nodelay(true).expect("it is connected");
         if let Ok(mut outer) = encrypted(node, config).await {
             // Whichever end closes first, the other learns it by the end of its stream.
             let _ = copy_bidirectional(&mut inner, &mut outer).await;
+        }
+    });
+    address
+}
+
+/// An address that leads one connection through WebSocket frames to `path` of a server, over TLS if `tls` is given.
+pub async fn websocket(server: SocketAddr, path: &str, tls: Option<Arc<ClientConfig>>) -> SocketAddr {
+    let server = match tls {
+        Some(config) => self::tls(server, config).await,
+        None => server,
+    };
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
+    let address = listener.local_addr().expect("it is bound");
+    let mut request = format!("ws://localhost{path}").into_client_request().expect("a URL");
+    request.headers_mut().insert("sec-websocket-protocol", "mqtt".parse().expect("a header"));
+    tokio::spawn(async move {
+        let (mut inner, _) = listener.accept().await.ok()?;
+        inner.set_nodelay(true).ok()?;
+        let stream = TcpStream::connect(server).await.ok()?;
+        stream.set_nodelay(true).ok()?;
+        let (mut outer, _) = client_async(request, stream).await.ok()?;
+        let mut buffer = BytesMut::new();
+        loop {
+            tokio::select! {
+                read = inner.read_buf(&mut buffer) => match read.ok()? {
+                    0 => return Some(()),
+                    _ => outer.send(Message::Binary(buffer.split().freeze())).await.ok()?,
+                },
+                frame = outer.next() => if let Message::Binary(bytes) = frame?.ok()? {
+                    inner.write_all(&bytes).await.ok()?;
+                },
+            }
         }
     });
     address

@@ -8,11 +8,12 @@ pub mod scram;
 mod signature;
 pub mod token;
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_config::{self as config, Method};
+use rollcall_config::{self as config, Method, UnknownUsername, UsernameSource};
 use rollcall_proto::session::ConnectRequest;
 
 use super::{
@@ -60,6 +61,16 @@ impl Authenticators {
         }))
     }
 
+    /// Checks the request templates of `access.http` alone.
+    ///
+    /// # Errors
+    /// [`SetupError::Http`]
+    pub fn check_http(config: &config::Authenticator) -> Result<(), SetupError> {
+        Remote::new(config).map_err(SetupError::Http)?;
+        HttpAuthorizer::new(config).map_err(SetupError::Http)?;
+        Ok(())
+    }
+
     /// Reads the keys for tokens again and again, as long as the node runs.
     pub async fn keep_fresh(self: Arc<Self>) {
         if let Some(tokens) = self.tokens.clone() {
@@ -70,6 +81,8 @@ impl Authenticators {
 
 /// Who may connect on one listener.
 pub struct Access {
+    /// The name of the listener.
+    pub listener: Arc<str>,
     pub directory: Arc<Directory>,
     authenticators: Arc<Authenticators>,
     /// Tried before `methods`.
@@ -77,6 +90,11 @@ pub struct Access {
     methods: Vec<Method>,
     authorizer: Option<Arc<dyn Authorizer>>,
     anonymous: bool,
+    unknown_username: UnknownUsername,
+    /// A valid certificate is enough to connect.
+    certificate_authenticates: bool,
+    username_source: UsernameSource,
+    pub client_id_from_username: bool,
     /// Whether clients may do what no policy is about.
     pub allows: bool,
     /// A will that is not allowed is left out; otherwise its client is refused.
@@ -100,6 +118,7 @@ const TOKEN_METHODS: [&str; 2] = ["OAUTH2-JWT", "CUSTOM-JWT"];
 impl Access {
     pub fn new(
         config: &config::Access,
+        name: &str,
         listener: &config::Listener,
         directory: Arc<Directory>,
         authenticators: Arc<Authenticators>,
@@ -109,12 +128,17 @@ impl Access {
         let http_authorizer = authenticators.authorizer.clone().filter(|_| uses_http);
         let authorizer = plugins.authorizer.or(http_authorizer.map(|http| http as Arc<dyn Authorizer>));
         Access {
+            listener: name.into(),
             directory,
             authenticators,
             custom_methods: plugins.authenticators,
             methods: listener.authentication.clone(),
             authorizer: authorizer.filter(|_| !plugins.policies_only),
-            anonymous: config.anonymous,
+            anonymous: listener.allows_anonymous(config),
+            unknown_username: listener.unknown_username,
+            certificate_authenticates: listener.tls.client_cert_authenticates,
+            username_source: listener.tls.username_from,
+            client_id_from_username: listener.client_id_from_username,
             allows: config.default == config::AccessDefault::Allow && !plugins.policies_only,
             drops_wills: config.forbidden == config::access::Forbidden::Drop,
             sessions_per_client: config.sessions_per_client,
@@ -134,8 +158,17 @@ impl Access {
         host: Option<&str>,
         source: IpAddr,
     ) -> Result<Proof, Refusal> {
+        let mut request = Cow::Borrowed(request);
+        if let Some(name) = self.username_in(certificate)? {
+            if self.certificate_authenticates {
+                return Ok(Proof::of_user(name));
+            }
+            request.to_mut().username = Some(name.into());
+        }
+        let request = &*request;
         for authenticator in &self.custom_methods {
-            let login = Login { request, certificate, host, source, is_encrypted: self.is_encrypted };
+            let login =
+                Login { request, certificate, host, source, listener: &self.listener, is_encrypted: self.is_encrypted };
             if let Some(proof) = authenticator.authenticate(login).await? {
                 return Ok(proof);
             }
@@ -151,8 +184,12 @@ impl Access {
                 return Ok(proof);
             }
         }
-        if self.anonymous || certificate.is_some() {
-            return Ok(Proof::default());
+        if self.anonymous || (certificate.is_some() && self.certificate_authenticates) {
+            match (request.username.as_deref(), self.unknown_username) {
+                (None, _) | (_, UnknownUsername::Anonymous) => return Ok(Proof::default()),
+                (Some(name), UnknownUsername::Trust) => return Ok(Proof::of_user(name)),
+                (Some(_), UnknownUsername::Refuse) => {}
+            }
         }
         if let Some(password) = &request.password {
             // Neither the time that this takes nor the answer shows whether there is such a user.
@@ -161,10 +198,30 @@ impl Access {
         Err(Refusal::NotAuthenticated)
     }
 
+    /// The name in the client's certificate, if the listener uses it as the username.
+    fn username_in<'a>(&self, certificate: Option<&'a Shown>) -> Result<Option<&'a str>, Refusal> {
+        let Some(certificate) = certificate else { return Ok(None) };
+        let name = match self.username_source {
+            UsernameSource::Connect => return Ok(None),
+            UsernameSource::CommonName => &certificate.common_name,
+            UsernameSource::Subject => certificate.subject(),
+        };
+        let is_usable = !name.is_empty() && !name.contains(char::is_control);
+        if is_usable { Ok(Some(name)) } else { Err(Refusal::NotAuthenticated) }
+    }
+
+    /// The stored account of a user who can sign in with a password on this listener.
+    pub fn account(&self, username: &str) -> Option<Bytes> {
+        if !self.methods.contains(&Method::Password) {
+            return None;
+        }
+        self.directory.account(&self.listener, username)
+    }
+
     /// Whoever gives the name of a user must also give that user's password.
     async fn by_password(&self, request: &ConnectRequest, source: IpAddr) -> Result<Option<Proof>, Refusal> {
         let Some(username) = request.username.as_deref() else { return Ok(None) };
-        let Some(account) = self.directory.account(username) else { return Ok(None) };
+        let Some(account) = self.account(username) else { return Ok(None) };
         let password = request.password.as_deref().ok_or(Refusal::NotAuthenticated)?;
         self.authenticators.passwords.check(&account, password, source).await?;
         if let Some(rehasher) = &self.authenticators.rehasher
@@ -200,6 +257,7 @@ impl Access {
             password: request.password.as_ref().map(|password| String::from_utf8_lossy(password).into_owned()),
             address: source,
             common_name: certificate.map(|shown| shown.common_name.clone()),
+            subject: certificate.map(|shown| shown.subject().to_owned()),
         };
         // Boxed, so that it takes no memory where no server is asked.
         Box::pin(remote.judge(question)).await
@@ -242,7 +300,7 @@ impl Access {
             if !self.authenticators.passwords.may_try(source) {
                 return Err(Refusal::Unchecked);
             }
-            let account = |name: &str| self.directory.account(name);
+            let account = |name: &str| self.account(name);
             // This key is the same on every node and after a restart, so that unknown users always get the same salt,
             // as real ones do.
             let key = self.directory.cluster_id().to_be_bytes();

@@ -88,6 +88,7 @@ mod tests {
             is_proven: false,
             is_superuser: false,
             address,
+            listener: "tcp",
             attributes,
             client: None,
             policies: &[],

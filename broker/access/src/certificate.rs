@@ -13,6 +13,7 @@ use std::net::IpAddr;
 
 use rollcall_outbound::web;
 use rollcall_util::text::hex;
+use rollcall_x509::distinguished_name;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,8 @@ use x509_parser::prelude::{
 
 use super::policy::Attributes;
 
+/// The attribute with the whole subject of a certificate.
+pub const SUBJECT_ATTRIBUTE: &str = "Certificate.Subject.DN";
 /// The access method that stands for an OCSP responder [RFC 5280 §4.2.2.1].
 const OCSP: &str = "1.3.6.1.5.5.7.48.1";
 
@@ -203,6 +206,11 @@ impl Shown {
         })
     }
 
+    /// The whole subject, as in `CN=pump,O=Example`.
+    pub fn subject(&self) -> &str {
+        self.attributes.get(SUBJECT_ATTRIBUTE).map_or("", String::as_str)
+    }
+
     /// Adds the authority, whose certificate clients need not send.
     pub fn issued_by(&mut self, sn: &str) {
         if !self.chain.iter().any(|known| known == sn) {
@@ -258,7 +266,7 @@ fn subject(name: &X509Name<'_>) -> Attributes {
         ("2.5.4.5", "serialNumber"),
         ("1.2.840.113549.1.9.1", "emailAddress"),
     ];
-    let mut found = Attributes::new();
+    let mut found = Attributes::from([(SUBJECT_ATTRIBUTE.to_owned(), distinguished_name(name))]);
     for attribute in name.iter_attributes() {
         let oid = attribute.attr_type().to_id_string();
         if let (Some((_, short)), Ok(value)) = (KNOWN.iter().find(|(known, _)| *known == oid), attribute.as_str()) {

@@ -3,7 +3,7 @@
 pub mod changes;
 
 use std::collections::HashMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -58,6 +58,8 @@ pub struct Directory {
     /// Set once, before the first connection.
     pub(super) cluster: OnceLock<Cluster>,
     pub(super) files: Current,
+    /// The names and ports of this node's listeners.
+    listeners: Vec<(String, u16)>,
     rules: ArcSwap<Rules>,
     /// How often the rules have changed.
     version: AtomicU64,
@@ -75,9 +77,19 @@ pub struct Directory {
 }
 
 impl Directory {
-    pub fn new(config: &config::Access, devices: Option<Arc<dyn DeviceRegistry>>) -> Self {
-        let responders = (config.ocsp != config::Ocsp::Off).then(|| Responders::new(config));
-        Directory { responders, devices, ..Directory::default() }
+    pub fn new(config: &config::Config, devices: Option<Arc<dyn DeviceRegistry>>) -> Self {
+        let responders = (config.access.ocsp != config::Ocsp::Off).then(|| Responders::new(&config.access));
+        let listeners = config.listeners.iter().map(|(name, listener)| (name.clone(), listener.bind.port())).collect();
+        Directory { responders, listeners, devices, ..Directory::default() }
+    }
+
+    /// The listeners that a session with this local address may be on. Sessions only record the address, so if none of this
+    /// node's listeners has its port, it may be any of them.
+    pub fn listeners_at(&self, sockname: &str) -> Vec<&str> {
+        let port = sockname.parse::<SocketAddr>().ok().map(|address| address.port());
+        let is_known = self.listeners.iter().any(|(_, own)| Some(*own) == port);
+        let possible = self.listeners.iter().filter(|(_, own)| !is_known || Some(*own) == port);
+        possible.map(|(name, _)| name.as_str()).collect()
     }
 
     /// A random number from the cluster's formation, which only operators know.
@@ -243,14 +255,14 @@ impl Directory {
         entry(section, name, &value)
     }
 
-    /// The entry of a user, as it is stored. A user of `access.users_file` comes first.
-    pub fn account(&self, username: &str) -> Option<Bytes> {
+    /// The entry of a user, as it is stored. A user of the listener's file comes first.
+    pub fn account(&self, listener: &str, username: &str) -> Option<Bytes> {
         let cluster = self.cluster.get()?;
-        self.files.account(cluster, username).or_else(|| cluster.roster().entry(USERS, username).cloned())
+        self.files.account(cluster, listener, username).or_else(|| cluster.roster().entry(USERS, username).cloned())
     }
 
-    pub(super) fn is_superuser(&self, username: Option<&str>) -> bool {
-        username.and_then(|name| self.account(name)).is_some_and(|account| Account::is_superuser(&account))
+    pub(super) fn is_superuser(&self, listener: &str, username: Option<&str>) -> bool {
+        username.and_then(|name| self.account(listener, name)).is_some_and(|account| Account::is_superuser(&account))
     }
 
     /// The registry's entry of a client that has proved its name: by the certificate that the entry asks for, or
@@ -281,6 +293,7 @@ impl Directory {
         client_id: &str,
         username: Option<&str>,
         address: IpAddr,
+        listener: &str,
         allows: bool,
         wish: Wish<'_>,
     ) -> Decision {
@@ -298,8 +311,9 @@ impl Directory {
             client_id,
             username,
             is_proven: true,
-            is_superuser: self.is_superuser(username),
+            is_superuser: self.is_superuser(listener, username),
             address,
+            listener,
             attributes,
             client: client.as_ref(),
             policies: &[],

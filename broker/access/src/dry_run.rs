@@ -165,6 +165,12 @@ impl Judge {
     }
 
     fn fate(&self, directory: &Directory, client_id: &str, session: &Session) -> Fate {
+        let listeners = directory.listeners_at(session.peer.sockname());
+        let fates = listeners.into_iter().map(|listener| self.fate_on(listener, directory, client_id, session));
+        fates.reduce(|one, other| if one == other { one } else { Fate::Uncertain }).unwrap_or(Fate::Stays)
+    }
+
+    fn fate_on(&self, listener: &str, directory: &Directory, client_id: &str, session: &Session) -> Fate {
         let peer = session.peer.peername().parse::<SocketAddr>();
         let address = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.ip());
         let (username, attributes) = (session.peer.username(), [&NO_ATTRIBUTES; 3]);
@@ -174,6 +180,7 @@ impl Judge {
             is_proven: true,
             is_superuser: false,
             address,
+            listener,
             attributes,
             client: None,
             policies: &[],
@@ -184,7 +191,7 @@ impl Judge {
         if matches!(self.concerned, Concerned::User(_) | Concerned::Blocked(..)) {
             return Fate::Leaves;
         }
-        let who = Who { is_superuser: directory.is_superuser(username), ..who };
+        let who = Who { is_superuser: directory.is_superuser(listener, username), ..who };
         let allows = self.allows && !session.device;
         if self.after.lets_stay(who, session, allows) {
             Fate::Stays

@@ -32,6 +32,8 @@ pub struct Login<'a> {
     pub host: Option<&'a str>,
     /// The client's address, from the PROXY header where the listener has one.
     pub source: IpAddr,
+    /// The name of the listener.
+    pub listener: &'a str,
     /// Whether the listener uses TLS.
     pub is_encrypted: bool,
 }
@@ -43,7 +45,7 @@ pub struct Login<'a> {
 /// connection ends, and must apply its own timeout to anything that it waits for.
 pub trait Authenticator: Send + Sync + 'static {
     /// Returns `Ok(None)` if the credentials are not meant for this authenticator. The next method is tried then, and after
-    /// the last one `access.anonymous` decides. Block rules and policies still apply to a client with a [`Proof`].
+    /// the last one the setting `anonymous` decides. Block rules and policies still apply to a client with a [`Proof`].
     ///
     /// # Errors
     /// The client is refused, and no further method is tried. [`Refusal::Busy`] tells it to retry later.

@@ -3,10 +3,14 @@
 pub(super) mod applied;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use rollcall_proto::topic;
+use rollcall_state::roster::level::{LISTENER_POLICIES, MIGRATION};
 use rollcall_util::addresses::Addresses;
 use serde::{Deserialize, Serialize};
+
+use crate::files::PolicyFile;
 
 /// What else is known about a client, for variables in policies: `Claim.site` → `berlin`.
 pub type Attributes = BTreeMap<String, String>;
@@ -83,15 +87,18 @@ pub struct Policy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub(super) ip: Option<Addresses>,
+    /// Only clients of the listeners with these names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) listeners: Vec<String>,
     /// Only these QoS, of publishes and subscriptions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) qos: Vec<u8>,
     /// Only publishes with this RETAIN flag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) retain: Option<bool>,
-    /// It comes from `access.acl_file`, and has no entry of its own in the registry.
+    /// The file that it comes from. Such a policy has no entry of its own in the registry.
     #[serde(skip)]
-    pub(super) is_from_file: bool,
+    pub(super) file: Option<Arc<PolicyFile>>,
 }
 
 const DOLLAR: &str = "${$}";
@@ -118,14 +125,28 @@ impl Policy {
             anonymous: None,
             matching: None,
             ip: None,
+            listeners: Vec::new(),
             qos: Vec::new(),
             retain: None,
-            is_from_file: false,
+            file: None,
         }
     }
 
-    /// Whether nodes below the feature level `MIGRATION` could not read it.
-    pub fn needs_migration_level(&self) -> bool {
+    /// The same policy, only for clients of these listeners. No names stand for all.
+    #[must_use]
+    pub fn on_listeners(self, listeners: Vec<String>) -> Self {
+        Policy { listeners, ..self }
+    }
+
+    /// The feature level from which all nodes can read it; `None` if all versions can.
+    pub fn required_level(&self) -> Option<u32> {
+        if !self.listeners.is_empty() {
+            return Some(LISTENER_POLICIES);
+        }
+        self.needs_migration_level().then_some(MIGRATION)
+    }
+
+    fn needs_migration_level(&self) -> bool {
         self.literal
             || self.anonymous.is_some()
             || self.matching.is_some()
@@ -141,6 +162,9 @@ impl Policy {
         }
         if let Some(qos) = self.qos.iter().find(|qos| **qos > 2) {
             return Err(format!("qos: {qos} is none of 0, 1 and 2"));
+        }
+        if let Some(name) = self.listeners.iter().find(|name| !rollcall_config::is_name(name)) {
+            return Err(format!("listeners: {name:?} is not the name of a listener"));
         }
         if let Some(ip) = &self.ip {
             ip.check().map_err(|error| format!("ip: {error}"))?;

@@ -8,6 +8,7 @@ use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{QoS, Will};
 use rollcall_proto::topic::Filter;
 
+use super::files::PolicyFile;
 use super::policy::Action;
 use super::policy::applied::Applied;
 use super::space::Grant;
@@ -39,8 +40,8 @@ struct About<'a> {
 #[derive(Clone, Copy)]
 enum Source<'a> {
     Policy(&'a str),
-    /// A policy of `access.acl_file`.
-    File(&'a str),
+    /// A policy of an ACL file.
+    File(&'a str, &'a PolicyFile),
     /// A permission binding.
     Binding(&'a str),
     Token,
@@ -51,7 +52,7 @@ impl Source<'_> {
         match self {
             Source::Policy(name) => Some((POLICIES, name.to_owned())),
             Source::Binding(name) => Some((PERMISSION_BINDINGS, name.to_owned())),
-            Source::File(_) | Source::Token => None,
+            Source::File(..) | Source::Token => None,
         }
     }
 }
@@ -61,7 +62,7 @@ impl fmt::Display for Source<'_> {
         match self {
             Source::Policy(name) => write!(f, "the policy {name}"),
             Source::Binding(name) => write!(f, "the permission binding {name}"),
-            Source::File(name) => write!(f, "the policy {name} of access.acl_file"),
+            Source::File(name, file) => write!(f, "the policy {name} of {}", file.id),
             Source::Token => f.write_str("the client's token"),
         }
     }
@@ -166,7 +167,7 @@ impl Rules {
         let registered = places.into_iter().map(|place| &self.policies[place]);
         let registered = registered.filter(|(_, policy)| policy.is_about(who));
         let registered = registered.map(|(name, policy)| About {
-            source: if policy.is_from_file { Source::File(name) } else { Source::Policy(name) },
+            source: policy.file.as_deref().map_or(Source::Policy(name), |file| Source::File(name, file)),
             policy,
         });
         let granted = who.client.map(|client| self.grants.iter().filter(|grant| grant.is_for(client)));

@@ -17,6 +17,8 @@ pub struct Who<'a> {
     /// No policy about topics applies to it.
     pub is_superuser: bool,
     pub address: IpAddr,
+    /// The name of the listener that it has connected to; empty if that is not known.
+    pub listener: &'a str,
     /// They are searched in this order; the first that has a name gives its value.
     pub attributes: [&'a Attributes; 3],
     /// Its entry in the registry, if it has proved that it is this client.

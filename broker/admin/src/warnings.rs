@@ -208,9 +208,10 @@ pub fn ago(time: Duration) -> u64 {
 /// Warnings about listeners that let everybody in.
 pub fn of_config(config: &Config) -> Vec<Warning> {
     let open = config.open_listeners().map(|(name, listener)| {
+        let key = listener.anonymous.map_or("access.anonymous".to_owned(), |_| format!("listeners.{name}.anonymous"));
         let text = format!(
             "the listener {name} at {} is open: whoever can reach it may publish and subscribe to everything. Create a user \
-             (rollcall ctl users set NAME) and set access.anonymous = false",
+             (rollcall ctl users set NAME) and set {key} = false",
             listener.bind
         );
         Warning { about: About::OpenListener, since: None, text, runbook: None }

@@ -66,7 +66,7 @@ async fn serving() -> Serving {
     let binds = ["listeners.tcp.bind=127.0.0.1:0", "http.bind=127.0.0.1:0", "cluster.rpc_bind=127.0.0.1:0"];
     let set = [&binds[..], &[&data, "http.max_followers=1"]].concat();
     let config = config(&set);
-    let directory = Arc::new(Directory::new(&config.access, None));
+    let directory = Arc::new(Directory::new(&config, None));
     let joined = JoinedNode::join(&config, directory).await.unwrap();
     let sinks = Sinks::start(&config, &joined, Seal::new(&config.node).unwrap(), None);
     let node = joined.listen(Plugins::default());

@@ -43,6 +43,8 @@ pub enum Kind {
     /// A list of `host:port`.
     Addresses,
     Bool,
+    /// The same, or empty, which means not set.
+    OptionalBool,
     Integer {
         min: u64,
         max: u64,
@@ -87,7 +89,7 @@ pub enum Kind {
     OptionalUrl,
     /// A file; empty means not set.
     OptionalPath,
-    /// The path of a URL.
+    /// The path of a URL, or `*` for any.
     UrlPath,
     /// A list of IP addresses and networks.
     Networks,
@@ -120,7 +122,8 @@ impl Kind {
             Kind::OptionalBind => optional(text, |t| t.parse::<SocketAddr>().is_ok()),
             Kind::OptionalAddress => optional(text, is_address),
             Kind::Addresses => list(raw, is_address).map(Some),
-            Kind::Bool => match (raw, text) {
+            Kind::OptionalBool if text == Some("") => Ok(None),
+            Kind::Bool | Kind::OptionalBool => match (raw, text) {
                 (Raw::Bool(value), _) => Ok(Some(Value::Boolean(*value))),
                 (_, Some("true")) => Ok(Some(Value::Boolean(true))),
                 (_, Some("false")) => Ok(Some(Value::Boolean(false))),
@@ -147,7 +150,7 @@ impl Kind {
             Kind::Texts => list(raw, |t| !t.is_empty() && !t.chars().any(char::is_control)).map(Some),
             Kind::OptionalUrl => optional(text, web::is_url),
             Kind::OptionalPath => optional(text, |t| !t.contains('\0')),
-            Kind::UrlPath => string_if(text, |t| t.starts_with('/') && t.bytes().all(is_url_path)),
+            Kind::UrlPath => string_if(text, |t| t == "*" || t.starts_with('/') && t.bytes().all(is_url_path)),
             Kind::Networks => list(raw, is_network).map(Some),
             Kind::Grace => string_if(text, |t| t.parse::<KeepAliveGrace>().is_ok()),
         }
@@ -173,6 +176,7 @@ impl Kind {
             Kind::OptionalAddress => "host:port; empty: not set".into(),
             Kind::Addresses => "a list of host:port (text: separated by commas)".into(),
             Kind::Bool => "true or false".into(),
+            Kind::OptionalBool => "true or false; empty: not set".into(),
             Kind::Integer { min, max } => format!("a whole number from {min} to {max}"),
             Kind::Limit { min } => format!("a whole number from {min}, or \"unlimited\""),
             Kind::Duration { min, max } => format!(
@@ -201,7 +205,7 @@ impl Kind {
             Kind::Texts => "a list of printable texts (text: separated by commas)".into(),
             Kind::OptionalUrl => "a URL that begins with https:// or http://; empty: not set".into(),
             Kind::OptionalPath => "a path; empty: not set".into(),
-            Kind::UrlPath => "the path of a URL, as /mqtt".into(),
+            Kind::UrlPath => "the path of a URL, as /mqtt, or * for any".into(),
             Kind::Networks => {
                 "a list of IP addresses, networks and patterns, as 10.0.0.0/8 or 10.0.* (text: separated by commas)"
                     .into()
@@ -225,7 +229,7 @@ impl Kind {
             Kind::Secret | Kind::Password => "secret",
             Kind::Bind | Kind::OptionalBind | Kind::OptionalAddress => "address",
             Kind::Addresses => "addresses",
-            Kind::Bool => "boolean",
+            Kind::Bool | Kind::OptionalBool => "boolean",
             Kind::Integer { .. } | Kind::Limit { .. } => "number",
             Kind::Duration { .. } | Kind::DurationLimit { .. } => "duration",
             Kind::Durations { .. } => "durations",
@@ -242,6 +246,7 @@ impl Kind {
             Kind::Secret
             | Kind::Password
             | Kind::OptionalName
+            | Kind::OptionalBool
             | Kind::OptionalText
             | Kind::OptionalBind
             | Kind::OptionalAddress

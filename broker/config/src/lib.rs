@@ -33,13 +33,14 @@ pub use kind::is_name;
 pub use listing::SettingView;
 pub use reference::reference;
 pub use resolve::{Effective, Setting};
+pub use rules::collide;
 pub use schema::schema;
 pub use source::{Origin, Sources, key_of};
 pub use typed::{
     Access, AccessDefault, Authenticator, Bridge, ClientAuth, ClientIdPolicy, Cluster, ClusterTls, Config, DeviceHttp,
     Devices, Dialect, Disk, Drain, EventNode, Events, Excess, Http, Inbox, Jwt, JwtFrom, Limits, Listener, ListenerTls,
     ListenerType, Method, Node, Ocsp, Oidc, Overflow, Oversize, ProxyProtocol, Rates, Retained, Sas, Secret, ServerTls,
-    Session, Sinks, SystemTopics, WhenLow, access,
+    Session, Sinks, SystemTopics, UnknownUsername, UsernameSource, WhenLow, access,
 };
 pub use units::{format_duration, format_size, parse_duration, parse_size};
 pub use version::version;

@@ -12,7 +12,7 @@ use super::{
     kind::REDACTED,
     resolve::Setting,
     source::Origin,
-    typed::{ClientAuth, Config, Listener, Oidc, ProxyProtocol},
+    typed::{ClientAuth, Config, Listener, Oidc, ProxyProtocol, UsernameSource},
 };
 
 type Settings = BTreeMap<String, Setting>;
@@ -112,6 +112,13 @@ fn transports(key: &impl Fn(&str) -> String, listener: &Listener, rules: &mut Ru
     rules.require(is_encrypted || !asks, &key("tls.client_auth"), for_encrypted);
     rules.require(!is_encrypted || tls.client_ca.is_none() || asks, &key("tls.client_ca"), |_| {
         format!("is of no use while {} = none: set that to optional or required", key("tls.client_auth"))
+    });
+    rules.require(is_encrypted || tls.chain.is_none(), &key("tls.chain"), for_encrypted);
+    for (leaf, is_set) in [("tls.crl", tls.crl.is_some()), ("tls.legacy_certificates", tls.legacy_certificates)] {
+        rules.require(!is_set || tls.client_ca.is_some(), &key(leaf), |_| format!("needs {}", key("tls.client_ca")));
+    }
+    rules.require(asks || tls.username_from == UsernameSource::Connect, &key("tls.username_from"), |_| {
+        format!("needs client certificates: set {} to optional or required", key("tls.client_auth"))
     });
     if listener.proxy_protocol != ProxyProtocol::Off && listener.trusted_proxies.is_empty() {
         let rule =
@@ -260,14 +267,19 @@ fn addresses(config: &Config, rules: &mut Rules<'_>) {
     binds.extend(config.device_http.bind.map(|bind| ("device_http.bind".to_owned(), bind)));
     binds.extend(config.listeners.iter().map(|(name, l)| (format!("listeners.{name}.bind"), l.bind)));
     for (index, (key, bind)) in binds.iter().enumerate() {
-        if let Some((other, taken)) = binds[..index].iter().find(|(_, taken)| collide(*taken, *bind)) {
+        let is_taken = |(other, taken): &&(String, SocketAddr)| {
+            // Two listeners can divide a port between IPv4 and IPv6.
+            let is_divided = other.starts_with("listeners.") && taken.is_ipv4() != bind.is_ipv4();
+            collide(*taken, *bind) && !is_divided
+        };
+        if let Some((other, taken)) = binds[..index].iter().find(is_taken) {
             rules.require(false, key, |_| format!("is already taken by {other} = \"{taken}\""));
         }
     }
 }
 
-/// Port 0 stands for any free port, and so never collides.
-fn collide(a: SocketAddr, b: SocketAddr) -> bool {
+/// Whether two sockets cannot both be bound. Port 0 stands for any free port, and so never collides.
+pub fn collide(a: SocketAddr, b: SocketAddr) -> bool {
     let overlap = |a: IpAddr, b: IpAddr| a == b || a.is_unspecified() || b.is_unspecified();
     a.port() != 0 && a.port() == b.port() && overlap(a.ip(), b.ip())
 }

@@ -74,9 +74,10 @@ fn values(kind: Kind) -> Value {
         | Kind::Bind => {
             json!({ "type": "string" })
         }
-        Kind::UrlPath => json!({ "type": "string", "pattern": "^/" }),
+        Kind::UrlPath => json!({ "type": "string", "pattern": "^(/|[*]$)" }),
         Kind::Addresses | Kind::Networks | Kind::Texts => json!({ "type": "array", "items": { "type": "string" } }),
         Kind::Bool => json!({ "type": "boolean" }),
+        Kind::OptionalBool => json!({ "enum": [true, false, ""] }),
         Kind::Integer { min, max } => json!({ "type": "integer", "minimum": min, "maximum": max }),
         Kind::Limit { min } => json!({ "type": ["integer", "string"], "minimum": min, "pattern": "^unlimited$" }),
         Kind::Duration { .. } => json!({ "type": "string", "pattern": "^[0-9]+ *(ms|s|m|h|d)$" }),

@@ -89,7 +89,7 @@ pub const SECTIONS: [(&str, &str); 26] = [
         "One section for each bridge to another MQTT broker, the same on every node. It is entered as a sink with this \
          name. To remove it, delete the section and run `rollcall ctl sinks remove NAME`.",
     ),
-    ("bridges.NAME.tls", "PEM files for `mqtts://`. New contents are used without a restart."),
+    ("bridges.NAME.tls", "Settings for `mqtts://`. New contents of the PEM files are used without a restart."),
     (
         "device_http",
         "The HTTPS interface for devices of Alibaba Cloud's IoT platform. It is separate from the interface for \

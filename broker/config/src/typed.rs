@@ -83,6 +83,11 @@ impl Node {
 }
 
 impl Listener {
+    /// Whether clients may connect without credentials.
+    pub fn allows_anonymous(&self, access: &Access) -> bool {
+        self.anonymous.unwrap_or(access.anonymous)
+    }
+
     /// For all its clients together.
     pub fn rates(&self) -> Rates {
         let Listener { connect_rate, publish_rate, publish_bytes, .. } = *self;
@@ -130,10 +135,16 @@ pub struct Listener {
     pub trusted_proxies: Vec<String>,
     pub tls: ListenerTls,
     pub authentication: Vec<Method>,
+    /// `None`: `access.anonymous` decides.
+    pub anonymous: Option<bool>,
+    pub unknown_username: UnknownUsername,
+    pub users_file: Option<PathBuf>,
+    pub acl_file: Option<PathBuf>,
     pub max_connections: usize,
     pub client_id_max_length: usize,
     pub client_id_policy: ClientIdPolicy,
     pub client_id_required: bool,
+    pub client_id_from_username: bool,
     #[serde(deserialize_with = "duration")]
     pub keep_alive_min: Duration,
     #[serde(deserialize_with = "duration")]
@@ -215,10 +226,33 @@ pub enum ProxyProtocol {
 pub struct ListenerTls {
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,
+    pub chain: Option<PathBuf>,
     pub client_ca: Option<PathBuf>,
     pub client_auth: ClientAuth,
+    pub crl: Option<PathBuf>,
+    pub legacy_certificates: bool,
+    pub client_cert_authenticates: bool,
+    pub username_from: UsernameSource,
     #[serde(deserialize_with = "duration")]
     pub reload: Duration,
+}
+
+/// Where the username of a client with a certificate comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UsernameSource {
+    Connect,
+    CommonName,
+    Subject,
+}
+
+/// What happens to a client that needs no credentials, but gives a username that no method knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum UnknownUsername {
+    Anonymous,
+    Refuse,
+    Trust,
 }
 
 /// Whether clients have to show a certificate.

@@ -33,7 +33,7 @@ use crate::system_topics::SystemTopics;
 use acceptor::ListenerSettings;
 pub use rollcall_cluster::NodeFailure;
 use settings::session_config;
-pub use start::{JoinedNode, NodeStartError};
+pub use start::{JoinedNode, NodeStartError, check_files};
 
 /// A node that accepts MQTT connections. It is started through [`JoinedNode`].
 pub struct Node {
@@ -65,6 +65,7 @@ impl Node {
         &self,
         handshake: Handshake,
         config: &Config,
+        name: &str,
         listener: &Listener,
         quotas: &quota::Shared,
     ) -> ListenerSettings {
@@ -79,6 +80,7 @@ impl Node {
             router: self.router.clone(),
             access: Access::new(
                 &config.access,
+                name,
                 listener,
                 self.directory.clone(),
                 self.authenticators.clone(),
@@ -124,7 +126,7 @@ impl Node {
         for (name, settings) in &self.listeners {
             let Some(listener) = config.listeners.get(name) else { continue };
             let handshake = settings.load().handshake.changed(listener, config.session.connect_timeout);
-            settings.store(Arc::new(self.settings(handshake, config, listener, &quotas)));
+            settings.store(Arc::new(self.settings(handshake, config, name, listener, &quotas)));
         }
     }
 

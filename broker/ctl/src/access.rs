@@ -74,6 +74,10 @@ pub(super) struct Policy {
     #[arg(long)]
     #[serde(skip_serializing_if = "Option::is_none")]
     ip: Option<String>,
+    /// Only for clients of this listener. Can be repeated
+    #[arg(long = "listener", value_name = "NAME")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    listeners: Vec<String>,
     /// Only for messages at these QoS levels
     #[arg(long, value_delimiter = ',')]
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -104,6 +108,9 @@ pub(super) enum Rights {
         /// The address that the client connects from. By default that of its session
         #[arg(long)]
         ip: Option<String>,
+        /// The listener that the client connects to. By default that of its session
+        #[arg(long, value_name = "NAME")]
+        listener: Option<String>,
     },
 }
 
@@ -188,9 +195,13 @@ pub(super) enum Clients {
 
 impl Node<'_> {
     pub(super) fn rights(&self, command: &Rights) -> Result<(), Error> {
-        let Rights::Check { client_id, action, topic, qos, retain, username, ip } = command;
-        let given =
-            parameters(&[("topic", topic.as_deref()), ("username", username.as_deref()), ("ip", ip.as_deref())]);
+        let Rights::Check { client_id, action, topic, qos, retain, username, ip, listener } = command;
+        let given = parameters(&[
+            ("topic", topic.as_deref()),
+            ("username", username.as_deref()),
+            ("ip", ip.as_deref()),
+            ("listener", listener.as_deref()),
+        ]);
         let query = format!("clientid={}&action={action}&qos={qos}&retain={retain}{given}", encoded(client_id));
         self.show(&format!("access/check?{query}"), |answer| {
             let decision = if answer["allowed"] == true { "allowed" } else { "denied" };

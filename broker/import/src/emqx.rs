@@ -6,18 +6,20 @@ mod bridges;
 mod export;
 mod hocon;
 mod http;
+mod includes;
 mod listeners;
 mod rule;
 mod section;
 mod tables;
 mod term;
 
+use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
 use super::error::Error;
 use super::plan::Plan;
 use super::report::Verdict::{Differs, LeftOut, Wider};
-use super::source::{self, Root};
+use super::source::Root;
 use export::Export;
 use section::{Section, Unit};
 
@@ -38,7 +40,7 @@ const SETTINGS: [(&str, &str, Unit, &str); 16] = [
     ("sys_topics.sys_msg_interval", "system_topics.interval", Unit::Duration, ""),
     ("sys_topics.sys_event_messages.client_connected", "system_topics.emqx_connected", Unit::Flag, ""),
     ("sys_topics.sys_event_messages.client_disconnected", "system_topics.emqx_disconnected", Unit::Flag, ""),
-    ("authorization.cache.ttl", "access.http.acl_cache", Unit::Duration, ""),
+    ("mqtt.use_username_as_clientid", "listeners.*.client_id_from_username", Unit::Flag, ""),
 ];
 
 /// EMQX's defaults where ours are others. An export only has what somebody has changed.
@@ -50,10 +52,9 @@ const DEFAULTS: &str = r#"
 "#;
 
 /// Settings that restrict clients, each with the value with which it does not.
-const RESTRICTIONS: [(&str, &str); 7] = [
+const RESTRICTIONS: [(&str, &str); 6] = [
     ("mqtt.wildcard_subscription", "true"),
     ("mqtt.shared_subscription", "true"),
-    ("mqtt.use_username_as_clientid", "false"),
     ("mqtt.peer_cert_as_username", "disabled"),
     ("mqtt.peer_cert_as_clientid", "disabled"),
     ("mqtt.clientid_override", "disabled"),
@@ -76,12 +77,15 @@ const PARTS: [(&str, &str); 9] = [
     ("license", "none is needed"),
 ];
 
-pub fn read(file: &Path, others: &[PathBuf], root: &Root) -> Result<Plan, Error> {
-    let (mut plan, mut export) = (Plan::default(), Export::read(file)?);
+/// Why a part of the configuration is left out.
+type Reason = Cow<'static, str>;
+
+pub fn read(file: &Path, others: &[PathBuf], root: &Root, plan: &mut Plan) -> Result<(), Error> {
+    let mut export = Export::read(file)?;
     let mut settings = hocon::parse(DEFAULTS).map_err(|why| Error::at("the defaults", why))?;
     hocon::merge(&mut settings, export.settings.take());
-    for file in others {
-        hocon::merge(&mut settings, hocon::parse(&source::read(file)?).map_err(|why| Error::at(file.display(), why))?);
+    for file in includes::read_all(others, root, plan)? {
+        hocon::merge(&mut settings, file);
     }
     if others.is_empty() {
         plan.note(
@@ -91,18 +95,19 @@ pub fn read(file: &Path, others: &[PathBuf], root: &Root) -> Result<Plan, Error>
         );
     }
     let mut all = Section::new(settings);
-    bridges::translate(&mut all, &mut plan);
-    listeners::translate(all.section("listeners"), root, &mut plan)?;
+    bridges::translate(&mut all, plan);
+    listeners::translate(all.section("listeners"), root, plan)?;
+    listeners::usernames_from_certificates(&mut all, plan);
     for (theirs, ours, unit, difference) in SETTINGS {
-        all.carry(theirs, ours, unit, difference, &mut plan);
+        all.carry(theirs, ours, unit, difference, plan);
     }
     plan.set("$SYS/brokers", "system_topics.emqx", true);
     plan.put("system_topics.mosquitto", false);
-    authentication::translate(&mut all, &mut export, root, &mut plan)?;
-    authorization::translate(all.section("authorization"), &mut export, root, &mut plan)?;
-    tables::translate(export, &mut plan)?;
-    remaining(all, &mut plan);
-    Ok(plan)
+    authentication::translate(&mut all, &mut export, root, plan)?;
+    authorization::translate(all.section("authorization"), &mut export, root, plan)?;
+    tables::translate(export, plan)?;
+    remaining(all, plan);
+    Ok(())
 }
 
 fn remaining(mut all: Section, plan: &mut Plan) {

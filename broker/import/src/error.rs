@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use rollcall_certs as certs;
 use rollcall_config::Problems;
+use rollcall_core::node::NodeStartError;
 use rollcall_ctl as ctl;
 
 #[derive(Debug, thiserror::Error)]
@@ -17,6 +18,10 @@ pub enum Error {
     Write(#[from] certs::Error),
     #[error("the configuration was written, but you have to correct it before a node can start\n{0}")]
     Configuration(#[from] Problems),
+    #[error("the configuration was written, but you have to correct it before a node can start\n{0}")]
+    NodeStart(#[from] NodeStartError),
+    #[error("the configuration was written, but you have to correct it before a node can start\n{reason}")]
+    Bridge { reason: String },
     #[error("{0}\nThe import is not complete. If you run it again, it continues where it stopped")]
     Cluster(#[from] ctl::Error),
 }

@@ -1,12 +1,14 @@
 //! `--write`: our configuration, and the files that it names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
 use rollcall_certs::{self as certs, Readers};
 use rollcall_config::{Effective, Sources};
+use rollcall_core::node::check_files;
+use rollcall_sinks::listed::check_bridges;
 
 use super::error::Error;
 use super::plan::Plan;
@@ -20,7 +22,9 @@ pub fn write(plan: &Plan, folder: &Path) -> Result<(), Error> {
     let folder = std::path::absolute(folder).map_err(|source| failed(folder, source))?;
     let configuration = (CONFIGURATION.to_owned(), configuration(plan, &folder));
     let mut missing = Vec::new();
-    for (name, text) in plan.files.values().chain([&configuration]) {
+    // Several keys may name one file.
+    let files: BTreeSet<_> = plan.files.values().collect();
+    for (name, text) in files.into_iter().chain([&configuration]) {
         let path = folder.join(name);
         match fs::read(&path) {
             Ok(present) if present == text.as_bytes() => println!("{} is up to date", path.display()),
@@ -34,8 +38,17 @@ pub fn write(plan: &Plan, folder: &Path) -> Result<(), Error> {
         certs::write(&path, text, Readers::Owner)?;
         println!("{} was written", path.display());
     }
-    Effective::load(&Sources { file: Some(folder.join(CONFIGURATION)), ..Sources::default() })?;
-    Ok(())
+    for path in &plan.referenced_files {
+        println!("{} is used in place: the user that runs a node must be able to read it", path.display());
+    }
+    validate(&folder.join(CONFIGURATION))
+}
+
+/// Runs the checks that a node runs when it starts.
+fn validate(file: &Path) -> Result<(), Error> {
+    let Effective { config, .. } = Effective::load(&Sources { file: Some(file.into()), ..Sources::default() })?;
+    check_files(&config)?;
+    check_bridges(&config).map_err(|reason| Error::Bridge { reason })
 }
 
 fn configuration(plan: &Plan, folder: &Path) -> String {

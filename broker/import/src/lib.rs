@@ -1,12 +1,13 @@
 //! `rollcall import`: takes over what another broker has.
 //!
-//! - `mosquitto` and `emqx` read that broker's files (`source`), and make a `plan` of them with its `report`
+//! - `mosquitto` and `emqx` read that broker's files (`source`, `pem`), and make a `plan` of them with its `report`
 //! - `folder` writes the plan's configuration; `upload` puts the rest into a cluster
 
 mod emqx;
 mod error;
 mod folder;
 mod mosquitto;
+mod pem;
 mod plan;
 mod report;
 mod source;
@@ -21,6 +22,7 @@ use rollcall_ctl::{self as ctl, Access, Node};
 use rollcall_terminal::duration;
 
 use error::Error;
+use plan::Plan;
 use source::Root;
 
 #[derive(Debug, Args)]
@@ -46,6 +48,9 @@ pub struct Options {
     /// Look for the files that the configuration names below this folder: for a copy from a container or another machine
     #[arg(long, value_name = "DIR", default_value = "/", global = true)]
     root: PathBuf,
+    /// Copy certificates and keys into the written folder instead of referring to them. Renewals then do not reach the nodes
+    #[arg(long, global = true)]
+    copy_tls_files: bool,
     #[command(subcommand)]
     broker: Broker,
 }
@@ -70,11 +75,12 @@ enum Broker {
 /// # Errors
 /// If a file cannot be read or written, or the cluster refuses something.
 pub fn run(options: Options) -> Result<(), Error> {
-    let Options { dry_run, write, url, token, ca_file, wait, root, broker } = options;
-    let mut plan = match &broker {
-        Broker::Mosquitto { file } => mosquitto::read(file, &Root::new(root, file))?,
-        Broker::Emqx { file, with } => emqx::read(file, with, &Root::new(root, file))?,
-    };
+    let Options { dry_run, write, url, token, ca_file, wait, root, copy_tls_files, broker } = options;
+    let mut plan = Plan { copies_tls_files: copy_tls_files, ..Plan::default() };
+    match &broker {
+        Broker::Mosquitto { file } => mosquitto::read(file, &Root::new(root, file), &mut plan)?,
+        Broker::Emqx { file, with } => emqx::read(file, with, &Root::new(root, file), &mut plan)?,
+    }
     plan.finish();
     print!("{}", plan.report);
     if dry_run || (write.is_none() && url.is_none()) {

@@ -1,11 +1,13 @@
 //! Everything that an import is going to do, whichever broker it comes from.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::rc::Rc;
 
 use rollcall_access::{Account, Block, LONGEST_NAME, Policy};
-use rollcall_config::{Effective, Problem, Sources, format_size, parse_size};
+use rollcall_config::{Config, Effective, Problem, Sources, collide, format_size, parse_size};
 use rollcall_proto::topic;
 use rollcall_util::glob;
 use serde_json::{Value, json};
@@ -37,6 +39,12 @@ pub struct Plan {
     pub opens_last: bool,
     /// The names of the listeners.
     pub listeners: Vec<String>,
+    /// The listeners that new policies apply to. Empty: all.
+    pub scope: Vec<String>,
+    /// `--copy-tls-files`.
+    pub copies_tls_files: bool,
+    /// Files of the old broker that the configuration names.
+    pub referenced_files: BTreeSet<PathBuf>,
 }
 
 impl Plan {
@@ -76,6 +84,17 @@ impl Plan {
         }
         self.put(key, value);
         true
+    }
+
+    /// Sets a key that restricts clients. If the value is not allowed here, they are no longer restricted.
+    pub fn set_limit(&mut self, what: impl Display, key: &str, value: impl Into<toml::Value>, difference: &str) {
+        let value = value.into();
+        match refusal(key, &value) {
+            Some(allowed) => {
+                self.note(Verdict::Wider, what, format!("the default applies, as {key} must be {allowed}"))
+            }
+            None => _ = self.set_but(what, key, value, difference),
+        }
     }
 
     pub fn file(&mut self, what: impl Display, key: &str, name: &str, text: String) {
@@ -126,7 +145,7 @@ impl Plan {
         }
         let read = serde_json::from_value::<Policy>(policy.clone()).map_err(|error| error.to_string());
         match read.and_then(|read| read.check().map(|()| read)) {
-            Ok(read) => self.policies.push((self.next_policy(), read)),
+            Ok(read) => self.policies.push((self.next_policy(), read.on_listeners(self.scope.clone()))),
             Err(why) if is_deny => {
                 self.note(Verdict::Differs, what, format!("{why}; the policy {} denies more", self.next_policy()));
                 let narrowing = policy.as_object_mut().and_then(|fields| {
@@ -174,7 +193,7 @@ impl Plan {
             let result = format!("the policy {} keeps clients from reading who connects", self.next_policy());
             self.note(Verdict::Differs, "$events/…", result);
             self.policy("$events/…", events);
-        } else if self.file_policies.is_empty() {
+        } else if !self.listeners.iter().all(|name| self.has_acl_file(name)) || self.listeners.is_empty() {
             self.note(Verdict::Wider, "$events/…", "no policy keeps clients from reading there who connects");
         }
         let has_rules = !self.policies.is_empty() || !self.blocks.is_empty();
@@ -188,12 +207,42 @@ impl Plan {
         } else if has_rules {
             self.note(Verdict::Wider, "policies and block rules", "they only apply after the import with --url");
         }
-        self.make_room();
+        if self
+            .settings
+            .keys()
+            .chain(self.files.keys())
+            .any(|key| key.starts_with("listeners.") && key.ends_with(".tls.cert"))
+        {
+            let result = "clients need TLS 1.2 or 1.3 with ECDHE and GCM or ChaCha20, and a valid server name or none";
+            self.note(Verdict::Differs, "TLS", result);
+        }
+        let Ok(Effective { config: defaults, .. }) = Effective::load(&Sources::default()) else { return };
+        self.avoid_used_port("the HTTP interface", "http.bind", defaults.http.bind);
+        self.avoid_used_port("the links between nodes", "cluster.rpc_bind", defaults.cluster.rpc_bind);
+        self.make_room(&defaults);
+    }
+
+    fn has_acl_file(&self, listener: &str) -> bool {
+        self.files.contains_key("access.acl_file") || self.files.contains_key(&format!("listeners.{listener}.acl_file"))
+    }
+
+    /// Moves one of the node's own servers to the next free port, if a listener or a server on this machine has its default.
+    fn avoid_used_port(&mut self, what: &str, key: &str, default: SocketAddr) {
+        let is_used = |address: SocketAddr| {
+            let local = ["127.0.0.1", "localhost"].map(|host| format!("://{host}:{}", address.port()));
+            self.settings.values().filter_map(toml::Value::as_str).any(|value| match value.parse() {
+                Ok(bind) => collide(bind, address),
+                Err(_) => local.iter().any(|server| value.contains(server)),
+            })
+        };
+        let mut candidates = (default.port()..u16::MAX).map(|port| SocketAddr::new(default.ip(), port));
+        let Some(free) = candidates.find(|address| !is_used(*address)).filter(|free| *free != default) else { return };
+        let advice = if key == "http.bind" { format!(", so write --url http://{free}") } else { String::new() };
+        self.set_but(what, key, free.to_string(), &format!("the port {} is in use{advice}", default.port()));
     }
 
     /// Raises limits that are too low for what is imported, or for each other.
-    fn make_room(&mut self) {
-        let Ok(Effective { config: defaults, .. }) = Effective::load(&Sources::default()) else { return };
+    fn make_room(&mut self, defaults: &Config) {
         let size = |value: &toml::Value| value.as_str().and_then(parse_size);
         let packets = self.settings.iter().filter(|(key, _)| key.ends_with(".max_packet"));
         let packet = packets.filter_map(|(_, value)| size(value)).max();

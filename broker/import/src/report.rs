@@ -17,6 +17,8 @@ pub enum Verdict {
 
 /// Characters of the first column. After a longer entry, the second column begins on the next line.
 const WIDEST: usize = 48;
+/// How many earlier rows a new one is compared with. An import can have millions.
+const MAX_DUPLICATE_DISTANCE: usize = 32;
 
 #[derive(Default)]
 pub struct Report(BTreeMap<Verdict, Vec<[String; 2]>>);
@@ -24,7 +26,8 @@ pub struct Report(BTreeMap<Verdict, Vec<[String; 2]>>);
 impl Report {
     pub fn add(&mut self, verdict: Verdict, what: &str, result: &str) {
         let (rows, row) = (self.0.entry(verdict).or_default(), [what, result].map(|text| cell(&text.into())));
-        if rows.last() != Some(&row) {
+        // A line that applies to several listeners adds the same row for each.
+        if !rows.iter().rev().take(MAX_DUPLICATE_DISTANCE).any(|earlier| *earlier == row) {
             rows.push(row);
         }
     }

@@ -61,14 +61,27 @@ pub fn upload(plan: &Plan, node: &Node<'_>, wait: Duration) -> Result<(), Error>
         let policy = json!({ "policy": { "name": "imported-connect", "entry": entry } });
         upload.all("the policy that lets clients connect", [policy].into_iter())?;
     }
-    for (key, wanted) in plan.settings.iter().filter(|(key, _)| key.starts_with("access.")) {
-        let is_lax =
-            [("access.anonymous", json!(true)), ("access.default", json!("allow"))].contains(&(key, setting(key)));
-        if (is_lax && setting(key) != json!(wanted)) || (key.ends_with("url") && setting(key).is_null()) {
-            println!("WARNING: {name} may allow more than the old broker: its {key} is not what --write writes");
-        }
+    for key in looser_settings(plan, &setting) {
+        println!("WARNING: {name} may allow more than the old broker: its {key} is not what --write writes");
     }
     Ok(())
+}
+
+/// The keys that restrict clients in the written configuration, but not on a node with these settings.
+fn looser_settings<'a>(plan: &'a Plan, setting: &dyn Fn(&str) -> Value) -> Vec<&'a str> {
+    let is_looser = |(key, wanted): &(&String, &toml::Value)| {
+        let actual = setting(key);
+        let is_lax = match key.rsplit('.').next().unwrap_or_default() {
+            "anonymous" => actual != false && **wanted == toml::Value::Boolean(false),
+            "default" => actual == "allow",
+            "unknown_username" => wanted.as_str() == Some("refuse"),
+            leaf => key.starts_with("access.") && leaf.ends_with("url") && actual.is_null(),
+        };
+        is_lax && actual != json!(wanted)
+    };
+    let is_missing = |key: &&String| key.starts_with("listeners.") && key.ends_with("_file") && setting(key).is_null();
+    let settings = plan.settings.iter().filter(is_looser).map(|(key, _)| key);
+    settings.chain(plan.files.keys().filter(is_missing)).map(String::as_str).collect()
 }
 
 impl Upload<'_> {

@@ -133,7 +133,7 @@ async fn start_node(
     let seal = Seal::new(&config.node)?;
     listed::check_bridges(config).map_err(StartError::Bridge)?;
     alibaba.bind(&config.device_http)?;
-    let directory = Arc::new(Directory::new(&config.access, Some(alibaba.device_registry())));
+    let directory = Arc::new(Directory::new(config, Some(alibaba.device_registry())));
     let joined = JoinedNode::join(config, directory.clone()).await?;
 
     let mut plugins = Plugins {

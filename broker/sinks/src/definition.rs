@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use rollcall_outbound::SecretUrl;
 use rollcall_proto::schema::roster::Event;
 use rollcall_state::roster::level::{BRIDGES, SINK_PLACEMENT};
-use serde::{Deserialize, Serialize};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 use super::cloudevents::{subject_of, type_of};
@@ -250,6 +251,16 @@ pub struct Sink {
     /// For a bridge: what the other broker is called, to find loops. Left out: its `HOST:PORT`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub remote_name: Option<String>,
+    /// For a bridge: the other broker's certificate may be of X.509 version 1, be that of an authority, or have its host
+    /// name only in the common name.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub legacy_certificates: bool,
+    /// For a bridge: false accepts any certificate from `ca`, whichever host it names. Left out: true.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub verify_hostname: Option<bool>,
+    /// For a bridge: the ALPN protocol to ask for.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub alpn: Option<String>,
     /// For a bridge: false sends all messages without the RETAIN flag. Left out: true.
     #[serde(default, skip_serializing_if = "is_default")]
     pub outgoing_retain: Option<bool>,
@@ -262,6 +273,14 @@ pub struct Sink {
     /// Publishes notifications only in this cluster.
     #[serde(default, skip_serializing_if = "is_false")]
     pub notifications_local_only: bool,
+    /// The API shows a sink's node beside its fields. It is accepted and dropped here, because programs that were written
+    /// before that send it back.
+    #[serde(default, rename = "node", skip_serializing, deserialize_with = "discard")]
+    pub shown_node: (),
+}
+
+fn discard<'de, D: Deserializer<'de>>(deserializer: D) -> Result<(), D::Error> {
+    IgnoredAny::deserialize(deserializer).map(drop)
 }
 
 fn yes() -> bool {
@@ -291,7 +310,8 @@ impl Sink {
         let has_newer_bridge_fields = self.outgoing_retain.is_some()
             || self.notifications
             || self.notification_topic.is_some()
-            || self.notifications_local_only;
+            || self.notifications_local_only
+            || self.has_tls_options();
         if has_newer_kafka_fields || has_newer_bridge_fields {
             return Some(SINK_PLACEMENT);
         }
@@ -302,6 +322,10 @@ impl Sink {
         };
         let is_old = is_old_type && self.keep == 0 && !matches!(self.mode, Mode::Raw | Mode::Json);
         (!is_old).then_some(BRIDGES)
+    }
+
+    pub(crate) fn has_tls_options(&self) -> bool {
+        self.legacy_certificates || self.verify_hostname.is_some() || self.alpn.is_some()
     }
 
     /// The same sink without its secrets.

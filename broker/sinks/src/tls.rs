@@ -8,11 +8,15 @@ use std::sync::Arc;
 use rollcall_outbound::SecretUrl;
 use rollcall_outbound::web::SYSTEM_AUTHORITIES;
 use rollcall_util::pem::Contents;
+use rollcall_x509::{ChainVerifier, Profile, RevocationLists, ServerVerifier};
 use rustls::crypto::ring;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore};
 
 use super::definition::Sink;
+
+/// RFC 7301, section 3.1.
+const MAX_ALPN_BYTES: usize = 255;
 
 /// # Errors
 /// What is wrong with the sink's `ca`, `cert` or `cert_key`.
@@ -26,16 +30,28 @@ pub fn client(sink: &Sink) -> Result<ClientConfig, String> {
     };
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-    let builder = builder.with_root_certificates(authorities);
-    match (sink.cert.as_deref(), sink.cert_key.as_deref()) {
-        (None, None) => Ok(builder.with_no_client_auth()),
+    let profile = Profile::from_setting(sink.legacy_certificates);
+    let verifier = ServerVerifier {
+        chain: ChainVerifier::new(authorities, RevocationLists::default(), profile),
+        verify_hostname: sink.verify_hostname != Some(false),
+    };
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+    let mut config = match (sink.cert.as_deref(), sink.cert_key.as_deref()) {
+        (None, None) => builder.with_no_client_auth(),
         (Some(cert), Some(key)) => {
             let pair = Contents::new("cert", cert).with_key(&Contents::new("cert_key", key));
             let pair = SingleCertAndKey::from(pair.map_err(|error| error.to_string())?);
-            Ok(builder.with_client_cert_resolver(Arc::new(pair)))
+            builder.with_client_cert_resolver(Arc::new(pair))
         }
-        _ => Err("a client certificate needs both the certificate and its key".into()),
+        _ => return Err("a client certificate needs both the certificate and its key".into()),
+    };
+    if let Some(protocol) = &sink.alpn {
+        if !(1..=MAX_ALPN_BYTES).contains(&protocol.len()) {
+            return Err(format!("alpn: a protocol has 1 to {MAX_ALPN_BYTES} bytes"));
+        }
+        config.alpn_protocols = vec![protocol.clone().into_bytes()];
     }
+    Ok(config)
 }
 
 /// Encrypts without finding out who the server is.
@@ -57,7 +73,7 @@ pub fn servers(sink: &Sink, scheme: &str, ports: [u16; 2]) -> Result<(Vec<String
             Some(("s", hosts)) => (true, hosts),
             _ => return Err(wrong()),
         };
-    if !is_tls && (sink.ca.is_some() || sink.cert.is_some() || sink.cert_key.is_some()) {
+    if !is_tls && (sink.ca.is_some() || sink.cert.is_some() || sink.cert_key.is_some() || sink.has_tls_options()) {
         return Err(format!("url: certificates are only used with {scheme}s://"));
     }
     let address = |written: &str| {

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use metrics::Gauge;
-use rustls::RootCertStore;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, RootCertStore};
 use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -65,10 +65,14 @@ impl Contents {
     }
 
     /// As people and other programs put it together: certificates follow each other without a line break, with byte order marks
-    /// where files were joined.
-    fn text(&self) -> Result<String, PemError> {
+    /// where files were joined, and lines have blanks around them.
+    ///
+    /// # Errors
+    /// [`PemError::NotText`]
+    pub fn text(&self) -> Result<String, PemError> {
         let text = decoded(&self.bytes).map_err(|source| PemError::NotText { path: self.path.clone(), source })?;
-        Ok(text.replace('\u{feff}', "").replace("-----BEGIN", "\n-----BEGIN"))
+        let text = text.replace('\u{feff}', "").replace("-----BEGIN", "\n-----BEGIN");
+        Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
     }
 
     /// # Errors
@@ -118,21 +122,44 @@ impl Contents {
     /// # Errors
     /// [`PemError`]
     pub fn with_key(&self, key: &Contents) -> Result<CertifiedKey, PemError> {
-        let (secret, mut chain) = (key.key()?, self.certificates()?);
-        let together = |chain: &[CertificateDer<'static>]| {
-            CertifiedKey::from_der(chain.to_vec(), secret.clone_key(), &ring::default_provider())
+        let secret = key.key()?;
+        let mut chain = self.certificates()?;
+        let unusable = |source| PemError::Pair { cert: self.path.clone(), key: key.path.clone(), source };
+        let signing_key = ring::default_provider().key_provider.load_private_key(secret).map_err(unusable)?;
+        // rustls compares the keys with a parser that rejects X.509 version 1. Only the peer has to judge the certificate.
+        let has_key = |certificate: &CertificateDer<'_>| {
+            let parsed = X509Certificate::from_der(certificate).ok();
+            parsed.zip(signing_key.public_key()).is_some_and(|((_, parsed), own)| parsed.public_key().raw == &*own)
         };
-        let certified = together(&chain).or_else(|error| {
+        if chain.last().is_some_and(has_key) && !has_key(&chain[0]) {
             chain.reverse();
-            together(&chain).map_err(|_| error)
-        });
-        certified.map_err(|source| {
-            let (cert, key) = (self.path.clone(), key.path.clone());
-            match source {
-                rustls::Error::InconsistentKeys(_) => PemError::OtherKey { cert, key },
-                source => PemError::Pair { cert, key, source },
-            }
+        }
+        if X509Certificate::from_der(&chain[0]).is_err() {
+            return Err(unusable(CertificateError::BadEncoding.into()));
+        }
+        if !has_key(&chain[0]) {
+            return Err(PemError::OtherKey { cert: self.path.clone(), key: key.path.clone() });
+        }
+        Ok(CertifiedKey::new(chain, signing_key))
+    }
+}
+
+/// Extends a chain by the issuers of its last certificate, as far as they are among `candidates`.
+///
+/// Expired issuers are skipped, and so are self-signed ones, which a peer must already have.
+pub fn append_issuers(chain: &mut Vec<CertificateDer<'static>>, candidates: &[CertificateDer<'static>]) {
+    let is_issuer = |candidate: &[u8], issued: &[u8]| {
+        let parsed = X509Certificate::from_der(candidate).ok().zip(X509Certificate::from_der(issued).ok());
+        parsed.is_some_and(|((_, issuer), (_, issued))| {
+            issuer.subject().as_raw() == issued.issuer().as_raw()
+                && issuer.subject().as_raw() != issuer.issuer().as_raw()
+                && issuer.validity().is_valid()
         })
+    };
+    while let Some(last) = chain.last()
+        && let Some(issuer) = candidates.iter().find(|it| !chain.contains(it) && is_issuer(it, last))
+    {
+        chain.push(issuer.clone());
     }
 }
 
@@ -227,6 +254,7 @@ mod tests {
             format!("{one}{other}").into_bytes(),
             format!("\u{feff}{}{other}", one.trim_end()).into_bytes(),
             format!("{one}\u{feff}{other}").replace('\n', "\r\n").into_bytes(),
+            format!("{one}{other}").replace('\n', " \t\n").into_bytes(),
             [&[0xFF, 0xFE], &utf16[..]].concat(),
         ] {
             assert_eq!(contents(file).authorities().unwrap().len(), 2);

@@ -1,4 +1,5 @@
 //! `rollcall import` with files that the tests write themselves. `interop` imports from real brokers.
 
+mod access;
 mod emqx;
 mod settings;

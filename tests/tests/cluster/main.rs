@@ -36,6 +36,7 @@ mod joining;
 mod large;
 mod last_word;
 mod limit;
+mod listener_access;
 mod membership;
 mod metrics;
 mod mqtt;

@@ -38,6 +38,9 @@ pub struct Question {
     /// The common name in the client's certificate.
     #[serde(skip)]
     pub common_name: Option<String>,
+    /// The whole subject of that certificate.
+    #[serde(skip)]
+    pub subject: Option<String>,
 }
 
 /// The body of a response.
@@ -172,9 +175,9 @@ impl Remote {
 
     fn digest(&self, question: &Question) -> [u8; 32] {
         let mut digest = Sha256::new_with_prefix(self.key);
-        let Question { client_id, username, password, address, common_name } = question;
+        let Question { client_id, username, password, address, subject, .. } = question;
         for part in
-            [Some(client_id), username.as_ref(), password.as_ref(), common_name.as_ref(), Some(&address.to_string())]
+            [Some(client_id), username.as_ref(), password.as_ref(), subject.as_ref(), Some(&address.to_string())]
         {
             // Each part with its length, so that different questions never give the same bytes.
             let length = part.map_or(u64::MAX, |part| part.len() as u64);
@@ -242,6 +245,7 @@ impl Question {
             "password" => self.password.as_deref(),
             "peerhost" => Some(address.as_str()),
             "cert_common_name" => self.common_name.as_deref(),
+            "cert_subject" => self.subject.as_deref(),
             _ => None,
         });
         request.ok_or(Refusal::NotAuthenticated)
@@ -325,7 +329,14 @@ mod tests {
 
     fn question(username: &str) -> Question {
         let username = Some(username.to_owned());
-        Question { client_id: "c".into(), username, password: None, common_name: None, address: [127, 0, 0, 1].into() }
+        Question {
+            client_id: "c".into(),
+            username,
+            password: None,
+            common_name: None,
+            subject: None,
+            address: [127, 0, 0, 1].into(),
+        }
     }
 
     #[tokio::test]

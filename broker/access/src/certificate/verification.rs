@@ -205,6 +205,7 @@ fn describe(error: &rustls::Error) -> String {
     match error {
         rustls::Error::InvalidCertificate(Invalid::Expired | Invalid::ExpiredContext { .. }) => "expired".into(),
         rustls::Error::InvalidCertificate(Invalid::UnknownIssuer) => "unknown issuer".into(),
+        rustls::Error::Other(other) => other.to_string(),
         other => other.to_string(),
     }
 }
@@ -218,6 +219,9 @@ pub fn judged_by_file(
     let shown = Shown::of(device, issuers).ok()?;
     Some(match verified {
         Ok(()) => Judged::Good(shown),
+        Err(rustls::Error::InvalidCertificate(Invalid::Revoked)) => {
+            Judged::Rejected(Rejected { shown, status: Status::Revoked, detail: "on its authority's list".into() })
+        }
         Err(error) => Judged::Rejected(Rejected { shown, status: Status::Inactive, detail: describe(error) }),
     })
 }

@@ -8,23 +8,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use toml::Spanned;
 
+use super::id::FileKind;
 use crate::{Account, LineError, Policy, hash, mosquitto};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    Users,
-    Acl,
-}
-
-impl Kind {
-    /// Its key in the configuration, and the name of its entry in the registry.
-    pub fn key(self) -> &'static str {
-        match self {
-            Kind::Users => "access.users_file",
-            Kind::Acl => "access.acl_file",
-        }
-    }
-}
 
 pub struct Content {
     /// The same for files that differ only in their encoding, their line ends or blanks around lines.
@@ -50,17 +35,17 @@ struct AclFile {
 }
 
 impl Content {
-    pub fn parse(kind: Kind, text: &str, modified: u64) -> Result<Self, String> {
+    pub fn parse(kind: FileKind, text: &str, modified: u64) -> Result<Self, String> {
         if text.trim().is_empty() {
             return Err("it is empty, as if it were half written; if that is meant, put a comment into it".into());
         }
         let first = mosquitto::lines(text).next().map(|(_, line)| line).unwrap_or_default();
         let is_toml = ["[users", "[policies"].iter().any(|table| first.starts_with(table));
         let entries = match (kind, is_toml) {
-            (Kind::Users, false) => json(mosquitto::users(text)),
-            (Kind::Users, true) => json(own_users(text)),
-            (Kind::Acl, false) => json(mosquitto::policies(text)),
-            (Kind::Acl, true) => {
+            (FileKind::Users, false) => json(mosquitto::users(text)),
+            (FileKind::Users, true) => json(own_users(text)),
+            (FileKind::Acl, false) => json(mosquitto::policies(text)),
+            (FileKind::Acl, true) => {
                 json(table(text).and_then(|AclFile { policies }| checked(text, policies, Policy::check)))
             }
         }?;
@@ -70,10 +55,10 @@ impl Content {
 }
 
 /// A mark for each user together with its hash.
-pub fn logins(kind: Kind, entries: &[u8]) -> BTreeSet<u64> {
+pub fn logins(kind: FileKind, entries: &[u8]) -> BTreeSet<u64> {
     let users: Vec<(String, Account)> = match kind {
-        Kind::Users => serde_json::from_slice(entries).unwrap_or_default(),
-        Kind::Acl => Vec::new(),
+        FileKind::Users => serde_json::from_slice(entries).unwrap_or_default(),
+        FileKind::Acl => Vec::new(),
     };
     users.iter().map(|(name, account)| mark([name.as_str(), account.password_hash()])).collect()
 }

@@ -1,40 +1,45 @@
 //! The users and policies from files that are in force on this node.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rollcall_cluster::Cluster;
 use rollcall_state::roster::Roster;
 
-use super::content::Kind;
-use super::stored::{FILES, entries_of};
+use super::id::{FileId, FileKind, PolicyFile};
+use super::stored::{FILES, entries_of, stored_files};
 use crate::registry::entry;
 use crate::{Account, Policy};
 
-/// This node's own file. It counts while the registry holds none: at the first start, and beside nodes of earlier versions.
+/// Accounts as the registry would store them, by username.
+type Accounts = HashMap<String, Bytes>;
+
 #[derive(Default)]
-struct Own {
-    entries: Mutex<Option<Bytes>>,
-    /// It is in the configuration, but could not be read since the node's start.
-    is_missing: AtomicBool,
+struct Users {
+    /// Those of `access.users_file`.
+    shared: Accounts,
+    by_listener: HashMap<String, Accounts>,
 }
 
 #[derive(Default)]
 pub struct Current {
-    /// By [`Kind`].
-    own: [Own; 2],
-    /// Accounts as the registry would store them. `None` until they are needed, and after a change.
-    users: Mutex<Option<HashMap<String, Bytes>>>,
+    /// The entries of this node's configured files; `None` for one that could not be read since the node's start. They count
+    /// while the registry holds none: at the first start, and beside nodes of earlier versions.
+    own: Mutex<BTreeMap<FileId, Option<Bytes>>>,
+    /// `None` until they are needed, and after a change.
+    users: Mutex<Option<Users>>,
 }
 
 impl Current {
     /// `None` if the file cannot be used.
-    pub(super) fn set_own(&self, kind: Kind, entries: Option<Bytes>) {
-        let (own, is_missing) = (&self.own[kind as usize], entries.is_none());
-        *own.entries.lock() = entries;
-        own.is_missing.store(is_missing, Ordering::Release);
+    pub(super) fn set_own(&self, id: &FileId, entries: Option<Bytes>) {
+        self.own.lock().insert(id.clone(), entries);
+    }
+
+    pub(super) fn is_configured(&self, id: &FileId) -> bool {
+        self.own.lock().contains_key(id)
     }
 
     pub fn changed(&self) {
@@ -43,29 +48,54 @@ impl Current {
 
     /// Whether a file is in the configuration of which nothing is known. Nobody can be judged then.
     pub fn is_incomplete(&self, cluster: &Cluster) -> bool {
-        [Kind::Users, Kind::Acl].into_iter().any(|kind| {
-            self.own[kind as usize].is_missing.load(Ordering::Acquire)
-                && cluster.roster().entry(FILES, kind.key()).is_none()
-        })
+        let unread = |(id, entries): (&FileId, &Option<Bytes>)| entries.is_none().then(|| id.to_string());
+        let keys: Vec<_> = self.own.lock().iter().filter_map(unread).collect();
+        keys.iter().any(|key| cluster.roster().entry(FILES, key).is_none())
     }
 
-    pub fn account(&self, cluster: &Cluster, username: &str) -> Option<Bytes> {
-        let read = || {
-            let entries = self.entries(&cluster.roster(), Kind::Users);
-            let users = entries.and_then(|entries| entry::<Vec<(String, Account)>>(FILES, Kind::Users.key(), &entries));
+    pub fn account(&self, cluster: &Cluster, listener: &str, username: &str) -> Option<Bytes> {
+        let mut users = self.users.lock();
+        let users = users.get_or_insert_with(|| self.read_users(cluster));
+        users.by_listener.get(listener).unwrap_or(&users.shared).get(username).cloned()
+    }
+
+    fn read_users(&self, cluster: &Cluster) -> Users {
+        let files = self.files(&cluster.roster(), FileKind::Users);
+        let mut users = Users::default();
+        for (id, entries) in files {
+            let listed = entries.and_then(|entries| entry::<Vec<(String, Account)>>(FILES, &id.to_string(), &entries));
             let stored = |(name, account)| Some((name, serde_json::to_vec(&account).ok()?.into()));
-            users.into_iter().flatten().filter_map(stored).collect()
+            let accounts = listed.into_iter().flatten().filter_map(stored).collect();
+            match id.listener {
+                Some(listener) => drop(users.by_listener.insert(listener, accounts)),
+                None => users.shared = accounts,
+            }
+        }
+        users
+    }
+
+    pub fn policies(&self, roster: &Roster) -> Vec<(String, Policy)> {
+        let files = self.files(roster, FileKind::Acl);
+        let replaced_on: Vec<_> = files.iter().filter_map(|(id, _)| id.listener.clone()).collect();
+        let mut policies = Vec::new();
+        for (id, entries) in files {
+            let listed = entries.and_then(|entries| entry::<Vec<(String, Policy)>>(FILES, &id.to_string(), &entries));
+            let file = Arc::new(PolicyFile { id, replaced_on: replaced_on.clone() });
+            let with_file = |(name, policy)| (name, Policy { file: Some(file.clone()), ..policy });
+            policies.extend(listed.into_iter().flatten().map(with_file));
+        }
+        policies
+    }
+
+    /// The files of one kind that are in force, with their entries.
+    fn files(&self, roster: &Roster, kind: FileKind) -> Vec<(FileId, Option<Bytes>)> {
+        let own = self.own.lock();
+        let ids: BTreeSet<_> = own.keys().cloned().chain(stored_files(roster)).filter(|id| id.kind == kind).collect();
+        let with_entries = |id: FileId| {
+            let stored = roster.entry(FILES, &id.to_string()).map(entries_of);
+            let entries = stored.or_else(|| own.get(&id)?.clone());
+            (id, entries)
         };
-        self.users.lock().get_or_insert_with(read).get(username).cloned()
-    }
-
-    pub fn policies(&self, roster: &Roster) -> impl Iterator<Item = (String, Policy)> {
-        let entries = self.entries(roster, Kind::Acl);
-        let policies = entries.and_then(|entries| entry::<Vec<(String, Policy)>>(FILES, Kind::Acl.key(), &entries));
-        policies.into_iter().flatten().map(|(name, policy)| (name, Policy { is_from_file: true, ..policy }))
-    }
-
-    fn entries(&self, roster: &Roster, kind: Kind) -> Option<Bytes> {
-        roster.entry(FILES, kind.key()).map(entries_of).or_else(|| self.own[kind as usize].entries.lock().clone())
+        ids.into_iter().map(with_entries).collect()
     }
 }

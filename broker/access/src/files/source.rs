@@ -9,7 +9,8 @@ use rollcall_platform::WriteWatcher;
 use rollcall_util::clock::wall_ms;
 use rollcall_util::text;
 
-use super::content::{Content, Kind};
+use super::content::Content;
+use super::id::FileKind;
 
 /// The content is one entry of the replicated log. This is enough for about 60,000 users.
 const MOST_MIB: u64 = 8;
@@ -19,7 +20,7 @@ const MOST_MIB: u64 = 8;
 type Stamp = Option<(u64, u64, i64, i64)>;
 
 pub struct Source {
-    kind: Kind,
+    kind: FileKind,
     path: PathBuf,
     /// At the last look.
     stamp: Stamp,
@@ -29,7 +30,7 @@ pub struct Source {
 }
 
 impl Source {
-    pub fn new(kind: Kind, path: PathBuf) -> Self {
+    pub fn new(kind: FileKind, path: PathBuf) -> Self {
         let mut source = Source { kind, path, stamp: None, is_read: false, writers: WriteWatcher::default() };
         source.has_changed();
         source

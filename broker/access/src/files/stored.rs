@@ -1,10 +1,13 @@
 //! What the registry holds about a file: the content that is in force, what came before it, and what each node has.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 
-use super::content::{Content, Kind, logins};
+use super::content::{Content, logins};
+use super::id::{FileId, FileKind};
 use crate::registry::parsed;
 
 /// By the file's key: a [`History`] as one line of JSON, and then the entries.
@@ -61,7 +64,7 @@ impl History {
     }
 
     /// The value that puts `file` in the place of `before`, which has this history.
-    pub fn followed_by(&self, kind: Kind, before: Option<&Bytes>, file: &Content, node: &str) -> Bytes {
+    pub fn followed_by(&self, kind: FileKind, before: Option<&Bytes>, file: &Content, node: &str) -> Bytes {
         let had = before.map(|value| logins(kind, &entries_of(value))).unwrap_or_default();
         let removed = had.iter().chain(&self.removed).filter(|login| !file.logins.contains(login));
         let next = History {
@@ -82,24 +85,35 @@ impl History {
     }
 }
 
-pub fn report_name(kind: Kind, node: &str) -> String {
-    format!("{}/{node}", kind.key())
+pub fn report_name(id: &FileId, node: &str) -> String {
+    format!("{id}/{node}")
+}
+
+/// The files whose content is in the registry.
+pub fn stored_files(roster: &Roster) -> impl Iterator<Item = FileId> {
+    roster.entries(FILES, None).filter_map(|(key, _)| FileId::parse(key))
+}
+
+/// The files that are in the registry, or that some node has reported.
+pub fn known_files(roster: &Roster) -> BTreeSet<FileId> {
+    let reported = roster.entries(REPORTS, None).filter_map(|(name, _)| FileId::parse(name.split_once('/')?.0));
+    stored_files(roster).chain(reported).collect()
 }
 
 /// The names of all nodes with their reports. A node without this file in its configuration has none.
-pub fn reports(roster: &Roster, kind: Kind) -> impl Iterator<Item = (&str, Option<Report>)> {
+pub fn reports<'a>(roster: &'a Roster, id: &FileId) -> impl Iterator<Item = (&'a str, Option<Report>)> {
     roster
         .nodes()
-        .map(move |node| (node.name.as_str(), roster.entry(REPORTS, &report_name(kind, &node.name)).and_then(parsed)))
+        .map(move |node| (node.name.as_str(), roster.entry(REPORTS, &report_name(id, &node.name)).and_then(parsed)))
 }
 
 /// A sentence for each file of each node that is not the one in force.
 pub fn complaints(roster: &Roster) -> Vec<String> {
     let mut found = Vec::new();
-    for kind in [Kind::Users, Kind::Acl] {
-        let key = kind.key();
-        let History { generation, version, node: origin, .. } = History::of(roster.entry(FILES, key));
-        found.extend(reports(roster, kind).filter_map(|(node, report)| match report {
+    for id in known_files(roster) {
+        let key = id.to_string();
+        let History { generation, version, node: origin, .. } = History::of(roster.entry(FILES, &key));
+        found.extend(reports(roster, &id).filter_map(|(node, report)| match report {
             Some(Report { error: Some(error), .. }) => {
                 let outcome = if generation == 0 { "this node refuses all clients" } else { "changes nothing" };
                 Some(format!("{key} of {node} cannot be used, and {outcome}: {error}"))

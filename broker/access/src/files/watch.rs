@@ -10,9 +10,10 @@ use rollcall_state::roster::level::MIGRATION;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::content::{Content, Kind};
+use super::content::Content;
+use super::id::FileId;
 use super::source::Source;
-use super::stored::{FILES, History, REPORTS, Report, report_name, reports};
+use super::stored::{FILES, History, REPORTS, Report, known_files, report_name, reports};
 use crate::Directory;
 use crate::registry::parsed;
 
@@ -22,14 +23,16 @@ const LOOK_AGAIN: Duration = Duration::from_millis(150);
 #[derive(Debug, thiserror::Error)]
 #[error("{key}: {why}")]
 pub struct FileError {
-    key: &'static str,
+    key: String,
     why: String,
 }
 
 pub struct Watcher {
-    kind: Kind,
+    id: FileId,
+    /// The same as text.
+    key: String,
     directory: Arc<Directory>,
-    /// `None` if the configuration names no such file.
+    /// `None` while [`Self::run`] has it.
     source: Option<Source>,
     /// The last content that could be used.
     file: Option<Content>,
@@ -44,19 +47,26 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// Reads both files for the first time.
+    /// Reads all configured files for the first time.
     ///
     /// # Errors
     /// If a file cannot be used at a node's very first start. Later the cluster has the last good content, and a broken file
     /// must not keep its nodes from restarting.
-    pub fn both(config: &Config, directory: &Arc<Directory>) -> Result<[Self; 2], FileError> {
+    pub fn all(config: &Config, directory: &Arc<Directory>) -> Result<Vec<Self>, FileError> {
         let has_run = || std::fs::read_dir(&config.node.data_dir).is_ok_and(|mut files| files.next().is_some());
-        let files = [(Kind::Users, &config.access.users_file), (Kind::Acl, &config.access.acl_file)];
-        let [users, acl] = files.map(|(kind, path)| {
+        let mut watchers = Vec::new();
+        for (id, path) in FileId::configured(config) {
+            directory.files.set_own(&id, None);
+            let mut source = Source::new(id.kind, path);
+            let read = match source.look() {
+                Some(Err(why)) if !has_run() => return Err(FileError { key: id.to_string(), why }),
+                read => read,
+            };
             let mut watcher = Watcher {
-                kind,
+                key: id.to_string(),
+                id,
                 directory: directory.clone(),
-                source: path.clone().map(|path| Source::new(kind, path)),
+                source: Some(source),
                 file: None,
                 error: None,
                 followed: None,
@@ -64,31 +74,19 @@ impl Watcher {
                 stored: None,
                 history: History::default(),
             };
-            if let Some(source) = &mut watcher.source {
-                directory.files.set_own(kind, None);
-                match source.look() {
-                    Some(Err(why)) if !has_run() => return Err(FileError { key: kind.key(), why }),
-                    read => watcher.take(read),
-                }
-            }
-            Ok(watcher)
-        });
-        Ok([users?, acl?])
+            watcher.take(read);
+            watchers.push(watcher);
+        }
+        Ok(watchers)
     }
 
-    /// Runs as long as the node does, if there is a file.
+    /// Runs as long as the node does.
     pub async fn run(mut self, cluster: Cluster) {
-        let is_in_touch = || cluster.readiness().is_ok() && cluster.leases().may_route();
-        let Some(mut source) = self.source.take() else {
-            while !is_in_touch() || self.withdraw(&cluster).await.is_err() {
-                sleep(LOOK_AGAIN).await;
-            }
-            return;
-        };
+        let Some(mut source) = self.source.take() else { return };
         loop {
-            let may_share = is_in_touch() && cluster.roster().level() >= MIGRATION;
+            let may_share = is_in_touch(&cluster) && cluster.roster().level() >= MIGRATION;
             if may_share && let Err(error) = self.share(&cluster).await {
-                tracing::debug!(key = self.kind.key(), %error, "could not share this file with the cluster; trying again");
+                tracing::debug!(key = self.key, %error, "could not share this file with the cluster; trying again");
             }
             sleep(LOOK_AGAIN).await;
             // This fails only when the node stops.
@@ -103,7 +101,7 @@ impl Watcher {
             None => {}
             Some(Err(error)) => {
                 if self.error.as_ref() != Some(&error) {
-                    tracing::warn!(key = self.kind.key(), error, "a file cannot be used, and changes nothing");
+                    tracing::warn!(key = self.key, error, "a file cannot be used, and changes nothing");
                 }
                 self.error = Some(error);
             }
@@ -112,7 +110,7 @@ impl Watcher {
                 if self.file.as_ref().is_some_and(|before| before.version == file.version) {
                     return;
                 }
-                self.directory.files.set_own(self.kind, Some(file.entries.clone()));
+                self.directory.files.set_own(&self.id, Some(file.entries.clone()));
                 if self.stored.is_none() {
                     self.directory.files_changed();
                 }
@@ -122,20 +120,19 @@ impl Watcher {
     }
 
     async fn share(&mut self, cluster: &Cluster) -> Result<(), Refused> {
-        let key = self.kind.key();
         self.look_at_registry(cluster);
         self.report(cluster).await?;
         // With a shared disk, another node has often been faster.
         self.look_at_registry(cluster);
         let Some(file) = self.file.as_ref().filter(|file| self.may_replace(cluster, file)) else { return Ok(()) };
-        let value = self.history.followed_by(self.kind, self.stored.as_ref(), file, &cluster.config().node_name);
-        let exchanged = cluster.exchange(FILES, key, self.stored.clone(), Some(value)).await;
+        let value = self.history.followed_by(self.id.kind, self.stored.as_ref(), file, &cluster.config().node_name);
+        let exchanged = cluster.exchange(FILES, &self.key, self.stored.clone(), Some(value)).await;
         self.look_at_registry(cluster);
-        exchanged.map(|_| tracing::info!(key, "this node's file is now in force on all nodes"))
+        exchanged.map(|_| tracing::info!(key = self.key, "this node's file is now in force on all nodes"))
     }
 
     fn look_at_registry(&mut self, cluster: &Cluster) {
-        let stored = cluster.roster().entry(FILES, self.kind.key()).cloned();
+        let stored = cluster.roster().entry(FILES, &self.key).cloned();
         // Comparing the bytes would take long. The old ones are still held here, so new ones have another address.
         if stored.as_deref().map(<[u8]>::as_ptr) != self.stored.as_deref().map(<[u8]>::as_ptr) {
             (self.history, self.stored) = (History::of(stored.as_ref()), stored);
@@ -149,14 +146,14 @@ impl Watcher {
         let History { generation, version, .. } = self.history;
         let all_have_changed_to_it = || {
             let has_changed = |report: Report| report.version == Some(file.version) && report.since == generation;
-            reports(&cluster.roster(), self.kind).filter_map(|(_, report)| report).all(has_changed)
+            reports(&cluster.roster(), &self.id).filter_map(|(_, report)| report).all(has_changed)
         };
         let is_later = || self.followed == Some(generation) || self.history.is_before(file) || all_have_changed_to_it();
         generation == 0 || file.version != version && !self.was_in_force && is_later()
     }
 
     async fn report(&self, cluster: &Cluster) -> Result<(), Refused> {
-        let name = report_name(self.kind, &cluster.config().node_name);
+        let name = report_name(&self.id, &cluster.config().node_name);
         let before = cluster.roster().entry(REPORTS, &name).cloned();
         let known = before.as_ref().and_then(parsed::<Report>);
         let version = self.file.as_ref().map(|file| file.version).or(known.as_ref().and_then(|known| known.version));
@@ -168,19 +165,50 @@ impl Watcher {
         }
         Ok(())
     }
+}
 
-    /// This node has no such file. Once no node has one, its content is no longer in force.
-    async fn withdraw(&self, cluster: &Cluster) -> Result<(), Refused> {
-        let (key, name) = (self.kind.key(), report_name(self.kind, &cluster.config().node_name));
-        let report = cluster.roster().entry(REPORTS, &name).cloned();
-        if report.is_some() {
-            cluster.exchange(REPORTS, &name, report, None).await?;
+/// Parses all configured files.
+///
+/// # Errors
+/// The first one that cannot be used.
+pub fn check(config: &Config) -> Result<(), FileError> {
+    for (id, path) in FileId::configured(config) {
+        if let Some(Err(why)) = Source::new(id.kind, path).look() {
+            return Err(FileError { key: id.to_string(), why });
         }
-        let stored = cluster.roster().entry(FILES, key).cloned();
-        if stored.is_some() && reports(&cluster.roster(), self.kind).all(|(_, report)| report.is_none()) {
-            cluster.exchange(FILES, key, stored, None).await?;
-            tracing::info!(key, "no node has this file any more: its content is no longer in force");
-        }
-        Ok(())
     }
+    Ok(())
+}
+
+/// Withdraws this node's reports about files that it no longer has. Once no node has a file, its content is no longer in force.
+pub async fn withdraw_unconfigured(directory: Arc<Directory>, cluster: Cluster) {
+    while !is_in_touch(&cluster) {
+        sleep(LOOK_AGAIN).await;
+    }
+    let mut files = known_files(&cluster.roster());
+    files.retain(|id| !directory.files.is_configured(id));
+    for id in files {
+        while !is_in_touch(&cluster) || withdraw(&cluster, &id).await.is_err() {
+            sleep(LOOK_AGAIN).await;
+        }
+    }
+}
+
+async fn withdraw(cluster: &Cluster, id: &FileId) -> Result<(), Refused> {
+    let name = report_name(id, &cluster.config().node_name);
+    let report = cluster.roster().entry(REPORTS, &name).cloned();
+    if report.is_some() {
+        cluster.exchange(REPORTS, &name, report, None).await?;
+    }
+    let key = id.to_string();
+    let stored = cluster.roster().entry(FILES, &key).cloned();
+    if stored.is_some() && reports(&cluster.roster(), id).all(|(_, report)| report.is_none()) {
+        cluster.exchange(FILES, &key, stored, None).await?;
+        tracing::info!(key, "no node has this file any more: its content is no longer in force");
+    }
+    Ok(())
+}
+
+fn is_in_touch(cluster: &Cluster) -> bool {
+    cluster.readiness().is_ok() && cluster.leases().may_route()
 }

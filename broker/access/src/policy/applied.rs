@@ -81,6 +81,8 @@ impl Policy {
             && fits(&self.client_id, Some(who.client_id))
             && self.anonymous.is_none_or(|anonymous| anonymous != (who.is_proven && who.username.is_some()))
             && self.ip.as_ref().is_none_or(|ip| ip.contains(who.address))
+            && (self.listeners.is_empty() || self.listeners.iter().any(|name| name == who.listener))
+            && self.file.as_ref().is_none_or(|file| file.applies_to(who.listener))
     }
 
     /// The policy with the client's values in place of its variables.

@@ -12,7 +12,17 @@ fn rules(policies: &[(&str, &str)]) -> Rules {
 
 fn who<'a>(client_id: &'a str, username: Option<&'a str>) -> Who<'a> {
     let (address, attributes) = ([10, 1, 2, 3].into(), [&NO_ATTRIBUTES; 3]);
-    Who { client_id, username, is_proven: true, is_superuser: false, address, attributes, client: None, policies: &[] }
+    Who {
+        client_id,
+        username,
+        is_proven: true,
+        is_superuser: false,
+        address,
+        listener: "tcp",
+        attributes,
+        client: None,
+        policies: &[],
+    }
 }
 
 #[test]

@@ -270,8 +270,8 @@ async fn store_binding(state: &AdminState, name: &str, binding: &PermissionBindi
 
 async fn store_policy(state: &AdminState, name: &str, policy: &Policy) -> Result<bool, Problem> {
     policy.check().map_err(Problem::invalid)?;
-    if policy.needs_migration_level() {
-        require_migration_level(state).await?;
+    if let Some(level) = policy.required_level() {
+        require_level(state, level).await?;
     }
     store(state, POLICIES, name, policy).await
 }
@@ -280,7 +280,7 @@ async fn store_policy(state: &AdminState, name: &str, policy: &Policy) -> Result
 pub async fn store_block(state: &AdminState, name: &str, block: &Block) -> Result<bool, Problem> {
     block.check().map_err(Problem::invalid)?;
     if block.needs_migration_level() {
-        require_migration_level(state).await?;
+        require_level(state, MIGRATION).await?;
     }
     store(state, BLOCK_RULES, name, block).await
 }
@@ -288,7 +288,7 @@ pub async fn store_block(state: &AdminState, name: &str, block: &Block) -> Resul
 /// Returns whether there was a user with this name.
 pub async fn store_user(state: &AdminState, name: &str, mut account: Account) -> Result<bool, Problem> {
     if account.needs_migration_level() {
-        require_migration_level(state).await?;
+        require_level(state, MIGRATION).await?;
     }
     // A second import does not bring back a hash that was replaced by a better one.
     let stored = state.cluster()?.roster().entry(USERS, name).and_then(parsed::<Account>);
@@ -305,8 +305,8 @@ async fn store_new_user(state: &AdminState, name: &str, user: &NewUser) -> Resul
     store_user(state, name, account).await
 }
 
-async fn require_migration_level(state: &AdminState) -> Result<(), Problem> {
-    let is_reached = state.cluster()?.has_level(MIGRATION).await;
+async fn require_level(state: &AdminState, level: u32) -> Result<(), Problem> {
+    let is_reached = state.cluster()?.has_level(level).await;
     let why = "not every node's version can read such an entry: upgrade them all (GET /api/v1/cluster, `level`)";
     if is_reached { Ok(()) } else { Err(Problem::conflict(why)) }
 }

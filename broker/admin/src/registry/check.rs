@@ -34,6 +34,8 @@ pub struct CheckQuery {
     /// The address that the client connects from. By default that of the client's session.
     #[param(value_type = Option<String>)]
     ip: Option<IpAddr>,
+    /// The listener that the client connects to. By default that of its session, or else the first one by name.
+    listener: Option<String>,
 }
 
 impl CheckQuery {
@@ -76,6 +78,8 @@ pub struct CheckView {
     /// The address that it was taken to connect from; null if none is known.
     #[schema(value_type = Option<String>)]
     ip: Option<IpAddr>,
+    /// The listener that it was taken to connect to.
+    listener: String,
 }
 
 /// Tells whether a client may connect, publish, subscribe or receive, and which rule decides it.
@@ -95,19 +99,17 @@ pub async fn check(
     QueryOf(query): QueryOf<CheckQuery>,
 ) -> Result<Json<CheckView>, Problem> {
     let wish = query.wish()?;
-    let known = {
-        let roster = state.cluster()?.roster();
-        let peer = roster.session(&query.clientid).map(|session| &session.peer);
-        peer.map(|peer| (peer.username().map(str::to_owned), peer.peername().parse::<SocketAddr>().ok()))
-    };
-    let (username, address) = known.unwrap_or_default();
-    let username = query.username.clone().or(username);
-    let ip = query.ip.or(address.map(|address| address.ip()));
+    let directory = state.directory()?;
+    let peer = state.cluster()?.roster().session(&query.clientid).map(|session| session.peer.clone());
+    let username = query.username.clone().or_else(|| peer.as_ref()?.username().map(str::to_owned));
+    let ip = query.ip.or_else(|| Some(peer.as_ref()?.peername().parse::<SocketAddr>().ok()?.ip()));
     let address = ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+    let possible = directory.listeners_at(peer.as_ref().map_or("", |peer| peer.sockname()));
+    let listener = query.listener.as_deref().or(possible.first().copied()).unwrap_or_default().to_owned();
     let Decision { is_allowed: allowed, by, entry } =
-        state.directory()?.decide(&query.clientid, username.as_deref(), address, state.allows_by_default(), wish);
+        directory.decide(&query.clientid, username.as_deref(), address, &listener, state.allows_by_default(), wish);
     let otherwise = if query.action == Action::Receive { "the subscription alone" } else { "access.default" };
     let decided_by = by.unwrap_or_else(|| format!("{otherwise}, as no policy fits"));
     let rule = entry.map(|(section, name)| RuleView { section, name });
-    Ok(Json(CheckView { allowed, decided_by, rule, username, ip }))
+    Ok(Json(CheckView { allowed, decided_by, rule, username, ip, listener }))
 }

@@ -146,6 +146,11 @@ impl ImportedItem {
             }
             Self::Policy { name, entry } => {
                 entry.check().map_err(Problem::invalid)?;
+                if entry.required_level().is_some_and(|level| cluster.roster().level() < level) {
+                    return Err(Problem::conflict(format!(
+                        "not every node can read the policy {name}: upgrade them all"
+                    )));
+                }
                 (POLICIES, name, encode(&entry)?)
             }
             Self::BlockRule { name, entry } => {

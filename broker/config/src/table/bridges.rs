@@ -71,4 +71,19 @@ pub const KEYS: &[Key] = &[
     ),
     key("bridges.NAME.tls.cert", Kind::OptionalPath, "", "A client certificate."),
     key("bridges.NAME.tls.key", Kind::OptionalPath, "", "Its private key."),
+    key(
+        "bridges.NAME.tls.legacy_certificates",
+        Kind::Bool,
+        "false",
+        "Whether the other broker's certificate may be of X.509 version 1, be that of an authority, or have its host name \
+         only in the common name. Signatures and validity are still verified.",
+    ),
+    key(
+        "bridges.NAME.tls.verify_hostname",
+        Kind::Bool,
+        "true",
+        "Whether that certificate must name the host in `url`. If not, anyone with a certificate from `ca` can pose as the \
+         other broker.",
+    ),
+    key("bridges.NAME.tls.alpn", Kind::OptionalText, "", "The ALPN protocol to ask for, such as `x-amzn-mqtt-ca`."),
 ];

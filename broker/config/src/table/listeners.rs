@@ -35,7 +35,12 @@ pub const KEYS: &[Key] = &[
          the client with this id, which needs no subscription. Listeners of the types `ws` and `wss` also accept \
          messages over HTTP: `POST /topics/TOPIC`.",
     ),
-    live("listeners.NAME.path", Kind::UrlPath, "/mqtt", "The path in the URL that WebSocket clients use."),
+    live(
+        "listeners.NAME.path",
+        Kind::UrlPath,
+        "/mqtt",
+        "The path in the URL that WebSocket clients use. A trailing slash does not matter. `*` accepts any path.",
+    ),
     live(
         "listeners.NAME.proxy_protocol",
         Kind::Choice(&["off", "v1", "v2", "any"]),
@@ -57,6 +62,12 @@ pub const KEYS: &[Key] = &[
     ),
     key("listeners.NAME.tls.key", Kind::OptionalPath, "", "PEM file: the private key of that certificate."),
     key(
+        "listeners.NAME.tls.chain",
+        Kind::OptionalPath,
+        "",
+        "PEM file: more certificates, such as `chain.pem` of Let's Encrypt. The issuers of `cert` among them are sent with it.",
+    ),
+    key(
         "listeners.NAME.tls.client_ca",
         Kind::OptionalPath,
         "",
@@ -68,6 +79,33 @@ pub const KEYS: &[Key] = &[
         Kind::Choice(&["none", "optional", "required"]),
         "none",
         "Whether clients are asked for a certificate. If a client shows one, it must be valid.",
+    ),
+    key(
+        "listeners.NAME.tls.crl",
+        Kind::OptionalPath,
+        "",
+        "PEM file: revocation lists for `client_ca`. New connections with a listed certificate are refused. An outdated list \
+         still counts.",
+    ),
+    key(
+        "listeners.NAME.tls.legacy_certificates",
+        Kind::Bool,
+        "false",
+        "Whether clients may show certificates of X.509 version 1, or certificates of authorities such as self-signed ones. \
+         Signatures, validity and revocation are still verified. It needs `client_ca`.",
+    ),
+    live(
+        "listeners.NAME.tls.client_cert_authenticates",
+        Kind::Bool,
+        "true",
+        "Whether a valid certificate is enough to connect. If not, a client needs the same credentials as without one.",
+    ),
+    live(
+        "listeners.NAME.tls.username_from",
+        Kind::Choice(&["connect", "common_name", "subject"]),
+        "connect",
+        "Where the username of a client with a certificate comes from: its CONNECT, the certificate's common name, or the \
+         whole subject, as in `CN=pump,O=Example`.",
     ),
     key(
         "listeners.NAME.tls.reload",
@@ -83,6 +121,31 @@ pub const KEYS: &[Key] = &[
         "The ways in which clients may prove who they are: as a user in the registry, by a token, by a shared access \
          signature, or by your own server. They are tried in this order, and the first one that the client's \
          credentials are meant for decides.",
+    ),
+    live(
+        "listeners.NAME.anonymous",
+        Kind::OptionalBool,
+        "",
+        "Whether clients may connect without credentials. Not set: `access.anonymous` decides.",
+    ),
+    live(
+        "listeners.NAME.unknown_username",
+        Kind::Choice(&["anonymous", "refuse", "trust"]),
+        "anonymous",
+        "What happens to a client that may connect without credentials, but gives a username that no method knows. It has \
+         the rights of anonymous clients, or is refused, or has the rights of that name without any proof.",
+    ),
+    key(
+        "listeners.NAME.users_file",
+        Kind::OptionalPath,
+        "",
+        "Replaces `access.users_file` on this listener. Users in the registry still count.",
+    ),
+    key(
+        "listeners.NAME.acl_file",
+        Kind::OptionalPath,
+        "",
+        "Replaces `access.acl_file` on this listener. Policies in the registry still count.",
     ),
     live(
         "listeners.NAME.max_connections",
@@ -110,6 +173,12 @@ pub const KEYS: &[Key] = &[
         "false",
         "Whether clients without a client id are refused (`client_id_required`). Otherwise the node assigns one, to \
          5.0 clients and to 3.1.1 clients with a clean session.",
+    ),
+    live(
+        "listeners.NAME.client_id_from_username",
+        Kind::Bool,
+        "false",
+        "Whether the username replaces the client id. Clients without a username are refused.",
     ),
     live(
         "listeners.NAME.keep_alive_min",

@@ -30,4 +30,7 @@ pub struct BridgeTls {
     pub ca: Option<PathBuf>,
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,
+    pub legacy_certificates: bool,
+    pub verify_hostname: bool,
+    pub alpn: Option<String>,
 }

@@ -227,6 +227,11 @@ impl Authorization {
         if let Some(username) = &proof.username {
             session.set_username(Some(username.as_str().into()));
         }
+        if access.client_id_from_username {
+            let username = session.username().filter(|name| !name.is_empty());
+            request.client_id = username.ok_or(Refusal::NotAuthorized)?.clone();
+            session.set_client_id(request.client_id.clone());
+        }
         if let Some(client_id) = &proof.client_id {
             request.client_id = client_id.as_str().into();
             session.set_client_id(request.client_id.clone());
@@ -318,14 +323,14 @@ impl Authorization {
         // The registered client may have another name than the user whose password it has shown.
         let proven = self.proof.as_ref().and_then(|proof| proof.username.as_deref());
         let name = proven.or(session.username().map(|name| &**name));
-        let account = name.and_then(|name| access.directory.account(name));
+        let account = name.and_then(|name| access.account(name));
         account.as_ref() != shown
     }
 
     /// Takes over the user's changed entry if the password is still the same. Returns whether it is.
     fn follow_account(&mut self, access: &Access) -> bool {
         let Some(proof) = &mut self.proof else { return false };
-        let now = proof.username.as_deref().and_then(|name| access.directory.account(name));
+        let now = proof.username.as_deref().and_then(|name| access.account(name));
         let read = |account: &Option<Bytes>| account.as_ref().and_then(parsed::<Account>);
         let is_same = read(&now).zip(read(&proof.account)).is_some_and(|(now, shown)| now.has_password_of(&shown));
         if is_same {
@@ -371,6 +376,7 @@ impl Authorization {
             is_proven: client.is_some() || self.has_proven_username(),
             is_superuser: self.is_superuser(),
             address: source,
+            listener: &access.listener,
             attributes: [
                 certificate.as_ref().map_or(&NO_ATTRIBUTES, |shown| &shown.attributes),
                 proof.as_ref().map_or(&NO_ATTRIBUTES, |proof| &proof.attributes),

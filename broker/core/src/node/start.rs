@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use arc_swap::ArcSwap;
-use rollcall_access::files::{FileError, Watcher};
+use rollcall_access::files::{self, FileError, Watcher};
 use rollcall_access::refusal_events::Refusals;
 use rollcall_access::{Authenticators, Directory, SetupError, quota};
 use rollcall_cluster::Cluster;
@@ -72,7 +72,7 @@ impl<'a> JoinedNode<'a> {
     /// [`NodeStartError`], for example if a port is taken or the disk cannot be used.
     pub async fn join(config: &'a Config, directory: Arc<Directory>) -> Result<Self, NodeStartError> {
         let authenticators = Authenticators::new(&config.access)?;
-        let watchers = Watcher::both(config, &directory)?;
+        let watchers = Watcher::all(config, &directory)?;
         let listeners = bind_listeners(config, &directory)?;
         let meters = Arc::new(Meters::new());
         let drain = Arc::new(ArcSwap::from_pointee(config.drain.clone()));
@@ -86,6 +86,7 @@ impl<'a> JoinedNode<'a> {
         for watcher in watchers {
             supervisor.spawn("access file", watcher.run(cluster.clone()));
         }
+        supervisor.spawn("removed access files", files::withdraw_unconfigured(directory.clone(), cluster.clone()));
         supervisor.spawn("token keys", authenticators.clone().keep_fresh());
         let system_topics = SystemTopics::start(config, cluster.clone());
         Ok(JoinedNode { cluster, router, system_topics, config, directory, authenticators, meters, drain, listeners })
@@ -120,7 +121,7 @@ impl<'a> JoinedNode<'a> {
                 let reloading = identity.clone().keep(format!("listeners.{name}.tls"), listener.tls.reload);
                 node.cluster.supervisor().spawn("listener certificate", reloading);
             }
-            let settings = Arc::new(ArcSwap::from_pointee(node.settings(handshake, config, listener, &quotas)));
+            let settings = Arc::new(ArcSwap::from_pointee(node.settings(handshake, config, name, listener, &quotas)));
             node.listeners.insert(name.to_owned(), settings.clone());
             node.addresses.insert(name.to_owned(), socket.local_addr().unwrap_or(listener.bind));
             let acceptor = Acceptor { name: name.to_owned(), listener: socket, settings, numbers: numbers.clone() };
@@ -130,17 +131,42 @@ impl<'a> JoinedNode<'a> {
     }
 }
 
+/// Loads every file and template that [`JoinedNode::join`] loads, without binding a port or opening the disk.
+///
+/// # Errors
+/// What would keep a new node from starting.
+pub fn check_files(config: &Config) -> Result<(), NodeStartError> {
+    let directory = Arc::new(Directory::new(config, None));
+    Authenticators::new(&config.access)?;
+    files::check(config)?;
+    for (name, listener) in &config.listeners {
+        load_handshake(config, name, listener, &directory)?;
+    }
+    Ok(())
+}
+
+fn load_handshake(
+    config: &Config,
+    name: &str,
+    listener: &Listener,
+    directory: &Arc<Directory>,
+) -> Result<Handshake, NodeStartError> {
+    let handshake = Handshake::new(listener, config.session.connect_timeout, directory);
+    handshake.map_err(|source| NodeStartError::Tls { name: name.to_owned(), source: Box::new(source) })
+}
+
 fn bind_listeners<'a>(
     config: &'a Config,
     directory: &Arc<Directory>,
 ) -> Result<Vec<BoundListener<'a>>, NodeStartError> {
     let mut bound = Vec::new();
     for (name, listener) in &config.listeners {
-        let handshake = Handshake::new(listener, config.session.connect_timeout, directory)
-            .map_err(|source| NodeStartError::Tls { name: name.clone(), source: Box::new(source) })?;
+        let handshake = load_handshake(config, name, listener, directory)?;
         let address = listener.bind;
-        let socket =
-            socket::bind(address).map_err(|source| NodeStartError::Bind { name: name.clone(), address, source })?;
+        let shares_port = |other: &Listener| other.bind.is_ipv4() && other.bind.port() == address.port();
+        let is_ipv6_only = address.is_ipv6() && address.port() != 0 && config.listeners.values().any(shares_port);
+        let socket = if is_ipv6_only { socket::bind_ipv6_only(address) } else { socket::bind(address) };
+        let socket = socket.map_err(|source| NodeStartError::Bind { name: name.clone(), address, source })?;
         bound.push(BoundListener { name, config: listener, handshake, socket });
     }
     Ok(bound)

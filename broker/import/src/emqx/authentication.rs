@@ -5,8 +5,8 @@ use base64::prelude::BASE64_STANDARD;
 use sha2::{Digest as _, Sha512};
 
 use super::export::Export;
-use super::http;
 use super::section::{Section, Unit};
+use super::{Reason, http};
 use crate::error::Error;
 use crate::plan::Plan;
 use crate::report::Verdict::{Differs, LeftOut, Same, Wider};
@@ -23,35 +23,40 @@ struct Hashing {
 pub fn translate(all: &mut Section, export: &mut Export, root: &Root, plan: &mut Plan) -> Result<(), Error> {
     let chain = all.section("authentication");
     let chain = if chain.peek("mechanism").is_some() { vec![(String::new(), chain)] } else { chain.children() };
-    let (is_unknown, mut is_open, mut methods, mut hashing) = (chain.is_empty(), true, Vec::new(), None);
+    let is_unknown = chain.is_empty();
+    let mut is_open = true;
+    let mut methods = Vec::new();
+    let mut hashing = None;
+    // Authenticators that are left out, and whose refusals a later one would now overrule.
+    let mut skipped = Vec::new();
     for (_, mut one) in chain {
         let kind = ["mechanism", "backend"].map(|key| one.text(key).unwrap_or_default()).join(" ");
-        let is_off = one.is("enable", "false");
-        is_open &= is_off;
-        let method = match kind.trim() {
-            _ if is_off => Err("it is switched off"),
-            _ if one.text("precondition").is_some() => Err("there are no preconditions"),
-            _ if one.is("user_id_type", "clientid") => Err("users are found by their usernames, not by client ids"),
-            "password_based built_in_database" => {
-                hashing = Some(Hashing::of(&mut one, plan));
-                Ok("password")
-            }
-            "password_based http" => http::translate(&mut one, "", plan).map(|()| "http"),
-            "jwt" => {
-                let key = one.file("public_key", root)?;
-                tokens(&mut one, key, plan).map(|()| "jwt")
-            }
-            _ => Err(
-                "its clients cannot connect: enter them as users, or let a server answer for them (access.http.url)",
-            ),
-        };
-        match method {
+        let what = format!("{one} ({})", kind.trim());
+        if one.is("enable", "false") {
+            plan.note(LeftOut, what, "it is switched off");
+            continue;
+        }
+        is_open = false;
+        match authenticator(kind.trim(), &mut one, &methods, &mut hashing, root, plan)? {
             Ok(method) => {
-                plan.note(Same, format!("{one} ({})", kind.trim()), format!("{method} in listeners.*.authentication"));
+                plan.note(Same, &what, format!("{method} in listeners.*.authentication"));
+                for earlier in skipped.drain(..) {
+                    plan.note(Wider, earlier, format!("clients that it has refused are now judged by {what}"));
+                }
                 methods.push(method);
                 one.report(plan);
             }
-            Err(why) => plan.note(LeftOut, format!("{one} ({})", kind.trim()), why),
+            Err(_) if kind.trim() == "cinfo" && one.contains("deny") => {
+                plan.note(
+                    Wider,
+                    what,
+                    "its checks are not made, so clients that they deny may get in: add block rules",
+                );
+            }
+            Err(why) => {
+                plan.note(LeftOut, &what, why);
+                skipped.push(what);
+            }
         }
     }
     if !methods.is_empty() {
@@ -62,8 +67,47 @@ pub fn translate(all: &mut Section, export: &mut Export, root: &Root, plan: &mut
         plan.set_but("no authentication", "access.anonymous", false, "there are users, so add emqx.conf with --with");
     } else {
         plan.set("authentication", "access.anonymous", is_open);
+        if is_open {
+            plan.set("a username without a password", "listeners.*.unknown_username", "trust");
+        }
     }
     Ok(())
+}
+
+/// Translates one authenticator, and returns its method or why it is left out. `methods` are those of the earlier ones.
+fn authenticator(
+    kind: &str,
+    one: &mut Section,
+    methods: &[&str],
+    hashing: &mut Option<Hashing>,
+    root: &Root,
+    plan: &mut Plan,
+) -> Result<Result<&'static str, Reason>, Error> {
+    let method = match kind {
+        "password_based built_in_database" => "password",
+        "password_based http" => "http",
+        "jwt" => "jwt",
+        _ => {
+            let advice =
+                "its clients cannot connect: enter them as users, or let a server answer for them (access.http.url)";
+            return Ok(Err(advice.into()));
+        }
+    };
+    let translated = match method {
+        _ if methods.contains(&method) => Err("a cluster has one authenticator of each kind".into()),
+        _ if one.text("precondition").is_some() => Err("there are no preconditions".into()),
+        _ if one.is("user_id_type", "clientid") => Err("users are found by their usernames, not by client ids".into()),
+        "password" => {
+            *hashing = Some(Hashing::of(one, plan));
+            Ok(())
+        }
+        "http" => http::translate(one, "", plan),
+        _ => {
+            let key = one.file("public_key", root)?.map(|pem| pem.text);
+            tokens(one, key, plan).map_err(Reason::from)
+        }
+    };
+    Ok(translated.map(|()| method))
 }
 
 /// Returns how many users belong to no authenticator that is taken over.

@@ -3,12 +3,12 @@
 use serde_json::json;
 
 use super::export::Export;
-use super::section::Section;
+use super::section::{Section, Unit};
 use super::term::Term;
 use super::{http, rule};
 use crate::error::Error;
 use crate::plan::{LAST, Plan};
-use crate::report::Verdict::{Differs, LeftOut, Same, Wider};
+use crate::report::Verdict::{LeftOut, Same, Wider};
 use crate::source::Root;
 
 /// What a new installation refuses.
@@ -35,7 +35,7 @@ pub fn translate(mut all: Section, export: &mut Export, root: &Root, plan: &mut 
             "file" => file(&mut source, root, plan).map(Ok)?,
             "built_in_database" => table(export, plan).map(Ok)?,
             "http" => http::translate(&mut source, "acl_", plan).map(|()| asks_server = true),
-            _ => Err("its rules are not in the export"),
+            _ => Err("its rules are not in the export".into()),
         };
         if let Err(why) = taken {
             // Later rules could allow what this source has denied.
@@ -61,17 +61,43 @@ pub fn translate(mut all: Section, export: &mut Export, root: &Root, plan: &mut 
         plan.policy(&what, json!({ "priority": LAST, "effect": effect, "actions": ["pub", "sub"] }));
     }
     plan.opens_last = !(asks_server && allows);
-    if plan.settings.get("access.anonymous") == Some(&true.into()) {
-        plan.note(Differs, &all, "a username without a password only has the rights of anonymous clients");
+    if asks_server {
+        enable_server(plan);
     }
+    cache(all.section("cache"), plan);
     all.report(plan);
     Ok(())
+}
+
+/// A listener only asks `access.http.acl_url` if `http` is among its methods.
+fn enable_server(plan: &mut Plan) {
+    let lists = plan.settings.iter_mut().filter(|(key, _)| key.ends_with(".authentication"));
+    for methods in lists.filter_map(|(_, methods)| methods.as_array_mut()) {
+        if !methods.contains(&"http".into()) {
+            methods.push("http".into());
+        }
+    }
+}
+
+fn cache(mut cache: Section, plan: &mut Plan) {
+    const KEY: &str = "access.http.acl_cache";
+    let excludes = cache.section("excludes");
+    if cache.is("enable", "false") {
+        cache.section("ttl");
+        plan.set(cache.path("enable"), KEY, "0s");
+    } else if excludes.is_empty() {
+        cache.carry("ttl", KEY, Unit::Duration, "", plan);
+    } else {
+        cache.section("ttl");
+        plan.set_but(excludes, KEY, "0s", "no topic can be excluded, so nothing is cached");
+    }
+    cache.report(plan);
 }
 
 fn file(source: &mut Section, root: &Root, plan: &mut Plan) -> Result<(), Error> {
     let text = match source.section("rules").as_text() {
         Some(rules) => rules.to_owned(),
-        None => source.file("path", root)?.unwrap_or_else(|| {
+        None => source.file("path", root)?.map(|file| file.text).unwrap_or_else(|| {
             let result = "acl.conf is not found (see --root): only subscriptions to $SYS and to all topics are denied";
             plan.note(Wider, &source, result);
             USUAL_RULES.into()

@@ -1,6 +1,6 @@
 //! HOCON as EMQX writes it. Its dialect has its own strings of several lines, which libraries for standard HOCON misread.
 //!
-//! Every single value becomes text. Includes and substitutions are refused: an export has none.
+//! Every single value becomes text. Substitutions are refused: an export has none.
 
 use serde_json::{Map, Value, json};
 
@@ -9,8 +9,22 @@ const DEEPEST: usize = 64;
 
 type Parsed<T> = Result<T, &'static str>;
 
+/// `include "PATH"`, or `include required("PATH")`.
+pub struct Include {
+    pub path: String,
+    pub is_required: bool,
+}
+
+/// Returns the settings of an included file, or `None` if it cannot be read.
+type Resolver<'a> = &'a mut dyn FnMut(&Include) -> Option<Value>;
+
+/// For text without includes.
 pub fn parse(text: &str) -> Result<Value, String> {
-    let mut parser = Parser { rest: text };
+    parse_with(text, &mut |_| None)
+}
+
+pub fn parse_with<'a>(text: &'a str, resolve: Resolver<'a>) -> Result<Value, String> {
+    let mut parser = Parser { rest: text, resolve };
     let parsed = if parser.eat("{") { parser.object(Some("}"), 0) } else { parser.object(None, 0) };
     let parsed = parsed.and_then(|value| if parser.is_at(None) { Ok(value) } else { Err("expected the end") });
     parsed.map_err(|why| format!("line {}: {why}", text[..text.len() - parser.rest.len()].matches('\n').count() + 1))
@@ -28,6 +42,7 @@ pub fn merge(earlier: &mut Value, later: Value) {
 
 struct Parser<'a> {
     rest: &'a str,
+    resolve: Resolver<'a>,
 }
 
 impl Parser<'_> {
@@ -54,12 +69,24 @@ impl Parser<'_> {
                 path.push(self.text(".")?);
             }
             if !self.eat("=") && !self.eat(":") && !self.rest.starts_with(['{', '[']) {
-                return Err(if path == ["include"] { "give included files with --with" } else { "expected = or {" });
+                let include = self.include(&path)?;
+                merge(&mut object, (self.resolve)(&include).ok_or("the included file cannot be read")?);
+                continue;
             }
             let value = self.value(depth + path.len())?;
             merge(&mut object, path.into_iter().rfold(value, |value, key| Map::from_iter([(key, value)]).into()));
         }
         Ok(object)
+    }
+
+    /// The rest of an include, after a `key` that no value follows.
+    fn include(&mut self, key: &[String]) -> Parsed<Include> {
+        if key != ["include"] {
+            return Err("expected = or {");
+        }
+        let is_required = self.eat("required(");
+        let path = self.text(")")?;
+        if is_required && !self.eat(")") { Err("expected )") } else { Ok(Include { path, is_required }) }
     }
 
     fn value(&mut self, depth: usize) -> Parsed<Value> {

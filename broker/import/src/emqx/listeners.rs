@@ -50,14 +50,14 @@ fn add(kind: &str, mut listener: Section, root: &Root, plan: &mut Plan) -> Resul
     for (is_needed, theirs, ours, ending) in [
         (is_tls, "ssl_options.certfile", "tls.cert", ".crt"),
         (is_tls, "ssl_options.keyfile", "tls.key", ".key"),
-        (verifies, "ssl_options.cacertfile", "tls.client_ca", "-clients.crt"),
+        (verifies, "ssl_options.cacertfile", "tls.client_ca", "-authorities.crt"),
     ] {
         let why = match is_needed.then(|| listener.file(theirs, root)).transpose()? {
             None => continue,
             Some(None) => "is neither in the export nor on this machine (see --root)",
-            Some(Some(text)) if text.contains("ENCRYPTED") => "is encrypted",
-            Some(Some(text)) => {
-                files.push((theirs, ours, ending, text));
+            Some(Some(pem)) if pem.is_encrypted() => "is encrypted",
+            Some(Some(pem)) => {
+                files.push((theirs, ours, ending, pem));
                 continue;
             }
         };
@@ -67,20 +67,57 @@ fn add(kind: &str, mut listener: Section, root: &Root, plan: &mut Plan) -> Resul
     let name = plan.listener(kind);
     let key = |leaf: &str| format!("listeners.{name}.{leaf}");
     plan.set(listener.path("bind"), &key("bind"), bind.to_string());
-    for (theirs, ours, ending, text) in files {
-        plan.file(listener.path(theirs), &key(ours), &format!("{name}{ending}"), text);
+    for (theirs, ours, ending, pem) in &files {
+        plan.pem(listener.path(theirs), &key(ours), &format!("{name}{ending}"), pem);
     }
-    if verifies {
+    let authorities = match files.get(2) {
+        Some((.., authorities)) => Some(authorities.clone()),
+        None if is_tls => listener.file("ssl_options.cacertfile", root).ok().flatten(),
+        None => None,
+    };
+    // Erlang completes the chain from the authorities if `certfile` has none.
+    let lacks_chain = files.first().is_some_and(|(.., certificate)| certificate.certificate_count() == 1);
+    if let Some(authorities) = authorities.as_ref().filter(|pem| lacks_chain && pem.certificate_count() > 0) {
+        let what = listener.path("ssl_options.cacertfile");
+        plan.pem(what, &key("tls.chain"), &format!("{name}-authorities.crt"), authorities);
+    }
+    if let Some(authorities) = authorities.filter(|_| verifies) {
+        let what = listener.path("ssl_options.verify");
         let how = if listener.is("ssl_options.fail_if_no_peer_cert", "true") { "required" } else { "optional" };
-        plan.set(listener.path("ssl_options.verify"), &key("tls.client_auth"), how);
-        plan.note(Wider, &listener, "a valid certificate is enough to connect, with the rights of anonymous clients");
+        plan.set(&what, &key("tls.client_auth"), how);
+        plan.set(&what, &key("tls.client_cert_authenticates"), false);
+        plan.accept_legacy_certificates(&what, &key("tls"));
+        plan.report_expired_authorities(&what, &authorities);
     }
     options(&name, &mut listener, plan);
     listener.report(plan);
     Ok(())
 }
 
+/// `mqtt.peer_cert_as_username`, for the listeners that ask for certificates. Other values than these stay, to be reported.
+pub fn usernames_from_certificates(all: &mut Section, plan: &mut Plan) {
+    const THEIRS: &str = "mqtt.peer_cert_as_username";
+    let (source, difference) = match all.peek(THEIRS) {
+        Some("cn") => ("common_name", ""),
+        Some("dn") => ("subject", "it is written as openssl -nameopt RFC2253 writes it: compare the two"),
+        _ => return,
+    };
+    let what = all.section(THEIRS);
+    let sections = plan.settings.keys().filter_map(|key| key.strip_suffix(".client_auth"));
+    let keys: Vec<_> = sections.map(|section| format!("{section}.username_from")).collect();
+    if keys.is_empty() {
+        plan.note(LeftOut, &what, "no listener asks for certificates");
+    }
+    for key in keys {
+        plan.set_but(&what, &key, source, difference);
+    }
+}
+
 fn options(name: &str, listener: &mut Section, plan: &mut Plan) {
+    // In EMQX's paths, `[...]` stands for any rest.
+    if listener.peek("websocket.mqtt_path").is_some_and(|path| path.contains("[...]")) {
+        plan.set_but(listener.section("websocket.mqtt_path"), &format!("listeners.{name}.path"), "*", "any path");
+    }
     for (theirs, ours, unit) in [
         ("max_connections", "max_connections", Unit::Number),
         ("max_conn_rate", "connect_rate", Unit::Number),
@@ -93,8 +130,17 @@ fn options(name: &str, listener: &mut Section, plan: &mut Plan) {
     if listener.is("proxy_protocol", "true") {
         plan.proxy_protocol(listener.path("proxy_protocol"), name, "any");
     }
-    if listener.is("enable_authn", "false") {
-        plan.note(Differs, listener.path("enable_authn"), "clients need the same credentials on all listeners");
+    let what = listener.path("enable_authn");
+    match listener.text("enable_authn").as_deref() {
+        Some("false") => {
+            plan.set(&what, &format!("listeners.{name}.anonymous"), true);
+            plan.set(&what, &format!("listeners.{name}.unknown_username"), "trust");
+            plan.put(&format!("listeners.{name}.authentication"), Vec::<String>::new());
+        }
+        Some("quick_deny_anonymous") => {
+            plan.set_but(what, &format!("listeners.{name}.anonymous"), false, "a username alone is not enough");
+        }
+        _ => {}
     }
     for key in
         ["ssl_options.enable_crl_check", "ssl_options.verify_peer_ext_key_usage", "websocket.check_origin_enable"]

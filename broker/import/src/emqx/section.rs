@@ -6,9 +6,10 @@ use rollcall_config::{format_size, parse_duration, parse_size};
 use serde_json::Value;
 
 use crate::error::Error;
+use crate::pem::Pem;
 use crate::plan::Plan;
 use crate::report::Verdict::{Differs, LeftOut};
-use crate::source::{self, Root};
+use crate::source::Root;
 
 pub struct Section {
     path: String,
@@ -103,23 +104,43 @@ impl Section {
     }
 
     /// Takes a setting that has PEM text or names a file. `None` if it is not set, or the file is not on this machine.
-    pub fn file(&mut self, key: &str, root: &Root) -> Result<Option<String>, Error> {
+    pub fn file(&mut self, key: &str, root: &Root) -> Result<Option<Pem>, Error> {
         let Some(text) = self.text(key) else { return Ok(None) };
         if text.contains("-----BEGIN") {
-            return Ok(Some(source::tidy(&text)));
+            return Ok(Some(Pem::inline(&text)));
         }
         // Where the packages and the image have it.
-        let paths = ["/etc/emqx", "/opt/emqx/etc"].map(|folder| root.find(&text.replace("${EMQX_ETC_DIR}", folder)));
-        paths.iter().find(|path| path.try_exists().unwrap_or(true)).map(|path| source::read(path)).transpose()
+        let mut paths = ["/etc/emqx", "/opt/emqx/etc"].map(|folder| text.replace("${EMQX_ETC_DIR}", folder)).to_vec();
+        if !text.starts_with(['/', '$']) {
+            paths.extend(["/opt/emqx", "/var/lib/emqx"].map(|folder| format!("{folder}/{text}")));
+        }
+        let mut paths = paths.iter().map(|path| root.find(path));
+        paths.find(|path| path.try_exists().unwrap_or(true)).map(|path| Pem::read(&path)).transpose()
     }
 
     /// Makes one of our settings of one of theirs.
     pub fn carry(&mut self, theirs: &str, ours: &str, unit: Unit, difference: &str, plan: &mut Plan) {
         let Some(text) = self.text(theirs) else { return };
         match unit.convert(&text) {
+            Some(value) if ours.contains(".max_") || ours.ends_with("_rate") => {
+                plan.set_limit(self.path(theirs), ours, value, difference);
+            }
             Some(value) => _ = plan.set_but(self.path(theirs), ours, value, difference),
             None => plan.note(Differs, self.path(theirs), format!("the default of {ours} applies")),
         }
+    }
+
+    /// Whether some setting in it has this value.
+    pub fn contains(&self, wanted: &str) -> bool {
+        fn search(value: &Value, wanted: &str) -> bool {
+            let mut children = value
+                .as_object()
+                .into_iter()
+                .flat_map(|fields| fields.values())
+                .chain(value.as_array().into_iter().flatten());
+            *value == wanted || children.any(|child| search(child, wanted))
+        }
+        search(&self.value, wanted)
     }
 
     /// The names in it, down to the second level.

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use rollcall_sinks::bridge::mapping::{Mapping, words};
 
 use super::conf::{Line, Lines};
+use super::tls;
 use crate::error::Error;
 use crate::plan::Plan;
 use crate::report::Verdict::{Differs, LeftOut, Same};
-use crate::source::{self, Root};
+use crate::source::Root;
 use crate::stored::Session;
 
 /// Characters of Mosquitto's name that are kept. A number may follow.
@@ -36,8 +37,7 @@ pub fn translate(first: &Line, lines: &mut Lines, root: &Root, plan: &mut Plan) 
     let key = |leaf: &str| format!("bridges.{name}.{leaf}");
     let differences = "it connects when the cluster starts, and keeps its session";
     plan.note(Differs, &what, format!("[bridges.{name}]: {differences}"));
-    let is_tls = lines.get("bridge_cafile").or(lines.get("bridge_capath")).is_some()
-        || lines.is_on("bridge_tls_use_os_certs")?;
+    let is_tls = tls::bridge(&name, lines, root, plan)?;
     let with_port = |address: &str| if address.contains(':') { address.into() } else { format!("{address}:1883") };
     let addresses: Vec<_> =
         address.value.split_whitespace().take_while(|word| !word.starts_with('#')).map(with_port).collect();
@@ -54,6 +54,16 @@ pub fn translate(first: &Line, lines: &mut Lines, root: &Root, plan: &mut Plan) 
         Some(line) => plan.set(line, &key("version"), "3.1.1"),
         None => plan.put(&key("version"), "3.1.1"),
     }
+    if lines.get("remote_clientid").is_none() {
+        let result =
+            format!("its client id is no longer HOST.{}: if that matters, set {}", first.word(), key("client_id"));
+        plan.note(Differs, &what, result);
+    }
+    if lines.get("remote_username").is_none()
+        && let Some(line) = lines.take("remote_password")
+    {
+        plan.note(LeftOut, line, "Mosquitto does not send it without remote_username either");
+    }
     for (theirs, ours) in
         [("remote_clientid", "client_id"), ("remote_username", "username"), ("remote_password", "password")]
     {
@@ -66,25 +76,7 @@ pub fn translate(first: &Line, lines: &mut Lines, root: &Root, plan: &mut Plan) 
         let keeps_retain = line.flag()?;
         plan.set(line, &key("outgoing_retain"), keeps_retain);
     }
-    translate_notifications(lines, &key, plan)?;
-    for part in ["ca", "cert", "key"] {
-        if let Some(line) = lines.take(&format!("bridge_{part}file")) {
-            let text = source::read(&root.find(&line.value))?;
-            plan.file(line, &key(&format!("tls.{part}")), &format!("bridge-{name}-{part}.pem"), text);
-        }
-    }
-    for line in lines.open.drain(..) {
-        let (verdict, result) = match &*line.key {
-            "bridge_capath" | "bridge_tls_use_os_certs" => {
-                (Differs, "without tls.ca, the system's authorities are trusted")
-            }
-            "bridge_insecure" => (LeftOut, "the name in the other broker's certificate is always checked"),
-            "local_username" => (LeftOut, "what a bridge carries is not checked against policies"),
-            _ => (LeftOut, "bridges have no such setting"),
-        };
-        plan.note(verdict, line, result);
-    }
-    Ok(())
+    translate_notifications(lines, &key, plan)
 }
 
 /// In Mosquitto, notifications are on by default.
@@ -134,6 +126,10 @@ fn topic(line: &Line) -> Result<String, Error> {
     let mut words: Vec<_> =
         all.take_while(|(place, word)| *place == 0 || !word.starts_with('#')).map(|(_, word)| word).collect();
     words.extend(["", "out", "0"].into_iter().skip(words.len()));
+    words.truncate(5);
+    // Mosquitto reads the third word with `atoi`, so in `topic # both "" ""` it is QoS 0 and not a prefix.
+    let digits = words[2].find(|c: char| !c.is_ascii_digit()).unwrap_or(words[2].len());
+    words[2] = if digits == 0 { "0" } else { &words[2][..digits] };
     let quoted = |word: &str| if word.is_empty() || word.contains(' ') { format!("\"{word}\"") } else { word.into() };
     let text = words.into_iter().map(quoted).collect::<Vec<_>>().join(" ");
     let mapping = Mapping::new(std::slice::from_ref(&text));

@@ -17,8 +17,23 @@ const OF_BRIDGES: &str = "address cleansession idle_timeout keepalive_interval l
     local_password local_username notification_topic notifications notifications_local_only remote_clientid remote_password \
     remote_username restart_timeout round_robin start_type threshold topic try_private";
 /// With those that begin with `plugin_opt_`: the keys that say who may do what.
-const OF_SECURITY: &str = "acl_file allow_anonymous global_plugin listener_allow_anonymous password_file plugin plugin_load \
-    plugin_use";
+const OF_SECURITY: &str = "acl_file allow_anonymous allow_zero_length_clientid global_plugin listener_allow_anonymous \
+    password_file plugin plugin_load plugin_use";
+/// Any of these before the first `listener` makes Mosquitto open port 1883, unless it has the value in [`DEFAULT_VALUES`].
+const OPENING_DEFAULT_LISTENER: &str = "allow_zero_length_clientid bind_address bind_interface cafile capath certfile ciphers \
+    ciphers_tls1.3 crlfile dhparamfile keyfile max_connections max_qos mount_point password_file plugin port protocol \
+    psk_hint require_certificate socket_domain tls_engine use_identity_as_username use_subject_as_username \
+    use_username_as_clientid";
+const DEFAULT_VALUES: [(&str, &str); 8] = [
+    ("allow_zero_length_clientid", "true"),
+    ("max_connections", "-1"),
+    ("max_qos", "2"),
+    ("protocol", "mqtt"),
+    ("require_certificate", "false"),
+    ("use_identity_as_username", "false"),
+    ("use_subject_as_username", "false"),
+    ("use_username_as_clientid", "false"),
+];
 const OLDER_NAMES: [(&str, &str); 7] = [
     ("addresses", "address"),
     ("auth_plugin", "plugin"),
@@ -54,6 +69,8 @@ pub struct Conf {
     /// Each with the line that begins it.
     pub listeners: Vec<(Line, Lines)>,
     pub bridges: Vec<(Line, Lines)>,
+    /// Lines about a default listener that Mosquitto does not open.
+    pub without_effect: Vec<Line>,
 }
 
 impl fmt::Display for Line {
@@ -87,6 +104,10 @@ impl Line {
         self.is_in(OF_SECURITY) || self.key.starts_with("plugin_opt_")
     }
 
+    fn opens_default_listener(&self) -> bool {
+        self.is_in(OPENING_DEFAULT_LISTENER) && !DEFAULT_VALUES.contains(&(&self.key, self.word()))
+    }
+
     fn is_in(&self, keys: &str) -> bool {
         keys.split(' ').any(|key| key == self.key)
     }
@@ -103,6 +124,16 @@ impl Lines {
 
     pub fn take_all(&mut self, is_wanted: impl Fn(&Line) -> bool) -> Vec<Line> {
         self.open.extract_if(.., |line| is_wanted(line)).collect()
+    }
+
+    /// Moves some lines into a group of their own.
+    pub fn split_off(&mut self, is_wanted: impl Fn(&Line) -> bool) -> Lines {
+        Lines { open: self.take_all(is_wanted), replaced: Vec::new() }
+    }
+
+    /// Takes a flag, and returns its line if it is on. One that is off stays, to be reported.
+    pub fn take_if_on(&mut self, key: &str) -> Result<Option<Line>, Error> {
+        Ok(if self.is_on(key)? { self.take(key) } else { None })
     }
 
     pub fn get(&self, key: &str) -> Option<&Line> {
@@ -128,9 +159,11 @@ impl Conf {
         let is_per_listener = all.is_on("per_listener_settings")?;
         let (mut conf, mut default, mut is_global_plugin) = (Conf::default(), Lines::default(), false);
         for mut line in all.open {
-            if !line.key.starts_with("plugin_opt_") {
-                is_global_plugin = line.is_in("global_plugin plugin_load");
+            if line.is_in("plugin global_plugin plugin_load") {
+                is_global_plugin = line.key != "plugin";
             }
+            let is_global =
+                is_global_plugin && (line.is_in("global_plugin plugin_load") || line.key.starts_with("plugin_opt_"));
             if line.key == "include_dir" && line.file != file {
                 // Mosquitto only follows it in the main file.
                 line.key.clear();
@@ -148,7 +181,7 @@ impl Conf {
                     .1
                     .open
                     .push(line);
-            } else if line.is_in(OF_LISTENERS) || (is_per_listener && line.is_about_security() && !is_global_plugin) {
+            } else if line.is_in(OF_LISTENERS) || (is_per_listener && line.is_about_security() && !is_global) {
                 conf.listeners.last_mut().map_or(&mut default, |(_, lines)| lines).open.push(line);
             } else {
                 conf.general.open.push(line);
@@ -160,12 +193,19 @@ impl Conf {
 
     /// The lines before the first `listener` are about one that needs no such line.
     fn add_default_listener(&mut self, mut lines: Lines) {
-        let Some(any) = lines.open.first().cloned() else { return };
-        let address = if lines.get("bind_address").is_some() { "1883" } else { "1883 127.0.0.1" };
-        let first = lines.take("port").unwrap_or(Line { value: address.into(), ..any });
+        let Some(opening) = lines.open.iter().find(|line| line.opens_default_listener()).cloned() else {
+            if self.listeners.is_empty() {
+                self.general.open.extend(lines.take_all(Line::is_about_security));
+            }
+            self.without_effect = lines.open;
+            return;
+        };
+        let is_local = self.listeners.is_empty() && lines.get("bind_address").is_none();
+        let address = if is_local { "1883 127.0.0.1" } else { "1883" };
+        let first = lines.take("port").unwrap_or(Line { value: address.into(), ..opening });
         let is_taken = self.listeners.iter().any(|(other, _)| other.word() == first.word());
         if first.key != "port" && is_taken {
-            self.general.replaced.extend(lines.open);
+            self.without_effect = lines.open;
         } else {
             self.listeners.insert(0, (first, lines));
         }
@@ -184,6 +224,8 @@ fn lines(file: &Path) -> Result<Vec<Line>, Error> {
             || Error::at(file.display(), format!("line {number}: expected the name of a setting and its value"));
         let (written, value) = text.split_once([' ', '\t']).filter(|(key, _)| is_key(key)).ok_or_else(wrong)?;
         let key = OLDER_NAMES.iter().find(|(older, _)| *older == written).map_or(written, |(_, key)| key);
+        // This one belongs to the plugin before it, like an option.
+        let key = if key == "auth_plugin_deny_special_chars" { "plugin_opt_deny_special_chars" } else { key };
         let key = key.replacen("auth_opt_", "plugin_opt_", 1);
         lines.push(Line { key, value: value.trim().into(), written: written.into(), file: file.into(), number });
     }

@@ -1,168 +1,230 @@
-//! Who may do what in Mosquitto: the password file, the ACL file and plugins.
+//! Who may do what on each of Mosquitto's listeners. A setting that all listeners share goes into `[access]`.
 
-use std::collections::BTreeSet;
-use std::path::Path;
+use rollcall_access::{Account, Policy, mosquitto};
 
-use rollcall_access::mosquitto;
-use serde_json::json;
-
-use super::conf::{Conf, Line, Lines};
-use super::{dynamic, listeners};
+use super::conf::{Line, Lines};
+use super::{plugins, remaining};
 use crate::error::Error;
-use crate::plan::{LAST, Plan};
-use crate::report::Verdict::{Differs, LeftOut, Same, Wider};
+use crate::plan::Plan;
+use crate::report::Verdict::{Differs, LeftOut, Wider};
 use crate::source::{self, Root};
 
-/// Takes the lines that say who may do what. Each of Mosquitto's listeners may have its own, but a cluster has one set: that
-/// of the strictest listener.
-pub fn choose(conf: &mut Conf, plan: &mut Plan) -> Result<Lines, Error> {
-    if let Some(line) = conf.general.take("per_listener_settings") {
-        plan.note(if line.flag()? { Differs } else { Same }, line, "all listeners have the same users and rules");
-    }
-    let mut chosen = conf.general.take_all(Line::is_about_security);
-    let is_anonymous = |line: &Line| line.key.ends_with("allow_anonymous");
-    let allows = |own: &[Line]| {
-        chosen.iter().chain(own).rfind(|line| is_anonymous(line)).is_some_and(|line| line.flag().unwrap_or(false))
-    };
-    let checks = |own: &[Line]| {
-        let checks = own.iter().filter(|line| !is_anonymous(line));
-        checks.map(|line| (line.key.clone(), line.value.clone())).collect::<BTreeSet<_>>()
-    };
-    let own: Vec<_> = conf.listeners.iter_mut().map(|(_, lines)| lines.take_all(Line::is_about_security)).collect();
-    let strictest = (0..own.len()).rev().max_by_key(|&index| (checks(&own[index]).len(), !allows(&own[index])));
-    if let Some(strictest) = strictest {
-        let (model, all) = (&own[strictest], std::mem::take(&mut conf.listeners));
-        let result = format!("the users and rules of {} apply", all[strictest].0);
-        for (index, ((first, mut lines), own)) in all.into_iter().zip(&own).enumerate() {
-            // A listener must not accept clients that it refused before.
-            let has_other_users = !allows(own) && own.iter().all(|line| line.key == "acl_file" || is_anonymous(line));
-            let is_same = checks(own) == checks(model);
-            if !checks(own).is_subset(&checks(model)) || (allows(model) && !allows(own)) {
-                lines.open.extend(own.iter().cloned());
-                listeners::leave_out(
-                    &first,
-                    &mut lines,
-                    "it has its own users or rules, and a cluster has one set",
-                    plan,
-                );
-                continue;
-            }
-            if index != strictest {
-                let verdict = if is_same && allows(own) == allows(model) { Same } else { Differs };
-                let verdict = if has_other_users && !is_same { Wider } else { verdict };
-                own.iter()
-                    .chain((verdict != Same).then_some(&first))
-                    .for_each(|line| plan.note(verdict, line, &result));
-            }
-            conf.listeners.push((first, lines));
-        }
-        chosen.extend(model.iter().cloned());
-    }
-    chosen.iter_mut().filter(|line| is_anonymous(line)).for_each(|line| line.key = "allow_anonymous".into());
-    Ok(Lines { open: chosen, replaced: Vec::new() })
+/// An imported listener with its own lines about security.
+pub struct ListenerLines {
+    pub name: String,
+    pub lines: Lines,
 }
 
-/// Returns whether clients may connect without credentials. `is_local`: no listener is configured.
-pub fn translate(lines: &mut Lines, is_local: bool, root: &Root, plan: &mut Plan) -> Result<bool, Error> {
-    let given = lines.take("allow_anonymous");
-    let is_anonymous = given.as_ref().map_or(Ok(is_local && lines.open.is_empty()), Line::flag)?;
-    match &given {
-        Some(line) => plan.set(line, "access.anonymous", is_anonymous),
-        None if is_anonymous => plan.set("no allow_anonymous", "access.anonymous", true),
-        None => {
-            _ = plan.set_but("no allow_anonymous", "access.anonymous", false, "change it if clients have no password")
-        }
-    }
-    plan.set("a publish that is not allowed", "access.forbidden", "drop");
-    plugins(lines, root, plan)?;
-    if let Some(line) = lines.take("password_file").or_else(|| lines.take("plugin_opt_password_file")) {
+/// A file of users or permissions, in a format that a node reads.
+#[derive(Clone, Default)]
+pub struct AccessFile {
+    /// Its row in the report.
+    pub what: String,
+    pub text: String,
+    pub users: Vec<(String, Account)>,
+    pub policies: Vec<(String, Policy)>,
+}
+
+#[derive(Default)]
+pub struct ListenerAccess {
+    pub name: String,
+    /// Whether anonymous clients may connect, and the line that says so.
+    pub anonymous: (bool, Option<Line>),
+    users: Option<AccessFile>,
+    acl: Option<AccessFile>,
+    pub has_dynamic_security: bool,
+    /// An HTTP server checks passwords.
+    pub asks_for_passwords: bool,
+    /// An HTTP server decides about topics.
+    pub asks_for_permissions: bool,
+}
+
+impl AccessFile {
+    pub fn users(line: &Line, root: &Root) -> Result<Self, Error> {
         let path = root.find(&line.value);
-        let text = copy(&path)?;
-        plan.file_users = mosquitto::users(&text).map_err(|why| Error::at(path.display(), why))?;
-        plan.file(format!("{line} (users: {})", plan.file_users.len()), "access.users_file", "users", text);
+        let text = non_empty(source::read(&path)?);
+        let users = mosquitto::users(&text).map_err(|why| Error::at(path.display(), why))?;
+        Ok(AccessFile { what: format!("{line} (users: {})", users.len()), text, users, ..AccessFile::default() })
     }
-    let has_users = plan.files.contains_key("access.users_file") || !plan.users.is_empty();
-    if let Some(line) = lines.take("acl_file").or_else(|| lines.take("plugin_opt_acl_file")) {
+
+    pub fn acl(line: &Line, root: &Root, plan: &mut Plan) -> Result<Self, Error> {
         let path = root.find(&line.value);
-        let text = copy(&path)?;
-        plan.file_policies = mosquitto::policies(&text).map_err(|why| Error::at(path.display(), why))?;
-        plan.file(&line, "access.acl_file", "acl", text);
-        if !has_users {
-            plan.note(Differs, line, "a username without a password only has the rights of anonymous clients");
+        let text = non_empty(source::read(&path)?);
+        let policies = mosquitto::policies(&text).map_err(|why| Error::at(path.display(), why))?;
+        if mosquitto::lines(&text).any(|(_, rule)| rule.starts_with("pattern") && rule.contains('%')) {
+            plan.note(Differs, line, "a pattern allows nothing to a client whose %c or %u contains a /");
         }
+        plan.note(Differs, line, "a retained message stays when its publisher loses the right to publish it");
+        Ok(AccessFile { what: line.to_string(), text, policies, ..AccessFile::default() })
     }
-    if let Some(line) = given.filter(|_| is_anonymous && has_users) {
-        plan.note(Wider, line, "a client with an unknown username is not refused: it counts as anonymous");
-    }
-    let has_plugin = plan.opens_last || plan.settings.contains_key("access.http.url");
-    if has_plugin && !plan.files.is_empty() {
-        plan.note(Wider, "a plugin together with files", "the rules of each apply to the users of both: check them");
-    }
-    Ok(is_anonymous)
 }
 
 /// A node takes an empty file for one that is being written.
-fn copy(path: &Path) -> Result<String, Error> {
-    source::read(path).map(|text| if text.is_empty() { "# There are no entries.\n".into() } else { text })
+pub fn non_empty(text: String) -> String {
+    if text.is_empty() { "# There are no entries.\n".into() } else { text }
 }
 
-fn plugins(lines: &mut Lines, root: &Root, plan: &mut Plan) -> Result<(), Error> {
-    lines
-        .take_all(|line| line.key == "plugin_use")
-        .iter()
-        .for_each(|line| plan.note(Differs, line, "for all listeners"));
-    for plugin in lines.take_all(|line| ["plugin", "global_plugin", "plugin_load"].contains(&line.key.as_str())) {
-        let name = source::name(Path::new(&plugin.value)).replace('-', "_");
-        if name.contains("dynamic_security") {
-            let file = lines.take("plugin_opt_config_file").ok_or_else(|| plugin.wrong("plugin_opt_config_file"))?;
-            plan.note(Differs, plugin, "users and policies are changed with rollcall ctl, not over $CONTROL");
-            dynamic::translate(&file.to_string(), &root.find(&file.value), plan)?;
-        } else if name.contains("password_file") || name.contains("acl_file") {
-            plan.note(Same, plugin, "it is built in");
-        } else if name.contains("persist_sqlite") {
-            plan.note(LeftOut, plugin, "its sessions and retained messages are not read, only those in mosquitto.db");
-        } else if name.contains("go_auth") && lines.get("plugin_opt_backends").is_some_and(|line| line.value == "http")
-        {
-            go_auth(&plugin, lines, plan)?;
-        } else {
-            let policy = plan.next_policy();
-            let result =
-                format!("it may have refused clients, so nobody can connect until you remove the policy {policy}");
-            plan.note(LeftOut, &plugin, result);
-            plan.policy(&plugin.to_string(), json!({ "priority": 0, "effect": "deny", "actions": ["connect"] }));
-            let rest = json!({ "priority": LAST + 1, "effect": "allow", "actions": ["pub", "sub"] });
-            plan.policy(&plugin.to_string(), rest);
-            plan.opens_last = true;
+impl ListenerAccess {
+    pub fn add_users(&mut self, file: &AccessFile, plan: &mut Plan) {
+        match &self.users {
+            Some(first) => plan.note(LeftOut, &file.what, format!("a listener has one file of users: {}", first.what)),
+            None => self.users = Some(file.clone()),
         }
     }
+
+    pub fn add_acl(&mut self, file: &AccessFile, plan: &mut Plan) {
+        match &self.acl {
+            Some(first) => plan.note(LeftOut, &file.what, format!("a listener has one ACL file: {}", first.what)),
+            None => self.acl = Some(file.clone()),
+        }
+    }
+
+    fn key(&self, leaf: &str) -> String {
+        format!("listeners.{}.{leaf}", self.name)
+    }
+
+    fn has_accounts(&self) -> bool {
+        self.users.is_some() || self.has_dynamic_security
+    }
+
+    fn methods(&self) -> Vec<&'static str> {
+        let methods =
+            [(self.has_accounts(), "password"), (self.asks_for_passwords || self.asks_for_permissions, "http")];
+        methods.into_iter().filter_map(|(is_used, method)| is_used.then_some(method)).collect()
+    }
+}
+
+/// `shared` has the lines that apply to all listeners. `is_local`: the configuration has no listener.
+pub fn translate(
+    mut shared: Lines,
+    mut listeners: Vec<ListenerLines>,
+    is_local: bool,
+    root: &Root,
+    plan: &mut Plan,
+) -> Result<(), Error> {
+    if listeners.is_empty() {
+        // A node then has its default listener, which must not be more open than the old ones.
+        listeners.push(ListenerLines { name: "tcp".into(), lines: Lines::default() });
+    }
+    let is_open_by_default = is_local && shared.open.iter().all(|line| line.key.starts_with("allow_"));
+    let plugins = plugins::collect(&mut shared, &mut listeners, plan);
+    let keys = ["allow_anonymous", "allow_zero_length_clientid", "password_file", "acl_file"];
+    let common = Lines { open: keys.into_iter().filter_map(|key| shared.take(key)).collect(), replaced: Vec::new() };
+    let mut all = Vec::new();
+    for listener in &mut listeners {
+        all.push(read_listener(listener, &common, is_open_by_default, root, plan)?);
+    }
+    let has_plain_files: Vec<_> = all.iter().map(|it| it.users.is_some() || it.acl.is_some()).collect();
+    plugins::translate(plugins, &mut all, root, plan)?;
+    for (listener, has_files) in all.iter().zip(has_plain_files) {
+        if has_files && (listener.has_dynamic_security || listener.methods().contains(&"http")) {
+            plan.note(
+                Wider,
+                "a plugin together with files",
+                "the rules of each apply to the users of both: check them",
+            );
+        }
+    }
+    plan.set("a publish that is not allowed", "access.forbidden", "drop");
+    write_anonymous(&all, plan);
+    write_methods(&all, plan);
+    if let Some(file) = write_files(&all, "users", |listener| listener.users.as_ref(), plan) {
+        plan.file_users.clone_from(&file.users);
+    }
+    if let Some(file) = write_files(&all, "acl", |listener| listener.acl.as_ref(), plan) {
+        plan.file_policies.clone_from(&file.policies);
+    }
+    listeners.iter().map(|listener| &listener.lines).chain([&shared]).for_each(|lines| remaining::report(lines, plan));
     Ok(())
 }
 
-/// The plugin go-auth with its HTTP backend.
-fn go_auth(plugin: &Line, lines: &mut Lines, plan: &mut Plan) -> Result<(), Error> {
-    plan.set(plugin, "access.http.format", "go-auth");
-    let mut option = |name: &str| {
-        let line = lines.take(&format!("plugin_opt_{name}"))?;
-        plan.note(Same, &line, "in access.http");
-        Some(line.value)
+fn read_listener(
+    listener: &mut ListenerLines,
+    common: &Lines,
+    is_open_by_default: bool,
+    root: &Root,
+    plan: &mut Plan,
+) -> Result<ListenerAccess, Error> {
+    let mut access = ListenerAccess { name: listener.name.clone(), ..ListenerAccess::default() };
+    let mut take = |key: &str| listener.lines.take(key).or_else(|| common.get(key).cloned());
+    let anonymous = match (take("listener_allow_anonymous"), take("allow_anonymous")) {
+        (Some(own), Some(general)) => {
+            plan.note(Differs, general, format!("{own} replaces it on its listener"));
+            Some(own)
+        }
+        (own, general) => own.or(general),
     };
-    option("backends");
-    let scheme = if option("http_with_tls").as_deref() == Some("true") { "https" } else { "http" };
-    let (host, port) = option("http_host").zip(option("http_port")).ok_or_else(|| plugin.wrong("a host and a port"))?;
-    let mut settings = Vec::<(&str, toml::Value)>::new();
-    for (theirs, ours) in [("getuser", "url"), ("aclcheck", "acl_url"), ("superuser", "superuser_url")] {
-        let path = option(&format!("http_{theirs}_uri"));
-        settings.extend(path.map(|path| (ours, format!("{scheme}://{host}:{port}{path}").into())));
+    access.anonymous = (anonymous.as_ref().map_or(Ok(is_open_by_default), Line::flag)?, anonymous);
+    if let Some(line) = take("allow_zero_length_clientid") {
+        plan.set(&line, &access.key("client_id_required"), !line.flag()?);
     }
-    if [option("disable_superuser"), option("http_disable_superuser")].contains(&Some("true".into())) {
-        settings.retain(|(key, _)| *key != "superuser_url");
+    access.users = take("password_file").map(|line| AccessFile::users(&line, root)).transpose()?;
+    access.acl = take("acl_file").map(|line| AccessFile::acl(&line, root, plan)).transpose()?;
+    Ok(access)
+}
+
+fn write_anonymous(all: &[ListenerAccess], plan: &mut Plan) {
+    let is_uniform = all.iter().all(|listener| listener.anonymous.0 == all[0].anonymous.0);
+    if !is_uniform {
+        // For listeners that are added later.
+        plan.put("access.anonymous", false);
     }
-    settings.extend(option("http_response_mode").map(|mode| ("response", mode.into())));
-    settings.extend(option("http_timeout").map(|seconds| ("timeout", format!("{seconds}s").into())));
-    if option("http_params_mode").as_deref() == Some("form") {
-        let form = vec!["content-type: application/x-www-form-urlencoded"];
-        settings.extend(["headers", "acl_headers"].map(|key| (key, form.clone().into())));
+    for listener in all {
+        let key = if is_uniform { "access.anonymous".to_owned() } else { listener.key("anonymous") };
+        let (is_anonymous, line) = &listener.anonymous;
+        match line {
+            Some(line) => plan.set(line, &key, *is_anonymous),
+            None if *is_anonymous => plan.set("no allow_anonymous", &key, true),
+            None => _ = plan.set_but("no allow_anonymous", &key, false, "as in Mosquitto 2; version 1.6 allowed them"),
+        }
+        if !is_anonymous {
+            continue;
+        }
+        // Mosquitto believes any username if nothing can check it, and refuses unknown ones otherwise.
+        if listener.has_accounts() || listener.asks_for_passwords {
+            plan.set("an unknown username", &listener.key("unknown_username"), "refuse");
+        } else if listener.acl.is_some() {
+            plan.set("a username without a password", &listener.key("unknown_username"), "trust");
+        }
     }
-    settings.into_iter().for_each(|(key, value)| plan.put(&format!("access.http.{key}"), value));
-    Ok(())
+}
+
+/// Users in the registry and the HTTP server count on every listener, unless it leaves out their method.
+fn write_methods(all: &[ListenerAccess], plan: &mut Plan) {
+    let has_registry_users = all.iter().any(|listener| listener.has_dynamic_security);
+    let has_server = all.iter().any(|listener| listener.methods().contains(&"http"));
+    if !has_registry_users && !has_server {
+        return;
+    }
+    for listener in all {
+        if all.iter().any(|other| other.methods() != listener.methods()) {
+            plan.put(&listener.key("authentication"), listener.methods());
+        }
+        if let Some(file) = listener.users.as_ref().filter(|_| has_registry_users && !listener.has_dynamic_security) {
+            plan.note(Wider, &file.what, "the users of dynamic security can connect to this listener too");
+        }
+    }
+}
+
+/// Copies the listeners' files of one kind. Returns the file if all of them have the same.
+fn write_files<'a>(
+    all: &'a [ListenerAccess],
+    kind: &str,
+    file_of: fn(&ListenerAccess) -> Option<&AccessFile>,
+    plan: &mut Plan,
+) -> Option<&'a AccessFile> {
+    let text_of = |listener: &'a ListenerAccess| file_of(listener).map(|file| file.text.as_str());
+    let is_uniform = all.iter().all(|listener| text_of(listener) == text_of(&all[0]));
+    let mut copies = Vec::new();
+    for listener in all {
+        let Some(file) = file_of(listener) else { continue };
+        let index = copies.iter().position(|text| *text == &file.text).unwrap_or(copies.len());
+        if index == copies.len() {
+            copies.push(&file.text);
+        }
+        let name = if index == 0 { kind.to_owned() } else { format!("{kind}-{}", index + 1) };
+        let key = if is_uniform { format!("access.{kind}_file") } else { listener.key(&format!("{kind}_file")) };
+        plan.file(&file.what, &key, &name, file.text.clone());
+    }
+    file_of(&all[0]).filter(|_| is_uniform)
 }

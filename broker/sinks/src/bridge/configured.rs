@@ -31,6 +31,9 @@ pub fn configured(name: &str, bridge: &config::Bridge) -> Result<Sink, String> {
         ca: tls.ca.as_ref().map(read).transpose()?,
         cert: tls.cert.as_ref().map(read).transpose()?,
         cert_key: tls.key.as_ref().map(read).transpose()?,
+        legacy_certificates: tls.legacy_certificates,
+        verify_hostname: (!tls.verify_hostname).then_some(false),
+        alpn: tls.alpn,
         r#type: Kind::Bridge,
         enabled: true,
         ..Sink::default()

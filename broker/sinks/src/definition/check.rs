@@ -83,7 +83,7 @@ impl Sink {
     fn check_fields(&self) -> Result<(), String> {
         use Kind::{Bridge, File, Kafka, KafkaSource, Postgres, Pull, Topic, Webhook};
         const CLIENTS: &[Kind] = &[Kafka, KafkaSource, Postgres, Bridge];
-        let fields: [(&[&str], &[Kind]); 16] = [
+        let fields: [(&[&str], &[Kind]); 17] = [
             (&["secret"], &[Webhook, Pull, Kafka, KafkaSource, Postgres, Bridge]),
             (&["ca"], &[Webhook, Kafka, KafkaSource, Postgres, Bridge]),
             (&["headers", "origin"], &[Webhook]),
@@ -102,6 +102,7 @@ impl Sink {
             (&["topics"], &[Bridge, KafkaSource]),
             (&["start", "group"], &[KafkaSource]),
             (&["version", "client_id", "remote_name", "outgoing_retain"], &[Bridge]),
+            (&["legacy_certificates", "verify_hostname", "alpn"], &[Bridge]),
             (&["notifications", "notification_topic", "notifications_local_only"], &[Bridge]),
         ];
         let (given, unset) = (serde_json::json!(self), serde_json::json!(Sink::default()));

@@ -23,6 +23,7 @@ export const POLICY: Group[] = [
   ] },
   { legend: 'Which clients', all: 'All clients', fields: [
     username, clientId, address,
+    { name: 'listeners', label: 'Listeners', kind: 'lines', when: ifGiven('listeners'), help: 'Only clients of the listeners with these names.' },
     { name: 'anonymous', label: 'Anonymous', kind: 'choice', when: ifGiven('anonymous'), options: [[true, 'only anonymous clients'], [false, 'only users']] },
     { name: 'literal', label: 'No wildcards', kind: 'flag', when: ifGiven('literal'), help: '`*` and `?` in these names are ordinary characters.' },
   ] },
@@ -132,6 +133,9 @@ export const SINK: Group[] = [
     { name: 'version', label: 'Version of MQTT', kind: 'choice', fallback: '5.0', when: is('bridge'), options: [['5.0', '5.0'], ['3.1.1', '3.1.1']] },
     { name: 'client_id', label: 'Client id at the other broker', kind: 'text', when: is('bridge') },
     { name: 'remote_name', label: 'What other bridges call that broker', kind: 'text', when: is('bridge'), help: 'To find loops. Left empty: its address.' },
+    { name: 'legacy_certificates', label: 'Accept legacy certificates', kind: 'flag', when: is('bridge'), help: 'X.509 version 1, self-signed, or the host name only in the common name.' },
+    { name: 'verify_hostname', label: 'Verify the host name in the certificate', kind: 'flag', fallback: true, when: is('bridge') },
+    { name: 'alpn', label: 'ALPN protocol', kind: 'text', when: is('bridge') },
     { name: 'outgoing_retain', label: 'Keep the RETAIN flag of outgoing messages', kind: 'flag', fallback: true, when: is('bridge') },
     { name: 'notifications', label: 'Publish the state of the connection', kind: 'flag', when: is('bridge') },
     { name: 'notification_topic', label: 'Topic for that state', kind: 'text', when: is('bridge'), help: 'Left empty: `$SYS/broker/connection/CLIENT_ID/state`.' },

@@ -105,7 +105,7 @@ export const REGISTRIES: { path: string, title: string, lists: List[] }[] = [
   ] },
   { path: 'sinks', title: 'Sinks', lists: [
     {
-      title: 'Sinks', path: 'sinks', key: 'name', one: 'sink', named: 'Name', form: SINK, told: ['paused', 'position', 'lag', 'lag_seconds', 'waiting', 'dead_letters', 'last_error'],
+      title: 'Sinks', path: 'sinks', key: 'name', one: 'sink', named: 'Name', form: SINK, told: ['paused', 'node', 'position', 'lag', 'lag_seconds', 'waiting', 'dead_letters', 'last_error'],
       about: 'Where lifecycle events and chosen messages go, and bridges and sources that bring messages in.',
       columns: [plain('Name', 'name'), plain('Kind', 'type'), { head: 'To', cell: item => item.url ?? item.topic ?? item.type }],
       actions: [

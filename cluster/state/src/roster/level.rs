@@ -38,6 +38,8 @@ pub const RETAINED_ORDER: u32 = SUBSCRIPTION_BUDGET;
 pub const UNIQUE_IDS: u32 = SUBSCRIPTION_BUDGET;
 /// From which on sinks are spread over the nodes, and may have the fields that were added with that.
 pub const SINK_PLACEMENT: u32 = SUBSCRIPTION_BUDGET;
+/// From which on a policy may be limited to some listeners.
+pub const LISTENER_POLICIES: u32 = SUBSCRIPTION_BUDGET;
 /// The highest that this version knows: 2 is [`RaiseLevel`] itself.
 pub const LEVEL: u32 = SUBSCRIPTION_BUDGET;
 

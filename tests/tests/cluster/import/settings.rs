@@ -1,5 +1,8 @@
 //! What the table says about Mosquitto's settings, and what happens with wrong ones.
 
+use rollcall_tests::access::BCRYPT;
+use rollcall_tests::authority::Authority;
+use rollcall_tests::binary::workspace;
 use rollcall_tests::import::{Machine, assert_says, below};
 
 const IMPORT: &str = "rollcall import mosquitto mosquitto.conf --root . --write out";
@@ -12,20 +15,22 @@ async fn every_line_is_in_the_table_and_no_secret_is() {
         listener 1883 127.0.0.1\nallow_anonymous true\n\
         listener 9001\nprotocol websockets\npassword_file /config/empty\nplugin /lib/ldap.so\nplugin_opt_key hunter2\n\
         listener 1884\nmount_point tenant/\nlistener 1885\npassword_file /config/other\n\
-        connection cloud\naddress cloud.example.org\nremote_password hunter2\ntopic # both 1 \"\" site/7/";
+        connection cloud\naddress cloud.example.org\nremote_username site\nremote_password hunter2\ntopic # both 1 \"\" site/7/";
     machine.write("mosquitto.conf", lines);
     machine.write("config/empty", "");
+    machine.write("config/other", &format!("ann:{BCRYPT}"));
     machine.run(&format!("{IMPORT} --dry-run")).await;
     assert!(!machine.path("out").exists());
     let printed = machine.run(IMPORT).await;
     (1..=lines.lines().count()).for_each(|number| assert_says(&printed, &[&format!("mosquitto.conf:{number} ")]));
     assert!(!printed.contains("hunter2"), "{printed}");
     assert_says(below(&printed, "ALLOWS MORE"), &["clientid_prefixes"]);
-    assert_says(below(&printed, "LEFT OUT"), &["sys_interval", ":16 listener", ":18 listener", "nobody can connect"]);
+    assert_says(below(&printed, "LEFT OUT"), &["sys_interval", ":16 listener", "nobody can connect"]);
     let written = machine.read("out/rollcall.toml");
     assert_says(&written, &["anonymous = false", "default = \"deny\"", "0.0.0.0:9001", "max_bytes = \"32MiB\""]);
     assert_says(&written, &["[bridges.cloud]", "mqtt://cloud.example.org:1883", "# both 1 \"\" site/7/", "hunter2"]);
-    assert!(!written.contains(":1884") && !written.contains(":1885"), "{written}");
+    assert_says(&written, &["0.0.0.0:1885", "out/users-2", "anonymous = true"]);
+    assert!(!written.contains(":1884"), "{written}");
 
     machine.write("out/rollcall.toml", "# edited");
     assert_says(&machine.error(IMPORT).await, &["rollcall.toml exists"]);
@@ -47,6 +52,84 @@ async fn the_server_of_go_auth_is_taken_over() {
     machine.run(IMPORT).await;
     let expected = ["anonymous = false", "format = \"go-auth\"", "acl_url = \"http://auth.example.org:80/acl\""];
     assert_says(&machine.read("out/rollcall.toml"), &expected);
+}
+
+#[tokio::test]
+async fn every_directive_in_the_guide_has_a_row_of_its_own() {
+    let guide = std::fs::read_to_string(workspace().join("docs/migration.md")).expect("the guide");
+    let table = guide.split("### Directives").nth(1).and_then(|rest| rest.split("\n#").next()).expect("the section");
+    let first_cells = table.lines().filter_map(|row| row.strip_prefix("| `")?.split(" | ").next());
+    let directives: Vec<_> =
+        first_cells.flat_map(|cell| cell.split(", ")).map(|name| name.trim_matches(['`', '*'])).collect();
+    assert!(directives.len() > 120, "{directives:?}");
+    let machine = Machine::new();
+    let mut understood = 0;
+    for directive in &directives {
+        let lines = format!("listener 1883\nconnection far\naddress far:1883\ntopic a\n{directive} 1");
+        machine.write("mosquitto.conf", &lines);
+        let output = machine.command("rollcall import mosquitto mosquitto.conf").output().await.expect("it runs");
+        // A directive that needs a file or another value is known too.
+        if output.status.success() {
+            let printed = String::from_utf8_lossy(&output.stdout);
+            assert_says(&printed, &[&format!("mosquitto.conf:5 {directive}")]);
+            assert!(!printed.contains("this is not a setting"), "{printed}");
+            understood += 1;
+        }
+    }
+    assert!(understood > 100, "{understood}");
+}
+
+#[tokio::test]
+async fn lines_of_real_bridges_are_carried_over() {
+    let machine = Machine::new();
+    let bridge = "connection far\naddress far:1883\ntopic # both \"\" \"\"\ntopic $SYS/broker/# OUT 1 \"\" site/ # a comment\n\
+        bridge_outgoing_retain false\nnotification_topic state/far\nbridge_insecure true\nremote_password unused";
+    machine.write("mosquitto.conf", bridge);
+    assert_eq!(below(&machine.run(IMPORT).await, "LEFT OUT").matches("mosquitto.conf").count(), 1, "only the password");
+    let expected = [
+        "# both 0 \"\"",
+        "$SYS/broker/# OUT 1 \"\" site/",
+        "outgoing_retain = false",
+        "notification_topic = \"state/far\"",
+    ];
+    assert_says(&machine.read("out/rollcall.toml"), &expected);
+}
+
+#[tokio::test]
+async fn the_http_interface_moves_if_a_listener_has_its_port() {
+    let machine = Machine::new();
+    machine.write("mosquitto.conf", "listener 8080\nprotocol websockets\nlistener 8081 127.0.0.1");
+    assert_says(
+        below(&machine.run(IMPORT).await, "DIFFERENT"),
+        &["the port 8080 is in use, so write --url http://127.0.0.1:8082"],
+    );
+    assert_says(&machine.read("out/rollcall.toml"), &["[http]\nbind = \"127.0.0.1:8082\""]);
+}
+
+#[tokio::test]
+async fn a_limit_that_cannot_be_carried_over_is_listed_as_allowing_more() {
+    for line in
+        ["max_packet_size 100", "message_size_limit 512", "max_keepalive 60", "listener 1883\nmax_connections 0"]
+    {
+        let machine = Machine::new();
+        machine.write("mosquitto.conf", line);
+        assert_says(below(&machine.run(IMPORT).await, "ALLOWS MORE"), &["mosquitto.conf:"]);
+    }
+}
+
+#[tokio::test]
+async fn what_would_keep_a_node_from_starting_fails_the_import() {
+    for (lines, expected) in [
+        ("listener 8883\ncertfile one.crt\nkeyfile other.key", "does not belong to the certificate"),
+        ("connection far\naddress far:8883\ntopic a\nbridge_cafile ca.pem\nbridge_certfile one.crt", "bridges.far"),
+    ] {
+        let machine = Machine::new();
+        let authority = Authority::new(&machine.path(""), "ca");
+        authority.issue("one");
+        authority.issue("other");
+        machine.write("mosquitto.conf", lines);
+        assert_says(&machine.error(IMPORT).await, &["before a node can start", expected]);
+    }
 }
 
 #[tokio::test]

@@ -41,12 +41,18 @@ fn install(lines: &str) -> (Machine, SocketAddr) {
 }
 
 async fn start(machine: &Machine, address: SocketAddr) -> Child {
-    let child = machine
-        .command(&format!("mosquitto -c {MAIN}"))
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("mosquitto must be installed");
-    until("Mosquitto listens", SOON, || async { TcpStream::connect(address).await.map_err(|e| e.to_string()) }).await;
+    start_with(machine, MAIN, &[address]).await
+}
+
+/// Starts Mosquitto with a configuration file, and waits until it listens on all addresses.
+pub async fn start_with(machine: &Machine, file: &str, addresses: &[SocketAddr]) -> Child {
+    let mut mosquitto = machine.command(&format!("mosquitto -c {file}"));
+    let child = mosquitto.stderr(Stdio::null()).spawn().expect("mosquitto must be installed");
+    for address in addresses {
+        let connect =
+            || async { TcpStream::connect(address).await.map_err(|error| format!("{error}:\n{}", machine.read(file))) };
+        until("Mosquitto listens", SOON, connect).await;
+    }
     child
 }
 

@@ -14,6 +14,7 @@ use sha2::{Digest as _, Sha256};
 use super::foreign;
 use super::server::Server;
 use super::template::{Settings, Template};
+use crate::certificate::SUBJECT_ATTRIBUTE;
 use crate::rules::without_group;
 use crate::{Attributes, Authorizer, ClientAuthorizer, Refusal, Who, Wish};
 
@@ -85,6 +86,8 @@ impl Permissions {
                 client.insert(format!("client_attrs.{name}"), value.clone());
             } else if name == "Certificate.Subject.CN" {
                 client.insert("cert_common_name".into(), value.clone());
+            } else if name == SUBJECT_ATTRIBUTE {
+                client.insert("cert_subject".into(), value.clone());
             }
         }
         Permissions { authorizer, client, allows, known: Mutex::default() }

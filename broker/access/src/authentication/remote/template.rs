@@ -10,8 +10,8 @@ use ureq::http::{HeaderName, Method, Request};
 use crate::policy::filled_in;
 
 /// Placeholders of all requests.
-const OF_CLIENTS: [&str; 7] =
-    ["username", "clientid", "peerhost", "cert_common_name", "proto_name", "mountpoint", "token"];
+const OF_CLIENTS: [&str; 8] =
+    ["username", "clientid", "peerhost", "cert_common_name", "cert_subject", "proto_name", "mountpoint", "token"];
 const FORM: &str = "application/x-www-form-urlencoded";
 
 /// A request as the configuration describes it.

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use rollcall_access::{NO_ATTRIBUTES, Refusal, Who, Wish};
+use rollcall_access::{Login, NO_ATTRIBUTES, Refusal, Who, Wish};
 
 use super::behind::{Behind, NotBehind, SubDevice, split_at_device};
 use super::login::what_devices_may;
@@ -16,6 +16,7 @@ pub struct ConnectedDevice {
     devices: Devices,
     shown: ShownDevice,
     source: IpAddr,
+    listener: Box<str>,
     /// Only the connection's own task locks it.
     sub_devices: Mutex<Behind>,
     /// It has logged in a sub-device on this connection.
@@ -23,8 +24,15 @@ pub struct ConnectedDevice {
 }
 
 impl ConnectedDevice {
-    pub(super) fn new(devices: Devices, shown: ShownDevice, source: IpAddr) -> Self {
-        ConnectedDevice { devices, shown, source, sub_devices: Mutex::default(), is_gateway: AtomicBool::new(false) }
+    pub(super) fn new(devices: Devices, shown: ShownDevice, login: Login<'_>) -> Self {
+        ConnectedDevice {
+            devices,
+            shown,
+            source: login.source,
+            listener: login.listener.into(),
+            sub_devices: Mutex::default(),
+            is_gateway: AtomicBool::new(false),
+        }
     }
 
     /// `None` for a device that another crate has authenticated.
@@ -109,6 +117,7 @@ impl ConnectedDevice {
             is_proven: true,
             is_superuser: false,
             address: self.source,
+            listener: &self.listener,
             attributes: [&attributes, &NO_ATTRIBUTES, &NO_ATTRIBUTES],
             client: None,
             policies: &[],

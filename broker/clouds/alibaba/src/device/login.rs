@@ -1,6 +1,5 @@
 //! How a device proves who it is in its CONNECT, and what every device may do.
 
-use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 
 use futures_util::future::BoxFuture;
@@ -105,12 +104,12 @@ impl Devices {
     /// # Errors
     /// [`Refusal`]
     async fn judge_device(&self, login: Login<'_>, parameters: &str) -> Result<Proof, Refusal> {
-        let Login { request, certificate, host, source, is_encrypted } = login;
+        let Login { request, certificate, host, source, is_encrypted, .. } = login;
         let is_private = is_encrypted || source.is_loopback();
         let parameters = Parameters(parameters);
         if let Some(id) = certificate.and_then(|shown| self.device_with(shown, request.username.as_deref())) {
             self.check_host(host, &id.product_key)?;
-            return self.by_certificate(id, &request.client_id, source);
+            return self.by_certificate(id, &request.client_id, login);
         }
         let (username, password) = (request.username.as_deref(), request.password.as_deref());
         let password = password.and_then(|password| std::str::from_utf8(password).ok());
@@ -126,16 +125,16 @@ impl Devices {
             (_, _) => self.by_signature(&request.client_id, of_username()?, &parameters, password)?,
         };
         self.check_host(host, &shown.id.product_key)?;
-        Ok(self.proof_of(shown, source))
+        Ok(self.proof_of(shown, login))
     }
 
-    fn proof_of(&self, shown: ShownDevice, source: IpAddr) -> Proof {
+    fn proof_of(&self, shown: ShownDevice, login: Login<'_>) -> Proof {
         let (attributes, policies) = what_devices_may(&shown.id);
         Proof {
             username: Some(shown.id.username()),
             attributes,
             policies,
-            device: Some(Arc::new(ConnectedDevice::new(self.clone(), shown, source))),
+            device: Some(Arc::new(ConnectedDevice::new(self.clone(), shown, login))),
             ..Proof::of_bearer()
         }
     }
@@ -149,14 +148,14 @@ impl Devices {
     }
 
     /// The certificate is proof enough, whatever the password is. The device is told who it is.
-    fn by_certificate(&self, id: DeviceId, client_id: &str, source: IpAddr) -> Result<Proof, Refusal> {
+    fn by_certificate(&self, id: DeviceId, client_id: &str, login: Login<'_>) -> Result<Proof, Refusal> {
         let device = self.device_of(&id).ok_or(Refusal::Device)?;
         let DeviceId { product_key, device_name } = &id;
         let identity = json!({ "productKey": &**product_key, "deviceName": &**device_name });
         // As the device calls itself once it knows.
         let client_id = (client_id == NAMELESS_ID).then(|| format!("{product_key}.{device_name}"));
         let first_word = Some((IDENTITY, identity.to_string().into()));
-        Ok(Proof { client_id, first_word, ..self.proof_of(ShownDevice::new(id, device)?, source) })
+        Ok(Proof { client_id, first_word, ..self.proof_of(ShownDevice::new(id, device)?, login) })
     }
 
     /// All devices of a product know its secret: with that alone, none may take over a session that exists.

@@ -1,5 +1,6 @@
 //! TLS 1.2 and 1.3. Certificates can be exchanged while connections stay: the next handshake gets the new one.
 
+mod files;
 mod stream;
 
 use std::cell::RefCell;
@@ -14,25 +15,27 @@ use parking_lot::Mutex;
 use rollcall_access::{Directory, Judged, judged_by_file};
 use rollcall_config::{ClientAuth, ListenerTls, ServerTls};
 use rollcall_telemetry::table;
-use rollcall_util::pem::{Contents, Looked, PemError, expires_at, keep_fresh};
+use rollcall_util::pem::{Looked, PemError, expires_at, keep_fresh};
+use rollcall_x509::{ChainVerifier, Profile, RevocationError};
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, ServerConfig, WebPkiClientVerifier};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, ServerConfig};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
+use files::{FileContents, Loaded, TlsFiles};
 pub use stream::TlsStream;
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error(transparent)]
     Pem(#[from] PemError),
-    #[error("{path} cannot say which client certificates are good: {why}", path = .path.display())]
-    ClientCa { path: PathBuf, why: String },
+    #[error("{path}: {source}", path = .path.display())]
+    Revocation { path: PathBuf, source: RevocationError },
     #[error("TLS cannot be set up: {0}")]
     Setup(#[from] rustls::Error),
 }
@@ -40,31 +43,11 @@ pub enum TlsError {
 /// The certificate and key of a listener, and the authorities that it accepts clients' certificates of: as they were in
 /// the files when these were last good.
 pub struct Identity {
-    files: Files,
+    files: TlsFiles,
     certified: ArcSwap<CertifiedKey>,
     clients: Option<Arc<Clients>>,
     /// What the files had in them at the last look, so that a bad one is logged once.
-    seen: Mutex<Found>,
-}
-
-struct Files {
-    cert: PathBuf,
-    key: PathBuf,
-    /// Set if clients are asked for certificates, and the accepted authorities are not those of the registry.
-    client_ca: Option<PathBuf>,
-}
-
-#[derive(PartialEq, Eq)]
-struct Found {
-    cert: Contents,
-    key: Contents,
-    client_ca: Option<Contents>,
-}
-
-/// The parsed contents of the files, if all of them are good.
-struct Loaded {
-    certified: CertifiedKey,
-    verifier: Option<Arc<dyn ClientCertVerifier>>,
+    seen: Mutex<FileContents>,
 }
 
 impl fmt::Debug for Identity {
@@ -83,14 +66,14 @@ impl ResolvesServerCert for Identity {
 }
 
 impl Identity {
-    fn load(files: Files, auth: ClientAuth, directory: &Arc<Directory>) -> Result<Self, TlsError> {
+    fn load(files: TlsFiles, auth: ClientAuth, directory: &Arc<Directory>) -> Result<Self, TlsError> {
         let contents = files.read()?;
         let Loaded { certified, verifier } = files.parse(&contents)?;
         let judge = match verifier {
             Some(verifier) => Judge::File(ArcSwap::from_pointee(verifier)),
             None => Judge::Registry(directory.clone()),
         };
-        let clients = (auth != ClientAuth::None).then(|| Arc::new(Clients { auth, judge }));
+        let clients = (auth != ClientAuth::None).then(|| Arc::new(Clients { auth, profile: files.profile, judge }));
         Ok(Identity { files, certified: ArcSwap::from_pointee(certified), clients, seen: Mutex::new(contents) })
     }
 
@@ -129,30 +112,15 @@ impl Identity {
     }
 }
 
-impl Files {
-    fn read(&self) -> Result<Found, TlsError> {
-        let client_ca = self.client_ca.as_deref().map(Contents::read).transpose()?;
-        Ok(Found { cert: Contents::read(&self.cert)?, key: Contents::read(&self.key)?, client_ca })
-    }
-
-    fn parse(&self, found: &Found) -> Result<Loaded, TlsError> {
-        let certified = found.cert.with_key(&found.key)?;
-        let verifier = match (&self.client_ca, &found.client_ca) {
-            (Some(path), Some(authorities)) => Some(client_verifier(path, authorities)?),
-            (_, _) => None,
-        };
-        Ok(Loaded { certified, verifier })
-    }
-}
-
 /// Verifies clients' certificates by the authorities that are accepted at the moment of the handshake.
 struct Clients {
     auth: ClientAuth,
+    profile: Profile,
     judge: Judge,
 }
 
 enum Judge {
-    File(ArcSwap<Arc<dyn ClientCertVerifier>>),
+    File(ArcSwap<ChainVerifier>),
     Registry(Arc<Directory>),
 }
 
@@ -193,7 +161,7 @@ impl Judge {
     ) -> (Result<(), rustls::Error>, Option<Judged>) {
         match self {
             Judge::File(verifier) => {
-                let verified = verifier.load().verify_client_cert(device, issuers, now).map(|_| ());
+                let verified = verifier.load().verify_client(device, issuers, now);
                 let judged = judged_by_file(device, issuers, &verified);
                 (verified, judged)
             }
@@ -235,7 +203,7 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &ring::default_provider().signature_verification_algorithms)
+        self.profile.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -244,11 +212,11 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &ring::default_provider().signature_verification_algorithms)
+        self.profile.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        ring::default_provider().signature_verification_algorithms.supported_schemes()
+        Profile::signature_schemes()
     }
 }
 
@@ -262,9 +230,22 @@ pub fn acceptor(
     key: &Path,
     directory: &Arc<Directory>,
 ) -> Result<(TlsAcceptor, Arc<Identity>), TlsError> {
-    let client_ca = tls.client_ca.clone().filter(|_| tls.client_auth != ClientAuth::None);
-    let files = Files { cert: cert.into(), key: key.into(), client_ca };
-    let identity = Arc::new(Identity::load(files, tls.client_auth, directory)?);
+    let files = TlsFiles {
+        chain: tls.chain.clone(),
+        client_ca: tls.client_ca.clone().filter(|_| tls.client_auth != ClientAuth::None),
+        crl: tls.crl.clone(),
+        profile: Profile::from_setting(tls.legacy_certificates),
+        ..TlsFiles::new(cert, key)
+    };
+    load_acceptor(files, tls.client_auth, directory)
+}
+
+fn load_acceptor(
+    files: TlsFiles,
+    client_auth: ClientAuth,
+    directory: &Arc<Directory>,
+) -> Result<(TlsAcceptor, Arc<Identity>), TlsError> {
+    let identity = Arc::new(Identity::load(files, client_auth, directory)?);
     let provider = Arc::new(ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let builder = match identity.clients.clone() {
@@ -272,7 +253,7 @@ pub fn acceptor(
         None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(identity.clone());
-    if tls.client_auth != ClientAuth::None {
+    if client_auth != ClientAuth::None {
         // A resumed session would not be asked for its certificate again.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -286,19 +267,5 @@ pub fn acceptor(
 /// [`TlsError`], which names the file.
 pub fn server(tls: &ServerTls) -> Result<Option<(TlsAcceptor, Arc<Identity>)>, TlsError> {
     let (Some(cert), Some(key)) = (&tls.cert, &tls.key) else { return Ok(None) };
-    let ServerTls { reload, .. } = *tls;
-    let listener = ListenerTls {
-        cert: tls.cert.clone(),
-        key: tls.key.clone(),
-        client_ca: None,
-        client_auth: ClientAuth::None,
-        reload,
-    };
-    acceptor(&listener, cert, key, &Arc::default()).map(Some)
-}
-
-fn client_verifier(path: &Path, authorities: &Contents) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let (roots, provider) = (Arc::new(authorities.authorities()?), Arc::new(ring::default_provider()));
-    let builder = WebPkiClientVerifier::builder_with_provider(roots, provider);
-    builder.build().map_err(|error| TlsError::ClientCa { path: path.into(), why: error.to_string() })
+    load_acceptor(TlsFiles::new(cert, key), ClientAuth::None, &Arc::default()).map(Some)
 }

@@ -18,6 +18,8 @@ use super::Layers;
 
 /// Subprotocols that are MQTT, the standard's own first [MQTT-6.0.0-3].
 const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
+/// The value of `listeners.NAME.path` that accepts every path.
+const ANY_PATH: &str = "*";
 /// Bytes of one frame to the client.
 const LONGEST_FRAME: usize = 64 << 10;
 /// Bytes of the buffer that frames are read into.
@@ -59,7 +61,7 @@ fn welcome(request: &Request, mut response: Response, path: &str) -> Result<Resp
         *refusal.status_mut() = status;
         refusal
     };
-    if request.uri().path() != path {
+    if path != ANY_PATH && request.uri().path().trim_end_matches('/') != path.trim_end_matches('/') {
         return Err(refuse(StatusCode::NOT_FOUND, "MQTT is at another path of this listener\n"));
     }
     let offered = request.headers().get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();

@@ -1,0 +1,100 @@
+//! Mosquitto's limits on packets, queues and sessions.
+
+use rollcall_config::format_size;
+
+use super::conf::{Line, Lines};
+use crate::error::Error;
+use crate::plan::Plan;
+use crate::report::Verdict::{Differs, Same, Wider};
+
+/// The lowest value of `listeners.NAME.max_packet`.
+const MIN_PACKET_BYTES: u64 = 1_024;
+/// The highest.
+const MAX_PACKET_BYTES: u64 = 256 << 20;
+
+pub fn translate(lines: &mut Lines, plan: &mut Plan) -> Result<(), Error> {
+    for (theirs, ours, unit, difference) in [
+        ("max_queued_messages", "inbox.max_messages", "", "messages in flight count too"),
+        ("max_queued_bytes", "inbox.max_bytes", "B", "messages in flight count too"),
+        ("max_inflight_messages", "session.receive_maximum", "", ""),
+        ("global_max_connections", "limits.max_connections", "", ""),
+        ("max_keepalive", "listeners.*.keep_alive_max", "s", ""),
+        ("sys_interval", "system_topics.interval", "s", ""),
+    ] {
+        let Some(line) = lines.take(theirs) else { continue };
+        let value: toml::Value = match (line.number()?, unit) {
+            (0, _) if theirs == "sys_interval" => {
+                plan.set(&line, "system_topics.mosquitto", false);
+                continue;
+            }
+            (..=0, _) => {
+                plan.note(Differs, &line, format!("instead of no limit, the default of {ours} applies"));
+                continue;
+            }
+            (number, "") => number.into(),
+            (number, "B") => format_size(number.unsigned_abs()).into(),
+            (number, _) => format!("{number}{unit}").into(),
+        };
+        match theirs {
+            "max_keepalive" => {
+                plan.note(Wider, &line, format!("{ours} = {value}, but 3.x clients may keep a longer one"));
+                plan.put(ours, format!("{}s", line.number()?.min(u16::MAX.into())));
+            }
+            "max_inflight_messages" => {
+                // It counts in both directions.
+                plan.set(&line, "session.max_inflight", value.clone());
+                plan.set(&line, ours, value);
+            }
+            _ => _ = plan.set_but(&line, ours, value, difference),
+        }
+    }
+    packet_size(lines, plan)?;
+    if let Some(line) = lines.take("retain_available") {
+        plan.set(&line, "listeners.*.retain", line.flag()?);
+    }
+    plan.set("a full queue", "inbox.overflow", "drop_newest");
+    plan.set("long client ids", "listeners.*.client_id_max_length", i64::from(u16::MAX));
+    Ok(())
+}
+
+/// Mosquitto has one limit for packets and one for payloads. The smaller one becomes the limit for packets.
+fn packet_size(lines: &mut Lines, plan: &mut Plan) -> Result<(), Error> {
+    const KEY: &str = "listeners.*.max_packet";
+    let mut limits = Vec::new();
+    for line in ["max_packet_size", "message_size_limit"].into_iter().filter_map(|key| lines.take(key)) {
+        match line.number()? {
+            ..=0 => plan.note(Differs, line, format!("instead of no limit, {KEY} applies")),
+            bytes => limits.push((bytes.unsigned_abs().min(MAX_PACKET_BYTES), line)),
+        }
+    }
+    limits.sort_by_key(|(bytes, _)| *bytes);
+    let Some(((bytes, line), larger)) = limits.split_first() else {
+        plan.note(Differs, "no max_packet_size", "packets may have 2 MiB: for more, set listeners.NAME.max_packet");
+        return Ok(());
+    };
+    larger.iter().for_each(|(_, other)| plan.note(Same, other, format!("the lower limit of {line} applies")));
+    let is_for_payloads = line.key == "message_size_limit";
+    if is_for_payloads {
+        plan.put("listeners.*.oversize", "drop");
+    }
+    if *bytes < MIN_PACKET_BYTES {
+        plan.note(Wider, line, format!("packets may have {MIN_PACKET_BYTES} bytes, the lowest value of {KEY}"));
+        plan.put(KEY, format_size(MIN_PACKET_BYTES));
+    } else {
+        let difference = if is_for_payloads { "the topic and the headers count too" } else { "" };
+        plan.set_limit(line, KEY, format_size(*bytes), difference);
+    }
+    Ok(())
+}
+
+/// Translates `persistent_client_expiration`, and returns it in seconds.
+pub fn expiry(line: &Line, plan: &mut Plan) -> Result<u32, Error> {
+    const DAY: u32 = 86_400;
+    let units = [('s', 1), ('h', 3_600), ('d', DAY), ('w', 7 * DAY), ('m', 30 * DAY), ('y', 365 * DAY)];
+    let seconds =
+        |(unit, seconds): (char, u32)| line.word().strip_suffix(unit)?.parse::<u32>().ok()?.checked_mul(seconds);
+    let seconds = units.into_iter().find_map(seconds).filter(|seconds| *seconds > 0);
+    let seconds = seconds.ok_or_else(|| line.wrong("a number and one of h, d, w, m and y"))?;
+    plan.set(line, "session.expiry_max", format!("{seconds}s"));
+    Ok(seconds)
+}

@@ -1,0 +1,134 @@
+//! Verifies that a certificate was issued by a trusted authority.
+
+use std::sync::Arc;
+
+use rustls::crypto::{WebPkiSupportedAlgorithms, ring};
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
+use rustls::{CertificateError, Error, OtherError, RootCertStore};
+use webpki::{EndEntityCert, KeyUsage};
+
+use crate::legacy::Normalized;
+use crate::revocation::RevocationLists;
+
+/// Which forms of end-entity certificates are accepted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Profile {
+    /// X.509 version 3, not an authority, and a server's names in `subjectAltName`.
+    #[default]
+    Strict,
+    /// Also version 1, certificates of authorities such as self-signed ones, and a server's name in the common name.
+    /// Signatures, validity, key usage and name constraints are verified as usual.
+    Legacy,
+}
+
+impl Profile {
+    /// The profile for the setting `legacy_certificates`.
+    pub fn from_setting(legacy_certificates: bool) -> Self {
+        if legacy_certificates { Profile::Legacy } else { Profile::Strict }
+    }
+
+    pub(crate) fn algorithms() -> WebPkiSupportedAlgorithms {
+        ring::default_provider().signature_verification_algorithms
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the certificate is {0}, which needs the setting legacy_certificates")]
+struct LegacyCertificateError(&'static str);
+
+/// A set of trusted authorities, with the certificates that they have revoked.
+#[derive(Debug)]
+pub struct ChainVerifier {
+    roots: RootCertStore,
+    revoked: RevocationLists,
+    pub(crate) profile: Profile,
+}
+
+impl ChainVerifier {
+    pub fn new(roots: RootCertStore, revoked: RevocationLists, profile: Profile) -> Self {
+        ChainVerifier { roots, revoked, profile }
+    }
+
+    /// Verifies the certificate of a TLS client.
+    ///
+    /// # Errors
+    /// Why the certificate is not accepted.
+    pub fn verify_client(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        match self.profile {
+            Profile::Strict => self.verify_strict(certificate, intermediates, now, KeyUsage::client_auth()),
+            Profile::Legacy => {
+                self.verify_normalized(&Normalized::new(certificate)?, intermediates, now, KeyUsage::client_auth())
+            }
+        }
+    }
+
+    pub(crate) fn verify_strict(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+        usage: KeyUsage,
+    ) -> Result<(), Error> {
+        self.verify(certificate, intermediates, now, usage, Profile::algorithms().all)
+    }
+
+    pub(crate) fn verify_normalized(
+        &self,
+        certificate: &Normalized<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+        usage: KeyUsage,
+    ) -> Result<(), Error> {
+        let wrapped: Vec<_> = Profile::algorithms().all.iter().map(|inner| certificate.wrap(*inner)).collect();
+        let algorithms: Vec<_> = wrapped.iter().map(|one| one as &dyn SignatureVerificationAlgorithm).collect();
+        self.verify(&certificate.der, intermediates, now, usage, &algorithms)
+    }
+
+    fn verify(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+        usage: KeyUsage,
+        algorithms: &[&dyn SignatureVerificationAlgorithm],
+    ) -> Result<(), Error> {
+        let end_entity = EndEntityCert::try_from(certificate).map_err(to_tls_error)?;
+        let check_revocation = |path: &webpki::VerifiedPath<'_>| {
+            let mut chain = path.intermediate_certificates().chain([&**path.end_entity()]);
+            let is_revoked = chain.any(|issued| self.revoked.contains(issued.issuer(), issued.serial()));
+            if is_revoked { Err(webpki::Error::CertRevoked) } else { Ok(()) }
+        };
+        let roots = &self.roots.roots;
+        let path =
+            end_entity.verify_for_usage(algorithms, roots, intermediates, now, usage, None, Some(&check_revocation));
+        path.map(drop).map_err(to_tls_error)
+    }
+}
+
+/// The error decides which alert the peer gets.
+fn to_tls_error(error: webpki::Error) -> Error {
+    let legacy = |what| Error::Other(OtherError(Arc::new(LegacyCertificateError(what))));
+    let reason = match error {
+        webpki::Error::UnsupportedCertVersion => return legacy("of X.509 version 1"),
+        webpki::Error::CaUsedAsEndEntity => return legacy("that of an authority"),
+        webpki::Error::BadDer | webpki::Error::BadDerTime | webpki::Error::TrailingData(_) => {
+            CertificateError::BadEncoding
+        }
+        webpki::Error::CertExpired { time, not_after } => CertificateError::ExpiredContext { time, not_after },
+        webpki::Error::CertNotValidYet { time, not_before } => {
+            CertificateError::NotValidYetContext { time, not_before }
+        }
+        webpki::Error::InvalidCertValidity => CertificateError::Expired,
+        webpki::Error::CertRevoked => CertificateError::Revoked,
+        webpki::Error::UnknownIssuer => CertificateError::UnknownIssuer,
+        webpki::Error::InvalidSignatureForPublicKey => CertificateError::BadSignature,
+        webpki::Error::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
+        other => CertificateError::Other(OtherError(Arc::new(other))),
+    };
+    reason.into()
+}

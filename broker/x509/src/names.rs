@@ -1,0 +1,82 @@
+//! Distinguished names as text.
+
+use rollcall_util::text::hex;
+use x509_parser::asn1_rs::{Tag, ToDer as _};
+use x509_parser::prelude::{AttributeTypeAndValue, X509Name};
+
+/// OpenSSL's short names of attribute types.
+const SHORT_NAMES: [(&str, &str); 21] = [
+    ("2.5.4.3", "CN"),
+    ("2.5.4.4", "SN"),
+    ("2.5.4.5", "serialNumber"),
+    ("2.5.4.6", "C"),
+    ("2.5.4.7", "L"),
+    ("2.5.4.8", "ST"),
+    ("2.5.4.9", "street"),
+    ("2.5.4.10", "O"),
+    ("2.5.4.11", "OU"),
+    ("2.5.4.12", "title"),
+    ("2.5.4.13", "description"),
+    ("2.5.4.15", "businessCategory"),
+    ("2.5.4.17", "postalCode"),
+    ("2.5.4.41", "name"),
+    ("2.5.4.42", "GN"),
+    ("2.5.4.43", "initials"),
+    ("2.5.4.46", "dnQualifier"),
+    ("2.5.4.65", "pseudonym"),
+    ("0.9.2342.19200300.100.1.1", "UID"),
+    ("0.9.2342.19200300.100.1.25", "DC"),
+    ("1.2.840.113549.1.9.1", "emailAddress"),
+];
+
+/// The name as `openssl x509 -nameopt RFC2253` prints it, such as `CN=pump,O=Example\, Inc.,C=DE`.
+pub fn distinguished_name(name: &X509Name<'_>) -> String {
+    let mut parts = Vec::new();
+    for part in name.iter() {
+        let mut attributes: Vec<_> = part.iter().map(format_attribute).collect();
+        attributes.reverse();
+        parts.push(attributes.join("+"));
+    }
+    parts.reverse();
+    parts.join(",")
+}
+
+fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
+    let oid = attribute.attr_type().to_id_string();
+    let short_name = SHORT_NAMES.iter().find(|(known, _)| *known == oid).map(|(_, name)| *name);
+    if let Some(name) = short_name
+        && let Some(text) = decode(attribute)
+    {
+        return format!("{name}={}", escape(&text));
+    }
+    let der = attribute.attr_value().to_der_vec().unwrap_or_default();
+    format!("{}=#{}", short_name.unwrap_or(&oid), hex(&der).to_uppercase())
+}
+
+fn decode(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let bytes = attribute.as_slice();
+    match attribute.attr_value().tag() {
+        Tag::TeletexString => Some(bytes.iter().copied().map(char::from).collect()),
+        Tag::BmpString => {
+            let units: Vec<_> = bytes.as_chunks().0.iter().copied().map(u16::from_be_bytes).collect();
+            String::from_utf16(&units).ok()
+        }
+        _ => attribute.as_str().ok().map(str::to_owned),
+    }
+}
+
+fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for (index, byte) in text.bytes().enumerate() {
+        let is_at_edge = index == 0 || index + 1 == text.len();
+        let is_special = b",+\"\\<>;".contains(&byte) || (byte == b' ' && is_at_edge) || (byte == b'#' && index == 0);
+        if is_special {
+            escaped.extend(['\\', char::from(byte)]);
+        } else if byte.is_ascii_control() || !byte.is_ascii() {
+            escaped.push_str(&format!("\\{byte:02X}"));
+        } else {
+            escaped.push(char::from(byte));
+        }
+    }
+    escaped
+}

@@ -1,0 +1,179 @@
+//! Who can connect to a node that runs with an imported configuration, and what they can do.
+
+use std::net::SocketAddr;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::http::StatusCode;
+use axum::routing::post;
+use axum::{Json, Router};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use ring::pbkdf2::{PBKDF2_HMAC_SHA512, derive};
+use rollcall_proto::packet::QoS::AtMostOnce;
+use rollcall_tests::access::{BCRYPT, PASSWORD, may_publish, user};
+use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::import::{Machine, assert_says, below, connects, free_address};
+use rollcall_tests::tunnel;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+
+const IMPORT: &str = "rollcall import mosquitto mosquitto.conf --write out";
+
+async fn serve(router: Router) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("it is bound");
+    tokio::spawn(async move { axum::serve(listener, router).await });
+    address
+}
+
+/// [`PASSWORD`] as the tool `pw` of mosquitto-go-auth hashes it.
+fn go_auth_hash() -> String {
+    let mut hash = [0; 64];
+    derive(
+        PBKDF2_HMAC_SHA512,
+        NonZeroU32::new(100).expect("not zero"),
+        b"sixteen bytes...",
+        PASSWORD.as_bytes(),
+        &mut hash,
+    );
+    format!("PBKDF2$sha512$100${}${}", BASE64_STANDARD.encode("sixteen bytes..."), BASE64_STANDARD.encode(hash))
+}
+
+#[tokio::test]
+async fn an_open_listener_stays_open_beside_one_that_needs_passwords() {
+    let (machine, open, guarded) = (Machine::new(), free_address(), free_address());
+    machine.write("passwords", &format!("ann:{BCRYPT}"));
+    let listeners = [(open, "allow_anonymous true"), (guarded, "allow_anonymous false\npassword_file passwords")];
+    let listeners = listeners.map(|(address, lines)| format!("listener {} 127.0.0.1\n{lines}\n", address.port()));
+    machine.write("mosquitto.conf", &format!("per_listener_settings true\n{}", listeners.concat()));
+    machine.run(IMPORT).await;
+    let _node = machine.start_in_place(&[]).await;
+    for (options, at_open, at_guarded) in [
+        (Options::v5("c"), true, false),
+        (user("ann"), true, true),
+        (Options::v5("c").user("ann", "wrong"), true, false),
+    ] {
+        assert_eq!([connects(open, &options).await, connects(guarded, &options).await], [at_open, at_guarded]);
+    }
+}
+
+#[tokio::test]
+async fn an_imported_websocket_listener_accepts_any_path() {
+    let (machine, address) = (Machine::new(), free_address());
+    machine.write(
+        "mosquitto.conf",
+        &format!("allow_anonymous true\nlistener {} 127.0.0.1\nprotocol websockets", address.port()),
+    );
+    machine.run(IMPORT).await;
+    for (settings, accepted) in
+        [(&[][..], &["/", "/mqtt", "/mqtt/", "/ws"][..]), (&["listeners.ws.path=/mqtt"], &["/mqtt", "/mqtt/"])]
+    {
+        let _node = machine.start_in_place(settings).await;
+        for path in ["/", "/mqtt", "/mqtt/", "/ws"] {
+            let tunnel = tunnel::websocket(address, path, None).await;
+            assert_eq!(connects(tunnel, &Options::v5("c")).await, accepted.contains(&path), "{path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn users_of_both_backends_of_go_auth_can_connect() {
+    let login = post(async |Json(body): Json<Value>| {
+        if body["username"] == "web" && body["password"] == PASSWORD {
+            StatusCode::OK
+        } else {
+            StatusCode::UNAUTHORIZED
+        }
+    });
+    let server = serve(Router::new().route("/login", login).route("/acl", post(async || ()))).await;
+    let (machine, address) = (Machine::new(), free_address());
+    machine.write("pw", &format!("local:{}", go_auth_hash()));
+    machine.write("acl", "user local\n");
+    let options = format!(
+        "backends files,http\nhasher pbkdf2\nfiles_password_path pw\nfiles_acl_path acl\nhttp_host 127.0.0.1\nhttp_port {}\n\
+         http_getuser_uri /login\nhttp_aclcheck_uri /acl",
+        server.port()
+    );
+    let plugin = format!("auth_plugin /usr/lib/go-auth.so\n{options}").replace('\n', "\nauth_opt_");
+    let plugin = plugin + "\nauth_plugin_deny_special_chars false";
+    machine.write("mosquitto.conf", &format!("protocol mqtt\n{plugin}\nlistener {} 127.0.0.1", address.port()));
+    machine.run(IMPORT).await;
+    let _node = machine.start_in_place(&[]).await;
+    for name in ["local", "web"] {
+        let options = Options::v5("lamp#1").user(name, PASSWORD);
+        assert!(may_publish(&mut RawClient::connect(address, &options).await, "a").await, "{name}");
+        assert!(!connects(address, &Options::v5("c").user(name, "wrong")).await, "{name}");
+    }
+    assert!(!connects(address, &Options::v5("c")).await);
+}
+
+#[tokio::test]
+async fn the_acl_file_of_go_auth_keeps_its_own_meaning() {
+    let (machine, address) = (Machine::new(), free_address());
+    machine.write("pw", &format!("ann:{}\nbob:{BCRYPT}", go_auth_hash()));
+    machine.write(
+        "acl",
+        "topic write everybody/%u\nuser ann\ntopic plant/#\ntopic deny plant/secret\nuser bob\ntopic read plant/#",
+    );
+    let plugin = "auth_plugin go-auth.so\nauth_opt_backends files, mysql\nauth_opt_files_password_path pw\nauth_opt_files_acl_path acl";
+    machine.write("mosquitto.conf", &format!("listener {} 127.0.0.1\n{plugin}", address.port()));
+    assert_says(below(&machine.run(IMPORT).await, "LEFT OUT"), &["mysql: its users cannot connect"]);
+    let _node = machine.start_in_place(&[]).await;
+    for (name, allowed) in [("ann", ["everybody/ann", "plant/1"]), ("bob", ["everybody/bob"; 2])] {
+        let mut client = RawClient::connect(address, &user(name)).await;
+        for topic in ["everybody/ann", "everybody/bob", "plant/1", "plant/secret"] {
+            assert_eq!(may_publish(&mut client, topic).await, allowed.contains(&topic), "{name} {topic}");
+        }
+        assert!(!client.subscribe("plant/+", AtMostOnce).await.is_error());
+        assert!(client.subscribe("other", AtMostOnce).await.is_error());
+    }
+}
+
+#[tokio::test]
+async fn dynamic_security_on_one_listener_does_not_restrict_another() {
+    let (machine, open, guarded) = (Machine::new(), free_address(), free_address());
+    let role =
+        json!({ "rolename": "own", "acls": [{ "acltype": "publishClientSend", "topic": "own", "allow": true }] });
+    let client = json!({ "username": "ann", "encoded_password": BCRYPT, "roles": [{ "rolename": "own" }] });
+    machine.write("roles.json", &json!({ "clients": [client], "roles": [role] }).to_string());
+    let plugin = "plugin /lib/mosquitto_dynamic_security.so\nplugin_opt_config_file roles.json";
+    let (first, second) = (open.port(), guarded.port());
+    let lines = format!(
+        "per_listener_settings true\nlistener {first} 127.0.0.1\nallow_anonymous true\nlistener {second} 127.0.0.1\n{plugin}"
+    );
+    machine.write("mosquitto.conf", &lines);
+    machine.run(IMPORT).await;
+    let node = machine.start_in_place(&[]).await;
+    machine.run(&format!("{IMPORT} --url {}", node.nodes[0].api().base())).await;
+    let mut local = RawClient::connect(open, &Options::v5("local").user("ann", "not checked")).await;
+    let mut remote = RawClient::connect(guarded, &user("ann")).await;
+    assert!(may_publish(&mut local, "other").await);
+    assert!(may_publish(&mut remote, "own").await);
+    assert!(!may_publish(&mut remote, "other").await);
+    assert!(!connects(guarded, &Options::v5("c")).await);
+}
+
+#[tokio::test]
+async fn without_the_cache_of_emqx_a_withdrawn_right_ends_at_once() {
+    let allows = Arc::new(AtomicBool::new(true));
+    let answer = allows.clone();
+    let decide =
+        move || async move { Json(json!({ "result": if answer.load(Ordering::SeqCst) { "allow" } else { "deny" } })) };
+    let server = serve(Router::new().route("/acl", post(decide))).await;
+    let (machine, address) = (Machine::new(), free_address());
+    let settings = format!(
+        r#"listeners {{ tcp.default.bind = "{address}", ws.default.enable = false }}
+        authentication = [{{ mechanism = jwt, secret = s }}]
+        listeners.tcp.default.enable_authn = false
+        authorization {{ cache.enable = false, sources = [{{ type = http, method = post, url = "http://{server}/acl" }}] }}"#
+    );
+    machine.export_emqx("export", &settings);
+    machine.run("rollcall import emqx emqx-export.tar.gz --write out").await;
+    let _node = machine.start_in_place(&[]).await;
+    let mut client = RawClient::connect(address, &user("ann")).await;
+    assert!(may_publish(&mut client, "a").await);
+    allows.store(false, Ordering::SeqCst);
+    assert!(!may_publish(&mut client, "a").await);
+}

@@ -1,0 +1,120 @@
+//! Generated configurations, run by the real Mosquitto and by a node that has imported them. The same clients must be able to
+//! connect, publish and receive on both, unless the import's table names the difference.
+
+mod generate;
+mod observe;
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt as _, stream};
+use rollcall_tests::import::{Machine, below};
+
+use super::mosquitto::start_with;
+use super::pki::Pki;
+use generate::Scenario;
+use observe::{Fact, observe};
+
+const SCENARIOS: u64 = 200;
+const CONCURRENT_SCENARIOS: usize = 6;
+/// All clients come from one address, and many have wrong passwords.
+const SETTINGS: &[&str] = &["access.wrong_burst=1000"];
+
+#[derive(Default)]
+struct Outcome {
+    /// How many facts of each kind hold on both brokers, and how many differ as reported.
+    counts: BTreeMap<&'static str, usize>,
+    failure: Option<String>,
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn imported_configurations_behave_like_mosquitto_or_the_table_says_so() {
+    let pki = Pki::new().await;
+    let passwords = Machine::new();
+    for arguments in
+        ["-c -b first ann ann", "-b first pump pump", "-c -b second ann ann", "-H sha512 -b second bob bob"]
+    {
+        passwords.run(&format!("mosquitto_passwd {arguments}")).await;
+    }
+    let seeds = match std::env::var("ROLLCALL_SEED") {
+        Ok(seed) => vec![seed.parse().expect("a number")],
+        Err(_) => (0..SCENARIOS).collect(),
+    };
+    let runs = stream::iter(&seeds).map(|seed| compare(*seed, &pki, &passwords));
+    let outcomes: Vec<_> = runs.buffer_unordered(CONCURRENT_SCENARIOS).collect().await;
+
+    let mut totals = BTreeMap::<_, usize>::new();
+    for (kind, count) in outcomes.iter().flat_map(|outcome| &outcome.counts) {
+        *totals.entry(*kind).or_default() += count;
+    }
+    println!("{} configurations: {totals:?}", seeds.len());
+    let failures: Vec<_> = outcomes.into_iter().filter_map(|outcome| outcome.failure).collect();
+    assert!(
+        failures.is_empty(),
+        "{} configurations differ:\n{}",
+        failures.len(),
+        failures[..failures.len().min(3)].join("\n\n")
+    );
+    if seeds.len() > 1 {
+        for kind in ["connects", "is refused", "publishes", "receives", "is bridged", "differs as reported"] {
+            assert!(totals.get(kind).is_some_and(|count| *count >= 50), "too few cases of {kind:?}: {totals:?}");
+        }
+    }
+}
+
+async fn compare(seed: u64, pki: &Pki, passwords: &Machine) -> Outcome {
+    let machine = Machine::new();
+    let scenario = Scenario::generate(seed, &machine, pki, passwords);
+
+    let far = scenario.start_far_broker(&machine).await;
+    let mut mosquitto = start_with(&machine, "mosquitto.conf", &scenario.addresses()).await;
+    let expected = observe(&scenario, pki).await;
+    for process in far.into_iter().collect::<Vec<_>>().iter_mut().chain([&mut mosquitto]) {
+        process.kill().await.expect("it ends");
+    }
+
+    let table = machine.run("rollcall import mosquitto mosquitto.conf --write out").await;
+    let _far = scenario.start_far_broker(&machine).await;
+    let _node = machine.start_in_place(SETTINGS).await;
+    let actual = observe(&scenario, pki).await;
+
+    let mut outcome = Outcome::default();
+    let mut unreported = Vec::new();
+    for fact in expected.union(&actual) {
+        let kind = match (expected.contains(fact), actual.contains(fact)) {
+            (true, true) => fact.kind,
+            // The opposite fact, that the client connects, is judged instead.
+            _ if fact.kind == "is refused" => continue,
+            (_, is_new) if is_reported(&scenario, fact, is_new, &table) => "differs as reported",
+            (_, is_new) => {
+                unreported.push(format!(
+                    "only {}: {}",
+                    if is_new { "Rollcall" } else { "Mosquitto" },
+                    fact.describe(&scenario)
+                ));
+                continue;
+            }
+        };
+        *outcome.counts.entry(kind).or_default() += 1;
+    }
+    if !unreported.is_empty() {
+        unreported.truncate(8);
+        let files = ["mosquitto.conf", "acl-0", "acl-1"].map(|file| format!("--- {file}\n{}", machine.read(file)));
+        outcome.failure =
+            Some(format!("ROLLCALL_SEED={seed}\n{}\n{}\n{table}", unreported.join("\n"), files.join("\n")));
+    }
+    outcome
+}
+
+/// Whether a row under the right heading explains the difference. `is_new`: only Rollcall allows it.
+fn is_reported(scenario: &Scenario, fact: &Fact, is_new: bool, table: &str) -> bool {
+    let rows = below(table, if is_new { "ALLOWS MORE" } else { "DIFFERENT" });
+    fact.clients.iter().map(|index| &scenario.clients[*index]).any(|client| {
+        let listener = &scenario.listeners[client.listener];
+        let reasons = [
+            (is_new && client.uses_tls12 && listener.requires_tls13, "tls_version"),
+            (is_new && !client.id.starts_with("device"), "clientid_prefixes"),
+            (!is_new && client.id.contains('/'), "contains a /"),
+        ];
+        reasons.iter().any(|(applies, row)| *applies && rows.contains(row))
+    })
+}

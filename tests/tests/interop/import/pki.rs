@@ -1,0 +1,110 @@
+//! Certificates that the `openssl` command makes, as in mosquitto-tls(7) and in guides for Let's Encrypt.
+
+use std::fs;
+use std::sync::Arc;
+
+use rollcall_tests::external::{command, succeed};
+use rollcall_tests::import::Machine;
+use rollcall_x509::{ChainVerifier, Profile, RevocationLists, ServerVerifier};
+use rustls::crypto::ring;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
+use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
+
+const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+const CA_SETTINGS: &str = "[ca]\ndefault_ca = own\n[own]\ndatabase = index.txt\ndefault_md = sha256\ndefault_crl_days = 30\n\
+    new_certs_dir = .\nrand_serial = yes\npolicy = any\n[any]\ncommonName = supplied\n";
+
+/// A folder with `NAME.crt` and `NAME.key` for each certificate.
+pub struct Pki(Machine);
+
+impl Pki {
+    /// | name | issuer | |
+    /// |---|---|---|
+    /// | `root`, `other-root` | itself | both have the same subject |
+    /// | `issuer` | `root` | an intermediate |
+    /// | `server` | `issuer` | version 3, for localhost and 127.0.0.1; `fullchain.crt` has both |
+    /// | `old-server` | `root` | version 1, `CN=localhost` |
+    /// | `ann`, `revoked`, `expired` | `root` | version 1; `root.crl` lists `revoked` |
+    /// | `pump` | `root` | version 3, with a longer subject |
+    /// | `forged` | `other-root` | version 1, `CN=ann` |
+    pub async fn new() -> Self {
+        let pki = Pki(Machine::new());
+        for root in ["root", "other-root"] {
+            pki.self_signed(root, "/CN=root").await;
+        }
+        pki.issue("issuer", "/CN=issuer", "root", "basicConstraints=critical,CA:TRUE").await;
+        pki.issue("server", "/CN=server", "issuer", "subjectAltName=DNS:localhost,IP:127.0.0.1").await;
+        pki.issue("old-server", "/CN=localhost", "root", "").await;
+        pki.issue("pump", "/C=DE/O=Example, Inc./CN=pump", "root", "basicConstraints=CA:FALSE").await;
+        pki.issue("forged", "/CN=ann", "other-root", "").await;
+        for name in ["ann", "revoked", "expired"] {
+            pki.issue(name, &format!("/CN={name}"), "root", "").await;
+        }
+        pki.0.write("ca.cnf", CA_SETTINGS);
+        pki.0.write("index.txt", "");
+        let expire = "-batch -notext -in expired.csr -out expired.crt -startdate 200101000000Z -enddate 210101000000Z";
+        for action in [expire, "-revoke revoked.crt", "-gencrl -out root.crl"] {
+            pki.openssl(&format!("ca -config ca.cnf -cert root.crt -keyfile root.key {action}"), &[]).await;
+        }
+        pki.0.write("fullchain.crt", &(pki.0.read("server.crt") + &pki.0.read("issuer.crt")));
+        pki.0.write("bundle.crt", &(pki.0.read("root.crt") + &pki.0.read("issuer.crt")));
+        pki
+    }
+
+    pub fn path(&self, file: &str) -> String {
+        self.0.path(file).display().to_string()
+    }
+
+    /// `more` are arguments that may contain spaces. Returns what the command prints.
+    pub async fn openssl(&self, line: &str, more: &[&str]) -> String {
+        let mut openssl = command("openssl", &line.split(' ').chain(more.iter().copied()).collect::<Vec<_>>());
+        openssl.current_dir(self.0.path(""));
+        String::from_utf8(succeed(openssl).await.stdout).expect("text")
+    }
+
+    pub async fn self_signed(&self, name: &str, subject: &str) {
+        self.openssl(&format!("req -x509 {NEW_KEY} -keyout {name}.key -out {name}.crt -subj"), &[subject]).await;
+    }
+
+    /// Without extensions, the certificate is of version 1.
+    pub async fn issue(&self, name: &str, subject: &str, issuer: &str, extensions: &str) {
+        let request = format!("req {NEW_KEY} -utf8 -multivalue-rdn -keyout {name}.key -out {name}.csr -subj");
+        self.openssl(&request, &[subject]).await;
+        self.0.write("extensions", extensions);
+        let more: &[&str] = if extensions.is_empty() { &[] } else { &["-extfile", "extensions"] };
+        self.openssl(&format!("x509 -req -in {name}.csr -CA {issuer}.crt -CAkey {issuer}.key -out {name}.crt"), more)
+            .await;
+        let der = self.certificate(name);
+        let version = X509Certificate::from_der(&der).expect("a certificate").1.version();
+        assert_eq!(version == X509Version::V1, extensions.is_empty(), "this needs an OpenSSL before 3.2");
+    }
+
+    pub fn certificate(&self, name: &str) -> CertificateDer<'static> {
+        CertificateDer::from_pem_slice(&fs::read(self.path(&format!("{name}.crt"))).expect("a file")).expect("PEM")
+    }
+
+    /// A client that only knows `root`. `identity` names a certificate and a key, which need not belong together.
+    pub fn client(
+        &self,
+        version: &'static SupportedProtocolVersion,
+        identity: Option<(&str, &str)>,
+    ) -> Arc<ClientConfig> {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.certificate("root")).expect("an authority");
+        let chain = ChainVerifier::new(roots, RevocationLists::default(), Profile::Legacy);
+        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let builder = builder.with_protocol_versions(&[version]).expect("a version").dangerous();
+        let builder =
+            builder.with_custom_certificate_verifier(Arc::new(ServerVerifier { chain, verify_hostname: true }));
+        let Some((certificate, key)) = identity else { return Arc::new(builder.with_no_client_auth()) };
+        let key = PrivateKeyDer::from_pem_file(self.path(&format!("{key}.key"))).expect("a key");
+        let certified = CertifiedKey::new(
+            vec![self.certificate(certificate)],
+            ring::sign::any_supported_type(&key).expect("it signs"),
+        );
+        Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified))))
+    }
+}
