@@ -312,7 +312,10 @@ async fn how_fast_clients_may_be(live: &mut Live) {
 async fn every_key_that_may_change_does_and_no_connection_is_dropped() {
     let [ws, proxied] = [0, 1].map(|more| SocketAddr::from(([127, 0, 0, 1], ports::consecutive(2) + more)));
     let binds = [format!("listeners.ws.bind={ws}"), format!("listeners.proxied.bind={proxied}")];
-    let mut live = Live::start(&["listeners.ws.type=ws", &binds[0], &binds[1]]).await;
+    let mutual = access::MutualTls::new();
+    let settings =
+        ["listeners.ws.type=ws".to_owned()].into_iter().chain(binds).chain(mutual.settings()).collect::<Vec<_>>();
+    let mut live = Live::start(&settings.iter().map(String::as_str).collect::<Vec<_>>()).await;
     what_a_connack_tells(&mut live).await;
     window::messages_in_flight(&mut live).await;
     whose_clients_they_are(&mut live).await;
@@ -320,6 +323,8 @@ async fn every_key_that_may_change_does_and_no_connection_is_dropped() {
     who_looks_at_passwords(&mut live).await;
     access::what_becomes_of_a_forbidden_will(&mut live).await;
     access::which_api_keys_are_valid(&mut live).await;
+    access::who_needs_credentials(&mut live).await;
+    access::what_a_certificate_proves(&mut live, &mutual).await;
     how_fast_clients_may_be(&mut live).await;
 
     live.set(&[("events.refusal_burst", "5"), ("events.refusal_rate", "1")]).await;
@@ -343,7 +348,10 @@ async fn every_key_that_may_change_does_and_no_connection_is_dropped() {
     who_may_ask_over_http(&mut live).await;
 
     live.set(&[("drain.rate", "1"), ("drain.timeout", "\"3s\"")]).await;
-    let seen = live.seen.iter().map(|key| key.replace(".ws.", ".tcp.").replace(".proxied.", ".tcp."));
+    let seen = live
+        .seen
+        .iter()
+        .map(|key| key.replace(".ws.", ".tcp.").replace(".proxied.", ".tcp.").replace(".mutual.", ".tcp."));
     assert_eq!(
         seen.collect::<BTreeSet<_>>(),
         documented(),
