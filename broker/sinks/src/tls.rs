@@ -57,7 +57,7 @@ pub fn client(sink: &Sink) -> Result<ClientConfig, String> {
 /// Encrypts without finding out who the server is.
 #[cfg(feature = "postgres")]
 pub fn accept_any_certificate(config: &mut ClientConfig) {
-    config.dangerous().set_certificate_verifier(Arc::new(unverified::AnyServer::default()));
+    config.dangerous().set_certificate_verifier(Arc::new(unverified::AnyServer));
 }
 
 /// The `host:port` addresses in a URL such as `kafka://a,b:9093`, and TLS if the scheme ends with a further `s`. `ports`
