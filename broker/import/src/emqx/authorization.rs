@@ -80,16 +80,16 @@ fn enable_server(plan: &mut Plan) {
 }
 
 fn cache(mut cache: Section, plan: &mut Plan) {
-    const KEY: &str = "access.http.acl_cache";
+    const ACL_CACHE_KEY: &str = "access.http.acl_cache";
     let excludes = cache.section("excludes");
     if cache.is("enable", "false") {
         cache.section("ttl");
-        plan.set(cache.path("enable"), KEY, "0s");
+        plan.set(cache.path("enable"), ACL_CACHE_KEY, "0s");
     } else if excludes.is_empty() {
-        cache.carry("ttl", KEY, Unit::Duration, "", plan);
+        cache.carry("ttl", ACL_CACHE_KEY, Unit::Duration, "", plan);
     } else {
         cache.section("ttl");
-        plan.set_but(excludes, KEY, "0s", "no topic can be excluded, so nothing is cached");
+        plan.set_but(excludes, ACL_CACHE_KEY, "0s", "no topic can be excluded, so nothing is cached");
     }
     cache.report(plan);
 }

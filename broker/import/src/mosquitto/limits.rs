@@ -59,11 +59,11 @@ pub fn translate(lines: &mut Lines, plan: &mut Plan) -> Result<(), Error> {
 
 /// Mosquitto has one limit for packets and one for payloads. The smaller one becomes the limit for packets.
 fn packet_size(lines: &mut Lines, plan: &mut Plan) -> Result<(), Error> {
-    const KEY: &str = "listeners.*.max_packet";
+    const MAX_PACKET_KEY: &str = "listeners.*.max_packet";
     let mut limits = Vec::new();
     for line in ["max_packet_size", "message_size_limit"].into_iter().filter_map(|key| lines.take(key)) {
         match line.number()? {
-            ..=0 => plan.note(Differs, line, format!("instead of no limit, {KEY} applies")),
+            ..=0 => plan.note(Differs, line, format!("instead of no limit, {MAX_PACKET_KEY} applies")),
             bytes => limits.push((bytes.unsigned_abs().min(MAX_PACKET_BYTES), line)),
         }
     }
@@ -78,11 +78,15 @@ fn packet_size(lines: &mut Lines, plan: &mut Plan) -> Result<(), Error> {
         plan.put("listeners.*.oversize", "drop");
     }
     if *bytes < MIN_PACKET_BYTES {
-        plan.note(Wider, line, format!("packets may have {MIN_PACKET_BYTES} bytes, the lowest value of {KEY}"));
-        plan.put(KEY, format_size(MIN_PACKET_BYTES));
+        plan.note(
+            Wider,
+            line,
+            format!("packets may have {MIN_PACKET_BYTES} bytes, the lowest value of {MAX_PACKET_KEY}"),
+        );
+        plan.put(MAX_PACKET_KEY, format_size(MIN_PACKET_BYTES));
     } else {
         let difference = if is_for_payloads { "the topic and the headers count too" } else { "" };
-        plan.set_limit(line, KEY, format_size(*bytes), difference);
+        plan.set_limit(line, MAX_PACKET_KEY, format_size(*bytes), difference);
     }
     Ok(())
 }

@@ -56,7 +56,7 @@ pub struct Producer {
     key: Template,
     /// False after Kafka has refused idempotence.
     is_idempotent: AtomicBool,
-    /// Taken out while it is used.
+    /// `None` while an attempt owns the client, and when no client is open.
     client: Mutex<Option<ProducerClient>>,
     /// Ids of records that Kafka has, although others of their batch have not arrived. They are not sent again.
     arrived: Mutex<HashSet<String>>,
