@@ -6,11 +6,13 @@ pub fn has_wildcard(pattern: &str) -> bool {
 
 /// Takes at most as much time as the product of both lengths.
 pub fn matches(pattern: &str, text: &str) -> bool {
-    let (mut pattern, mut text) = (pattern.chars(), text.chars());
+    let mut pattern = pattern.chars();
+    let mut text = text.chars();
     // The pattern after the last `*`, and the text after the characters that this `*` stands for.
     let mut retry: Option<(std::str::Chars<'_>, std::str::Chars<'_>)> = None;
     loop {
-        let (here, ahead) = (text.clone(), pattern.next());
+        let here = text.clone();
+        let ahead = pattern.next();
         let fits = match (ahead, text.next()) {
             (Some('*'), _) => {
                 retry = Some((pattern.clone(), here.clone()));
@@ -29,7 +31,8 @@ pub fn matches(pattern: &str, text: &str) -> bool {
                 return false;
             }
             retry = Some((after_star.clone(), rest.clone()));
-            (pattern, text) = (after_star, rest);
+            pattern = after_star;
+            text = rest;
         }
     }
 }

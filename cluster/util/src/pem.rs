@@ -95,7 +95,8 @@ impl Contents {
     /// # Errors
     /// [`PemError`]
     pub fn key(&self) -> Result<PrivateKeyDer<'static>, PemError> {
-        let (path, text) = (|| self.path.clone(), self.text()?);
+        let path = || self.path.clone();
+        let text = self.text()?;
         PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|source| match source {
             _ if text.contains("ENCRYPTED") => PemError::Encrypted { path: path() },
             pem::Error::NoItemsFound => PemError::NoKey { path: path() },
@@ -189,7 +190,8 @@ pub async fn keep_fresh<E: std::error::Error + Send + 'static>(
 ) {
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut told, mut expired) = (None, None);
+    let mut told = None;
+    let mut expired = None;
     loop {
         ticks.tick().await;
         let Looked { reloaded, expires_at } = match spawn_blocking(look.clone()).await {

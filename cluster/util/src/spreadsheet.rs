@@ -73,7 +73,8 @@ fn most_used(lines: &[(usize, &str)]) -> char {
 }
 
 fn cells(line: &str, separator: char) -> Vec<String> {
-    let (mut cells, mut rest) = (Vec::new(), line);
+    let mut cells = Vec::new();
+    let mut rest = line;
     loop {
         let quoted = quoted(rest.trim_start_matches(' ')).map(|(cell, after)| (cell, after.trim_start_matches(' ')));
         let quoted = quoted.filter(|(_, after)| after.is_empty() || after.starts_with(separator));
@@ -89,7 +90,8 @@ fn cells(line: &str, separator: char) -> Vec<String> {
 
 /// The text in double quotes, and what follows it. A double quote within the text is written twice.
 fn quoted(text: &str) -> Option<(String, &str)> {
-    let (mut rest, mut inside) = (text.strip_prefix('"')?, String::new());
+    let mut rest = text.strip_prefix('"')?;
+    let mut inside = String::new();
     loop {
         let (part, after) = rest.split_once('"')?;
         inside.push_str(part);

@@ -38,7 +38,7 @@ pub fn read(path: &Path) -> io::Result<String> {
 
 /// The bytes as lower-case hexadecimal digits.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(bytes)
 }
 
 /// Whether a terminal would obey the character instead of showing it: a control character, a line separator, or a character that
