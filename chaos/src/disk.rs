@@ -24,7 +24,9 @@ pub(crate) fn compile(name: &str, source: &str) -> PathBuf {
     let program = std::env::current_exe().expect("a running program has a path");
     let folder = program.parent().expect("a program lies in a folder");
     let fresh = |ending: &str| folder.join(format!("{name}-{}.{ending}", std::process::id()));
-    let (code, compiled, library) = (fresh("c"), fresh("so"), folder.join(format!("{name}.so")));
+    let code = fresh("c");
+    let compiled = fresh("so");
+    let library = folder.join(format!("{name}.so"));
     fs::write(&code, source).expect("the code can be written");
     let mut compiler = Command::new("cc");
     compiler.args(["-std=gnu11", "-Wall", "-Wextra", "-Werror", "-O1", "-shared", "-fPIC", "-o"]);

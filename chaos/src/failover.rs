@@ -86,7 +86,8 @@ async fn leader(cluster: &Cluster) -> Result<usize, String> {
 
 async fn kill_leader(cluster: &mut Cluster, round: u16) -> Result<Duration, String> {
     let victim = leader(cluster).await?;
-    let (ports, client_id) = (cluster.mqtt_ports(), format!("device-{round}"));
+    let ports = cluster.mqtt_ports();
+    let client_id = format!("device-{round}");
     let client = Client::connect(&client_id, ports[victim]).await.map_err(|lost| format!("{lost:?}"))?;
     let others: Vec<u16> = (0..cluster.size()).filter(|node| *node != victim).map(|node| ports[node]).collect();
     cluster.kill(victim)?;

@@ -61,11 +61,15 @@ async fn measure(cluster: &Cluster, arguments: &Arguments) -> Result<Vec<String>
     let good = Good::enter(cluster, time, arguments.light).await?;
     let quiet = good.log_in(cluster, 0, time).await?;
     let after = cluster.get(0, "cluster").await?["seq"].as_u64().ok_or("the cluster has no position")?;
-    let (dropped, cpu, begun) = (dropped(cluster).await?, cluster.cpu()?, Instant::now());
+    let dropped = dropped(cluster).await?;
+    let cpu = cluster.cpu()?;
+    let begun = Instant::now();
     let (answered, flooded) =
         tokio::try_join!(bad::flood(cluster.mqtt_ports(), arguments.rate, time), good.log_in(cluster, 1, time))?;
-    let (cpu, took) = ((cluster.cpu()? - cpu).as_secs_f64(), begun.elapsed());
-    let (refused, rate) = (answered.refused, answered.refused as f64 / took.as_secs_f64());
+    let cpu = (cluster.cpu()? - cpu).as_secs_f64();
+    let took = begun.elapsed();
+    let refused = answered.refused;
+    let rate = answered.refused as f64 / took.as_secs_f64();
     println!("{refused} bad logins were refused, {rate:.0} a second; the nodes used {cpu:.1} s of CPU in {took:.1?}");
     let mut broken = slower(&quiet, &flooded, cluster.size() as u32, Duration::from_millis(arguments.most_ms));
     if answered.let_in > 0 {
@@ -108,7 +112,8 @@ async fn counted(
     answered: &Answered,
     took: Duration,
 ) -> Result<Vec<String>, String> {
-    let (least, most) = (answered.refused, answered.refused + answered.unknown);
+    let least = answered.refused;
+    let most = answered.refused + answered.unknown;
     let begun = Instant::now();
     let (events, dropped) = loop {
         let events = gather::events_after(cluster, 0, after).await?;

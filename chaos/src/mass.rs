@@ -85,7 +85,8 @@ async fn die(cluster: &mut Cluster, arguments: &Arguments, death: Death) -> Resu
     cluster.all_ready().await?;
     let victim = follower(cluster).await?;
     let others: Vec<usize> = (0..cluster.size()).filter(|&node| node != victim).collect();
-    let (prefix, witness) = (format!("{}-", death.reason()), others[0]);
+    let prefix = format!("{}-", death.reason());
+    let witness = others[0];
     let started = Instant::now();
     let ports = cluster.mqtt_ports();
     let mut clients = Clients::start(ports[victim], arguments.connections, arguments.processes, &prefix).await?;
@@ -93,7 +94,8 @@ async fn die(cluster: &mut Cluster, arguments: &Arguments, death: Death) -> Resu
     let probes = Probes::start(others.iter().map(|&node| (node, ports[node])));
     tokio::time::sleep(QUIET).await;
     let view = cluster.get(witness, "cluster").await?;
-    let (before, after) = (groups(&view), view["seq"].as_u64().ok_or("the cluster has no position")?);
+    let before = groups(&view);
+    let after = view["seq"].as_u64().ok_or("the cluster has no position")?;
     let died = Instant::now();
     // The node first: it must see no client go before it.
     if death == Death::Node {
@@ -140,7 +142,9 @@ async fn all_out(
     died: Instant,
     count: usize,
 ) -> Result<Watched, String> {
-    let (mut events, mut seen, mut first) = (Vec::new(), 0, None);
+    let mut events = Vec::new();
+    let mut seen = 0;
+    let mut first = None;
     while died.elapsed() < ALL_OUT {
         let page = cluster.get(witness, &format!("events?after={after}&limit={PAGE}")).await?;
         let items = page["items"].as_array().ok_or_else(|| format!("no items in {page}"))?;
@@ -183,7 +187,8 @@ async fn alike(cluster: &Cluster, others: &[usize], after: u64, events: &[End]) 
 }
 
 fn tell(death: Death, watched: &Watched) {
-    let (first, last) = (watched.first.as_secs_f64(), watched.last.as_secs_f64());
+    let first = watched.first.as_secs_f64();
+    let last = watched.last.as_secs_f64();
     println!("ends told as {}: the first {first:.2} s after the death, the last {last:.2} s after it", death.reason());
 }
 
@@ -201,7 +206,8 @@ async fn elected(cluster: &Cluster, witness: usize, before: &Groups, victim: usi
 fn judge_probe(node: usize, took: &[Option<Duration>], most: Duration) -> Option<String> {
     let answered: Vec<Duration> = took.iter().flatten().copied().collect();
     let failed = took.len() - answered.len();
-    let (count, [middle, slow, longest]) = (took.len(), shown(&answered));
+    let count = took.len();
+    let [middle, slow, longest] = shown(&answered);
     println!("connects at node-{node}: {count}, p50 {middle}, p99 {slow}, longest {longest}, {failed} failed");
     let late = percentile(&answered, 1.0).is_none_or(|longest| longest > most);
     (failed > 0 || late)

@@ -121,8 +121,11 @@ impl Relay {
     }
 
     fn let_in(&self, stream: TcpStream) {
-        let (node, back, size) = (self.node, self.back, self.size);
-        let (ways, pids) = (Arc::clone(&self.ways), self.pids.lock().clone());
+        let node = self.node;
+        let back = self.back;
+        let size = self.size;
+        let ways = Arc::clone(&self.ways);
+        let pids = self.pids.lock().clone();
         tokio::spawn(async move {
             let Ok((stream, Some(from))) = whose(stream, pids).await else { return };
             let there = ways[from * size + node].subscribe();
@@ -134,7 +137,8 @@ impl Relay {
 
 /// The node whose process holds the other end.
 async fn whose(stream: TcpStream, pids: Vec<Option<u32>>) -> std::io::Result<(TcpStream, Option<usize>)> {
-    let (theirs, ours) = (stream.peer_addr()?, stream.local_addr()?);
+    let theirs = stream.peer_addr()?;
+    let ours = stream.local_addr()?;
     let found = tokio::task::spawn_blocking(move || source::find(theirs, ours, &pids)).await;
     Ok((stream, found.ok().flatten()))
 }
@@ -156,7 +160,8 @@ async fn carry(
     if near.set_nodelay(true).and_then(|()| far.set_nodelay(true)).is_err() {
         return;
     }
-    let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
+    let (near_in, near_out) = near.into_split();
+    let (far_in, far_out) = far.into_split();
     tokio::join!(pump(near_in, far_out, there), pump(far_in, near_out, here));
 }
 

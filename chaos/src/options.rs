@@ -30,7 +30,9 @@ impl Options {
 
     /// Disks, clocks and network as they are.
     pub fn setup<'a>(&'a self, settings: &'a [String]) -> Setup<'a> {
-        let (rollcall, size, keep) = (&*self.rollcall, self.nodes.into(), self.keep);
+        let rollcall = &*self.rollcall;
+        let size = self.nodes.into();
+        let keep = self.keep;
         Setup {
             rollcall,
             size,

@@ -76,7 +76,8 @@ async fn attempt(cluster: &mut Cluster, arguments: &Arguments) -> Result<(Histor
     println!("rolling: seed {seed}, {} nodes, {} clients", cluster.size(), arguments.connections);
     let recorder = Arc::new(Recorder::default());
     recorder.add(|history| history.limit = u64::MAX);
-    let (over, storm) = (watch::channel(false).0, watch::channel(0).0);
+    let over = watch::channel(false).0;
+    let storm = watch::channel(0).0;
     let scene = Scene {
         ports: cluster.mqtt_ports(),
         http: cluster.http_ports(),
@@ -108,7 +109,8 @@ async fn attempt(cluster: &mut Cluster, arguments: &Arguments) -> Result<(Histor
     let (events, logs) = gather::logs(cluster).await?;
     gather::same_state_everywhere(cluster).await?;
     let mut history = recorder.take();
-    (history.events, history.logs) = (events, logs);
+    history.events = events;
+    history.logs = logs;
     Ok((history, presence.backs()))
 }
 
@@ -138,7 +140,8 @@ async fn roll(
 }
 
 async fn all_there(presence: &Presence, arguments: &Arguments) -> Result<(), String> {
-    let (started, all) = (Instant::now(), arguments.connections as usize);
+    let started = Instant::now();
+    let all = arguments.connections as usize;
     while presence.there.load(Ordering::Relaxed) < all {
         if started.elapsed() > ALL_THERE {
             let there = presence.there.load(Ordering::Relaxed);

@@ -216,13 +216,15 @@ async fn attempt(
     let watches = watching.finish().await?;
     for node in 0..cluster.size() {
         let told = cluster.get(node, "limits").await?["max_connections"].to_string();
-        let (what, promised) = (format!("the limit of connections at node-{node}"), limit.to_string());
+        let what = format!("the limit of connections at node-{node}");
+        let promised = limit.to_string();
         recorder.add(|history| history.remembered.push(crate::history::Remembered { what, promised, told }));
     }
     gather::same_state_everywhere(cluster).await?;
     let mut history = recorder.take();
     history.watches.extend(watches);
-    (history.events, history.logs) = (events, logs);
+    history.events = events;
+    history.logs = logs;
     Ok(history)
 }
 

@@ -88,7 +88,9 @@ async fn fail(cluster: &mut Cluster, arguments: &Arguments) -> Result<(), String
         let each = arguments.transitions / 2 / CLIENTS + 1;
         clients.spawn(come_and_go(number, cluster.mqtt_ports(), each, Arc::clone(&done)));
     }
-    let (began, mut told, mut killed) = (Instant::now(), Instant::now(), 0);
+    let began = Instant::now();
+    let mut told = Instant::now();
+    let mut killed = 0;
     while !clients.is_empty() {
         let mode = match rng.random_range(0..9) {
             0 => ReceiverMode::Reject(500),
@@ -163,7 +165,8 @@ async fn come_and_go(number: u64, ports: Arc<[u16]>, times: u64, done: Arc<Atomi
 
 /// Those that were answered 400: they come when they are sent again, behind what came meanwhile.
 async fn dead_letters(cluster: &Cluster) -> Result<Vec<u64>, String> {
-    let (mut all, mut cursor) = (Vec::new(), String::new());
+    let mut all = Vec::new();
+    let mut cursor = String::new();
     loop {
         let page = cluster.get(0, &format!("sinks/hook/dead-letters?limit=1000{cursor}")).await?;
         all.extend(page["items"].as_array().into_iter().flatten().filter_map(|item| item["seq"].as_u64()));

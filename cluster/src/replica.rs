@@ -358,7 +358,8 @@ impl Replicated for Replica {
 /// What comes after a level that this version does not know it would apply in another way than the others.
 fn check_level(roster: &Roster) -> io::Result<()> {
     if roster.level() > LEVEL {
-        let (level, known) = (roster.level(), LEVEL);
+        let level = roster.level();
+        let known = LEVEL;
         return Err(io::Error::other(format!(
             "the cluster is at feature level {level}, this version knows {known}: start a newer version of the program"
         )));

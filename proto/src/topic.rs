@@ -187,7 +187,8 @@ pub fn covers(wider: &str, filter: &str) -> bool {
     if filter.starts_with('$') && wider.starts_with(['+', '#']) {
         return false;
     }
-    let (mut wide, mut levels) = (wider.split('/'), filter.split('/'));
+    let mut wide = wider.split('/');
+    let mut levels = filter.split('/');
     loop {
         match (wide.next(), levels.next()) {
             (Some("#"), _) | (None, None) => return true,
@@ -204,7 +205,8 @@ pub fn overlap(one: &str, other: &str) -> bool {
     if !reaches(one, other) || !reaches(other, one) {
         return false;
     }
-    let (mut ones, mut others) = (one.split('/'), other.split('/'));
+    let mut ones = one.split('/');
+    let mut others = other.split('/');
     loop {
         match (ones.next(), others.next()) {
             (Some("#"), _) | (_, Some("#")) | (None, None) => return true,

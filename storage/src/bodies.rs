@@ -194,7 +194,8 @@ impl Generation {
             .cache_capacity(options.cache_bytes.max(1 << 20))
             .flush_every_ms(None);
         let sled = guarded("opening", || config.open())?;
-        let (held, unwritten) = (AtomicU64::new(0), AtomicU64::new(0));
+        let held = AtomicU64::new(0);
+        let unwritten = AtomicU64::new(0);
         Ok(Generation { number, dir, sled: Some(sled), held, unwritten, broken: AtomicBool::new(false) })
     }
 

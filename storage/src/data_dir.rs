@@ -201,11 +201,13 @@ fn lock(path: &Path) -> Result<File, DataDirError> {
 fn existing(path: &Path, meta: &Meta, identity: &Identity) -> Result<u64, DataDirError> {
     let path = path.to_path_buf();
     if meta.identity.cluster != identity.cluster {
-        let (found, expected) = (meta.identity.cluster.clone(), identity.cluster.clone());
+        let found = meta.identity.cluster.clone();
+        let expected = identity.cluster.clone();
         return Err(DataDirError::OtherCluster { path, found, expected });
     }
     if meta.identity.node != identity.node {
-        let (found, expected) = (meta.identity.node.clone(), identity.node.clone());
+        let found = meta.identity.node.clone();
+        let expected = identity.node.clone();
         return Err(DataDirError::OtherNode { path, found, expected });
     }
     Ok(meta.node_id)

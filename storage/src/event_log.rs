@@ -208,7 +208,8 @@ impl EventLog {
     /// If the disk fails; the log then takes no more.
     pub fn sync(&self) -> io::Result<()> {
         let appender = self.lock()?;
-        let (last, resets) = (appender.next - 1, appender.resets);
+        let last = appender.next - 1;
+        let resets = appender.resets;
         if appender.synced >= last {
             return Ok(());
         }

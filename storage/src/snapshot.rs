@@ -107,7 +107,9 @@ impl Snapshots {
             std::fs::remove_file(&older).map_err(failed)?;
         }
         let opening = OPENINGS.fetch_add(1, Ordering::Relaxed);
-        let (newest, begun, abandoned) = (Mutex::new(newest), AtomicU64::new(0), AtomicU64::new(0));
+        let newest = Mutex::new(newest);
+        let begun = AtomicU64::new(0);
+        let abandoned = AtomicU64::new(0);
         let inner =
             Inner { dir: dir.to_path_buf(), group, newest, publishing: Mutex::default(), opening, begun, abandoned };
         Ok(Snapshots { inner: Arc::new(inner) })

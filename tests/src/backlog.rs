@@ -67,7 +67,8 @@ impl Backlog {
         tell(&format!("{} sessions are away; {} of disk", self.sessions, mib(disk_before)));
         let started = Instant::now();
         self.queue(&cluster).await;
-        let (queued_in, disk_full) = (started.elapsed(), most_disk(&cluster));
+        let queued_in = started.elapsed();
+        let disk_full = most_disk(&cluster);
         let total = u64::from(self.sessions) * u64::from(self.messages);
         tell(&format!("{total} messages wait after {queued_in:.1?}; {} of disk", mib(disk_full)));
         let started = Instant::now();
@@ -190,7 +191,9 @@ impl fmt::Display for Report {
         writeln!(out, "queued   {:>10.1?}  {:>8.0}/s", self.queued_in, total / self.queued_in.as_secs_f64())?;
         writeln!(out, "drained  {:>10.1?}  {:>8.0}/s", self.drained_in, total / self.drained_in.as_secs_f64())?;
         writeln!(out, "memory   {:>10}  at most, inbox.memory {}", mib(self.memory), mib(inbox_memory))?;
-        let (before, full, after) = (mib(self.disk_before), mib(self.disk_full), mib(self.disk_after));
+        let before = mib(self.disk_before);
+        let full = mib(self.disk_full);
+        let after = mib(self.disk_after);
         writeln!(out, "disk     {before:>10}  before, {full} full, {after} after")
     }
 }

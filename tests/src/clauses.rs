@@ -83,7 +83,8 @@ fn is_case_file(file: &Path) -> bool {
 /// The test functions of a file, each with the ids in the comments above it and within it.
 fn tests(text: &str, cases: bool) -> Vec<(String, BTreeSet<String>)> {
     let mut found: Vec<(String, BTreeSet<String>)> = Vec::new();
-    let (mut above, mut is_test) = (BTreeSet::new(), false);
+    let mut above = BTreeSet::new();
+    let mut is_test = false;
     // How far the function is indented whose lines these are, if it is a test.
     let mut within: Option<usize> = None;
     for line in text.lines() {

@@ -29,7 +29,8 @@ pub fn short(event: &Value) -> String {
 /// Panics unless every event's `seq` is its predecessor's plus one.
 pub fn assert_gap_free(events: &[Value]) {
     for pair in events.windows(2) {
-        let (before, after) = (number(&pair[0], "seq"), number(&pair[1], "seq"));
+        let before = number(&pair[0], "seq");
+        let after = number(&pair[1], "seq");
         assert_eq!(after, before + 1, "a gap in seq between {} and {}", pair[0], pair[1]);
     }
 }

@@ -47,7 +47,8 @@ pub async fn succeed(mut command: Command) -> Output {
     let output = output.unwrap_or_else(|error| {
         panic!("{command:?} does not start ({error}): `cargo xtask` installs what a suite needs")
     });
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?} failed with {}\n{out}\n{err}", output.status);
     output
 }

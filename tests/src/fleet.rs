@@ -42,7 +42,8 @@ impl Fleet {
         let first_port = ports::consecutive(6);
         let cluster = TestCluster::start_changed(3, settings, |spec| {
             let index: u16 = spec.name.trim_start_matches("node-").parse().expect("a number");
-            let (mqtt, http) = (first_port + 2 * index, first_port + 2 * index + 1);
+            let mqtt = first_port + 2 * index;
+            let http = first_port + 2 * index + 1;
             spec.settings.push("listeners.devices.dialect=alibaba".into());
             spec.settings.push(format!("listeners.devices.bind=127.0.0.1:{mqtt}"));
             spec.settings.push(format!("device_http.bind=127.0.0.1:{http}"));

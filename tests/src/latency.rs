@@ -35,7 +35,9 @@ impl Latencies {
 
 impl fmt::Display for Latencies {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (p50, p99, max) = (self.quantile(0.5), self.quantile(0.99), self.quantile(1.0));
+        let p50 = self.quantile(0.5);
+        let p99 = self.quantile(0.99);
+        let max = self.quantile(1.0);
         write!(out, "n={} p50={p50:.1?} p99={p99:.1?} max={max:.1?}", self.len())
     }
 }

@@ -224,7 +224,9 @@ fn snapshots(dir: &Path) -> Snapshots {
 
 /// Appends for ever, with snapshots and purges, and says what is durable.
 fn use_storage(dir: &Path) {
-    let (log, events, snapshots) = (raft_log(dir), event_log(dir), snapshots(dir));
+    let log = raft_log(dir);
+    let events = event_log(dir);
+    let snapshots = snapshots(dir);
     for index in log.state(1).last_index.map_or(0, |last| last + 1).. {
         let (tx, rx) = mpsc::channel();
         log.append(1, vec![(index, payload(index))], move |result| tx.send(result).expect("it is waited for"));

@@ -104,8 +104,8 @@ impl Client {
             return Err(format!("attributes: they have {size} bytes, and may have {MOST}"));
         }
         let Some(certificate) = &self.certificate else { return Ok(()) };
-        let (given, by_thumbprint) =
-            (&certificate.allowed_thumbprints, certificate.validation_scheme == Scheme::ThumbprintMatch);
+        let given = &certificate.allowed_thumbprints;
+        let by_thumbprint = certificate.validation_scheme == Scheme::ThumbprintMatch;
         let is_hash = |text: &String| text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit());
         if by_thumbprint == given.is_empty() || given.len() > THUMBPRINTS || !given.iter().all(is_hash) {
             return Err(

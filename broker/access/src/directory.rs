@@ -198,7 +198,8 @@ impl Directory {
     fn compile(&self, is_due: impl Fn(Compiled) -> bool) {
         let Some(cluster) = self.cluster.get() else { return };
         let mut compiled = self.compiled.lock();
-        let (version, began) = (self.version.load(Ordering::Acquire), Instant::now());
+        let version = self.version.load(Ordering::Acquire);
+        let began = Instant::now();
         if compiled.is_some_and(|last| last.version == version || !is_due(last)) {
             return;
         }
@@ -332,7 +333,8 @@ impl Directory {
 }
 
 pub(super) fn rules_of(roster: &Roster, files: &Current) -> Rules {
-    let (groups, spaces) = (entries(roster, CLIENT_GROUPS), entries(roster, TOPIC_SPACES));
+    let groups = entries(roster, CLIENT_GROUPS);
+    let spaces = entries(roster, TOPIC_SPACES);
     let grants = grants(groups, spaces, entries(roster, PERMISSION_BINDINGS));
     let mut policies = entries(roster, POLICIES);
     policies.extend(files.policies(roster));

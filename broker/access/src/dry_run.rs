@@ -55,7 +55,9 @@ impl Directory {
         let roster = cluster.roster().clone();
         let Some(judge) = Judge::new(&roster, self, change, allows) else { return found };
         let online = SessionFilter { online: Some(true), ..SessionFilter::default() };
-        let (began, mut looked_at, mut after) = (Instant::now(), 0, None);
+        let began = Instant::now();
+        let mut looked_at = 0;
+        let mut after = None;
         loop {
             let page = roster.list(&online, after.as_deref(), STEP);
             looked_at += page.items.len() as u64;
@@ -173,7 +175,8 @@ impl Judge {
     fn fate_on(&self, listener: &str, directory: &Directory, client_id: &str, session: &Session) -> Fate {
         let peer = session.peer.peername().parse::<SocketAddr>();
         let address = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.ip());
-        let (username, attributes) = (session.peer.username(), [&NO_ATTRIBUTES; 3]);
+        let username = session.peer.username();
+        let attributes = [&NO_ATTRIBUTES; 3];
         let who = Who {
             client_id,
             username,

@@ -168,7 +168,8 @@ fn salted(name: &str, mixing: Mixing, salt: &str, hash: &str, is_one_block: bool
         let bytes = BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('='));
         bytes.map_err(|_| "the salt or the hash is cut off, or is not base64")
     };
-    let (salt, hash) = (decoded(salt)?, decoded(hash)?);
+    let salt = decoded(salt)?;
+    let hash = decoded(hash)?;
     if is_one_block && hash.len() != function.bytes {
         return Err(format!("the hash has {} bytes, but {name} gives {}", hash.len(), function.bytes));
     }

@@ -47,7 +47,8 @@ pub fn users(text: &str) -> Result<Vec<(String, Account)>, LineError> {
     let mut known = HashSet::new();
     let mut user = |text: &str| {
         let (name, hash) = text.split_once(':').ok_or("this is not username:hash")?;
-        let (name, hash) = (name.trim_ascii(), hash.trim_ascii());
+        let name = name.trim_ascii();
+        let hash = hash.trim_ascii();
         if name.is_empty() {
             return Err("the username is missing".to_owned());
         }
@@ -78,7 +79,9 @@ pub fn pattern(filter: &str) -> String {
 /// # Errors
 /// The first line that is wrong.
 pub fn policies(text: &str) -> Result<Vec<(String, Policy)>, LineError> {
-    let (mut policies, mut user, mut has_patterns) = (BTreeMap::new(), None, false);
+    let mut policies = BTreeMap::new();
+    let mut user = None;
+    let mut has_patterns = false;
     for (line, text) in lines(text) {
         let wrong = |why: String| LineError { line, why };
         let (scope, rest) = match first_word(text) {

@@ -187,7 +187,8 @@ impl Policy {
 
 /// The resource with its variables replaced; `None` if one of them has no value.
 pub(super) fn filled_in<T: AsRef<str>>(resource: &str, value: impl Fn(&str) -> Option<T>) -> Option<String> {
-    let (mut text, mut rest) = (String::with_capacity(resource.len()), resource);
+    let mut text = String::with_capacity(resource.len());
+    let mut rest = resource;
     while let Some((before, variable)) = rest.split_once("${") {
         let (name, after) = variable.split_once('}')?;
         text.push_str(before);

@@ -27,7 +27,8 @@ impl Allowance {
 
     fn fill(&mut self, now: BootTime) {
         let since = now.since(self.at).as_millis() as u64;
-        let (full, gained) = (self.per_second * MILLIS, i64::try_from(since).unwrap_or(i64::MAX));
+        let full = self.per_second * MILLIS;
+        let gained = i64::try_from(since).unwrap_or(i64::MAX);
         self.left = self.left.saturating_add(gained.saturating_mul(self.per_second)).min(full);
         self.at = self.at + Duration::from_millis(since);
     }
@@ -122,8 +123,8 @@ mod tests {
     fn clients_come_at_the_rate_of_the_slowest_of_listener_and_node() {
         let rates = |connect_rate| Rates { connect_rate, publish_rate: None, publish_bytes: None };
         let node = Shared::default().with(&rates(Some(3)), BootTime::from_millis(0));
-        let (one, other) =
-            (node.with(&rates(Some(1)), BootTime::from_millis(0)), node.with(&rates(None), BootTime::from_millis(0)));
+        let one = node.with(&rates(Some(1)), BootTime::from_millis(0));
+        let other = node.with(&rates(None), BootTime::from_millis(0));
         assert_eq!([0, 0, 1000].map(|now| one.admit(BootTime::from_millis(now))), [true, false, true]);
         assert_eq!(
             [1000; 4].map(|now| other.admit(BootTime::from_millis(now))).iter().filter(|admitted| **admitted).count(),

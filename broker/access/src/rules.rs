@@ -223,7 +223,8 @@ impl Rules {
     /// What [`Self::admit`] and the [`Rights`] that it gives say to one wish, and which rule it is.
     pub fn decide(&self, who: Who<'_>, allows: bool, now: u64, wish: Wish<'_>) -> Decision {
         if let Some((name, _)) = self.block(who, now) {
-            let (by, entry) = (Some(format!("the block rule {name}")), Some((BLOCK_RULES, name.clone())));
+            let by = Some(format!("the block rule {name}"));
+            let entry = Some((BLOCK_RULES, name.clone()));
             return Decision { is_allowed: false, by, entry };
         }
         let about = self.about(who);

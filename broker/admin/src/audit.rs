@@ -92,7 +92,9 @@ impl Record {
     pub(super) fn with(mut self, detail: Option<&Detail>) -> Self {
         match detail {
             Some(Detail::Who(user, role)) => {
-                (self.change.user, self.change.role, self.is_kept) = (Some(user.clone()), Some(*role), true);
+                self.change.user = Some(user.clone());
+                self.change.role = Some(*role);
+                self.is_kept = true;
             }
             Some(Detail::What(what)) => self.change.what = shortened(what),
             None => {}
@@ -175,12 +177,14 @@ pub(super) async fn audit(
 ) -> Result<Json<AuditList>, Problem> {
     let limit = paging::limit(query.limit, paging::MOST)?;
     let cluster = state.cluster()?;
-    let (journal, search) = (state.audit.clone(), query.search.clone().unwrap_or_default().to_lowercase());
+    let journal = state.audit.clone();
+    let search = query.search.clone().unwrap_or_default().to_lowercase();
     let own = spawn_blocking(move || journal.newest(limit + 1, query.cursor, &search));
     let others = if state.is_relayed { Vec::new() } else { others(&state, cluster, limit, &query).await };
     let own = own.await.unwrap_or_else(|cause| Err(std::io::Error::other(cause)));
     let mut items = own.map_err(|cause| Problem::internal(format!("the list of changes cannot be read: {cause}")))?;
-    let (mut missing, mut has_more) = (Vec::new(), false);
+    let mut missing = Vec::new();
+    let mut has_more = false;
     for (node, answer) in others {
         match answer {
             Some(list) => {
@@ -206,7 +210,9 @@ async fn others(
     let path = format!("/api/v1/audit?limit={}&search={search}{cursor}", (limit + 1).min(paging::MOST));
     let roster = cluster.roster().clone();
     let asked = roster.nodes().filter(|node| node.id() != cluster.me()).map(|node| {
-        let (name, id, path) = (node.name.clone(), node.id(), &path);
+        let name = node.name.clone();
+        let id = node.id();
+        let path = &path;
         let is_silent = node.state() == NodeState::Down || cluster.silence_of(id).is_some();
         async move {
             let answer = async {

@@ -182,7 +182,9 @@ impl Search {
         }
         let batch = if self.filter.matches_all() { self.limit } else { BATCH };
         // The events between `after` and `before` are still to be searched.
-        let (mut after, mut before, mut found) = (self.after, end, Vec::new());
+        let mut after = self.after;
+        let mut before = end;
+        let mut found = Vec::new();
         let mut left = SEARCHED;
         while after + 1 < before && found.len() < self.limit && left > 0 {
             let count = (batch as u64).min(before - after - 1);
@@ -228,7 +230,8 @@ fn read_whole(feed: &EventFeed, after: u64, count: u64) -> io::Result<Vec<Arc<Re
 }
 
 async fn page(cluster: Cluster, node: EventNode, search: Search) -> Result<Response, Problem> {
-    let (feed, after) = (cluster.clone(), search.after);
+    let feed = cluster.clone();
+    let after = search.after;
     let is_whole = search.filter.matches_all() && !search.newest_first;
     // Taken before reading, so that whoever follows the events from there misses none.
     let seq = cluster.events().last();

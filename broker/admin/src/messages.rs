@@ -108,7 +108,9 @@ struct Reader {
 }
 
 fn wanted(query: &[(String, String)]) -> Result<Wanted, Problem> {
-    let (mut filters, mut qos, mut retained) = (Vec::new(), Vec::new(), false);
+    let mut filters = Vec::new();
+    let mut qos = Vec::new();
+    let mut retained = false;
     for (name, value) in query {
         let refuse = |why: &str| Problem::bad_request(format!("{name}={value}: {why}"));
         match name.as_str() {

@@ -41,7 +41,9 @@ fn add_cluster(page: &mut Page, cluster: &Cluster) {
     page.all(&table::LEASE_REMAINING, left);
     page.one(&table::MAJORITY_SILENCE, leases.silence().unwrap_or_default().as_secs_f64());
     let roster = cluster.roster();
-    let (sessions, online, limits) = (roster.session_count(), roster.connections(), roster.limits());
+    let sessions = roster.session_count();
+    let online = roster.connections();
+    let limits = roster.limits();
     let known = |node: &Node| {
         let is_silent = node.state() == NodeState::Up && cluster.silence_of(node.id()).is_some();
         if is_silent { NodeState::Unspecified } else { node.state() }
@@ -66,7 +68,8 @@ fn add_cluster(page: &mut Page, cluster: &Cluster) {
 }
 
 fn add_sinks(page: &mut Page, cluster: &Cluster) {
-    let (last, roster) = (cluster.events().last(), cluster.roster().clone());
+    let last = cluster.events().last();
+    let roster = cluster.roster().clone();
     let read = roster.entries(SINKS, None).filter_map(|(name, value)| Some((name, parsed::<Entry>(value)?)));
     let sinks: Vec<_> =
         read.map(|(name, entry)| (name, Progress::of(&roster, last.0, name, &entry.sink), entry)).collect();

@@ -45,7 +45,8 @@ pub fn list_below<T: Serialize>(
     let roster: Roster = state.cluster()?.roster().clone();
     let wanted = query.search.as_ref().map(|text| text.to_lowercase());
     let most = if wanted.is_some() { SEARCHED } else { limit };
-    let (mut items, mut last) = (Vec::new(), None);
+    let mut items = Vec::new();
+    let mut last = None;
     for (looked_at, (name, value)) in below(&roster, section, prefix, query.cursor.as_deref()).enumerate() {
         if items.len() == limit || looked_at == most {
             return Ok(Json(List { items, next: last.map(str::to_owned) }));

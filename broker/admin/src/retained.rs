@@ -125,8 +125,11 @@ pub(super) async fn clear(
     State(state): State<AdminState>,
     QueryOf(query): QueryOf<ClearQuery>,
 ) -> Result<Json<Cleared>, Problem> {
-    let (cluster, router, began) = (state.cluster()?, state.router()?, Instant::now());
-    let (mut cleared, mut after) = (0, None);
+    let cluster = state.cluster()?;
+    let router = state.router()?;
+    let began = Instant::now();
+    let mut cleared = 0;
+    let mut after = None;
     loop {
         let page = page(cluster, &query.filter, after.as_deref(), paging::MOST).await?;
         for some in page.messages.chunks(AT_ONCE) {

@@ -173,7 +173,9 @@ fn queue(cluster: &Cluster, client_id: &str) -> Option<QueueView> {
     let replica = cluster.shards().replica(cluster.shard_of(client_id))?;
     let shard = replica.shard();
     let inbox = shard.inbox(client_id)?;
-    let (messages, bytes, limits) = (inbox.len(), inbox.bytes(), inbox.limits());
+    let messages = inbox.len();
+    let bytes = inbox.bytes();
+    let limits = inbox.limits();
     let is_by_number = messages as u64 * limits.max_bytes >= bytes * limits.max_messages;
     let raise = if is_by_number { "inbox.max_messages" } else { "inbox.max_bytes" };
     let dropped = inbox.dropped();

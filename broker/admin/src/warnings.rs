@@ -191,7 +191,8 @@ fn stuck_shards(cluster: &Cluster, roster: &Roster, since: Option<u64>) -> Optio
         let members: Vec<NodeId> = placement.members().collect();
         placement.formed && members.iter().filter(|id| answers(id)).count() * 2 <= members.len()
     };
-    let (stuck, all) = (roster.placements().iter().filter(is_stuck).count(), roster.placements().len());
+    let stuck = roster.placements().iter().filter(is_stuck).count();
+    let all = roster.placements().len();
     let text = format!(
         "{stuck} of {all} shards have no majority of their replicas: messages for some sessions wait, and these clients \
          cannot connect. Start the nodes that are down"

@@ -70,7 +70,8 @@ async fn serving() -> Serving {
     let joined = JoinedNode::join(&config, directory).await.unwrap();
     let sinks = Sinks::start(&config, &joined, Seal::new(&config.node).unwrap(), None);
     let node = joined.listen(Plugins::default());
-    let (state, cluster) = (starting(&set), node.cluster.clone());
+    let state = starting(&set);
+    let cluster = node.cluster.clone();
     state.attach(&node, sinks);
     tokio::time::timeout(Duration::from_secs(120), async {
         while cluster.readiness().is_err() {
@@ -246,7 +247,8 @@ async fn pages_of_sessions_go_on_at_the_cursor() {
     for index in 0..5 {
         serving.connect(&format!("paged-{index}")).await;
     }
-    let (mut ids, mut query) = (Vec::new(), "?limit=2".to_owned());
+    let mut ids = Vec::new();
+    let mut query = "?limit=2".to_owned();
     loop {
         let page = serving.get(&format!("/api/v1/sessions{query}")).await.json();
         ids.extend(page["items"].as_array().unwrap().iter().map(|item| item["clientid"].as_str().unwrap().to_owned()));

@@ -52,7 +52,9 @@ impl Client {
             properties: ConnectProperties::default(),
         };
         let decoder = Decoder::with_version(VERSION, MAX_PACKET);
-        let (inbound, outbound, patience) = (BytesMut::new(), BytesMut::new(), target.patience);
+        let inbound = BytesMut::new();
+        let outbound = BytesMut::new();
+        let patience = target.patience;
         let mut client = Client { client_id, stream, decoder, inbound, outbound, patience };
         client.put(&Packet::Connect(Box::new(connect)));
         client.flush().await?;
@@ -121,7 +123,8 @@ impl Client {
 
     /// Returns when the broker has closed the connection.
     pub async fn disconnect(mut self) -> Result<(), Error> {
-        let (reason, properties) = (ReasonCode::Success, DisconnectProperties::default());
+        let reason = ReasonCode::Success;
+        let properties = DisconnectProperties::default();
         self.put(&Packet::Disconnect(Box::new(Disconnect { reason, properties })));
         self.flush().await?;
         // It may send more packets first, and may close the connection in any way.

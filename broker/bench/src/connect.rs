@@ -48,8 +48,8 @@ async fn connect(
     is_clean: bool,
     stay: bool,
 ) -> Result<(Vec<Client>, Latencies, Duration), Error> {
-    let (bar, began) =
-        (bar(clients.into(), "{wide_bar} {pos} of {len} clients are connected, {elapsed}"), Instant::now());
+    let bar = bar(clients.into(), "{wide_bar} {pos} of {len} clients are connected, {elapsed}");
+    let began = Instant::now();
     let connecting = stream::iter(0..clients).map(|number| async move {
         let began = Instant::now();
         let client = Client::connect(target, &number.to_string(), is_clean).await?;
@@ -61,7 +61,8 @@ async fn connect(
         Ok::<_, Error>((None, took))
     });
     let mut connecting = connecting.buffer_unordered(at_once.max(1));
-    let (mut connected, mut latencies) = (Vec::new(), Latencies::default());
+    let mut connected = Vec::new();
+    let mut latencies = Latencies::default();
     while let Some((client, took)) = connecting.try_next().await? {
         connected.extend(client);
         latencies.add(took);

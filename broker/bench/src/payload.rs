@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn what_comes_again_or_too_late_is_seen() {
-        let (began, mut seen) = (Instant::now(), Seen::default());
+        let began = Instant::now();
+        let mut seen = Seen::default();
         for number in [0, 1, 3, 2, 3, 4] {
             seen.take(&payload(7, number, began, 64), began);
         }

@@ -78,7 +78,8 @@ impl Publishes {
             Shape::FanOut => (1, self.clients),
         };
         let qos = QoS::from_bits(self.qos).unwrap_or_default();
-        let (began, (stop, stopped)) = (Instant::now(), watch::channel(false));
+        let began = Instant::now();
+        let (stop, stopped) = watch::channel(false);
         let arrivals: Arc<[Arrivals]> = (0..publishers).map(|_| Arrivals::default()).collect();
         let mut subscribing = JoinSet::new();
         for number in 0..subscribers {
@@ -92,9 +93,12 @@ impl Publishes {
             let client = Client::connect(target, &format!("pub-{number}"), true).await?;
             let topic = ByteString::from(self.topic(target, number));
             let Publishes { rate, inflight, size, time, .. } = *self;
-            let (most, inflight, size) = (u64::MAX, inflight.into(), size.max(LEAST));
+            let most = u64::MAX;
+            let inflight = inflight.into();
+            let size = size.max(LEAST);
             let source = Source { number, topic, qos, rate, most, inflight, size, began };
-            let (until, arrivals) = (Instant::now() + time, arrivals.clone());
+            let until = Instant::now() + time;
+            let arrivals = arrivals.clone();
             let copies = u64::from(subscribers.div_ceil(publishers));
             publishing.spawn(async move {
                 // Without a rate, no faster than messages arrive: otherwise brokers that may drop messages would.
@@ -122,7 +126,8 @@ impl Publishes {
             seen.merge(one.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?);
         }
         let due = published * if self.shape == Shape::FanOut { u64::from(subscribers) } else { 1 };
-        let (lost, wrong) = (due.saturating_sub(seen.received), seen.disordered);
+        let lost = due.saturating_sub(seen.received);
+        let wrong = seen.disordered;
         let mut figures = json!({
             "published": published, "received": seen.received, "lost": lost, "again_or_disordered": wrong,
             "seconds": seconds(took), "published_per_second": rate(published, took), "received_per_second": rate(seen.received, took),
@@ -144,7 +149,8 @@ async fn subscribe(
     stopped: watch::Receiver<bool>,
     arrivals: Arc<[Arrivals]>,
 ) -> Result<Seen, Error> {
-    let (mut seen, mut told) = (Seen::default(), HashMap::<u32, u64>::new());
+    let mut seen = Seen::default();
+    let mut told = HashMap::<u32, u64>::new();
     loop {
         take(&mut client, &mut seen, began).await?;
         for (publisher, next) in seen.progress() {
@@ -213,7 +219,10 @@ impl Source {
         until: Instant,
         arrivals: Option<(&Arrivals, u64)>,
     ) -> Result<u64, Error> {
-        let (started, mut sent, mut unacknowledged, mut lost) = (Instant::now(), 0, 0, 0);
+        let started = Instant::now();
+        let mut sent = 0;
+        let mut unacknowledged = 0;
+        let mut lost = 0;
         let missing = |sent: u64| {
             arrivals.map_or(0, |(arrived, copies)| sent.saturating_sub(arrived.count.load(Ordering::Relaxed) / copies))
         };

@@ -43,8 +43,8 @@ impl Queues {
         let each = || stream::iter(0..self.sessions);
         // This also removes what an earlier run has left.
         each().map(|number| self.leave(target, number)).buffer_unordered(100).try_collect::<()>().await?;
-        let (bar, began) =
-            (bar(2 * all, "{wide_bar} {pos} of {len} messages are queued, and received, {elapsed}"), Instant::now());
+        let bar = bar(2 * all, "{wide_bar} {pos} of {len} messages are queued, and received, {elapsed}");
+        let began = Instant::now();
         let publishing = each().map(|number| self.publish(target, number, began, &bar));
         publishing.buffer_unordered(self.sessions as usize).try_collect::<()>().await?;
         let queued = began.elapsed();
@@ -57,7 +57,8 @@ impl Queues {
         }
         let taken = returned.elapsed();
         bar.finish_and_clear();
-        let (lost, wrong) = (all - seen.received, seen.disordered);
+        let lost = all - seen.received;
+        let wrong = seen.disordered;
         let figures = json!({
             "messages": all, "queued_per_second": rate(all, queued), "queued_s": seconds(queued),
             "taken_per_second": rate(seen.received, taken), "taken_s": seconds(taken),
@@ -90,8 +91,9 @@ impl Queues {
         bar: &indicatif::ProgressBar,
     ) -> Result<(), Error> {
         let client = Client::connect(target, &format!("pub-{number}"), true).await?;
-        let (topic, qos, size) =
-            (ByteString::from(Self::topic(target, number)), QoS::AtLeastOnce, self.size.max(LEAST));
+        let topic = ByteString::from(Self::topic(target, number));
+        let qos = QoS::AtLeastOnce;
+        let size = self.size.max(LEAST);
         let source =
             Source { number, topic, qos, rate: 0, most: self.messages, inflight: self.inflight.into(), size, began };
         // No time limit here: each acknowledgement has its own.

@@ -28,7 +28,8 @@ fn read_key(path: &Path) -> Result<KeyPair, Error> {
 
 impl Folder {
     pub fn open_or_make(path: &Path) -> Result<Self, Error> {
-        let (cert, key) = (path.join("ca.pem"), path.join("ca.key"));
+        let cert = path.join("ca.pem");
+        let key = path.join("ca.key");
         if !cert.exists() && !key.exists() {
             fs::create_dir_all(path).map_err(|source| Error::File { path: path.into(), source })?;
             let made = Authority::create()?;
@@ -40,7 +41,8 @@ impl Folder {
     }
 
     pub fn open(path: &Path) -> Result<Self, Error> {
-        let (cert, key) = (path.join("ca.pem"), path.join("ca.key"));
+        let cert = path.join("ca.pem");
+        let key = path.join("ca.key");
         if let Some(path) = [&cert, &key].into_iter().find(|path| !path.exists()) {
             return Err(Error::NoAuthority { path: path.clone() });
         }

@@ -130,7 +130,9 @@ impl Cluster {
     async fn all_ready(&mut self) -> Result<(), Error> {
         let mut waiting = JoinSet::new();
         for plan in &self.plans {
-            let (http, name, hint) = (plan.http, plan.name.clone(), self.hint(plan));
+            let http = plan.http;
+            let name = plan.name.clone();
+            let hint = self.hint(plan);
             waiting.spawn(async move {
                 let ready = child::wait_until_ready(http, READY_WITHIN).await;
                 ready.map_err(|why| Error::NotReady { node: name, after: READY_WITHIN, why, hint })

@@ -26,10 +26,12 @@ impl Effective {
     /// # Errors
     /// If the values that change at once contradict those that do not.
     pub fn become_as_far_as_possible(&self, wanted: &Effective) -> Result<(Effective, Changes), Problems> {
-        let (mut settings, mut changes) = (BTreeMap::new(), Changes::default());
+        let mut settings = BTreeMap::new();
+        let mut changes = Changes::default();
         let names: BTreeSet<&String> = self.settings.keys().chain(wanted.settings.keys()).collect();
         for name in names {
-            let (old, new) = (self.settings.get(name), wanted.settings.get(name));
+            let old = self.settings.get(name);
+            let new = wanted.settings.get(name);
             let change = match (old, new) {
                 (Some(old), Some(new)) if old.value == new.value => None,
                 (Some(_), Some(new)) => Some(new.key.change),

@@ -58,7 +58,8 @@ pub fn reference() -> String {
                 (_, default) => format!("`{default}`"),
             };
             let about = format!("{} Allowed: {}.", key.about, key.kind.allowed());
-            let (kind, change) = (key.kind.name(), key.change.word());
+            let kind = key.kind.name();
+            let change = key.change.word();
             let _ = writeln!(out, "| `{}` | {kind} | {default} | {change} | {} |", key.name, about.replace('|', "\\|"));
         }
     }

@@ -99,7 +99,8 @@ fn listeners(config: &Config, rules: &mut Rules<'_>) {
 }
 
 fn transports(key: &impl Fn(&str) -> String, listener: &Listener, rules: &mut Rules<'_>) {
-    let (tls, is_encrypted) = (&listener.tls, listener.r#type.is_encrypted());
+    let tls = &listener.tls;
+    let is_encrypted = listener.r#type.is_encrypted();
     let asks = tls.client_auth != ClientAuth::None;
     let for_encrypted = |_: &Rules<'_>| "is for listeners of type tls and wss".to_owned();
     for (leaf, file) in [("tls.cert", &tls.cert), ("tls.key", &tls.key), ("tls.client_ca", &tls.client_ca)] {
@@ -159,7 +160,8 @@ fn membership(config: &Config, rules: &mut Rules<'_>) {
 
 /// TLS between nodes needs all three files. Without TLS, the port must be on loopback, or `cluster.plaintext` set.
 fn node_links(config: &Config, rules: &mut Rules<'_>) {
-    let (cluster, tls) = (&config.cluster, &config.cluster.tls);
+    let cluster = &config.cluster;
+    let tls = &config.cluster.tls;
     let files = [("cluster.tls.ca", &tls.ca), ("cluster.tls.cert", &tls.cert), ("cluster.tls.key", &tls.key)];
     if files.iter().any(|(_, file)| file.is_some()) {
         for (key, _) in files.iter().filter(|(_, file)| file.is_none()) {

@@ -96,7 +96,8 @@ impl Listener {
 
     /// For each of its clients.
     pub fn client_rates(&self) -> Rates {
-        let (publish_rate, publish_bytes) = (self.client_publish_rate, self.client_publish_bytes);
+        let publish_rate = self.client_publish_rate;
+        let publish_bytes = self.client_publish_bytes;
         Rates { connect_rate: None, publish_rate, publish_bytes }
     }
 }

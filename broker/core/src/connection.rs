@@ -173,7 +173,8 @@ impl Connection {
         let mut connection = Connection::new(new);
         connection.shared.router.register(connection.number, connection.mailbox.clone());
         let close = connection.run().await;
-        let (number, router) = (connection.number, connection.shared.router.clone());
+        let number = connection.number;
+        let router = connection.shared.router.clone();
         // Boxed, so that a connection that lasts reserves no memory for its end.
         Box::pin(connection.finish(close)).await;
         // Only now: until then the connection counts, and can be told of a takeover.

@@ -382,7 +382,8 @@ mod tests {
 
     #[test]
     fn a_disconnected_has_no_timestamp_and_a_detail_only_when_there_is_one() {
-        let (reason, sockname) = (Reason::Takeovered.into(), "10.0.0.1:1883".into());
+        let reason = Reason::Takeovered.into();
+        let sockname = "10.0.0.1:1883".into();
         let body = Disconnected { reason, sockname, ..Disconnected::default() };
         let mut event = event(event::Body::Disconnected(body));
         assert_eq!(topic(&event), "$events/client_disconnected");

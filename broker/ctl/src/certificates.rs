@@ -108,8 +108,8 @@ impl Node<'_> {
                 Ok(())
             }
             Authorities::Add { file, proof, newcomers } => {
-                let (certificate, verification_certificate) =
-                    (read_pem(file, CERTIFICATE)?, read_pem(proof, CERTIFICATE)?);
+                let certificate = read_pem(file, CERTIFICATE)?;
+                let verification_certificate = read_pem(proof, CERTIFICATE)?;
                 let automatic_activation = *newcomers == Newcomer::Active;
                 let authority = json!({
                     "certificate": certificate,

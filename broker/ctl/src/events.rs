@@ -66,7 +66,9 @@ impl Node<'_> {
 
     /// The newest events, the oldest of them first; and the `seq` of the last event there is.
     pub(super) fn newest(&self, wanted: usize, query: &str) -> Result<(Vec<Value>, u64), Error> {
-        let (mut items, mut place, mut seq) = (Vec::new(), String::new(), None);
+        let mut items = Vec::new();
+        let mut place = String::new();
+        let mut seq = None;
         while items.len() < wanted {
             let limit = (wanted - items.len()).min(PAGE);
             let page = self.get(&format!("events?newest_first=true&limit={limit}{place}{query}"))?;

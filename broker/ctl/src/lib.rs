@@ -257,7 +257,8 @@ enum Membership {
 /// # Errors
 /// If the node cannot be reached, or refuses.
 pub fn run(options: Options) -> Result<(), Error> {
-    let (json, dry_run) = (options.json, options.dry_run);
+    let json = options.json;
+    let dry_run = options.dry_run;
     let node = Node { json, dry_run, read_only: options.watch.is_some(), ..Node::new(&options.access) };
     let Some(every) = options.watch else { return node.carry_out(&options.command) };
     loop {

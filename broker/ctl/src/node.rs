@@ -162,7 +162,8 @@ impl<'a> Node<'a> {
             if let Some((file, cause)) = unreadable {
                 return Error::Input { name: format!("--ca-file {}", file.display()), cause };
             }
-            let (url, cause) = (self.url(path), Box::new(cause));
+            let url = self.url(path);
+            let cause = Box::new(cause);
             if is_untrusted(&cause) { Error::NotTrusted { url, cause } } else { Error::Unreachable { url, cause } }
         })?;
         if answer.status().is_success() {

@@ -163,12 +163,14 @@ impl Node<'_> {
     /// [`MOVING`].
     fn settled(&self, before: u64) -> Result<(), Error> {
         let asked = Instant::now();
-        let (mut last, mut since) = (connections(&self.get("nodes")?), asked);
+        let mut last = connections(&self.get("nodes")?);
+        let mut since = asked;
         while asked.elapsed() < MOVING && (since.elapsed() < SETTLED || last.iter().sum::<u64>() < before) {
             sleep(POLL);
             let now = connections(&self.get("nodes")?);
             if now != last {
-                (last, since) = (now, Instant::now());
+                last = now;
+                since = Instant::now();
             }
         }
         Ok(())

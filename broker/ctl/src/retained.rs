@@ -39,7 +39,8 @@ impl Node<'_> {
     }
 
     fn clear_retained(&self, filter: &str) -> Result<(), Error> {
-        let (path, mut cleared) = (format!("retained?filter={}", encoded(filter)), 0);
+        let path = format!("retained?filter={}", encoded(filter));
+        let mut cleared = 0;
         loop {
             let answer = self.ask("DELETE", &path)?;
             cleared += answer["cleared"].as_u64().unwrap_or_default();

@@ -167,8 +167,9 @@ impl Sink {
         };
         let (kind, url) = urls.into_iter().find(|(_, url)| url.is_some()).unwrap_or((without_url, &None));
         let mut entry = json!(self);
-        (entry["type"], entry["url"], entry["columns"]) =
-            (json!(kind), json!(url), self.column.iter().cloned().collect());
+        entry["type"] = json!(kind);
+        entry["url"] = json!(url);
+        entry["columns"] = self.column.iter().cloned().collect();
         if self.pull || self.password {
             let what = if self.pull { "access key" } else { "password" };
             let secret = secret_line(&format!("{what} of {name} (empty: as it is)"))?;

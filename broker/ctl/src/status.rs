@@ -53,7 +53,8 @@ impl Node<'_> {
         let ready = self.get("/readyz")?;
         let is_told = cluster.as_ref().is_ok_and(|cluster| condition(cluster).is_some());
         let mut cluster = cluster.unwrap_or_default();
-        let (condition, warnings) = (cluster["health"].take(), cluster["warnings"].take());
+        let condition = cluster["health"].take();
+        let warnings = cluster["warnings"].take();
         let answers = json!({ "healthz": alive, "readyz": ready, "condition": condition, "warnings": warnings });
         self.print(&answers, |_| {
             if !is_told {
@@ -124,7 +125,8 @@ impl Node<'_> {
 
     /// Why the cluster is not ready.
     fn not_ready(&self, wanted: usize, replicas: usize) -> Result<Option<String>, Error> {
-        let (nodes, cluster) = (self.get("nodes")?, self.get("cluster")?);
+        let nodes = self.get("nodes")?;
+        let cluster = self.get("cluster")?;
         if let Some(why) = no_majority(&cluster) {
             return Ok(Some(why));
         }
@@ -205,7 +207,8 @@ pub(crate) fn rate(node: &Value, counter: &str) -> Option<f64> {
         let list = node[name].as_array()?;
         Some((list.first()?.as_u64()?, list.last()?.as_u64()?))
     };
-    let ((from, to), (began, ended)) = (ends(counter)?, ends("at")?);
+    let (from, to) = ends(counter)?;
+    let (began, ended) = ends("at")?;
     (ended > began && to >= from).then(|| (to - from) as f64 * 1_000.0 / (ended - began) as f64)
 }
 

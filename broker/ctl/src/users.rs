@@ -233,8 +233,8 @@ fn read_table(text: &str, has_header: Option<bool>) -> Result<Table, LineError> 
 
 fn users_of_table(table: Table, salted: &Salted) -> Result<UserFile, LineError> {
     let place = |columns: &[String], names: &[&str]| columns.iter().position(|column| names.contains(&column.as_str()));
-    let (salt_at, superuser_at) =
-        (place(&table.columns, &["salt"]), place(&table.columns, &["superuser", "issuperuser"]));
+    let salt_at = place(&table.columns, &["salt"]);
+    let superuser_at = place(&table.columns, &["superuser", "issuperuser"]);
     let named_secret = secret_column(&table.columns);
     let name_at = name_column(&table.columns).unwrap_or(usize::from(named_secret == Some(0)));
     let secret_at = named_secret.unwrap_or(usize::from(name_at == 0));

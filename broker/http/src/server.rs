@@ -72,7 +72,8 @@ impl WebServer {
             (acceptor, identity.keep(format!("{section}.tls"), tls.reload).boxed())
         };
         let (tls, certificate_reload) = identity.map(reload).unzip();
-        let (places, guests) = (Arc::new(Semaphore::new(most)), Guests::default());
+        let places = Arc::new(Semaphore::new(most));
+        let guests = Guests::default();
         Ok(WebServer {
             listener,
             tls,

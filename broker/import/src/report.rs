@@ -25,7 +25,8 @@ pub struct Report(BTreeMap<Verdict, Vec<[String; 2]>>);
 
 impl Report {
     pub fn add(&mut self, verdict: Verdict, what: &str, result: &str) {
-        let (rows, row) = (self.0.entry(verdict).or_default(), [what, result].map(|text| cell(&text.into())));
+        let rows = self.0.entry(verdict).or_default();
+        let row = [what, result].map(|text| cell(&text.into()));
         // A line that applies to several listeners adds the same row for each.
         if !rows.iter().rev().take(MAX_DUPLICATE_DISTANCE).any(|earlier| *earlier == row) {
             rows.push(row);

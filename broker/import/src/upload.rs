@@ -88,7 +88,8 @@ impl Upload<'_> {
     /// Returns how many items are left out because the cluster has others with their names.
     fn all(&self, kind: &str, items: impl Iterator<Item = Value>) -> Result<usize, Error> {
         let progress = spinner("{spinner} {msg}: {pos}").with_message(kind.to_owned());
-        let (mut items, mut answers) = (items.map(|item| item.to_string()).peekable(), Vec::new());
+        let mut items = items.map(|item| item.to_string()).peekable();
+        let mut answers = Vec::new();
         while let Some(mut part) = items.next() {
             let mut count = 1;
             while let Some(item) = items.next_if(|item| count < ITEMS && part.len() + item.len() <= BYTES) {

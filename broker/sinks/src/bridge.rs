@@ -120,7 +120,8 @@ impl Bridge {
     pub async fn test(remote: Remote, record: Arc<Record>) -> Result<(), Outcome> {
         let remote = Arc::new(remote.for_test());
         let (mut link, running) = link::open(remote.connect().await.map_err(Outcome::Down)?, None);
-        let (outgoing, records) = (Outgoing::new(remote, None), [record]);
+        let outgoing = Outgoing::new(remote, None);
+        let records = [record];
         tokio::select! {
             sent = outgoing.send(&mut link, &records) => sent,
             why = running => Err(Outcome::Down(why)),

@@ -197,7 +197,8 @@ impl Source {
     }
 
     fn client<'a>(&'a self, client: &'a ClientChange) -> Data<'a> {
-        let (namespace_name, name) = (&*self.namespace, &*client.name);
+        let namespace_name = &*self.namespace;
+        let name = &*client.name;
         if client.deleted {
             return Data::Deleted(DeletedData { namespace_name, client_name: name, client_authentication_name: name });
         }
@@ -289,7 +290,8 @@ mod tests {
     }
 
     fn of_session(body: event::Body) -> Event {
-        let (client_id, username) = ("session1".into(), Some("client1".into()));
+        let client_id = "session1".into();
+        let username = Some("client1".into());
         Event { seq: 7, time: 1_690_593_829_645, client_id, username, epoch: 3, body: Some(body), ..Event::default() }
     }
 

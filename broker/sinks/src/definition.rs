@@ -339,7 +339,8 @@ impl Sink {
 
     /// Puts the secrets of `before` back where this has what is shown in their place.
     pub fn with_hidden_of(mut self, before: &Sink) -> Self {
-        let (hidden, shown) = (Some(HIDDEN.to_owned()), before.hidden());
+        let hidden = Some(HIDDEN.to_owned());
+        let shown = before.hidden();
         if self.secret == hidden {
             self.secret.clone_from(&before.secret);
         }

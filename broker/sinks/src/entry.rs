@@ -39,7 +39,8 @@ impl From<Entry> for Stored {
     fn from(Entry { mut sink, revision, paused }: Entry) -> Self {
         let pull = (sink.r#type == Kind::Pull).then_some(sink.enabled);
         if pull.is_some() {
-            (sink.r#type, sink.enabled) = (Kind::File, false);
+            sink.r#type = Kind::File;
+            sink.enabled = false;
         }
         Stored { sink, revision, paused, pull }
     }
@@ -48,7 +49,8 @@ impl From<Entry> for Stored {
 impl From<Stored> for Entry {
     fn from(Stored { mut sink, revision, paused, pull }: Stored) -> Self {
         if let Some(enabled) = pull {
-            (sink.r#type, sink.enabled) = (Kind::Pull, enabled);
+            sink.r#type = Kind::Pull;
+            sink.enabled = enabled;
         }
         Entry { sink, revision, paused }
     }

@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn an_event_is_the_one_in_azure_s_documentation() {
-        let (client_id, username) = ("session1".into(), Some("client1".into()));
+        let client_id = "session1".into();
+        let username = Some("client1".into());
         let body = Some(event::Body::Connected(Connected::default()));
         let event = Event { seq: 7, time: 1_690_593_829_645, client_id, username, epoch: 1, body, ..Event::default() };
         let source = Source::new(Some("/subscriptions/s/namespaces/myns"), "", 0x0123_4567_89ab_cdef, EventNode::Name);

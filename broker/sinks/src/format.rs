@@ -102,7 +102,9 @@ impl Format {
         match self.sink.mode {
             Mode::Raw => raw(),
             Mode::Json => {
-                let (id, time, data) = (&record.id, rfc3339(record.time), Data::detected(payload));
+                let id = &record.id;
+                let time = rfc3339(record.time);
+                let data = Data::detected(payload);
                 let envelope =
                     Envelope { id, time, topic, client_id: publisher, qos: *qos as u8, retain: *retain, data };
                 Formatted::json(&envelope, JSON)

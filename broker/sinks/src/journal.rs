@@ -109,7 +109,8 @@ impl Position {
     }
 
     pub fn works(&mut self) {
-        (self.failing_since, self.error) = (None, None);
+        self.failing_since = None;
+        self.error = None;
     }
 
     pub fn fails(&mut self, why: &str) {
@@ -161,7 +162,10 @@ impl Kept {
 
     pub fn new<T>(letter: &Letter<T>, content: Content) -> Self {
         let Letter { attempts, first_tried, due, outcome, .. } = letter;
-        let (attempts, first_tried, due, outcome) = (*attempts, *first_tried, *due, outcome.clone());
+        let attempts = *attempts;
+        let first_tried = *first_tried;
+        let due = *due;
+        let outcome = outcome.clone();
         Kept { attempts, first_tried, due, outcome, given_up_at: None, content }
     }
 
@@ -206,7 +210,9 @@ pub fn count(roster: &Roster, sink: &str) -> Count {
         #[serde(borrow)]
         outcome: Cow<'a, str>,
     }
-    let (prefix, mut count, mut newest) = (letter_name(sink, ""), Count::default(), None);
+    let prefix = letter_name(sink, "");
+    let mut count = Count::default();
+    let mut newest = None;
     for (_, value) in below(roster, LETTERS, &prefix, None) {
         let Ok(Mark { given_up_at, first_tried, outcome }) = serde_json::from_slice(value) else { continue };
         if given_up_at.is_some() {
@@ -313,7 +319,8 @@ impl Journal {
     }
 
     fn write(&self, name: &str, value: Option<Vec<u8>>) -> impl Future<Output = Result<bool, Refused>> + use<> {
-        let (section, name) = (LETTERS.into(), letter_name(&self.sink, name));
+        let section = LETTERS.into();
+        let name = letter_name(&self.sink, name);
         let register = Register { section, name, value: value.map(Into::into), ..Register::default() };
         let cluster = self.cluster.clone();
         async move { cluster.register(register).await }

@@ -72,7 +72,8 @@ impl Backlog for Log {
     }
 
     async fn fill(&mut self, queue: &mut Queue<Arc<Recorded>>, journal: &mut Journal) -> Result<(), Refused> {
-        let (after, room) = (self.after, queue.room().min(PAGE));
+        let after = self.after;
+        let room = queue.room().min(PAGE);
         if room == 0 || self.cluster.events().last() <= after {
             return Ok(());
         }

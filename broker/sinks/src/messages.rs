@@ -63,7 +63,9 @@ pub async fn open(
 ) -> Result<(OwnSession, Box<InboxReader>), Unavailable> {
     let claim = Claim { client_id: session_of(name), session_expiry: FOR_EVER, ..Claim::default() };
     let (session, reader) = OwnSession::claim(cluster, router, limits, claim).await?;
-    let (reader, wanted, present) = (reader.ok_or(Unavailable::NotUp)?, wanted(sink), present(cluster, name));
+    let reader = reader.ok_or(Unavailable::NotUp)?;
+    let wanted = wanted(sink);
+    let present = present(cluster, name);
     let missing = wanted.iter().filter(|(filter, options)| present.get(*filter) != Some(options));
     let missing = missing.map(|(filter, options)| Subscription { filter: filter.clone(), options: Some(*options) });
     let missing: Vec<_> = missing.collect();
@@ -107,7 +109,8 @@ pub async fn queue_retained(
     select: impl Fn(Arc<Message>) -> Option<Arc<Message>>,
 ) -> Result<(), Unavailable> {
     for shard in cluster.all_shards() {
-        let (mark, mut after) = (cluster.retained_mark(shard).await?, None);
+        let mark = cluster.retained_mark(shard).await?;
+        let mut after = None;
         loop {
             let page = cluster.retained(shard, filter, after.as_deref(), PAGE, mark).await?;
             let mut queued = Vec::new();

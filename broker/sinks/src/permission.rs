@@ -73,7 +73,8 @@ impl Asker {
         if permission.is_given {
             return Ok(Ok(pace(permission.rate)));
         }
-        let (webhook, code) = (self.webhook.clone(), permission.code);
+        let webhook = self.webhook.clone();
+        let code = permission.code;
         let link = format!("{}/api/v1/sinks/{}/validate?code={code}", self.url, self.name);
         let asked = spawn_blocking(move || webhook.ask(&code, &link)).await;
         Ok(asked.unwrap_or_else(|error| Err(NotAllowed::new(error))).map(pace))

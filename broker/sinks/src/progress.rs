@@ -45,7 +45,8 @@ impl Progress {
     pub fn of(roster: &Roster, last: u64, name: &str, sink: &Sink) -> Self {
         let new = || Position::first(sink.after.unwrap_or(last));
         let mut position = journal::position(roster, name).unwrap_or_else(new);
-        let (count, depth) = (journal::count(roster, name), journal::depth(roster, name));
+        let count = journal::count(roster, name);
+        let depth = journal::depth(roster, name);
         position.missed += depth.dropped;
         if position.failing_since.is_none() && depth.stalled_since.is_some() {
             position.failing_since = depth.stalled_since;

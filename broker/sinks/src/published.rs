@@ -119,7 +119,8 @@ impl Published {
     pub fn record(&self) -> Record {
         let attribute = |name| self.attributes.get(name).and_then(Value::as_str).unwrap_or_default();
         let head = from_body(self.head.clone(), None).filter(|_| !self.head.is_empty()).unwrap_or_else(|| {
-            let (content_type, payload_format) = (self.content_type.clone().map(Into::into), Some(self.is_text));
+            let content_type = self.content_type.clone().map(Into::into);
+            let payload_format = Some(self.is_text);
             let properties = Some(Box::new(PublishProperties { content_type, payload_format, ..Default::default() }));
             let message = Message::from_server(attribute("subject"), Bytes::new(), QoS::AtLeastOnce);
             Message { properties, publisher: self.publisher.clone().into(), ..message }

@@ -140,9 +140,11 @@ impl Pull {
         most: usize,
         wait: Duration,
     ) -> Result<Vec<Received>, PullError> {
-        let (until, turn) = (Instant::now() + wait, self.turn(subscription));
+        let until = Instant::now() + wait;
+        let turn = self.turn(subscription);
         let Ok(_first) = timeout_at(until, turn.receiving.lock()).await else { return Ok(Vec::new()) };
-        let (mut last, mut seen) = (subscription.cluster.events().watch(), Seq(0));
+        let mut last = subscription.cluster.events().watch();
+        let mut seen = Seq(0);
         // If somebody changes the sink, the consumer has to ask again.
         while subscription.is_current() {
             let is_over = Instant::now() >= until;
@@ -177,7 +179,8 @@ impl Pull {
         let _changing = timeout(TURN, turn.changing.lock()).await.map_err(|_| Unavailable::Timeout)?;
         for _ in 0..CONFLICTS {
             let Stored { entry, mut cursor } = subscription.stored();
-            let (now, before) = (subscription.now(), cursor.clone());
+            let now = subscription.now();
+            let before = cursor.clone();
             cursor.position.after = cursor.position.after.max(seen.0);
             let mut received = self.again(subscription, &mut cursor, most, now).await?;
             self.add_new(subscription, &mut cursor, &mut received, most, now).await?;
@@ -202,7 +205,8 @@ impl Pull {
         most: usize,
         now: LogTime,
     ) -> Result<Vec<Received>, PullError> {
-        let (mut old, mut due) = (Vec::new(), Vec::new());
+        let mut old = Vec::new();
+        let mut due = Vec::new();
         for delivery in cursor.due(now) {
             let seq = Seq(delivery.seq);
             let is_old = delivery.count > 0 && now.since(delivery.first()) >= self.expiry;
@@ -301,7 +305,9 @@ impl Pull {
         tokens: &[String],
         step: Step,
     ) -> Result<Settled, PullError> {
-        let (now, mut settled, mut done) = (subscription.now(), Settled::default(), Vec::new());
+        let now = subscription.now();
+        let mut settled = Settled::default();
+        let mut done = Vec::new();
         for token in tokens {
             let Some(delivery) = cursor.locked(token, now) else {
                 settled.failed.push((token.clone(), Failure::Lost));

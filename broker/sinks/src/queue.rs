@@ -247,7 +247,8 @@ impl<T: Item> Queue<T> {
 
     /// Removes items that have arrived or were given up.
     pub fn settle(&mut self, seqs: &[Seq]) -> Vec<Letter<T>> {
-        let (mut settled, mut lines) = (Vec::with_capacity(seqs.len()), BTreeSet::new());
+        let mut settled = Vec::with_capacity(seqs.len());
+        let mut lines = BTreeSet::new();
         for seq in seqs {
             let Some(letter) = self.letters.remove(seq) else { continue };
             self.bytes -= letter.item.bytes();

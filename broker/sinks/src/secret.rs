@@ -33,7 +33,8 @@ mod tests {
         };
         let by = |key: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), b"text").as_ref().to_vec();
         // The secret of the specification's example.
-        let (with, without) = ("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw", "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw");
+        let with = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
+        let without = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
         let decoded = by(&BASE64_STANDARD.decode(without).expect("base64"));
         assert_eq!(signatures(without), [by(without.as_bytes()), decoded.clone()]);
         assert_eq!(signatures(with), [decoded]);

@@ -101,7 +101,9 @@ impl Setup {
     /// # Errors
     /// What is wrong with the sink's addresses, certificates or templates.
     pub fn plan(&self, name: &str, sink: &Sink) -> Result<Plan, String> {
-        let (format, router, config) = (self.format(sink), self.router.clone(), &self.config);
+        let format = self.format(sink);
+        let router = self.router.clone();
+        let config = &self.config;
         Ok(match sink.r#type {
             Kind::Webhook => {
                 let webhook = Arc::new(Webhook::new(name, format, &self.origin, config.timeout));
@@ -153,7 +155,8 @@ impl Setup {
         journal: Journal,
         stop: Stop,
     ) -> Result<(), Refused> {
-        let (format, intake) = (self.format(sink), SharedIntake::default());
+        let format = self.format(sink);
+        let intake = SharedIntake::default();
         let open = || messages::open(&self.cluster, &self.router, self.limits, name, sink);
         let (session, reader, destination, intake) = match plan {
             Plan::Pull => return Ok(()),
@@ -187,8 +190,8 @@ impl Setup {
                 (session, reader, Target::new(bridge), Some(intake))
             }
         };
-        let (mut inbox, mut queue) =
-            (Inbox::new(self.cluster.clone(), format, session, reader), self.queue(sink, Seq(0)));
+        let mut inbox = Inbox::new(self.cluster.clone(), format, session, reader);
+        let mut queue = self.queue(sink, Seq(0));
         inbox.restore(&mut queue, &journal).await?;
         self.worker(inbox, queue, journal, destination, intake).run(stop).await
     }
@@ -198,7 +201,8 @@ impl Setup {
     /// # Errors
     /// Why it did not arrive.
     pub async fn test(&self, name: &str, sink: &Sink, message: Message) -> Result<(), String> {
-        let (record, limit) = (Arc::new(Record::live(message.into())), self.config.timeout);
+        let record = Arc::new(Record::live(message.into()));
+        let limit = self.config.timeout;
         let failure = match self.plan(name, sink)? {
             Plan::Pull => return Err("nothing is sent to a sink of type pull: its consumers ask".into()),
             #[cfg(feature = "kafka")]

@@ -37,7 +37,8 @@ impl Template {
     /// # Errors
     /// What is wrong with it.
     pub fn new(text: &str) -> Result<Self, String> {
-        let (mut parts, mut rest) = (Vec::new(), text);
+        let mut parts = Vec::new();
+        let mut rest = text;
         while let Some((before, variable)) = rest.split_once("${") {
             let (name, after) = variable.split_once('}').ok_or_else(|| format!("{text:?} lacks a closing brace"))?;
             let part = Part::named(name).ok_or_else(|| format!("${{{name}}} is none of {VARIABLES}"))?;

@@ -65,7 +65,8 @@ impl Webhook {
         let sink = &format.sink;
         let keys = sink.secret.as_deref().map(secret::keys).unwrap_or_default();
         let agent = web::agent_for(timeout, sink.ca.as_deref(), 0);
-        let (name, url) = (name.to_owned(), sink.url.clone().unwrap_or_default());
+        let name = name.to_owned();
+        let url = sink.url.clone().unwrap_or_default();
         let origin = sink.origin.clone().unwrap_or_else(|| origin.to_owned());
         Webhook { name, format, url, agent, keys, origin }
     }
@@ -118,7 +119,8 @@ impl Webhook {
             .send(event.as_bytes())
             .map_err(web::without_url)
             .map_err(NotAllowed::new)?;
-        let (status, body) = (answer.status(), answer.body_mut().with_config().limit(ANSWER).read_to_vec());
+        let status = answer.status();
+        let body = answer.body_mut().with_config().limit(ANSWER).read_to_vec();
         if status != StatusCode::OK {
             return Err(NotAllowed::new(format!("it answered {status} to the validation event")));
         }
@@ -213,7 +215,8 @@ fn id_of(first: &str, count: usize) -> String {
 }
 
 fn judge(mut answer: Response<ureq::Body>) -> Outcome {
-    let (status, wait) = (answer.status(), answer.headers().get(RETRY_AFTER).and_then(|wait| wait.to_str().ok()));
+    let status = answer.status();
+    let wait = answer.headers().get(RETRY_AFTER).and_then(|wait| wait.to_str().ok());
     let wait = wait.and_then(|wait| wait_of(wait, wall_ms())).unwrap_or_default();
     // Only the status matters.
     let _ = answer.body_mut().with_config().limit(ANSWER).read_to_vec();

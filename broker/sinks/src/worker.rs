@@ -180,7 +180,8 @@ impl<B: Backlog> Worker<B> {
                 self.wakes_at()
             };
             let Worker { sending, parts, .. } = &mut self;
-            let (is_sending, has_room) = (!sending.is_empty(), parts.queue.room() > 0);
+            let is_sending = !sending.is_empty();
+            let has_room = parts.queue.room() > 0;
             let wake = async {
                 match wakes_at {
                     Some(at) => sleep_until(at).await,
@@ -333,7 +334,8 @@ impl<B: Backlog> Worker<B> {
             self.fails(DEAD_LETTERS_FULL);
             return Ok(());
         }
-        let (attempts, outcome) = (letter.attempts, &letter.outcome);
+        let attempts = letter.attempts;
+        let outcome = &letter.outcome;
         tracing::warn!(sink = journal.sink(), seq = seq.0, attempts, outcome, "an event or a message is given up");
         backlog.give_up(letter, journal).await?;
         queue.settle(&[seq]);

@@ -107,7 +107,8 @@ fn not_kept(error: &io::Error) -> Option<Arc<File>> {
 }
 
 fn look(connections: u64) -> ActivitySample {
-    let (received, sent) = (traffic::RECEIVED.total(), traffic::SENT.total());
+    let received = traffic::RECEIVED.total();
+    let sent = traffic::SENT.total();
     ActivitySample {
         at: wall_ms(),
         connections,

@@ -97,7 +97,9 @@ mod tests {
     use crate::table::DELIVER_SECONDS;
 
     fn message() -> Arc<Message> {
-        let (topic, payload, publisher) = ("t".into(), "p".into(), "".into());
+        let topic = "t".into();
+        let payload = "p".into();
+        let publisher = "".into();
         Arc::new(Message {
             topic,
             payload,
@@ -132,7 +134,8 @@ mod tests {
     #[test]
     fn a_message_that_never_leaves_is_let_go_for_another_in_time() {
         let probe = Probe::new([Histogram::noop(), Histogram::noop()]);
-        let (lost, next) = (message(), message());
+        let lost = message();
+        let next = message();
         probe.follow(&lost, Source::Client);
         probe.follow(&next, Source::Client);
         assert_eq!(probe.address.load(Ordering::Relaxed), address(&lost));

@@ -12,7 +12,9 @@ pub fn reference() -> String {
         // Writing to a String cannot fail.
         let _ = write!(out, "\n## {section}\n\n| metric | type | unit | labels | |\n|---|---|---|---|---|\n");
         for metric in *metrics {
-            let (kind, labels, Metric { name, unit, about, .. }) = (metric.kind.word(), labels(metric), metric);
+            let kind = metric.kind.word();
+            let labels = labels(metric);
+            let Metric { name, unit, about, .. } = metric;
             let _ = writeln!(out, "| `{name}` | {kind} | {unit} | {labels} | {about} |");
         }
     }

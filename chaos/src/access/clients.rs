@@ -99,7 +99,8 @@ async fn together<T: Send + 'static, F: Future<Output = Result<T, Lost>> + Send 
 
 /// Node after node; how long each connect took.
 async fn come_and_go(number: u32, ports: Vec<u16>, times: u32) -> Result<Vec<Duration>, Lost> {
-    let (connect, mut took) = (client(number), Vec::new());
+    let connect = client(number);
+    let mut took = Vec::new();
     for port in ports.iter().cycle().take(times as usize) {
         let asked = Instant::now();
         let (stream, _) = Link::dial(*port).await?;

@@ -57,11 +57,14 @@ fn policy(number: u32) -> Value {
 /// # Errors
 /// Something was refused.
 pub async fn fill(cluster: &Cluster, users: u32, policies: u32) -> Result<(), String> {
-    let (next, ports) = (Arc::new(AtomicU32::new(0)), cluster.http_ports());
+    let next = Arc::new(AtomicU32::new(0));
+    let ports = cluster.http_ports();
     let http = Client::new();
     let mut entering = JoinSet::new();
     for _ in 0..AT_ONCE {
-        let (next, ports, http) = (Arc::clone(&next), Arc::clone(&ports), http.clone());
+        let next = Arc::clone(&next);
+        let ports = Arc::clone(&ports);
+        let http = http.clone();
         entering.spawn(async move {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);

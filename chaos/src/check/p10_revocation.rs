@@ -118,7 +118,8 @@ impl Case<'_> {
 
     /// What was in force against it when it ended.
     fn sent_away_by(&self) -> Option<&Revocation> {
-        let (it, granted) = (self.it, self.it.granted?);
+        let it = self.it;
+        let granted = self.it.granted?;
         let in_force = |revocation: &&&Revocation| {
             let there = granted.max(revocation.asked) <= it.ended;
             there && revocation.ends(it, self.member) && revocation.lifted.is_none_or(|lifted| lifted.asked > it.ended)

@@ -72,7 +72,10 @@ fn order(history: &History, verdict: &mut Verdict) {
             verdict.expect(false, || format!("{}: «{}» came, which nobody published", it.topic, it.text));
             continue;
         };
-        let (topic, text, node, at) = (&it.topic, &it.text, it.node, it.at);
+        let topic = &it.topic;
+        let text = &it.text;
+        let node = it.node;
+        let at = it.at;
         let newest = newest.entry((node, topic)).or_insert((sent, text));
         verdict.expect(settled.is_none_or(|settled| settled >= newest.0), || {
             format!("{topic}: «{text}» came to node-{node} at {at:.2?}, after «{}», which is newer", newest.1)
@@ -121,7 +124,10 @@ mod tests {
 
     /// Broken by what the log says of a goodbye, by its will, and by its session.
     fn said_goodbye(reason: &str, will_came: bool, outlived: bool, fault: Option<Fault>) -> u64 {
-        let (client_id, peer, topic, will) = ("a".to_owned(), "a".to_owned(), "t".to_owned(), "offline 1".to_owned());
+        let client_id = "a".to_owned();
+        let peer = "a".to_owned();
+        let topic = "t".to_owned();
+        let will = "offline 1".to_owned();
         let values = vec![value("offline 1", 5, Some(11))];
         let arrivals = if will_came { vec![arrival(0, "offline 1", 11)] } else { Vec::new() };
         let goodbyes =
@@ -172,8 +178,10 @@ mod tests {
 
     fn compared(promised: Option<&str>, retained: [&str; 2], received: [&str; 2], faulty: bool) -> u64 {
         let each = |values: [&str; 2]| (0..).zip(values.map(|value| Some(value.to_owned()))).collect();
-        let (topic, promised) = ("t".to_owned(), promised.map(str::to_owned));
-        let (retained, received) = (each(retained), each(received));
+        let topic = "t".to_owned();
+        let promised = promised.map(str::to_owned);
+        let retained = each(retained);
+        let received = each(received);
         let comparisons = vec![Comparison { topic, promised, from: s(10), to: s(16), retained, received }];
         let spans = if faulty { vec![span(Fault::Partition, &[1], 11, 15)] } else { Vec::new() };
         check(&History { comparisons, spans, ..History::default() }).broken

@@ -15,7 +15,9 @@ pub fn check(history: &History) -> Verdict {
     in_the_log(&history.events, &mut verdict);
     for old in &history.connections {
         let Some(superseded) = old.superseded else { continue };
-        let (client, peer, node) = (&old.client_id, &old.peer, old.node);
+        let client = &old.client_id;
+        let peer = &old.peer;
+        let node = old.node;
         if let Some((sent, granted)) = old.late {
             verdict.expect(!granted, || {
                 format!(
@@ -95,7 +97,8 @@ mod tests {
 
     #[test]
     fn two_owners_a_skipped_epoch_a_ghost_and_one_without_an_end_are_found() {
-        let (on, off) = (Connected, Disconnected);
+        let on = Connected;
+        let off = Disconnected;
         assert_eq!(broken(vec![event(1, on, "a", 5), event(2, on, "a", 6), event(3, off, "a", 6)]), 1);
         let [first, second] = [event(1, on, "a", 5), event(2, off, "a", 5)];
         let again = vec![first.clone(), second.clone(), event(3, on, "a", 5), event(4, off, "a", 5)];

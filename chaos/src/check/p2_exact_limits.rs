@@ -43,7 +43,8 @@ fn as_clients_saw(history: &History, verdict: &mut Verdict) {
     }
     // At the same moment the ends come first.
     changes.sort_unstable();
-    let (mut held, mut most) = (0, (0, At::ZERO));
+    let mut held = 0;
+    let mut most = (0, At::ZERO);
     for (at, change) in changes {
         held += change;
         most = most.max((held, at));

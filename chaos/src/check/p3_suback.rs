@@ -8,7 +8,10 @@ use crate::run::schedule::Fault;
 pub fn check(history: &History) -> Verdict {
     let mut verdict = Verdict::new("P3 SUBACK means everywhere");
     for round in &history.rounds {
-        let (topic, here, there, published) = (&round.topic, round.here, round.there, round.published);
+        let topic = &round.topic;
+        let here = round.here;
+        let there = round.there;
+        let published = round.published;
         match round.wanted {
             Wanted::Nothing => verdict.expect(!round.arrived, || {
                 format!(
@@ -50,7 +53,8 @@ mod tests {
     use crate::check::sample::{s, span};
 
     fn judge(wanted: Wanted, arrived: bool, broke: bool, fault: Option<(Fault, usize)>) -> (u64, u64) {
-        let (published, ended) = (s(10), s(40));
+        let published = s(10);
+        let ended = s(40);
         let round = Round { wanted, topic: "t".into(), here: 0, there: 1, published, ended, arrived, broke };
         let spans = fault.map(|(fault, node)| span(fault, &[node], 20, 22)).into_iter().collect();
         let verdict = check(&History { rounds: vec![round], spans, ..History::default() });

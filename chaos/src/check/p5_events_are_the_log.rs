@@ -22,7 +22,8 @@ fn alike(logs: &[Vec<(u64, u64)>], verdict: &mut Verdict) {
         let differs = first.iter().zip(log).find(|(one, other)| one != other);
         let same = differs.is_none() && first.len() == log.len();
         verdict.expect(same, || {
-            let (count, of) = (log.len(), first.len());
+            let count = log.len();
+            let of = first.len();
             format!("node-{node} tells {count} events, node-0 {of}; the first that differ: {differs:?}")
         });
     }

@@ -41,7 +41,9 @@ mod tests {
     use crate::history::{Event, Will};
 
     fn judge(leaving: Leaving, reason: &str, arrivals: usize) -> u64 {
-        let (token, client_id, peer) = ("w".to_owned(), "a".to_owned(), "a".to_owned());
+        let token = "w".to_owned();
+        let client_id = "a".to_owned();
+        let peer = "a".to_owned();
         let wills = vec![Will { token, client_id, peer, leaving, ended: s(1) }];
         let will_arrivals = vec!["w".to_owned(); arrivals];
         let events = vec![Event { reason: reason.into(), ..event(1, Kind::Disconnected, "a", 1) }];

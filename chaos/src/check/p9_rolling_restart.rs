@@ -21,7 +21,9 @@ pub fn check(history: &History) -> Verdict {
     let reasons = reasons(history);
     for drain in &history.drains {
         for it in history.connections.iter().filter(|it| ended_by(drain, it)) {
-            let (client, peer, node) = (&it.client_id, &it.peer, drain.node);
+            let client = &it.client_id;
+            let peer = &it.peer;
+            let node = drain.node;
             let in_words = match it.end {
                 End::Disconnected(code) => GO_AWAY.contains(&code) || INSTEAD.contains(&code),
                 End::Closed => !it.five,

@@ -118,7 +118,8 @@ impl Judgement {
         }
         let acknowledged =
             (0u32..).zip(published.iter().zip(seen)).filter_map(|(number, (at, seen))| Some((number, (*at)?, seen)));
-        let (mut missing, mut first) = (0, None);
+        let mut missing = 0;
+        let mut first = None;
         for (number, at, seen) in acknowledged {
             self.owed += 1;
             if !seen {

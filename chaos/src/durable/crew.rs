@@ -50,7 +50,8 @@ impl Crew {
         let (phase, _) = watch::channel(Phase::Work);
         let inboxes: Vec<Arc<Mutex<Inbox>>> = (0..plan.subscribers).map(|_| Arc::default()).collect();
         let subscriber = |(number, inbox): (usize, &Arc<Mutex<Inbox>>)| {
-            let (client_id, version) = (format!("{}-subscriber-{number}", plan.root), plan.version(number));
+            let client_id = format!("{}-subscriber-{number}", plan.root);
+            let version = plan.version(number);
             Subscriber {
                 number,
                 plan: Arc::clone(&plan),
@@ -161,16 +162,20 @@ impl Crew {
     /// Waits until nothing is owed any more, or nothing new has come for too long; then until nothing comes at all.
     async fn drain(&self, sent: &Sent, limit: Duration) {
         let started = Instant::now();
-        let (mut missing, mut delivered) = (u64::MAX, 0);
-        let (mut progress, mut arrival) = (started, started);
+        let mut missing = u64::MAX;
+        let mut delivered = 0;
+        let mut progress = started;
+        let mut arrival = started;
         loop {
             let now = Instant::now();
             let seen = self.judge(sent);
             if seen.lost.count < missing {
-                (missing, progress) = (seen.lost.count, now);
+                missing = seen.lost.count;
+                progress = now;
             }
             if seen.delivered > delivered {
-                (delivered, arrival) = (seen.delivered, now);
+                delivered = seen.delivered;
+                arrival = now;
             }
             let owed_nothing = missing == 0 && arrival.elapsed() > QUIET;
             if owed_nothing || progress.elapsed() > STALLED || started.elapsed() > limit {

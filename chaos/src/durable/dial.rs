@@ -45,7 +45,8 @@ pub struct Dialer {
 impl Dialer {
     pub fn new(client_id: String, version: Version, ports: &Arc<[u16]>, tally: &Arc<Tally>, mut rng: SmallRng) -> Self {
         let receive_maximum = rng.random_range(RECEIVE_MAXIMUM);
-        let (ports, tally) = (Arc::clone(ports), Arc::clone(tally));
+        let ports = Arc::clone(ports);
+        let tally = Arc::clone(tally);
         Self { client_id, version, receive_maximum, ports, rng, tally, known: false }
     }
 

@@ -44,7 +44,8 @@ pub struct Outbox {
 
 impl Outbox {
     pub fn new(started: Instant) -> Self {
-        let (flights, sent) = (VecDeque::new(), Sent::default());
+        let flights = VecDeque::new();
+        let sent = Sent::default();
         Self { started, flights, last_id: 0, sent, answers: Vec::new() }
     }
 
@@ -153,7 +154,8 @@ mod tests {
     fn a_message_is_acknowledged_by_puback_or_pubrec() {
         let now = Instant::now();
         let mut outbox = Outbox::new(now);
-        let (one, two) = (outbox.compose(QOS_1, now), outbox.compose(QOS_2, now));
+        let one = outbox.compose(QOS_1, now);
+        let two = outbox.compose(QOS_2, now);
         let later = now + Duration::from_secs(3);
         assert_eq!(outbox.answered(&Packet::PubRec(ack(two.packet_id, 0)), later), Ok(Answered::Received));
         assert_eq!((&outbox.sent.0[&QOS_1], &outbox.sent.0[&QOS_2]), (&vec![None], &vec![Some(later - now)]));

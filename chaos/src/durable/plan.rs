@@ -85,7 +85,8 @@ impl Plan {
     /// four a topic of every publisher, six a publisher, the others an exact topic: about nine subscribers per message
     /// when there are 200 of them, 8 publishers and 8 topics.
     pub fn filter(&self, subscriber: usize) -> Filter {
-        let (round, kind) = (subscriber / 2 / 50, subscriber / 2 % 50);
+        let round = subscriber / 2 / 50;
+        let kind = subscriber / 2 % 50;
         let turn = |of: u16, place: usize| (place % usize::from(of)) as u16;
         match kind {
             0 => Filter::All,

@@ -64,7 +64,8 @@ impl Subscriber {
 
     /// Waits for the SUBACK, before which messages may come.
     async fn subscribe(&mut self, link: &mut Link) -> Result<Vec<u8>, Lost> {
-        let (version, filter) = (link.version(), self.plan.filter_text(self.number));
+        let version = link.version();
+        let filter = self.plan.filter_text(self.number);
         wire::subscribe(link.output(), version, 1, &filter, 2);
         loop {
             link.flush().await?;

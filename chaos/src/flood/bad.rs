@@ -30,7 +30,8 @@ pub struct Answered {
 /// # Errors
 /// An attacker panicked.
 pub async fn flood(ports: Arc<[u16]>, rate: u32, time: Duration) -> Result<Answered, String> {
-    let (begun, every) = (Instant::now(), Duration::from_secs(1) * ATTACKERS / rate);
+    let begun = Instant::now();
+    let every = Duration::from_secs(1) * ATTACKERS / rate;
     let mut attackers = JoinSet::new();
     for attacker in 0..ATTACKERS {
         let ports = Arc::clone(&ports);
@@ -55,7 +56,9 @@ pub async fn flood(ports: Arc<[u16]>, rate: u32, time: Duration) -> Result<Answe
     let mut all = Answered::default();
     while let Some(answered) = attackers.join_next().await {
         let Answered { refused, let_in, unknown } = answered.map_err(|error| error.to_string())?;
-        (all.refused, all.let_in, all.unknown) = (all.refused + refused, all.let_in + let_in, all.unknown + unknown);
+        all.refused = all.refused + refused;
+        all.let_in = all.let_in + let_in;
+        all.unknown = all.unknown + unknown;
     }
     Ok(all)
 }

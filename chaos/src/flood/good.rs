@@ -69,7 +69,8 @@ fn newcomer(number: u32) -> String {
 
 /// None waits for the one before it.
 async fn one_by_one(ports: &[u16], users: impl Iterator<Item = String>, every: Duration) -> Result<Vec<Took>, String> {
-    let (mut pace, mut logins) = (interval(every), JoinSet::new());
+    let mut pace = interval(every);
+    let mut logins = JoinSet::new();
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for (user, port) in users.zip(ports.iter().copied().cycle()) {
         pace.tick().await;

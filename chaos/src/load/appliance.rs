@@ -67,7 +67,8 @@ impl Appliance {
         };
         let stayed = self.be_there(&mut visit, rng).await;
         self.author.leaves(&self.offline(), visit.alive());
-        let (peer, node) = (visit.peer().to_owned(), visit.node());
+        let peer = visit.peer().to_owned();
+        let node = visit.node();
         let changed = match rng.random_range(0..10) {
             0..3 => None,
             3 if expiry > 0 => Some(0),
@@ -88,8 +89,11 @@ impl Appliance {
         // What is said on a broken connection may be lost.
         if stayed.is_ok() {
             self.session = Some((said, expiry));
-            let (client_id, topic, will) = (self.client_id.clone(), self.author.topic().to_owned(), self.offline());
-            let (next_node, next) = (node, said);
+            let client_id = self.client_id.clone();
+            let topic = self.author.topic().to_owned();
+            let will = self.offline();
+            let next_node = node;
+            let next = said;
             self.goodbye = Some(Goodbye { client_id, peer, node, said, next_node, next, topic, will, outlived: false });
         }
     }
@@ -102,11 +106,13 @@ impl Appliance {
         self.connections += 1;
         let expiry = if rng.random_bool(0.3) { 0 } else { rng.random_range(EXPIRY) };
         let delay = if rng.random_bool(0.6) { 0 } else { rng.random_range(1..=LONGEST_DELAY) };
-        let (topic, payload) = (self.author.topic().to_owned(), self.offline().into_bytes());
+        let topic = self.author.topic().to_owned();
+        let payload = self.offline().into_bytes();
         let will = Some(Will { qos: 1, retain: true, topic, payload, delay });
         let clean_start = rng.random_bool(0.2);
         let connect = Connect { clean: clean_start, expiry, will, ..clean(self.client_id.clone(), Version::V5) };
-        let (session, asked) = (self.session.take(), self.scene.recorder.now());
+        let session = self.session.take();
+        let asked = self.scene.recorder.now();
         let visit = match Visit::open(&self.scene, self.scene.any_node(rng), &connect).await {
             Ok(visit) => visit,
             Err(lost) => {
@@ -128,7 +134,8 @@ impl Appliance {
             self.scene.recorder.add(|history| history.goodbyes.push(goodbye));
         }
         if let Some((left, expiry)) = session.filter(|_| !clean_start && !ended) {
-            let (what, lives) = (format!("the session of {}", self.client_id), Duration::from_secs(expiry.into()));
+            let what = format!("the session of {}", self.client_id);
+            let lives = Duration::from_secs(expiry.into());
             let present = visit.resumed;
             let lifetime = Lifetime { what, lives, began: (left, left), asked, answered: granted, present };
             self.scene.recorder.add(|history| history.lifetimes.push(lifetime));

@@ -36,7 +36,8 @@ struct Turn<'a> {
 
 impl Turn<'_> {
     async fn round(&self, and_nothing: bool) -> Result<(), Lost> {
-        let (ports, worker) = (&self.scene.ports, self.worker);
+        let ports = &self.scene.ports;
+        let worker = self.worker;
         let mut publisher =
             self.timed(Action::Connect, Client::connect(&format!("publisher-{worker}"), ports[self.there])).await?;
         let mut subscriber =

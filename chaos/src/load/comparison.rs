@@ -45,7 +45,8 @@ pub async fn compare(scene: &Scene, topic: &str, promised: Option<&str>, rng: &m
         // What is retained was decided before the question; who stays at a node may still have to hear of it.
         let wrong = promised.is_some() && !agree(&retained, promised);
         if !in_time || wrong || agree(&[retained.as_slice(), &received].concat(), promised) {
-            let (topic, promised) = (topic.to_owned(), promised.map(str::to_owned));
+            let topic = topic.to_owned();
+            let promised = promised.map(str::to_owned);
             return Comparison { topic, promised, from, to: scene.recorder.now(), retained, received };
         }
     }

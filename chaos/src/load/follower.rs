@@ -42,6 +42,7 @@ async fn be_there(scene: &Scene, node: usize) -> Result<(), Lost> {
 }
 
 fn arrival(scene: &Scene, node: usize, message: &Publish) -> Arrival {
-    let (topic, text) = (message.topic.clone(), String::from_utf8_lossy(&message.payload).into_owned());
+    let topic = message.topic.clone();
+    let text = String::from_utf8_lossy(&message.payload).into_owned();
     Arrival { node, topic, text, at: scene.recorder.now() }
 }

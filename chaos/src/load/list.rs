@@ -24,7 +24,8 @@ pub async fn work(scene: Scene, mut rng: SmallRng) {
 }
 
 async fn list(http: &reqwest::Client, port: u16) -> Option<Listing> {
-    let (mut listing, mut place) = (Listing::new(), String::new());
+    let mut listing = Listing::new();
+    let mut place = String::new();
     loop {
         let url = format!("http://127.0.0.1:{port}/api/v1/sessions?online=true&limit={PAGE}{place}");
         let answer = http.get(url).send().await.ok()?.error_for_status().ok()?;

@@ -23,7 +23,8 @@ const EXPIRY: [u32; 2] = [0, 3_600];
 
 pub async fn work(scene: Scene, number: usize, mut rng: SmallRng) {
     let mut author = Author::new(&scene, format!("{VALUES}meter-{number}"));
-    let (mut reading, mut node) = (0u64, scene.any_node(&mut rng));
+    let mut reading = 0u64;
+    let mut node = scene.any_node(&mut rng);
     while scene.working() {
         let expiry = EXPIRY[usize::from(rng.random_bool(0.5))];
         let connect = Connect { clean: false, expiry, ..clean(format!("meter-{number}"), Version::V5) };

@@ -54,7 +54,9 @@ async fn rounds(scene: &Scene, worker: usize, number: &mut u64, here: usize, rng
             std::str::from_utf8(&message.payload).is_ok_and(|payload| missing.remove(payload)) && missing.is_empty()
         });
         let came = came.await;
-        let (arrived, broke, ended) = (came == Ok(Some(())), came.is_err(), scene.recorder.now());
+        let arrived = came == Ok(Some(()));
+        let broke = came.is_err();
+        let ended = scene.recorder.now();
         let missing: Vec<&str> = missing.into_inner().into_iter().collect();
         let topic = format!("{} of one-shot-{worker}", missing.join(", "));
         let round = Round { wanted: Wanted::Parting, topic, here, there, published, ended, arrived, broke };

@@ -38,8 +38,10 @@ pub async fn work(scene: Scene, number: usize, mut rng: SmallRng) {
     while scene.working() {
         users += 1;
         let username = format!("member-{number}.{users}");
-        let (own_rng, login) = (SmallRng::from_rng(&mut rng), Arc::clone(&login));
-        let (entered, passwords) = (Vec::new(), 0);
+        let own_rng = SmallRng::from_rng(&mut rng);
+        let login = Arc::clone(&login);
+        let entered = Vec::new();
+        let passwords = 0;
         let mut operator = Operator { scene: &scene, http: &http, rng: own_rng, login, username, entered, passwords };
         let governed = operator.govern().await;
         let entered = operator.entered;
@@ -71,7 +73,8 @@ impl Operator<'_> {
         let mut account = self.set_password(None).await?;
         while self.scene.working() {
             self.scene.pause(&mut self.rng, 500..2_500).await;
-            let (client_ids, username) = (format!("{}-*", self.username), self.username.clone());
+            let client_ids = format!("{}-*", self.username);
+            let username = self.username.clone();
             match self.rng.random_range(0..6) {
                 0 => account = self.set_password(Some(account)).await?,
                 1 => {
@@ -149,7 +152,8 @@ impl Operator<'_> {
 
     /// When it was asked and, if it was done, answered.
     async fn ask(&mut self, method: Method, path: &str, body: Option<Value>) -> (At, Option<At>) {
-        let (recorder, node) = (&self.scene.recorder, self.scene.any_node(&mut self.rng));
+        let recorder = &self.scene.recorder;
+        let node = self.scene.any_node(&mut self.rng);
         let url = format!("http://127.0.0.1:{}/api/v1/{path}", self.scene.http[node]);
         let mut request = self.http.request(method, url);
         if let Some(body) = body {

@@ -101,7 +101,8 @@ impl Sleeper<'_> {
     }
 
     fn note(&self, what: &str, lives: u32, began: (At, At), (asked, answered): (At, At), present: bool) {
-        let (what, lives) = (format!("{what} of {}", self.client_id), Duration::from_secs(lives.into()));
+        let what = format!("{what} of {}", self.client_id);
+        let lives = Duration::from_secs(lives.into());
         let lifetime = Lifetime { what, lives, began, asked, answered, present };
         self.scene.recorder.add(|history| history.lifetimes.push(lifetime));
     }

@@ -18,7 +18,9 @@ const LAST_WORDS: Duration = Duration::from_millis(100);
 
 /// A CONNECT for a session that ends with its connection.
 pub fn clean(client_id: String, version: Version) -> Connect {
-    let (expiry, will, login) = (0, None, None);
+    let expiry = 0;
+    let will = None;
+    let login = None;
     Connect { version, client_id, clean: true, expiry, keep_alive: KEEP_ALIVE, receive_maximum: 100, will, login }
 }
 
@@ -62,9 +64,15 @@ impl Visit {
         let (link, told) = opened?;
         let now = scene.recorder.now();
         let mut record = attempt.record.take().ok_or_else(|| Lost::Gone("it was given up".into()))?;
-        (record.granted, record.alive) = (Some(now), now);
-        let (scene, messages, resumed) = (scene.clone(), VecDeque::new(), told.session_present);
-        let (version, packet_id, elsewhere, over) = (connect.version, 0, None, false);
+        record.granted = Some(now);
+        record.alive = now;
+        let scene = scene.clone();
+        let messages = VecDeque::new();
+        let resumed = told.session_present;
+        let version = connect.version;
+        let packet_id = 0;
+        let elsewhere = None;
+        let over = false;
         Ok(Self { link, version, scene, record, packet_id, messages, resumed, elsewhere, over })
     }
 
@@ -95,7 +103,8 @@ impl Visit {
     }
 
     pub async fn subscribe(&mut self, filter: &str, qos: u8) -> Result<(), Lost> {
-        let (id, begun) = (self.next_id(), self.scene.recorder.now());
+        let id = self.next_id();
+        let begun = self.scene.recorder.now();
         wire::subscribe(self.link.output(), self.version, id, filter, qos);
         let place = self.record.subscribed.len();
         self.record.subscribed.push((filter.to_owned(), false));
@@ -130,7 +139,8 @@ impl Visit {
             let message = Publish { retain, ..self.message_to(topic, payload) };
             wire::publish(self.link.output(), self.version, &message);
         }
-        let (last, all_taken) = (self.packet_id, AtomicBool::new(true));
+        let last = self.packet_id;
+        let all_taken = AtomicBool::new(true);
         let answered = self.answer(|packet| match packet {
             Packet::PubAck(ack) => {
                 all_taken.fetch_and(ack.code < wire::FAILURE, Ordering::Relaxed);
@@ -150,13 +160,16 @@ impl Visit {
     }
 
     fn message_to(&mut self, topic: &str, payload: &str) -> Publish {
-        let (topic, payload, packet_id) = (topic.to_owned(), payload.as_bytes().to_vec(), self.next_id());
+        let topic = topic.to_owned();
+        let payload = payload.as_bytes().to_vec();
+        let packet_id = self.next_id();
         Publish { qos: 1, duplicate: false, retain: false, packet_id, topic, payload }
     }
 
     /// Whether it was not refused.
     async fn acknowledged(&mut self, message: &Publish) -> Result<bool, Lost> {
-        let (packet_id, begun) = (message.packet_id, self.scene.recorder.now());
+        let packet_id = message.packet_id;
+        let begun = self.scene.recorder.now();
         let answered = self.answer(|packet| match packet {
             Packet::PubAck(ack) if ack.packet_id == packet_id => Some(ack.code < wire::FAILURE),
             _ => None,
@@ -192,7 +205,8 @@ impl Visit {
 
     /// As [`Visit::stay`], but no longer than until the next storm, or until the work is over.
     pub async fn stay_until_storm(&mut self, time: Duration) -> Result<(), Lost> {
-        let (mut storm, mut over) = (self.scene.storm.clone(), self.scene.over.clone());
+        let mut storm = self.scene.storm.clone();
+        let mut over = self.scene.over.clone();
         storm.mark_unchanged();
         tokio::select! {
             stayed = self.stay(time) => stayed,

@@ -72,7 +72,8 @@ impl One<'_> {
         let Ok(again) = again else { return (Leaving::Unknown, ended) };
         let soon = again.granted() - ended < Duration::from_secs(self.delay.into()) * 6 / 10;
         if soon {
-            let (client_id, present) = (self.connect().client_id, again.resumed);
+            let client_id = self.connect().client_id;
+            let present = again.resumed;
             let resumption = Resumption { client_id, from: ended, to: again.granted(), present };
             self.scene.recorder.add(|history| history.resumptions.push(resumption));
         }
@@ -94,7 +95,8 @@ impl One<'_> {
     }
 
     fn record(&self, peer: String, leaving: Leaving, ended: At) {
-        let (token, client_id) = (self.token.clone(), self.connect().client_id);
+        let token = self.token.clone();
+        let client_id = self.connect().client_id;
         self.scene.recorder.add(|history| history.wills.push(Will { token, client_id, peer, leaving, ended }));
     }
 }

@@ -53,7 +53,9 @@ pub async fn run(arguments: &Arguments) -> Result<(), String> {
     let turns = Arc::new(Semaphore::new(AT_ONCE));
     let mut connecting = JoinSet::new();
     for number in 0..arguments.count {
-        let (turns, source, port) = (Arc::clone(&turns), arguments.source, arguments.port);
+        let turns = Arc::clone(&turns);
+        let source = arguments.source;
+        let port = arguments.port;
         let connect = Connect { keep_alive: KEEP_ALIVE, ..clean(format!("{}{number}", arguments.prefix), Version::V5) };
         connecting.spawn(async move {
             let _turn = turns.acquire().await;
@@ -95,7 +97,8 @@ impl Clients {
     pub async fn start(port: u16, count: u32, processes: u8, prefix: &str) -> Result<Self, String> {
         let program = std::env::current_exe().map_err(|error| error.to_string())?;
         let mut clients = Self { processes: Vec::new() };
-        let (each, rest) = (count / u32::from(processes), count % u32::from(processes));
+        let each = count / u32::from(processes);
+        let rest = count % u32::from(processes);
         for number in 0..processes {
             let count = each + u32::from(u32::from(number) < rest);
             let mut command = Command::new(&program);

@@ -33,7 +33,8 @@ pub fn ends(events: &[End], prefix: &str, count: u32, reason: &str, by: &[String
         broken.push(format!("event {} follows event {}", gap[1].seq, gap[0].seq));
     }
     let mut times: HashMap<&str, u32> = HashMap::new();
-    let (mut wrong, mut example) = (0, None);
+    let mut wrong = 0;
+    let mut example = None;
     for end in events.iter().filter(|event| event.disconnected && event.client.starts_with(prefix)) {
         *times.entry(&end.client).or_default() += 1;
         if end.reason != reason || !by.contains(&end.node) {

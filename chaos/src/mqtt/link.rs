@@ -62,7 +62,8 @@ impl Link {
     /// Also when the CONNACK refuses, with [`Lost::Refused`].
     pub async fn open(stream: TcpStream, connect: &Connect) -> Result<(Self, ConnAck), Lost> {
         let opened = async {
-            let (input, output) = (Vec::new(), Vec::new());
+            let input = Vec::new();
+            let output = Vec::new();
             let version = connect.version;
             let mut link = Self { stream, version, input, output, heard: Instant::now(), pinged: false };
             wire::connect(&mut link.output, connect);

@@ -325,7 +325,8 @@ fn publication(version: Version, first: u8, body: &mut Reader<'_>) -> Result<Pub
     if version == Version::V5 {
         body.properties()?;
     }
-    let (duplicate, retain) = (first & 8 != 0, first & 1 != 0);
+    let duplicate = first & 8 != 0;
+    let retain = first & 1 != 0;
     Ok(Publish { qos, duplicate, retain, packet_id, topic, payload: body.0.to_vec() })
 }
 

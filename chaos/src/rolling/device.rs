@@ -49,7 +49,8 @@ pub struct Device {
 impl Device {
     pub fn new(number: usize, scene: &Scene, presence: &Arc<Presence>) -> Self {
         // Two of five are persistent; of both kinds some speak 3.1.1.
-        let (persistent, old) = (number % 5 < 2, matches!(number % 10, 0 | 3));
+        let persistent = number % 5 < 2;
+        let old = matches!(number % 10, 0 | 3);
         let version = if old { Version::V311 } else { Version::V5 };
         let expiry = if persistent { EXPIRY } else { 0 };
         let connect = Connect { clean: !persistent, expiry, ..clean(format!("device-{number}"), version) };

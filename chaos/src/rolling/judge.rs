@@ -64,7 +64,8 @@ fn drains(history: &History) -> Vec<String> {
     );
     for drain in &history.drains {
         let report = report(history, drain, &reasons);
-        let (all, took) = (report.five + report.three, (drain.exited - drain.from).as_secs_f64());
+        let all = report.five + report.three;
+        let took = (drain.exited - drain.from).as_secs_f64();
         let words = format!("{} of {}", report.in_words, report.five);
         println!(
             "{:<10} {took:>9.2} {all:>9} {words:>22} {:>14} {:>15}",

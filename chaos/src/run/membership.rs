@@ -25,7 +25,8 @@ type Members = BTreeMap<String, (usize, usize)>;
 impl Injector {
     /// Clients go to the new node as to the others while it is there.
     pub(super) async fn join_and_remove(&self, cluster: &mut Cluster, planned: &Planned) -> Result<(), String> {
-        let (guest, asked) = (cluster.guest(), planned.order[0]);
+        let guest = cluster.guest();
+        let asked = planned.order[0];
         let before = members(&cluster.get(asked, "cluster").await?)?;
         cluster.wipe(guest)?;
         cluster.spawn(guest)?;

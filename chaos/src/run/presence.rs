@@ -74,7 +74,8 @@ impl Presence {
         }
         let began = Instant::now();
         let outcome = loop {
-            let (told, there) = (self.table().await?, online(cluster).await?);
+            let told = self.table().await?;
+            let there = online(cluster).await?;
             if told == there && there.len() == usize::from(STAY) {
                 break Ok(());
             }

@@ -51,13 +51,17 @@ fn deliveries(text: &mut String, history: &History) -> std::fmt::Result {
     if let Some(queues) = &history.queues {
         let judgement = judge(queues);
         writeln!(text, "\n{:<28} {:>10} {:>13} {:>9} {:>9}", "queues", "owed", "came", "lost", "twice")?;
-        let (owed, came, lost) = (judgement.owed, judgement.delivered, judgement.lost.count);
+        let owed = judgement.owed;
+        let came = judgement.delivered;
+        let lost = judgement.lost.count;
         let duplicates = judgement.duplicates;
         writeln!(text, "{:<28} {owed:>10} {came:>13} {lost:>9} {duplicates:>9}", "at QoS 1 and 2")?;
         writeln!(text, "{:<28} {:>10} {:>13} {:>9} {:>9}", "at QoS 2 alone", "", "", "", judgement.repeated.count)?;
     }
-    let (wills, came) = (history.wills.len(), history.will_arrivals.len());
-    let (events, refused) = (history.events.len(), history.refused_by_limit);
+    let wills = history.wills.len();
+    let came = history.will_arrivals.len();
+    let events = history.events.len();
+    let refused = history.refused_by_limit;
     writeln!(
         text,
         "\n{wills} wills, {came} came; {events} events; {refused} refused by the limit of {}; {} times full disks",

@@ -64,13 +64,18 @@ impl Stage {
         recorder: &Arc<Recorder>,
     ) -> Result<Self, String> {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (over, listened, followed) = (watch::channel(false).0, watch::channel(false).0, watch::channel(false).0);
+        let over = watch::channel(false).0;
+        let listened = watch::channel(false).0;
+        let followed = watch::channel(false).0;
         let storm = Arc::new(watch::channel(0).0);
-        let (ports, http) = (cluster.mqtt_ports(), cluster.http_ports());
-        let (over_seen, storm_seen) = (over.subscribe(), storm.subscribe());
+        let ports = cluster.mqtt_ports();
+        let http = cluster.http_ports();
+        let over_seen = over.subscribe();
+        let storm_seen = storm.subscribe();
         let nodes = Arc::new(AtomicUsize::new(cluster.size()));
         let there = Arc::clone(&nodes);
-        let (size, recorder_of_all) = (cluster.size(), Arc::clone(recorder));
+        let size = cluster.size();
+        let recorder_of_all = Arc::clone(recorder);
         let scene =
             Scene { ports, http, nodes: there, size, recorder: recorder_of_all, over: over_seen, storm: storm_seen };
         let crew_ports = Arc::from(&scene.ports[..cluster.size()]);
@@ -88,7 +93,8 @@ impl Stage {
         let listeners = listeners(&scene, &listened, &mqtt, &mut rng).await?;
         let workers = clients::start(&scenario.clients, &scene, &mut rng);
         crew.start(scenario.streams.rate.into(), scenario.streams.max_in_flight.into(), &mut rng);
-        let (recorder, told) = (Arc::clone(recorder), Mutex::default());
+        let recorder = Arc::clone(recorder);
+        let told = Mutex::default();
         Ok(Self { recorder, crew, workers, listeners, mqtt, streams, over, listened, followed, storm, nodes, told })
     }
 

@@ -80,7 +80,8 @@ fn faults(svg: &mut Svg, history: &History, kinds: &BTreeSet<Fault>, x: &impl Fn
     for span in &history.spans {
         let colour = COLOURS[span.fault as usize % COLOURS.len()];
         let [from, healed, over] = [span.from, span.healed, span.over].map(|at| x(at.as_secs_f64()));
-        let (from_s, lasted) = (span.from.as_secs_f64(), (span.healed - span.from).as_secs_f64());
+        let from_s = span.from.as_secs_f64();
+        let lasted = (span.healed - span.from).as_secs_f64();
         let recovering = (span.over - span.healed).as_secs_f64();
         let nodes = &span.nodes;
         let title = format!(
@@ -125,7 +126,8 @@ fn throughput(svg: &mut Svg, pieces: &[Piece], at: &impl Fn(usize) -> f64) {
 }
 
 fn latency(svg: &mut Svg, pieces: &[Piece], at: &impl Fn(usize) -> f64) {
-    let (least, most) = (DECADES[0].log10(), DECADES[DECADES.len() - 1].log10());
+    let least = DECADES[0].log10();
+    let most = DECADES[DECADES.len() - 1].log10();
     let y = |ms: f64| LATENCY_TOP + CHART * (1.0 - (ms.log10().clamp(least, most) - least) / (most - least));
     for decade in DECADES {
         svg.line([LEFT, y(decade), WIDTH - RIGHT, y(decade)], GRID);

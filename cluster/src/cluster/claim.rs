@@ -154,7 +154,8 @@ impl Cluster {
         if taken.is_err() {
             Box::pin(self.give_back(client_id, granted.epoch())).await;
         }
-        let (epoch, session_present) = (granted.epoch, granted.session_present);
+        let epoch = granted.epoch;
+        let session_present = granted.session_present;
         Ok(Claimed::Granted { epoch: Epoch(epoch), session_present, inbox: taken?.map(Box::new) })
     }
 

@@ -226,7 +226,8 @@ impl Node for Server {
             self.fetch_events(&head.events_from, described.seq()).await?;
         }
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        let (seq, length) = (described.seq, head.length);
+        let seq = described.seq;
+        let length = head.length;
         let file = receive(&group.snapshots, first, chunks, LogIndex(index), length, described.encode_to_vec()).await?;
         let Some(file) = file else {
             // This node has made a newer one meanwhile, so it has all that this one holds.

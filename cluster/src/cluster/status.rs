@@ -115,7 +115,8 @@ fn settled<T>(mut look: impl FnMut() -> Option<T>) -> T {
 impl Cluster {
     /// The roster, then the shards by number.
     pub fn groups(&self) -> Vec<GroupStatus> {
-        let (running, patience) = (self.inner.groups.all(), self.inner.config.route_lease);
+        let running = self.inner.groups.all();
+        let patience = self.inner.config.route_lease;
         let mut groups: Vec<GroupStatus> = running.iter().map(|group| GroupStatus::of(group, patience)).collect();
         for placement in self.roster().placements() {
             if groups.iter().all(|group| group.number != placement.shard()) {

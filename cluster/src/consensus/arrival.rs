@@ -61,7 +61,8 @@ impl RosterQueue {
     /// Whoever was drained to leave may be started again at once by what looks after processes. Coming up would hold up its
     /// removal.
     fn has_left(&self) -> bool {
-        let (me, roster) = (self.replica.me(), self.replica.roster());
+        let me = self.replica.me();
+        let roster = self.replica.roster();
         let holds = roster.placements().iter().any(|placement| placement.is_on(me));
         roster.node(me).is_some_and(|node| node.leaving) && !holds
     }

@@ -89,7 +89,8 @@ impl RaftGroup {
         };
         let read = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
         let (read, _) = read.map_err(|_| NotLeader(self.leader()))?;
-        let (term, index) = (read.log_id().leader_id.term, read.log_id().index);
+        let term = read.log_id().leader_id.term;
+        let index = read.log_id().index;
         let voters = self.raft.metrics().borrow_watched().membership_config.membership().get_joint_config().clone();
         let majority = self.answered.majority(self.ground.me, term, asked, &voters);
         timeout(self.patience, majority).await.map_err(|_| NotLeader(None))?;
@@ -134,7 +135,8 @@ impl RaftGroup {
 
     /// Whether the leader is known to be alive, though Raft itself may not have heard of it for a while.
     pub(crate) fn has_live_leader(&self) -> bool {
-        let (metrics, now) = (self.raft.metrics(), boottime());
+        let metrics = self.raft.metrics();
+        let now = boottime();
         let metrics = metrics.borrow_watched();
         if metrics.state == ServerState::Leader {
             let patience = Duration::from_millis(self.raft.config().election_timeout_min);
@@ -319,7 +321,8 @@ impl Groups {
     }
 
     async fn open(&self, number: GroupId, replicated: Arc<dyn Replicated>) -> Result<Arc<RaftGroup>, GroupError> {
-        let (dir, copy) = (self.ground.snapshots.clone(), replicated.clone());
+        let dir = self.ground.snapshots.clone();
+        let copy = replicated.clone();
         let opening = blocking(move || {
             let snapshots = Snapshots::open(&dir, number.0)?;
             let machine = Machine::open(number, copy, snapshots.clone()).map_err(GroupError::State)?;

@@ -58,7 +58,8 @@ impl Heartbeats {
 
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
-            let (now, mut round) = (boottime(), Round::default());
+            let now = boottime();
+            let mut round = Round::default();
             for group in self.groups.all() {
                 self.look(group, now, &mut round);
             }
@@ -85,7 +86,8 @@ impl Heartbeats {
             round.waits = true;
             return;
         }
-        let (me, membership) = (self.groups.me(), metrics.membership_config.membership());
+        let me = self.groups.me();
+        let membership = metrics.membership_config.membership();
         let others: BTreeMap<_, _> = membership.nodes().filter(|(node, _)| **node != me).collect();
         if others.is_empty() {
             return;
@@ -95,7 +97,8 @@ impl Heartbeats {
             round.awake.push(group.clone());
             return;
         }
-        let (answers, mut followers) = (self.answers.lock(), BTreeSet::new());
+        let answers = self.answers.lock();
+        let mut followers = BTreeSet::new();
         for (node, member) in others {
             let (_, terms) = round.led.entry(*node).or_insert_with(|| (member.rpc_address.clone(), Terms::new()));
             terms.insert((group.number, term));
@@ -131,7 +134,8 @@ impl Heartbeats {
 
 /// Another node's heartbeat has come: returns those of the groups that follow it here.
 pub(crate) fn follow(groups: &Groups, heartbeat: &Heartbeat) -> Vec<Led> {
-    let (from, now) = (heartbeat.from(), boottime());
+    let from = heartbeat.from();
+    let now = boottime();
     let follows = |led: &&Led| {
         let Some(group) = groups.get(led.group()) else { return false };
         let metrics = group.raft.metrics();

@@ -59,7 +59,8 @@ impl LeaderClient {
     /// Until the batch in flight is settled or given up. Offering it again is harmless: its number is known. `logged` is
     /// told what the leader made of it, and is told again while the batch is not applied here: this node's replica may be moving away.
     pub(crate) async fn offer<R>(&mut self, batch: Bytes, flight: &Flight<R>, logged: impl Fn(&Logged)) {
-        let (began, mut settled) = (boottime(), flight.watch());
+        let began = boottime();
+        let mut settled = flight.watch();
         while !flight.is_empty() {
             let said = tokio::select! {
                 said = self.submit(batch.clone()) => said,
@@ -102,7 +103,8 @@ impl LeaderClient {
     async fn submit_to(&self, leader: NodeId, batch: Bytes) -> Result<Logged, NotLeader> {
         let address = self.address_of(leader).ok_or(NotLeader(None))?;
         let mut client = self.context.peers.client(&address).map_err(|_| NotLeader(None))?;
-        let (group, within) = (self.group, patience(self.context.config.rpc_timeout, batch.len()));
+        let group = self.group;
+        let within = patience(self.context.config.rpc_timeout, batch.len());
         // A task of its own: the log often brings the batch here before the answer comes, and to cancel the call then,
         // batch after batch, is more work for both ends than to let it be answered.
         let asking =

@@ -80,7 +80,8 @@ impl LeaderService {
         let shard = self.groups.shard(number).ok_or(NotLeader(None))?;
         let told = shard::Batch::decode(batch.clone()).map_err(|error| unreadable(&error))?;
         let index = group.log_writer.log(term, batch).await?;
-        let (outcomes, behind) = (shard.outcomes_of(&told), shard.behind(&told));
+        let outcomes = shard.outcomes_of(&told);
+        let behind = shard.behind(&told);
         Ok(Logged { index: LogIndex(index), outcomes, time: shard.log_now(), behind })
     }
 

@@ -132,7 +132,8 @@ mod tests {
 
     #[test]
     fn a_majority_keeps_the_leader_and_all_are_needed_to_do_without_heartbeats_of_raft() {
-        let (leader, [a, b, learner]) = (NodeId(1), [2, 3, 4].map(NodeId));
+        let leader = NodeId(1);
+        let [a, b, learner] = [2, 3, 4].map(NodeId);
         let voters = [BTreeSet::from([leader, a, b])];
         let members = Members { all: BTreeSet::from([leader, a, b, learner]), voters: &voters };
         let replica = Liveness::default();

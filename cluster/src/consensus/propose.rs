@@ -111,12 +111,14 @@ impl<W: Waiting> Proposer<W> {
 
     /// Nothing more is done in an ended epoch's name. What waits at the very first is of this one.
     fn follow_epoch(&mut self) {
-        let (before, epoch) = (self.numbering.epoch, *self.numbering.watched.borrow_and_update());
+        let before = self.numbering.epoch;
+        let epoch = *self.numbering.watched.borrow_and_update();
         if epoch == NodeEpoch(0) || epoch != before && before != NodeEpoch(0) {
             self.waiting.clear();
         }
         if epoch != before {
-            (self.numbering.epoch, self.numbering.last) = (epoch, 0);
+            self.numbering.epoch = epoch;
+            self.numbering.last = 0;
         }
     }
 }
@@ -146,7 +148,8 @@ impl Proposals {
     pub(crate) async fn ask_for_change(&self, kind: command::Kind) -> Result<Answer, Unavailable> {
         let taken = Arc::new(AtomicBool::new(false));
         let command = Box::new(Command { kind: Some(kind) });
-        let (proposals, told) = (self.clone(), taken.clone());
+        let proposals = self.clone();
+        let told = taken.clone();
         let mut answer = Box::pin(async move { proposals.put_taken(command, Some(told)).await });
         match timeout(self.claim_timeout, &mut answer).await {
             Ok(Err(Unavailable::NotUp)) if taken.load(Ordering::Acquire) => {
@@ -263,12 +266,14 @@ impl Waiting for RosterQueue {
         }
         asked.iter().for_each(Asked::take);
         let asked_at = asked.iter().map(|asked| asked.at).min().unwrap_or_else(boottime);
-        let (epoch, number) = (numbering.epoch, numbering.next());
+        let epoch = numbering.epoch;
+        let number = numbering.next();
         let mut commands = self.replica.pending.put(epoch, number, asked);
         // At the end, so that the answers of the others keep their places.
         commands.extend(self.replica.pending.take_abandoned());
         self.config.meters.roster.batch.record(commands.len() as f64);
-        let (node, until) = (self.replica.me().0, self.until(asked_at));
+        let node = self.replica.me().0;
+        let until = self.until(asked_at);
         let batch = Batch { node, node_epoch: epoch.0, number, commands, until, ..Batch::default() };
         if *self.replica.epoch().borrow() != epoch {
             self.replica.pending.abandon();

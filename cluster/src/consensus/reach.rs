@@ -54,7 +54,8 @@ impl Clocks {
 
     /// Compares the clocks by an answer to a question sent at `asked`. The wall clock is estimated as if the answer was given half-way.
     fn of(reply: &PingReply, asked: BootTime) -> Option<Clocks> {
-        let (now, half) = (boottime(), (boottime().since(asked) / 2).as_millis() as i64);
+        let now = boottime();
+        let half = (boottime().since(asked) / 2).as_millis() as i64;
         let is_told = reply.log_time != 0 && reply.wall != 0;
         is_told.then(|| Clocks {
             log: reply.log_time as i64 - now.as_millis() as i64,

@@ -16,7 +16,8 @@ pub struct Move {
 /// From the nodes that are more than 5 % above the mean, as many as bring them to it, to those below it. Nodes with their
 /// connections.
 pub(crate) fn moves(nodes: &[(NodeId, u64)]) -> Vec<Move> {
-    let (total, count) = (nodes.iter().map(|(_, has)| has).sum::<u64>(), nodes.len() as u64);
+    let total = nodes.iter().map(|(_, has)| has).sum::<u64>();
+    let count = nodes.len() as u64;
     if count == 0 {
         return Vec::new();
     }

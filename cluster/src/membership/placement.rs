@@ -114,11 +114,13 @@ impl ShardManager {
 
     /// What the node does for all while it leads the shard.
     fn lead(&self, group: &RaftGroup, replica: Arc<ShardReplica>) {
-        let (shards, leading) = (self.shards.clone(), group.watch_leading());
+        let shards = self.shards.clone();
+        let leading = group.watch_leading();
         let hand_on = HandOn { shards: shards.clone(), replica: replica.clone(), leading: leading.clone() };
         let supervisor = &self.context.config.supervisor;
         supervisor.spawn("shard hand-on", hand_on.run());
-        let (roster, proposals) = (self.context.replica.clone(), self.proposals.clone());
+        let roster = self.context.replica.clone();
+        let proposals = self.proposals.clone();
         supervisor.spawn("shard janitor", Janitor { shards, roster, proposals, replica, leading }.run());
     }
 

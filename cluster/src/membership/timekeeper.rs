@@ -28,7 +28,9 @@ pub(crate) struct Timekeeper {
 impl Timekeeper {
     /// As the roster's leader.
     pub(crate) async fn look(&self) {
-        let (me, clock, voters) = (self.replica.me(), self.replica.clock(), self.group.voters());
+        let me = self.replica.me();
+        let clock = self.replica.clock();
+        let voters = self.group.voters();
         let others: Vec<_> = voters.iter().filter_map(|voter| self.reach.clocks_of(*voter)).collect();
         let walls = others.iter().map(|clocks| clocks.wall).chain([0]);
         self.calendar.follow(middle(walls.collect()));

@@ -61,7 +61,9 @@ impl Moment {
     fn parse(text: &str) -> Option<Moment> {
         let mut words = text.strip_suffix('\n')?.split(' ');
         let mut number = || words.next()?.parse().ok();
-        let (log, wall, boot) = (number()?, number()?, number()?);
+        let log = number()?;
+        let wall = number()?;
+        let boot = number()?;
         Some(Moment { log, wall, boot, boot_id: words.next()?.to_owned() })
     }
 }
@@ -95,7 +97,8 @@ impl Away {
     pub(crate) async fn keep_noting(self: Arc<Self>, clock: Arc<LogClock>) {
         let started = boottime();
         loop {
-            let (note, log) = (self.note.clone(), clock.now());
+            let note = self.note.clone();
+            let log = clock.now();
             // Until the log has been told of the downtime, the old note is the better one.
             let lacks_downtime = log.after(TOLERANCE) < self.now() && boottime() < started + EVERY;
             if log == LogTime(0) || lacks_downtime {

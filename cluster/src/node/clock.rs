@@ -44,7 +44,9 @@ impl Soonest {
     /// By how much the log is ahead, after an entry at `boot` that says `ahead`.
     fn add(&mut self, ahead: i64, boot: u64) -> i64 {
         if boot >= self.began + BELIEVED {
-            (self.before, self.now, self.began) = (self.now, None, boot);
+            self.before = self.now;
+            self.now = None;
+            self.began = boot;
         }
         self.now = self.now.max(Some(ahead));
         self.now.max(self.before).unwrap_or(ahead)

@@ -63,7 +63,8 @@ impl Disk {
         let snapshots = Snapshots::verify_all(&data_dir.snapshots())?;
         let events = EventLog::open(&data_dir.events(), event_log_options(config.event_retention))?;
         let bodies = Bodies::open(&data_dir.bodies(), BodiesOptions::default())?;
-        let (folder, path) = (data_dir.files(), data_dir.path().to_owned());
+        let folder = data_dir.files();
+        let path = data_dir.path().to_owned();
         let failed = |source| DataDirError::Io { path: path.clone(), source };
         let files = Files::open(folder).map_err(failed)?;
         let space = Space::open(&data_dir, config.disk_reserve).map_err(failed)?;

@@ -50,7 +50,8 @@ impl Space {
         let room = room_of(data_dir.path())?;
         let kept_free = reserved.min(room.size / MOST_RESERVED);
         let reserve = Reserve::new(data_dir.reserve(), log_file_size(room).min(kept_free));
-        let (me, dir) = (data_dir.node_id(), data_dir.path().to_owned());
+        let me = data_dir.node_id();
+        let dir = data_dir.path().to_owned();
         let space =
             Space { me: NodeId(me), dir, kept_free, reserve, room: Mutex::new(room), short: watch::Sender::default() };
         space.judge(room);

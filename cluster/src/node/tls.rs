@@ -63,7 +63,8 @@ impl Ends {
         let provider = Arc::new(ring::default_provider());
         let roots = Arc::new(ca.authorities()?);
         let own = cert.with_key(key)?;
-        let (expires_at, own) = (expires_at(&own), Arc::new(SingleCertAndKey::from(own)));
+        let expires_at = expires_at(&own);
+        let own = Arc::new(SingleCertAndKey::from(own));
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
         let verifier = verifier.build().map_err(|error| setup(&error))?;
         let server = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);

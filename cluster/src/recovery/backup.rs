@@ -130,7 +130,8 @@ async fn write_events(context: &NodeContext, until: Seq, outlet: &mut Outlet) ->
     let mut after = context.replica.feed().first().previous();
     let mut begun = false;
     while after < until {
-        let (replica, from) = (context.replica.clone(), after);
+        let replica = context.replica.clone();
+        let from = after;
         let mut events = blocking(move || replica.feed().read_raw(from, EVENTS)).await??;
         events.retain(|(seq, _)| *seq <= until.0);
         let Some((first, _)) = events.first() else { break };

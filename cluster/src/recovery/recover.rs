@@ -138,7 +138,8 @@ impl Disk {
     async fn remains(&self) -> Result<Vec<Remains>, RecoverError> {
         let mut found = Vec::new();
         for group in self.groups()? {
-            let (last, membership) = (self.last(group).await?, self.membership(group).await?);
+            let last = self.last(group).await?;
+            let membership = self.membership(group).await?;
             let voters = membership.iter().flat_map(|membership| {
                 let name = |id: NodeId| membership.get_node(&id).map_or_else(|| id.to_string(), |m| m.name.clone());
                 membership.voter_ids().map(name).collect::<Vec<_>>()

@@ -67,7 +67,9 @@ impl EventFeed {
     /// `memory` and `retention` in events.
     pub(crate) fn new(log: EventLog, memory: usize, retention: u64) -> Self {
         let last = watch::Sender::new(Seq(log.last()));
-        let (recent, about, adding) = (RwLock::default(), Mutex::default(), Mutex::new(()));
+        let recent = RwLock::default();
+        let about = Mutex::default();
+        let adding = Mutex::new(());
         EventFeed { log, recent, about, adding, memory, retention, last, has_backlog: Notify::new() }
     }
 

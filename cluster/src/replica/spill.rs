@@ -44,7 +44,8 @@ pub(crate) struct Kept {
 
 impl Spill {
     pub(crate) fn new(bodies: Bodies, budget: u64, log: RaftLog, spilled: Counter, disk: Arc<DiskSpace>) -> Arc<Self> {
-        let (bodies, spaces) = (Arc::new(bodies), AtomicU32::new(1));
+        let bodies = Arc::new(bodies);
+        let spaces = AtomicU32::new(1);
         Arc::new(Spill { bodies, budget, log, spilled, disk, spaces, later: Arc::default() })
     }
 
@@ -154,10 +155,12 @@ mod tests {
         let log = RaftLog::open(&dir.path().join("log"), RaftLogOptions::default()).unwrap();
         let bodies = Bodies::open(&dir.path().join("bodies"), BodiesOptions::default()).unwrap();
         let spill = Spill::new(bodies, 0, log, Counter::noop(), disk(dir.path()));
-        let (old, new) = (spill.space(), spill.space());
+        let old = spill.space();
+        let new = spill.space();
         let all = [(1, Bytes::from_static(b"one")), (2, Bytes::from_static(b"two"))];
         spill.put(old, &all).unwrap();
-        let (kept, also_kept) = (spill.keep(), spill.keep());
+        let kept = spill.keep();
+        let also_kept = spill.keep();
         spill.release(old, &[1]);
         spill.forget(old);
         spill.put(new, &all).unwrap();

@@ -62,7 +62,8 @@ mod tests {
     #[test]
     fn whoever_writes_a_topic_again_comes_behind_the_last_writer() {
         let mut writers = Writers::default();
-        let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
+        let a: Arc<str> = "a".into();
+        let b: Arc<str> = "b".into();
         writers.note((NodeId(1), NodeEpoch(1), 7), &[(0, a.clone()), (3, b.clone())]);
         assert!(writers.behind(NodeId(1), NodeEpoch(1), 7).is_empty());
         writers.note((NodeId(2), NodeEpoch(1), 1), &[(1, a.clone())]);

@@ -39,7 +39,8 @@ impl Shards {
     }
 
     fn is_placed_here(&self, shard: GroupId) -> bool {
-        let (me, roster) = (self.context.replica.me(), self.context.replica.roster());
+        let me = self.context.replica.me();
+        let roster = self.context.replica.roster();
         roster.placement(shard).is_some_and(|placement| placement.is_on(me))
     }
 }

@@ -150,7 +150,8 @@ impl Submitter for ShardClient {
             return;
         }
         self.context.config.meters.inbox_dropped.increment(messages);
-        let (now, mut told) = (boottime(), self.told_of_full.lock());
+        let now = boottime();
+        let mut told = self.told_of_full.lock();
         if told.is_none_or(|told| now >= told + TELL_AGAIN) {
             *told = Some(now);
             tracing::warn!(
@@ -208,7 +209,8 @@ impl Waiting for ShardQueue {
                 }
                 until = self.until();
             }
-            let (epoch, number) = (numbering.epoch, numbering.next());
+            let epoch = numbering.epoch;
+            let number = numbering.next();
             self.client.context.config.meters.shards.batch.record(commands.len() as f64);
             let node = self.client.context.replica.me().0;
             let orders_retained = self.client.context.replica.roster().level() >= RETAINED_ORDER;
@@ -224,7 +226,8 @@ impl Waiting for ShardQueue {
 
 impl ShardQueue {
     async fn offer(&self, batch: Bytes, number: u64, numbering: &mut Numbering) {
-        let (client, epoch) = (&self.client, numbering.epoch);
+        let client = &self.client;
+        let epoch = numbering.epoch;
         let logged = |said: &Logged| {
             if !client.is_held_here() {
                 client.clock.set(said.time);

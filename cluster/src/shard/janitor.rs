@@ -57,7 +57,8 @@ impl Janitor {
     async fn close_ended(&self, pages: Range<usize>) {
         let roster_index = *self.roster.applied().borrow();
         let ended: Vec<Close> = {
-            let (shard, roster) = (self.replica.shard(), self.roster.roster());
+            let shard = self.replica.shard();
+            let roster = self.roster.roster();
             let lives = |client_id: &str, incarnation: Epoch| {
                 roster.session(client_id).is_some_and(|session| session.durable && session.incarnation == incarnation)
             };
@@ -93,7 +94,8 @@ impl Janitor {
         let mut last = None;
         let mut origins = Vec::new();
         {
-            let (shard, roster) = (self.replica.shard(), self.roster.roster());
+            let shard = self.replica.shard();
+            let roster = self.roster.roster();
             for (source, mark) in shard.origins(after.as_ref()).take(BATCH) {
                 last = Some(source.clone());
                 let session = roster.session(&source.client_id);

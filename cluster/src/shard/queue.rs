@@ -128,7 +128,8 @@ impl Queue {
     /// Those who wait learn it by their reply's end.
     pub(crate) fn clear(&self) {
         let mut waiting = self.waiting.lock();
-        (waiting.commands, waiting.bytes) = (VecDeque::new(), 0);
+        waiting.commands = VecDeque::new();
+        waiting.bytes = 0;
         drop(waiting);
         self.taken.send_replace(());
     }

@@ -125,7 +125,9 @@ impl ShardReplica {
     ) -> io::Result<(Vec<InboxMessage>, bool)> {
         self.while_bodies_go(|clock| {
             let waiting = self.shard().read(client_id, incarnation, after, limit);
-            let (count, mut bytes, mut read) = (waiting.len(), 0, Vec::new());
+            let count = waiting.len();
+            let mut bytes = 0;
+            let mut read = Vec::new();
             for waiting in waiting {
                 let message = self.inbox_message(waiting, clock)?;
                 bytes += message.message.as_ref().map_or(0, |message| message.weight());
@@ -167,7 +169,8 @@ impl ShardReplica {
     ) -> io::Result<RetainedMessages> {
         self.while_bodies_go(|clock| {
             let page = self.shard().retained(filter, after, most.messages, before, clock.log);
-            let (mut messages, mut bytes) = (Vec::new(), 0);
+            let mut messages = Vec::new();
+            let mut bytes = 0;
             for RetainedItem { topic, body, expires_at } in page.items {
                 let (message, _) = self.message(body, clock.local(expires_at))?;
                 bytes += message.weight();

@@ -40,7 +40,8 @@ pub(crate) struct Executor {
 impl Executor {
     pub(crate) async fn run(self) {
         // The term this node has led in, and the last will that is in all inboxes it is for.
-        let (mut term, mut delivered) = (0, 0);
+        let mut term = 0;
+        let mut delivered = 0;
         let mut pace = self.replica.pace(LOOK);
         loop {
             let has_work = self.replica.roster().has_undelivered_wills();
@@ -96,7 +97,8 @@ impl Executor {
             };
             answers.push((will.id(), self.shards.retain(shard, retain, 0)));
         }
-        let (mut wills, mut turns) = (Vec::with_capacity(answers.len()), Vec::with_capacity(answers.len()));
+        let mut wills = Vec::with_capacity(answers.len());
+        let mut turns = Vec::with_capacity(answers.len());
         for (id, answer) in answers {
             match answer.await {
                 Ok(answer) => {
@@ -109,7 +111,8 @@ impl Executor {
             }
         }
         let matched = self.proposals.ask(command::Kind::MatchWills(MatchWills { wills })).await?;
-        let (mut barrier, longest) = (self.barrier.clone(), self.config.route_lease);
+        let mut barrier = self.barrier.clone();
+        let longest = self.config.route_lease;
         tokio::spawn(async move {
             // Until every node has given them to its clients; who is out of touch longer has no say.
             drop(timeout(longest, barrier.wait_for(|index| *index >= matched.index)).await);
@@ -158,7 +161,8 @@ impl Executor {
     }
 
     fn targets(&self, message: &Message) -> Vec<ShardTargets> {
-        let (mut gathering, mut shared) = (Gathering::default(), Vec::new());
+        let mut gathering = Gathering::default();
+        let mut shared = Vec::new();
         self.replica.routes().for_each_match(&message.topic, |route| {
             gathering.add(route);
             let members = route.shared.values().filter_map(|group| group.of_will(message));

@@ -46,7 +46,9 @@ pub(super) async fn works(scene: Scene, seed: u64, followed: tokio::sync::onesho
     if followed.await.is_err() {
         return;
     }
-    let (mut number, mut left, mut current) = (0, None, None::<Visit>);
+    let mut number = 0;
+    let mut left = None;
+    let mut current = None::<Visit>;
     let mut older = tokio::task::JoinSet::new();
     loop {
         number += 1;
@@ -55,7 +57,8 @@ pub(super) async fn works(scene: Scene, seed: u64, followed: tokio::sync::onesho
         let opened = scene.open(node, wish(number), &mut rng).await;
         // Whoever is refused may have had a session for a moment, and left it.
         let Ok(mut visit) = opened else {
-            (left, current) = (None, None);
+            left = None;
+            current = None;
             scene.pause(&mut rng, 20..120).await;
             continue;
         };
@@ -133,7 +136,9 @@ fn finding(scene: &Scene, what: String) {
 /// A persistent session that hears all of it, in order.
 pub(super) async fn follows(scene: Scene, seed: u64, following: tokio::sync::oneshot::Sender<()>) {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let (mut following, mut asked, mut done) = (Some(following), false, 0);
+    let mut following = Some(following);
+    let mut asked = false;
+    let mut done = 0;
     let mut phase = scene.record.phase.subscribe();
     loop {
         let node = scene.any_node(&mut rng);

@@ -270,7 +270,8 @@ impl Broker {
         if message.retain {
             self.cluster.leases().route().await;
             let answer = self.cluster.retain(&message, connection).await?;
-            (message.retained_at, turn) = (answer.index.0, answer.turn);
+            message.retained_at = answer.index.0;
+            turn = answer.turn;
         }
         let (links, answers) = self.route(&Arc::new(message)).await;
         for (link, number) in links {
@@ -287,7 +288,8 @@ impl Broker {
         let cluster = &self.cluster;
         loop {
             cluster.leases().route().await;
-            let (mut nodes, mut gathering) = (BTreeSet::new(), Gathering::default());
+            let mut nodes = BTreeSet::new();
+            let mut gathering = Gathering::default();
             cluster.replica().routes().for_each_match(&message.topic, |route| {
                 let wanted = |live_only: usize| message.qos == QoS::AtMostOnce || live_only > 0;
                 nodes.extend(route.remote.iter().filter(|(_, it)| wanted(it.live_only)).map(|(node, _)| *node));

@@ -71,12 +71,15 @@ pub(super) async fn rounds(scene: Scene, seed: u64) {
 }
 
 async fn round(scene: &Scene, seed: u64, topic: &str, rng: &mut SmallRng) -> Result<(), Gone> {
-    let (here, there) = (scene.any_node(rng), scene.any_node(rng));
+    let here = scene.any_node(rng);
+    let there = scene.any_node(rng);
     let mut publisher = scene.open(there, Wish::clean(format!("publisher-{seed}")), rng).await?;
     let retained = rng.random_bool(0.3);
     let note = |wanted, published, came: &Result<bool, Gone>| {
-        let (topic, arrived) = (topic.to_owned(), matches!(came, Ok(true)));
-        let (ended, broke) = (scene.record.now(), came.is_err());
+        let topic = topic.to_owned();
+        let arrived = matches!(came, Ok(true));
+        let ended = scene.record.now();
+        let broke = came.is_err();
         let round = Round { wanted, topic, here, there, published, ended, arrived, broke };
         scene.record.add(|history| history.rounds.push(round));
     };
@@ -175,7 +178,8 @@ fn note_sent(scene: &Scene, stream: Stream, number: u32, acknowledged: bool) {
 pub(super) async fn receives(scene: Scene, seed: u64, subscriber: usize) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let client_id = format!("receiver-{subscriber}");
-    let (mut had_session, mut asked) = (None, false);
+    let mut had_session = None;
+    let mut asked = false;
     loop {
         let finishing = !scene.record.is_working();
         let node = scene.any_node(&mut rng);
@@ -253,7 +257,8 @@ pub(super) async fn wills(scene: Scene, seed: u64) {
     while scene.record.is_working() {
         number += 1;
         let token = format!("{seed}.{number}");
-        let (client_id, node) = (format!("mortal-{seed}"), scene.any_node(&mut rng));
+        let client_id = format!("mortal-{seed}");
+        let node = scene.any_node(&mut rng);
         let will = Message {
             topic: "wills".into(),
             payload: token.clone().into(),
@@ -268,7 +273,8 @@ pub(super) async fn wills(scene: Scene, seed: u64) {
         let wish = Wish { will: Some(will), ..Wish::clean(client_id.clone()) };
         let opened = scene.open(node, wish, &mut rng).await;
         scene.pause(&mut rng, 20..200).await;
-        let (mut leaving, mut peer) = (Leaving::Unknown, String::new());
+        let mut leaving = Leaving::Unknown;
+        let mut peer = String::new();
         if let Ok(visit) = opened {
             peer.clone_from(&visit.log.peer);
             leaving = if rng.random_bool(0.4) { Leaving::TakenBack } else { Leaving::Ungraceful };
@@ -286,7 +292,8 @@ pub(super) async fn wills(scene: Scene, seed: u64) {
 pub(super) async fn hears_wills(scene: Scene, seed: u64, subscribed: tokio::sync::oneshot::Sender<()>) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut asked = false;
-    let (mut subscribed, mut had) = (Some(subscribed), std::collections::BTreeSet::new());
+    let mut subscribed = Some(subscribed);
+    let mut had = std::collections::BTreeSet::new();
     let mut phase = scene.record.phase.subscribe();
     loop {
         let node = scene.any_node(&mut rng);

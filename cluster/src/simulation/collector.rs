@@ -53,7 +53,9 @@ async fn look(scene: &Scene, rng: &mut SmallRng) -> Result<(), Gone> {
     };
     let came = timeout(DELIVERY, taking).await;
     let topic = format!("{} of {MESSAGES} messages of a collection", missing.len());
-    let (arrived, broke, ended) = (matches!(came, Ok(Ok(()))), matches!(came, Ok(Err(_))), scene.record.now());
+    let arrived = matches!(came, Ok(Ok(())));
+    let broke = matches!(came, Ok(Err(_)));
+    let ended = scene.record.now();
     let round = Round { wanted: Wanted::Retained, topic, here, there: here, published, ended, arrived, broke };
     scene.record.add(|history| history.rounds.push(round));
     visit.leave().await;

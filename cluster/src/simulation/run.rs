@@ -115,7 +115,8 @@ impl<'a> World<'a> {
         for node in 0..NODES {
             let limits = Limits { max_connections: Some(LIMIT), ..Limits::default() };
             let config = Config { limits, ..config(node, NODES, root) };
-            let (listeners, root): (Listeners, PathBuf) = (listeners.clone(), config.data_dir.clone());
+            let listeners: Listeners = listeners.clone();
+            let root: PathBuf = config.data_dir.clone();
             sim.host(name(node), move || {
                 Site { node, config: config.clone(), listeners: listeners.clone(), root: root.clone() }.run()
             });
@@ -200,7 +201,8 @@ impl<'a> World<'a> {
     fn fault(&mut self) -> Result<(), String> {
         let quiet = Duration::from_millis(self.rng.random_range(50..400));
         self.pass(quiet)?;
-        let (one, way) = (self.rng.random_range(0..NODES), self.rng.random_bool(0.5));
+        let one = self.rng.random_range(0..NODES);
+        let way = self.rng.random_bool(0.5);
         let other = (one + self.rng.random_range(1..NODES)) % NODES;
         let lasts = Duration::from_millis(self.rng.random_range(50..3_000));
         let from = self.sim.elapsed();
@@ -421,7 +423,8 @@ async fn everybody(scene: Scene, seed: u64, left: Arc<AtomicUsize>) -> turmoil::
     macro_rules! client {
         ($work:expr) => {{
             number = number.wrapping_add(1);
-            let (left, work) = (left.clone(), $work);
+            let left = left.clone();
+            let work = $work;
             left.fetch_add(1, Ordering::Relaxed);
             tasks.spawn_local(async move {
                 work.await;
@@ -476,7 +479,8 @@ fn told(event: &roster::Event) -> Event {
         Some(event::Body::Subscribed(it)) => (Kind::Subscribed, String::new(), it.filter.clone()),
         Some(event::Body::Unsubscribed(it)) => (Kind::Unsubscribed, String::new(), it.filter.clone()),
     };
-    let (client, peer) = (event.client_id.clone(), event.peername.clone());
+    let client = event.client_id.clone();
+    let peer = event.peername.clone();
     Event { seq: event.seq, kind, client, epoch: event.epoch, reason, peer, topic }
 }
 

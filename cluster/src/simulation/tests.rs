@@ -60,8 +60,11 @@ fn one_seed_keeps_every_promise() {
 
 #[test]
 fn every_seed_keeps_every_promise() {
-    let (first, seeds) = (number("ROLLCALL_FIRST_SEED").unwrap_or(0), number("ROLLCALL_SEEDS").unwrap_or(SEEDS));
-    let (next, complaints, began) = (AtomicU64::new(0), Mutex::new(Vec::new()), Instant::now());
+    let first = number("ROLLCALL_FIRST_SEED").unwrap_or(0);
+    let seeds = number("ROLLCALL_SEEDS").unwrap_or(SEEDS);
+    let next = AtomicU64::new(0);
+    let complaints = Mutex::new(Vec::new());
+    let began = Instant::now();
     let sums = Mutex::new([0; 3]);
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
@@ -86,7 +89,8 @@ fn every_seed_keeps_every_promise() {
             });
         }
     });
-    let ([events, acknowledged, ms], complaints) = (sums.into_inner(), complaints.into_inner());
+    let [events, acknowledged, ms] = sums.into_inner();
+    let complaints = complaints.into_inner();
     println!(
         "{seeds} seeds in {:.1} s: {} s of clusters, {events} events, {acknowledged} messages acknowledged, {} failed",
         began.elapsed().as_secs_f64(),

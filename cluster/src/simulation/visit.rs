@@ -94,7 +94,8 @@ impl Scene {
     }
 
     pub(super) async fn open(&self, node: usize, wish: Wish, rng: &mut SmallRng) -> Result<Visit, Gone> {
-        let ((says, hears), (tells, told)) = (unbounded_channel(), unbounded_channel());
+        let (says, hears) = unbounded_channel();
+        let (tells, told) = unbounded_channel();
         let peer = format!("{}@{:016x}", wish.client_id, rng.random::<u64>());
         let asked = self.record.now();
         let log = Connection {
@@ -124,7 +125,8 @@ impl Scene {
         if !self.listeners.enter(node, hello) {
             return Err(Gone);
         }
-        let (scene, messages) = (self.clone(), Vec::new());
+        let scene = self.clone();
+        let messages = Vec::new();
         let mut visit = Visit { scene, says: Some(says), told, messages, present: false, log };
         let answer = |told: &Reply| match told {
             Reply::Granted { present } => Some(Ok(*present)),
@@ -148,7 +150,8 @@ impl Visit {
 
     fn ended_at(&mut self, how: End, at: Duration) -> Gone {
         if self.log.end == End::Vanished {
-            (self.log.end, self.log.ended) = (how, at);
+            self.log.end = how;
+            self.log.ended = at;
         }
         self.says = None;
         Gone
@@ -242,7 +245,8 @@ impl Visit {
     /// Waits until the session is given back.
     pub(super) async fn leave(mut self) {
         if self.say(Says::Leave).is_ok() {
-            (self.log.end, self.log.ended) = (End::Left, self.scene.record.now());
+            self.log.end = End::Left;
+            self.log.ended = self.scene.record.now();
             drop(timeout(ANSWER, async { while self.told.recv().await.is_some() {} }).await);
         }
     }
@@ -250,7 +254,8 @@ impl Visit {
     /// Says goodbye and waits for nothing.
     pub(super) fn leave_at_once(mut self) {
         if self.say(Says::Leave).is_ok() {
-            (self.log.end, self.log.ended) = (End::Left, self.scene.record.now());
+            self.log.end = End::Left;
+            self.log.ended = self.scene.record.now();
         }
     }
 

@@ -229,7 +229,8 @@ impl Inbound {
             return None;
         }
         let now = boottime();
-        let (observer, mut busy) = (replica.observer(), Vec::new());
+        let observer = replica.observer();
+        let mut busy = Vec::new();
         let mut parcels = Vec::with_capacity(messages.len());
         for forwarded in messages {
             if forwarded.number <= self.received {

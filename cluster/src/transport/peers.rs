@@ -86,7 +86,8 @@ impl Peers {
         if let Some(trunk) = trunks.get(address).filter(|trunk| trunk.is_open()) {
             return Ok(trunk.clone());
         }
-        let (client, within) = (self.client(address)?, self.timeout);
+        let client = self.client(address)?;
+        let within = self.timeout;
         let trunk = Trunk::open(|requests| append(client, requests, within));
         trunks.insert(address.to_owned(), trunk.clone());
         Ok(trunk)
@@ -101,7 +102,9 @@ impl Peers {
     fn channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
         // Whatever the scheme says: how it is encrypted is up to the connector.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
-        let (tls, address, within) = (self.tls.clone(), address.to_owned(), self.timeout);
+        let tls = self.tls.clone();
+        let address = address.to_owned();
+        let within = self.timeout;
         let connector = service_fn(move |_| {
             let connecting = connect(address.clone(), tls.clone(), within);
             async move { connecting.await.map(TokioIo::new) }

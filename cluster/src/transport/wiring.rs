@@ -139,7 +139,9 @@ pub(crate) fn accept(
 ) -> ReceiverStream<io::Result<Wire>> {
     let (accepted, wires) = mpsc::channel(HANDSHAKES);
     supervisor.spawn("node listener", async move {
-        let (places, guests, told) = (Arc::new(Semaphore::new(HANDSHAKES)), Guests::default(), LogOnce::default());
+        let places = Arc::new(Semaphore::new(HANDSHAKES));
+        let guests = Guests::default();
+        let told = LogOnce::default();
         // Never closed.
         while let Ok(place) = places.clone().acquire_owned().await {
             let (stream, from) = match listener.accept().await {
@@ -151,7 +153,9 @@ pub(crate) fn accept(
                 }
             };
             let guest = guests.enter(from.ip(), HANDSHAKES_EACH);
-            let (tls, accepted, told) = (tls.clone(), accepted.clone(), told.clone());
+            let tls = tls.clone();
+            let accepted = accepted.clone();
+            let told = told.clone();
             tokio::spawn(async move {
                 let welcomed = match guest {
                     Some(_) => within(patience, welcome(stream, tls)).await,

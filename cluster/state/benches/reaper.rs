@@ -75,7 +75,8 @@ fn main() {
     drop(snapshot);
     assert_eq!(bench.roster.connections(), 0);
     took.sort_unstable();
-    let (longest, total): (Duration, Duration) = (took[took.len() - 1], took.iter().sum());
+    let longest: Duration = took[took.len() - 1];
+    let total: Duration = took.iter().sum();
     println!("{SESSIONS} sessions of a node that dies, {LIMIT} released by one entry, a snapshot under way");
     println!(
         "declaring it down {down:.2?}; {} entries of the reaper: p50 {:.2?}, p99 {:.2?}, longest {longest:.2?}, \

@@ -54,12 +54,15 @@ impl Bench {
         kind: fn(usize) -> command::Kind,
     ) {
         let mut numbers = numbers.peekable();
-        let (mut count, mut total, mut longest) = (0, Duration::ZERO, Duration::ZERO);
+        let mut count = 0;
+        let mut total = Duration::ZERO;
+        let mut longest = Duration::ZERO;
         while numbers.peek().is_some() {
             let kinds: Vec<_> = numbers.by_ref().take(BATCH).map(kind).collect();
             count += kinds.len();
             let took = self.apply(1, kinds);
-            (total, longest) = (total + took, longest.max(took));
+            total = total + took;
+            longest = longest.max(took);
         }
         let rate = count as f64 / total.as_secs_f64();
         println!("{what:<40} {rate:>10.0} a second, the longest entry of {BATCH} {longest:>8.2?}");

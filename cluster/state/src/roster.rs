@@ -295,7 +295,8 @@ impl Roster {
     /// All live and all kept subscriptions, to build a route table from.
     pub fn routes(&self) -> impl Iterator<Item = RouteChange> + '_ {
         self.sessions.iter().flat_map(|entry| {
-            let (client_id, session) = (&entry.key, &entry.value);
+            let client_id = &entry.key;
+            let session = &entry.value;
             let live = session.owner.map(|owner| session.live_routes(client_id.clone(), owner));
             let kept = session.durable.then(|| session.kept_routes(client_id.clone()));
             live.into_iter().flatten().chain(kept.into_iter().flatten())

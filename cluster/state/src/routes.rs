@@ -55,7 +55,8 @@ impl Member {
 
     /// `None` where no inbox takes the message: of a clean session, or at QoS 0.
     pub fn target(&self, client_id: &str, message: &Message) -> Option<Target> {
-        let (incarnation, qos) = (self.durable?, self.qos(message));
+        let incarnation = self.durable?;
+        let qos = self.qos(message);
         let id = self.options.subscription_id;
         (qos > QoS::AtMostOnce).then(|| Target {
             client_id: client_id.into(),
@@ -185,11 +186,13 @@ impl ShareGroup {
         match change {
             RouteChange::Add { client_id, owner, options, .. } => {
                 let member = self.0.entry(client_id.clone()).or_default();
-                (member.owner, member.options) = (Some(*owner), *options);
+                member.owner = Some(*owner);
+                member.options = *options;
             }
             RouteChange::Keep { client_id, incarnation, options, .. } => {
                 let member = self.0.entry(client_id.clone()).or_default();
-                (member.durable, member.options) = (Some(*incarnation), *options);
+                member.durable = Some(*incarnation);
+                member.options = *options;
             }
             RouteChange::Remove { client_id, owner, .. } => {
                 self.leave(client_id, |member| member.owner = member.owner.filter(|now| now != owner));

@@ -33,7 +33,8 @@ impl Session {
         if self.config.client_id_parameters
             && let Some((id, rest)) = split_client_id(&connect.client_id)
         {
-            (connect.client_id, parameters) = (id.into(), Some(rest.into()));
+            connect.client_id = id.into();
+            parameters = Some(rest.into());
         }
         if self.config.retain_ignored
             && let Some(will) = &mut connect.will
@@ -65,7 +66,8 @@ impl Session {
     fn check_connect(&mut self, connect: &Connect, has_parameters: bool) -> Result<(), Refusal> {
         if connect.version == Version::V5 && !self.config.takes_v5 {
             let detail = Some("the listener takes MQTT 3.1 and 3.1.1");
-            let (reason, code) = (DisconnectReason::TcpClosed, ReasonCode::UnsupportedProtocolVersion);
+            let reason = DisconnectReason::TcpClosed;
+            let code = ReasonCode::UnsupportedProtocolVersion;
             return Err(Refusal { reason, code, detail });
         }
         if self.config.client_id_parameters && !has_parameters {
@@ -106,7 +108,9 @@ impl Session {
     }
 
     fn settle_keep_alive(&mut self, connect: &Connect) -> Result<(), Refusal> {
-        let (asked, min, max) = (connect.keep_alive, self.config.keep_alive_min, self.config.keep_alive_max);
+        let asked = connect.keep_alive;
+        let min = self.config.keep_alive_min;
+        let max = self.config.keep_alive_max;
         // 0 is no keep alive at all, the longest there is.
         let below = asked != 0 && asked < min;
         let above = if asked == 0 { max < u16::MAX } else { asked > max };

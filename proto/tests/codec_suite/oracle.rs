@@ -370,7 +370,8 @@ fn subscribe_v5(p: v5::Subscribe) -> Subscribe {
             v5::RetainForwardRule::OnNewSubscribe => RetainHandling::SendIfNew,
             v5::RetainForwardRule::Never => RetainHandling::DoNotSend,
         };
-        let (no_local, retain_as_published) = (f.nolocal, f.preserve_retain);
+        let no_local = f.nolocal;
+        let retain_as_published = f.preserve_retain;
         (f.path.into(), SubscribeOptions { qos: qos(f.qos), no_local, retain_as_published, retain_handling })
     };
     let (subscription_id, user_properties) = p.properties.map(|p| (p.id, p.user_properties)).unwrap_or_default();

@@ -91,7 +91,10 @@ impl Index {
     /// looking takes bounded time. With them the last record looked at; `None` if there is no record after it.
     pub(super) fn page(&self, generation: u32, after: Option<Name>, max_bytes: u64) -> (Vec<Name>, Option<Name>) {
         const MOST_LOOKED_AT: usize = 10_000;
-        let (mut found, mut bytes, mut looked_at, mut last) = (Vec::new(), 0, 0, None);
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        let mut looked_at = 0;
+        let mut last = None;
         let from = after.map_or(0, |after| after.0);
         for (&group, records) in self.groups.range(from..) {
             let beyond =

@@ -344,7 +344,9 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (group, from, count) = (0u32..3, 0u64..60, 0u64..40);
+    let group = 0u32..3;
+    let from = 0u64..60;
+    let count = 0u64..40;
     prop_oneof![
         5 => (group.clone(), from.clone(), count.clone(), 0usize..3000)
             .prop_map(|(group, from, count, size)| Step::Put { group, from, count, size }),

@@ -48,7 +48,8 @@ impl<'a> Found<'a> {
         let whole = bytes.get(..Found::size_of(bytes)?)?;
         let mut fields = Fields(&whole[4..]);
         let crc = fields.u32()?;
-        let (seq, synced) = (fields.u64()?, fields.u64()?);
+        let seq = fields.u64()?;
+        let synced = fields.u64()?;
         if synced >= seq || checksum(whole, salt) != crc {
             return None;
         }

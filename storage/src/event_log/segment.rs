@@ -197,7 +197,9 @@ impl View {
         max_bytes: usize,
         events: &mut Vec<(u64, Bytes)>,
     ) -> std::io::Result<()> {
-        let (mut offset, mut left, mut room) = (self.offset, limit, max_bytes);
+        let mut offset = self.offset;
+        let mut left = limit;
+        let mut room = max_bytes;
         while offset < self.end && left > 0 && room > 0 {
             let chunk = self.chunk(offset)?;
             let mut at = 0;
@@ -281,7 +283,9 @@ impl Header {
 
     fn fields(bytes: &[u8]) -> Option<Header> {
         let mut fields = Fields(bytes);
-        let (ordinal, salt, first) = (fields.u64()?, fields.u64()?, fields.u64()?);
+        let ordinal = fields.u64()?;
+        let salt = fields.u64()?;
+        let first = fields.u64()?;
         Some(Header { ordinal, salt, first, fresh: fields.u64()? == 1 })
     }
 }

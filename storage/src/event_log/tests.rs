@@ -130,7 +130,8 @@ fn a_reset_log_begins_anew_where_it_was_told() {
 
 #[test]
 fn a_reset_cut_short_leaves_the_log_reset() {
-    let (tmp, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let tmp = tempfile::tempdir().unwrap();
+    let old = tempfile::tempdir().unwrap();
     let log = open(tmp.path()).unwrap();
     log.append(&events(1..101, 100)).unwrap();
     for path in files(tmp.path()) {
@@ -350,7 +351,9 @@ proptest! {
     fn any_sequence_of_operations_restarts_and_crashes_equals_the_model(steps in prop::collection::vec(step(), 1..60)) {
         let tmp = tempfile::tempdir().unwrap();
         let mut log = open(tmp.path()).unwrap();
-        let (mut kept, mut next, mut synced) = (Vec::new(), 1, 0);
+        let mut kept = Vec::new();
+        let mut next = 1;
+        let mut synced = 0;
         for step in steps {
             match step {
                 Step::Append { back, count, size } => {

@@ -111,7 +111,9 @@ impl<'a> Found<'a> {
         let length = fields.u32()? as usize;
         let crc = fields.u32()?;
         let kind = Kind::of(fields.u8()?)?;
-        let (group, index, began) = (fields.u32()?, fields.u64()?, fields.u32()?);
+        let group = fields.u32()?;
+        let index = fields.u64()?;
+        let began = fields.u32()?;
         let whole = bytes.get(..RECORD_HEADER.checked_add(length)?)?;
         if began > offset || checksum(whole, salt, offset) != crc {
             return None;

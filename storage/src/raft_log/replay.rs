@@ -169,7 +169,8 @@ fn check_complete(dir: &Path, end: Position, options: &RaftLogOptions) -> Result
 
 fn create_first(dir: &Path, options: &RaftLogOptions) -> Result<Tail, LogError> {
     check_complete(dir, Position::default(), options)?;
-    let (capacity, failed) = (options.segment_size, io_error(dir));
+    let capacity = options.segment_size;
+    let failed = io_error(dir);
     let segment = Arc::new(Segment::create(dir, 1, 0, capacity, options).map_err(&failed)?);
     let room = segment.file.len().map_err(failed)?;
     Ok(Tail { segment, end: SEGMENT_HEADER as u64, capacity, room })

@@ -10,7 +10,9 @@ impl Broker {
     /// subscription.
     pub async fn nats(nodes: u16, in_flight: u16) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
-        let (mqtt, client, route) = (ports::consecutive(nodes), ports::consecutive(nodes), ports::consecutive(nodes));
+        let mqtt = ports::consecutive(nodes);
+        let client = ports::consecutive(nodes);
+        let route = ports::consecutive(nodes);
         let routes: Vec<String> = (0..nodes).map(|index| format!("nats://127.0.0.1:{}", route + index)).collect();
         let start = |index| {
             let store = folder.path().join(format!("node-{index}"));
@@ -22,7 +24,8 @@ impl Broker {
                 mqtt + index,
             );
             if nodes > 1 {
-                let (listen, routes) = (route + index, routes.join(", "));
+                let listen = route + index;
+                let routes = routes.join(", ");
                 text += &format!("cluster {{ name: bench, listen: \"127.0.0.1:{listen}\", routes: [{routes}] }}\n");
             }
             let file = folder.path().join(format!("node-{index}.conf"));

@@ -18,8 +18,9 @@ impl Broker {
     pub async fn rabbitmq(nodes: u16, in_flight: u16) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         secret(folder.path());
-        let (mqtt, amqp, distribution) =
-            (ports::consecutive(nodes), ports::consecutive(nodes), ports::consecutive(nodes));
+        let mqtt = ports::consecutive(nodes);
+        let amqp = ports::consecutive(nodes);
+        let distribution = ports::consecutive(nodes);
         // Erlang's port mapper, which a node would otherwise start for itself and leave running.
         let mapper = ports::consecutive(1).to_string();
         let helper = command("epmd", &["-port", &mapper, "-address", "127.0.0.1"]).spawn();

@@ -135,16 +135,20 @@ fn kafka_client_cpu() -> Duration {
 /// Returns the CPU time of its thread, and of those of the Kafka client.
 async fn consume(node: SocketAddr, store: &Store, subscribed: oneshot::Sender<()>) -> Duration {
     let cpu = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a duration") + kafka_client_cpu();
-    let (writer, mut client) =
-        (store.writer().await, RawClient::connect(node, &Options::v5("consumer").persistent()).await);
+    let writer = store.writer().await;
+    let mut client = RawClient::connect(node, &Options::v5("consumer").persistent()).await;
     client.subscribe("meters/#", QoS::AtLeastOnce).await;
     subscribed.send(()).expect("the publishers wait");
-    let ((mut socket, mut unread), mut decoder) = (client.into_parts(), Decoder::with_version(Version::V5, 1 << 20));
-    let (before, mut count) = (cpu(), 0);
+    let (mut socket, mut unread) = client.into_parts();
+    let mut decoder = Decoder::with_version(Version::V5, 1 << 20);
+    let before = cpu();
+    let mut count = 0;
     while count < LOAD.messages {
         unread.reserve(1 << 18);
         assert!(timeout(PATIENCE, socket.read_buf(&mut unread)).await.expect("in time").expect("messages") > 0);
-        let (mut messages, mut acks, lingering) = (Vec::new(), BytesMut::new(), sleep(LINGER));
+        let mut messages = Vec::new();
+        let mut acks = BytesMut::new();
+        let lingering = sleep(LINGER);
         while let Some(Packet::Publish(message)) = decoder.decode(&mut unread).expect("a packet") {
             codec::encode(&Packet::PubAck(ack(message.packet_id.expect("QoS 1"))), Version::V5, &mut acks)
                 .expect("a PUBACK");
@@ -160,7 +164,8 @@ async fn consume(node: SocketAddr, store: &Store, subscribed: oneshot::Sender<()
 
 /// Microseconds for each message: of all nodes, and of the consumer.
 async fn measure(name: &str, by_sink: bool) -> [f64; 2] {
-    let (cluster, store) = (TestCluster::start_with(3, &["inbox.max_messages=100000"]).await, Store::new(name).await);
+    let cluster = TestCluster::start_with(3, &["inbox.max_messages=100000"]).await;
+    let store = Store::new(name).await;
     let cpu = || cluster.nodes.iter().map(|node| footprint::cpu(node.pid())).sum::<Duration>();
     let before = cpu();
     let of_consumer = if by_sink {
@@ -169,7 +174,8 @@ async fn measure(name: &str, by_sink: bool) -> [f64; 2] {
         sink_when(&cluster, "cost", |sink| sink["position"]["delivered"].as_u64() >= Some(LOAD.messages)).await;
         Duration::ZERO
     } else {
-        let ((subscribed, ready), node) = (oneshot::channel(), cluster.nodes[0].mqtt());
+        let (subscribed, ready) = oneshot::channel();
+        let node = cluster.nodes[0].mqtt();
         let runtime = || Builder::new_current_thread().enable_all().build().expect("a runtime");
         let consumer = tokio::task::spawn_blocking(move || runtime().block_on(consume(node, &store, subscribed)));
         ready.await.expect("it has subscribed");
@@ -186,7 +192,8 @@ async fn main() {
         "| to | with a sink: the nodes | with a consumer: the nodes + the consumer | ratio |\n|---|--:|--:|--:|\n"
             .to_owned();
     for name in ["Kafka", "PostgreSQL"] {
-        let (mut sinks, mut consumers) = (Vec::new(), Vec::new());
+        let mut sinks = Vec::new();
+        let mut consumers = Vec::new();
         for _ in 0..arguments.rounds {
             sinks.push(measure(name, true).await);
             consumers.push(measure(name, false).await);

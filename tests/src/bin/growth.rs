@@ -116,7 +116,8 @@ impl Many {
     async fn fill(self, cluster: &TestCluster, count: usize) {
         match self {
             Many::Sessions => {
-                let (program, count) = (rollcall().display().to_string(), count.to_string());
+                let program = rollcall().display().to_string();
+                let count = count.to_string();
                 let to = cluster.nodes[0].mqtt().to_string();
                 let arguments = ["bench", "--to", &to, "connect", "--clients", &count, "--leave-sessions"];
                 let filled = command(&program, &arguments).stdout(Stdio::null()).status().await;

@@ -56,7 +56,8 @@ async fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let time = Duration::from_secs(arguments.seconds);
     let cluster = TestCluster::start_with(1, &["session.connect_timeout=2s"]).await;
-    let (address, pid) = (cluster.nodes[0].mqtt(), cluster.nodes[0].pid());
+    let address = cluster.nodes[0].mqtt();
+    let pid = cluster.nodes[0].pid();
     let quiet = measure(address, time).await;
     println!("  alone          {quiet}; {} MiB", memory(pid) >> 20);
     let mut idle = connect_idle(address, arguments.idle).await;
@@ -74,10 +75,12 @@ async fn main() -> ExitCode {
     let (_idle, took) = subscribing.await.expect("they subscribe");
     let with_filters = measure(address, time).await;
     println!("{:>7} filters  {with_filters}; {} MiB, after {took:.0?}", arguments.filters, memory(pid) >> 20);
-    let (over, acts) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let over = Arc::new(AtomicBool::new(false));
+    let acts = Arc::new(AtomicU64::new(0));
     let mut crowd = JoinSet::new();
     for number in 0..arguments.hostile {
-        let (over, acts) = (over.clone(), acts.clone());
+        let over = over.clone();
+        let acts = acts.clone();
         crowd.spawn(async move {
             let mut rng = SmallRng::seed_from_u64(number as u64);
             while !over.load(Ordering::Relaxed) {
@@ -90,7 +93,8 @@ async fn main() -> ExitCode {
     let hostile = measure(address, time).await;
     over.store(true, Ordering::Relaxed);
     crowd.join_all().await;
-    let (peak, acts) = (peak_memory(pid) >> 20, acts.load(Ordering::Relaxed));
+    let peak = peak_memory(pid) >> 20;
+    let acts = acts.load(Ordering::Relaxed);
     println!("{:>7} hostile  {hostile}; {peak} MiB at most; {acts} acts", arguments.hostile);
     let worst = hostile.quantile(0.99).max(with_filters.quantile(0.99));
     let slower = worst.as_secs_f64() / quiet.quantile(0.99).as_secs_f64();
@@ -106,7 +110,8 @@ async fn measure(address: SocketAddr, time: Duration) -> Latencies {
     let mut subscriber = RawClient::connect(address, &Options::v5("subscriber")).await;
     subscriber.subscribe("normal/traffic", QoS::AtMostOnce).await;
     let mut publisher = RawClient::connect(address, &Options::v5("publisher")).await;
-    let (started, mut latencies) = (Instant::now(), Latencies::default());
+    let started = Instant::now();
+    let mut latencies = Latencies::default();
     while started.elapsed() < time {
         let sent = Instant::now();
         publisher.publish("normal/traffic", &[b'x'; 64], QoS::AtMostOnce).await;
@@ -118,7 +123,8 @@ async fn measure(address: SocketAddr, time: Duration) -> Latencies {
 }
 
 async fn connect_idle(address: SocketAddr, count: usize) -> Vec<RawClient> {
-    let (mut connecting, mut idle) = (JoinSet::new(), Vec::with_capacity(count));
+    let mut connecting = JoinSet::new();
+    let mut idle = Vec::with_capacity(count);
     for number in 0..count {
         if connecting.len() >= AT_ONCE {
             idle.extend(connecting.join_next().await.map(|client| client.expect("it connects")));

@@ -88,10 +88,13 @@ async fn main() -> ExitCode {
     for part in devices.chunks(1_000) {
         fleet.enter(part).await;
     }
-    let (ports, refused, over) = (fleet.ports(), Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let ports = fleet.ports();
+    let refused = Arc::new(AtomicUsize::new(0));
+    let over = Arc::new(AtomicBool::new(false));
     let watching = tokio::spawn(watch(fleet.api(), over.clone()));
     let everybody = async |until: Option<Instant>| {
-        let (began, mut arriving) = (Instant::now(), JoinSet::new());
+        let began = Instant::now();
+        let mut arriving = JoinSet::new();
         for (number, device) in devices.iter().cloned().enumerate() {
             let refused = refused.clone();
             arriving.spawn(async move { arrive(ports, &device, number, until, &refused).await });

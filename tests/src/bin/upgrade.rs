@@ -52,7 +52,8 @@ async fn agree(cluster: &TestCluster) {
 }
 
 async fn publish_and_receive(cluster: &TestCluster, session: &Options, number: usize) {
-    let (from, to) = (&cluster.nodes[number % NODES], &cluster.nodes[(number + 1) % NODES]);
+    let from = &cluster.nodes[number % NODES];
+    let to = &cluster.nodes[(number + 1) % NODES];
     let payload = format!("message {number}");
     let mut publisher = RawClient::connect(from.mqtt(), &Options::v5("publisher")).await;
     publisher.publish("upgrade/x", payload.as_bytes(), QoS::AtLeastOnce).await;

@@ -48,7 +48,8 @@ impl RawClient {
     /// of them.
     pub async fn publish_with(&mut self, mut message: Publish) -> ReasonCode {
         message.packet_id = (message.qos != QoS::AtMostOnce).then(|| self.next_packet_id());
-        let (qos, packet_id) = (message.qos, message.packet_id);
+        let qos = message.qos;
+        let packet_id = message.packet_id;
         self.send(&Packet::Publish(message)).await.expect("PUBLISH is sent");
         let Some(id) = packet_id else { return ReasonCode::Success };
         if qos == QoS::AtLeastOnce {

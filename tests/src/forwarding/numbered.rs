@@ -36,13 +36,15 @@ impl Numbered {
     }
 
     async fn publisher(self, meter: u64, nodes: Vec<SocketAddr>) {
-        let (began, each, options) =
-            (Instant::now(), self.messages / PUBLISHERS, Options::v5(format!("meter-{meter}")));
-        let (mut nodes, mut client) = (nodes.into_iter().cycle().skip(meter as usize), None);
+        let began = Instant::now();
+        let each = self.messages / PUBLISHERS;
+        let options = Options::v5(format!("meter-{meter}"));
+        let mut nodes = nodes.into_iter().cycle().skip(meter as usize);
+        let mut client = None;
         for first in (0..each).step_by(WINDOW as usize) {
             sleep_until(began + self.lasting.mul_f64(first as f64 / each as f64)).await;
-            let (mut open, deadline): (BTreeSet<u64>, _) =
-                ((first..each.min(first + WINDOW)).collect(), Instant::now() + PATIENCE);
+            let mut open: BTreeSet<u64> = (first..each.min(first + WINDOW)).collect();
+            let deadline = Instant::now() + PATIENCE;
             while !open.is_empty() {
                 assert!(Instant::now() < deadline, "no node acknowledges the messages of meter-{meter}");
                 client = match client {
@@ -66,7 +68,8 @@ impl Numbered {
         let mut expected = BTreeMap::<&str, u64>::new();
         for line in lines {
             let (client, number) = line.split_once(' ').expect("a client and a number");
-            let (number, next): (u64, _) = (number.parse().expect("a number"), expected.entry(client).or_default());
+            let number: u64 = number.parse().expect("a number");
+            let next = expected.entry(client).or_default();
             assert!(number <= *next, "{client}: {number} has come before {next}");
             *next += u64::from(number == *next);
         }

@@ -64,7 +64,8 @@ async fn every_alert_fires_when_its_cause_is_there() {
     let folder = tempfile::tempdir().expect("a folder");
     let soon = Duration::from_secs(3 * 86_400);
     let identity = Authority::new(folder.path(), "ca").issue_for("node", soon);
-    let (clocks, disks) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
+    let clocks = Mutex::new(Vec::new());
+    let disks = Mutex::new(Vec::new());
     let (mut cluster, net) = network::start(|spec| {
         disks.lock().expect("nobody panicked").push(SmallDisk::mount(&spec.data_dir, 400).expect("this runs as root"));
         let clock = Clock::beside(&spec.data_dir);

@@ -37,7 +37,9 @@ async fn an_operator_sees_in_a_browser_who_comes_and_goes_and_acts_on_it() {
     let mut answers = script.child.stdin.take().expect("it is piped");
     let urls: Vec<String> = cluster.nodes.iter().map(|node| node.api().base().to_owned()).collect();
     say(&mut answers, &json!({ "urls": urls, "token": TOKEN }).to_string()).await;
-    let (mut complaints, mut seen, mut clients) = (Vec::new(), 0, Vec::new());
+    let mut complaints = Vec::new();
+    let mut seen = 0;
+    let mut clients = Vec::new();
     loop {
         let line = script.line(LIMIT).await;
         println!("{line}");

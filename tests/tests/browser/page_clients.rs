@@ -37,7 +37,8 @@ async fn an_operator_finds_clients_learns_what_they_say_and_acts_on_one_or_many(
     script.arg(cluster.nodes[0].api().base()).args(std::env::var_os("PICTURES").as_deref().map(Path::new));
     let mut script = Running::start(script);
     let mut answers = script.child.stdin.take().expect("it is piped");
-    let (mut complaints, mut seen) = (Vec::new(), 0);
+    let mut complaints = Vec::new();
+    let mut seen = 0;
     loop {
         let asked = Instant::now();
         let line = loop {

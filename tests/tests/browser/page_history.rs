@@ -61,7 +61,8 @@ async fn an_operator_sees_what_was_who_is_in_trouble_and_what_a_node_says() {
     script.arg(api.base()).args(std::env::var_os("PICTURES").as_deref().map(Path::new));
     let mut script = Running::start(script);
     let mut answers = script.child.stdin.take().expect("it is piped");
-    let (mut complaints, mut seen) = (Vec::new(), 0);
+    let mut complaints = Vec::new();
+    let mut seen = 0;
     loop {
         let line = script.line(LIMIT).await;
         println!("{line}");

@@ -38,7 +38,8 @@ struct Visit {
 
 impl Site {
     async fn start() -> Self {
-        let (balancer, provider) = (Balancer::start().await, Provider::start().await);
+        let balancer = Balancer::start().await;
+        let provider = Provider::start().await;
         let settings = [
             "http.token=adm1n".to_owned(),
             "http.viewer_token=v1ewer".to_owned(),
@@ -65,7 +66,8 @@ impl Site {
     async fn visit(&self, user: &str, meddle: impl Fn(&mut String, &mut String)) -> Visit {
         let [first, second] = [0, 1].map(|node| self.cluster.nodes[node].api().base().to_owned());
         let begun = self.get(&format!("{first}/api/v1/signin/start"), "").await;
-        let (form, mut ticket) = (location(&begun), cookies(begun.headers()).join("; "));
+        let form = location(&begun);
+        let mut ticket = cookies(begun.headers()).join("; ");
         let given = format!("username={user}&password={}", PASSWORD.replace(' ', "+"));
         let request = self.http.post(form).header("content-type", "application/x-www-form-urlencoded").body(given);
         let signed_in = request.send().await.expect("the provider answers");
@@ -111,7 +113,8 @@ async fn people_sign_in_at_a_provider_and_every_node_knows_them_until_they_sign_
     let mut script = Running::start(script);
     let mut answers = script.child.stdin.take().expect("it is piped");
     say(&mut answers, &json!({ "url": site.balancer.url, "password": PASSWORD, "token": "v1ewer" }).to_string()).await;
-    let (mut complaints, mut seen) = (Vec::new(), 0);
+    let mut complaints = Vec::new();
+    let mut seen = 0;
     loop {
         let line = script.line(LIMIT).await;
         println!("{line}");

@@ -53,14 +53,16 @@ async fn mosquitto_bridges_in_both_directions_without_a_loop_and_reports_its_sta
     let mosquitto = Broker::mosquitto(&["connection cluster", &address, "topic # both 1"]).await;
     let state = watcher.message(SOON).await;
     assert_eq!(state.payload, "1");
-    let (api, id) = (cluster.nodes[1].api(), state.topic.split('/').nth(3).expect("a client id"));
+    let api = cluster.nodes[1].api();
+    let id = state.topic.split('/').nth(3).expect("a client id");
     let has_subscribed = async || {
         let session = api.session(id).await.unwrap_or_default();
         (session["subscriptions"][0]["no_local"] == true).then_some(()).ok_or(session.to_string())
     };
     until("the bridge has subscribed", SOON, has_subscribed).await;
 
-    let (sides, mut clients) = ([mosquitto.node(0), cluster.nodes[1].mqtt()], Vec::new());
+    let sides = [mosquitto.node(0), cluster.nodes[1].mqtt()];
+    let mut clients = Vec::new();
     for side in sides {
         let mut client = RawClient::connect(side, &Options::v311("local")).await;
         client.subscribe("#", QoS::AtLeastOnce).await;

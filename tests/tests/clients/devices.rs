@@ -14,7 +14,8 @@ use tokio::process::Command;
 /// A script of `tests/devices`, with its own old Paho.
 fn script(name: &str, arguments: &[&str]) -> Command {
     let folder = workspace().join("tests/devices");
-    let (program, file) = (folder.join(".venv/bin/python"), folder.join(name));
+    let program = folder.join(".venv/bin/python");
+    let file = folder.join(name);
     let program = if name.ends_with(".js") { "node".to_owned() } else { program.display().to_string() };
     command(&program, &[&[&*file.display().to_string()], arguments].concat())
 }
@@ -51,7 +52,8 @@ async fn backend(fleet: &Fleet) -> Running {
 
 async fn ask(fleet: &Fleet, method: Method, path: &str, body: Value) -> Value {
     let answer = fleet.api().request(method, &format!("/api/v1/{path}"), Some(&body)).await.expect("an answer");
-    let (status, text) = (answer.status(), answer.text().await.expect("text"));
+    let status = answer.status();
+    let text = answer.text().await.expect("text");
     assert!(status.is_success(), "{path}: {status} {text}");
     serde_json::from_str(&text).unwrap_or_default()
 }

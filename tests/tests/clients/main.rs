@@ -121,7 +121,8 @@ impl Everywhere {
                 }
             }
         });
-        let (ca, tls) = (authority.file("ca"), authority.client(&TLS13, None));
+        let ca = authority.file("ca");
+        let tls = authority.client(&TLS13, None);
         Everywhere { cluster: cluster.await, first_port, ca, tls, certificate: identity.cert, _folder: folder }
     }
 
@@ -294,7 +295,8 @@ fn assert_shape(event: &Value) {
 
 /// Goes through all four types at a webhook of that mode, and writes down the requests for other programs.
 async fn provoke_events(cluster: &TestCluster, mode: &str) -> (Receiver, Vec<(String, String)>) {
-    let (receiver, api) = (Receiver::start().await, cluster.nodes[0].api());
+    let receiver = Receiver::start().await;
+    let api = cluster.nodes[0].api();
     let sink = json!({ "type": "webhook", "url": receiver.url, "mode": mode, "subject_begins_with": "clients/ann" });
     let ask = async |method: Method, path: &str, body: Option<Value>| {
         let answer = api.request(method, &format!("/api/v1/{path}"), body.as_ref()).await.expect("an answer");

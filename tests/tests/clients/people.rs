@@ -24,7 +24,8 @@ async fn passes(script: &str, arguments: &[&Path], input: &str) {
     };
     script.stdin.take().expect("it is piped").write_all(input.as_bytes()).await.expect("it listens");
     let output = timeout(LIMIT, script.wait_with_output()).await.expect("it ends in time").expect("it ends");
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{out}\n{err}");
 }
 

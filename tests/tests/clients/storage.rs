@@ -32,7 +32,8 @@ impl Storage {
     async fn start(folder: &Path) -> Self {
         // One that has a folder has a bucket.
         std::fs::create_dir_all(folder.join("backups")).expect("a folder");
-        let (port, console) = (ports::consecutive(2), "127.0.0.1:0");
+        let port = ports::consecutive(2);
+        let console = "127.0.0.1:0";
         let address = format!("127.0.0.1:{port}");
         let program = clients_folder().join(".storage/bin/minio").display().to_string();
         let folder = folder.display().to_string();

@@ -65,7 +65,8 @@ async fn a_policy_counts_for_the_next_client_of_the_node_that_took_it() {
 async fn who_names_a_user_shows_its_password_and_goes_when_it_changes() {
     let cluster = PROFILE.start_with(3, &["access.anonymous=false"]).await;
     assert_eq!(put(&cluster, "users/eve", json!({ "password": "first" })).await, StatusCode::CREATED);
-    let (right, wrong) = (Options::v5("device").user("eve", "first"), Options::v5("device").user("eve", "second"));
+    let right = Options::v5("device").user("eve", "first");
+    let wrong = Options::v5("device").user("eve", "second");
     assert_eq!(greeted(&cluster, 1, &wrong).await, ReasonCode::BadUserNameOrPassword);
     assert_eq!(greeted(&cluster, 1, &Options::v5("device").username("eve")).await, ReasonCode::BadUserNameOrPassword);
     assert_eq!(

@@ -24,7 +24,8 @@ fn file_of(spec: &NodeSpec) -> PathBuf {
 
 /// As Kubernetes changes a mounted Secret: a link is pointed to a new file.
 fn mount(path: &Path, names: &[&str]) {
-    let (file, link) = (path.with_extension(rand::random::<u64>().to_string()), path.with_extension("link"));
+    let file = path.with_extension(rand::random::<u64>().to_string());
+    let link = path.with_extension("link");
     fs::write(&file, lines(names))
         .and_then(|()| symlink(&file, &link))
         .and_then(|()| fs::rename(&link, path))
@@ -89,7 +90,8 @@ async fn a_broken_file_stops_only_the_first_start_and_a_file_s_users_go_with_its
         fs::write(file_of(spec), "alice:hunter2\n").expect("a file");
         spec.settings.push(format!("access.users_file={}", file_of(spec).display()));
     });
-    let (file, node) = (file_of(&cluster.nodes[0].spec), &mut cluster.nodes[0]);
+    let file = file_of(&cluster.nodes[0].spec);
+    let node = &mut cluster.nodes[0];
     assert!(!node.ended(SOON).await.success());
     assert!(!node.log_lines("node-0.users: line 1").is_empty() && node.log_lines("hunter2").is_empty());
     mount(&file, &["alice"]);

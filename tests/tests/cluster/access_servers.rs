@@ -48,7 +48,8 @@ fn emqx_acl(call: &Call) -> (StatusCode, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_for_emqx_says_who_may_connect_publish_and_subscribe() {
-    let (users, acl) = (Receiver::answering(emqx_users).await, Receiver::answering(emqx_acl).await);
+    let users = Receiver::answering(emqx_users).await;
+    let acl = Receiver::answering(emqx_acl).await;
     let settings = [
         "access.default=deny",
         "access.http.format=emqx",
@@ -125,8 +126,9 @@ async fn a_server_for_go_auth_is_also_asked_about_each_delivery_and_its_failure_
         assert_eq!(greeted(&cluster, 0, &options).await, ReasonCode::BadUserNameOrPassword);
     }
     let connect = async |options: Options| RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
-    let (mut root, mut alice, mut bob) =
-        (connect(user("root")).await, connect(user("alice")).await, connect(user("bob").persistent()).await);
+    let mut root = connect(user("root")).await;
+    let mut alice = connect(user("alice")).await;
+    let mut bob = connect(user("bob").persistent()).await;
     assert!(!may_publish(&mut alice, "open/0").await);
     root.retain("closed/retained", b"x").await;
     for client in [&mut alice, &mut bob] {

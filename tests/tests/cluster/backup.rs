@@ -60,11 +60,13 @@ impl Load {
         let mut load = Load::default();
         for index in 0..PUBLISHERS {
             let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &publisher(index)).await;
-            let (acknowledged, stop) = (load.acknowledged.clone(), load.stop.clone());
+            let acknowledged = load.acknowledged.clone();
+            let stop = load.stop.clone();
             load.tasks.spawn(async move {
                 let mut number = 0;
                 while !stop.load(Ordering::Relaxed) {
-                    let (session, name) = (number % SESSIONS, format!("{index}:{number:06}"));
+                    let session = number % SESSIONS;
+                    let name = format!("{index}:{number:06}");
                     let payload = format!("{name:<PAYLOAD$}");
                     client.publish(&format!("to/{session}"), payload.as_bytes(), qos(index)).await;
                     acknowledged.lock().expect("nobody panics").push((session, name));
@@ -74,7 +76,8 @@ impl Load {
             });
         }
         let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("counter")).await;
-        let (counted, stop) = (load.counted.clone(), load.stop.clone());
+        let counted = load.counted.clone();
+        let stop = load.stop.clone();
         load.tasks.spawn(async move {
             let mut number = 0;
             while !stop.load(Ordering::Relaxed) {
@@ -205,7 +208,8 @@ async fn everything_acknowledged_before_a_backup_under_load_is_there_when_all_di
         .await;
     }
     let told = cluster.nodes[0].api().events_after(0).await;
-    let (acknowledged, counted) = (load.acknowledged(), *load.counted.lock().expect("nobody panics"));
+    let acknowledged = load.acknowledged();
+    let counted = *load.counted.lock().expect("nobody panics");
 
     let file = cluster.scratch("backup");
     let output = back_up(&cluster, 1, &file).await;
@@ -248,7 +252,8 @@ async fn what_cannot_be_restored_is_refused_and_the_directory_stays_empty() {
     for index in 0..SESSIONS {
         publisher.publish(&format!("to/{index}"), b"waits", QoS::AtLeastOnce).await;
     }
-    let (file, bad) = (cluster.scratch("backup"), cluster.scratch("bad"));
+    let file = cluster.scratch("backup");
+    let bad = cluster.scratch("bad");
     let output = back_up(&cluster, 0, &cluster.scratch("no/such/folder")).await;
     assert!(!output.status.success() && said(&output).contains("in a directory that is there"), "{}", said(&output));
     let output = back_up(&cluster, 0, &file).await;

@@ -60,7 +60,8 @@ async fn a_trusted_authority_s_devices_come_at_once_as_who_their_certificates_sa
     put(&cluster, "policies/own", own).await;
 
     // Somebody who has only seen a device's certificate.
-    let (device, thief) = (ours.issue("pump"), ours.issue("thief"));
+    let device = ours.issue("pump");
+    let thief = ours.issue("thief");
     assert!(connects(addresses[0], &server.impostor(&device, &thief), "pump").await.is_err());
     let listed = cluster.nodes[1].api().get("device-certificates").await.expect("the list");
     assert_eq!(listed["items"], json!([]), "it was not registered");

@@ -53,7 +53,8 @@ async fn a_client_may_do_what_its_groups_may_and_goes_when_it_is_disabled() {
         ],
     )
     .await;
-    let (one, two) = (Options::v5("one").user("pump", "p"), Options::v5("two").user("pump", "p"));
+    let one = Options::v5("one").user("pump", "p");
+    let two = Options::v5("two").user("pump", "p");
     let mut pump = RawClient::connect(cluster.nodes[1].mqtt(), &one).await;
     assert_eq!(pump.subscribe("plant/3/Pump/x", QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
     assert_eq!(pump.subscribe("plant/3/fan/x", QoS::AtLeastOnce).await, ReasonCode::NotAuthorized);
@@ -85,7 +86,8 @@ async fn a_client_may_do_what_its_groups_may_and_goes_when_it_is_disabled() {
 async fn a_client_shows_a_certificate_that_fits_its_name_or_has_its_thumbprint() {
     let folder = tempfile::tempdir().expect("a folder");
     let authority = Authority::new(folder.path(), "server");
-    let (server, own) = (authority.issue("127.0.0.1"), Authority::new(folder.path(), "nobody").issue("self-made"));
+    let server = authority.issue("127.0.0.1");
+    let own = Authority::new(folder.path(), "nobody").issue("self-made");
     let address = std::net::SocketAddr::from(([127, 0, 0, 1], ports::consecutive(1)));
     let [cert, key] = [&server.cert, &server.key].map(|file| file.display());
     let settings = [

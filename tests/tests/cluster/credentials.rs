@@ -59,7 +59,8 @@ async fn a_token_ends_its_connection_when_it_expires_unless_it_is_renewed() {
     const LIFETIME: Duration = Duration::from_secs(6);
     let settings = ["access.anonymous=false", &format!("access.jwt.secret={SECRET}"), "access.jwt.leeway=0s"];
     let cluster = PROFILE.start_with(2, &settings).await;
-    let (node, other) = (cluster.nodes[0].mqtt(), cluster.nodes[1].mqtt());
+    let node = cluster.nodes[0].mqtt();
+    let other = cluster.nodes[1].mqtt();
     let began = Instant::now();
     let short = token(in_seconds(LIFETIME.as_secs()), json!({}));
     let mut told = RawClient::connect(node, &Options::v5("told").user("whoever", &short)).await;
@@ -188,7 +189,8 @@ async fn a_password_can_be_shown_without_being_said_and_a_signature_instead_of_o
     assert_eq!(ended(&cluster, "quiet").await["reason"], "not_authenticated");
 
     let sign = |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(HMAC_SHA256, key), text.as_bytes());
-    let (resource, expiry) = ("hub%2Fdevices%2Fpump", in_seconds(60));
+    let resource = "hub%2Fdevices%2Fpump";
+    let expiry = in_seconds(60);
     let signed = sign(sign(b"for-all", "pump").as_ref(), &format!("{resource}\n{expiry}"));
     let signed = BASE64_STANDARD.encode(signed).replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
     let signature = format!("SharedAccessSignature sr={resource}&sig={signed}&se={expiry}");

@@ -90,12 +90,14 @@ async fn of_two_devices_with_one_identity_the_first_is_closed_and_its_status_is_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_does_what_its_topics_are_for_and_the_rest_is_taken_and_dropped() {
     let fleet = PROFILE.start_fleet().await;
-    let (pump, fan) = (device("pump"), device("fan"));
+    let pump = device("pump");
+    let fan = device("fan");
     fleet.enter(&[pump.clone(), fan.clone()]).await;
     let mut everything = RawClient::connect(fleet.cluster.nodes[2].mqtt(), &Options::v5("everything")).await;
     everything.subscribe("#", QoS::AtLeastOnce).await;
     let mut client = fleet.connect(0, &pump).await;
-    let (own, others) = (format!("/{PRODUCT}/pump/user/x"), format!("/{PRODUCT}/fan/user/x"));
+    let own = format!("/{PRODUCT}/pump/user/x");
+    let others = format!("/{PRODUCT}/fan/user/x");
     for (filter, expected) in [
         (own.as_str(), ReasonCode::GrantedQoS1),
         (&format!("/sys/{PRODUCT}/pump/rrpc/request/+"), ReasonCode::GrantedQoS1),
@@ -134,9 +136,11 @@ async fn a_device_does_what_its_topics_are_for_and_the_rest_is_taken_and_dropped
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_that_is_disabled_or_has_another_secret_is_closed_at_once() {
     let fleet = PROFILE.start_fleet().await;
-    let (pump, fan) = (device("pump"), device("fan"));
+    let pump = device("pump");
+    let fan = device("fan");
     fleet.enter(&[pump.clone(), fan.clone()]).await;
-    let (mut one, mut two) = (fleet.connect(1, &pump).await, fleet.connect(2, &fan).await);
+    let mut one = fleet.connect(1, &pump).await;
+    let mut two = fleet.connect(2, &fan).await;
     let path = |device: &Device| format!("products/{PRODUCT}/devices/{}", device.0);
     until("its first connection is written down", SOON, || async {
         let shown = fleet.api().get(&path(&pump)).await?;
@@ -168,7 +172,8 @@ async fn a_device_that_is_disabled_or_has_another_secret_is_closed_at_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_answers_a_call_wherever_it_is_and_one_that_is_silent_or_away_is_told_of() {
     let fleet = PROFILE.start_fleet().await;
-    let (pump, fan) = (device("pump"), device("fan"));
+    let pump = device("pump");
+    let fan = device("fan");
     fleet.enter(&[pump.clone(), fan.clone()]).await;
     let mut client = fleet.connect(2, &pump).await;
     client.subscribe(&format!("/sys/{PRODUCT}/pump/rrpc/request/+"), QoS::AtLeastOnce).await;
@@ -215,7 +220,8 @@ async fn a_device_hears_on_its_topics_without_subscribing_also_what_came_while_i
     let options = saying(pump.options(), "_ss=1,lan=JS|WX,ext=").persistent();
     let mut client = RawClient::connect(fleet.mqtt(0), &options).await;
     let mut backend = RawClient::connect(fleet.cluster.nodes[2].mqtt(), &Options::v5("backend")).await;
-    let (set, post) = ("thing/service/property/set", "thing/event/property/post");
+    let set = "thing/service/property/set";
+    let post = "thing/event/property/post";
     let [set, post] = [set, post].map(|topic| format!("/sys/{}/{topic}", pump.path()));
     backend.publish(&set, b"1", QoS::AtLeastOnce).await;
     assert_eq!(client.message(SOON).await.payload, "1");
@@ -247,7 +253,8 @@ async fn a_device_hears_on_its_topics_without_subscribing_also_what_came_while_i
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gateway_speaks_for_the_devices_that_it_has_logged_in() {
     let fleet = PROFILE.start_fleet().await;
-    let (hub, valve) = (device("hub"), device("valve"));
+    let hub = device("hub");
+    let valve = device("valve");
     fleet.enter(&[hub.clone(), valve.clone()]).await;
     let mut backend = RawClient::connect(fleet.cluster.nodes[2].mqtt(), &Options::v5("backend")).await;
     backend.subscribe(&format!("/sys/{}/#", valve.path()), QoS::AtLeastOnce).await;
@@ -324,7 +331,8 @@ async fn a_device_reads_the_answer_over_http_in_the_spelling_that_its_parser_loo
 async fn a_device_with_a_certificate_need_not_know_its_name() {
     let folder = tempfile::tempdir().expect("a folder");
     let authority = Authority::new(folder.path(), "server");
-    let (server, own) = (authority.issue("node"), Authority::new(folder.path(), "platform").issue("whatever"));
+    let server = authority.issue("node");
+    let own = Authority::new(folder.path(), "platform").issue("whatever");
     let fleet =
         Fleet::start_changed(&["listeners.devices.type=tls", "listeners.devices.tls.client_auth=optional"], |spec| {
             spec.settings.push(format!("listeners.devices.tls.cert={}", server.cert.display()));
@@ -383,8 +391,8 @@ async fn a_secret_that_was_exchanged_never_comes_back_by_a_change_of_something_e
     let path = format!("/api/v1/products/{PRODUCT}");
     for round in 0..20 {
         let secret = format!("secret-{round}");
-        let (other, exchange) =
-            (json!({ "registration": "open" }), json!({ "registration": "open", "product_secret": secret }));
+        let other = json!({ "registration": "open" });
+        let exchange = json!({ "registration": "open", "product_secret": secret });
         let [one, another] = [0, 1].map(|node| fleet.cluster.nodes[node].api());
         let (changed, exchanged) = tokio::join!(
             one.request(Method::PUT, &path, Some(&other)),

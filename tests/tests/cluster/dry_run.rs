@@ -81,7 +81,8 @@ async fn entries_are_found_by_any_of_their_texts_page_by_page() {
     put(&cluster, "block-rules/valves", json!({ "ip": "10.0.0.1" })).await;
     put(&cluster, "block-rules/other", json!({ "ip": "10.0.0.2" })).await;
     let api = cluster.nodes[0].api();
-    let (mut found, mut cursor) = (Vec::new(), String::new());
+    let mut found = Vec::new();
+    let mut cursor = String::new();
     loop {
         let page = api.get(&format!("block-rules?search=vALVe&limit=2{cursor}")).await.expect("a page");
         let items = page["items"].as_array().expect("a list");

@@ -48,7 +48,8 @@ fn assert_fields(event: &Value, reason: &str, node: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_way_of_leaving_has_its_reason() {
     let cluster = PROFILE.start(3).await;
-    let (address, name) = (cluster.nodes[1].mqtt(), cluster.nodes[1].event_name());
+    let address = cluster.nodes[1].mqtt();
+    let name = cluster.nodes[1].event_name();
 
     RawClient::connect(address, &Options::v5("polite").username("ann")).await.disconnect().await;
     let event = ending(&cluster, "polite").await;
@@ -81,7 +82,8 @@ async fn each_way_of_leaving_has_its_reason() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_client_is_closed_at_one_and_a_half_times_its_keep_alive() {
     let cluster = PROFILE.start(3).await;
-    let (address, name) = (cluster.nodes[2].mqtt(), cluster.nodes[2].event_name());
+    let address = cluster.nodes[2].mqtt();
+    let name = cluster.nodes[2].event_name();
     let started = Instant::now();
     let mut silent = RawClient::connect(address, &Options::v5("silent").keep_alive(2)).await;
     let mut silent_311 = RawClient::connect(address, &Options::v311("silent-311").keep_alive(2)).await;

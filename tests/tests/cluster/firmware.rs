@@ -35,8 +35,8 @@ async fn a_version_that_was_acknowledged_outlives_the_node_that_heard_it() {
 async fn upgrade(ports: Ports, number: usize) {
     let device = device(&format!("d{number}"));
     let mut nodes = ports.mqtt.into_iter().cycle().skip(number % 3);
-    let (old, new) =
-        (device.says("inform", &json!({ "version": "1.0" })), device.says("inform", &json!({ "version": "2.0" })));
+    let old = device.says("inform", &json!({ "version": "1.0" }));
+    let new = device.says("inform", &json!({ "version": "2.0" }));
     let failed = device.says("progress", &json!({ "step": "-2", "desc": "" }));
     // It is repeated until it is acknowledged: the node may die between storing and acknowledging it.
     let mut result: Option<&Publish> = None;

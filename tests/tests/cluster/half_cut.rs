@@ -13,7 +13,8 @@ async fn of_two_nodes_that_do_not_reach_each_other_the_emptier_is_fenced_until_t
     let (mut cluster, net) = network::start(use_short_leases).await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
-    let (fuller, emptier) = (others[1], others[0]);
+    let fuller = others[1];
+    let emptier = others[0];
     let mut staying = Vec::new();
     for number in 0..3 {
         let options = Options::v5(format!("staying-{number}"));

@@ -28,7 +28,9 @@ async fn sessions_come_in_pages_each_with_its_seq() {
     let head = cluster.agreed_events().await.len() as u64;
     for node in &cluster.nodes {
         let api = node.api();
-        let (mut ids, mut cursor, mut pages) = (Vec::new(), String::new(), 0);
+        let mut ids = Vec::new();
+        let mut cursor = String::new();
+        let mut pages = 0;
         loop {
             let page = api.get(&format!("sessions?prefix=paged-&limit=10{cursor}")).await.expect("a page");
             assert_eq!(number(&page, "seq"), head, "a quiet cluster's page is true at the last event");

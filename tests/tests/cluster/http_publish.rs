@@ -17,7 +17,8 @@ async fn publish(cluster: &TestCluster, node: usize, body: Value) -> (u16, Value
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_over_http_reaches_subscribers_on_every_node_or_one_client_wherever_it_is() {
     let mut cluster = PROFILE.start(3).await;
-    let (matched, unmatched) = ((200, json!({ "matched": true })), (200, json!({ "matched": false })));
+    let matched = (200, json!({ "matched": true }));
+    let unmatched = (200, json!({ "matched": false }));
     assert_eq!(publish(&cluster, 0, json!({ "topic": "a/b", "payload": "nobody" })).await, unmatched);
     let mut clients = Vec::new();
     for index in 0..3 {

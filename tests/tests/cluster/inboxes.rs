@@ -249,7 +249,8 @@ async fn a_full_inbox_gives_way_as_it_is_told_to() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_whose_inbox_overflows_can_be_made_to_end() {
     let cluster = PROFILE.start_with(3, &["inbox.max_messages=5", "inbox.overflow=end_session"]).await;
-    let (full, spared) = (persistent(Version::V5, "full"), persistent(Version::V5, "spared"));
+    let full = persistent(Version::V5, "full");
+    let spared = persistent(Version::V5, "spared");
     leave_a_session(&cluster, 0, &full, "full", QoS::AtLeastOnce).await;
     leave_a_session(&cluster, 1, &spared, "other", QoS::AtLeastOnce).await;
     let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("publisher")).await;
@@ -342,7 +343,8 @@ async fn two_clients_with_full_queues_that_publish_at_each_other_do_not_lock_up(
             client.publish(&topic, &number.to_be_bytes(), QoS::AtLeastOnce).await;
         }
     };
-    let (second, first) = (pair.pop().expect("two"), pair.pop().expect("two"));
+    let second = pair.pop().expect("two");
+    let first = pair.pop().expect("two");
     let both = async { tokio::join!(flood(first), flood(second)) };
     tokio::time::timeout(4 * SOON, both).await.expect("both come to their end");
 }

@@ -53,7 +53,8 @@ async fn a_fourth_node_joins_under_load_and_every_group_is_equal_on_all_its_memb
         client.disconnect().await;
     }
     let stop = Arc::new(AtomicBool::new(false));
-    let (node, stopped) = (cluster.nodes[0].mqtt(), stop.clone());
+    let node = cluster.nodes[0].mqtt();
+    let stopped = stop.clone();
     let publishing = tokio::spawn(async move {
         let mut publisher = RawClient::connect(node, &Options::v5("publisher")).await;
         let mut count = 0_u32;

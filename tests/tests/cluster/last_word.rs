@@ -97,7 +97,8 @@ async fn who_says_goodbye_and_is_back_at_once_was_not_taken_over() {
 fn device(id: &str) -> Connect {
     let mut connect = Options::v5(id).will("home/device", b"offline").packet();
     let will = connect.will.as_mut().expect("a will");
-    (will.retain, will.qos) = (true, QoS::AtLeastOnce);
+    will.retain = true;
+    will.qos = QoS::AtLeastOnce;
     connect
 }
 
@@ -169,7 +170,8 @@ async fn of_two_that_write_one_topic_at_the_same_time_everybody_hears_the_retain
     let mut one = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("one")).await;
     let mut other = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("other")).await;
     for round in 0..20 {
-        let (by_one, by_other) = (format!("one {round}"), format!("other {round}"));
+        let by_one = format!("one {round}");
+        let by_other = format!("other {round}");
         tokio::join!(one.retain("rivals", by_one.as_bytes()), other.retain("rivals", by_other.as_bytes()));
         let kept = retained(&cluster, round % 3, "rivals").await;
         assert_last_heard(&mut listeners, &kept).await;
@@ -222,7 +224,8 @@ async fn says_since(cluster: &TestCluster, node: usize, topic: &str) {
 async fn who_has_moved_just_before_its_old_node_is_back_has_the_last_word() {
     let (cluster, net) = network::start(use_short_leases).await;
     let leader = cluster.leader().await;
-    let (cut, rest) = (cluster.others(leader)[0], cluster.others(leader)[1]);
+    let cut = cluster.others(leader)[0];
+    let rest = cluster.others(leader)[1];
     for _ in 0..PROFILE.size(1, 3) {
         let (topics, clients) = said_too_late(&cluster, &net, cut).await;
         // Less than `cluster.route_lease`, after which what was said there would count as late.
@@ -252,7 +255,8 @@ async fn what_a_node_had_left_when_its_lease_ended_never_replaces_what_came_sinc
 async fn never_replaces_what_came_since(fenced: bool) {
     let (cluster, net) = network::start(use_short_leases).await;
     let leader = cluster.leader().await;
-    let (cut, rest) = (cluster.others(leader)[0], cluster.others(leader)[1]);
+    let cut = cluster.others(leader)[0];
+    let rest = cluster.others(leader)[1];
     let (topics, clients) = said_too_late(&cluster, &net, cut).await;
     let limits = json!({ "max_connections": 77 });
     let refused = cluster.nodes[cut].api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await;

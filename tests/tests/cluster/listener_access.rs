@@ -37,7 +37,8 @@ async fn a_listener_s_files_replace_the_shared_ones_and_changes_reach_every_node
     let mut settings: Vec<_> = files.map(|(key, file)| format!("{key}={}", machine.path(file).display())).collect();
     settings.push("access.anonymous=false".into());
     let mut cluster = start(3, &settings.iter().map(String::as_str).collect::<Vec<_>>()).await;
-    let (shared, own) = (cluster.nodes[1].mqtt(), second(&cluster, 2));
+    let shared = cluster.nodes[1].mqtt();
+    let own = second(&cluster, 2);
 
     assert!(!connects(shared, &user("bob")).await);
     assert!(!connects(own, &user("ann")).await);

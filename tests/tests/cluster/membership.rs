@@ -186,7 +186,8 @@ async fn a_full_node_sends_its_surplus_to_the_others() {
         cluster.nodes.iter().map(|node| (node.mqtt().to_string(), node.mqtt())).collect();
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
-        let (first, addresses) = (cluster.nodes[0].mqtt(), addresses.clone());
+        let first = cluster.nodes[0].mqtt();
+        let addresses = addresses.clone();
         let options = Options::v5(format!("client-{number}"));
         let mut client = RawClient::connect(first, &options).await;
         // As a client that keeps to MQTT 5.0 does.

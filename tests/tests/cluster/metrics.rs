@@ -132,7 +132,8 @@ async fn nodes_export_the_table_and_nothing_else_and_odd_clients_add_no_series()
 async fn what_clients_do_is_counted_once() {
     const MESSAGES: usize = 300;
     let cluster = PROFILE.start(1).await;
-    let (node, api) = (cluster.nodes[0].mqtt(), cluster.nodes[0].api());
+    let node = cluster.nodes[0].mqtt();
+    let api = cluster.nodes[0].api();
     let mut subscriber = RawClient::connect(node, &Options::v5("subscriber")).await;
     subscriber.subscribe("t", QoS::AtLeastOnce).await;
     let mut publisher = RawClient::connect(node, &Options::v5("publisher").persistent()).await;

@@ -16,7 +16,8 @@ async fn every_version_reaches_every_version_on_another_node_at_every_qos() {
     let cluster = PROFILE.start(3).await;
     for (i, from) in VERSIONS.into_iter().enumerate() {
         for (j, to) in VERSIONS.into_iter().enumerate() {
-            let (here, there) = (cluster.nodes[i].mqtt(), cluster.nodes[(j + 1) % 3].mqtt());
+            let here = cluster.nodes[i].mqtt();
+            let there = cluster.nodes[(j + 1) % 3].mqtt();
             let mut publisher = RawClient::connect(here, &Options::new(from, format!("from-{i}{j}"))).await;
             let mut subscriber = RawClient::connect(there, &Options::new(to, format!("to-{i}{j}"))).await;
             subscriber.subscribe("any/+/way", QoS::ExactlyOnce).await;

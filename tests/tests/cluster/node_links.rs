@@ -36,7 +36,8 @@ fn newcomer(cluster: &TestCluster, name: &str, settings: &[String]) -> Node {
     let known = |node: &Node| node.spec.setting("cluster.rpc_bind").expect("a setting").to_owned();
     let own = format!("127.0.0.1:{}", port + 2);
     let peers: Vec<String> = cluster.nodes.iter().map(known).chain([own.clone()]).collect();
-    let (data_dir, log) = (cluster.scratch(name), cluster.scratch(&format!("{name}.log")));
+    let data_dir = cluster.scratch(name);
+    let log = cluster.scratch(&format!("{name}.log"));
     let mut all = vec![
         format!("node.name={name}"),
         format!("node.data_dir={}", data_dir.display()),
@@ -46,7 +47,8 @@ fn newcomer(cluster: &TestCluster, name: &str, settings: &[String]) -> Node {
         format!("cluster.peers={}", peers.join(",")),
     ];
     all.extend_from_slice(settings);
-    let (mqtt_port, http_port) = (port, port + 1);
+    let mqtt_port = port;
+    let http_port = port + 1;
     Node::start(NodeSpec {
         name: name.into(),
         mqtt_port,
@@ -81,7 +83,8 @@ async fn passes_on(cluster: &TestCluster, from: usize, to: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_with_certificates_of_one_authority_are_a_cluster_and_others_are_refused() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (authority, stranger) = (Authority::new(folder.path(), "ca"), Authority::new(folder.path(), "stranger"));
+    let authority = Authority::new(folder.path(), "ca");
+    let stranger = Authority::new(folder.path(), "stranger");
     let cluster = with_tls(&folder, &authority).await;
     passes_on(&cluster, 0, 2).await;
     // It trusts the cluster, and shows what a stranger has issued.

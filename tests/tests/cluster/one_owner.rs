@@ -23,7 +23,8 @@ async fn an_id_that_reconnects_anywhere_has_one_connection_and_an_alternating_hi
     let permits = Arc::new(Semaphore::new(AT_ONCE));
     let mut tasks = JoinSet::new();
     for id in 0..IDS {
-        let (addresses, permits) = (addresses.clone(), Arc::clone(&permits));
+        let addresses = addresses.clone();
+        let permits = Arc::clone(&permits);
         tasks.spawn(async move {
             let options = Options::v5(format!("owner-{id}"));
             let mut connections = Vec::new();

@@ -120,7 +120,8 @@ async fn every_route_is_in_the_document_and_answers_as_documented() {
     // What is asked for must have been made, and goes last.
     // What is a part of something comes after it and goes before it, and a campaign is about what products have.
     operations.sort_by_key(|(method, path, _)| {
-        let (makes, removes) = (method == "put", method == "delete");
+        let makes = method == "put";
+        let removes = method == "delete";
         let length = if removes { usize::MAX - path.len() } else { path.len() };
         (!makes, removes, path.contains("campaigns") == makes, length)
     });

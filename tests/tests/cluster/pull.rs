@@ -35,7 +35,8 @@ async fn receive(cluster: &TestCluster, node: usize, most: usize, seconds: u64) 
     let text = |value: &Value| value.as_str().expect("a text").to_owned();
     let events = told["value"].as_array().expect("a list").iter();
     let events = events.map(|told| {
-        let (broker, data) = (&told["brokerProperties"], &told["event"]["data"]);
+        let broker = &told["brokerProperties"];
+        let data = &told["event"]["data"];
         let count = broker["deliveryCount"].as_u64().expect("a number");
         (text(&data["clientSessionName"]), count, text(&broker["lockToken"]))
     });
@@ -142,7 +143,8 @@ async fn many_consumers_share_the_events_and_each_gets_its_own() {
     let cluster = PROFILE.start(2).await;
     let made = cluster.ctl(0, &["sinks", "set", "backend", "--pull", "--only", CONNECTED], &format!("{KEY}\n")).await;
     assert!(made.status.success(), "{made:?}");
-    let (cluster, count) = (&cluster, &AtomicUsize::new(0));
+    let cluster = &cluster;
+    let count = &AtomicUsize::new(0);
     let consumers = join_all((0..CONSUMERS).map(|consumer| async move {
         let mut all = Vec::new();
         while count.load(Ordering::Relaxed) < CLIENTS {
@@ -178,7 +180,8 @@ async fn a_wrong_key_and_bad_requests_are_refused_as_azure_s_libraries_read_it()
         let url = format!("{}/topics/any/eventsubscriptions/{subscription}", api.base());
         let request = Client::new().post(url).header("authorization", key).body(body).timeout(SOON);
         let answer = request.send().await.expect("an answer");
-        let (status, told) = (answer.status(), answer.json::<Value>().await.expect("JSON"));
+        let status = answer.status();
+        let told = answer.json::<Value>().await.expect("JSON");
         assert!(told["error"]["message"].as_str().is_some_and(|message| !message.is_empty()), "{told}");
         (status.as_u16(), told["error"]["code"].as_str().expect("a code").to_owned())
     };

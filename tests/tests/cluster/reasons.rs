@@ -160,7 +160,8 @@ async fn each_of_the_sixteen_reasons_is_told_as_its_table_says() {
         let after = cluster.nodes[0].api().last_seq().await.expect("a position");
         let options = [Options::v311("older"), Options::v5("newer")].map(|options| options.username("somebody"));
         let node = cluster.nodes[2].mqtt();
-        let (older, newer) = (RawClient::connect(node, &options[0]).await, RawClient::connect(node, &options[1]).await);
+        let older = RawClient::connect(node, &options[0]).await;
+        let newer = RawClient::connect(node, &options[1]).await;
         if reason == "go_away" {
             cluster.nodes[2].terminate();
         } else {

@@ -97,7 +97,8 @@ async fn a_wrong_key_in_the_file_and_in_the_environment_is_refused_by_name_too()
 #[tokio::test]
 async fn keys_and_addresses_that_could_never_work_are_refused_with_what_is_wanted() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (private, short) = (folder.path().join("signer.key"), folder.path().join("short"));
+    let private = folder.path().join("signer.key");
+    let short = folder.path().join("short");
     let key = rcgen::KeyPair::generate().expect("a key");
     std::fs::write(&private, key.serialize_pem()).expect("a file");
     std::fs::write(&short, "hush\n").expect("a file");

@@ -46,7 +46,8 @@ impl Live {
             .await;
         let file = cluster.nodes[0].spec.file.clone().expect("it has a file");
         let witness = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("witness")).await;
-        let (api, values) = (cluster.nodes[0].api(), BTreeMap::from([("http.open".into(), "true".into())]));
+        let api = cluster.nodes[0].api();
+        let values = BTreeMap::from([("http.open".into(), "true".into())]);
         Self { cluster, file, values, api, seen: BTreeSet::new(), witness }
     }
 
@@ -364,7 +365,8 @@ async fn every_key_that_may_change_does_and_no_connection_is_dropped() {
 /// The node's HTTP can be reached by others.
 async fn who_may_ask_over_http(live: &mut Live) {
     let node = &live.cluster.nodes[0];
-    let (nobody, [admin, viewer, metrics]) = (node.api(), ["a", "v", "m"].map(|token| node.api().showing(token)));
+    let nobody = node.api();
+    let [admin, viewer, metrics] = ["a", "v", "m"].map(|token| node.api().showing(token));
     live.set(&[("http.token", "\"a\""), ("http.viewer_token", "\"v\""), ("http.metrics_token", "\"m\"")]).await;
     assert!(nobody.get("cluster").await.is_err_and(|error| error.contains("401")));
     assert!(metrics.get("cluster").await.is_err_and(|error| error.contains("403")));

@@ -143,7 +143,9 @@ async fn an_operator_sees_everything_that_is_retained_in_order_and_clears_it_by_
     publisher.publish_all(expected.iter().map(|topic| retained(topic, topic))).await;
     publisher.retain("roof", b"\xff\x00").await;
     expected.sort_unstable();
-    let (api, mut found, mut cursor) = (cluster.nodes[1].api(), Vec::new(), String::new());
+    let api = cluster.nodes[1].api();
+    let mut found = Vec::new();
+    let mut cursor = String::new();
     loop {
         let page = api.get(&format!("retained?filter=room/%23&limit=70{cursor}")).await.expect("a page");
         for item in page["items"].as_array().expect("items") {

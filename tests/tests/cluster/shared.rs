@@ -24,7 +24,8 @@ async fn member(cluster: &TestCluster, node: usize, options: &Options) -> RawCli
 
 /// The jobs that come, acknowledged, until so many publishers are done.
 async fn jobs_until_done(member: &mut RawClient, publishers: usize) -> Vec<String> {
-    let (mut jobs, mut done) = (Vec::new(), 0);
+    let mut jobs = Vec::new();
+    let mut done = 0;
     while done < publishers {
         let message = member.message(SOON).await;
         if message.topic.starts_with("done/") {

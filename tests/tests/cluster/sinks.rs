@@ -97,7 +97,8 @@ async fn backup_into(cluster: &TestCluster, file: &Path) -> Output {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_webhook_gets_each_event_in_the_shape_and_order_that_consumers_know() {
     let cluster = PROFILE.start(3).await;
-    let (structured, batch) = (Receiver::start().await, Receiver::start().await);
+    let structured = Receiver::start().await;
+    let batch = Receiver::start().await;
     let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
     let sink = json!({ "type": "webhook", "url": structured.url, "types": [CONNECTED, DISCONNECTED], "secret": secret,
                        "validation": "required", "headers": { "authorization": "Bearer of-news" } });
@@ -316,7 +317,8 @@ async fn a_webhook_is_called_as_often_as_it_allows_and_over_tls_by_who_knows_its
     let cluster = PROFILE.start(1).await;
     let folder = tempfile::tempdir().expect("a folder");
     let authority = Authority::new(folder.path(), "backend");
-    let (receiver, stranger) = (Receiver::allowing(300).await, Receiver::start().await);
+    let receiver = Receiver::allowing(300).await;
+    let stranger = Receiver::start().await;
     let plain = |receiver: &Receiver| receiver.url.split('/').nth(2).and_then(|address| address.parse().ok());
     let server = authority.issue("server");
     let encrypted = tunnel::behind_tls(plain(&receiver).expect("an address"), &server).await;

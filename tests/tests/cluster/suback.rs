@@ -28,7 +28,8 @@ struct Pair {
 
 impl Pair {
     async fn connect(cluster: &TestCluster, name: String, subscriber_on: usize, publisher_on: usize) -> Self {
-        let (here, there) = (cluster.nodes[subscriber_on].mqtt(), cluster.nodes[publisher_on].mqtt());
+        let here = cluster.nodes[subscriber_on].mqtt();
+        let there = cluster.nodes[publisher_on].mqtt();
         let subscriber = RawClient::connect(here, &Options::v5(format!("{name}-sub"))).await;
         let publisher = RawClient::connect(there, &Options::v311(format!("{name}-pub"))).await;
         Self { subscriber, publisher, name }

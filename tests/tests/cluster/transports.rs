@@ -88,7 +88,8 @@ async fn where_certificates_are_required_only_clients_with_a_good_one_get_in() {
     let authority = Authority::new(folder.path(), "ca");
     let stranger = Authority::new(folder.path(), "stranger");
     let ca = format!("listeners.other.tls.client_ca={}", authority.file("ca").display());
-    let (good, bad) = (authority.issue("device"), stranger.issue("impostor"));
+    let good = authority.issue("device");
+    let bad = stranger.issue("impostor");
     for (auth, without) in [("required", false), ("optional", true)] {
         let auth = format!("listeners.other.tls.client_auth={auth}");
         let (_cluster, tls) = with_tls(&authority.issue("node"), &[&auth, &ca]).await;
@@ -105,7 +106,8 @@ async fn where_certificates_are_required_only_clients_with_a_good_one_get_in() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_certificate_is_shown_to_the_next_client_and_no_connection_is_dropped() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (old, new) = (Authority::new(folder.path(), "old"), Authority::new(folder.path(), "new"));
+    let old = Authority::new(folder.path(), "old");
+    let new = Authority::new(folder.path(), "new");
     let identity = old.issue("node");
     let (_cluster, tls) = with_tls(&identity, &["listeners.other.tls.reload=1s"]).await;
     let through = tunnel::tls(tls, old.client(&TLS13, None)).await;
@@ -125,7 +127,8 @@ async fn a_new_certificate_is_shown_to_the_next_client_and_no_connection_is_drop
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_authorities_judge_the_next_client() {
     let folder = tempfile::tempdir().expect("a folder");
-    let (old, new) = (Authority::new(folder.path(), "old"), Authority::new(folder.path(), "new"));
+    let old = Authority::new(folder.path(), "old");
+    let new = Authority::new(folder.path(), "new");
     let ca = folder.path().join("clients.pem");
     std::fs::copy(old.file("old"), &ca).expect("the file is written");
     let settings = [

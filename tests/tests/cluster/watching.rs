@@ -58,7 +58,8 @@ async fn who_watches_sees_the_messages_of_all_nodes_with_everything_that_belongs
     let cluster = PROFILE.start_with(3, &["limits.max_connections=1"]).await;
     let mut device = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("device")).await;
     device.retain("plant/7/mode", b"auto").await;
-    let (api, other) = (cluster.nodes[0].api(), cluster.nodes[1].api());
+    let api = cluster.nodes[0].api();
+    let other = cluster.nodes[1].api();
     let mut stream = Stream::open(&api, "filter=plant/7/%2B&filter=b&qos=2&qos=0&retained=true").await;
     let before = stream.next().await;
     assert_eq!((&before["topic"], &before["payload"]), (&json!("plant/7/mode"), &json!("auto")));
@@ -97,7 +98,8 @@ async fn a_watcher_that_is_too_slow_is_told_how_many_messages_it_missed() {
     for _ in 0..MESSAGES {
         publish(&api, json!({ "topic": "large", "payload": "x".repeat(size), "qos": 0 })).await;
     }
-    let (mut came, mut dropped) = (0, 0);
+    let mut came = 0;
+    let mut dropped = 0;
     while came + dropped < MESSAGES {
         let data = stream.next().await;
         if let Some(more) = data["dropped"].as_u64() {

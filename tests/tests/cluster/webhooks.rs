@@ -45,7 +45,8 @@ fn numbers(accepted: &Accepted) -> Vec<usize> {
 
 /// A webhook that answers `refusal` while `poison` is among the messages.
 async fn refusing(rate: usize, refusal: StatusCode, poison: &Arc<AtomicUsize>) -> (Receiver, Accepted) {
-    let (accepted, poison) = (Accepted::default(), Arc::clone(poison));
+    let accepted = Accepted::default();
+    let poison = Arc::clone(poison);
     let book = Arc::clone(&accepted);
     let judge = move |call: &Call| {
         let numbers: Vec<usize> = call.events().iter().map(number).collect();
@@ -169,7 +170,9 @@ async fn notification(receiver: &Receiver) -> Call {
 async fn a_function_for_event_grid_permits_the_cluster_to_call_it_and_knows_its_requests() {
     let cluster = PROFILE.start(1).await;
     let start = async || Receiver::with(Consent::Only(AZURE), function).await;
-    let (grid, cloud, messages) = (start().await, start().await, start().await);
+    let grid = start().await;
+    let cloud = start().await;
+    let messages = start().await;
     let sink = |receiver: &Receiver, more: Value| {
         let mut sink = json!({ "type": "webhook", "url": receiver.url, "validation": "required" });
         sink.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
@@ -206,7 +209,8 @@ async fn a_function_for_event_grid_permits_the_cluster_to_call_it_and_knows_its_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_webhook_that_must_permit_it_is_called_when_somebody_has_opened_the_link_that_it_got() {
     let cluster = PROFILE.start_with(1, &["http.token=hush"]).await;
-    let (grid, messages) = (Receiver::start().await, Receiver::with(Consent::Silent, |_| StatusCode::OK).await);
+    let grid = Receiver::start().await;
+    let messages = Receiver::with(Consent::Silent, |_| StatusCode::OK).await;
     let api = cluster.nodes[0].api().showing("hush");
     let enter = async |path: &str, sink: Value| {
         let answer = api.request(reqwest::Method::PUT, &format!("/api/v1/{path}"), Some(&sink)).await;
@@ -214,7 +218,8 @@ async fn a_webhook_that_must_permit_it_is_called_when_somebody_has_opened_the_li
     };
     let required = |receiver: &Receiver| json!({ "type": "webhook", "url": receiver.url, "validation": "required" });
     let mut sink = required(&grid);
-    (sink["mode"], sink["types"]) = (json!("eventgrid"), json!([CONNECTED]));
+    sink["mode"] = json!("eventgrid");
+    sink["types"] = json!([CONNECTED]);
     enter("sinks/grid", sink).await;
     let mut sink = required(&messages);
     sink["messages"] = json!(["plant/#"]);

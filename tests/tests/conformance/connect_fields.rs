@@ -61,7 +61,9 @@ async fn will_flags_that_contradict_each_other_are_refused(broker: Broker) {
 /// [MQTT-3.1.2-9], [MQTT-3.1.2-16], [MQTT-3.1.2-17], [MQTT-3.1.2-18], [MQTT-3.1.2-19], [MQTT-3.1.2-9/3.1.1],
 /// [MQTT-3.1.2-11/3.1.1], [MQTT-3.1.2-18/3.1.1], [MQTT-3.1.2-19/3.1.1], [MQTT-3.1.2-20/3.1.1], [MQTT-3.1.2-21/3.1.1]
 async fn fields_are_there_exactly_where_the_flags_say_so(broker: Broker) {
-    let (id, user, password) = (field(broker.id("fields")), field("user"), field("password"));
+    let id = field(broker.id("fields"));
+    let user = field("user");
+    let password = field("password");
     for level in LEVELS {
         let will = will(level, broker.topic("will").as_bytes(), b"x");
         let topic_only = &will[..will.len() - 3];

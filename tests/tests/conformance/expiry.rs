@@ -45,7 +45,8 @@ fn left(message: &Publish) -> Option<u32> {
 /// [MQTT-3.3.2-5], [MQTT-3.3.2-6]
 async fn a_message_that_has_expired_is_not_delivered_and_another_says_what_is_left(broker: Broker) {
     let topic = broker.topic("expires");
-    let (v5, v311) = (broker.stays(Version::V5, "v5"), broker.stays(Version::V311, "v311"));
+    let v5 = broker.stays(Version::V5, "v5");
+    let v311 = broker.stays(Version::V311, "v311");
     for stays in [&v5, &v311] {
         leave_a_session(&broker, stays, &topic).await;
     }

@@ -73,7 +73,8 @@ async fn no_more_than_the_receive_maximum_is_in_flight(broker: Broker) {
 
 /// [MQTT-3.3.4-10], [MQTT-4.9.0-3]
 async fn a_full_receive_maximum_holds_nothing_else_back(broker: Broker) {
-    let (flow, free) = (broker.topic("flow"), broker.topic("free"));
+    let flow = broker.topic("flow");
+    let free = broker.topic("free");
     for who in [broker.v5("clean"), broker.stays(Version::V5, "stays")] {
         let mut client = broker.connect(receiving(who, 1)).await;
         client.subscribe(&flow, QoS::AtLeastOnce).await;

@@ -35,7 +35,8 @@ async fn client_ids_of_up_to_23_digits_and_letters_are_taken_everywhere(broker: 
 /// [MQTT-3.1.3-6], [MQTT-3.1.3-7], [MQTT-3.2.2-16], [MQTT-3.1.3-6/3.1.1]
 async fn a_client_without_an_id_is_given_one_of_its_own(broker: Broker) {
     let nameless = |version| Connect { client_id: "".into(), ..broker.who(version, "") };
-    let (mut clients, mut ids) = (Vec::new(), BTreeSet::new());
+    let mut clients = Vec::new();
+    let mut ids = BTreeSet::new();
     for _ in 0..6 {
         let (client, connack) = broker.open(nameless(Version::V5)).await;
         let client_id = connack.properties.assigned_client_id.expect("an assigned client id");

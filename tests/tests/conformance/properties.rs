@@ -143,7 +143,8 @@ async fn a_client_is_sent_as_many_topic_aliases_as_it_allows(broker: Broker) {
         who.properties.topic_alias_maximum = allowed;
         let mut client = broker.connect(who).await;
         client.subscribe(&broker.topic("#"), qos).await;
-        let (mut known, mut left_out) = (BTreeMap::new(), 0);
+        let mut known = BTreeMap::new();
+        let mut left_out = 0;
         for round in 0..4 {
             for topic in [broker.topic("alias"), broker.topic("other"), broker.topic(&format!("{round}"))] {
                 publisher.publish_with(aliased(topic.clone(), 1, "x", qos)).await;

@@ -99,7 +99,8 @@ async fn an_empty_retained_message_is_delivered_and_leaves_nothing(broker: Broke
 /// [MQTT-3.3.1-8], [MQTT-3.3.1-12/3.1.1]
 async fn a_message_without_retain_leaves_alone_what_is_retained(broker: Broker) {
     for version in VERSIONS {
-        let (topic, fresh) = (broker.topic(version.name()), broker.topic(&format!("fresh/{}", version.name())));
+        let topic = broker.topic(version.name());
+        let fresh = broker.topic(&format!("fresh/{}", version.name()));
         let mut publisher = broker.connect(broker.who(version, "publisher")).await;
         retain(&mut publisher, &topic, "kept", QoS::AtLeastOnce).await;
         for qos in LEVELS {
@@ -130,7 +131,8 @@ async fn what_is_retained_outlives_the_session_of_its_publisher(broker: Broker) 
 
 /// [MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11], [MQTT-3.8.4-4]
 async fn a_subscription_says_when_it_wants_what_is_retained(broker: Broker) {
-    let (topic, end) = (broker.topic("kept"), broker.topic("end"));
+    let topic = broker.topic("kept");
+    let end = broker.topic("end");
     let mut publisher = broker.connect(broker.v5("publisher")).await;
     retain(&mut publisher, &topic, "kept", QoS::AtLeastOnce).await;
     retain(&mut publisher, &end, "end", QoS::AtLeastOnce).await;

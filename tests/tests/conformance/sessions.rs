@@ -58,7 +58,8 @@ async fn a_session_is_there_when_its_client_comes_back(broker: Broker) {
 /// [MQTT-3.1.2-4], [MQTT-3.1.4-4], [MQTT-3.2.2-2], [MQTT-3.1.2-6/3.1.1], [MQTT-3.1.4-3/3.1.1], [MQTT-3.2.2-1/3.1.1]
 async fn a_clean_start_discards_the_session_there_was(broker: Broker) {
     for version in VERSIONS {
-        let (topic, end) = (broker.topic(version.name()), broker.topic("end"));
+        let topic = broker.topic(version.name());
+        let end = broker.topic("end");
         let stays = broker.stays(version, "stays");
         leave_a_session(&broker, &stays, &topic).await;
         let mut publisher = broker.connect(broker.v5("publisher")).await;

@@ -45,7 +45,8 @@ async fn a_suback_has_one_code_for_each_filter_in_their_order(broker: Broker) {
 
 /// [MQTT-3.9.3-2], [MQTT-3.9.3-1], [MQTT-3.9.3-2/3.1.1], [MQTT-3.9.3-1/3.1.1]
 async fn the_codes_of_a_suback_are_its_own_in_every_version(broker: Broker) {
-    let (good, wrong) = (field(broker.topic("good")), field("$share/no/$events/a"));
+    let good = field(broker.topic("good"));
+    let wrong = field("$share/no/$events/a");
     for (level, none, failed) in [(3, &[][..], 0x80), (4, &[], 0x80), (5, &[0], 0x8F)] {
         let mut client = Raw::open(&broker).await;
         client.says(&connect(level, 2, &[&field(broker.id("bytes"))])).await;

@@ -48,7 +48,8 @@ async fn the_subscription_with_exactly_that_filter_is_deleted(broker: Broker) {
 /// [MQTT-3.10.4-2], [MQTT-3.10.4-2/3.1.1]
 async fn behind_its_unsuback_nothing_is_added(broker: Broker) {
     for version in VERSIONS {
-        let (topic, end) = (broker.topic("topic"), broker.topic("end"));
+        let topic = broker.topic("topic");
+        let end = broker.topic("end");
         for who in [broker.who(version, "clean"), broker.stays(version, &format!("stays{}", version.level()))] {
             let mut client = broker.connect(who).await;
             client.subscribe(&end, QoS::AtLeastOnce).await;

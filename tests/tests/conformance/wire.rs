@@ -81,7 +81,8 @@ async fn a_5_0_client_is_answered_byte_for_byte(broker: Broker) {
 
 /// [MQTT-4.2.0-1], [MQTT-7.1.1-1/3.1.1]
 async fn it_does_not_matter_how_the_bytes_are_cut(broker: Broker) {
-    let (id, topic) = (field(broker.id("cut")), field(broker.topic("cut")));
+    let id = field(broker.id("cut"));
+    let topic = field(broker.topic("cut"));
     let said = [
         connect(4, 0x02, &[&id]),
         packet(0x82, &[&[0, 1], &topic, &[1]]),

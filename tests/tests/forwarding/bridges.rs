@@ -51,7 +51,8 @@ async fn arrives_everywhere_once(brokers: &[SocketAddr], level: &str) {
         }
     }
     for (place, client) in clients.iter_mut().enumerate() {
-        let (mut got, mut repeated) = (Vec::new(), 0);
+        let mut got = Vec::new();
+        let mut repeated = 0;
         while got.len() <= expected.len()
             && let Some(message) = client.message_within(if got.len() < expected.len() { SOON } else { QUIET }).await
         {
@@ -71,7 +72,8 @@ async fn arrives_everywhere_once(brokers: &[SocketAddr], level: &str) {
 #[tokio::test]
 async fn in_a_ring_of_two_clusters_and_a_mosquitto_a_publish_arrives_everywhere_exactly_once() {
     let (first, second) = tokio::join!(TestCluster::start(3), TestCluster::start(3));
-    let (a, b) = (first.nodes[1].mqtt(), second.nodes[2].mqtt());
+    let a = first.nodes[1].mqtt();
+    let b = second.nodes[2].mqtt();
     let own_bridge = [
         "connection up",
         &format!("address {a}"),
@@ -80,7 +82,8 @@ async fn in_a_ring_of_two_clusters_and_a_mosquitto_a_publish_arrives_everywhere_
         "topic theirs/# out 2",
     ];
     let mosquitto = Broker::mosquitto(&own_bridge).await;
-    let (m, named) = (mosquitto.node(0), json!({ "remote_name": "edge" }));
+    let m = mosquitto.node(0);
+    let named = json!({ "remote_name": "edge" });
     // `ours` goes round by our bridges alone; for `theirs`, Mosquitto's own bridge closes the ring.
     set_sink(
         &first,
@@ -99,9 +102,11 @@ async fn in_a_ring_of_two_clusters_and_a_mosquitto_a_publish_arrives_everywhere_
 
 #[tokio::test]
 async fn a_configured_bridge_speaks_mqtt_3_with_a_client_certificate_and_keeps_retained_messages() {
-    let (folder, port) = (tempfile::tempdir().expect("a folder"), ports::consecutive(1));
+    let folder = tempfile::tempdir().expect("a folder");
+    let port = ports::consecutive(1);
     let authority = Authority::new(folder.path(), "ca");
-    let (server, client) = (authority.issue("server"), authority.issue("client"));
+    let server = authority.issue("server");
+    let client = authority.issue("client");
     let [ca, cert, key, own_cert, own_key] =
         [authority.file("ca"), server.cert, server.key, client.cert, client.key].map(|path| path.display().to_string());
     let listener = format!(

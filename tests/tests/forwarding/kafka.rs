@@ -26,9 +26,11 @@ async fn while_nodes_are_killed_no_message_is_lost_and_each_key_stays_in_order()
         "",
     )
     .await;
-    let (kills, every) = (size("KILLS", 1) as u32, Duration::from_secs(size("KILL_SECONDS", 3)));
+    let kills = size("KILLS", 1) as u32;
+    let every = Duration::from_secs(size("KILL_SECONDS", 3));
     let load = Numbered { messages: size("MESSAGES", 10_000), lasting: every * (kills + 1) };
-    let (began, publishing) = (Instant::now(), load.publish(&cluster));
+    let began = Instant::now();
+    let publishing = load.publish(&cluster);
     for kill in 1..=kills {
         sleep_until(began + every * kill).await;
         kill_node_of_sink(&mut cluster, "kafka").await;
@@ -86,7 +88,8 @@ async fn records_have_their_format_headers_and_partition_with_each_compression()
 #[tokio::test]
 async fn a_source_publishes_every_record_although_its_node_dies_and_none_goes_back_to_its_topic() {
     let (mut cluster, kafka) = tokio::join!(TestCluster::start(3), Kafka::start());
-    let (topic, device) = (kafka.topic("commands").await, Options::v5("device").persistent());
+    let topic = kafka.topic("commands").await;
+    let device = Options::v5("device").persistent();
     kafka.write(&topic, "a:too early\n", &[]).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &device).await;
     client.subscribe("commands/+", QoS::AtLeastOnce).await;
@@ -125,9 +128,11 @@ async fn a_source_publishes_every_record_although_its_node_dies_and_none_goes_ba
 #[tokio::test]
 async fn a_sink_signs_in_over_tls_with_each_mechanism_and_waits_while_its_password_is_wrong() {
     let (cluster, kafka) = tokio::join!(TestCluster::start(1), Kafka::small());
-    let (topic, folder) = (kafka.topic("secure").await, tempfile::tempdir().expect("a folder"));
+    let topic = kafka.topic("secure").await;
+    let folder = tempfile::tempdir().expect("a folder");
     let authority = Authority::new(folder.path(), "ca");
-    let (issued, mut guard) = (authority.issue("kafka"), command("python3", &[]));
+    let issued = authority.issue("kafka");
+    let mut guard = command("python3", &[]);
     guard.arg(clients_folder().join("kafka_sign_in.py")).arg(&kafka.address).args([&issued.cert, &issued.key]);
     let mut guard = Running::start(guard);
     let address = guard.line(SOON).await;

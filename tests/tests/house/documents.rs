@@ -67,7 +67,8 @@ fn snippets(text: &str) -> Vec<(&str, &str)> {
 
 /// Without what a command is given to read, from `<<'END'` to a line `END`.
 fn without_input(text: &str) -> String {
-    let (mut end, mut commands) = (None, String::new());
+    let mut end = None;
+    let mut commands = String::new();
     for line in text.lines() {
         match end {
             Some(word) if line == word => end = None,
@@ -84,7 +85,10 @@ fn without_input(text: &str) -> String {
 /// The commands in some lines for a shell, each as its words. What is a variable stays as it is.
 fn commands(text: &str) -> Vec<Vec<String>> {
     let text = without_input(&text.replace("\\\n", " "));
-    let (mut commands, mut command, mut word, mut quote) = (Vec::new(), Vec::new(), String::new(), None);
+    let mut commands = Vec::new();
+    let mut command = Vec::new();
+    let mut word = String::new();
+    let mut quote = None;
     let mut rest = text.chars().peekable();
     while let Some(c) = rest.next() {
         match (quote, c) {
@@ -185,7 +189,8 @@ fn complaint(command: &[String]) -> Option<String> {
 
 fn is_route(path: &str) -> bool {
     let fits = |known: &String| {
-        let (known, path): (Vec<&str>, Vec<&str>) = (known.split('/').collect(), path.split('/').collect());
+        let known: Vec<&str> = known.split('/').collect();
+        let path: Vec<&str> = path.split('/').collect();
         known.len() == path.len()
             && known.iter().zip(&path).all(|(known, part)| known.starts_with('{') || known == part)
     };
@@ -201,7 +206,8 @@ fn mentioned(text: &str) -> Vec<String> {
 
 #[test]
 fn every_command_in_a_document_could_be_run() {
-    let (mut complaints, mut seen) = (Vec::new(), 0);
+    let mut complaints = Vec::new();
+    let mut seen = 0;
     for document in documents() {
         let text = source(&document);
         let scripts =
@@ -227,7 +233,8 @@ fn named_files(text: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn every_source_file_that_a_document_names_is_there() {
-    let (files, mut seen) = (files("*"), 0);
+    let files = files("*");
+    let mut seen = 0;
     for document in documents() {
         for name in named_files(&source(&document)) {
             let is_there = files.iter().any(|file| file.ends_with(name));

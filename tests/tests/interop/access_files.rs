@@ -114,7 +114,8 @@ async fn an_acl_file_means_what_it_means_to_mosquitto() {
     for path in [folder.path(), &users, &acl] {
         fs::set_permissions(path, Permissions::from_mode(0o755)).expect("Mosquitto's own user may read it");
     }
-    let (users_at, acl_at) = (users.display(), acl.display());
+    let users_at = users.display();
+    let acl_at = acl.display();
     let mosquitto = Broker::mosquitto(&[
         &format!("password_file {users_at}"),
         &format!("acl_file {acl_at}"),

@@ -76,10 +76,12 @@ impl Drop for Responder {
 impl Responder {
     /// `revoked`: whether the certificate is.
     async fn start(folder: &Path, port: u16, device: &Path, revoked: bool) -> Self {
-        let (sn, index) = (serial_number(device).to_uppercase(), folder.join("index.txt"));
+        let sn = serial_number(device).to_uppercase();
+        let index = folder.join("index.txt");
         let state = if revoked { "R\t491231235959Z\t250101000000Z" } else { "V\t491231235959Z\t" };
         std::fs::write(&index, format!("{state}\t{sn}\tunknown\t/CN=device\n")).expect("it is written");
-        let (port, log) = (port.to_string(), folder.join("responder.log"));
+        let port = port.to_string();
+        let log = folder.join("responder.log");
         let mut command = Command::new("openssl");
         command.args(["ocsp", "-index", "index.txt", "-port", &port, "-CA", "root.pem"]);
         command.args(["-rsigner", "root.pem", "-rkey", "root.key"]).current_dir(folder);

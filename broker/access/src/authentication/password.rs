@@ -250,7 +250,8 @@ mod tests {
         };
         let passwords = Passwords::new(&config::Effective::load(&sources).expect("it is good").config.access);
         let account = serde_json::to_vec(&Account::with_password("right", false).expect("a hash")).expect("JSON");
-        let (home, away) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
+        let home = IpAddr::from([10, 0, 0, 1]);
+        let away = IpAddr::from([10, 0, 0, 2]);
         assert!(!passwords.has_seen(&account, b"right"));
         while passwords.wrong.has_one(away, boottime()) {
             let wrong = passwords.check(&account, b"wrong", away).await;

@@ -49,7 +49,8 @@ impl Rehasher {
         if let Some(account) = foreign
             && let Ok(place) = self.queue.get_or_init(|| self.start(cluster)).try_reserve()
         {
-            let (cluster, username) = (cluster.clone(), username.to_owned());
+            let cluster = cluster.clone();
+            let username = username.to_owned();
             place.send(Login { cluster, username, stored: stored.clone(), account, password: password.to_vec() });
         }
     }

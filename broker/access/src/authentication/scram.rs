@@ -120,7 +120,8 @@ impl Exchange {
             return Err(Refusal::NotAuthenticated);
         };
         let decoded = |text: &str| BASE64_STANDARD.decode(text).map_err(|_| Refusal::NotAuthenticated);
-        let (proof, stored) = (decoded(proof)?, decoded(&verifier.stored_key)?);
+        let proof = decoded(proof)?;
+        let stored = decoded(&verifier.stored_key)?;
         let signed = format!("{},{},{without_proof}", self.client_first, self.server_first);
         let signature = sign(&stored, signed.as_bytes());
         let client_key: Vec<u8> = signature.iter().zip(&proof).map(|(one, other)| one ^ other).collect();

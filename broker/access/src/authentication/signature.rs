@@ -40,12 +40,15 @@ impl Signatures {
     /// [`Refusal::Expired`], [`Refusal::NotAuthenticated`]
     pub fn judge(&self, signature: &str, client_id: &str) -> Result<Proof, Refusal> {
         let part = |name: &str| signature.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
-        let (resource, signed, expiry) = (part("sr"), part("sig"), part("se"));
+        let resource = part("sr");
+        let signed = part("sig");
+        let expiry = part("se");
         let (Some(resource), Some(signed), Some(expiry)) = (resource, signed, expiry) else {
             return Err(Refusal::NotAuthenticated);
         };
         let decoded = |text| percent_decode_str(text).decode_utf8().map_err(|_| Refusal::NotAuthenticated);
-        let (named, signed) = (decoded(resource)?, decoded(signed)?);
+        let named = decoded(resource)?;
+        let signed = decoded(signed)?;
         let signed = BASE64_STANDARD.decode(signed.as_bytes()).map_err(|_| Refusal::NotAuthenticated)?;
         let expires_at = expiry.parse::<u64>().map_err(|_| Refusal::NotAuthenticated)?.saturating_mul(1000);
         let text = format!("{resource}\n{expiry}");

@@ -257,7 +257,8 @@ mod tests {
     use super::*;
 
     fn config() -> config::Jwt {
-        let (username, refresh) = (Some("sub".to_owned()), Duration::from_secs(300));
+        let username = Some("sub".to_owned());
+        let refresh = Duration::from_secs(300);
         let leeway = Duration::from_secs(60);
         let from = JwtFrom::Password;
         let secret = Some("secret".into());

@@ -65,7 +65,9 @@ impl Responders {
         {
             return Ok(*revoked);
         }
-        let (agent, url, sn) = (self.agent.clone(), responder.url.clone(), shown.sn.clone());
+        let agent = self.agent.clone();
+        let url = responder.url.clone();
+        let sn = shown.sn.clone();
         let asked = spawn_blocking(move || ask(&agent, &url, &sn, &issuer)).await;
         let (revoked, lasts) = asked.unwrap_or(Err(OcspError::Dropped))?;
         let mut known = self.known.lock();
@@ -126,7 +128,8 @@ fn read(answer: &[u8], question: &CertId, issuer: &X509Certificate<'_>) -> Resul
 
 /// Whether the answer is signed by the authority, or by a certificate that it has issued for this purpose.
 fn is_signed(answer: &BasicOcspResponse, issuer: &X509Certificate<'_>) -> Result<bool, OcspError> {
-    let (signed, algorithm) = (answer.tbs_response_data.to_der()?, answer.signature_algorithm.to_der()?);
+    let signed = answer.tbs_response_data.to_der()?;
+    let algorithm = answer.signature_algorithm.to_der()?;
     let signature = answer.signature.to_der()?;
     let (Ok((_, algorithm)), Ok((_, signature))) =
         (AlgorithmIdentifier::from_der(&algorithm), x509_parser::asn1_rs::BitString::from_der(&signature))

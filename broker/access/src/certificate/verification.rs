@@ -73,7 +73,8 @@ impl Directory {
         let authority = match verified.and_then(|_| found.ok_or_else(unknown)) {
             Ok((_, authority)) => authority,
             Err(_) if self.client_with_thumbprint(&shown.fingerprint).is_some() => {
-                (shown.is_registered, shown.is_by_thumbprint) = (false, true);
+                shown.is_registered = false;
+                shown.is_by_thumbprint = true;
                 return (Ok(()), Some(Judged::Good(shown)));
             }
             Err(error) => {

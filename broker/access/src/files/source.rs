@@ -56,7 +56,8 @@ impl Source {
         if now == self.stamp {
             return false;
         }
-        (self.stamp, self.is_read) = (now, false);
+        self.stamp = now;
+        self.is_read = false;
         self.writers.watch(&self.path);
         true
     }

@@ -114,7 +114,8 @@ impl Watcher {
                 if self.stored.is_none() {
                     self.directory.files_changed();
                 }
-                (self.file, self.was_in_force) = (Some(file), false);
+                self.file = Some(file);
+                self.was_in_force = false;
             }
         }
     }
@@ -135,10 +136,12 @@ impl Watcher {
         let stored = cluster.roster().entry(FILES, &self.key).cloned();
         // Comparing the bytes would take long. The old ones are still held here, so new ones have another address.
         if stored.as_deref().map(<[u8]>::as_ptr) != self.stored.as_deref().map(<[u8]>::as_ptr) {
-            (self.history, self.stored) = (History::of(stored.as_ref()), stored);
+            self.history = History::of(stored.as_ref());
+            self.stored = stored;
         }
         if !self.was_in_force && self.file.as_ref().is_some_and(|file| file.version == self.history.version) {
-            (self.followed, self.was_in_force) = (Some(self.history.generation), true);
+            self.followed = Some(self.history.generation);
+            self.was_in_force = true;
         }
     }
 

@@ -95,7 +95,8 @@ impl Policy {
         };
         // A value with characters that mean something in a filter counts as missing.
         let plain = |name: &str| value(name).filter(|text| !text.is_empty() && !text.contains(['/', '+', '#']));
-        let (mut resources, mut unfilled) = (Vec::with_capacity(self.resources.len()), None);
+        let mut resources = Vec::with_capacity(self.resources.len());
+        let mut unfilled = None;
         for resource in &self.resources {
             match filled_in(resource, plain).filter(|filled| filled.starts_with('$') == is_reserved(resource)) {
                 Some(filled) => resources.push(filled),

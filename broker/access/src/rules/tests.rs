@@ -11,7 +11,8 @@ fn rules(policies: &[(&str, &str)]) -> Rules {
 }
 
 fn who<'a>(client_id: &'a str, username: Option<&'a str>) -> Who<'a> {
-    let (address, attributes) = ([10, 1, 2, 3].into(), [&NO_ATTRIBUTES; 3]);
+    let address = [10, 1, 2, 3].into();
+    let attributes = [&NO_ATTRIBUTES; 3];
     Who {
         client_id,
         username,

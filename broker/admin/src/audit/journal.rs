@@ -187,9 +187,13 @@ mod tests {
     use rollcall_config::{Effective, Sources};
 
     fn change(time: u64, user: &str) -> Change {
-        let (path, what) = ("/api/v1/users/Eve".into(), "save the user Eve".into());
-        let (node, method) = ("node-0".into(), "PUT".into());
-        let (address, forwarded_for, role) = (None, None, None);
+        let path = "/api/v1/users/Eve".into();
+        let what = "save the user Eve".into();
+        let node = "node-0".into();
+        let method = "PUT".into();
+        let address = None;
+        let forwarded_for = None;
+        let role = None;
         Change {
             time,
             user: Some(user.into()),

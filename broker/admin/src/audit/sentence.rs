@@ -97,7 +97,9 @@ pub fn of(method: &str, uri: &Uri) -> String {
 
 /// What stands in a path where its route has `{}`; `None` if it is another route.
 fn names(route: &str, path: &str) -> Option<Vec<String>> {
-    let (mut wanted, mut given, mut names) = (route.split('/'), path.split('/'), Vec::new());
+    let mut wanted = route.split('/');
+    let mut given = path.split('/');
+    let mut names = Vec::new();
     loop {
         match (wanted.next(), given.next()) {
             (None, None) => return Some(names),

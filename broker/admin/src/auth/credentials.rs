@@ -113,7 +113,8 @@ impl Credentials {
     fn verified(&self, cookie: &str) -> Option<(String, Session)> {
         let signer = decode_header(cookie).ok()?.kid?;
         let mut validation = Validation::new(Algorithm::HS256);
-        (validation.leeway, validation.validate_aud) = (0, false);
+        validation.leeway = 0;
+        validation.validate_aud = false;
         let key = DecodingKey::from_secret(self.key(&signer)?.as_ref());
         Some((signer, decode::<Session>(cookie, &key, &validation).ok()?.claims))
     }
@@ -181,7 +182,8 @@ mod tests {
 
     #[test]
     fn a_cookie_is_good_on_every_node_with_the_same_keys_and_nowhere_else() {
-        let (here, there) = (credentials(&OIDC), credentials(&OIDC));
+        let here = credentials(&OIDC);
+        let there = credentials(&OIDC);
         let (session, cookie) = here.admit_person("ann".into(), Role::Admin, vec!["ops".into()]).expect("a session");
         assert_eq!(there.session_of(&cookie), Some(session));
         let other =

@@ -40,7 +40,8 @@ impl ActivityQuery {
             }),
             None => Ok(None),
         };
-        let (span, step) = (duration("span", &self.span)?, duration("step", &self.step)?);
+        let span = duration("span", &self.span)?;
+        let step = duration("step", &self.step)?;
         let after = span.map_or(0, ago).max(self.after);
         let step = step.map_or(0, |step| step.as_millis() as u64).max(span.map_or(0, |span| finest(span, recent)));
         Ok((after, step))

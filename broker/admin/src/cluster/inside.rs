@@ -65,7 +65,8 @@ impl LogLine {
     fn new(line: &Line) -> Self {
         let all: Map<String, Value> = serde_json::from_str(&line.json).unwrap_or_default();
         let text = |name: &str| all.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
-        let (target, message) = (text("target"), text("message"));
+        let target = text("target");
+        let message = text("message");
         let is_detail = |name: &str| !["timestamp", "level", "target", "message"].contains(&name);
         let fields = all.into_iter().filter(|(name, _)| is_detail(name)).collect();
         LogLine { at: line.at, level: line.level.to_string().to_lowercase(), target, message, fields }

@@ -111,7 +111,8 @@ pub struct NewBan {
 
 impl NewBan {
     fn read(&self) -> Result<Ban, Problem> {
-        let (kind, who) = (self.r#as, self.who.clone());
+        let kind = self.r#as;
+        let who = self.who.clone();
         if !kind.takes(&who) {
             return Err(Problem::invalid("who: give a name, an address for peerhost, or a network for peerhost_net"));
         }

@@ -85,7 +85,8 @@ async fn complete(state: &AdminState, clients: &mut [Value]) {
 }
 
 async fn add_counters(state: &AdminState, client: &mut Value) -> Option<()> {
-    let (cluster, client_id) = (state.cluster().ok()?, client["clientid"].as_str()?.to_owned());
+    let cluster = state.cluster().ok()?;
+    let client_id = client["clientid"].as_str()?.to_owned();
     if let Some(replica) = cluster.shards().replica(cluster.shard_of(&client_id))
         && let Some(inbox) = replica.shard().inbox(&client_id)
     {
@@ -108,7 +109,8 @@ fn page(roster: &Roster, asked: &Parameters) -> Result<Page, Problem> {
     let time = |name| asked.read(name, |text| moment(text, 1));
     let from = time("gte_connected_at")?.max(time("gte_created_at")?).unwrap_or(0);
     let to = time("lte_connected_at")?.into_iter().chain(time("lte_created_at")?).min().unwrap_or(u64::MAX);
-    let (clean_start, level) = (asked.parsed::<bool>("clean_start")?, asked.parsed::<u8>("proto_ver")?);
+    let clean_start = asked.parsed::<bool>("clean_start")?;
+    let level = asked.parsed::<u8>("proto_ver")?;
     let found = clients(roster, asked).filter(|(client_id, session)| {
         let username = session.peer.username().unwrap_or_default();
         let state = if session.owner.is_some() { "connected" } else { "disconnected" };

@@ -36,7 +36,8 @@ pub async fn translate(request: Request, next: Next) -> Response {
     if !is_concerned || answer.headers().get(header::CONTENT_TYPE).is_none_or(|kind| kind != problem::CONTENT_TYPE) {
         return answer;
     }
-    let (status, problem) = (answer.status(), body_of(answer).await);
+    let status = answer.status();
+    let problem = body_of(answer).await;
     let detail = problem["detail"].as_str().unwrap_or_default();
     match status {
         StatusCode::UNAUTHORIZED if has_token => failure(status, "BAD_TOKEN", "the token is wrong or has expired"),

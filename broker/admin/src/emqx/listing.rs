@@ -47,12 +47,14 @@ impl Parameters {
 
     /// Counts all items, and shows those on the page that is asked for.
     pub fn page<T>(&self, items: impl Iterator<Item = T>, view: impl Fn(T) -> Value) -> Result<Page, Problem> {
-        let (page, limit) = (self.parsed::<usize>("page")?.unwrap_or(1), self.parsed("limit")?.unwrap_or(DEFAULT));
+        let page = self.parsed::<usize>("page")?.unwrap_or(1);
+        let limit = self.parsed("limit")?.unwrap_or(DEFAULT);
         if page == 0 || !(1..=MOST).contains(&limit) {
             return Err(Problem::bad_request(format!("page begins at 1, and limit must be from 1 to {MOST}")));
         }
         let wanted = (page - 1).saturating_mul(limit)..page.saturating_mul(limit);
-        let (mut data, mut count) = (Vec::new(), 0);
+        let mut data = Vec::new();
+        let mut count = 0;
         for item in items {
             data.extend(wanted.contains(&count).then(|| view(item)));
             count += 1;

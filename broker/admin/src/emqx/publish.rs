@@ -90,7 +90,8 @@ pub async fn bulk(
         return Err(Problem::invalid(format!("send 1 to {MOST} messages")));
     }
     let messages = given.into_iter().map(|given| given.read(&state)).collect::<Result<Vec<_>, _>>()?;
-    let (mut worst, mut results) = (StatusCode::OK, Vec::with_capacity(count));
+    let mut worst = StatusCode::OK;
+    let mut results = Vec::with_capacity(count);
     for message in messages {
         let (status, result) = publish(&state, message).await;
         worst = worst.max(status);

@@ -143,7 +143,8 @@ pub async fn remove_client(
 async fn end_offline_sessions(cluster: &Cluster, name: &str) -> Result<(), Problem> {
     let offline = SessionFilter { online: Some(false), ..SessionFilter::default() };
     // A copy shares its pages with the original, so the lock is held only for a moment.
-    let (roster, mut after) = (cluster.roster().clone(), None);
+    let roster = cluster.roster().clone();
+    let mut after = None;
     loop {
         let page = roster.list(&offline, after.as_deref(), usize::MAX);
         let is_own = |session: &Session| session.registered && session.peer.username() == Some(name);

@@ -99,7 +99,8 @@ pub async fn sinks(
     QueryOf(query): QueryOf<ListQuery>,
 ) -> Result<Json<List<SinkView>>, Problem> {
     let cluster = state.cluster()?;
-    let (last, roster) = (cluster.events().last(), cluster.roster().clone());
+    let last = cluster.events().last();
+    let roster = cluster.roster().clone();
     list(&state, SINKS, &query, |name, value| view(state.seal()?, &roster, last.0, name, value, role))
 }
 
@@ -119,7 +120,8 @@ pub async fn sink(
     PathOf(name): PathOf<String>,
 ) -> Result<Json<SinkView>, Problem> {
     let cluster = state.cluster()?;
-    let (last, roster) = (cluster.events().last(), cluster.roster().clone());
+    let last = cluster.events().last();
+    let roster = cluster.roster().clone();
     view(state.seal()?, &roster, last.0, &name, &find(&state, SINKS, &name)?, role).map(Json)
 }
 
@@ -201,7 +203,8 @@ pub async fn dead_letters(
     let after = query.cursor.unwrap_or_default();
     let dead = journal::letters(&roster, &name).into_iter().filter(|(seq, _)| *seq > after);
     let mut dead = dead.filter_map(|(seq, kept)| Some((seq, kept.given_up_at?, kept))).peekable();
-    let (mut items, mut last) = (Vec::new(), None);
+    let mut items = Vec::new();
+    let mut last = None;
     for (seq, given_up_at, kept) in dead.by_ref().take(limit) {
         let event = match &kept.content {
             Content::Message(message) if !role.may_read_messages() => {

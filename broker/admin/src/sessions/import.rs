@@ -102,7 +102,8 @@ async fn carry_out(state: &AdminState, body: Value) -> Result<Imported, Problem>
     }
     let has_sessions = items.iter().any(|item| matches!(item, ImportedItem::Session(_)));
     let at_once = if has_sessions { SESSIONS_AT_ONCE } else { items.len() };
-    let (mut names, mut tasks) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut tasks = Vec::new();
     for item in items {
         let name = item.name().to_owned();
         tasks.push(item.checked(state).map_err(|why| Problem::invalid(format!("{name:?}: {}", why.detail())))?);

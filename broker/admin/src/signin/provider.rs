@@ -126,7 +126,8 @@ pub struct Provider {
 impl Provider {
     /// `None` if none is configured. `url`: where people reach the page.
     pub fn new(config: &config::Oidc, url: &str) -> Option<Self> {
-        let (issuer, client_id) = (config.issuer.clone()?, config.client_id.clone()?);
+        let issuer = config.issuer.clone()?;
+        let client_id = config.client_id.clone()?;
         let places = Arc::new(Semaphore::new(AT_ONCE));
         Some(Self { config: config.clone(), issuer, client_id, url: url.to_owned(), known: Mutex::default(), places })
     }
@@ -278,7 +279,8 @@ impl Provider {
         let mut refusal = wrong("the provider does not have the key that signed it");
         for key in keys {
             let mut validation = Validation::new(header.alg);
-            (validation.leeway, validation.validate_nbf) = (LEEWAY, true);
+            validation.leeway = LEEWAY;
+            validation.validate_nbf = true;
             validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
             validation.set_issuer(&[issuer]);
             validation.set_audience(&[&self.client_id]);
@@ -465,7 +467,8 @@ mod tests {
 
     #[test]
     fn another_node_finishes_what_one_has_begun() {
-        let (here, there) = (provider("groups").attempt("1.a"), provider("groups").attempt("1.a"));
+        let here = provider("groups").attempt("1.a");
+        let there = provider("groups").attempt("1.a");
         assert_eq!((&here.state, &here.nonce, &here.verifier), (&there.state, &there.nonce, &there.verifier));
         assert!(here.state != here.nonce && here.nonce != here.verifier && here.verifier.len() == 43);
         assert_ne!(here.state, provider("groups").attempt("1.b").state);

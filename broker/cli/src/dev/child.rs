@@ -117,7 +117,8 @@ pub(super) async fn wait_until_ready(http: SocketAddr, within: Duration) -> Resu
     let agent = agent.build().new_agent();
     let started = Instant::now();
     loop {
-        let (agent, url) = (agent.clone(), format!("http://{}/readyz", reachable(http)));
+        let agent = agent.clone();
+        let url = format!("http://{}/readyz", reachable(http));
         let asked = tokio::task::spawn_blocking(move || match agent.get(url).call() {
             Ok(answer) if answer.status().is_success() => Ok(()),
             Ok(mut answer) => Err(answer.body_mut().read_to_string().unwrap_or_default()),

@@ -34,7 +34,8 @@ pub struct Api {
 impl Api {
     pub fn of_pod(account: &Path) -> Result<Self, Error> {
         let variable = |name| std::env::var(name).map_err(|_| Error::NotInPod(name));
-        let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+        let host = variable("KUBERNETES_SERVICE_HOST")?;
+        let port = variable("KUBERNETES_SERVICE_PORT")?;
         let host = if host.contains(':') { format!("[{host}]") } else { host };
         let read = |name: &str| {
             let path = account.join(name);
@@ -47,7 +48,8 @@ impl Api {
             .timeout_global(Some(ANSWER))
             .build()
             .new_agent();
-        let (namespace, token) = (read("namespace")?, read("token")?);
+        let namespace = read("namespace")?;
+        let token = read("token")?;
         Ok(Api { agent, server: format!("https://{host}:{port}"), namespace, token })
     }
 

@@ -125,7 +125,8 @@ mod tests {
 
     #[test]
     fn a_device_that_goes_is_told_of_with_when_it_was_heard_of_last() {
-        let (heard_at, reason) = (Some(1_535_700_748_195), Reason::Takeovered.into());
+        let heard_at = Some(1_535_700_748_195);
+        let reason = Reason::Takeovered.into();
         let gone = Disconnected { device: true, heard_at, reason, ..Disconnected::default() };
         let gone = event(event::Body::Disconnected(gone));
         assert_eq!(DeviceStatus.topic(&gone).as_deref(), Some("/as/mqtt/status/a1B2/dev01"));

@@ -241,7 +241,8 @@ impl Fields {
         if properties.payload_format == Some(true) && std::str::from_utf8(&payload).is_err() {
             return Err(invalid("PayloadFormatIndicator", "the payload is not UTF-8"));
         }
-        let (topic, properties) = (topic.into(), Some(Box::new(properties)));
+        let topic = topic.into();
+        let properties = Some(Box::new(properties));
         let publish = Publish { dup: false, qos, retain, topic, packet_id: None, properties, payload };
         let message = Message::from_publish(publish, publisher, boottime());
         if message.content_len() > config.max_packet as usize {

@@ -238,7 +238,8 @@ impl Authorization {
         }
         if proof.first_word.is_some() && proof.device.is_none() {
             // It connects for that message alone, and leaves no session behind.
-            (request.clean_start, request.session_expiry) = (true, 0);
+            request.clean_start = true;
+            request.session_expiry = 0;
         }
         self.set_proof(proof);
         self.look_up_client(session, access)?;

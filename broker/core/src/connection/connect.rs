@@ -85,12 +85,15 @@ impl Connection {
         }
         if let Some(begun) = request.authentication.take() {
             let enhanced = Box::new(EnhancedAuthentication { request: Some(request), exchange: None });
-            let (client_id, source) = (self.session.client_id(), self.peername.ip());
+            let client_id = self.session.client_id();
+            let source = self.peername.ip();
             let step = self.shared.access.begin(&begun.method, &begun.data, client_id, source);
             return self.on_authentication_step(enhanced, step);
         }
-        let (shared, source) = (self.shared.clone(), self.peername.ip());
-        let (certificate, host) = (self.authorization.certificate(), self.authorization.take_host());
+        let shared = self.shared.clone();
+        let source = self.peername.ip();
+        let certificate = self.authorization.certificate();
+        let host = self.authorization.take_host();
         self.requests.push(async move {
             // Without a route lease this node may not know a user that was just added. Its client would be let in as an
             // anonymous one, and be disconnected once the node has caught up.
@@ -227,7 +230,9 @@ impl Connection {
     }
 
     fn confirm_authorization(&mut self) {
-        let (access, cluster, source) = (&self.shared.access, &self.shared.cluster, self.peername.ip());
+        let access = &self.shared.access;
+        let cluster = &self.shared.cluster;
+        let source = self.peername.ip();
         if self.authorization.has_another_account(&self.session, access) {
             return self.reauthorize();
         }
@@ -262,7 +267,8 @@ impl Connection {
     /// anew.
     pub(super) fn continue_authentication(&mut self, data: &[u8], begins: bool) {
         let mut enhanced = self.authorization.take_enhanced();
-        let (access, source) = (&self.shared.access, self.peername.ip());
+        let access = &self.shared.access;
+        let source = self.peername.ip();
         let step = match (enhanced.exchange.take(), self.session.authentication_method()) {
             (Some(exchange), _) if !begins => access.finish(*exchange, data, source),
             (_, Some(method)) => access.begin(method, data, self.session.client_id(), source),

@@ -128,7 +128,9 @@ impl Connection {
                 continue;
             };
             let dup = self.inbox.as_ref().is_some_and(|inbox| inbox.is_repeated(message.position));
-            let (qos, retain, subscription_ids) = (message.qos, message.retain, message.subscription_ids);
+            let qos = message.qos;
+            let retain = message.retain;
+            let subscription_ids = message.subscription_ids;
             let delivery = Delivery { message: body, qos, retain, dup, subscription_ids, share: None };
             if self.is_overtaken_copy(&delivery) {
                 self.on_settled(id);
@@ -260,11 +262,13 @@ impl Connection {
             !matches!(self.authorization.verdict(Wish::to_receive(&delivery.message)), Verdict::Known(false))
         });
         self.retained.page_read(rest);
-        let (now, mut enqueued) = (boottime(), Vec::new());
+        let now = boottime();
+        let mut enqueued = Vec::new();
         for delivery in deliveries {
             match &self.inbox {
                 Some(inbox) if delivery.qos > QoS::AtMostOnce => {
-                    let (client_id, incarnation) = (self.session.client_id(), inbox.incarnation());
+                    let client_id = self.session.client_id();
+                    let incarnation = inbox.incarnation();
                     enqueued.push(self.shared.cluster.enqueue_for(
                         inbox.shard(),
                         client_id,

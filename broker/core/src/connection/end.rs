@@ -126,7 +126,8 @@ impl Connection {
         let inbox = self.inbox.as_ref().map(|inbox| (inbox.shard(), inbox.incarnation()));
         let last_record = self.inbox.take().map(|inbox| (inbox.shard(), inbox.last_record(&client_id, self.epoch)));
         let turned_away = self.turned_away(&close);
-        let (peer, mut undelivered) = (self.peername.ip(), self.session.take_shared());
+        let peer = self.peername.ip();
+        let mut undelivered = self.session.take_shared();
         if let Some(held) = self.authorization.held() {
             undelivered
                 .extend(held.drain(..).map(|(_, it)| it).filter(|it| it.share.is_some() && it.qos > QoS::AtMostOnce));

@@ -123,7 +123,9 @@ impl EventCursor {
 
     /// Waits until there are events to read.
     pub(super) async fn changed(&mut self) {
-        let (last, position, has_more) = (&mut self.last, self.position, self.has_more);
+        let last = &mut self.last;
+        let position = self.position;
+        let has_more = self.has_more;
         let follows = !self.followed.is_empty() && !self.lacks_id;
         let Some(system) = &mut self.system else {
             return if follows { more(last, position, has_more).await } else { std::future::pending().await };
@@ -179,7 +181,8 @@ impl EventCursor {
             return Ok(due);
         }
         let events = feed.read(self.position, EVENTS_PER_TURN)?;
-        (self.has_more, self.lacks_id) = (events.len() == EVENTS_PER_TURN, false);
+        self.has_more = events.len() == EVENTS_PER_TURN;
+        self.lacks_id = false;
         for recorded in &events {
             let event = &recorded.event;
             if !self.is_half_sent {
@@ -198,7 +201,8 @@ impl EventCursor {
                     break;
                 }
             }
-            (self.position, self.is_half_sent) = (event.seq(), false);
+            self.position = event.seq();
+            self.is_half_sent = false;
         }
         Ok(due)
     }
@@ -276,7 +280,8 @@ mod tests {
     #[test]
     fn a_cursor_without_a_free_packet_id_sleeps_until_the_client_acknowledges() {
         let (_feed, last) = watch::channel(Seq(IDS));
-        let (mut cursor, mut due) = (EventCursor::new(last), Vec::new());
+        let mut cursor = EventCursor::new(last);
+        let mut due = Vec::new();
         cursor.follow("$events/#", EVENT_QOS, None, Seq(0));
         let added =
             [Seq(1), Seq(IDS)].map(|seq| cursor.add_message(seq, 0, "$events/a".into(), Bytes::new, Some(9), &mut due));

@@ -135,7 +135,8 @@ impl Framed {
                 let read = read as u32;
                 self.next_read =
                     if read >= self.next_read { READ_LARGE } else { READ_SMALL.max(read.next_power_of_two()) };
-                (self.has_received, self.has_undecoded) = (true, true);
+                self.has_received = true;
+                self.has_undecoded = true;
                 Ok(())
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),

@@ -195,8 +195,10 @@ impl Connection {
     /// Routes a publish, or keeps it until it can be routed.
     fn route(&mut self, publication: Publication) {
         let receipt = self.receipt(&publication);
-        let (router, message) = (&self.shared.router, &publication.message);
-        let (addressee, batch) = (self.addressee(message), self.batch.get_or_insert_default());
+        let router = &self.shared.router;
+        let message = &publication.message;
+        let addressee = self.addressee(message);
+        let batch = self.batch.get_or_insert_default();
         let routed = match addressee {
             Some(client_id) => router.route_only_to(batch, client_id, message, receipt),
             None => router.route(batch, message, receipt),

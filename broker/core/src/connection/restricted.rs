@@ -76,7 +76,8 @@ impl Restricted {
             let (last, last_qos, retained) = self.last.get_or_insert_default();
             last.clear();
             last.push_str(topic);
-            (*last_qos, *retained) = (qos, retain);
+            *last_qos = qos;
+            *retained = retain;
         }
         may
     }

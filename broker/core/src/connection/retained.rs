@@ -108,7 +108,8 @@ impl RetainedQuery {
     /// The messages of one page as this subscription gets them [MQTT-3.3.1-8], and the query for the next page.
     /// Messages that were replaced since the SUBACK are left out: they would come after the newer ones.
     pub(super) fn deliveries(self, page: RetainedMessages, newest: &Newest) -> (Vec<Delivery>, Option<RetainedQuery>) {
-        let (qos, ids) = (self.qos, SubscriptionIds::from(self.subscription_id.as_slice()));
+        let qos = self.qos;
+        let ids = SubscriptionIds::from(self.subscription_id.as_slice());
         let is_current = |topic: &str| self.mark.is_some_and(|mark| !newest.has_newer_than(topic, mark.index.0));
         let deliveries = page
             .messages

@@ -35,7 +35,9 @@ impl Connection {
             .filter(|(_, allowed)| **allowed)
             .map(|((filter, options), _)| to_logged(filter, *options, request.subscription_id))
             .collect();
-        let (cluster, client_id, epoch) = (self.shared.cluster.clone(), self.session.client_id().clone(), self.epoch);
+        let cluster = self.shared.cluster.clone();
+        let client_id = self.session.client_id().clone();
+        let epoch = self.epoch;
         let limits = self.shared.subscription_limits;
         let mut asked = Box::new(Subscribing { request, allowed, asked_at: Instant::now(), queries: Vec::new() });
         self.requests.push(async move {
@@ -100,7 +102,9 @@ impl Connection {
     pub(super) fn unsubscribe(&mut self, request: UnsubscribeRequest) {
         let UnsubscribeRequest { packet_id, filters } = request;
         let names: Vec<String> = filters.iter().map(ToString::to_string).collect();
-        let (cluster, client_id, epoch) = (self.shared.cluster.clone(), self.session.client_id().clone(), self.epoch);
+        let cluster = self.shared.cluster.clone();
+        let client_id = self.session.client_id().clone();
+        let epoch = self.epoch;
         self.requests.push(async move {
             let result = cluster.unsubscribe(&client_id, epoch, names).await;
             Response::Unsubscribed(packet_id, filters, result)

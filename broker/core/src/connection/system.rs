@@ -21,7 +21,8 @@ impl Connection {
         if !filter.starts_with('$') {
             return;
         }
-        let (system, cluster) = (&self.shared.system_topics, &self.shared.cluster);
+        let system = &self.shared.system_topics;
+        let cluster = &self.shared.cluster;
         let Ok(Filter { filter: topics, .. }) = Filter::parse(filter) else { return };
         if system.has_values_for(topics) || system.has_events_for(topics) {
             let new = || SystemCursor::new(system.clone(), cluster.clone(), self.session.client_id().clone());

@@ -88,7 +88,8 @@ impl Handshake {
     /// # Errors
     /// [`TlsError`] when a certificate cannot be used.
     pub fn new(listener: &Listener, timeout: Duration, directory: &Arc<Directory>) -> Result<Self, TlsError> {
-        let (files, kind) = (&listener.tls, listener.r#type);
+        let files = &listener.tls;
+        let kind = listener.r#type;
         let tls = match (&files.cert, &files.key) {
             (Some(cert), Some(key)) if kind.is_encrypted() => Some(tls::acceptor(files, cert, key, directory)?),
             // The configuration was checked: they are there where they are needed.
@@ -136,9 +137,12 @@ impl Handshake {
         accepts_http: bool,
     ) -> Result<Arrived, HandshakeError> {
         stream.set_nodelay(true)?;
-        let (sockname, accepted_at) = (stream.local_addr()?, boottime());
+        let sockname = stream.local_addr()?;
+        let accepted_at = boottime();
         if self.proxy_protocol == ProxyProtocol::Off && self.tls.is_none() && self.websocket.is_none() {
-            let (transport, certificate, host) = (Transport::Tcp(stream), None, None);
+            let transport = Transport::Tcp(stream);
+            let certificate = None;
+            let host = None;
             let established = Established { transport, peername, sockname, accepted_at, certificate, host };
             return Ok(Arrived::Mqtt(established));
         }

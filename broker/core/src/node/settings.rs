@@ -86,7 +86,9 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::Config {
 
 /// The configuration was checked: all three files are there, or none.
 fn node_tls(tls: &config::ClusterTls) -> Option<NodeTls> {
-    let (ca, cert, key) = (tls.ca.clone()?, tls.cert.clone()?, tls.key.clone()?);
+    let ca = tls.ca.clone()?;
+    let cert = tls.cert.clone()?;
+    let key = tls.key.clone()?;
     Some(NodeTls { ca, cert, key, reload: tls.reload })
 }
 

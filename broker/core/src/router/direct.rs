@@ -56,7 +56,8 @@ impl Router {
         message: &Arc<Message>,
         receipt: Option<Receipt>,
     ) -> Result<Option<Routed>, Unavailable> {
-        let (mut message, mut turn) = (message.clone(), None);
+        let mut message = message.clone();
+        let mut turn = None;
         if let Some(cluster) = self.cluster.get().filter(|_| message.retain) {
             cluster.leases().route().await;
             if cluster.has_no_room_for(&message) {

@@ -119,8 +119,11 @@ pub struct Mailbox {
 impl Mailbox {
     pub fn new(limits: MailboxLimits) -> Self {
         let inside = Mutex::new(Inside { waiting: Some(VecDeque::new()), bytes: 0, ending: None });
-        let (woken, reauthorize, busy) = (AtomicBool::new(false), AtomicBool::new(false), AtomicBool::new(false));
-        let (recorded, traffic) = (AtomicBool::new(false), OwnTraffic::default());
+        let woken = AtomicBool::new(false);
+        let reauthorize = AtomicBool::new(false);
+        let busy = AtomicBool::new(false);
+        let recorded = AtomicBool::new(false);
+        let traffic = OwnTraffic::default();
         let owner = AtomicWaker::new();
         Mailbox { limits, inside, woken, reauthorize, busy, recorded, traffic, owner, certificate: None }
     }
@@ -365,7 +368,8 @@ mod tests {
         let all = [("a", 1), ("b", 0), ("c", 1), ("d", 0), ("e", 1)]
             .map(|(payload, qos)| delivery(payload, if qos == 0 { QoS::AtMostOnce } else { QoS::AtLeastOnce }));
         for cut in 0..=all.len() {
-            let (one_by_one, together) = (Mailbox::new(limits), Mailbox::new(limits));
+            let one_by_one = Mailbox::new(limits);
+            let together = Mailbox::new(limits);
             let dropped: usize = all.iter().map(|one| one_by_one.deliver(one.clone()).unwrap()).sum();
             let dropped_together: usize =
                 [&all[..cut], &all[cut..]].map(|part| together.deliver_all(part.iter().cloned())).iter().sum();
@@ -380,7 +384,8 @@ mod tests {
     #[test]
     fn who_takes_over_is_told_how_the_connection_ended_whenever_it_asks() {
         let mailbox = Mailbox::new(MailboxLimits { messages: 1, bytes: 1 });
-        let (mut early, gone) = (mailbox.take_over(), mailbox.take_over());
+        let mut early = mailbox.take_over();
+        let gone = mailbox.take_over();
         drop(gone);
         assert!(mailbox.ending().is_some_and(|end| end.reason == DisconnectReason::TakenOver && end.is_graceful()));
         assert!(early.try_recv().is_err());

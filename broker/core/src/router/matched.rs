@@ -44,8 +44,10 @@ pub(super) struct Matched {
 impl Matched {
     pub(super) fn new(cluster: &Cluster, connections: &DashMap<u64, Arc<Mailbox>>, topic: &str) -> Self {
         let replica = cluster.replica();
-        let (mut subscribers, mut gathering) = (Subscribers::default(), Gathering::default());
-        let (mut nodes, mut live_nodes) = (BTreeSet::new(), BTreeSet::new());
+        let mut subscribers = Subscribers::default();
+        let mut gathering = Gathering::default();
+        let mut nodes = BTreeSet::new();
+        let mut live_nodes = BTreeSet::new();
         let mut groups = Vec::new();
         // Read before the routes: a change in between makes this match outdated, but never wrong.
         let generation = replica.generation();

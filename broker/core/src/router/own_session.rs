@@ -48,7 +48,8 @@ impl OwnSession {
         limits: MailboxLimits,
         claim: Claim,
     ) -> Result<(Self, Option<Box<InboxReader>>), Unavailable> {
-        let (connection, mailbox) = (rand::random::<u64>() | (1 << 63), Arc::new(Mailbox::new(limits)));
+        let connection = rand::random::<u64>() | (1 << 63);
+        let mailbox = Arc::new(Mailbox::new(limits));
         router.register(connection, mailbox.clone());
         let mut session = OwnSession {
             cluster: cluster.clone(),

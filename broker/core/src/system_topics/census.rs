@@ -47,7 +47,9 @@ impl Figures {
             &table::CLIENT_REFUSED,
             &table::CLIENT_DISCONNECTED,
         ]);
-        let (received, sent, queues) = (RECEIVED.total(), SENT.total(), cluster.queues());
+        let received = RECEIVED.total();
+        let sent = SENT.total();
+        let queues = cluster.queues();
         let counted = [
             ("bytes/received", received.bytes),
             ("bytes/sent", sent.bytes),
@@ -169,7 +171,8 @@ pub fn home_of_offline(roster: &Roster) -> NodeId {
 }
 
 fn count(roster: &Roster) -> BTreeMap<NodeId, Sessions> {
-    let (mut counts, home) = (BTreeMap::<NodeId, Sessions>::new(), home_of_offline(roster));
+    let mut counts = BTreeMap::<NodeId, Sessions>::new();
+    let home = home_of_offline(roster);
     for session in roster.sessions().filter(|session| !session.is_clusters_own()) {
         let count = counts.entry(session.owner.map_or(home, |owner| owner.node)).or_default();
         count.all += 1;

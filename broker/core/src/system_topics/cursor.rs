@@ -178,7 +178,9 @@ impl SystemCursor {
 
     /// One delivery for all matching subscriptions to which the message is due.
     fn delivery(&self, message: &Arc<Message>, is_due: impl Fn(&Followed) -> bool) -> Option<Delivery> {
-        let (mut is_wanted, mut retain, mut ids) = (false, false, Vec::new());
+        let mut is_wanted = false;
+        let mut retain = false;
+        let mut ids = Vec::new();
         for followed in self.matching(&message.topic).filter(|followed| is_due(followed)) {
             let subscription = &followed.subscription;
             if !subscription.is_shared() || self.is_chosen(&subscription.filter, message) {

@@ -100,8 +100,10 @@ impl Counters {
     }
 
     fn gauges(&mut self, census: &Census) -> [(&'static str, u64); 14] {
-        let (sessions, memory) = (census.sessions(), census.sum(|node| node.memory));
-        let (offline, stored) = (sessions.all - sessions.online, census.sum(|node| node.stored));
+        let sessions = census.sessions();
+        let memory = census.sum(|node| node.memory);
+        let offline = sessions.all - sessions.online;
+        let stored = census.sum(|node| node.stored);
         self.most_clients = self.most_clients.max(sessions.all);
         self.most_memory = self.most_memory.max(memory);
         [
@@ -134,7 +136,8 @@ mod tests {
 
     #[test]
     fn rates_are_per_minute_and_fade_and_totals_survive_a_restart() {
-        let (mut seen, mut totals) = (Seen::default(), Totals::default());
+        let mut seen = Seen::default();
+        let mut totals = Totals::default();
         seen.update(&figures(1, 1000, 100_000), &mut totals);
         assert_eq!(seen.rates[0].map(f64::round), [100.0; 3]);
         seen.update(&figures(1, 1001, 100_000), &mut totals);

@@ -182,7 +182,8 @@ fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
 fn tokens(jwt: &mut Section, public_key: Option<String>, plan: &mut Plan) -> Result<(), &'static str> {
     let mut claims = Vec::new();
     for (name, claim) in jwt.section("verify_claims").children() {
-        let (name, value) = (claim.peek("name").unwrap_or(&name), claim.as_text().or(claim.peek("value")));
+        let name = claim.peek("name").unwrap_or(&name);
+        let value = claim.as_text().or(claim.peek("value"));
         let (key, value) = match (name, value) {
             (_, Some("${username}")) => ("username", name),
             (_, Some("${clientid}")) => ("client_id", name),

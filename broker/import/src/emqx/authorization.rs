@@ -17,7 +17,8 @@ const USUAL_RULES: &str = r##"{deny, all, subscribe, ["$SYS/#", {eq, "#"}, {eq, 
 pub fn translate(mut all: Section, export: &mut Export, root: &Root, plan: &mut Plan) -> Result<(), Error> {
     let forbidden = if all.is("deny_action", "disconnect") { "disconnect" } else { "drop" };
     plan.set(all.path("deny_action"), "access.forbidden", forbidden);
-    let (mut allows, mut asks_server) = (all.is("no_match", "allow"), false);
+    let mut allows = all.is("no_match", "allow");
+    let mut asks_server = false;
     for (_, mut source) in all.section("sources").children() {
         let kind = source.text("type").unwrap_or_default();
         let what = format!("{source} ({kind})");
@@ -52,7 +53,8 @@ pub fn translate(mut all: Section, export: &mut Export, root: &Root, plan: &mut 
         }
         source.report(plan);
     }
-    let (what, effect) = (all.path("no_match"), if allows { "allow" } else { "deny" });
+    let what = all.path("no_match");
+    let effect = if allows { "allow" } else { "deny" };
     // A last policy would decide before the server is asked.
     if asks_server {
         plan.set(what, "access.default", effect);
@@ -105,7 +107,8 @@ fn file(source: &mut Section, root: &Root, plan: &mut Plan) -> Result<(), Error>
     };
     let wrong = |line| Error::at(format!("acl.conf of {source}"), format!("line {line}: this is not a rule"));
     for (line, term) in Term::parse_all(&text).map_err(wrong)? {
-        let (what, all) = (format!("acl.conf:{line}"), &Term::Atom("all".into()));
+        let what = format!("acl.conf:{line}");
+        let all = &Term::Atom("all".into());
         let added = match term.tuple() {
             [effect, who] => rule::add(&what, [effect, who, all, all], plan),
             [effect, who, action, topics] => rule::add(&what, [effect, who, action, topics], plan),

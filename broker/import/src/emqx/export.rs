@@ -69,11 +69,13 @@ impl Export {
 }
 
 fn unpack(file: File) -> io::Result<BTreeMap<String, Vec<u8>>> {
-    let (mut archive, mut files) = (tar::Archive::new(GzDecoder::new(file).take(LARGEST)), BTreeMap::new());
+    let mut archive = tar::Archive::new(GzDecoder::new(file).take(LARGEST));
+    let mut files = BTreeMap::new();
     for entry in archive.entries()? {
         let mut entry = entry?;
         if entry.header().entry_type().is_file() {
-            let (path, mut bytes) = (entry.path()?.display().to_string(), Vec::new());
+            let path = entry.path()?.display().to_string();
+            let mut bytes = Vec::new();
             entry.read_to_end(&mut bytes)?;
             files.insert(path.trim_start_matches("./").split_once('/').unwrap_or(("", &path)).1.to_owned(), bytes);
         }
@@ -91,7 +93,8 @@ fn records(bytes: &[u8], table: &str) -> Option<Vec<Term>> {
     const ITEM: &[u8] = b"bWLA";
     /// From this size on, an item has an MD5 of its size.
     const LARGE: usize = 65_528;
-    let (mut rest, mut records) = (bytes.strip_prefix(&LOG)?.get(4..)?, BTreeMap::new());
+    let mut rest = bytes.strip_prefix(&LOG)?.get(4..)?;
+    let mut records = BTreeMap::new();
     while !rest.is_empty() {
         let size = number(&mut rest, 4)?;
         rest = rest.strip_prefix(ITEM)?.get(if size >= LARGE { 16 } else { 0 }..)?;

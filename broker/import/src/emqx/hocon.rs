@@ -135,7 +135,8 @@ fn unindented(text: &str) -> String {
 
 /// Takes a string up to its closing quote, with the escapes that HOCON and Erlang share. Others stay as they are.
 pub fn quoted(rest: &mut &str, quote: char) -> Option<String> {
-    let (mut text, mut chars) = (String::new(), rest.chars());
+    let mut text = String::new();
+    let mut chars = rest.chars();
     loop {
         match chars.next()? {
             '\\' => match chars.next()? {

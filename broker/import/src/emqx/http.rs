@@ -19,7 +19,8 @@ pub fn translate(server: &mut Section, prefix: &str, plan: &mut Plan) -> Result<
         let pairs = fields.map(|(name, value)| Some((name, value.as_text()?.to_owned())));
         pairs.collect::<Option<Vec<_>>>().ok_or("the fields of a request cannot contain objects or lists")
     };
-    let (mut headers, body) = (pairs("headers")?, pairs("body")?);
+    let mut headers = pairs("headers")?;
+    let body = pairs("body")?;
     let url = server.text("url").ok_or("it has no url")?;
     check(prefix, &url, &headers, &body)?;
     if !plan.set_but(server.path("url"), &key("url"), &*url, "") {

@@ -22,7 +22,9 @@ pub fn add(what: &str, [effect, who, action, topics]: [&Term; 4], plan: &mut Pla
     let effect = Some(effect.atom()).filter(|effect| ["allow", "deny"].contains(effect))?;
     let mut rule = Rule { is_deny: effect == "deny", is_exact: true };
     let common = joined(&json!({ "effect": effect }), &actions(action)?);
-    let (clients, topics, first) = (rule.clients(who), rule.topics(topics)?, plan.next_policy());
+    let clients = rule.clients(who);
+    let topics = rule.topics(topics)?;
+    let first = plan.next_policy();
     for client in &clients {
         topics.iter().for_each(|topics| plan.policy(what, joined(&joined(&common, client), topics)));
     }

@@ -150,7 +150,9 @@ fn keys(export: &mut Export, plan: &mut Plan) -> Result<(), Error> {
     };
     export.each("emqx_app", |fields| {
         let [label, name, hash, enabled, extra, expires, ..] = fields else { return None };
-        let (role, is_enabled, expires) = (extra.get("role"), enabled.atom() == "true", expires.integer());
+        let role = extra.get("role");
+        let is_enabled = enabled.atom() == "true";
+        let expires = expires.integer();
         add(format!("the API key {}", label.text()?), Key { name, hash, role, extra, is_enabled, expires });
         Some(())
     })?;

@@ -71,7 +71,10 @@ impl Term {
 
     /// The terms of a text, each with the number of its line. The error is a line, too.
     pub fn parse_all(text: &str) -> Result<Vec<(usize, Term)>, usize> {
-        let (mut rest, mut terms, mut line, mut counted) = (text, Vec::new(), 1, 0);
+        let mut rest = text;
+        let mut terms = Vec::new();
+        let mut line = 1;
+        let mut counted = 0;
         while eat(&mut rest, "") && !rest.is_empty() {
             line += text[counted..text.len() - rest.len()].matches('\n').count();
             counted = text.len() - rest.len();
@@ -91,7 +94,8 @@ fn decode(rest: &mut &[u8], depth: usize) -> Option<Term> {
         97 => Term::Integer(number(rest, 1)? as i64),
         98 => Term::Integer((number(rest, 4)? as i32).into()),
         110 => {
-            let (length, is_negative) = (number(rest, 1)?, number(rest, 1)? != 0);
+            let length = number(rest, 1)?;
+            let is_negative = number(rest, 1)? != 0;
             let add = |sum: i64, digit: &u8| sum.checked_mul(256)?.checked_add((*digit).into());
             let size = take(rest, length)?.iter().try_rfold(0, add);
             size.map_or(Term::Other, |size| Term::Integer(if is_negative { -size } else { size }))

@@ -157,7 +157,9 @@ impl Conf {
             }
         }
         let is_per_listener = all.is_on("per_listener_settings")?;
-        let (mut conf, mut default, mut is_global_plugin) = (Conf::default(), Lines::default(), false);
+        let mut conf = Conf::default();
+        let mut default = Lines::default();
+        let mut is_global_plugin = false;
         for mut line in all.open {
             if line.is_in("plugin global_plugin plugin_load") {
                 is_global_plugin = line.key != "plugin";

@@ -101,13 +101,16 @@ impl Database {
     }
 
     fn message(&mut self, chunk: &mut &[u8]) -> Option<()> {
-        let (id, expires_at) = (id(chunk)?, time(chunk)?);
+        let id = id(chunk)?;
+        let expires_at = time(chunk)?;
         let [payload, _packet_id, publisher, username, topic, _port, qos @ 0..=2, _retain] =
             numbers(chunk, [4, 2, 2, 2, 2, 2, 1, 1])?
         else {
             return None;
         };
-        let (publisher, _, topic) = (text(chunk, publisher)?, take(chunk, username)?, text(chunk, topic)?);
+        let publisher = text(chunk, publisher)?;
+        let _ = take(chunk, username)?;
+        let topic = text(chunk, topic)?;
         let payload = take(chunk, payload)?.to_vec();
         let properties = properties(chunk).unwrap_or_else(|| {
             self.leave_out("properties of messages that MQTT does not allow");
@@ -125,7 +128,8 @@ impl Database {
         const SENT: [usize; 2] = [3, 5];
         let message = self.messages.get(&id(chunk)?).cloned();
         let [_packet_id, client_id, qos, state, flags, direction] = numbers(chunk, [2, 2, 1, 1, 1, 1])?;
-        let (client_id, subscription_ids) = (text(chunk, client_id)?, properties(chunk)?.subscription_ids);
+        let client_id = text(chunk, client_id)?;
+        let subscription_ids = properties(chunk)?.subscription_ids;
         match message.map(|message| (message.flaw(), message)) {
             _ if qos > 2 => return None,
             _ if direction == INCOMING => self.leave_out("QoS 2 messages whose publishers have not sent PUBREL"),
@@ -177,13 +181,15 @@ impl Database {
                 plan.note(LeftOut, format!("the session {client_id}"), "no client can have this id");
                 continue;
             }
-            let (all, mut bytes) = (session.messages.len(), 0);
+            let all = session.messages.len();
+            let mut bytes = 0;
             session.messages.retain(|queued| {
                 bytes += queued.message.size();
                 bytes <= MOST_BYTES
             });
             if bytes > MOST_BYTES {
-                let (lost, most) = (all - session.messages.len(), MOST_BYTES >> 20);
+                let lost = all - session.messages.len();
+                let most = MOST_BYTES >> 20;
                 let result = format!("its newest messages ({lost}): at most {most} MiB are imported for a session");
                 plan.note(LeftOut, format!("the session {client_id}"), result);
             }

@@ -64,7 +64,10 @@ impl Incoming {
 
     /// Returns the answers to these packets.
     pub(super) async fn take(&mut self, packets: Vec<Packet>, there: &Hop) -> Result<Vec<Packet>, Unavailable> {
-        let (mut messages, mut held, mut released, mut answers) = (Vec::new(), BTreeSet::new(), Vec::new(), Vec::new());
+        let mut messages = Vec::new();
+        let mut held = BTreeSet::new();
+        let mut released = Vec::new();
+        let mut answers = Vec::new();
         for packet in packets {
             if let Packet::Publish(publish) = packet {
                 let once = publish.packet_id.filter(|_| publish.qos == QoS::ExactlyOnce);
@@ -127,7 +130,8 @@ impl Incoming {
         if topic::validate_name(&topic).is_err() || is_closed || message.content_len() > self.largest {
             let mut intake = self.intake.lock();
             if intake.missed == 0 {
-                let (bridge, bytes) = (self.receipts.client_id(), message.content_len());
+                let bridge = self.receipts.client_id();
+                let bytes = message.content_len();
                 tracing::warn!(
                     bridge,
                     topic = &*topic,

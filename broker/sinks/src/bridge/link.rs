@@ -77,7 +77,8 @@ pub fn open(connected: Connected, incoming: Option<&mut Incoming>) -> (Link, imp
     let (packets, unwritten) = mpsc::channel(UNWRITTEN);
     // One more for the late acknowledgement of a notification.
     let (acked, acks) = mpsc::channel(usize::from(WINDOW) + 1);
-    let ((socket, writer), is_resumed) = (tokio::io::split(stream), ack.session_present);
+    let (socket, writer) = tokio::io::split(stream);
+    let is_resumed = ack.session_present;
     let reader =
         Reader { socket, decoder, unread, acked: acked.clone(), answers: packets.clone(), there: there.clone() };
     let running = async move {

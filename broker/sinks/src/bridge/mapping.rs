@@ -44,7 +44,9 @@ impl Mapping {
     fn add(&mut self, line: &str) -> Result<(), String> {
         let words = words(line).filter(|words| (1..=5).contains(&words.len())).ok_or(SHAPE)?;
         let word = |place: usize, default| words.get(place).copied().unwrap_or(default);
-        let (pattern, local, remote) = (word(0, ""), word(3, ""), word(4, ""));
+        let pattern = word(0, "");
+        let local = word(3, "");
+        let remote = word(4, "");
         let qos = word(2, "1").parse().ok().and_then(QoS::from_bits).ok_or("the QoS is 0, 1 or 2")?;
         for prefix in [local, remote] {
             topic::validate_name(&format!("{prefix}x")).map_err(|error| error.to_string())?;
@@ -69,7 +71,8 @@ impl Mapping {
 
 /// A word in quotes may be empty or have spaces. `None` if a quote is not closed.
 pub fn words(line: &str) -> Option<Vec<&str>> {
-    let (mut words, mut rest) = (Vec::new(), line.trim());
+    let mut words = Vec::new();
+    let mut rest = line.trim();
     while !rest.is_empty() {
         let (word, after) = match rest.strip_prefix('"') {
             Some(quoted) => quoted.split_once('"')?,

@@ -72,10 +72,13 @@ impl Outgoing {
 
     /// Returns once all are answered, with the first refusal if there is one.
     async fn publish(&self, link: &mut Link, window: &[(PacketId, &Record)]) -> Result<Option<Outcome>, Outcome> {
-        let (mut packets, mut awaited, mut refusal) = (Vec::new(), HashMap::new(), None);
+        let mut packets = Vec::new();
+        let mut awaited = HashMap::new();
+        let mut refusal = None;
         for (id, record) in window.iter().filter(|(_, record)| self.stage(record).is_none_or(|it| it == Stage::Sent)) {
             let Some(publish) = self.packet(link, *id, record) else { continue };
-            let (qos, packet) = (publish.qos, Packet::Publish(publish));
+            let qos = publish.qos;
+            let packet = Packet::Publish(publish);
             if let Err(why) = check(link, &packet) {
                 refusal = Some(Outcome::Refused(why));
                 break;
@@ -127,7 +130,8 @@ impl Outgoing {
         }
         // Without a position, no node could tell after a crash how far QoS 2 had come.
         let most = if record.position.is_some() { most } else { most.min(QoS::AtLeastOnce) };
-        let (qos, now) = (record.message.qos.min(most).min(link.offer.maximum_qos.unwrap_or(most)), boottime());
+        let qos = record.message.qos.min(most).min(link.offer.maximum_qos.unwrap_or(most));
+        let now = boottime();
         let by_other_node = self.receipts.as_ref().zip(record.position).is_some_and(|(all, at)| all.may_be_sent(at));
         let dup = qos != QoS::AtMostOnce && (by_other_node || self.stage(record).is_some());
         // A handshake that may have begun is finished [MQTT-4.3.3-7].

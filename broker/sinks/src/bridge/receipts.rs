@@ -41,7 +41,9 @@ impl Receipts {
 
     /// The other broker has sent a PUBREC for the messages at these positions.
     pub async fn received(&self, received: Vec<u64>) -> Result<(), Unavailable> {
-        let (client_id, incarnation, epoch) = (self.client_id.clone(), self.incarnation.0, self.epoch.0);
+        let client_id = self.client_id.clone();
+        let incarnation = self.incarnation.0;
+        let epoch = self.epoch.0;
         let record = Acknowledge { client_id, incarnation, epoch, received, ..Acknowledge::default() };
         self.cluster.acknowledge(self.shard, record).await.map(drop)
     }
@@ -54,7 +56,9 @@ impl Receipts {
     /// The other broker may use these packet ids again.
     pub async fn complete(&self, ids: &[PacketId]) -> Result<(), Unavailable> {
         let complete = |id: &PacketId| {
-            let (client_id, incarnation, epoch) = (self.client_id.clone(), self.incarnation.0, self.epoch.0);
+            let client_id = self.client_id.clone();
+            let incarnation = self.incarnation.0;
+            let epoch = self.epoch.0;
             let complete = Complete { client_id, incarnation, epoch, packet_id: id.get().into() };
             self.cluster.shards().submit(self.shard, command::Kind::Complete(complete))
         };

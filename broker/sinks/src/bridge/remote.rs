@@ -96,7 +96,8 @@ impl Remote {
     /// With a session that does not take the place of the bridge's own.
     pub(super) fn for_test(mut self) -> Self {
         self.connect.client_id = format!("{}-test", self.connect.client_id).into();
-        (self.connect.clean_start, self.connect.properties.session_expiry) = (true, None);
+        self.connect.clean_start = true;
+        self.connect.properties.session_expiry = None;
         self.connect.will = None;
         self
     }
@@ -129,8 +130,9 @@ impl Remote {
     }
 
     async fn greet(&self, address: &str, connect: Connect) -> io::Result<Connected> {
-        let (mut stream, version, mut buffer) =
-            (dial(address, self.tls.as_ref()).await?, connect.version, BytesMut::new());
+        let mut stream = dial(address, self.tls.as_ref()).await?;
+        let version = connect.version;
+        let mut buffer = BytesMut::new();
         codec::encode(&Packet::Connect(Box::new(connect)), version, &mut buffer).map_err(io::Error::other)?;
         stream.write_all_buf(&mut buffer).await?;
         stream.flush().await?;

@@ -105,7 +105,8 @@ impl Sink {
             (&["legacy_certificates", "verify_hostname", "alpn"], &[Bridge]),
             (&["notifications", "notification_topic", "notifications_local_only"], &[Bridge]),
         ];
-        let (given, unset) = (serde_json::json!(self), serde_json::json!(Sink::default()));
+        let given = serde_json::json!(self);
+        let unset = serde_json::json!(Sink::default());
         let mut foreign =
             fields.iter().filter(|(_, kinds)| !kinds.contains(&self.r#type)).flat_map(|(names, _)| *names);
         match foreign.find(|name| given[name] != unset[name]) {

@@ -55,7 +55,8 @@ impl Publisher {
         if record.message.content_len() > self.largest {
             return Err(format!("it is larger than the {} bytes that listeners accept (max_packet)", self.largest));
         }
-        let (topic, publisher) = (ByteString::from(&*topic), self.client_id.clone());
+        let topic = ByteString::from(&*topic);
+        let publisher = self.client_id.clone();
         Ok(Message { topic, publisher, retain: self.retain, ..Message::clone(&record.message) })
     }
 }

@@ -78,7 +78,8 @@ impl Cursor {
             delivery.first = now.0;
         }
         delivery.count += 1;
-        (delivery.until, delivery.released) = (now.after(lock).0, false);
+        delivery.until = now.after(lock).0;
+        delivery.released = false;
         delivery.clone()
     }
 
@@ -121,7 +122,8 @@ mod tests {
         assert_eq!((first.count, cursor.due(LogTime(159)).len(), cursor.next_due()), (1, 0, Some(LogTime(160))));
 
         let released = cursor.locked(&second.token(), LogTime(110)).expect("it is locked");
-        (released.released, released.until) = (true, 130);
+        released.released = true;
+        released.until = 130;
         assert!(cursor.locked(&second.token(), LogTime(111)).is_none(), "whoever gave it back has it no more");
         assert!(cursor.due(LogTime(129)).is_empty(), "the release has a delay");
         assert_eq!(cursor.due(LogTime(130)).iter().map(|delivery| delivery.seq).collect::<Vec<_>>(), [9]);
@@ -159,7 +161,8 @@ mod tests {
     #[test]
     fn others_read_the_position_of_a_cursor_as_that_of_any_sink() {
         let mut cursor = Cursor::default();
-        (cursor.position.after, cursor.position.missed) = (17, 2);
+        cursor.position.after = 17;
+        cursor.position.missed = 2;
         cursor.receive(Seq(17), LogTime(100), LOCK);
         let stored = serde_json::to_vec(&cursor).expect("JSON");
         assert_eq!(serde_json::from_slice::<Cursor>(&stored).expect("a cursor"), cursor);

@@ -48,7 +48,8 @@ impl Subscription {
         let Some(Entry { sink, revision, paused }) = entry else { return Ok(None) };
         let sink = Sink { enabled: sink.enabled && !paused, ..seal.open(sink)? };
         let is_right = sink.secret.as_ref().is_some_and(|secret| bool::from(secret.as_bytes().ct_eq(key.as_bytes())));
-        let (cluster, name) = (cluster.clone(), name.to_owned());
+        let cluster = cluster.clone();
+        let name = name.to_owned();
         Ok(is_right.then_some(Subscription { cluster, name, sink, definition, revision }))
     }
 
@@ -129,9 +130,11 @@ impl Subscription {
         }
         let journal = Journal::open(self.cluster.clone(), self.name.clone(), 0);
         let room = most.saturating_sub(journal::count(&self.cluster.roster(), &self.name).dead);
-        let (mut letters, mut given_up) = (Vec::new(), Vec::new());
+        let mut letters = Vec::new();
+        let mut given_up = Vec::new();
         for delivery in deliveries.iter().take(room) {
-            let (seq, attempts) = (Seq(delivery.seq), delivery.count);
+            let seq = Seq(delivery.seq);
+            let attempts = delivery.count;
             given_up.push(seq);
             let Some(record) = self.event(seq).await? else { continue };
             tracing::warn!(sink = self.name, seq = seq.0, attempts, outcome = why, "an event is given up");

@@ -103,7 +103,9 @@ fn while_the_sink_is_down_new_events_are_tried_now_and_then_and_all_go_when_it_i
 #[test]
 fn a_batch_that_is_refused_is_halved_until_the_event_at_fault_is_found() {
     let mut queue = queue(&["a"; 100]);
-    let (mut requests, mut taken, mut dead) = (0, Vec::new(), Vec::new());
+    let mut requests = 0;
+    let mut taken = Vec::new();
+    let mut dead = Vec::new();
     loop {
         let seqs: Vec<Seq> = next(&mut queue, 1, 100).into_iter().map(Seq).collect();
         if seqs.is_empty() {

@@ -204,9 +204,11 @@ mod tests {
 
     #[test]
     fn a_day_of_minutes_and_30_days_of_ten_minutes_stay() {
-        let (mut kept, mut file) = (Kept::default(), vec![0; SIZE]);
+        let mut kept = Kept::default();
+        let mut file = vec![0; SIZE];
         run(&mut kept, &mut file, NOW - 40 * DAY..NOW + MINUTE);
-        let (minutes, longer) = (kept.after(0, MINUTE, NOW), kept.after(0, 10 * MINUTE, NOW));
+        let minutes = kept.after(0, MINUTE, NOW);
+        let longer = kept.after(0, 10 * MINUTE, NOW);
         assert_eq!((minutes.len(), longer.len()), (1_440, 4_320));
         assert!(minutes.iter().all(|sample| sample.connections == 5), "the mean: {minutes:?}");
         assert!(minutes.is_sorted_by_key(|sample| sample.at));
@@ -216,7 +218,8 @@ mod tests {
 
     #[test]
     fn a_restart_loses_nothing_and_totals_go_on() {
-        let (mut kept, mut file) = (Kept::default(), vec![0; SIZE]);
+        let mut kept = Kept::default();
+        let mut file = vec![0; SIZE];
         run(&mut kept, &mut file, NOW - 60 * MINUTE..NOW - 30 * MINUTE);
         let mut again = Kept::parse(&file);
         assert_eq!(again.after(0, MINUTE, NOW), kept.after(0, MINUTE, NOW));
@@ -227,9 +230,11 @@ mod tests {
 
     #[test]
     fn a_record_that_was_written_half_is_the_only_one_that_is_missing() {
-        let (mut kept, mut file) = (Kept::default(), vec![0; SIZE]);
+        let mut kept = Kept::default();
+        let mut file = vec![0; SIZE];
         run(&mut kept, &mut file, NOW - 10 * MINUTE..NOW);
-        let (torn, whole) = (place_of(0, NOW - 5 * MINUTE), times(&kept.after(0, MINUTE, NOW)));
+        let torn = place_of(0, NOW - 5 * MINUTE);
+        let whole = times(&kept.after(0, MINUTE, NOW));
         file[torn * RECORD + 20..][..RECORD - 20].fill(0);
         let left = times(&Kept::parse(&file).after(0, MINUTE, NOW));
         assert_eq!(left.len(), whole.len() - 1);
@@ -239,7 +244,8 @@ mod tests {
     #[test]
     fn a_clock_that_was_wrong_for_a_while_costs_no_more_than_that_while() {
         for wrong in [NOW - 400 * DAY, NOW + 400 * DAY, NOW + 3 * DAY] {
-            let (mut kept, mut file) = (Kept::default(), vec![0; SIZE]);
+            let mut kept = Kept::default();
+            let mut file = vec![0; SIZE];
             run(&mut kept, &mut file, NOW - DAY..NOW - 20 * MINUTE);
             run(&mut kept, &mut file, wrong..wrong + 10 * MINUTE);
             run(&mut kept, &mut file, NOW - 10 * MINUTE..NOW + MINUTE);

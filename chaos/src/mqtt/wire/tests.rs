@@ -14,13 +14,16 @@ fn message(duplicate: bool) -> Publish {
 
 fn persistent(version: Version) -> Connect {
     let client_id = "id".into();
-    let (expiry, will, login) = (NEVER, None, None);
+    let expiry = NEVER;
+    let will = None;
+    let login = None;
     Connect { version, client_id, clean: false, expiry, keep_alive: 60, receive_maximum: 9, will, login }
 }
 
 #[test]
 fn a_connect_asks_for_a_session_that_never_expires() {
-    let (mut old, mut new) = (Vec::new(), Vec::new());
+    let mut old = Vec::new();
+    let mut new = Vec::new();
     connect(&mut old, &persistent(Version::V311));
     assert_eq!(old, b"\x10\x0E\x00\x04MQTT\x04\x00\x00\x3C\x00\x02id");
     connect(&mut new, &persistent(Version::V5));

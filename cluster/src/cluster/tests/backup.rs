@@ -29,7 +29,8 @@ async fn a_group_that_is_held_logs_nothing_and_goes_on_by_itself_when_it_is_forg
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_one_node_gives_away_another_begins_with() {
-    let (dir, other) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let dir = TempDir::new().unwrap();
+    let other = TempDir::new().unwrap();
     let cluster = started(&dir).await;
     let epoch = granted(&cluster, "x").await;
     let to = Subscription { filter: "a/b".into(), options: None };

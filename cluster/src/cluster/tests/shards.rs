@@ -200,7 +200,8 @@ async fn what_waits_for_a_shard_is_answered_in_order_by_few_entries() {
     let answers = timeout(PATIENCE, futures_util::future::join_all(asking)).await.unwrap();
     let indexes: Vec<u64> = answers.into_iter().map(|answer| answer.unwrap().index.0).collect();
     assert!(indexes.is_sorted());
-    let (first, last) = (indexes[0], indexes[indexes.len() - 1]);
+    let first = indexes[0];
+    let last = indexes[indexes.len() - 1];
     assert!(last - first < 100, "{} entries", last - first + 1);
     nodes.stop().await;
 }

@@ -158,7 +158,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> Result<(), io::Error> {
-        let (replicated, index) = (self.replicated.clone(), index_of(meta));
+        let replicated = self.replicated.clone();
+        let index = index_of(meta);
         blocking(move || snapshot.restore(&*replicated, LogIndex(index))).await??;
         self.stand_at(meta);
         Ok(())
@@ -182,7 +183,9 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let (frozen, snapshots, meta) = (self.frozen.clone(), self.snapshots.clone(), self.meta.clone());
+        let frozen = self.frozen.clone();
+        let snapshots = self.snapshots.clone();
+        let meta = self.meta.clone();
         let described = from_snapshot_meta(&meta, frozen.seq()).encode_to_vec();
         let index = index_of(&meta);
         let write = move || {

@@ -128,7 +128,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            let (group, to) = (self.group, self.id);
+            let group = self.group;
+            let to = self.id;
             let trunk = self.ground.peers.trunk(&self.address()).map_err(|error| unreachable(&error))?;
             let Some(heartbeats) = &self.heartbeats else {
                 let replies = trunk.carry(group, input.map(move |request| to_wire(group, to, &request)));

@@ -59,7 +59,9 @@ impl Receiver {
     /// # Errors
     /// Why the lane has to end.
     fn take(&mut self, request: AppendRequest) -> Result<(), String> {
-        let (number, lane, last) = (request.group, request.lane, request.last);
+        let number = request.group;
+        let lane = request.lane;
+        let last = request.last;
         if request.vote.is_none() && request.heartbeat.is_none() {
             self.lanes.remove(&lane);
             return Ok(());

@@ -80,7 +80,8 @@ impl RosterMembership {
     /// First its vote goes to another, or nowhere; then its shards, which the plan sees to; then it is drained, and then
     /// it is a stranger.
     async fn see_off(&self, leaving: &Node, metrics: &Metrics, settled: bool) {
-        let (id, membership) = (leaving.id(), metrics.membership_config.membership());
+        let id = leaving.id();
+        let membership = metrics.membership_config.membership();
         if membership.voter_ids().any(|voter| voter == id) {
             return self.take_vote(id, metrics).await;
         }

@@ -163,7 +163,8 @@ impl ShardMembership {
 
     /// Without a lease this node may be one that others do not reach: it leads no longer than it must.
     async fn step_down(&mut self) {
-        let (me, metrics) = (self.context.replica.me(), self.group.metrics());
+        let me = self.context.replica.me();
+        let metrics = self.group.metrics();
         let next = metrics.membership_config.voter_ids().find(|voter| *voter != me && is_near(&metrics, *voter));
         if let Some(next) = next
             && self.may_hand_over()

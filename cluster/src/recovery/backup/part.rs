@@ -89,7 +89,8 @@ impl Part {
         };
         let mut part = Part { group, index: LogIndex(0), seq: Seq(0), steps, answers };
         let first = part.answer().await?;
-        (part.index, part.seq) = (first.index(), first.seq());
+        part.index = first.index();
+        part.seq = first.seq();
         Ok(part)
     }
 

@@ -30,7 +30,8 @@ impl About {
     /// `seq`s of events that are about this client, and now and then of one that is not.
     pub fn of(&self, client_id: &str, range: Range<u64>) -> Vec<u64> {
         let place = |seq: u64| seq.saturating_sub(self.first).min(self.hashes.len() as u64) as usize;
-        let (from, to) = (place(range.start), place(range.end));
+        let from = place(range.start);
+        let to = place(range.end);
         let wanted = hash(client_id);
         let found = self.hashes.range(from..to.max(from)).enumerate().filter(move |(_, hash)| **hash == wanted);
         let first = self.first + from as u64;

@@ -40,8 +40,10 @@ fn seqs(range: std::ops::RangeInclusive<u64>) -> Vec<u64> {
 
 #[test]
 fn memory_and_disk_tell_the_same() {
-    let (here, there) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-    let (much, none) = (open(&here, 1000, 1000), open(&there, 0, 1000));
+    let here = TempDir::new().unwrap();
+    let there = TempDir::new().unwrap();
+    let much = open(&here, 1000, 1000);
+    let none = open(&there, 0, 1000);
     for first in (1..=100).step_by(7) {
         append(&much, events(first..=first + 6));
         append(&none, events(first..=first + 6));

@@ -42,7 +42,8 @@ fn given_back(pending: &Pending) -> Vec<(String, u64)> {
 #[test]
 fn each_caller_gets_the_outcome_of_its_own_command() {
     let pending = Pending::default();
-    let ((first, mut one), (second, mut two)) = (claim("x"), kick());
+    let (first, mut one) = claim("x");
+    let (second, mut two) = kick();
     pending.put(NodeEpoch(1), 4, vec![first, second]);
     assert!(pending.is_for(NodeEpoch(1), 4) && !pending.flight().is_empty());
     pending.settle(NodeEpoch(1), 4, LogIndex(99), &[granted(Epoch(7)), done()]);
@@ -70,7 +71,9 @@ fn the_outcomes_of_another_batch_answer_nobody() {
 #[test]
 fn a_claim_granted_after_its_caller_had_gone_is_given_back() {
     let pending = Pending::default();
-    let ((first, gone), (second, kept), (third, also_gone)) = (claim("x"), claim("y"), kick());
+    let (first, gone) = claim("x");
+    let (second, kept) = claim("y");
+    let (third, also_gone) = kick();
     drop((gone, also_gone));
     pending.put(NodeEpoch(1), 1, vec![first, second, third]);
     pending.settle(NodeEpoch(1), 1, LogIndex(9), &[granted(Epoch(3)), granted(Epoch(4)), done()]);
@@ -82,7 +85,8 @@ fn a_claim_granted_after_its_caller_had_gone_is_given_back() {
 #[test]
 fn a_claim_whose_caller_goes_with_the_answer_in_its_hands_is_given_back() {
     let pending = Pending::default();
-    let ((first, mut taken), (second, mut dropped)) = (claim("x"), claim("y"));
+    let (first, mut taken) = claim("x");
+    let (second, mut dropped) = claim("y");
     pending.put(NodeEpoch(1), 1, vec![first, second]);
     pending.settle(NodeEpoch(1), 1, LogIndex(9), &[granted(Epoch(3)), granted(Epoch(4))]);
     taken.try_recv().unwrap().ticket.unwrap().take();
@@ -140,7 +144,8 @@ fn an_ended_epoch_has_nothing_to_give_back() {
 #[test]
 fn callers_beyond_the_outcomes_learn_that_there_is_no_answer() {
     let pending = Pending::default();
-    let ((first, mut one), (second, mut two)) = (kick(), kick());
+    let (first, mut one) = kick();
+    let (second, mut two) = kick();
     pending.put(NodeEpoch(1), 1, vec![first, second]);
     pending.settle(NodeEpoch(1), 1, LogIndex(9), &[done()]);
     assert!(one.try_recv().is_ok());

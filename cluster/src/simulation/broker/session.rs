@@ -89,7 +89,8 @@ impl Session {
 
     /// What the client is told, the answer last.
     async fn answer(&self, broker: &Broker, says: Says) -> Vec<Reply> {
-        let (cluster, client_id) = (&broker.cluster, &*self.hello.client_id);
+        let cluster = &broker.cluster;
+        let client_id = &*self.hello.client_id;
         match says {
             Says::Subscribe { filter, qos } => {
                 let options = Some(SubscriptionOptions { qos: qos as u32, ..SubscriptionOptions::default() });
@@ -104,7 +105,8 @@ impl Session {
                 vec![Reply::Unsubscribed(done.is_ok())]
             }
             Says::Publish { topic, payload, qos, retain } => {
-                let (topic, publisher) = (topic.into(), client_id.into());
+                let topic = topic.into();
+                let publisher = client_id.into();
                 let message = Message {
                     topic,
                     payload,
@@ -135,7 +137,8 @@ impl Session {
     async fn retained(&self, broker: &Broker, filter: &str) -> Vec<Reply> {
         let mut told = vec![Reply::Subscribed(true)];
         // There is only one shard.
-        let (shard, mut after) = (broker.cluster.shard_of(filter), None::<String>);
+        let shard = broker.cluster.shard_of(filter);
+        let mut after = None::<String>;
         let mark = loop {
             if let Ok(mark) = broker.cluster.retained_mark(shard).await {
                 break mark;
@@ -164,7 +167,8 @@ impl Session {
         for message in messages {
             self.sent = self.sent.max(message.position);
             let Some(body) = &message.message else { continue };
-            let (topic, payload) = (body.topic.to_string(), body.payload.clone());
+            let topic = body.topic.to_string();
+            let payload = body.payload.clone();
             drop(self.hello.told.send(Reply::Message { topic, payload, position: Some(message.position) }));
         }
         more
@@ -206,8 +210,10 @@ impl Session {
             // Who comes next is sent again what is not recorded.
             drop(timeout(RECORDING, answer).await);
         }
-        let (client_id, told) = (self.hello.client_id, self.hello.told);
-        let (reason, without_will) = (reason.into(), how == End::Left);
+        let client_id = self.hello.client_id;
+        let told = self.hello.told;
+        let reason = reason.into();
+        let without_will = how == End::Left;
         let release = Release { client_id, epoch: self.epoch.0, reason, without_will, ..Release::default() };
         let successors = broker.connections.successors(self.number).into_iter();
         let is_awaited = successors.filter_map(|successor| successor.send(release.clone()).ok()).count() > 0;

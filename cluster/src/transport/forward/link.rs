@@ -203,7 +203,8 @@ impl Link {
         if connections.is_empty() {
             return;
         }
-        let (mut busy, now) = (self.busy.lock(), boottime());
+        let mut busy = self.busy.lock();
+        let now = boottime();
         for connection in connections {
             busy.note(*connection, now);
         }

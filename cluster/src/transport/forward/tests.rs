@@ -193,7 +193,8 @@ fn open(boot: u64, first: u64) -> ForwardOpen {
 #[test]
 fn what_is_sent_again_after_a_reconnect_is_passed_over() {
     let dir = TempDir::new().unwrap();
-    let ((replica, heard), received) = (replica(&dir), Received::default());
+    let (replica, heard) = replica(&dir);
+    let received = Received::default();
     let (inbound, stream) = received.open(open(7, 1));
     assert_eq!(inbound.lock().take(stream, frame(1..=3), &replica).map(|ack| ack.received), Some(3));
     let (inbound, stream) = received.open(open(7, 2));
@@ -204,7 +205,8 @@ fn what_is_sent_again_after_a_reconnect_is_passed_over() {
 #[test]
 fn a_stream_is_not_listened_to_once_a_later_one_has_taken_over() {
     let dir = TempDir::new().unwrap();
-    let ((replica, heard), received) = (replica(&dir), Received::default());
+    let (replica, heard) = replica(&dir);
+    let received = Received::default();
     let (old, old_stream) = received.open(open(7, 1));
     let (new, new_stream) = received.open(open(7, 1));
     assert_eq!(old.lock().take(old_stream, frame(1..=2), &replica), None);
@@ -217,7 +219,8 @@ fn a_stream_is_not_listened_to_once_a_later_one_has_taken_over() {
 #[test]
 fn another_link_of_the_same_node_counts_from_its_own_first() {
     let dir = TempDir::new().unwrap();
-    let ((replica, heard), received) = (replica(&dir), Received::default());
+    let (replica, heard) = replica(&dir);
+    let received = Received::default();
     let (inbound, stream) = received.open(open(7, 1));
     inbound.lock().take(stream, frame(1..=3), &replica);
     let (inbound, stream) = received.open(open(8, 1));
@@ -228,7 +231,8 @@ fn another_link_of_the_same_node_counts_from_its_own_first() {
 #[test]
 fn a_receiver_that_has_restarted_takes_what_was_not_acknowledged() {
     let dir = TempDir::new().unwrap();
-    let ((replica, heard), received) = (replica(&dir), Received::default());
+    let (replica, heard) = replica(&dir);
+    let received = Received::default();
     let (inbound, stream) = received.open(open(7, 40));
     assert_eq!(inbound.lock().take(stream, Vec::new(), &replica).map(|ack| ack.received), Some(39));
     assert_eq!(inbound.lock().take(stream, frame(40..=41), &replica).map(|ack| ack.received), Some(41));
@@ -238,7 +242,8 @@ fn a_receiver_that_has_restarted_takes_what_was_not_acknowledged() {
 #[test]
 fn a_message_that_is_not_utf_8_is_dropped_and_acknowledged() {
     let dir = TempDir::new().unwrap();
-    let ((replica, heard), received) = (replica(&dir), Received::default());
+    let (replica, heard) = replica(&dir);
+    let received = Received::default();
     let (inbound, stream) = received.open(open(7, 1));
     let mut messages = frame(1..=2);
     messages[0].message.as_mut().unwrap().topic = Bytes::from_static(&[0xff]);

@@ -68,7 +68,8 @@ impl Shard {
     /// What takes the place of another that is no smaller always may.
     fn may_retain(&self, topic: &str, len: u64, limits: RetainedLimits) -> bool {
         let before = self.topics.bodies.get(topic).and_then(|body| self.bodies.get(*body));
-        let (count, replaced) = (self.retained_count() as u64, before.map_or(0, |body| u64::from(body.len)));
+        let count = self.retained_count() as u64;
+        let replaced = before.map_or(0, |body| u64::from(body.len));
         let has_place = before.is_some() || count < limits.max_messages;
         has_place && (len <= replaced || self.topics.bytes - replaced + len <= limits.max_bytes)
     }

@@ -56,7 +56,8 @@ impl Shard {
             if inbox.incarnation != target.incarnation() {
                 continue;
             }
-            let (queued, dropped) = (Queued::new(target, parcel.body(&mut self.bodies)), effects.dropped);
+            let queued = Queued::new(target, parcel.body(&mut self.bodies));
+            let dropped = effects.dropped;
             if inbox.push(client_id, queued, self.time, &mut self.bodies, effects) {
                 if targets.len() > 1 {
                     inbox.queue.share_last_block(&mut pool);

@@ -149,7 +149,8 @@ pub(super) fn target(client_id: &str) -> Target {
 }
 
 pub(super) fn message(topic: &str, payload: &str) -> Bytes {
-    let (topic, payload) = (Bytes::copy_from_slice(topic.as_bytes()), Bytes::copy_from_slice(payload.as_bytes()));
+    let topic = Bytes::copy_from_slice(topic.as_bytes());
+    let payload = Bytes::copy_from_slice(payload.as_bytes());
     Message { topic, payload, qos: 2, ..Message::default() }.encode_to_vec().into()
 }
 

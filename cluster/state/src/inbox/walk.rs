@@ -79,7 +79,8 @@ mod tests {
 
     /// What it finds, and how many topics it looked at.
     fn walk(filter: &str, topics: &BTreeSet<String>) -> (Vec<String>, usize) {
-        let (mut found, mut looked_at) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut looked_at = 0;
         let mut next = topics.iter().next();
         while let Some(topic) = next {
             looked_at += 1;

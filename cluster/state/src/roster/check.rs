@@ -12,10 +12,12 @@ impl Roster {
     /// Panics if something does not hold that must hold between any two batches.
     pub fn check(&self) {
         self.check_connections();
-        let (mut clients, mut devices, mut own) =
-            (SessionsOfClients::default(), DeviceSessions::default(), OwnConnections::default());
+        let mut clients = SessionsOfClients::default();
+        let mut devices = DeviceSessions::default();
+        let mut own = OwnConnections::default();
         for entry in self.sessions.iter() {
-            let (client_id, session) = (&*entry.key, &entry.value);
+            let client_id = &*entry.key;
+            let session = &entry.value;
             assert!(session.incarnation <= session.epoch, "{client_id} began after its last connection");
             assert_eq!(session.owner.is_none(), session.disconnected_at.is_some(), "{client_id}");
             clients.replace(None, Some(session));

@@ -81,7 +81,8 @@ impl Roster {
         let other = self.other_of_device(claim);
         let mine = self.sessions.entry(&claim.client_id).into_iter();
         mine.chain(other.and_then(|client_id| self.sessions.entry(&client_id))).filter_map(|entry| {
-            let (client_id, epoch) = (&entry.key, entry.value.epoch);
+            let client_id = &entry.key;
+            let epoch = entry.value.epoch;
             let owner = entry.value.owner.filter(|owner| self.is_current(owner.node, owner.node_epoch))?;
             let is_told = told_of(claim, client_id, epoch).is_some();
             (!is_told).then(|| Replaced { client_id: client_id.clone(), epoch, owner })

@@ -19,7 +19,8 @@ impl SessionsOfClients {
         let name = |session: Option<&'a Session>| {
             session.filter(|session| session.registered).and_then(|session| session.peer.username())
         };
-        let (old, new) = (name(old), name(new));
+        let old = name(old);
+        let new = name(new);
         if old == new {
             return;
         }
@@ -50,7 +51,8 @@ impl DeviceSessions {
         let name = |session: Option<&'a Session>| {
             session.filter(|session| session.device).and_then(|session| session.peer.username())
         };
-        let (old, new) = (name(old), name(new));
+        let old = name(old);
+        let new = name(new);
         if old == new {
             return;
         }

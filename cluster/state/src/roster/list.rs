@@ -39,7 +39,8 @@ impl Roster {
         let mut page = SessionPage { items: Vec::new(), next: None, seq: self.seq };
         let mut last = None;
         for (looked_at, entry) in self.sessions.after(after).enumerate() {
-            let (client_id, session) = (&*entry.key, &entry.value);
+            let client_id = &*entry.key;
+            let session = &entry.value;
             if page.items.len() == limit || looked_at == LOOKED_AT {
                 page.next = last;
                 break;

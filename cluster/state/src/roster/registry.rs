@@ -41,7 +41,8 @@ impl Roster {
             None => self.registry.remove(&*key),
         };
         if before.as_ref() != value.as_ref() {
-            let (section, name) = (section.as_str().into(), name.as_str().into());
+            let section = section.as_str().into();
+            let name = name.as_str().into();
             effects.registered.push(Entered { section, name, before: before.clone(), after: value.clone() });
             let certificate = certificate.clone().map(event::Body::Certificate);
             if let Some(told) = certificate.or_else(|| client.clone().map(event::Body::Client)) {
@@ -106,7 +107,9 @@ impl Roster {
     pub(super) fn registry_records(&self) -> impl Iterator<Item = Register> + '_ {
         self.registry.iter().filter_map(|(key, value)| {
             let (section, name) = key.split_once(BETWEEN)?;
-            let (section, name, value) = (section.into(), name.into(), Some(value.clone()));
+            let section = section.into();
+            let name = name.into();
+            let value = Some(value.clone());
             Some(Register { section, name, value, ..Register::default() })
         })
     }

@@ -45,7 +45,8 @@ impl Roster {
         overflowed: &Overflowed,
         effects: &mut Effects,
     ) -> outcome::Kind {
-        let (client_id, incarnation) = (&overflowed.client_id, overflowed.incarnation());
+        let client_id = &overflowed.client_id;
+        let incarnation = overflowed.incarnation();
         let Some(session) = self.sessions.entry(client_id).filter(|old| old.value.incarnation == incarnation) else {
             return stale();
         };
@@ -108,7 +109,9 @@ impl Roster {
         session.owner = None;
         session.disconnected_at = Some(now);
         session.session_expiry = ending.expiry_of(session);
-        let (epoch, expiry, will) = (session.epoch, session.session_expiry, session.will.take());
+        let epoch = session.epoch;
+        let expiry = session.session_expiry;
+        let will = session.will.take();
         if let Some(will) = will.filter(|_| !ending.without_will) {
             self.bequeath(client_id, epoch, will, expiry, effects);
         }

@@ -54,8 +54,10 @@ impl Roster {
 
     pub fn read_from(input: &mut impl Read) -> Result<Roster, SnapshotError> {
         let header: Header = read_record(input)?;
-        let (mut sessions, mut belongings, mut devices, mut own_connections) =
-            (PageMap::default(), SessionsOfClients::default(), DeviceSessions::default(), OwnConnections::default());
+        let mut sessions = PageMap::default();
+        let mut belongings = SessionsOfClients::default();
+        let mut devices = DeviceSessions::default();
+        let mut own_connections = OwnConnections::default();
         for _ in 0..header.sessions {
             let record: wire::Session = read_record(input)?;
             let client_id = record.client_id.clone();
@@ -130,7 +132,8 @@ impl Session {
     }
 
     fn from_wire(record: wire::Session) -> Session {
-        let (epoch, incarnation) = (record.epoch(), record.incarnation());
+        let epoch = record.epoch();
+        let incarnation = record.incarnation();
         let subscriptions: SubscriptionMap = record
             .subscriptions
             .into_iter()

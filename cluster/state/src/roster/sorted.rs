@@ -95,7 +95,9 @@ impl Roster {
             .and_then(|after| read(order.key, after))
             .map_or_else(|| (self.date.wrapping_sub(self.time.0), None), |(ahead, after)| (ahead, Some(after)));
         let compare = |one: &(Place<'_>, &Session), other: &(Place<'_>, &Session)| order.compare(&one.0, &other.0);
-        let (mut total, mut best, mut worst) = (0, Vec::with_capacity(2 * limit + 2), None);
+        let mut total = 0;
+        let mut best = Vec::with_capacity(2 * limit + 2);
+        let mut worst = None;
         for (client_id, session) in self.fetched() {
             if !filter.matches(client_id, session) {
                 continue;

@@ -27,7 +27,8 @@ impl Roster {
         command: &Subscribe,
         effects: &mut Effects,
     ) -> outcome::Kind {
-        let (after, level) = (self.seq, self.level());
+        let after = self.seq;
+        let level = self.level();
         let Some(entry) = self.owned(proposer, &command.client_id, command.epoch()) else { return stale() };
         let Entry { key: client_id, value: session } = entry;
         if exceeds_limits(session, command, level) {
@@ -138,7 +139,8 @@ fn route(
 ) {
     let client_id = client_id.clone();
     if session.durable {
-        let (filter, client_id) = (filter.clone(), client_id.clone());
+        let filter = filter.clone();
+        let client_id = client_id.clone();
         effects.routes.push(RouteChange::Keep { filter, client_id, incarnation: session.incarnation, options });
     }
     effects.routes.push(RouteChange::Add { filter, client_id, owner, options, durable: session.durable, before });

@@ -26,7 +26,10 @@ fn joined(
     qos: u32,
     before: Option<SubscriptionOptions>,
 ) -> RouteChange {
-    let (filter, client_id, owner, options) = (filter.into(), client_id.into(), owner(node), at(qos));
+    let filter = filter.into();
+    let client_id = client_id.into();
+    let owner = owner(node);
+    let options = at(qos);
     RouteChange::Add { filter, client_id, owner, options, durable, before }
 }
 
@@ -35,7 +38,10 @@ fn remove(filter: &str, client_id: &str, node: NodeId) -> RouteChange {
 }
 
 fn left(filter: &str, client_id: &str, node: NodeId, durable: bool, qos: u32) -> RouteChange {
-    let (filter, client_id, owner, options) = (filter.into(), client_id.into(), owner(node), at(qos));
+    let filter = filter.into();
+    let client_id = client_id.into();
+    let owner = owner(node);
+    let options = at(qos);
     RouteChange::Remove { filter, client_id, owner, options, durable }
 }
 
@@ -48,7 +54,8 @@ fn unkeep(filter: &str, client_id: &str) -> RouteChange {
 }
 
 fn matches(routes: &Routes, topic: &str) -> (Vec<String>, Vec<NodeId>) {
-    let (mut local, mut remote) = (Vec::new(), Vec::new());
+    let mut local = Vec::new();
+    let mut remote = Vec::new();
     routes.for_each_match(topic, |route| {
         local.extend(route.local.keys().map(|id| id.to_string()));
         remote.extend(route.remote.keys());
@@ -142,7 +149,8 @@ fn a_live_subscription_here_says_whether_an_inbox_serves_it() {
 
 /// The members of the one group that the topic has: who is there, and who is away.
 fn group(routes: &Routes, topic: &str) -> (Vec<String>, Vec<String>) {
-    let (mut there, mut away) = (Vec::new(), Vec::new());
+    let mut there = Vec::new();
+    let mut away = Vec::new();
     routes.for_each_match(topic, |route| {
         assert!(route.local.is_empty() && route.remote.is_empty() && route.durable.is_empty());
         for (client_id, member) in route.shared.values().flat_map(ShareGroup::members) {

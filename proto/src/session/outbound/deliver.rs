@@ -112,7 +112,8 @@ impl Session {
     }
 
     fn write(&mut self, delivery: Delivery, packet_id: Option<PacketId>, now: BootTime) {
-        let (version, limit) = (self.version, self.outbound.max_packet().unwrap_or(usize::MAX));
+        let version = self.version;
+        let limit = self.outbound.max_packet().unwrap_or(usize::MAX);
         let mut outgoing = Outgoing::new(delivery, packet_id, now);
         if let Some(aliases) = &mut self.outbound.aliases {
             aliases.apply(&mut outgoing, |outgoing| {

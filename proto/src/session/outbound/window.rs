@@ -30,7 +30,9 @@ impl Window {
     pub(super) fn count_puback(&mut self, now: BootTime) {
         let second = (now.as_millis() / 1_000) as u16;
         if second != self.second {
-            (self.second, self.previous, self.current) = (second, self.current, 0);
+            self.second = second;
+            self.previous = self.current;
+            self.current = 0;
         }
         self.current = self.current.saturating_add(1);
     }

@@ -12,7 +12,8 @@ fn what_was_acknowledged_is_there_after_a_restart() {
     log.save_committed(1, Bytes::from_static(b"committed")).unwrap();
     log.truncate_after(1, Some(7)).unwrap();
     log.purge(1, 2, Bytes::from_static(b"purged")).unwrap();
-    let (state, read) = (log.state(1), all(&log, 1));
+    let state = log.state(1);
+    let read = all(&log, 1);
     assert_eq!(read, entries(3..8, 100));
     assert_eq!((state.last_index, log.size(1)), (Some(7), 500));
     drop(log);
@@ -136,14 +137,16 @@ fn one_sync_serves_all_who_wait() {
     const APPENDS: u64 = 50;
     let tmp = tempfile::tempdir().unwrap();
     let log = RaftLog::open(tmp.path(), RaftLogOptions::default()).unwrap();
-    let (syncs, acknowledged) = (Arc::new(AtomicU64::new(0)), AtomicU64::new(0));
+    let syncs = Arc::new(AtomicU64::new(0));
+    let acknowledged = AtomicU64::new(0);
     let told = syncs.clone();
     log.on_sync(move |_| {
         told.fetch_add(1, Ordering::Relaxed);
     });
     std::thread::scope(|scope| {
         for group in 0..THREADS {
-            let (log, acknowledged) = (&log, &acknowledged);
+            let log = &log;
+            let acknowledged = &acknowledged;
             scope.spawn(move || {
                 for index in 0..APPENDS {
                     append(log, group, entries(index..index + 1, 100)).unwrap();

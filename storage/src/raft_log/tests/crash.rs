@@ -131,7 +131,8 @@ proptest! {
         sectors in prop::collection::vec(any::<bool>(), 16),
         cut in prop::option::of(0usize..5000),
     ) {
-        let (tmp, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let tmp = tempfile::tempdir().unwrap();
+        let crashed = tempfile::tempdir().unwrap();
         let mut next = [0u64; 3];
         let mut expected: [Vec<(u64, Bytes)>; 3] = Default::default();
         let log = RaftLog::open(tmp.path(), small()).unwrap();

@@ -2,7 +2,8 @@
 
 fn main() {
     let mut arguments = std::env::args().skip(1);
-    let (port, in_flight) = (arguments.next().expect("a port"), arguments.next().expect("a window"));
+    let port = arguments.next().expect("a port");
+    let in_flight = arguments.next().expect("a window");
     let config = format!(
         "id = 0\n\
          [router]\nid = 0\nmax_connections = 20010\nmax_outgoing_packet_count = 200\n\

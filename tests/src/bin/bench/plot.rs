@@ -32,7 +32,8 @@ pub fn of(brokers: &[&str], rows: &[Row]) -> String {
             let Some(value) = row.median(broker) else { continue };
             let share = (value / LEAST).log10().clamp(0.0, DECADES) / DECADES;
             let length = (share * (WIDTH - NAMES - 60.0)).max(1.0);
-            let (height, text) = (BAR - 2.0, y + BAR - 3.0);
+            let height = BAR - 2.0;
+            let text = y + BAR - 3.0;
             let _ = writeln!(
                 body,
                 r#"<rect x="{NAMES}" y="{y}" width="{length:.0}" height="{height}" fill="{colour}"><title>{broker}</title></rect>"#

@@ -162,7 +162,8 @@ impl Work {
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         load.args(["--to", &addresses.join(",")]).args(arguments.split(' '));
         broker.rest().await;
-        let (cpu, empty) = (broker.cpu(), broker.memory());
+        let cpu = broker.cpu();
+        let empty = broker.memory();
         let mut generator = load.stdout(Stdio::piped()).spawn().expect("the load generator starts");
         let mut lines = BufReader::new(generator.stdout.as_mut()?).lines();
         // What went wrong it has said itself.

@@ -34,8 +34,10 @@ impl Counts {
     }
 
     fn read(text: &str) -> Self {
-        let (mut names, mut counts) = (HashMap::new(), Counts::default());
-        let (mut caller, mut callee) = ("", "");
+        let mut names = HashMap::new();
+        let mut counts = Counts::default();
+        let mut caller = "";
+        let mut callee = "";
         for line in text.lines() {
             match line.split_once(['=', ':']) {
                 Some(("fn", name)) => caller = resolve(&mut names, name),

@@ -21,7 +21,9 @@ type Decoded = (Vec<(Version, Packet)>, Option<DecodeError>);
 pub fn run(time: Duration, seed: u64) -> Result<String, String> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let started = Instant::now();
-    let (mut inputs, mut packets, mut refused) = (0_u64, 0_u64, 0_u64);
+    let mut inputs = 0_u64;
+    let mut packets = 0_u64;
+    let mut refused = 0_u64;
     while started.elapsed() < time {
         for _ in 0..1_000 {
             let (known, bytes) = input(&mut rng);
@@ -69,7 +71,8 @@ fn decode<'a>(known: Option<Version>, chunks: impl Iterator<Item = &'a [u8]>) ->
         Some(version) => Decoder::with_version(version, MAX_PACKET),
         None => Decoder::new(MAX_PACKET),
     };
-    let (mut buf, mut packets) = (BytesMut::new(), Vec::new());
+    let mut buf = BytesMut::new();
+    let mut packets = Vec::new();
     for chunk in chunks {
         buf.extend_from_slice(chunk);
         loop {

@@ -32,10 +32,12 @@ const WARM: f64 = 0.25;
 pub async fn run(time: Duration, seed: u64) -> Result<String, String> {
     let mut cluster = TestCluster::start_with(1, &["inbox.max_messages=100", "session.connect_timeout=1s"]).await;
     let address = cluster.nodes[0].mqtt();
-    let (over, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let over = Arc::new(AtomicBool::new(false));
+    let count = Arc::new(AtomicU64::new(0));
     let mut attacks = JoinSet::new();
     for number in 0..AT_ONCE {
-        let (over, count) = (over.clone(), count.clone());
+        let over = over.clone();
+        let count = count.clone();
         attacks.spawn(async move {
             let mut rng = SmallRng::seed_from_u64(seed.wrapping_add(number));
             while !over.load(Ordering::Relaxed) {
@@ -88,7 +90,8 @@ async fn watch(cluster: &mut TestCluster, time: Duration) -> Result<(Duration, u
     let mut client = RawClient::connect(address, &Options::v5("keeps-the-rules")).await;
     client.subscribe("kept/by/one", QoS::AtLeastOnce).await;
     let started = Instant::now();
-    let (mut slowest, mut warm) = (Duration::ZERO, None);
+    let mut slowest = Duration::ZERO;
+    let mut warm = None;
     while started.elapsed() < time {
         sleep(LOOK).await;
         cluster.nodes[0].assert_alive();

@@ -94,7 +94,8 @@ impl Provider {
     }
 
     fn id_token(&self, asked: &Parameters) -> String {
-        let (fault, signer) = (*locked(&self.0.fault), locked(&self.0.signer));
+        let fault = *locked(&self.0.fault);
+        let signer = locked(&self.0.signer);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later").as_secs();
         let user = asked["username"].as_str();
         let groups = match user {

@@ -94,7 +94,8 @@ pub async fn lives(
         watcher.subscribe(&format!("$events/certificate_{topic}"), QoS::AtLeastOnce).await;
     }
     // One client each: its sessions are resumed where a server allows it.
-    let (client, older) = (server.client(&TLS13, Some(device)), server.client(&TLS12, Some(device)));
+    let client = server.client(&TLS13, Some(device));
+    let older = server.client(&TLS12, Some(device));
     let sn = serial_number(&device.cert);
 
     assert!(connects(addresses[0], &client, "device").await.is_err());

@@ -35,7 +35,8 @@ impl Script {
             None => request.bearer_auth(&self.shows),
         };
         let answer = if body.is_null() { request } else { request.json(&body) }.send().await.expect("an answer");
-        let (got, text) = (answer.status(), answer.text().await.expect("a body"));
+        let got = answer.status();
+        let text = answer.text().await.expect("a body");
         assert_eq!(got, status, "{method} {path} as {}: {text}", self.shows);
         serde_json::from_str(&text).unwrap_or_default()
     }
@@ -98,7 +99,8 @@ async fn clients(cluster: &TestCluster, boss: &Script) {
 
     let shown = json!({ "node": "node-1", "connected": true, "username": "plant", "recv_msg": 1, "mqueue_len": 0 });
     assert_has(&boss.get("v5/clients/hall%2Fpump", 200).await, &shown);
-    let (first, second) = (boss.get("v5/clients?limit=1", 200).await, boss.get("v5/clients?limit=1&page=2", 200).await);
+    let first = boss.get("v5/clients?limit=1", 200).await;
+    let second = boss.get("v5/clients?limit=1&page=2", 200).await;
     assert_eq!(first["meta"], json!({ "page": 1, "limit": 1, "count": 2, "hasnext": true }));
     assert!(second["meta"]["hasnext"] == false && first["data"][0]["clientid"] != second["data"][0]["clientid"]);
     for (query, client_id) in [
@@ -148,7 +150,8 @@ async fn publishing(cluster: &TestCluster) {
 }
 
 async fn users(cluster: &TestCluster, boss: &Script) {
-    let (ann, new) = (format!("{USERS}/ann"), json!({ "user_id": "ann", "password": "first", "is_superuser": true }));
+    let ann = format!("{USERS}/ann");
+    let new = json!({ "user_id": "ann", "password": "first", "is_superuser": true });
     let shown = json!({ "user_id": "ann", "is_superuser": true });
     assert_eq!(boss.post(USERS, new.clone(), 201).await, shown);
     assert_eq!(boss.post(USERS, new, 409).await["code"], "ALREADY_EXISTS");
@@ -199,7 +202,8 @@ async fn roles(cluster: &TestCluster) {
 }
 
 async fn logging_in(cluster: &TestCluster, file: &Path) {
-    let (nobody, admin) = (Script::new(cluster, 0, "nothing"), Script::new(cluster, 2, "adm1n"));
+    let nobody = Script::new(cluster, 0, "nothing");
+    let admin = Script::new(cluster, 2, "adm1n");
     nobody.post("v5/login", json!({ "username": "reader", "password": "wrong" }), 401).await;
     let answer = nobody.post("v5/login", json!({ "username": "reader", "password": "r3ad" }), 200).await;
     let reader = Script::new(cluster, 2, answer["token"].as_str().expect("a token"));

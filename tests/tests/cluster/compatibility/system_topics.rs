@@ -27,7 +27,8 @@ async fn subscriber(cluster: &TestCluster, node: usize, options: Options, filter
 
 /// Reads until these topics below `$SYS` have these values.
 async fn shows(client: &mut RawClient, expected: &[(&str, &str)]) {
-    let (mut seen, began) = (BTreeMap::new(), Instant::now());
+    let mut seen = BTreeMap::new();
+    let began = Instant::now();
     while !expected.iter().all(|(topic, value)| seen.get(&format!("$SYS/{topic}")).is_some_and(|seen| seen == value)) {
         assert!(began.elapsed() < SOON, "{expected:?} is not in {seen:#?}");
         let message = client.message(SOON).await;
@@ -61,7 +62,8 @@ async fn by_default_a_subscriber_gets_mosquitto_s_counters_at_once_and_nothing_a
 async fn system_topics_tell_of_the_whole_cluster_also_when_a_node_dies() {
     let mut cluster = PROFILE.start_with(3, &[&ALL[..], &SHORT_LEASES].concat()).await;
     let dying = cluster.follower().await;
-    let (node, others) = (format!("node-{dying}"), cluster.others(dying));
+    let node = format!("node-{dying}");
+    let others = cluster.others(dying);
     let exporter = Options::v311("exporter").persistent();
     subscriber(&cluster, others[1], exporter.clone(), "$SYS/#").await.disconnect().await;
     let mut exporter = RawClient::connect(cluster.nodes[others[0]].mqtt(), &exporter).await;
@@ -112,7 +114,8 @@ async fn a_group_gets_each_message_once(cluster: &TestCluster, nodes: &[usize]) 
             got.extend(member.message_within(Duration::from_millis(20)).await.map(|message| message.topic));
         }
     }
-    let (one, other) = (&members[0].1, &members[1].1);
+    let one = &members[0].1;
+    let other = &members[1].1;
     assert!(
         !one.is_empty() && !other.is_empty() && one.iter().all(|topic| !other.contains(topic)),
         "{one:?} {other:?}"

@@ -43,7 +43,9 @@ fn go_auth_hash() -> String {
 
 #[tokio::test]
 async fn an_open_listener_stays_open_beside_one_that_needs_passwords() {
-    let (machine, open, guarded) = (Machine::new(), free_address(), free_address());
+    let machine = Machine::new();
+    let open = free_address();
+    let guarded = free_address();
     machine.write("passwords", &format!("ann:{BCRYPT}"));
     let listeners = [(open, "allow_anonymous true"), (guarded, "allow_anonymous false\npassword_file passwords")];
     let listeners = listeners.map(|(address, lines)| format!("listener {} 127.0.0.1\n{lines}\n", address.port()));
@@ -61,7 +63,8 @@ async fn an_open_listener_stays_open_beside_one_that_needs_passwords() {
 
 #[tokio::test]
 async fn an_imported_websocket_listener_accepts_any_path() {
-    let (machine, address) = (Machine::new(), free_address());
+    let machine = Machine::new();
+    let address = free_address();
     machine.write(
         "mosquitto.conf",
         &format!("allow_anonymous true\nlistener {} 127.0.0.1\nprotocol websockets", address.port()),
@@ -88,7 +91,8 @@ async fn users_of_both_backends_of_go_auth_can_connect() {
         }
     });
     let server = serve(Router::new().route("/login", login).route("/acl", post(async || ()))).await;
-    let (machine, address) = (Machine::new(), free_address());
+    let machine = Machine::new();
+    let address = free_address();
     machine.write("pw", &format!("local:{}", go_auth_hash()));
     machine.write("acl", "user local\n");
     let options = format!(
@@ -111,7 +115,8 @@ async fn users_of_both_backends_of_go_auth_can_connect() {
 
 #[tokio::test]
 async fn the_acl_file_of_go_auth_keeps_its_own_meaning() {
-    let (machine, address) = (Machine::new(), free_address());
+    let machine = Machine::new();
+    let address = free_address();
     machine.write("pw", &format!("ann:{}\nbob:{BCRYPT}", go_auth_hash()));
     machine.write(
         "acl",
@@ -133,13 +138,16 @@ async fn the_acl_file_of_go_auth_keeps_its_own_meaning() {
 
 #[tokio::test]
 async fn dynamic_security_on_one_listener_does_not_restrict_another() {
-    let (machine, open, guarded) = (Machine::new(), free_address(), free_address());
+    let machine = Machine::new();
+    let open = free_address();
+    let guarded = free_address();
     let role =
         json!({ "rolename": "own", "acls": [{ "acltype": "publishClientSend", "topic": "own", "allow": true }] });
     let client = json!({ "username": "ann", "encoded_password": BCRYPT, "roles": [{ "rolename": "own" }] });
     machine.write("roles.json", &json!({ "clients": [client], "roles": [role] }).to_string());
     let plugin = "plugin /lib/mosquitto_dynamic_security.so\nplugin_opt_config_file roles.json";
-    let (first, second) = (open.port(), guarded.port());
+    let first = open.port();
+    let second = guarded.port();
     let lines = format!(
         "per_listener_settings true\nlistener {first} 127.0.0.1\nallow_anonymous true\nlistener {second} 127.0.0.1\n{plugin}"
     );
@@ -162,7 +170,8 @@ async fn without_the_cache_of_emqx_a_withdrawn_right_ends_at_once() {
     let decide =
         move || async move { Json(json!({ "result": if answer.load(Ordering::SeqCst) { "allow" } else { "deny" } })) };
     let server = serve(Router::new().route("/acl", post(decide))).await;
-    let (machine, address) = (Machine::new(), free_address());
+    let machine = Machine::new();
+    let address = free_address();
     let settings = format!(
         r#"listeners {{ tcp.default.bind = "{address}", ws.default.enable = false }}
         authentication = [{{ mechanism = jwt, secret = s }}]

@@ -85,7 +85,8 @@ async fn a_template_is_only_taken_over_if_a_node_starts_with_it() {
 
 #[tokio::test]
 async fn a_damaged_export_is_named_and_nothing_is_written() {
-    let (machine, [import, _]) = (Machine::new(), documented("emqx"));
+    let machine = Machine::new();
+    let [import, _] = documented("emqx");
     machine.write("export/mnesia/emqx_banned", "\x01\x02\x03\x04cXM\x0b\x7f\0\0\0bWLA");
     for (settings, expected) in [
         ("a = 1\nb = }", "cluster.hocon in emqx-export.tar.gz: line 2"),

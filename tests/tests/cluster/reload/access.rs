@@ -18,7 +18,8 @@ use super::Live;
 pub(super) async fn what_becomes_of_a_forbidden_will(live: &mut Live) {
     let policy = json!({ "effect": "deny", "actions": ["pub"], "resources": ["closed"] });
     assert_eq!(put(&live.cluster, "policies/closed", policy).await, StatusCode::CREATED);
-    let (node, options) = (live.mqtt(), Options::v5("with-will").will("closed", b"gone"));
+    let node = live.mqtt();
+    let options = Options::v5("with-will").will("closed", b"gone");
     let answer = async || RawClient::try_connect(node, &options).await.expect("a CONNACK").1.reason;
     assert_eq!(answer().await, ReasonCode::NotAuthorized);
     live.set(&[("access.forbidden", "\"drop\"")]).await;
@@ -28,7 +29,8 @@ pub(super) async fn what_becomes_of_a_forbidden_will(live: &mut Live) {
 }
 
 pub(super) async fn which_api_keys_are_valid(live: &mut Live) {
-    let (file, api) = (live.file.with_extension("keys"), live.cluster.nodes[0].api());
+    let file = live.file.with_extension("keys");
+    let api = live.cluster.nodes[0].api();
     std::fs::write(&file, "script:3f9c1e7a5b2d8046\n").expect("the file is written");
     let login = json!({ "username": "script", "password": "3f9c1e7a5b2d8046" });
     let answer = async || api.request(Method::POST, "/api/v5/login", Some(&login)).await.expect("an answer").status();

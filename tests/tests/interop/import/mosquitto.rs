@@ -30,7 +30,8 @@ const DATABASE: &str = "var/lib/mosquitto/mosquitto.db";
 
 /// The configuration of Debian's package, with these lines in `conf.d`.
 fn install(lines: &str) -> (Machine, SocketAddr) {
-    let (machine, port) = (Machine::new(), ports::consecutive(1));
+    let machine = Machine::new();
+    let port = ports::consecutive(1);
     let packaged = fs::read_to_string(format!("/{MAIN}")).expect("the package mosquitto is installed");
     machine.write(MAIN, &packaged.replace(" /", " ROOT/"));
     for folder in ["etc/mosquitto/conf.d", "run/mosquitto", "var/lib/mosquitto", "var/log/mosquitto"] {
@@ -61,7 +62,8 @@ fn hub(client_id: &str) -> Options {
 }
 
 fn device(number: usize) -> Options {
-    let (id, user) = (format!("device-{number}"), ["ann", "bob"][number / 2 % 2]);
+    let id = format!("device-{number}");
+    let user = ["ann", "bob"][number / 2 % 2];
     let options = if number.is_multiple_of(2) { Options::v5(id) } else { Options::v311(id) };
     options.user(user, &format!("{user}-secret")).persistent()
 }
@@ -276,7 +278,8 @@ fn dynamic_security(made: &Value) -> Value {
 
 /// What each client may do.
 async fn rights(broker: SocketAddr) -> Vec<String> {
-    let (mut hub, mut all) = (RawClient::connect(broker, &hub("hub")).await, Vec::new());
+    let mut hub = RawClient::connect(broker, &hub("hub")).await;
+    let mut all = Vec::new();
     for (id, user) in [("1", "ann"), ("2", "bob"), ("one", "a*"), ("two", "a*"), ("3", "amy"), ("4", "off"), ("5", "")]
     {
         let options = if user.is_empty() { Options::v5(id) } else { Options::v5(id).user(user, "hub-secret") };
@@ -322,7 +325,8 @@ async fn clients_of_dynamic_security_may_do_what_they_could_before() {
     assert_eq!(machine.write_configuration("mosquitto").await, written);
     let mut cluster = machine.start(1, &[], &[]);
     cluster.all_ready().await;
-    let (node, upload) = (cluster.nodes[0].mqtt(), upload("mosquitto", &cluster, 0));
+    let node = cluster.nodes[0].mqtt();
+    let upload = upload("mosquitto", &cluster, 0);
     machine.run(&format!("{upload} --dry-run")).await;
     assert!(!connects(node, &Options::v5("early")).await, "the rules are not there yet");
     machine.run(&upload).await;
@@ -335,7 +339,8 @@ async fn a_cluster_without_files_gets_users_and_rules_into_its_registry() {
     machine.write("acl", "pattern readwrite of/%u/#\n");
     machine.run("mosquitto_passwd -c -b passwd hub hub-secret").await;
     let cluster = TestCluster::spawn_changed(1, &[], |_| {});
-    let (node, upload) = (cluster.nodes[0].mqtt(), upload("mosquitto", &cluster, 0));
+    let node = cluster.nodes[0].mqtt();
+    let upload = upload("mosquitto", &cluster, 0);
     assert_says(&machine.run(&upload).await, &["users: 1 added", "WARNING", "its access.anonymous"]);
     let mut client = RawClient::connect(node, &hub("hub")).await;
     for (topic, is_refused) in [("of/hub/a", false), ("of/ann/a", true)] {

@@ -22,7 +22,8 @@ const IMPORT: &str = "rollcall import mosquitto mosquitto.conf --write out";
 
 /// Imports one TLS listener. `PKI` in the lines stands for the folder of the certificates.
 async fn import(pki: &Pki, lines: &str) -> (Machine, SocketAddr, String) {
-    let (machine, address) = (Machine::new(), free_address());
+    let machine = Machine::new();
+    let address = free_address();
     machine.write("acl", "pattern readwrite of/%u\n");
     machine.write(
         "mosquitto.conf",
@@ -34,7 +35,8 @@ async fn import(pki: &Pki, lines: &str) -> (Machine, SocketAddr, String) {
 
 /// Whether Mosquitto's client, which only knows the root, can publish.
 async fn publishes(pki: &Pki, address: SocketAddr, more: &[&str]) -> bool {
-    let (port, root) = (address.port().to_string(), pki.path("root.crt"));
+    let port = address.port().to_string();
+    let root = pki.path("root.crt");
     let arguments = ["-h", "localhost", "-p", &port, "--cafile", &root, "-t", "a", "-m", "1", "-q", "1"];
     command("mosquitto_pub", &[&arguments, more].concat()).output().await.expect("it runs").status.success()
 }
@@ -206,8 +208,11 @@ async fn a_bridge_accepts_the_certificates_that_mosquitto_accepts() {
         ("forged", "root", "bridge_insecure true", Some("BadSignature")),
     ];
     let try_case = async |(server, authority, more, error): (&str, &str, &str, Option<&str>)| {
-        let (machine, plain, encrypted) = (Machine::new(), free_address(), free_address());
-        let (server, authority) = (pki.path(server), pki.path(authority));
+        let machine = Machine::new();
+        let plain = free_address();
+        let encrypted = free_address();
+        let server = pki.path(server);
+        let authority = pki.path(authority);
         let listeners = format!("listener {} 127.0.0.1\nlistener {} 127.0.0.1", plain.port(), encrypted.port());
         machine.write(
             "far.conf",

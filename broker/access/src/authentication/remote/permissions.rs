@@ -130,7 +130,8 @@ impl Permissions {
             Wish::Receive { topic, qos, retain } if is_go_auth => ("receive", "1", "1", topic, qos, retain),
             Wish::Receive { .. } | Wish::Connect => return None,
         };
-        let (qos, retain) = (["0", "1", "2"][qos as usize], if retain { "true" } else { "false" });
+        let qos = ["0", "1", "2"][qos as usize];
+        let retain = if retain { "true" } else { "false" };
         Some([("action", action), ("access", access), ("acc", acc), ("qos", qos), ("retain", retain), ("topic", topic)])
     }
 }

@@ -110,9 +110,11 @@ impl Template {
         if url.split('?').next()?.split('/').any(|part| matches!(part, "." | "..")) {
             return None;
         }
-        let (mut form, mut object) = (Vec::new(), Map::new());
+        let mut form = Vec::new();
+        let mut object = Map::new();
         for (name, template) in &self.fields {
-            let (name, text) = (filled(name)?, filled(template)?);
+            let name = filled(name)?;
+            let text = filled(template)?;
             form.push(format!("{}={}", encoded(&name), encoded(&text)));
             // This is the only number: EMQX sends all values as texts.
             let number = text.parse::<u8>().ok().filter(|_| template == "${acc}");
@@ -141,7 +143,8 @@ mod tests {
     use super::*;
 
     fn template(url: &str, header: &str) -> Result<Template, String> {
-        let (headers, body) = (&[header.to_owned()], &["name=${username}".to_owned()]);
+        let headers = &[header.to_owned()];
+        let body = &["name=${username}".to_owned()];
         Template::new(Settings {
             key: "url",
             url,

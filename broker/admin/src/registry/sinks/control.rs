@@ -140,7 +140,8 @@ pub async fn replay_sink(
         #[serde(flatten)]
         rest: serde_json::Map<String, serde_json::Value>,
     }
-    let (cluster, Entry { sink, .. }) = (state.cluster()?, decode(&name, &find(&state, SINKS, &name)?)?);
+    let cluster = state.cluster()?;
+    let Entry { sink, .. } = decode(&name, &find(&state, SINKS, &name)?)?;
     for attempt in 1..=ATTEMPTS {
         let before = cluster.roster().entry(POSITIONS, &name).cloned();
         let new = || Stored { position: Position::first(sink.after.unwrap_or_default()), ..Stored::default() };

@@ -164,7 +164,9 @@ impl Checked {
 
     /// Subscribes last, so that no new message comes before an old one.
     async fn fill(&self, cluster: &Cluster, epoch: Epoch, inbox: &InboxReader) -> Result<(), Unavailable> {
-        let (shard, incarnation, mut answers) = (inbox.shard(), inbox.incarnation(), Vec::new());
+        let shard = inbox.shard();
+        let incarnation = inbox.incarnation();
+        let mut answers = Vec::new();
         for delivery in &self.messages {
             cluster.shards().room(shard).await;
             if cluster.shards().is_short_of_disk(shard) {

@@ -114,7 +114,8 @@ pub async fn set_campaign(
         let why = "devices can only download firmware over HTTPS: set device_http.bind and device_http.tls, or device_http.url";
         return Err(Problem::conflict(why));
     }
-    let (product_key, version) = (&campaign.product_key, &campaign.version);
+    let product_key = &campaign.product_key;
+    let version = &campaign.version;
     let wanted = firmware(&roster, product_key, version).ok_or_else(|| {
         Problem::invalid(format!("the product {product_key} has no firmware {version}: upload it first"))
     })?;

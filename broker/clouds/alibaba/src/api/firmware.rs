@@ -55,7 +55,8 @@ pub struct UploadQuery {
 
 fn view(roster: &Roster, version: &str, value: &Bytes) -> Result<FirmwareView, Problem> {
     let Firmware { size, md5, sha256, module, created_at, .. } = decode(version, value)?;
-    let (nodes, safe) = (holders(roster, &sha256), is_spread(roster, &sha256));
+    let nodes = holders(roster, &sha256);
+    let safe = is_spread(roster, &sha256);
     Ok(FirmwareView { version: version.to_owned(), size, md5, sha256, module, created_at, nodes, safe })
 }
 

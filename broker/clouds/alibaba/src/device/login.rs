@@ -111,7 +111,8 @@ impl Devices {
             self.check_host(host, &id.product_key)?;
             return self.by_certificate(id, &request.client_id, login);
         }
-        let (username, password) = (request.username.as_deref(), request.password.as_deref());
+        let username = request.username.as_deref();
+        let password = request.password.as_deref();
         let password = password.and_then(|password| std::str::from_utf8(password).ok());
         let (username, password) = username.zip(password).ok_or(Refusal::Malformed)?;
         let of_username = || DeviceId::of_username(username).ok_or(Refusal::Malformed);
@@ -201,7 +202,8 @@ impl Devices {
         const OF_PRODUCTS: &str = "iot-as-mqtt";
         let Some(host) = host else { return Ok(()) };
         let mut labels = host.split('.');
-        let (first, second) = (labels.next().unwrap_or_default(), labels.next());
+        let first = labels.next().unwrap_or_default();
+        let second = labels.next();
         if first.eq_ignore_ascii_case(product_key) {
             return Ok(());
         }

@@ -140,7 +140,8 @@ pub(super) async fn by_connect(
             Refusal::Device
         }
     })?;
-    let (pk, dn) = (&*id.product_key, &*id.device_name);
+    let pk = &*id.product_key;
+    let dn = &*id.device_name;
     let first_word = if parameters.get("authType") == Some("regnwl") {
         let client_id = format!("{dn}.{pk}");
         ("/ext/regnwl", json!({ "productKey": pk, "deviceName": dn, "clientId": client_id, "deviceToken": secret }))

@@ -105,7 +105,8 @@ pub fn devices(params: &Value) -> (Vec<Value>, bool) {
 
 /// The reply to a gateway. `is_one`: to a request that names one device alone.
 pub fn reply(asked: &Value, done: &Result<Vec<DeviceId>, NotBehind>, is_one: bool) -> Bytes {
-    let (id, method) = (&asked["id"], &asked["method"]);
+    let id = &asked["id"];
+    let method = &asked["method"];
     match done {
         Ok(devices) => {
             let mut list: Vec<Value> = devices.iter().map(named).collect();

@@ -68,7 +68,8 @@ fn answered(topic: &str, device: &DeviceId) -> Option<u64> {
 
 /// Delivers a response to the caller. If the caller no longer waits, the response is dropped.
 fn pass_back(cluster: &Cluster, router: &Router, call: u64, message: &Arc<Message>) {
-    let (node, number) = (call >> NUMBER, call & ((1 << NUMBER) - 1));
+    let node = call >> NUMBER;
+    let number = call & ((1 << NUMBER) - 1);
     let asking = cluster.roster().nodes().find(|known| tag_of(known.id) == node).map(|known| known.id());
     if let Some(asking) = asking {
         router.hand(asking, CALLERS | number, message);

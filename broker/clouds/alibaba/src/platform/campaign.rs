@@ -226,7 +226,8 @@ mod tests {
     use super::*;
 
     fn campaign(percent: u8) -> Campaign {
-        let (product_key, version) = ("pk".into(), "2".into());
+        let product_key = "pk".into();
+        let version = "2".into();
         Campaign { product_key, version, percent, rate: 50, from: Vec::new() }
     }
 
@@ -235,7 +236,8 @@ mod tests {
         let devices: Vec<_> = (0..1_000).filter_map(|n| DeviceId::new("pk", &format!("d{n}"))).collect();
         let chosen =
             |percent| -> Vec<_> { devices.iter().filter(|device| campaign(percent).wants("c", device, "1")).collect() };
-        let (few, more) = (chosen(10), chosen(30));
+        let few = chosen(10);
+        let more = chosen(30);
         assert!((50..200).contains(&few.len()) && few.iter().all(|device| more.contains(device)));
         assert_eq!(chosen(100).len(), 1_000);
         assert!(!campaign(100).wants("c", &devices[0], "2"), "it runs that version");

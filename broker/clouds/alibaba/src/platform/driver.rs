@@ -101,7 +101,8 @@ impl Platform {
     ) -> (Vec<(DeviceId, Due)>, bool) {
         let begin = format!("{}/", campaign.product_key);
         let after = run.after.take();
-        let (mut last, mut work) = (after.clone(), Vec::new());
+        let mut last = after.clone();
+        let mut work = Vec::new();
         let mut devices = versions(roster, &begin, module, after.as_deref());
         for _ in 0..PAGE {
             let Some((place, device, version)) = devices.next() else { return (work, true) };

@@ -114,7 +114,9 @@ impl Platform {
             Some(known) if known.sha256 != sha256 => return Err(UploadError::Taken),
             Some(known) => known,
             None => {
-                let (module, key, created_at) = (expected.module, new_secret(), wall_ms());
+                let module = expected.module;
+                let key = new_secret();
+                let created_at = wall_ms();
                 let firmware = Firmware { size, md5, sha256, module, key, created_at };
                 if !self.write(FIRMWARE, &name, before, &firmware).await {
                     return Err(UploadError::Unavailable);
@@ -152,7 +154,8 @@ impl Platform {
             });
             (file, md5) = writing.await.map_err(io::Error::other)??;
         }
-        let (size, md5) = (file.len(), hex(&md5.finalize()));
+        let size = file.len();
+        let md5 = hex(&md5.finalize());
         let is_other =
             |said: &Option<String>, found: &str| said.as_ref().is_some_and(|said| !said.eq_ignore_ascii_case(found));
         if size == 0 || expected.size.is_some_and(|said| said != size) {
@@ -172,7 +175,8 @@ impl Platform {
 
     /// Fetches the files that this node lacks from others, and removes those that are no longer used.
     pub(super) async fn keep_firmware(self: Arc<Self>) {
-        let (mut seen, mut tidied) = (LogIndex(0), None::<Instant>);
+        let mut seen = LogIndex(0);
+        let mut tidied = None::<Instant>;
         loop {
             next_tick(LOOK).await;
             // Nothing has changed since no file was missing.

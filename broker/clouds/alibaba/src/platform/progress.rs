@@ -53,7 +53,8 @@ impl Platform {
         let version =
             params["version"].as_str().filter(|version| !version.is_empty() && version.chars().count() <= LONGEST);
         let Some(version) = version else { return };
-        let (module, name) = (module_of(params), version_name(device, module_of(params)));
+        let module = module_of(params);
+        let name = version_name(device, module_of(params));
         let before = self.cluster.roster().entry(VERSIONS, &name).cloned();
         if before.as_ref().and_then(parsed::<Version>).is_none_or(|known| known.version != version) {
             self.write(VERSIONS, &name, before, &Version { version: version.into(), reported_at: wall_ms() }).await;

@@ -40,7 +40,9 @@ fn a_snapshot_carries_everything() {
 fn where_the_messages_lie_makes_no_difference() {
     let mut bench = busy();
     let before = bytes(&bench.shard);
-    let (mut outline, mut after, mut outline_after) = (Vec::new(), Vec::new(), Vec::new());
+    let mut outline = Vec::new();
+    let mut after = Vec::new();
+    let mut outline_after = Vec::new();
     bench.shard.write_outline_to(&mut outline).unwrap();
     let disk = bench.shard.to_spill(20);
     bench.shard.spilled(&disk.iter().map(|(id, _)| *id).collect::<Vec<_>>());

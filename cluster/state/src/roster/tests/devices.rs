@@ -42,7 +42,8 @@ fn a_device_that_comes_back_as_another_client_needs_no_slot_of_its_own() {
 fn a_device_s_end_says_when_it_was_heard_of_last_and_others_do_not() {
     let mut bench = Bench::at_level(DEVICES);
     for (claim, heard_at) in [(of_device("pump", "1"), Some(7)), (lasting("2"), None)] {
-        let (client_id, is_device) = (claim.client_id.clone(), claim.device);
+        let client_id = claim.client_id.clone();
+        let is_device = claim.device;
         let epoch = bench.granted(A, claim);
         let release = Release {
             client_id,

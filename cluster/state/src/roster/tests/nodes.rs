@@ -22,7 +22,8 @@ pub(super) fn reap_all(
     epoch: Epoch,
     limit: u32,
 ) -> (Vec<Lost>, usize) {
-    let (mut lost, mut commands) = (Vec::new(), 0);
+    let mut lost = Vec::new();
+    let mut commands = 0;
     while bench.roster.orphans().any(|left| (left.node, left.epoch) == (node.0, epoch.0)) {
         let (outcome, effects) = bench.run(survivor, command::Kind::Reap(Reap { node: node.0, epoch: epoch.0, limit }));
         assert_eq!(outcome, DONE);

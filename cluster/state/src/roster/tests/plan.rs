@@ -57,7 +57,8 @@ fn spread(nodes: &[NodeId], current: &[Placement]) -> (Vec<usize>, Vec<usize>) {
         }
         counts.into_values().collect()
     };
-    let (loads, leads) = (count(&|p| p.members().collect()), count(&|p| p.members().take(1).collect()));
+    let loads = count(&|p| p.members().collect());
+    let leads = count(&|p| p.members().take(1).collect());
     (loads, leads)
 }
 

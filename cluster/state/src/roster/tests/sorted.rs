@@ -21,7 +21,8 @@ fn many() -> Bench {
 
 /// All pages, and how many sessions match.
 fn listed(roster: &Roster, filter: &SessionFilter, order: SessionOrder, limit: usize) -> (Vec<String>, usize) {
-    let (mut found, mut after) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut after = None;
     loop {
         let page = roster.sorted(filter, order, after.as_deref(), limit);
         assert!(page.items.len() <= limit);

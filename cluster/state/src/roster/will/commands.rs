@@ -68,7 +68,9 @@ impl Roster {
     fn match_will(&mut self, mut will: Arc<PendingWill>, retained_at: u64, effects: &mut Effects) {
         self.wills.number += 1;
         let matched = Arc::make_mut(&mut will);
-        (matched.number, matched.matched_at, matched.retained_at) = (self.wills.number, self.time, retained_at);
+        matched.number = self.wills.number;
+        matched.matched_at = self.time;
+        matched.retained_at = retained_at;
         self.wills.keep_matched(will.clone());
         effects.wills.push(will);
     }

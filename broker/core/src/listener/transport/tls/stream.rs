@@ -59,7 +59,9 @@ impl TlsStream {
     /// The client has gone, or was refused and told so.
     pub async fn accept(config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<Self> {
         let tls = UnbufferedServerConnection::new(config).map_err(io::Error::other)?;
-        let (incoming, plain, outgoing) = (BytesMut::new(), BytesMut::new(), BytesMut::new());
+        let incoming = BytesMut::new();
+        let plain = BytesMut::new();
+        let outgoing = BytesMut::new();
         let mut stream =
             TlsStream { socket, tls, incoming, plain, outgoing, ended: false, closed: false, failure: None };
         while stream.tls.is_handshaking() {

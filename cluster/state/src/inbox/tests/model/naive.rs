@@ -121,7 +121,8 @@ impl NaiveInbox {
         }
         let position = self.next_position;
         self.next_position += 1;
-        let (message, target) = (message.clone(), target.clone());
+        let message = message.clone();
+        let target = target.clone();
         self.items.push(Item { position, message, expires_at, target, received: false });
         (true, dropped)
     }
@@ -155,14 +156,18 @@ pub(super) fn seen(shard: &Shard, client_id: &str) -> Option<String> {
     };
     let item = |waiting: &Waiting| {
         let queued = &waiting.queued;
-        let (qos, ids) = (queued.qos as u32, queued.subscription_ids.as_slice());
+        let qos = queued.qos as u32;
+        let ids = queued.subscription_ids.as_slice();
         let payload = text(waiting.body.as_ref());
         format!("{}:{payload} {} {qos} {} {ids:?}", waiting.position, waiting.expires_at, queued.retain)
     };
     let items: Vec<_> = shard.read(client_id, inbox.incarnation(), 0, 1000).iter().map(item).collect();
     let held: BTreeSet<u32> = inbox.held().iter().copied().map(u32::from).collect();
     let over = shard.has_expired(inbox, shard.time());
-    let (next, sent, handed, dropped) = (inbox.next_position(), inbox.sent(), inbox.handed(), inbox.dropped());
+    let next = inbox.next_position();
+    let sent = inbox.sent();
+    let handed = inbox.handed();
+    let dropped = inbox.dropped();
     Some(
         format!("{open:?} {items:?} {next} {sent} {handed} {held:?} {dropped} {} {over}", inbox.is_overflowed())
             + &format!("{:?} {} {}", inbox.events(), inbox.events_sent(), inbox.is_unclean()),
@@ -266,7 +271,8 @@ impl Naive {
             self.inboxes.insert(open.client_id.clone(), fresh);
         }
         let inbox = self.inboxes.get_mut(&open.client_id).unwrap();
-        (inbox.unclean, inbox.in_use) = (inbox.in_use, true);
+        inbox.unclean = inbox.in_use;
+        inbox.in_use = true;
         if inbox.unclean {
             inbox.sent = inbox.next_position - 1;
         }

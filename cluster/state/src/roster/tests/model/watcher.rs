@@ -100,7 +100,8 @@ impl Watcher {
 
     pub(super) fn agrees_with(&self, roster: &Roster) {
         assert_eq!(roster.seq(), Seq(self.seq));
-        let (mut live, mut kept) = (Live::new(), Kept::new());
+        let mut live = Live::new();
+        let mut kept = Kept::new();
         for id in IDS {
             let session = roster.session(id);
             let online = session.filter(|session| session.owner.is_some()).map(|session| session.epoch.0);

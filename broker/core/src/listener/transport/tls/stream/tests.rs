@@ -99,7 +99,8 @@ async fn a_damaged_record_ends_the_stream_with_one_alert_after_what_came_before_
         let (socket, other) = sockets().await;
         let connecting = TlsConnector::from(client).connect(ServerName::try_from("localhost").unwrap(), other);
         let (stream, client) = tokio::join!(TlsStream::accept(server, socket), connecting);
-        let (mut stream, mut client) = (stream.unwrap(), client.unwrap());
+        let mut stream = stream.unwrap();
+        let mut client = client.unwrap();
         let (socket, tls) = client.get_mut();
         let mut records = Vec::new();
         for said in ["goodbye", "damaged"] {
