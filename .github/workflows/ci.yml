@@ -20,6 +20,7 @@ jobs:
       matrix:
         suite:
           - lint
+          - docs
           - test
           - clients
           - browser

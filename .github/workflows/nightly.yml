@@ -16,6 +16,7 @@ jobs:
       matrix:
         suite:
           - lint
+          - docs
           - test
           - clients
           - browser

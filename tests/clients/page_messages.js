@@ -105,7 +105,7 @@ await use(async () => {
   const before = await page.getByRole('tree').innerText()
   await see('what comes meanwhile', page.getByText(/paused, [1-9],?\d\d\d have come since/))
   if (await page.getByRole('tree').innerText() !== before) complaints.push('the tree changes although it is paused')
-  await clicks('that it goes on', page.getByRole('button', { name: 'Go on' }), 'Pause')
+  await clicks('that it goes on', page.getByRole('button', { name: 'Resume' }), 'Pause')
   await judge('a flood')
   clearInterval(flood)
 

@@ -251,7 +251,7 @@ tests:
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallfenced
       - { alertname: RollcallFenced, eval_time: 25m, exp_alerts: [] }
 
-  - name: a node that dies is asked in vain for ten seconds, which is no trouble of the network; another often does not answer
+  - name: ten seconds of failed requests to a dead node do not fire, frequent failures to another do
     interval: 30s
     input_series:
       - { series: 'rollcall_peer_unanswered_total{job="r",instance="a",node="b"}', values: "0x20 11x40" }

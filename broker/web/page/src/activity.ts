@@ -11,7 +11,7 @@ interface Answer { items: Activity[], step: number }
 
 export type Counter = 'messages_received' | 'messages_sent' | 'cpu'
 
-/** How far back the charts may go; `step` is asked for where there are more samples than a chart has room for. */
+/** Time range the charts may go; `step` is asked for where there are more samples than a chart has room for. */
 export const SPANS = [
   { span: '15m', title: '15 minutes', seconds: 900 },
   { span: '1h', title: '1 hour', seconds: 3_600 },

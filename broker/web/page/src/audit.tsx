@@ -26,18 +26,18 @@ export const AuditView = ({ given }: { given: URLSearchParams }) => {
   useEffect(() => history.replaceState(null, '', query('#/audit', { search })), [search])
   return <>
     <h1>Audit</h1>
-    <p class="quiet">Who has changed what, on this page, by <code>rollcall ctl</code> or with other programs. What programs publish is not listed.</p>
+    <p class="quiet">Changes made on this page, by <code>rollcall ctl</code> or with other programs. What programs publish is not listed.</p>
     <form class="filters" role="search" onSubmit={event => event.preventDefault()}>
       <label>Search <input class="wide" type="search" value={search} placeholder="a name, an address, a node, or what was done" autocomplete="off" spellcheck={false}
         onInput={event => { setSearch(event.currentTarget.value); setCursors([]) }}/></label>
     </form>
     <Trouble problem={live.problem}/>
     {live.value?.missing.map(node => <p key={node} class="trouble" role="status">{node} does not answer: what was changed through it is missing here.</p>)}
-    <Table name="Audit" items={live.value?.items} keyOf={change => `${change.time} ${change.node} ${change.path}`} empty="Nothing was changed, as far as the nodes remember." columns={[
+    <Table name="Audit" items={live.value?.items} keyOf={change => `${change.time} ${change.node} ${change.path}`} empty="No changes recorded." columns={[
       { head: 'Time', cell: change => <Time at={change.time}/> },
-      { head: 'Who', cell: change => <>{change.user ?? 'anybody'}{change.role !== null && ` (${change.role})`}</> },
-      { head: 'What', cell: change => <span title={`${change.method} ${change.path}`}>{change.what}</span> },
-      { head: 'Result', cell: change => <span title={change.status === null ? 'Nobody waited for the answer.' : `HTTP status ${change.status}`}><Badge word={result(change.status)}/></span> },
+      { head: 'Principal', cell: change => <>{change.user ?? 'anybody'}{change.role !== null && ` (${change.role})`}</> },
+      { head: 'Change', cell: change => <span title={`${change.method} ${change.path}`}>{change.what}</span> },
+      { head: 'Result', cell: change => <span title={change.status === null ? 'The caller disconnected before the response.' : `HTTP status ${change.status}`}><Badge word={result(change.status)}/></span> },
       { head: 'From', cell: change => change.forwarded_for === null ? change.address ?? '–' : `${change.forwarded_for}, by ${change.address}` },
       { head: 'Node', cell: change => change.node },
     ]}/>

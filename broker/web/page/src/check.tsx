@@ -28,7 +28,7 @@ export const Check = () => {
   const list = listOf(decision?.rule?.section)
   const open = () => void carryOut(async () => setRule(await ask<Item>(`${list!.path}/${segment(decision!.rule!.name)}`)))
   return <section>
-    <h2>What may a client do?</h2>
+    <h2>Access check</h2>
     <form onSubmit={event => { event.preventDefault(); find() }}>
       <div class="filters">
         <label>Client id <input value={asked.clientid} autocomplete="off" spellcheck={false} onInput={event => set({ clientid: event.currentTarget.value })}/></label>

@@ -65,8 +65,8 @@ export const Client = ({ id, cluster }: { id: string, cluster?: Cluster }) => {
     ['Session', expiry(session.session_expiry)],
     ['Queue', session.queue === null ? '–' : `${number(session.queue.messages)} messages, ${bytes(session.queue.bytes)}; ${number(session.queue.dropped)} were dropped`],
     ...connection === undefined ? [] : [
-      ['Received from it', counted(connection.received)],
-      ['Sent to it', counted(connection.sent)],
+      ['Received', counted(connection.received)],
+      ['Sent', counted(connection.sent)],
       ['Certificate', connection.certificate === null ? 'it has shown none' : <>{connection.certificate.common_name}, number {connection.certificate.sn} of {connection.certificate.ca_sn}, until <Time at={connection.certificate.expires_at}/></>],
     ] as [string, preact.ComponentChildren][],
   ]
@@ -74,23 +74,23 @@ export const Client = ({ id, cluster }: { id: string, cluster?: Cluster }) => {
     <h1>{id || '(empty client id)'}</h1>
     <p><a href="#/clients">All clients</a></p>
     {rule !== undefined && <p class="trouble" role="status">The block rule <strong>{rule}</strong> keeps this client out.</p>}
-    {gone ? <p>There is no session now. Below is what is known of earlier ones.</p> : <Trouble problem={live.problem}/>}
+    {gone ? <p>No active session. The history of earlier ones is below.</p> : <Trouble problem={live.problem}/>}
     {!gone && <dl class="facts">{facts.map(([name, value]) => <div key={name}><dt>{name}</dt><dd>{value}</dd></div>)}</dl>}
     <p class="buttons">
       {online && !gone && <Act label="Disconnect" danger question={`Disconnect ${id}?`} act={() => ask(`sessions/${segment(id)}`, { method: 'DELETE' })} done={live.again}
-        consequence="Its connection is closed. Most clients come back by themselves; a block keeps them out."/>}
+        consequence="Closes the connection. Most clients reconnect unless they are blocked."/>}
       {rule === undefined && !/[*?]/.test(id) && <Act label="Block" danger needs="admin" question={`Block ${id}?`} done={access.again}
         act={() => ask(`block-rules/${segment(`client ${id}`)}`, { method: 'PUT', body: { client_id: id } })}
-        consequence="It is disconnected and cannot come back until the block is removed. It keeps its session for as long as that lasts."/>}
-      {rule === `client ${id}` && <Act label="Unblock" needs="admin" question={`Let ${id} in again?`} act={() => ask(`block-rules/${segment(rule)}`, { method: 'DELETE' })} done={access.again}
+        consequence="Disconnects the client and refuses it until the block is removed. Its session is kept until it expires."/>}
+      {rule === `client ${id}` && <Act label="Unblock" needs="admin" question={`Unblock ${id}?`} act={() => ask(`block-rules/${segment(rule)}`, { method: 'DELETE' })} done={access.again}
         consequence="Its block rule is removed, and it can connect again."/>}
       {session !== undefined && !gone && <Act label="Forget" danger question={`Forget ${id}?`} act={() => ask(`sessions/${segment(id)}?purge=true`, { method: 'DELETE' })} done={live.again}
-        consequence="Its session ends: it is disconnected, and its subscriptions and what waits for it are gone for good."/>}
+        consequence="Disconnects the client and permanently deletes its session, subscriptions and queued messages."/>}
     </p>
     {session !== undefined && !gone && <>
       <section>
         <h2>Subscriptions</h2>
-        <Table name="Subscriptions" items={session.subscriptions} keyOf={subscription => subscription.filter} empty="It has none." columns={[
+        <Table name="Subscriptions" items={session.subscriptions} keyOf={subscription => subscription.filter} empty="No subscriptions." columns={[
           { head: 'Filter', cell: subscription => <code>{subscription.filter}</code> },
           { head: 'QoS', numeric: true, cell: subscription => subscription.qos },
           { head: 'Identifier', numeric: true, cell: subscription => subscription.subscription_id ?? '–' },
@@ -101,7 +101,7 @@ export const Client = ({ id, cluster }: { id: string, cluster?: Cluster }) => {
     <section>
       <h2>History</h2>
       <Trouble problem={history.problem ?? problem}/>
-      <EventTable name="History" events={history.value === undefined ? undefined : all} empty="Nothing is known of this client: it has not been here for as long as events are kept."/>
+      <EventTable name="History" events={history.value === undefined ? undefined : all} empty="No events for this client within the retention period."/>
       {more && <p class="buttons"><button type="button" onClick={showOlder}>Older</button></p>}
     </section>
   </>

@@ -64,7 +64,7 @@ export const Clients = ({ cluster, given }: { cluster?: Cluster, given: URLSearc
       {isSearch && <ManyClients wanted={{ ...wanted }} done={live.again}/>}
     </div>}
     <Table name="Clients" items={live.value?.items} keyOf={session => session.clientid} order={order} sortBy={order => { setOrder(order); setCursors([]) }}
-      empty={live.value?.looking ? 'Looking …' : 'There is no such client. One without a session has never been here, or its session has ended.'} columns={[
+      empty={live.value?.looking ? 'Loading …' : 'No matching clients. Only clients with a session are listed.'} columns={[
         { head: 'Client id', sort: 'clientid', cell: session => <a href={`#/clients/${segment(session.clientid)}`}>{session.clientid || '(empty)'}</a> },
         { head: 'State', cell: session => <><Badge word={session.online ? 'online' : 'offline'}/><span class="more"> <Why reason={session.disconnect_reason} detail={session.disconnect_detail}/></span></> },
         { head: 'Since', sort: 'since', cell: session => <Time at={session.online ? session.connected_at : session.disconnected_at}/> },

@@ -85,9 +85,9 @@ export const Events = () => {
         <option value="">all</option>{[...new Set(reasons.map(reason => reason.reason))].map(reason => <option key={reason}>{reason}</option>)}
       </select></label>
       <button type="button" aria-pressed={held !== undefined} onClick={() => setHeld(held === undefined ? events ?? [] : undefined)}>
-        {held === undefined ? 'Pause' : `Go on (${more === ROWS ? `${ROWS} or more` : more} new)`}</button>
+        {held === undefined ? 'Pause' : `Resume (${more === ROWS ? `${ROWS} or more` : more} new)`}</button>
     </form>
     <Trouble problem={problem}/>
-    <EventTable name="Events" events={held ?? events} empty="None so far. New ones come by themselves."/>
+    <EventTable name="Events" events={held ?? events} empty="No events yet. New ones appear automatically."/>
   </>
 }

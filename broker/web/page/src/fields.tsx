@@ -130,8 +130,8 @@ const Password = ({ value, set, about }: Control) => {
   const differ = typed.again !== '' && typed.first !== typed.again
   return <>
     <input {...about} type="password" autocomplete="new-password" value={typed.first} onInput={event => type({ first: event.currentTarget.value })}/>
-    <label>The same once more <input type="password" autocomplete="new-password" value={typed.again} onInput={event => type({ again: event.currentTarget.value })}/></label>
-    <span class="quiet" role="status">{differ ? 'These two differ.' : ''}</span>
+    <label>Repeat to confirm <input type="password" autocomplete="new-password" value={typed.again} onInput={event => type({ again: event.currentTarget.value })}/></label>
+    <span class="quiet" role="status">{differ ? 'The values do not match.' : ''}</span>
   </>
 }
 

@@ -54,7 +54,7 @@ const Sure = ({ children, label, act, busy, back }: { children: ComponentChildre
   </>
 }
 
-const anyway = (told: Disconnects | 'unknown') => told === 'unknown' || told.count === 0 ? 'Save all the same' : `Save, and disconnect ${clients(told.count)}`
+const anyway = (told: Disconnects | 'unknown') => told === 'unknown' || told.count === 0 ? 'Save anyway' : `Save, and disconnect ${clients(told.count)}`
 
 /** What is being entered, as a form or as JSON. */
 const useDraft = (list: Editable, item?: Item) => {

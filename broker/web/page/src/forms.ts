@@ -16,10 +16,10 @@ const isAboutTopics = (entry: Item) => does('pub')(entry) || does('sub')(entry) 
 const ifGiven = (name: string) => (entry: Item) => entry[name] !== undefined
 
 export const POLICY: Group[] = [
-  { legend: 'What it says', fields: [
+  { legend: 'Rule', fields: [
     { name: 'effect', label: 'Effect', kind: 'choice', needed: true, options: [['allow', 'Allow'], ['deny', 'Deny']] },
     { name: 'actions', label: 'Actions', kind: 'choices', needed: true, options: [['connect', 'Connect'], ['pub', 'Publish'], ['sub', 'Subscribe'], ['receive', 'Receive']] },
-    { name: 'priority', label: 'Priority', kind: 'number', fallback: 0, help: 'Policies with lower numbers are looked at first, and the first that fits decides.' },
+    { name: 'priority', label: 'Priority', kind: 'number', fallback: 0, help: 'Lower numbers are checked first, and the first match decides.' },
   ] },
   { legend: 'Which clients', all: 'All clients', fields: [
     username, clientId, address,
@@ -38,14 +38,14 @@ export const POLICY: Group[] = [
 ]
 
 export const BLOCK_RULE: Group[] = [
-  { legend: 'Whom it keeps out', one: true, fields: [clientId, username, address] },
-  { legend: 'How long', fields: [{ name: 'expires_at', label: 'Ends at', kind: 'time', help: 'Left empty: it stays until somebody removes it.' }] },
+  { legend: 'Blocked clients', one: true, fields: [clientId, username, address] },
+  { legend: 'Duration', fields: [{ name: 'expires_at', label: 'Ends at', kind: 'time', help: 'Left empty: it stays until somebody removes it.' }] },
 ]
 
 export const USER: Group[] = [
   { legend: 'New password', one: true, fields: [
     { name: 'password', label: 'Password', kind: 'password', help: `${SECRET} The cluster stores only a hash of it.` },
-    { name: 'password_hash', label: 'Its hash', kind: 'text', help: 'Made elsewhere: argon2id, as `$argon2id$v=19$m=19456,t=2,p=1$SALT$HASH`, bcrypt, or `$7$…` from Mosquitto.' },
+    { name: 'password_hash', label: 'Password hash', kind: 'text', help: 'Made elsewhere: argon2id, as `$argon2id$v=19$m=19456,t=2,p=1$SALT$HASH`, bcrypt, or `$7$…` from Mosquitto.' },
   ] },
   { legend: 'More', fields: [
     { name: 'superuser', label: 'Superuser', kind: 'flag', help: 'May publish, subscribe and receive whatever the policies say.' },
@@ -60,15 +60,15 @@ export const CLIENT: Group[] = [
   ] },
 ]
 
-const CLIENT_GROUP: Group[] = [{ legend: 'Who belongs to it', fields: [
+const CLIENT_GROUP: Group[] = [{ legend: 'Members', fields: [
   { name: 'query', label: 'Condition', kind: 'text', needed: true, help: 'For example `attributes.type = "pump" and attributes.floor IN [1, 2]`.' },
 ] }]
 
-const TOPIC_SPACE: Group[] = [{ legend: 'Its topics', fields: [
+const TOPIC_SPACE: Group[] = [{ legend: 'Topic templates', fields: [
   { name: 'templates', label: 'Topic filters', kind: 'lines', needed: true, help: 'Up to ten. `${client.authenticationName}` and `${client.attributes.NAME}` stand for the values of the client.' },
 ] }]
 
-const PERMISSION: Group[] = [{ legend: 'Who may do what', fields: [
+const PERMISSION: Group[] = [{ legend: 'Permission', fields: [
   { name: 'client_group', label: 'Group', kind: 'text', needed: true, help: '`$all` stands for all clients of the registry.' },
   { name: 'permission', label: 'May', kind: 'choice', needed: true, options: [['Publisher', 'publish'], ['Subscriber', 'subscribe']] },
   { name: 'topic_space', label: 'Topic space', kind: 'text', needed: true },
@@ -92,7 +92,7 @@ const EVENTS: [string, string][] = [
 ]
 
 export const SINK: Group[] = [
-  { legend: 'Where to', fields: [
+  { legend: 'Destination', fields: [
     { name: 'type', label: 'Kind', kind: 'choice', needed: true, fixed: true, options: [
       ['webhook', 'Webhook: a server of yours'], ['topic', 'Topic: subscribers get them'], ['file', 'File: on the node that serves the sink'], ['pull', 'Pull: consumers ask for them'],
       ['kafka', 'Kafka'], ['postgres', 'PostgreSQL or TimescaleDB'], ['bridge', 'Bridge: another MQTT broker'], ['kafka_source', 'Kafka source: its records are published here']] },
@@ -100,8 +100,8 @@ export const SINK: Group[] = [
     { name: 'topic', label: 'Topic', kind: 'text', needed: true, when: is('topic', 'kafka', 'kafka_source'), help: '`${ClientId}` stands for the id of the client. To Kafka, `${Topic.1}` is the first level of the MQTT topic; from Kafka, `${Key}` is the key.' },
     { name: 'table', label: 'Table', kind: 'text', needed: true, when: is('postgres') },
     { name: 'columns', label: 'Columns', kind: 'pairs', when: is('postgres'), help: 'Such as `celsius` and `${Payload.temperature}`. None: `message_id`, `time`, `topic`, `client_id` and `payload` are filled.' },
-    { name: 'sasl', label: 'Signs in by', kind: 'choice', when: isKafka, options: [['plain', 'PLAIN'], ['scram-sha-256', 'SCRAM-SHA-256'], ['scram-sha-512', 'SCRAM-SHA-512'], ['oauthbearer', 'OAUTHBEARER'], ['aws-msk-iam', 'IAM of Amazon MSK']] },
-    { name: 'token_url', label: 'Where to get tokens', kind: 'text', when: entry => isKafka(entry) && entry.sasl === 'oauthbearer', help: 'Left empty: the secret is the token.' },
+    { name: 'sasl', label: 'Authentication', kind: 'choice', when: isKafka, options: [['plain', 'PLAIN'], ['scram-sha-256', 'SCRAM-SHA-256'], ['scram-sha-512', 'SCRAM-SHA-512'], ['oauthbearer', 'OAUTHBEARER'], ['aws-msk-iam', 'IAM of Amazon MSK']] },
+    { name: 'token_url', label: 'Token URL', kind: 'text', when: entry => isKafka(entry) && entry.sasl === 'oauthbearer', help: 'Left empty: the secret is the token.' },
     { name: 'scope', label: 'Scope', kind: 'text', when: entry => isKafka(entry) && entry.sasl === 'oauthbearer' },
     { name: 'sasl_extensions', label: 'SASL extensions', kind: 'pairs', when: entry => isKafka(entry) && entry.sasl === 'oauthbearer', help: 'For Confluent Cloud: `logicalCluster` and `identityPoolId`.' },
     { name: 'username', label: 'User', kind: 'text', when: signsIn },
@@ -109,10 +109,10 @@ export const SINK: Group[] = [
     { name: 'secret', label: 'Secret', kind: 'secret', needed: is('pull'), when: entry => is('pull')(entry) || hasServer(entry), help: `For a webhook, the key that signs requests; for consumers, their access key; otherwise the password. ${SECRET}` },
     { name: 'enabled', label: 'Switched on', kind: 'flag', fallback: true, when: entry => entry.type !== undefined, help: 'While it is off, events wait in the log.' },
   ] },
-  { legend: 'What it gets', when: entry => entry.type !== undefined, fields: [
+  { legend: 'Filters', when: entry => entry.type !== undefined, fields: [
     { name: 'types', label: 'Events', kind: 'choices', when: hasEvents, options: EVENTS, help: 'None chosen: all of them.' },
     { name: 'client_id_prefix', label: 'Only clients whose id begins with', kind: 'text', when: hasEvents },
-    { name: 'topics', label: 'What it carries', kind: 'lines', needed: true, when: is('bridge', 'kafka_source'), help: 'For a bridge, lines such as `sensors/# out 1`. For a source, the Kafka topics.' },
+    { name: 'topics', label: 'Forwarded topics', kind: 'lines', needed: true, when: is('bridge', 'kafka_source'), help: 'For a bridge, lines such as `sensors/# out 1`. For a source, the Kafka topics.' },
     { name: 'messages', label: 'Messages instead of events', kind: 'lines', when: takesMessages, help: 'Topic filters: it gets the messages that clients publish there, and no events.' },
   ] },
   { legend: 'Format', when: is('webhook', 'topic', 'file', 'pull', 'kafka'), fields: [
@@ -121,18 +121,18 @@ export const SINK: Group[] = [
       ['native', 'As on $events/…'], ['status', 'As on /as/mqtt/status/… (devices of products)'], ['eventgrid', 'Schema of Azure Event Grid (webhooks)'],
       ['raw', 'The payload as it is'], ['json', 'JSON with topic, client and time']] },
   ] },
-  { legend: 'Rarely needed', rare: true, when: entry => entry.type !== undefined, fields: [
+  { legend: 'Advanced', rare: true, when: entry => entry.type !== undefined, fields: [
     { name: 'headers', label: 'Headers', kind: 'hidden pairs', when: is('webhook'), help: 'They are sent with each request. Their values are never shown again.' },
-    { name: 'ca', label: 'Issuer of its certificate', kind: 'long text', when: hasServer, help: 'As PEM, if the system does not trust it.' },
+    { name: 'ca', label: 'CA certificate', kind: 'long text', when: hasServer, help: 'As PEM, if the system does not trust it.' },
     { name: 'cert', label: 'Client certificate', kind: 'long text', when: signsIn, help: 'As PEM.' },
-    { name: 'cert_key', label: 'Its private key', kind: 'long text', when: signsIn, help: `As PEM. ${SECRET}` },
+    { name: 'cert_key', label: 'Private key', kind: 'long text', when: signsIn, help: `As PEM. ${SECRET}` },
     { name: 'key', label: 'Key of each record', kind: 'text', when: is('kafka'), help: 'Left empty: `${ClientId}`.' },
     { name: 'compression', label: 'Compression', kind: 'choice', fallback: 'lz4', when: is('kafka'), options: ['lz4', 'zstd', 'snappy', 'gzip', 'none'].map(name => [name, name]) },
     { name: 'start', label: 'Begins with', kind: 'choice', fallback: 'latest', when: is('kafka_source'), options: [['latest', 'new records'], ['earliest', 'the oldest records']] },
     { name: 'group', label: 'Consumer group', kind: 'text', when: is('kafka_source'), help: 'Kafka shows the lag of this source there. Left empty: `rollcall-CLUSTER-SINK`.' },
     { name: 'version', label: 'Version of MQTT', kind: 'choice', fallback: '5.0', when: is('bridge'), options: [['5.0', '5.0'], ['3.1.1', '3.1.1']] },
     { name: 'client_id', label: 'Client id at the other broker', kind: 'text', when: is('bridge') },
-    { name: 'remote_name', label: 'What other bridges call that broker', kind: 'text', when: is('bridge'), help: 'To find loops. Left empty: its address.' },
+    { name: 'remote_name', label: 'Remote broker name', kind: 'text', when: is('bridge'), help: 'To find loops. Left empty: its address.' },
     { name: 'legacy_certificates', label: 'Accept legacy certificates', kind: 'flag', when: is('bridge'), help: 'X.509 version 1, self-signed, or the host name only in the common name.' },
     { name: 'verify_hostname', label: 'Verify the host name in the certificate', kind: 'flag', fallback: true, when: is('bridge') },
     { name: 'alpn', label: 'ALPN protocol', kind: 'text', when: is('bridge') },
@@ -141,7 +141,7 @@ export const SINK: Group[] = [
     { name: 'notification_topic', label: 'Topic for that state', kind: 'text', when: is('bridge'), help: 'Left empty: `$SYS/broker/connection/CLIENT_ID/state`.' },
     { name: 'notifications_local_only', label: 'Publish it only in this cluster', kind: 'flag', when: is('bridge') },
     { name: 'keep', label: 'Messages kept for a replay', kind: 'number', least: 0, most: 100_000, when: entry => is('bridge')(entry) || hasMessages(entry) },
-    { name: 'validation', label: 'Permission of the webhook', kind: 'choice', fallback: 'offered', when: is('webhook'), options: [['offered', 'is asked for, if it knows how to give it'], ['required', 'is needed before it gets anything']] },
+    { name: 'validation', label: 'Webhook validation', kind: 'choice', fallback: 'offered', when: is('webhook'), options: [['offered', 'is asked for, if it knows how to give it'], ['required', 'is needed before it gets anything']] },
     { name: 'origin', label: 'Name of the sender', kind: 'text', when: is('webhook'), help: 'Functions for Azure Event Grid may only take `eventgrid.azure.net`.' },
     { name: 'subject_begins_with', label: 'Only subjects that begin with', kind: 'text', when: hasEvents },
     { name: 'subject_ends_with', label: 'Only subjects that end with', kind: 'text', when: hasEvents },
@@ -151,7 +151,7 @@ export const SINK: Group[] = [
   ] },
 ]
 
-export const PRODUCT: Group[] = [{ legend: 'Its devices', fields: [
+export const PRODUCT: Group[] = [{ legend: 'Device registration', fields: [
   { name: 'registration', label: 'Which devices get a secret of their own', kind: 'choice', needed: true, help: 'They have to show the secret of the product.', options: [
     ['off', 'none'], ['listed', 'those that are entered, before they first connect'], ['open', 'all, also those that nobody has entered']] },
   { name: 'product_secret', label: 'Secret of the product', kind: 'secret', has: 'has_secret', help: `Without one, no device can ask for its own. ${SECRET}` },
@@ -161,6 +161,6 @@ export const CAMPAIGN: Group[] = [{ legend: 'Firmware and devices', fields: [
   { name: 'product_key', label: 'Product', kind: 'text', needed: true, help: 'Its key.' },
   { name: 'version', label: 'Version', kind: 'text', needed: true, help: 'Of firmware that was uploaded.' },
   { name: 'percent', label: 'Devices that take part', kind: 'number', needed: true, least: 1, most: 100, unit: '%', help: 'You can raise it later: more devices join then.' },
-  { name: 'rate', label: 'How fast', kind: 'number', fallback: 50, least: 1, most: 10_000, unit: 'devices a second' },
+  { name: 'rate', label: 'Rate', kind: 'number', fallback: 50, least: 1, most: 10_000, unit: 'devices a second' },
   { name: 'from', label: 'Only devices with the versions', kind: 'lines', help: 'Left empty: all that have another version.' },
 ] }]

@@ -2,7 +2,7 @@
 import type { Cluster } from './answers'
 import { Time } from './parts'
 
-const Runbook = ({ path }: { path?: string | null }) => path ? <> <a href={path} target="_blank">What to do</a></> : null
+const Runbook = ({ path }: { path?: string | null }) => path ? <> <a href={path} target="_blank">Runbook</a></> : null
 
 export const Health = ({ cluster: { health, warnings } }: { cluster: Cluster }) => {
   const { state, text, since, runbook } = health

@@ -57,7 +57,7 @@ const App = () => {
   if (live.problem?.status === 401) return me.value === undefined ? <Trouble problem={me.problem}/> : <Login ways={me.value} done={again}/>
   const { value: cluster, problem } = live
   return <Me.Provider value={me.value}>
-    <a class="skip" href="#content" onClick={event => { event.preventDefault(); document.getElementById('content')!.focus() }}>To the content</a>
+    <a class="skip" href="#content" onClick={event => { event.preventDefault(); document.getElementById('content')!.focus() }}>Skip to content</a>
     <header>
       <a class="name" href="#/"><img src="/icon.svg" alt="" width="24" height="24"/> Rollcall</a>
       <nav aria-label="Views">{VIEWS.map(([path, name]) => <a key={path} href={`#/${path}`} aria-current={at.view === path ? 'page' : undefined}>{name}</a>)}</nav>

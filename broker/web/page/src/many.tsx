@@ -15,7 +15,7 @@ interface Action { label: string, action: string, danger?: boolean, online?: boo
 const ACTIONS: Action[] = [
   { label: 'Disconnect', action: 'disconnect', online: true, consequence: 'Their connections are closed. Most clients come back by themselves.' },
   { label: 'Block', action: 'block', danger: true, consequence: 'Each of them gets a block rule of its own, which keeps it out until somebody removes the rule.' },
-  { label: 'Forget', action: 'forget', danger: true, consequence: 'Their sessions end: what they are subscribed to and what waits for them is gone for good. Those that are connected are disconnected.' },
+  { label: 'Forget', action: 'forget', danger: true, consequence: 'Disconnects the clients and permanently deletes their sessions, subscriptions and queued messages.' },
 ]
 
 const clientsOf = async (wanted: Record<string, string>) => {

@@ -36,7 +36,7 @@ const Log = ({ name }: { name: string }) => {
     {log.problem === undefined && <div class="log"><Table name="Log" items={lines} keyOf={line => `${line.at} ${line.place}`} empty="There are no such lines." columns={[
       { head: 'Time', cell: line => <Time at={line.at}/> },
       { head: 'Level', cell: line => <Badge word={line.level}/> },
-      { head: 'What', cell: line => <>{line.message} <span class="quiet">{Object.entries(line.fields).map(([name, value]) => `${name}=${text(value)}`).join(' ')}</span></> },
+      { head: 'Message', cell: line => <>{line.message} <span class="quiet">{Object.entries(line.fields).map(([name, value]) => `${name}=${text(value)}`).join(' ')}</span></> },
     ]}/></div>}
     <p class="quiet">The newest line comes first. The node keeps its last lines in memory: up to 5,000, since its start.</p>
   </section>
@@ -53,14 +53,14 @@ const Configuration = ({ name }: { name: string }) => {
     <h2>Configuration</h2>
     <form class="filters" onSubmit={event => event.preventDefault()}>
       <label>Key or word <input type="search" class="wide" value={search} onInput={event => setSearch(event.currentTarget.value)}/></label>
-      <label class="check"><input type="checkbox" checked={isChanged} onChange={event => setChanged(event.currentTarget.checked)}/> Only what somebody has set</label>
+      <label class="check"><input type="checkbox" checked={isChanged} onChange={event => setChanged(event.currentTarget.checked)}/> Only non-default keys</label>
     </form>
     <Trouble problem={problem}/>
-    <Table name="Configuration" items={items} keyOf={setting => setting.key} empty={isChanged ? 'Nobody has set such a key.' : 'There is no such key.'} columns={[
+    <Table name="Configuration" items={items} keyOf={setting => setting.key} empty={isChanged ? 'No matching key is set.' : 'There is no such key.'} columns={[
       { head: 'Key', cell: setting => <code>{setting.key}</code> },
       { head: 'Value', cell: setting => setting.value === null ? 'not set' : <code>{text(setting.value)}</code> },
       { head: 'From', cell: setting => setting.is_default ? 'default' : <>{setting.origin}<br/><span class="quiet">default: {setting.default || 'not set'}</span></> },
-      { head: 'What it does', cell: setting => <div class="about"><Prose text={setting.about}/></div> },
+      { head: 'Description', cell: setting => <div class="about"><Prose text={setting.about}/></div> },
     ]}/>
   </section>
 }

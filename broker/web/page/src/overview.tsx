@@ -32,12 +32,12 @@ const Nodes = ({ cluster }: { cluster?: Cluster }) => {
       { head: 'Connections', numeric: true, cell: node => <a href={`#/clients?node=${segment(node.name)}`}>{number(node.connections)}</a> },
       { head: 'Messages in /s', numeric: true, cell: node => told(now(node, 'messages_received')) },
       { head: 'Messages out /s', numeric: true, cell: node => told(now(node, 'messages_sent')) },
-      { head: 'Processor', numeric: true, cell: node => { const used = now(node, 'cpu'); return used === null ? '–' : told(used / 10, ' %') } },
+      { head: 'CPU', numeric: true, cell: node => { const used = now(node, 'cpu'); return used === null ? '–' : told(used / 10, ' %') } },
       { head: 'Memory', numeric: true, cell: node => { const held = memory(node); return held === undefined ? '–' : bytes(held) } },
       { head: 'Leads', cell: node => leads(node) || '–' },
       { head: 'MQTT', cell: node => node.mqtt_address },
       { head: 'Version', cell: node => node.version },
-      { head: 'Act', cell: node => node.state === 'up' && node.silent_since === null ? <Act label="Drain" danger question={`Drain ${node.name}?`} done={nodes.again}
+      { head: 'Actions', cell: node => node.state === 'up' && node.silent_since === null ? <Act label="Drain" danger question={`Drain ${node.name}?`} done={nodes.again}
         consequence={`Its ${number(node.connections)} clients are sent to the other nodes, then its process ends. Its sessions and messages stay; whoever supervises the process may start it again.`}
         act={() => ask(`nodes/${segment(node.name)}/drain`, { method: 'POST' })}/> : '–' },
     ]}/>
@@ -61,7 +61,7 @@ const Charts = ({ chosen, grafana }: { chosen: typeof SPANS[number], grafana?: s
   const time = { span: chosen.seconds, until: newest }
   return <section aria-labelledby="over-time">
     <h2 id="over-time">Over time</h2>
-    <nav class="choice" aria-label="How far back">
+    <nav class="choice" aria-label="Time range">
       {SPANS.map(({ span, title }) => <a key={span} href={`#/?span=${span}`} aria-current={span === chosen.span ? 'true' : undefined}>{title}</a>)}
       {grafana && <a href={`${grafana.replace(/\/$/, '')}/d/rollcall-overview?from=now-${chosen.span}&to=now`} target="_blank">More in Grafana</a>}
     </nav>
@@ -71,7 +71,7 @@ const Charts = ({ chosen, grafana }: { chosen: typeof SPANS[number], grafana?: s
         <Chart title="Connections" unit={COUNT} curves={curves.connections} {...time}/>
         <Chart title="Messages from clients" unit={EACH_SECOND} curves={curves.received} {...time}/>
         <Chart title="Messages to clients" unit={EACH_SECOND} curves={curves.sent} {...time}/>
-        <Chart title="Processor" unit={PERCENT} curves={curves.processor} {...time}/>
+        <Chart title="CPU" unit={PERCENT} curves={curves.processor} {...time}/>
         <Chart title="Memory" unit={BYTES} curves={curves.memory} {...time}/>
       </>}
     </div>

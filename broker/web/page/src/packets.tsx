@@ -81,13 +81,13 @@ export const Packets = ({ id }: { id: string }) => {
       </select></label>
       {until === undefined ? <button type="button" onClick={record}>Record</button> : <button type="button" onClick={() => stop.current?.abort()}>Stop</button>}
       {packets !== undefined && packets.length > 0 && <button type="button" onClick={() => save(id, packets)}>Save as a file</button>}
-      <span class="quiet" role="status">{until !== undefined ? <>Recording until <Time at={until}/></> : packets === undefined ? 'What the client sends and gets, also when it connects again.' : 'The recording has ended.'}</span>
+      <span class="quiet" role="status">{until !== undefined ? <>Recording until <Time at={until}/></> : packets === undefined ? 'Records the packets that the client sends and receives, across reconnects.' : 'The recording has ended.'}</span>
     </div>
     <Trouble problem={problem}/>
-    {packets !== undefined && <Table name="Packets" items={packets.slice(-SHOWN).toReversed()} keyOf={packet => packet.number} empty={until === undefined ? 'There were none.' : 'None so far.'} columns={[
+    {packets !== undefined && <Table name="Packets" items={packets.slice(-SHOWN).toReversed()} keyOf={packet => packet.number} empty={until === undefined ? 'No packets were recorded.' : 'None so far.'} columns={[
       { head: 'Time', cell: packet => <Time at={packet.at}/> },
       { head: 'Packet', cell: packet => packet.type === undefined ? '–' : <>{packet.direction === 'received' ? 'from client' : 'to client'} <strong>{packet.type}</strong></> },
-      { head: 'What', cell: packet => <All packet={packet}/> },
+      { head: 'Details', cell: packet => <All packet={packet}/> },
       { head: 'Node', desk: true, cell: packet => packet.node ?? '–' },
     ]}/>}
     {packets !== undefined && packets.length > SHOWN && <p class="quiet">These are the latest {SHOWN} of {number(packets.length)}{packets.length === KEPT && ' that are kept'}. The file has all of them.</p>}

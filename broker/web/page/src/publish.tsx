@@ -79,7 +79,7 @@ const More = ({ properties, set }: { properties: Properties, set: (properties: P
       <label>Correlation data{!isText && ' (Base64)'} <input value={properties.correlation_data_base64 ?? properties.correlation_data ?? ''}
         onInput={event => change(isText ? { correlation_data: event.currentTarget.value } : { correlation_data_base64: event.currentTarget.value || undefined })}/></label>
       <label class="check"><input type="checkbox" checked={properties.payload_format_indicator === 1}
-        onChange={event => change({ payload_format_indicator: event.currentTarget.checked ? 1 : undefined })}/> Say that it is text</label>
+        onChange={event => change({ payload_format_indicator: event.currentTarget.checked ? 1 : undefined })}/> Mark as UTF-8 text</label>
     </div>
     <UserProperties all={properties.user_properties ?? []} set={user_properties => change({ user_properties })}/>
   </details>

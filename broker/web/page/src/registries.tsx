@@ -33,8 +33,8 @@ const DeadLetters = ({ sink }: { sink: string }) => {
   const live = useLive(signal => ask<Page<Item>>(query(`sinks/${segment(sink)}/dead-letters`, { limit: 100 }), { signal }), sink, 5_000)
   return <>
     <Trouble problem={live.problem}/>
-    <Table name={`Dead letters of ${sink}`} items={live.value?.items} keyOf={letter => letter.seq} empty="There are none." columns={[
-      count('Seq', 'seq'), plain('Event', 'event'), count('Attempts', 'attempts'), plain('Last answer', 'outcome'), time('Given up', 'given_up_at'),
+    <Table name={`Dead letters of ${sink}`} items={live.value?.items} keyOf={letter => letter.seq} empty="No dead letters." columns={[
+      count('Seq', 'seq'), plain('Event', 'event'), count('Attempts', 'attempts'), plain('Last response', 'outcome'), time('Given up', 'given_up_at'),
     ]}/>
   </>
 }
@@ -42,39 +42,39 @@ const DeadLetters = ({ sink }: { sink: string }) => {
 export const REGISTRIES: { path: string, title: string, lists: List[] }[] = [
   { path: 'certificates', title: 'Certificates', lists: [
     {
-      title: 'Device certificates', path: 'device-certificates', key: 'sn', many: true, about: 'Devices that show who they are by a certificate of their own.',
+      title: 'Device certificates', path: 'device-certificates', key: 'sn', many: true, about: 'Devices that authenticate with a client certificate.',
       columns: [plain('Serial number', 'sn'), plain('Common name', 'common_name'), badge('Status', 'status'), plain('Client id', 'client_id'), plain('Authority', 'ca_sn'), time('Expires', 'expires_at')],
       actions: [
         post('Activate', 'activate', 'Its device is let in.', item => item.status !== 'active' && item.status !== 'revoked'),
-        post('Deactivate', 'deactivate', 'Its device is closed and kept out until the certificate is activated again.', item => item.status === 'active', true),
-        post('Revoke', 'revoke', 'Its device is closed and kept out for good.', item => item.status !== 'revoked', true),
+        post('Deactivate', 'deactivate', 'The device is disconnected and refused until the certificate is activated again.', item => item.status === 'active', true),
+        post('Revoke', 'revoke', 'The device is disconnected and refused permanently.', item => item.status !== 'revoked', true),
       ],
     },
     {
-      title: 'Authorities', path: 'ca-certificates', key: 'sn', about: 'Who may issue certificates to devices. One is added by `rollcall ctl authorities add`.',
+      title: 'Authorities', path: 'ca-certificates', key: 'sn', about: 'Issuers of device certificates. Add one with `rollcall ctl authorities add`.',
       columns: [plain('Serial number', 'sn'), plain('Common name', 'common_name'), badge('Status', 'status'), plain('New devices are let in', 'automatic_activation'), time('Expires', 'expires_at')],
       actions: [
-        post('Activate', 'activate', 'Its certificates are taken again.', item => item.status !== 'active'),
-        post('Deactivate', 'deactivate', 'None of its certificates is taken; their devices are closed.', item => item.status === 'active', true),
+        post('Activate', 'activate', 'Its certificates are accepted again.', item => item.status !== 'active'),
+        post('Deactivate', 'deactivate', 'Its certificates are refused, and their devices are disconnected.', item => item.status === 'active', true),
       ],
     },
   ] },
   { path: 'access', title: 'Access', lists: [
     {
       title: 'Policies', path: 'policies', key: 'name', one: 'policy', named: 'Name', form: POLICY, many: true,
-      about: 'Who may connect, publish and subscribe, and to what. The lowest priority is looked at first.',
+      about: 'Rules for connecting, publishing and subscribing. The lowest priority number is checked first.',
       columns: [plain('Name', 'name'), count('Priority', 'priority'), badge('Effect', 'effect'), plain('Actions', 'actions'), plain('Topics', 'resources'), plain('User', 'username'), plain('Client id', 'client_id'), plain('Address', 'ip')],
       actions: [remove('Other policies decide from now on what its clients may do.')],
     },
     {
       title: 'Block rules', path: 'block-rules', key: 'name', one: 'block rule', named: 'Name', form: BLOCK_RULE, many: true,
-      about: 'Who may not be here, whatever else is said.',
+      about: 'Clients that are refused, regardless of policies.',
       columns: [plain('Name', 'name'), plain('Client id', 'client_id'), plain('User', 'username'), plain('Address', 'ip'), time('Ends', 'expires_at')],
-      actions: [remove('Whom it kept out may connect again.')],
+      actions: [remove('The blocked clients may connect again.')],
     },
     {
       title: 'Users', path: 'users', key: 'username', one: 'user', named: 'User name', form: USER, told: ['hash'], many: true,
-      about: 'Who may show which password.',
+      about: 'Users sign in with a name and a password.',
       columns: [plain('User', 'username'), { head: 'SCRAM-SHA-256', cell: item => item.scram ? 'yes' : '–' }, { head: 'Superuser', cell: item => item.superuser ? 'yes' : '–' }, plain('Hash', 'hash')],
       actions: [remove('Nobody can sign in with this name and its password any more.')],
     },
@@ -110,8 +110,8 @@ export const REGISTRIES: { path: string, title: string, lists: List[] }[] = [
       columns: [plain('Name', 'name'), plain('Kind', 'type'), { head: 'To', cell: item => item.url ?? item.topic ?? item.type }],
       actions: [
         post('Retry dead letters', 'dead-letters/retry', 'They are sent once more.', item => item.dead_letters > 0),
-        { label: 'Discard dead letters', method: 'DELETE', path: '/dead-letters', consequence: 'They are gone for good.', when: item => item.dead_letters > 0, danger: true },
-        remove('What it has not taken yet is not given to it any more.'),
+        { label: 'Discard dead letters', method: 'DELETE', path: '/dead-letters', consequence: 'They are deleted permanently.', when: item => item.dead_letters > 0, danger: true },
+        remove('Undelivered events and messages are dropped.'),
       ],
       more: item => item.dead_letters > 0 && <DeadLetters sink={item.name}/>,
     },
@@ -136,9 +136,9 @@ export const REGISTRIES: { path: string, title: string, lists: List[] }[] = [
         </> },
       ],
       actions: [
-        post('Pause', 'pause', 'No more devices are told for now.', item => item.state === 'running'),
-        post('Go on', 'resume', 'The other devices are told.', item => item.state === 'paused'),
-        post('Cancel', 'cancel', 'No more devices are told. Those that were go on.', item => item.state === 'running' || item.state === 'paused', true),
+        post('Pause', 'pause', 'No more devices are notified until you resume.', item => item.state === 'running'),
+        post('Resume', 'resume', 'The remaining devices are notified.', item => item.state === 'paused'),
+        post('Cancel', 'cancel', 'No more devices are notified. Running updates continue.', item => item.state === 'running' || item.state === 'paused', true),
       ],
     },
   ] },

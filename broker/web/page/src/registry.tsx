@@ -38,13 +38,13 @@ const Entries = ({ list }: { list: List }) => {
   const [cursors, setCursors] = useState<string[]>([])
   const [edited, setEdited] = useState<{ item?: Item }>()
   const live = useLive<Found>((signal, show) => look(list.path, search, cursors.at(-1), signal, show), `${list.path} ${search} ${cursors.at(-1)}`, 2_000)
-  const act: Column<Item> = { head: 'Act', cell: item => <span class="buttons">
+  const act: Column<Item> = { head: 'Actions', cell: item => <span class="buttons">
     {may && isEditable(list) && !list.isFinal && <button type="button" aria-label={`Edit ${item[list.key]}`} onClick={() => setEdited({ item })}>Edit</button>}
     {list.actions.filter(action => action.when?.(item) ?? true).map(action => <Act key={action.label} label={action.label} danger={action.danger} done={live.again}
       question={`${action.label}: ${item[list.key]}?`} consequence={<>{action.consequence} {action.method === 'DELETE' && action.path === '' && <OfRemoval path={list.path} name={item[list.key]}/>}</>}
       act={() => ask(`${list.path}/${segment(item[list.key])}${action.path}`, { method: action.method })}/>)}
   </span> }
-  const empty = live.value?.looking ? 'Looking …' : search === '' ? 'There are none.' : 'None has this in it.'
+  const empty = live.value?.looking ? 'Loading …' : search === '' ? `No ${list.title.toLowerCase()} yet.` : 'No matches.'
   return <section>
     <h2>{list.title}</h2>
     <p class="quiet"><Prose text={list.about}/></p>

@@ -36,7 +36,7 @@ export const Retained = ({ given, turn, again }: { given: URLSearchParams, turn:
       { head: 'Size', numeric: true, cell: message => bytes(message.size) },
       { head: 'QoS', numeric: true, cell: message => message.qos },
       { head: 'From', cell: message => message.clientid === null ? '–' : <a href={`#/clients/${segment(message.clientid)}`}>{message.clientid}</a> },
-      { head: 'Act', cell: message => <p class="buttons">
+      { head: 'Actions', cell: message => <p class="buttons">
         <button type="button" onClick={() => again(message)}>Publish again</button>
         <Clear topic={message.topic} done={live.again}/>
       </p> },

@@ -65,7 +65,7 @@ export const Account = ({ me, done }: { me: SignIn, done: () => void }) => {
 
 /** Says it where somebody's role is not enough to change anything. */
 export const OnlyFor = ({ role }: { role: Role }) =>
-  useMay(role) ? null : <p class="quiet" role="note">You can look at this. To change it, you need the role {role}.</p>
+  useMay(role) ? null : <p class="quiet" role="note">Read-only. Changes need the role {role}.</p>
 
 /** What somebody's role is not enough to see. */
 export const Behind = ({ role, children }: { role: Role, children: ComponentChildren }) =>

@@ -39,7 +39,7 @@ const Controls = ({ sink, done }: { sink: Sink, done: (news: string) => void }) 
   </label>)
   return <span class="buttons">
     {sink.type !== 'pull' && control('Test', 'It is sent one message with the topic rollcall/test.', 'works')}
-    {sink.paused ? control('Resume', 'It goes on where it was.', 'goes on') : control('Pause', 'What it should get waits for it.', 'is paused')}
+    {sink.paused ? control('Resume', 'Delivery continues from the current position.', 'goes on') : control('Pause', 'Events and messages are queued until you resume.', 'is paused')}
     {control('Replay', positions, 'goes on from there', offsets ? { offsets: typed } : typed)}
   </span>
 }
@@ -51,18 +51,18 @@ export const SinkHealth = () => {
   const items = value?.items.map(sink => ({ ...sink, state: stateOf(sink) }))
   items?.sort((one, other) => STATES.indexOf(one.state) - STATES.indexOf(other.state) || other.lag_seconds - one.lag_seconds)
   return <section>
-    <h2>How they are</h2>
+    <h2>Status</h2>
     <Trouble problem={problem}/>
-    <Table name="How the sinks are" items={items} keyOf={sink => sink.name} empty="There are none." columns={[
+    <Table name="Sink status" items={items} keyOf={sink => sink.name} empty="No sinks yet." columns={[
       { head: 'Name', cell: sink => <strong>{sink.name}</strong> },
       { head: 'State', cell: sink => <><Badge word={sink.state}/>{sink.position.failing_since !== undefined && <> since <Time at={sink.position.failing_since}/></>}</> },
       { head: 'Delivered', numeric: true, cell: sink => number(sink.position.delivered + sink.position.received) },
       { head: 'Waiting', numeric: true, cell: sink => number(sink.lag + sink.waiting) },
-      { head: 'Oldest waits for', numeric: true, cell: sink => sink.lag_seconds === 0 ? '–' : long(sink.lag_seconds) },
+      { head: 'Oldest waiting', numeric: true, cell: sink => sink.lag_seconds === 0 ? '–' : long(sink.lag_seconds) },
       { head: 'Dead letters', numeric: true, cell: sink => number(sink.dead_letters) },
       { head: 'Missed', numeric: true, cell: sink => number(sink.position.missed) },
       { head: 'Last error', cell: sink => sink.last_error ?? '–' },
-      { head: 'Act', cell: sink => <Controls sink={sink} done={news => { setNews(news); again() }}/> },
+      { head: 'Actions', cell: sink => <Controls sink={sink} done={news => { setNews(news); again() }}/> },
     ]}/>
     <p aria-live="polite">{news}</p>
   </section>

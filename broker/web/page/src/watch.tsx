@@ -161,14 +161,14 @@ export const Watch = ({ again }: { again: (message: Received) => void }) => {
     {(live.subscriptions.length > 0 || topics.size > 0) && <>
       <div class="filters">
         <label>Search <input type="search" value={search} placeholder="in topics and last values" autocomplete="off" spellcheck={false} onInput={event => setSearch(event.currentTarget.value)}/></label>
-        <button type="button" aria-pressed={live.paused} onClick={() => { live.pause(!live.paused); now() }}>{live.paused ? 'Go on' : 'Pause'}</button>
+        <button type="button" aria-pressed={live.paused} onClick={() => { live.pause(!live.paused); now() }}>{live.paused ? 'Resume' : 'Pause'}</button>
         <button type="button" onClick={() => { live.clear(); now() }}>Forget all</button>
         <span class="quiet">{number(topics.count)} messages, {number(rate)} a second{live.paused && `; paused, ${number(live.held.length)} have come since`}</span>
       </div>
       <div class="live">
         <div>
           <Tree rows={rows} selected={selected} select={select} turn={turn}/>
-          {rows.length === 0 && <p class="quiet">{search !== '' ? 'Nothing fits.' : live.isOpen ? 'No message has come yet.' : '…'}</p>}
+          {rows.length === 0 && <p class="quiet">{search !== '' ? 'No matches.' : live.isOpen ? 'No messages yet.' : '…'}</p>}
         </div>
         {topic === undefined ? <p class="quiet">Choose a topic to see its messages.</p> : <OneTopic key={topic.path} topic={topic} again={again}/>}
       </div>
