@@ -242,7 +242,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The sink {{ $labels.sink }} of {{ $labels.job }} accepts no events"
-          description: Its events wait in the event log for as long as that keeps them (`events.retention`).
+          description: Its events wait in the event log for as long as that keeps them (`events.max_stored`).
           runbook: docs/runbooks.md#rollcallsinkfailing
           runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallsinkfailing
       - alert: RollcallSinkFilling

@@ -461,7 +461,7 @@ tests:
           - exp_labels: { job: r, severity: warning, sink: dead }
             exp_annotations:
               summary: The sink dead of r accepts no events
-              description: Its events wait in the event log for as long as that keeps them (`events.retention`).
+              description: Its events wait in the event log for as long as that keeps them (`events.max_stored`).
               runbook: docs/runbooks.md#rollcallsinkfailing
               runbook_url: http://127.0.0.1:8080/docs/runbooks#rollcallsinkfailing
 
