@@ -5,51 +5,51 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall::{Authenticator, Authorizer, BoxFuture, Builder, ClientAuthorizer, Login, NodeHandle, Proof, Refusal};
-use rollcall::{StartError, Who, Wish};
+use rollcall::{StartError, Principal, AccessRequest};
 use rumqttc::SubscribeReasonCode;
 use rumqttc::{AsyncClient, ConnectReturnCode, ConnectionError, Event, EventLoop, MqttOptions, Packet, QoS};
 use tokio::time::timeout;
 
 /// Only catches hangs.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Accepts `sensor-*` with the password `right`, and leaves other users to the broker.
-struct Sensors;
+struct SensorAuthenticator;
 
-impl Authenticator for Sensors {
+impl Authenticator for SensorAuthenticator {
     fn authenticate<'a>(&'a self, login: Login<'a>) -> BoxFuture<'a, Result<Option<Proof>, Refusal>> {
         Box::pin(async move {
             let Some(username) = login.request.username.as_deref().filter(|name| name.starts_with("sensor-")) else {
                 return Ok(None);
             };
-            let is_right = login.request.password.as_deref() == Some(b"right");
-            if is_right { Ok(Some(Proof::of_user(username))) } else { Err(Refusal::NotAuthenticated) }
+            let is_valid = login.request.password.as_deref() == Some(b"right");
+            if is_valid { Ok(Some(Proof::of_user(username))) } else { Err(Refusal::NotAuthenticated) }
         })
     }
 }
 
 /// Lets each user use the topics below its name.
-struct OwnTopics;
+struct OwnTopicsAuthorizer;
 
 struct TopicPrefix(String);
 
-impl Authorizer for OwnTopics {
-    fn for_client(self: Arc<Self>, client: Who<'_>, _allows_by_default: bool) -> Arc<dyn ClientAuthorizer> {
+impl Authorizer for OwnTopicsAuthorizer {
+    fn for_client(self: Arc<Self>, client: Principal<'_>, _allows_by_default: bool) -> Arc<dyn ClientAuthorizer> {
         Arc::new(TopicPrefix(format!("{}/", client.username.unwrap_or_default())))
     }
 }
 
 impl ClientAuthorizer for TopicPrefix {
-    fn cached(&self, _request: Wish<'_>) -> Option<bool> {
+    fn cached(&self, _request: AccessRequest<'_>) -> Option<bool> {
         None
     }
 
-    fn authorize<'a>(&'a self, request: Wish<'a>) -> BoxFuture<'a, Result<bool, Refusal>> {
+    fn authorize<'a>(&'a self, request: AccessRequest<'a>) -> BoxFuture<'a, Result<bool, Refusal>> {
         Box::pin(async move {
             Ok(match request {
-                Wish::Connect => true,
-                Wish::Subscribe { filter, .. } => filter.starts_with(&self.0),
-                Wish::Publish { topic, .. } | Wish::Receive { topic, .. } => topic.starts_with(&self.0),
+                AccessRequest::Connect => true,
+                AccessRequest::Subscribe { filter, .. } => filter.starts_with(&self.0),
+                AccessRequest::Publish { topic, .. } | AccessRequest::Receive { topic, .. } => topic.starts_with(&self.0),
             })
         })
     }
@@ -64,19 +64,19 @@ fn mqtt_address(node: &NodeHandle) -> SocketAddr {
     node.listener_address("tcp").expect("the default listener")
 }
 
-struct Client {
+struct TestClient {
     requests: AsyncClient,
     events: EventLoop,
 }
 
-impl Client {
+impl TestClient {
     async fn connect(node: &NodeHandle, id: &str, username: &str, password: &str) -> Result<Self, ConnectReturnCode> {
         let mut options = MqttOptions::new(id, "127.0.0.1", mqtt_address(node).port());
         options.set_credentials(username, password);
         let (requests, mut events) = AsyncClient::new(options, 10);
-        events.network_options.set_connection_timeout(TIMEOUT.as_secs());
+        events.network_options.set_connection_timeout(HANG_TIMEOUT.as_secs());
         match events.poll().await {
-            Ok(Event::Incoming(Packet::ConnAck(_))) => Ok(Client { requests, events }),
+            Ok(Event::Incoming(Packet::ConnAck(_))) => Ok(TestClient { requests, events }),
             Err(ConnectionError::ConnectionRefused(code)) => Err(code),
             other => panic!("{other:?} instead of a CONNACK"),
         }
@@ -84,7 +84,7 @@ impl Client {
 
     async fn next_packet(&mut self) -> Packet {
         loop {
-            let event = timeout(TIMEOUT, self.events.poll()).await.expect("a packet").expect("a connection");
+            let event = timeout(HANG_TIMEOUT, self.events.poll()).await.expect("a packet").expect("a connection");
             if let Event::Incoming(packet) = event {
                 return packet;
             }
@@ -100,48 +100,48 @@ impl Client {
 }
 
 #[tokio::test]
-async fn a_custom_authenticator_is_tried_before_the_configured_methods() {
+async fn custom_authenticator_runs_before_configured_methods() {
     let data_dir = tempfile::tempdir().unwrap();
     let node = builder()
         .set("node.data_dir", data_dir.path().join("data").display())
         .set("listeners.tcp.bind", "127.0.0.1:0")
         .set("http.bind", "127.0.0.1:0")
         .set("cluster.rpc_bind", "127.0.0.1:0")
-        .authenticator(Sensors)
+        .authenticator(SensorAuthenticator)
         .start()
         .await
         .unwrap();
-    timeout(TIMEOUT, node.ready()).await.unwrap();
+    timeout(HANG_TIMEOUT, node.ready()).await.unwrap();
 
-    assert_eq!(Client::connect(&node, "a", "sensor-1", "right").await.err(), None);
-    let refused = Client::connect(&node, "b", "sensor-1", "wrong").await.err();
+    assert_eq!(TestClient::connect(&node, "a", "sensor-1", "right").await.err(), None);
+    let refused = TestClient::connect(&node, "b", "sensor-1", "wrong").await.err();
     assert_eq!(refused, Some(ConnectReturnCode::BadUserNamePassword));
     // Not a sensor, so it falls through to `access.anonymous`.
-    assert_eq!(Client::connect(&node, "c", "visitor", "any").await.err(), None);
-    timeout(TIMEOUT, node.shutdown()).await.unwrap();
+    assert_eq!(TestClient::connect(&node, "c", "visitor", "any").await.err(), None);
+    timeout(HANG_TIMEOUT, node.shutdown()).await.unwrap();
 }
 
 #[tokio::test]
-async fn an_embedded_cluster_routes_between_nodes_what_its_authorizer_allows() {
+async fn embedded_cluster_routes_authorized_messages_between_nodes() {
     let data_dir = tempfile::tempdir().unwrap();
-    let starting = builder().authenticator(Sensors).authorizer(OwnTopics).start_cluster(3, data_dir.path());
-    let cluster = timeout(TIMEOUT, starting).await.unwrap().unwrap();
+    let starting = builder().authenticator(SensorAuthenticator).authorizer(OwnTopicsAuthorizer).start_cluster(3, data_dir.path());
+    let cluster = timeout(HANG_TIMEOUT, starting).await.unwrap().unwrap();
 
-    let mut subscriber = Client::connect(&cluster.nodes[0], "subscriber", "sensor-1", "right").await.unwrap();
+    let mut subscriber = TestClient::connect(&cluster.nodes[0], "subscriber", "sensor-1", "right").await.unwrap();
     assert!(!subscriber.subscribe("sensor-2/#").await);
     assert!(subscriber.subscribe("sensor-1/#").await);
-    let mut publisher = Client::connect(&cluster.nodes[2], "publisher", "sensor-1", "right").await.unwrap();
+    let mut publisher = TestClient::connect(&cluster.nodes[2], "publisher", "sensor-1", "right").await.unwrap();
     publisher.requests.publish("sensor-1/temperature", QoS::AtLeastOnce, false, "21").await.unwrap();
     assert!(matches!(publisher.next_packet().await, Packet::PubAck(_)));
     let Packet::Publish(message) = subscriber.next_packet().await else { panic!("no PUBLISH") };
     assert_eq!(message.payload, "21");
 
     drop((subscriber, publisher));
-    timeout(TIMEOUT, cluster.shutdown()).await.unwrap();
+    timeout(HANG_TIMEOUT, cluster.shutdown()).await.unwrap();
 }
 
 #[tokio::test]
-async fn an_unknown_key_is_an_error_that_names_it() {
+async fn unknown_config_key_is_named_in_the_error() {
     let Err(StartError::Configuration(problems)) = builder().set("listener.port", 1883).start().await else {
         panic!("the configuration was accepted");
     };

@@ -10,24 +10,24 @@ mod page;
 use std::path::PathBuf;
 use std::{env, fs, io};
 
-const HTML: &str = "text/html; charset=utf-8";
+const HTML_CONTENT_TYPE: &str = "text/html; charset=utf-8";
 
 fn main() -> io::Result<()> {
     let out_dir = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default());
     page::build(&out_dir)?;
     let mut files = vec![
-        entry("/", HTML, "page/index.html"),
-        entry("/page.js", "text/javascript; charset=utf-8", "page/page.js"),
-        entry("/page.css", "text/css; charset=utf-8", "page/page.css"),
-        entry("/icon.svg", "image/svg+xml", "page/icon.svg"),
+        static_file_source("/", HTML_CONTENT_TYPE, "page/index.html"),
+        static_file_source("/page.js", "text/javascript; charset=utf-8", "page/page.js"),
+        static_file_source("/page.css", "text/css; charset=utf-8", "page/page.css"),
+        static_file_source("/icon.svg", "image/svg+xml", "page/icon.svg"),
     ];
-    for name in manual::make(&out_dir.join("manual"))? {
-        files.push(entry(&format!("/docs/{name}"), HTML, &format!("manual/{name}.html")));
+    for name in manual::build(&out_dir.join("manual"))? {
+        files.push(static_file_source(&format!("/docs/{name}"), HTML_CONTENT_TYPE, &format!("manual/{name}.html")));
     }
     fs::write(out_dir.join("files.rs"), format!("&[{}]", files.join(",\n")))
 }
 
 /// The Rust source of one `StaticFile`. `file` is relative to `OUT_DIR`.
-fn entry(path: &str, content_type: &str, file: &str) -> String {
+fn static_file_source(path: &str, content_type: &str, file: &str) -> String {
     format!("StaticFile {{ path: {path:?}, content_type: {content_type:?}, text: include_str!({file:?}) }}")
 }

@@ -2,9 +2,9 @@
 //! where it is asked.
 
 pub mod p10_revocation;
-pub mod p11_last_word;
+pub mod p11_last_write_wins;
 pub mod p12_no_clock_is_trusted;
-pub mod p14_one_sick_node;
+pub mod p14_fault_containment;
 pub mod p1_one_owner;
 pub mod p2_exact_limits;
 pub mod p3_suback;
@@ -15,14 +15,14 @@ pub mod p7_wills;
 pub mod p8_nothing_acknowledged_is_lost;
 pub mod p9_rolling_restart;
 #[cfg(test)]
-pub mod sample;
+pub mod fixtures;
 mod verdict;
 
 pub use verdict::Verdict;
 
-use crate::history::History;
+use crate::history::RunHistory;
 
-pub fn all(history: &History) -> Vec<Verdict> {
+pub fn check_all(history: &RunHistory) -> Vec<Verdict> {
     vec![
         p1_one_owner::check(history),
         p2_exact_limits::check(history),
@@ -34,8 +34,8 @@ pub fn all(history: &History) -> Vec<Verdict> {
         p8_nothing_acknowledged_is_lost::check(history),
         p9_rolling_restart::check(history),
         p10_revocation::check(history),
-        p11_last_word::check(history),
+        p11_last_write_wins::check(history),
         p12_no_clock_is_trusted::check(history),
-        p14_one_sick_node::check(history),
+        p14_fault_containment::check(history),
     ]
 }

@@ -8,103 +8,103 @@ use rumqttc::v5::{AsyncClient, Event, EventLoop, MqttOptions};
 use tokio::time::timeout;
 
 /// How long CONNACK, SUBACK and PUBACK may take: longer than a leader's death and an election.
-pub const ANSWER: Duration = Duration::from_secs(10);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a wait ended without what was waited for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Lost {
+pub enum RumqttError {
     /// The connection is gone, or was refused.
     Connection(String),
     /// It is there, but nothing came.
-    Silence,
+    Timeout,
 }
 
-fn done(granted: bool, otherwise: &str) -> Result<(), Lost> {
-    if granted { Ok(()) } else { Err(Lost::Connection(otherwise.into())) }
+fn ensure_granted(granted: bool, rejection: &str) -> Result<(), RumqttError> {
+    if granted { Ok(()) } else { Err(RumqttError::Connection(rejection.into())) }
 }
 
-pub struct Client {
+pub struct RumqttClient {
     requests: AsyncClient,
     connection: EventLoop,
 }
 
-impl Client {
+impl RumqttClient {
     /// Connects with a clean session.
     ///
     /// # Errors
-    /// [`Lost`]; whether the cluster counted the connection is then unknown.
-    pub async fn connect(client_id: &str, port: u16) -> Result<Self, Lost> {
+    /// [`RumqttError`]; whether the cluster counted the connection is then unknown.
+    pub async fn connect(client_id: &str, port: u16) -> Result<Self, RumqttError> {
         let mut options = MqttOptions::new(client_id, "127.0.0.1", port);
-        options.set_clean_start(true).set_keep_alive(Duration::from_secs(30)).set_connection_timeout(ANSWER.as_secs());
+        options.set_clean_start(true).set_keep_alive(Duration::from_secs(30)).set_connection_timeout(RESPONSE_TIMEOUT.as_secs());
         let (requests, connection) = AsyncClient::new(options, 16);
         let mut client = Self { requests, connection };
-        client.wait_for(ANSWER, |packet| matches!(packet, Packet::ConnAck(_)).then_some(())).await?;
+        client.wait_for(RESPONSE_TIMEOUT, |packet| matches!(packet, Packet::ConnAck(_)).then_some(())).await?;
         Ok(client)
     }
 
-    pub async fn subscribe(&mut self, filter: &str) -> Result<(), Lost> {
-        let asked = self.requests.subscribe(filter, QoS::AtLeastOnce).await;
-        asked.map_err(|error| Lost::Connection(error.to_string()))?;
+    pub async fn subscribe(&mut self, filter: &str) -> Result<(), RumqttError> {
+        let queued = self.requests.subscribe(filter, QoS::AtLeastOnce).await;
+        queued.map_err(|error| RumqttError::Connection(error.to_string()))?;
         let granted =
             |ack: &SubAck| ack.return_codes.iter().all(|code| matches!(code, SubscribeReasonCode::Success(_)));
-        let answered = self.wait_for(ANSWER, |packet| match packet {
+        let response = self.wait_for(RESPONSE_TIMEOUT, |packet| match packet {
             Packet::SubAck(ack) => Some(granted(ack)),
             _ => None,
         });
-        done(answered.await?, "the subscription was refused")
+        ensure_granted(response.await?, "the subscription was refused")
     }
 
-    pub async fn unsubscribe(&mut self, filter: &str) -> Result<(), Lost> {
-        let asked = self.requests.unsubscribe(filter).await;
-        asked.map_err(|error| Lost::Connection(error.to_string()))?;
-        let done_with = |ack: &UnsubAck| ack.reasons.iter().all(|reason| *reason == UnsubAckReason::Success);
-        let answered = self.wait_for(ANSWER, |packet| match packet {
-            Packet::UnsubAck(ack) => Some(done_with(ack)),
+    pub async fn unsubscribe(&mut self, filter: &str) -> Result<(), RumqttError> {
+        let queued = self.requests.unsubscribe(filter).await;
+        queued.map_err(|error| RumqttError::Connection(error.to_string()))?;
+        let succeeded = |ack: &UnsubAck| ack.reasons.iter().all(|reason| *reason == UnsubAckReason::Success);
+        let response = self.wait_for(RESPONSE_TIMEOUT, |packet| match packet {
+            Packet::UnsubAck(ack) => Some(succeeded(ack)),
             _ => None,
         });
-        done(answered.await?, "the unsubscription was refused")
+        ensure_granted(response.await?, "the unsubscription was refused")
     }
 
     /// Publishes at QoS 1 and waits for the PUBACK.
-    pub async fn publish(&mut self, topic: &str, payload: &str) -> Result<(), Lost> {
-        let asked = self.requests.publish(topic, QoS::AtLeastOnce, false, payload.as_bytes().to_vec()).await;
-        asked.map_err(|error| Lost::Connection(error.to_string()))?;
-        let taken = |ack: &PubAck| matches!(ack.reason, PubAckReason::Success | PubAckReason::NoMatchingSubscribers);
-        let answered = self.wait_for(ANSWER, |packet| match packet {
-            Packet::PubAck(ack) => Some(taken(ack)),
+    pub async fn publish(&mut self, topic: &str, payload: &str) -> Result<(), RumqttError> {
+        let queued = self.requests.publish(topic, QoS::AtLeastOnce, false, payload.as_bytes().to_vec()).await;
+        queued.map_err(|error| RumqttError::Connection(error.to_string()))?;
+        let accepted = |ack: &PubAck| matches!(ack.reason, PubAckReason::Success | PubAckReason::NoMatchingSubscribers);
+        let response = self.wait_for(RESPONSE_TIMEOUT, |packet| match packet {
+            Packet::PubAck(ack) => Some(accepted(ack)),
             _ => None,
         });
-        done(answered.await?, "the publish was refused")
+        ensure_granted(response.await?, "the publish was refused")
     }
 
     /// Waits for the message with this payload.
-    pub async fn message(&mut self, payload: &str, limit: Duration) -> Result<(), Lost> {
-        let wanted = |packet: &Packet| match packet {
+    pub async fn wait_for_message(&mut self, payload: &str, max_wait: Duration) -> Result<(), RumqttError> {
+        let select = |packet: &Packet| match packet {
             Packet::Publish(message) if message.payload == payload.as_bytes() => Some(()),
             _ => None,
         };
-        self.wait_for(limit, wanted).await
+        self.wait_for(max_wait, select).await
     }
 
     /// Sends DISCONNECT; dropping a client without it closes the socket abruptly.
-    pub async fn leave(mut self) {
+    pub async fn disconnect(mut self) {
         if self.requests.disconnect().await.is_ok() {
             // It ends when the broker has closed the connection.
-            let _ = self.wait_for::<()>(ANSWER, |_| None).await;
+            let _ = self.wait_for::<()>(RESPONSE_TIMEOUT, |_| None).await;
         }
     }
 
-    async fn wait_for<T>(&mut self, limit: Duration, wanted: impl Fn(&Packet) -> Option<T>) -> Result<T, Lost> {
+    async fn wait_for<T>(&mut self, max_wait: Duration, select: impl Fn(&Packet) -> Option<T>) -> Result<T, RumqttError> {
         let started = Instant::now();
         loop {
-            match timeout(limit.saturating_sub(started.elapsed()), self.connection.poll()).await {
-                Err(_) => return Err(Lost::Silence),
-                Ok(Err(error)) => return Err(Lost::Connection(error.to_string())),
-                Ok(Ok(Event::Incoming(Packet::Disconnect(goodbye)))) => {
-                    return Err(Lost::Connection(format!("{:?}", goodbye.reason_code)));
+            match timeout(max_wait.saturating_sub(started.elapsed()), self.connection.poll()).await {
+                Err(_) => return Err(RumqttError::Timeout),
+                Ok(Err(error)) => return Err(RumqttError::Connection(error.to_string())),
+                Ok(Ok(Event::Incoming(Packet::Disconnect(disconnect)))) => {
+                    return Err(RumqttError::Connection(format!("{:?}", disconnect.reason_code)));
                 }
                 Ok(Ok(Event::Incoming(packet))) => {
-                    if let Some(found) = wanted(&packet) {
+                    if let Some(found) = select(&packet) {
                         return Ok(found);
                     }
                 }

@@ -6,38 +6,38 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use crate::disk::{compile, text};
+use crate::disk::{compile_shared_library, path_to_string};
 
 /// The wall clock of the processes that are started with it.
 #[derive(Debug, Clone)]
-pub struct Clock {
-    offset: PathBuf,
+pub struct SkewedClock {
+    offset_file: PathBuf,
 }
 
-impl Clock {
+impl SkewedClock {
     /// Right at first. The file that says how wrong it is lies beside the directory.
-    pub fn beside(dir: &Path) -> Self {
-        let clock = Self { offset: PathBuf::from(format!("{}.clock", dir.display())) };
-        fs::write(&clock.offset, 0i64.to_ne_bytes()).expect("a file for the clock's offset");
+    pub fn for_data_dir(dir: &Path) -> Self {
+        let clock = Self { offset_file: PathBuf::from(format!("{}.clock", dir.display())) };
+        fs::write(&clock.offset_file, 0i64.to_ne_bytes()).expect("a file for the clock's offset");
         clock
     }
 
     /// The environment of a process with this clock.
     pub fn env(&self) -> Vec<(String, String)> {
-        vec![("LD_PRELOAD".into(), text(library())), ("CLOCK_OFFSET".into(), text(&self.offset))]
+        vec![("LD_PRELOAD".into(), path_to_string(preload_library())), ("CLOCK_OFFSET".into(), path_to_string(&self.offset_file))]
     }
 
     /// From now on the clock is wrong by so many seconds, in running processes too.
-    pub fn set(&self, seconds: i64) {
+    pub fn set_offset(&self, seconds: i64) {
         // In place, as the other side has it mapped.
-        let file = fs::File::options().write(true).open(&self.offset).expect("the file is there");
+        let file = fs::File::options().write(true).open(&self.offset_file).expect("the file is there");
         file.write_all_at(&seconds.to_ne_bytes(), 0).expect("the offset can be written");
     }
 }
 
-fn library() -> &'static Path {
+fn preload_library() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
-    PATH.get_or_init(|| compile("clock", include_str!("../disk/clock.c")))
+    PATH.get_or_init(|| compile_shared_library("clock", include_str!("../disk/clock.c")))
 }
 
 #[cfg(test)]
@@ -47,20 +47,20 @@ mod tests {
 
     use super::*;
 
-    fn told(clock: &Clock) -> i64 {
+    fn reported_time(clock: &SkewedClock) -> i64 {
         let output = Command::new("date").arg("+%s").envs(clock.env()).output().expect("date runs");
         String::from_utf8_lossy(&output.stdout).trim().parse().expect("seconds")
     }
 
     #[test]
-    fn a_process_sees_the_time_that_it_is_told() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let clock = Clock::beside(&folder.path().join("node"));
+    fn process_sees_the_configured_offset() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let clock = SkewedClock::for_data_dir(&dir.path().join("node"));
         let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs() as i64;
         for offset in [0, -3600] {
-            clock.set(offset);
+            clock.set_offset(offset);
             let before = now();
-            let reported = told(&clock);
+            let reported = reported_time(&clock);
             assert!((before..=now()).contains(&(reported - offset)), "{reported} with an offset of {offset}");
         }
     }

@@ -4,22 +4,22 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use crate::net::Condition;
+use crate::net::LinkCondition;
 use clap::Args;
 
-use crate::client::Client;
-use crate::cluster::{Cluster, Disks, Setup};
-use crate::run::{percentile, shown};
+use crate::client::RumqttClient;
+use crate::cluster::{ChaosCluster, DiskMode, ClusterSetup};
+use crate::run::{percentile, format_percentiles};
 
 /// A client that is refused tries again after this.
-const AGAIN: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Longer than a node may be silent before it is declared down.
-const CUT_OFF: Duration = Duration::from_secs(12);
+const PARTITION_DURATION: Duration = Duration::from_secs(12);
 /// After which a cluster counts as broken.
-const NEVER: Duration = Duration::from_secs(30);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub struct FailoverArgs {
     /// The program to start the nodes with.
     #[arg(long, env = "ROLLCALL_BIN", default_value = "target/debug/rollcall")]
     rollcall: PathBuf,
@@ -36,86 +36,86 @@ pub struct Arguments {
 
 /// # Errors
 /// A cluster that does not recover, or not soon enough.
-pub async fn run(arguments: &Arguments) -> Result<(), String> {
-    let setup = Setup {
+pub async fn run(arguments: &FailoverArgs) -> Result<(), String> {
+    let setup = ClusterSetup {
         rollcall: &arguments.rollcall,
         size: 3,
         settings: &[],
-        disks: Disks::Kept,
+        disks: DiskMode::Reliable,
         zones: false,
         disk_mib: None,
         net: true,
         clocks: false,
-        guest: false,
-        keep: false,
+        spare_node: false,
+        keep_dirs: false,
     };
-    let mut cluster = Cluster::start(&setup).await?;
-    let outcome = measure(&mut cluster, arguments).await;
-    cluster.finish(outcome)
+    let mut cluster = ChaosCluster::start(&setup).await?;
+    let result = measure(&mut cluster, arguments).await;
+    cluster.finish(result)
 }
 
-async fn measure(cluster: &mut Cluster, arguments: &Arguments) -> Result<(), String> {
-    let mut taken_in = Vec::new();
+async fn measure(cluster: &mut ChaosCluster, arguments: &FailoverArgs) -> Result<(), String> {
+    let mut reconnect_times = Vec::new();
     for round in 0..arguments.times {
-        taken_in.push(kill_leader(cluster, round).await?);
-        eprintln!("failover: {} of {}: {:.2?}", round + 1, arguments.times, taken_in[usize::from(round)]);
+        reconnect_times.push(kill_leader(cluster, round).await?);
+        eprintln!("failover: {} of {}: {:.2?}", round + 1, arguments.times, reconnect_times[usize::from(round)]);
     }
-    let mut healed = Vec::new();
+    let mut recovery_times = Vec::new();
     for round in 0..arguments.partitions {
-        healed.push(cut_off_leader(cluster).await?);
-        eprintln!("failover: partition {} of {}: {:.2?}", round + 1, arguments.partitions, healed[usize::from(round)]);
+        recovery_times.push(partition_leader(cluster).await?);
+        eprintln!("failover: partition {} of {}: {:.2?}", round + 1, arguments.partitions, recovery_times[usize::from(round)]);
     }
-    tell("the leader is killed, a client of it is taken in elsewhere", &taken_in);
-    tell("a partition heals, the node that was cut off serves again", &healed);
-    match percentile(&taken_in, 0.99) {
-        Some(slow) if slow.as_secs_f64() > arguments.most => {
+    print_percentiles("the leader is killed, a client of it is taken in elsewhere", &reconnect_times);
+    print_percentiles("a partition heals, the node that was cut off serves again", &recovery_times);
+    match percentile(&reconnect_times, 0.99) {
+        Some(p99) if p99.as_secs_f64() > arguments.most => {
             Err(format!("99 % of the clients must be taken in within {} s", arguments.most))
         }
         Some(_) | None => Ok(()),
     }
 }
 
-fn tell(what: &str, values: &[Duration]) {
-    let [middle, slow, longest] = shown(values);
-    println!("{what}, {} times: p50 {middle}, p99 {slow}, longest {longest}", values.len());
+fn print_percentiles(label: &str, values: &[Duration]) {
+    let [p50, p99, max] = format_percentiles(values);
+    println!("{label}, {} times: p50 {p50}, p99 {p99}, longest {max}", values.len());
 }
 
-async fn leader(cluster: &Cluster) -> Result<usize, String> {
+async fn require_leader(cluster: &ChaosCluster) -> Result<usize, String> {
     cluster.leader().await?.ok_or_else(|| "the cluster has no leader".to_owned())
 }
 
-async fn kill_leader(cluster: &mut Cluster, round: u16) -> Result<Duration, String> {
-    let victim = leader(cluster).await?;
+async fn kill_leader(cluster: &mut ChaosCluster, round: u16) -> Result<Duration, String> {
+    let victim = require_leader(cluster).await?;
     let ports = cluster.mqtt_ports();
     let client_id = format!("device-{round}");
-    let client = Client::connect(&client_id, ports[victim]).await.map_err(|lost| format!("{lost:?}"))?;
+    let client = RumqttClient::connect(&client_id, ports[victim]).await.map_err(|error| format!("{error:?}"))?;
     let others: Vec<u16> = (0..cluster.size()).filter(|node| *node != victim).map(|node| ports[node]).collect();
     cluster.kill(victim)?;
-    let killed = Instant::now();
+    let killed_at = Instant::now();
     drop(client);
-    let mut turn = usize::from(round);
-    let back = loop {
-        match Client::connect(&client_id, others[turn % others.len()]).await {
+    let mut attempt = usize::from(round);
+    let reconnected = loop {
+        match RumqttClient::connect(&client_id, others[attempt % others.len()]).await {
             Ok(client) => break client,
-            Err(lost) if killed.elapsed() > NEVER => return Err(format!("nobody takes the client in: {lost:?}")),
-            Err(_) => tokio::time::sleep(AGAIN).await,
+            Err(error) if killed_at.elapsed() > FAILOVER_TIMEOUT => return Err(format!("nobody takes the client in: {error:?}")),
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
-        turn += 1;
+        attempt += 1;
     };
-    let took = killed.elapsed();
-    back.leave().await;
+    let elapsed = killed_at.elapsed();
+    reconnected.disconnect().await;
     cluster.spawn(victim)?;
-    cluster.all_ready().await?;
-    Ok(took)
+    cluster.wait_until_all_ready().await?;
+    Ok(elapsed)
 }
 
-async fn cut_off_leader(cluster: &mut Cluster) -> Result<Duration, String> {
-    let victim = leader(cluster).await?;
+async fn partition_leader(cluster: &mut ChaosCluster) -> Result<Duration, String> {
+    let victim = require_leader(cluster).await?;
     let net = cluster.net().ok_or("this cluster's network cannot be cut")?;
-    net.set_around(victim, Condition::CUT);
-    tokio::time::sleep(CUT_OFF).await;
+    net.set_all_links_of(victim, LinkCondition::CUT);
+    tokio::time::sleep(PARTITION_DURATION).await;
     net.heal();
-    let healed = Instant::now();
-    cluster.all_ready().await?;
-    Ok(healed.elapsed())
+    let healed_at = Instant::now();
+    cluster.wait_until_all_ready().await?;
+    Ok(healed_at.elapsed())
 }

@@ -1,34 +1,34 @@
 //! Thousands of bad logins a second from one address: clients from another address must hardly feel it, and the log gets a
 //! bounded part of it.
 
-mod bad;
-mod good;
+mod invalid_logins;
+mod valid_logins;
 
 use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use crate::cluster::Cluster;
-use crate::flood::bad::{Answered, SOURCE};
-use crate::flood::good::{Good, Logins};
+use crate::cluster::ChaosCluster;
+use crate::flood::invalid_logins::{FloodCounts, FLOOD_SOURCE_ADDRESS};
+use crate::flood::valid_logins::{ValidUsers, LoginResults};
 use crate::gather;
-use crate::options::Options;
-use crate::run::{percentile, shown};
+use crate::options::ClusterArgs;
+use crate::run::{percentile, format_percentiles};
 
 /// Events of refused connections that a node makes at once, and each second: the defaults.
-const BURST: u64 = 1_000;
-const RATE: u64 = 100;
-const DROPPED: &str = "rollcall_refusal_events_dropped_total";
+const REFUSAL_EVENT_BURST: u64 = 1_000;
+const REFUSAL_EVENTS_PER_SECOND: u64 = 100;
+const DROPPED_EVENTS_METRIC: &str = "rollcall_refusal_events_dropped_total";
 /// Wrong passwords of one address that a node checks at once, by default: a right one that it has not seen waits for them.
-const WRONG_BURST: u32 = 20;
+const FAILED_LOGIN_BURST: u32 = 20;
 /// Until the last refusal is an event or is counted.
-const COUNTED: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(200);
+const ACCOUNTING_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub struct FloodArgs {
     #[command(flatten)]
-    options: Options,
+    options: ClusterArgs,
     /// Seconds that the flood lasts, and as many before it without one.
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u16).range(2..))]
     seconds: u16,
@@ -45,102 +45,102 @@ pub struct Arguments {
 
 /// # Errors
 /// Others feel it, somebody was let in, or the log has more of it than it should.
-pub async fn run(arguments: &Arguments) -> Result<(), String> {
+pub async fn run(arguments: &FloodArgs) -> Result<(), String> {
     let settings = arguments.options.settings(&[]);
-    let cluster = Cluster::start(&arguments.options.setup(&settings)).await?;
-    let outcome = match measure(&cluster, arguments).await {
-        Ok(broken) if broken.is_empty() => Ok(()),
-        Ok(broken) => Err(broken.join("\n")),
+    let cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
+    let result = match measure(&cluster, arguments).await {
+        Ok(violations) if violations.is_empty() => Ok(()),
+        Ok(violations) => Err(violations.join("\n")),
         Err(error) => Err(error),
     };
-    cluster.finish(outcome)
+    cluster.finish(result)
 }
 
-async fn measure(cluster: &Cluster, arguments: &Arguments) -> Result<Vec<String>, String> {
-    let time = Duration::from_secs(arguments.seconds.into());
-    let good = Good::enter(cluster, time, arguments.light).await?;
-    let quiet = good.log_in(cluster, 0, time).await?;
+async fn measure(cluster: &ChaosCluster, arguments: &FloodArgs) -> Result<Vec<String>, String> {
+    let duration = Duration::from_secs(arguments.seconds.into());
+    let good = ValidUsers::create(cluster, duration, arguments.light).await?;
+    let baseline = good.measure_logins(cluster, 0, duration).await?;
     let after = cluster.get(0, "cluster").await?["seq"].as_u64().ok_or("the cluster has no position")?;
-    let dropped = dropped(cluster).await?;
-    let cpu = cluster.cpu()?;
-    let begun = Instant::now();
-    let (answered, flooded) =
-        tokio::try_join!(bad::flood(cluster.mqtt_ports(), arguments.rate, time), good.log_in(cluster, 1, time))?;
-    let cpu = (cluster.cpu()? - cpu).as_secs_f64();
-    let took = begun.elapsed();
-    let refused = answered.refused;
-    let rate = answered.refused as f64 / took.as_secs_f64();
-    println!("{refused} bad logins were refused, {rate:.0} a second; the nodes used {cpu:.1} s of CPU in {took:.1?}");
-    let mut broken = slower(&quiet, &flooded, cluster.size() as u32, Duration::from_millis(arguments.most_ms));
-    if answered.let_in > 0 {
-        broken.push(format!("{} wrong passwords were taken for right", answered.let_in));
+    let dropped_before = count_dropped_events(cluster).await?;
+    let cpu = cluster.cpu_time()?;
+    let started = Instant::now();
+    let (counts, flooded) =
+        tokio::try_join!(invalid_logins::flood(cluster.mqtt_ports(), arguments.rate, duration), good.measure_logins(cluster, 1, duration))?;
+    let cpu = (cluster.cpu_time()? - cpu).as_secs_f64();
+    let elapsed = started.elapsed();
+    let refused = counts.refused;
+    let rate = counts.refused as f64 / elapsed.as_secs_f64();
+    println!("{refused} bad logins were refused, {rate:.0} a second; the nodes used {cpu:.1} s of CPU in {elapsed:.1?}");
+    let mut violations = check_login_latency(&baseline, &flooded, cluster.size() as u32, Duration::from_millis(arguments.most_ms));
+    if counts.accepted > 0 {
+        violations.push(format!("{} wrong passwords were taken for right", counts.accepted));
     }
-    broken.extend(counted(cluster, after, dropped, &answered, took).await?);
-    Ok(broken)
+    violations.extend(check_refusal_accounting(cluster, after, dropped_before, &counts, elapsed).await?);
+    Ok(violations)
 }
 
 /// The `nodes` share one machine.
-fn slower(quiet: &Logins, flooded: &Logins, nodes: u32, most: Duration) -> Vec<String> {
+fn check_login_latency(baseline: &LoginResults, flooded: &LoginResults, nodes: u32, max_slowdown: Duration) -> Vec<String> {
     println!("{:<28} {:>32} {:>32}", "good logins", "without: p50, p99, longest", "under the flood");
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     let kinds = [
-        ("with a remembered password", &quiet.remembered, &flooded.remembered, 0),
-        ("for the first time", &quiet.first, &flooded.first, WRONG_BURST * nodes),
+        ("with a remembered password", &baseline.cached, &flooded.cached, 0),
+        ("for the first time", &baseline.first, &flooded.first, FAILED_LOGIN_BURST * nodes),
     ];
-    for (name, quiet, flooded, hashed_before) in kinds {
-        let [before, under] = [quiet, flooded].map(|took| took.iter().flatten().copied().collect::<Vec<_>>());
-        println!("{name:<28} {:>32} {:>32}", shown(&before).join(" "), shown(&under).join(" "));
-        let failed: Vec<_> = quiet.iter().chain(flooded).filter_map(|took| took.as_ref().err()).collect();
+    for (name, baseline, flooded, hashes_ahead) in kinds {
+        let [before, under] = [baseline, flooded].map(|results| results.iter().flatten().copied().collect::<Vec<_>>());
+        println!("{name:<28} {:>32} {:>32}", format_percentiles(&before).join(" "), format_percentiles(&under).join(" "));
+        let failed: Vec<_> = baseline.iter().chain(flooded).filter_map(|result| result.as_ref().err()).collect();
         if let Some(first) = failed.first() {
-            broken.push(format!("{} logins {name} failed, the first by {first:?}", failed.len()));
+            violations.push(format!("{} logins {name} failed, the first by {first:?}", failed.len()));
         }
-        let waits = percentile(&before, 0.5).unwrap_or_default() * hashed_before;
-        let [before, under] = [before, under].map(|took| percentile(&took, 0.99).unwrap_or(Duration::MAX));
-        let allowed = before.saturating_add(most + waits);
+        let queueing_delay = percentile(&before, 0.5).unwrap_or_default() * hashes_ahead;
+        let [before, under] = [before, under].map(|latencies| percentile(&latencies, 0.99).unwrap_or(Duration::MAX));
+        let allowed = before.saturating_add(max_slowdown + queueing_delay);
         if under > allowed {
-            broken.push(format!("99 % of the logins {name} took up to {under:.1?}, {allowed:.1?} are allowed"));
+            violations.push(format!("99 % of the logins {name} took up to {under:.1?}, {allowed:.1?} are allowed"));
         }
     }
-    broken
+    violations
 }
 
 /// Each refusal is an event or is counted, and only so many are events.
-async fn counted(
-    cluster: &Cluster,
+async fn check_refusal_accounting(
+    cluster: &ChaosCluster,
     after: u64,
     before: u64,
-    answered: &Answered,
-    took: Duration,
+    counts: &FloodCounts,
+    elapsed: Duration,
 ) -> Result<Vec<String>, String> {
-    let least = answered.refused;
-    let most = answered.refused + answered.unknown;
-    let begun = Instant::now();
+    let min_refusals = counts.refused;
+    let max_refusals = counts.refused + counts.unknown;
+    let started = Instant::now();
     let (events, dropped) = loop {
-        let events = gather::events_after(cluster, 0, after).await?;
-        let of_flood = |peer: &str| peer.starts_with(&format!("{SOURCE}:"));
+        let events = gather::fetch_events_after(cluster, 0, after).await?;
+        let of_flood = |peer: &str| peer.starts_with(&format!("{FLOOD_SOURCE_ADDRESS}:"));
         let events = events.iter().filter(|event| event["peername"].as_str().is_some_and(of_flood)).count() as u64;
-        let dropped = dropped(cluster).await? - before;
-        if events + dropped >= least || begun.elapsed() > COUNTED {
+        let dropped = count_dropped_events(cluster).await? - before;
+        if events + dropped >= min_refusals || started.elapsed() > ACCOUNTING_TIMEOUT {
             break (events, dropped);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
-    let allowed = cluster.size() as u64 * (BURST + RATE * (took.as_secs() + 1));
-    println!("{events} of them are events, at most {allowed} may be; {dropped} are counted in {DROPPED}");
-    let mut broken = Vec::new();
+    let allowed = cluster.size() as u64 * (REFUSAL_EVENT_BURST + REFUSAL_EVENTS_PER_SECOND * (elapsed.as_secs() + 1));
+    println!("{events} of them are events, at most {allowed} may be; {dropped} are counted in {DROPPED_EVENTS_METRIC}");
+    let mut violations = Vec::new();
     if events > allowed {
-        broken.push(format!("{events} refusals are events, at most {allowed} may be"));
+        violations.push(format!("{events} refusals are events, at most {allowed} may be"));
     }
-    if !(least..=most).contains(&(events + dropped)) {
-        broken.push(format!("{events} events and {dropped} counted are not the {least} (to {most}) refusals"));
+    if !(min_refusals..=max_refusals).contains(&(events + dropped)) {
+        violations.push(format!("{events} events and {dropped} counted are not the {min_refusals} (to {max_refusals}) refusals"));
     }
-    Ok(broken)
+    Ok(violations)
 }
 
-async fn dropped(cluster: &Cluster) -> Result<u64, String> {
+async fn count_dropped_events(cluster: &ChaosCluster) -> Result<u64, String> {
     let mut sum = 0;
     for node in 0..cluster.size() {
-        sum += cluster.counter(node, DROPPED).await?;
+        sum += cluster.counter(node, DROPPED_EVENTS_METRIC).await?;
     }
     Ok(sum)
 }
@@ -148,16 +148,16 @@ async fn dropped(cluster: &Cluster) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mqtt::link::Lost;
+    use crate::mqtt::link::ConnectionError;
 
     #[test]
-    fn logins_that_a_flood_holds_up_are_found() {
+    fn slow_or_failed_logins_under_flood_are_violations() {
         let logins =
-            |ms| Logins { remembered: vec![Ok(Duration::from_millis(ms))], first: vec![Ok(Duration::from_millis(50))] };
-        let most = Duration::from_millis(100);
-        assert!(slower(&logins(1), &logins(99), 3, most).is_empty());
-        assert_eq!(slower(&logins(1), &logins(102), 3, most).len(), 1);
-        let refused = Logins { first: vec![Err(Lost::Refused(0x86)), Ok(Duration::ZERO)], ..logins(1) };
-        assert_eq!(slower(&logins(1), &refused, 3, most).len(), 1);
+            |ms| LoginResults { cached: vec![Ok(Duration::from_millis(ms))], first: vec![Ok(Duration::from_millis(50))] };
+        let max_slowdown = Duration::from_millis(100);
+        assert!(check_login_latency(&logins(1), &logins(99), 3, max_slowdown).is_empty());
+        assert_eq!(check_login_latency(&logins(1), &logins(102), 3, max_slowdown).len(), 1);
+        let refused = LoginResults { first: vec![Err(ConnectionError::Refused(0x86)), Ok(Duration::ZERO)], ..logins(1) };
+        assert_eq!(check_login_latency(&logins(1), &refused, 3, max_slowdown).len(), 1);
     }
 }

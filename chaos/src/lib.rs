@@ -6,7 +6,7 @@ pub mod check;
 pub mod client;
 pub mod clock;
 pub mod cluster;
-pub mod cpu;
+pub mod process_stats;
 pub mod disk;
 pub mod durable;
 pub mod failover;

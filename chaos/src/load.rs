@@ -1,14 +1,14 @@
 //! What clients do while the cluster is hurt. Each kind of work writes into the history what it did and saw.
 
 pub mod appliance;
-pub mod author;
+pub mod value_writer;
 pub mod barrier;
 pub mod collector;
 pub mod comparison;
 pub mod crowd;
 pub mod devices;
 pub mod filler;
-pub mod follower;
+pub mod value_observer;
 pub mod limits;
 pub mod list;
 pub mod listener;
@@ -21,9 +21,9 @@ pub mod retained;
 pub mod rivals;
 pub mod shared;
 pub mod sleeper;
-pub mod stream;
+pub mod event_stream;
 pub mod takeover;
-pub mod visit;
+pub mod recorded;
 pub mod wills;
 
 use std::sync::Arc;
@@ -34,52 +34,52 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::sync::watch;
 
-use crate::history::Recorder;
+use crate::history::RunRecorder;
 
 /// From a publish to its arrival, at most: a fault may hold it for as long as it lasts.
-const DELIVERY: Duration = Duration::from_secs(30);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What all clients share.
 #[derive(Clone)]
-pub struct Scene {
-    pub ports: Arc<[u16]>,
-    pub http: Arc<[u16]>,
+pub struct LoadContext {
+    pub mqtt_ports: Arc<[u16]>,
+    pub http_ports: Arc<[u16]>,
     /// How many of these nodes are there, or should be.
-    pub nodes: Arc<AtomicUsize>,
+    pub active_nodes: Arc<AtomicUsize>,
     /// How many are always there, or should be.
-    pub size: usize,
-    pub recorder: Arc<Recorder>,
+    pub permanent_nodes: usize,
+    pub recorder: Arc<RunRecorder>,
     /// The work is over.
-    pub over: watch::Receiver<bool>,
+    pub stop: watch::Receiver<bool>,
     /// Counts the reconnect storms.
-    pub storm: watch::Receiver<u64>,
+    pub storm_count: watch::Receiver<u64>,
 }
 
-impl Scene {
-    pub fn working(&self) -> bool {
-        !*self.over.borrow()
+impl LoadContext {
+    pub fn is_running(&self) -> bool {
+        !*self.stop.borrow()
     }
 
-    pub fn nodes(&self) -> usize {
-        self.nodes.load(Ordering::Relaxed)
+    pub fn active_node_count(&self) -> usize {
+        self.active_nodes.load(Ordering::Relaxed)
     }
 
-    pub fn any_node(&self, rng: &mut SmallRng) -> usize {
-        rng.random_range(0..self.nodes())
+    pub fn random_node(&self, rng: &mut SmallRng) -> usize {
+        rng.random_range(0..self.active_node_count())
     }
 
     /// A node, and another one.
-    pub fn two_nodes(&self, rng: &mut SmallRng) -> (usize, usize) {
-        let nodes = self.nodes();
-        let here = rng.random_range(0..nodes);
-        (here, (here + rng.random_range(1..nodes)) % nodes)
+    pub fn random_node_pair(&self, rng: &mut SmallRng) -> (usize, usize) {
+        let nodes = self.active_node_count();
+        let first = rng.random_range(0..nodes);
+        (first, (first + rng.random_range(1..nodes)) % nodes)
     }
 
     /// Sleeps so many milliseconds, unless the work is over before.
-    pub async fn pause(&self, rng: &mut SmallRng, ms: std::ops::Range<u64>) {
-        let time = Duration::from_millis(rng.random_range(ms));
-        let mut over = self.over.clone();
+    pub async fn sleep_random(&self, rng: &mut SmallRng, range_ms: std::ops::Range<u64>) {
+        let duration = Duration::from_millis(rng.random_range(range_ms));
+        let mut stop = self.stop.clone();
         // Either end of the wait is fine.
-        let _ = tokio::time::timeout(time, over.wait_for(|over| *over)).await;
+        let _ = tokio::time::timeout(duration, stop.wait_for(|stop| *stop)).await;
     }
 }

@@ -9,49 +9,49 @@ use rollcall_chaos::{access, failover, flood, mass, rolling, run, sinks};
 
 #[derive(Debug, Parser)]
 #[command(about = "Breaks a cluster for a while and checks its promises afterwards.")]
-struct Cli {
+struct ChaosCli {
     #[command(subcommand)]
-    what: What,
+    what: ChaosCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum ChaosCommand {
     /// Runs clients while faults are injected, and checks all promises. `--profile` selects the clients and faults.
-    Run(run::Arguments),
+    Run(run::RunArgs),
     /// How soon clients are taken in elsewhere when the leader dies, measured many times.
-    Failover(failover::Arguments),
+    Failover(failover::FailoverArgs),
     /// Node after node is restarted below thousands of clients: nothing is lost, and all of them are told.
-    Rolling(rolling::Arguments),
+    Rolling(rolling::RollingArgs),
     /// Thousands of clients die, together with their node and without it: every end is told once, and nobody else waits.
-    Mass(mass::Arguments),
+    Mass(mass::MassArgs),
     /// What connects and messages cost with many users and policies, beside a cluster that has none.
-    Access(access::Arguments),
+    Access(access::AccessArgs),
     /// Thousands of bad logins a second from one address: what others feel, and what the log gets.
-    Flood(flood::Arguments),
+    Flood(flood::FloodArgs),
     /// Lifecycle events for a webhook that fails in every way, while the nodes that give them die.
-    Sinks(sinks::Arguments),
+    Sinks(sinks::SinksArgs),
     /// The clients of `mass`, as a process of their own that can be killed.
     #[command(hide = true)]
-    MassClients(mass::clients::Arguments),
+    MassClients(mass::clients::MassClientsArgs),
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let cli = Cli::parse();
-    let outcome = match &cli.what {
-        What::Run(arguments) => run::run(arguments).await,
-        What::Failover(arguments) => failover::run(arguments).await,
-        What::Rolling(arguments) => rolling::run(arguments).await,
-        What::Mass(arguments) => mass::run(arguments).await,
-        What::Access(arguments) => access::run(arguments).await,
-        What::Flood(arguments) => flood::run(arguments).await,
-        What::Sinks(arguments) => sinks::run(arguments).await,
-        What::MassClients(arguments) => mass::clients::run(arguments).await,
+    let cli = ChaosCli::parse();
+    let result = match &cli.what {
+        ChaosCommand::Run(arguments) => run::run(arguments).await,
+        ChaosCommand::Failover(arguments) => failover::run(arguments).await,
+        ChaosCommand::Rolling(arguments) => rolling::run(arguments).await,
+        ChaosCommand::Mass(arguments) => mass::run(arguments).await,
+        ChaosCommand::Access(arguments) => access::run(arguments).await,
+        ChaosCommand::Flood(arguments) => flood::run(arguments).await,
+        ChaosCommand::Sinks(arguments) => sinks::run(arguments).await,
+        ChaosCommand::MassClients(arguments) => mass::clients::run(arguments).await,
     };
-    match outcome {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(broken) => {
-            eprintln!("chaos: BROKEN: {broken}");
+        Err(error) => {
+            eprintln!("chaos: BROKEN: {error}");
             ExitCode::FAILURE
         }
     }

@@ -2,42 +2,42 @@
 //! order, by who is left; no group that was not led there elects anybody; and who connects elsewhere meanwhile feels nothing.
 
 pub mod clients;
-mod judge;
+mod check;
 mod probe;
 
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 
-use crate::cluster::Cluster;
+use crate::cluster::ChaosCluster;
 use crate::gather;
-use crate::mass::clients::Clients;
-use crate::mass::judge::{Election, End, Groups, elections, ends, groups};
-use crate::mass::probe::Probes;
-use crate::options::Options;
-use crate::run::{percentile, shown};
+use crate::mass::clients::ClientProcesses;
+use crate::mass::check::{ElectionSummary, EventSummary, GroupLeaders, summarize_elections, check_disconnect_events, parse_group_leaders};
+use crate::mass::probe::ConnectProbes;
+use crate::options::ClusterArgs;
+use crate::run::{percentile, format_percentiles};
 use crate::sockets;
 
-const SETTINGS: [&str; 1] = ["events.retention=100000000"];
+const NODE_SETTINGS: [&str; 1] = ["events.retention=100000000"];
 /// Files of a node beside its clients' sockets.
-const OTHER_FILES: u64 = 1_000;
+const EXTRA_OPEN_FILES: u64 = 1_000;
 /// Before and after a death, so that the probes see both.
-const QUIET: Duration = Duration::from_secs(3);
+const QUIET_PERIOD: Duration = Duration::from_secs(3);
 /// From the death to the last event, at most: longer than a node's timeout and the reaping of all it held.
-const ALL_OUT: Duration = Duration::from_secs(90);
-const LOOK: Duration = Duration::from_millis(100);
-const PAGE: usize = 1_000;
+const DISCONNECT_EVENTS_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const PAGE_SIZE: usize = 1_000;
 
 /// Who dies beside the clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Death {
+enum CrashScope {
     /// Nobody: their node stays.
     Clients,
     /// Their node, with them.
     Node,
 }
 
-impl Death {
+impl CrashScope {
     fn reason(self) -> &'static str {
         match self {
             Self::Clients => "tcp_closed",
@@ -47,9 +47,9 @@ impl Death {
 }
 
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub struct MassArgs {
     #[command(flatten)]
-    options: Options,
+    options: ClusterArgs,
     /// Clients that die.
     #[arg(long, default_value_t = 18_000, value_parser = clap::value_parser!(u32).range(1..=200_000))]
     connections: u32,
@@ -57,8 +57,8 @@ pub struct Arguments {
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=50))]
     processes: u8,
     /// What dies, one after the other.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Death::Clients, Death::Node])]
-    deaths: Vec<Death>,
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [CrashScope::Clients, CrashScope::Node])]
+    deaths: Vec<CrashScope>,
     /// Milliseconds that a connect at another node may take meanwhile.
     #[arg(long, default_value_t = 200)]
     most_ms: u64,
@@ -66,91 +66,91 @@ pub struct Arguments {
 
 /// # Errors
 /// A bound that does not hold.
-pub async fn run(arguments: &Arguments) -> Result<(), String> {
-    sockets::make_room(u64::from(arguments.connections) + OTHER_FILES)?;
-    let settings = arguments.options.settings(&SETTINGS);
-    let mut cluster = Cluster::start(&arguments.options.setup(&settings)).await?;
-    let mut broken = Vec::new();
-    for &death in &arguments.deaths {
-        match die(&mut cluster, arguments, death).await {
-            Ok(violations) => broken.extend(violations),
-            Err(error) => broken.push(error),
+pub async fn run(arguments: &MassArgs) -> Result<(), String> {
+    sockets::raise_open_file_limit(u64::from(arguments.connections) + EXTRA_OPEN_FILES)?;
+    let settings = arguments.options.settings(&NODE_SETTINGS);
+    let mut cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
+    let mut violations = Vec::new();
+    for &scope in &arguments.deaths {
+        match crash_and_check(&mut cluster, arguments, scope).await {
+            Ok(found) => violations.extend(found),
+            Err(error) => violations.push(error),
         }
     }
-    cluster.finish(if broken.is_empty() { Ok(()) } else { Err(broken.join("\n")) })
+    cluster.finish(if violations.is_empty() { Ok(()) } else { Err(violations.join("\n")) })
 }
 
 /// One death, and what it breaks.
-async fn die(cluster: &mut Cluster, arguments: &Arguments, death: Death) -> Result<Vec<String>, String> {
-    cluster.all_ready().await?;
-    let victim = follower(cluster).await?;
+async fn crash_and_check(cluster: &mut ChaosCluster, arguments: &MassArgs, scope: CrashScope) -> Result<Vec<String>, String> {
+    cluster.wait_until_all_ready().await?;
+    let victim = find_follower(cluster).await?;
     let others: Vec<usize> = (0..cluster.size()).filter(|&node| node != victim).collect();
-    let prefix = format!("{}-", death.reason());
+    let prefix = format!("{}-", scope.reason());
     let witness = others[0];
     let started = Instant::now();
     let ports = cluster.mqtt_ports();
-    let mut clients = Clients::start(ports[victim], arguments.connections, arguments.processes, &prefix).await?;
+    let mut clients = ClientProcesses::start(ports[victim], arguments.connections, arguments.processes, &prefix).await?;
     println!("\nmass: {} clients are at node-{victim} after {:.1?}", arguments.connections, started.elapsed());
-    let probes = Probes::start(others.iter().map(|&node| (node, ports[node])));
-    tokio::time::sleep(QUIET).await;
+    let probes = ConnectProbes::start(others.iter().map(|&node| (node, ports[node])));
+    tokio::time::sleep(QUIET_PERIOD).await;
     let view = cluster.get(witness, "cluster").await?;
-    let before = groups(&view);
+    let before = parse_group_leaders(&view);
     let after = view["seq"].as_u64().ok_or("the cluster has no position")?;
-    let died = Instant::now();
+    let crashed_at = Instant::now();
     // The node first: it must see no client go before it.
-    if death == Death::Node {
+    if scope == CrashScope::Node {
         cluster.kill(victim)?;
     }
     clients.kill()?;
-    println!("mass: killed {}", if death == Death::Node { "node and clients" } else { "the clients" });
-    let watched = all_out(cluster, witness, &prefix, after, died, arguments.connections as usize).await?;
-    tokio::time::sleep(QUIET).await;
-    let taken = probes.finish().await?;
-    let held_by = if death == Death::Node { others.clone() } else { vec![victim] };
-    let addresses: Vec<String> = held_by.iter().map(|&node| format!("127.0.0.1:{}", ports[node])).collect();
-    let mut broken = ends(&watched.events, &prefix, arguments.connections, death.reason(), &addresses);
-    broken.extend(alike(cluster, &others, after, &watched.events).await?);
-    tell(death, &watched);
-    broken.extend(elected(cluster, witness, &before, victim).await?);
-    for (node, took) in &taken {
-        broken.extend(judge_probe(*node, took, Duration::from_millis(arguments.most_ms)));
+    println!("mass: killed {}", if scope == CrashScope::Node { "node and clients" } else { "the clients" });
+    let observed = wait_for_disconnect_events(cluster, witness, &prefix, after, crashed_at, arguments.connections as usize).await?;
+    tokio::time::sleep(QUIET_PERIOD).await;
+    let probe_results = probes.finish().await?;
+    let reporting_nodes = if scope == CrashScope::Node { others.clone() } else { vec![victim] };
+    let addresses: Vec<String> = reporting_nodes.iter().map(|&node| format!("127.0.0.1:{}", ports[node])).collect();
+    let mut violations = check_disconnect_events(&observed.events, &prefix, arguments.connections, scope.reason(), &addresses);
+    violations.extend(compare_logs(cluster, &others, after, &observed.events).await?);
+    print_event_delays(scope, &observed);
+    violations.extend(check_elections(cluster, witness, &before, victim).await?);
+    for (node, latencies) in &probe_results {
+        violations.extend(check_probe_latency(*node, latencies, Duration::from_millis(arguments.most_ms)));
     }
-    if death == Death::Node {
+    if scope == CrashScope::Node {
         cluster.spawn(victim)?;
     }
-    Ok(broken)
+    Ok(violations)
 }
 
 /// A node that does not lead the roster.
-async fn follower(cluster: &Cluster) -> Result<usize, String> {
+async fn find_follower(cluster: &ChaosCluster) -> Result<usize, String> {
     let leader = cluster.leader().await?.ok_or("the roster has no leader")?;
     (0..cluster.size()).rev().find(|node| *node != leader).ok_or_else(|| "there is no follower".to_owned())
 }
 
-struct Watched {
-    events: Vec<End>,
+struct ObservedDisconnects {
+    events: Vec<EventSummary>,
     first: Duration,
     last: Duration,
 }
 
 /// Reads the log until all ends are in it; the times count from the death, as the reader saw them.
-async fn all_out(
-    cluster: &Cluster,
+async fn wait_for_disconnect_events(
+    cluster: &ChaosCluster,
     witness: usize,
     prefix: &str,
     mut after: u64,
-    died: Instant,
+    crashed_at: Instant,
     count: usize,
-) -> Result<Watched, String> {
+) -> Result<ObservedDisconnects, String> {
     let mut events = Vec::new();
     let mut seen = 0;
     let mut first = None;
-    while died.elapsed() < ALL_OUT {
-        let page = cluster.get(witness, &format!("events?after={after}&limit={PAGE}")).await?;
+    while crashed_at.elapsed() < DISCONNECT_EVENTS_TIMEOUT {
+        let page = cluster.get(witness, &format!("events?after={after}&limit={PAGE_SIZE}")).await?;
         let items = page["items"].as_array().ok_or_else(|| format!("no items in {page}"))?;
-        let now = died.elapsed();
+        let now = crashed_at.elapsed();
         for item in items {
-            let event = End::read(item)?;
+            let event = EventSummary::from_json(item)?;
             after = event.seq;
             if event.disconnected && event.client.starts_with(prefix) {
                 seen += 1;
@@ -159,25 +159,25 @@ async fn all_out(
             events.push(event);
         }
         if seen >= count {
-            return Ok(Watched { events, first: first.unwrap_or(now), last: now });
+            return Ok(ObservedDisconnects { events, first: first.unwrap_or(now), last: now });
         }
-        if items.len() < PAGE {
-            tokio::time::sleep(LOOK).await;
+        if items.len() < PAGE_SIZE {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-    Err(format!("{seen} of {count} ends are events {ALL_OUT:?} after the death"))
+    Err(format!("{seen} of {count} ends are events {DISCONNECT_EVENTS_TIMEOUT:?} after the death"))
 }
 
 /// The same log at the others.
-async fn alike(cluster: &Cluster, others: &[usize], after: u64, events: &[End]) -> Result<Option<String>, String> {
+async fn compare_logs(cluster: &ChaosCluster, others: &[usize], after: u64, events: &[EventSummary]) -> Result<Option<String>, String> {
     let mut differs = None;
     for &node in &others[1..] {
-        let told = gather::events_after(cluster, node, after).await?;
-        if told.len() < events.len() {
-            return Ok(Some(format!("node-{node} tells {} of {} events", told.len(), events.len())));
+        let fetched = gather::fetch_events_after(cluster, node, after).await?;
+        if fetched.len() < events.len() {
+            return Ok(Some(format!("node-{node} tells {} of {} events", fetched.len(), events.len())));
         }
-        for (item, expected) in told.iter().zip(events) {
-            let event = End::read(item)?;
+        for (item, expected) in fetched.iter().zip(events) {
+            let event = EventSummary::from_json(item)?;
             if event != *expected {
                 differs.get_or_insert_with(|| format!("node-{node} tells {event:?}, not {expected:?}"));
             }
@@ -186,30 +186,30 @@ async fn alike(cluster: &Cluster, others: &[usize], after: u64, events: &[End]) 
     Ok(differs)
 }
 
-fn tell(death: Death, watched: &Watched) {
-    let first = watched.first.as_secs_f64();
-    let last = watched.last.as_secs_f64();
-    println!("ends told as {}: the first {first:.2} s after the death, the last {last:.2} s after it", death.reason());
+fn print_event_delays(scope: CrashScope, observed: &ObservedDisconnects) {
+    let first = observed.first.as_secs_f64();
+    let last = observed.last.as_secs_f64();
+    println!("ends told as {}: the first {first:.2} s after the death, the last {last:.2} s after it", scope.reason());
 }
 
-async fn elected(cluster: &Cluster, witness: usize, before: &Groups, victim: usize) -> Result<Vec<String>, String> {
-    let now = groups(&cluster.get(witness, "cluster").await?);
-    let Election { orphaned, needless } = elections(before, &now, &format!("node-{victim}"));
+async fn check_elections(cluster: &ChaosCluster, witness: usize, before: &GroupLeaders, victim: usize) -> Result<Vec<String>, String> {
+    let now = parse_group_leaders(&cluster.get(witness, "cluster").await?);
+    let ElectionSummary { orphaned, unnecessary } = summarize_elections(before, &now, &format!("node-{victim}"));
     println!(
         "groups: {}, of which {orphaned} were led by node-{victim}; elections of others: {}",
         now.len(),
-        needless.len()
+        unnecessary.len()
     );
-    Ok(needless)
+    Ok(unnecessary)
 }
 
-fn judge_probe(node: usize, took: &[Option<Duration>], most: Duration) -> Option<String> {
-    let answered: Vec<Duration> = took.iter().flatten().copied().collect();
-    let failed = took.len() - answered.len();
-    let count = took.len();
-    let [middle, slow, longest] = shown(&answered);
-    println!("connects at node-{node}: {count}, p50 {middle}, p99 {slow}, longest {longest}, {failed} failed");
-    let late = percentile(&answered, 1.0).is_none_or(|longest| longest > most);
+fn check_probe_latency(node: usize, latencies: &[Option<Duration>], max_latency: Duration) -> Option<String> {
+    let successful: Vec<Duration> = latencies.iter().flatten().copied().collect();
+    let failed = latencies.len() - successful.len();
+    let count = latencies.len();
+    let [p50, p99, max] = format_percentiles(&successful);
+    println!("connects at node-{node}: {count}, p50 {p50}, p99 {p99}, longest {max}, {failed} failed");
+    let late = percentile(&successful, 1.0).is_none_or(|max| max > max_latency);
     (failed > 0 || late)
-        .then(|| format!("a connect at node-{node} took {longest} ({failed} failed), {most:?} are allowed"))
+        .then(|| format!("a connect at node-{node} took {max} ({failed} failed), {max_latency:?} are allowed"))
 }

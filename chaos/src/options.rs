@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::cluster::{Disks, Setup};
+use crate::cluster::{DiskMode, ClusterSetup};
 
 #[derive(Debug, Args)]
-pub struct Options {
+pub struct ClusterArgs {
     /// The program to start the nodes with.
     #[arg(long, env = "ROLLCALL_BIN", default_value = "target/debug/rollcall")]
     pub rollcall: PathBuf,
@@ -22,28 +22,28 @@ pub struct Options {
     settings: Vec<String>,
 }
 
-impl Options {
+impl ClusterArgs {
     /// The run's own and those asked for by name, which come last and win.
     pub fn settings(&self, own: &[&str]) -> Vec<String> {
         own.iter().map(|setting| (*setting).to_owned()).chain(self.settings.iter().cloned()).collect()
     }
 
     /// Disks, clocks and network as they are.
-    pub fn setup<'a>(&'a self, settings: &'a [String]) -> Setup<'a> {
+    pub fn setup<'a>(&'a self, settings: &'a [String]) -> ClusterSetup<'a> {
         let rollcall = &*self.rollcall;
         let size = self.nodes.into();
-        let keep = self.keep;
-        Setup {
+        let keep_dirs = self.keep;
+        ClusterSetup {
             rollcall,
             size,
             settings,
-            disks: Disks::Kept,
+            disks: DiskMode::Reliable,
             disk_mib: None,
             net: false,
             clocks: false,
-            guest: false,
+            spare_node: false,
             zones: false,
-            keep,
+            keep_dirs,
         }
     }
 }

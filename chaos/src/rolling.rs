@@ -2,7 +2,7 @@
 //! is told, is back at once, and nothing that was acknowledged is lost.
 
 mod device;
-mod judge;
+mod report;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,36 +14,36 @@ use rand::rngs::SmallRng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::cluster::Cluster;
-use crate::durable::crew::Crew;
-use crate::durable::plan::Plan;
-use crate::history::{Drained, History, Recorder};
-use crate::load::Scene;
-use crate::options::Options;
-use crate::rolling::device::{Device, Presence};
-use crate::run::{LARGE_INBOXES, SETTINGS};
+use crate::cluster::ChaosCluster;
+use crate::durable::workload::DurableWorkload;
+use crate::durable::plan::StreamPlan;
+use crate::history::{DrainRecord, RunHistory, RunRecorder};
+use crate::load::LoadContext;
+use crate::options::ClusterArgs;
+use crate::rolling::device::{ReconnectingDevice, DeviceStats};
+use crate::run::{LARGE_INBOX_SETTINGS, BASE_SETTINGS};
 use crate::{gather, sockets};
 
 /// Subscribers with queues: half of them are away until the end, as they are in other runs.
-const SUBSCRIBERS: usize = 80;
-const PUBLISHERS: u16 = 4;
-const TOPICS: u16 = 4;
-const WINDOW: usize = 16;
+const SUBSCRIBER_COUNT: usize = 80;
+const PUBLISHER_COUNT: u16 = 4;
+const TOPICS_PER_PUBLISHER: u16 = 4;
+const MAX_IN_FLIGHT: usize = 16;
 /// Files of a process beside its clients' sockets.
-const OTHER_FILES: u64 = 1_000;
+const EXTRA_OPEN_FILES: u64 = 1_000;
 /// Clients that connect at the same moment in the beginning.
-const AT_ONCE: usize = 200;
+const MAX_CONCURRENT_CONNECTS: usize = 200;
 /// Until all clients are there, in the beginning and after each restart.
-const ALL_THERE: Duration = Duration::from_secs(120);
+const CONNECT_ALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Between two restarts, and before the first.
-const QUIET: Duration = Duration::from_secs(3);
+const RESTART_PAUSE: Duration = Duration::from_secs(3);
 /// Until all clients have left.
-const LEFT: Duration = Duration::from_secs(60);
+const DISCONNECT_ALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub struct RollingArgs {
     #[command(flatten)]
-    options: Options,
+    options: ClusterArgs,
     /// Clients that are there all the time, two of five with persistent sessions, one of five speaking 3.1.1.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     connections: u32,
@@ -60,92 +60,92 @@ pub struct Arguments {
 
 /// # Errors
 /// Something that a rolling restart must not do.
-pub async fn run(arguments: &Arguments) -> Result<(), String> {
-    sockets::make_room(u64::from(arguments.connections) + OTHER_FILES)?;
-    let settings = arguments.options.settings(&[&SETTINGS[..], &LARGE_INBOXES].concat());
-    let mut cluster = Cluster::start(&arguments.options.setup(&settings)).await?;
-    let verdict = match attempt(&mut cluster, arguments).await {
-        Ok((history, backs)) => judge::judge(&history, &backs, arguments.most),
+pub async fn run(arguments: &RollingArgs) -> Result<(), String> {
+    sockets::raise_open_file_limit(u64::from(arguments.connections) + EXTRA_OPEN_FILES)?;
+    let settings = arguments.options.settings(&[&BASE_SETTINGS[..], &LARGE_INBOX_SETTINGS].concat());
+    let mut cluster = ChaosCluster::start(&arguments.options.setup(&settings)).await?;
+    let result = match execute(&mut cluster, arguments).await {
+        Ok((history, reconnect_times)) => report::check_and_print(&history, &reconnect_times, arguments.most),
         Err(error) => Err(error),
     };
-    cluster.finish(verdict)
+    cluster.finish(result)
 }
 
-async fn attempt(cluster: &mut Cluster, arguments: &Arguments) -> Result<(History, Vec<Duration>), String> {
+async fn execute(cluster: &mut ChaosCluster, arguments: &RollingArgs) -> Result<(RunHistory, Vec<Duration>), String> {
     let seed = arguments.seed.unwrap_or_else(rand::random);
     println!("rolling: seed {seed}, {} nodes, {} clients", cluster.size(), arguments.connections);
-    let recorder = Arc::new(Recorder::default());
-    recorder.add(|history| history.limit = u64::MAX);
-    let over = watch::channel(false).0;
+    let recorder = Arc::new(RunRecorder::default());
+    recorder.update(|history| history.connection_limit = u64::MAX);
+    let stop = watch::channel(false).0;
     let storm = watch::channel(0).0;
-    let scene = Scene {
-        ports: cluster.mqtt_ports(),
-        http: cluster.http_ports(),
-        nodes: Arc::new(AtomicUsize::new(cluster.size())),
-        size: cluster.size(),
+    let context = LoadContext {
+        mqtt_ports: cluster.mqtt_ports(),
+        http_ports: cluster.http_ports(),
+        active_nodes: Arc::new(AtomicUsize::new(cluster.size())),
+        permanent_nodes: cluster.size(),
         recorder: Arc::clone(&recorder),
-        over: over.subscribe(),
-        storm: storm.subscribe(),
+        stop: stop.subscribe(),
+        storm_count: storm.subscribe(),
     };
-    let presence = Arc::new(Presence::new(AT_ONCE));
+    let stats = Arc::new(DeviceStats::new(MAX_CONCURRENT_CONNECTS));
     let mut devices = JoinSet::new();
     for number in 0..arguments.connections as usize {
-        devices.spawn(Device::new(number, &scene, &presence).live());
+        devices.spawn(ReconnectingDevice::new(number, &context, &stats).run());
     }
     let started = Instant::now();
-    all_there(&presence, arguments).await?;
+    wait_until_all_connected(&stats, arguments).await?;
     eprintln!("rolling: {} clients are there after {:.1?}", arguments.connections, started.elapsed());
     let mut rng = SmallRng::seed_from_u64(seed);
-    let plan = Plan { root: "queues".into(), publishers: PUBLISHERS, topics: TOPICS, subscribers: SUBSCRIBERS };
-    let mut crew = Crew::new(plan, Arc::clone(&scene.ports), &mut rng);
-    crew.introduce().await?;
-    crew.start(f64::from(arguments.rate), WINDOW, &mut rng);
-    roll(cluster, arguments, &recorder, &presence).await?;
-    crew.finish(&recorder).await?;
-    over.send_replace(true);
+    let plan = StreamPlan { root: "queues".into(), publishers: PUBLISHER_COUNT, topics: TOPICS_PER_PUBLISHER, subscribers: SUBSCRIBER_COUNT };
+    let mut workload = DurableWorkload::new(plan, Arc::clone(&context.mqtt_ports), &mut rng);
+    workload.subscribe_all().await?;
+    workload.start(f64::from(arguments.rate), MAX_IN_FLIGHT, &mut rng);
+    restart_all_nodes(cluster, arguments, &recorder, &stats).await?;
+    workload.finish(&recorder).await?;
+    stop.send_replace(true);
     let leaving = async { while devices.join_next().await.is_some() {} };
-    tokio::time::timeout(LEFT, leaving).await.map_err(|_| format!("clients have not left within {LEFT:?}"))?;
-    gather::nobody_online(cluster).await?;
-    let (events, logs) = gather::logs(cluster).await?;
-    gather::same_state_everywhere(cluster).await?;
+    tokio::time::timeout(DISCONNECT_ALL_TIMEOUT, leaving).await.map_err(|_| format!("clients have not left within {DISCONNECT_ALL_TIMEOUT:?}"))?;
+    gather::wait_until_nobody_online(cluster).await?;
+    let (events, logs) = gather::fetch_event_logs(cluster).await?;
+    gather::wait_for_identical_replicas(cluster).await?;
     let mut history = recorder.take();
     history.events = events;
     history.logs = logs;
-    Ok((history, presence.backs()))
+    Ok((history, stats.reconnect_times()))
 }
 
-async fn roll(
-    cluster: &mut Cluster,
-    arguments: &Arguments,
-    recorder: &Recorder,
-    presence: &Presence,
+async fn restart_all_nodes(
+    cluster: &mut ChaosCluster,
+    arguments: &RollingArgs,
+    recorder: &RunRecorder,
+    stats: &DeviceStats,
 ) -> Result<(), String> {
     for node in 0..cluster.size() {
-        tokio::time::sleep(QUIET).await;
-        let from = recorder.now();
+        tokio::time::sleep(RESTART_PAUSE).await;
+        let started_at = recorder.now();
         cluster.drain(node).await?;
-        let drained = Drained { node, from, exited: recorder.now() };
-        let took = drained.exited - drained.from;
-        recorder.add(|history| history.drains.push(drained));
+        let drained = DrainRecord { node, started_at, exited_at: recorder.now() };
+        let drain_time = drained.exited_at - drained.started_at;
+        recorder.update(|history| history.drains.push(drained));
         cluster.spawn(node)?;
-        cluster.all_ready().await?;
-        all_there(presence, arguments).await?;
+        cluster.wait_until_all_ready().await?;
+        wait_until_all_connected(stats, arguments).await?;
         eprintln!(
-            "rolling: node-{node} drained in {took:.1?}, all are there {:.1?} later",
-            recorder.now() - from - took
+            "rolling: node-{node} drained in {drain_time:.1?}, all are there {:.1?} later",
+            recorder.now() - started_at - drain_time
         );
     }
-    tokio::time::sleep(QUIET).await;
+    tokio::time::sleep(RESTART_PAUSE).await;
     Ok(())
 }
 
-async fn all_there(presence: &Presence, arguments: &Arguments) -> Result<(), String> {
+async fn wait_until_all_connected(stats: &DeviceStats, arguments: &RollingArgs) -> Result<(), String> {
     let started = Instant::now();
-    let all = arguments.connections as usize;
-    while presence.there.load(Ordering::Relaxed) < all {
-        if started.elapsed() > ALL_THERE {
-            let there = presence.there.load(Ordering::Relaxed);
-            return Err(format!("{there} of {all} clients are there within {ALL_THERE:?}"));
+    let total = arguments.connections as usize;
+    while stats.connected.load(Ordering::Relaxed) < total {
+        if started.elapsed() > CONNECT_ALL_TIMEOUT {
+            let connected = stats.connected.load(Ordering::Relaxed);
+            return Err(format!("{connected} of {total} clients are there within {CONNECT_ALL_TIMEOUT:?}"));
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -1,5 +1,5 @@
 //! The `run` command: clients use a cluster while faults are injected, then the recorded history is checked against every
-//! promise. A [`Profile`] selects the clients and the faults.
+//! promise. A [`RunProfile`] selects the clients and the faults.
 
 pub mod clients;
 mod clocks;
@@ -10,8 +10,8 @@ mod profile;
 mod recovery;
 mod report;
 pub mod schedule;
-mod sick_disks;
-mod stage;
+mod disk_faults;
+mod client_pool;
 mod svg;
 mod timeline;
 
@@ -23,26 +23,26 @@ use clap::{Args, ValueEnum, value_parser};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-pub use profile::Profile;
-pub use recovery::{percentile, shown};
+pub use profile::RunProfile;
+pub use recovery::{percentile, format_percentiles};
 
-use crate::cluster::{Cluster, Disks, Setup};
-use crate::durable::crew::Crew;
-use crate::history::{History, Recorder};
-use crate::options::Options;
-use crate::run::clients::Clients;
-use crate::run::inject::Injector;
-use crate::run::presence::Presence;
+use crate::cluster::{ChaosCluster, DiskMode, ClusterSetup};
+use crate::durable::workload::DurableWorkload;
+use crate::history::{RunHistory, RunRecorder};
+use crate::options::ClusterArgs;
+use crate::run::clients::ClientKind;
+use crate::run::inject::ChaosInjector;
+use crate::run::presence::PresenceScript;
 use crate::run::profile::Scenario;
-use crate::run::schedule::{Fault, Schedule};
-use crate::run::stage::Stage;
+use crate::run::schedule::{FaultKind, FaultSchedule};
+use crate::run::client_pool::ClientPool;
 use crate::{check, gather};
 
 /// Full inboxes may drop messages: those of the streams, half of which nobody reads until the end, have so much room that this
 /// explains nothing.
-pub const LARGE_INBOXES: [&str; 2] = ["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"];
+pub const LARGE_INBOX_SETTINGS: [&str; 2] = ["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"];
 /// Nor do old events that may go, or wrong passwords for which right ones from the same address may be refused.
-pub const SETTINGS: [&str; 5] = [
+pub const BASE_SETTINGS: [&str; 5] = [
     "events.retention=100000000",
     "events.refusal_burst=1000000",
     "events.refusal_rate=1000000",
@@ -50,19 +50,19 @@ pub const SETTINGS: [&str; 5] = [
     "access.wrong_rate=1000000",
 ];
 /// How soon a revocation has its effect, as promised.
-const REVOKED: Duration = Duration::from_secs(1);
+const PROMISED_REVOCATION_DELAY: Duration = Duration::from_secs(1);
 /// In a short run no fault takes more than this part of it.
-const PARTS: u32 = 4;
-const TELL: Duration = Duration::from_secs(5);
+const MAX_FAULT_SHARE_DIVISOR: u32 = 4;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(mut_arg("nodes", |nodes| nodes.value_parser(value_parser!(u16).range(1..=9))))]
-pub struct Arguments {
+pub struct RunArgs {
     #[command(flatten)]
-    options: Options,
+    options: ClusterArgs,
     /// Selects the defaults for the clients, the faults and the load.
-    #[arg(long, value_enum, default_value_t = Profile::Full)]
-    profile: Profile,
+    #[arg(long, value_enum, default_value_t = RunProfile::Full)]
+    profile: RunProfile,
     /// For how long faults are injected; fractions are allowed [full: 3, durable: 0.75]
     #[arg(long)]
     minutes: Option<f64>,
@@ -71,7 +71,7 @@ pub struct Arguments {
     seed: Option<u64>,
     /// Only these kinds of faults.
     #[arg(long, value_enum, value_delimiter = ',')]
-    faults: Vec<Fault>,
+    faults: Vec<FaultKind>,
     /// How many times all nodes are killed at once, in addition to the other faults.
     #[arg(long, default_value_t = 0, value_name = "TIMES")]
     all_at_once: u32,
@@ -85,7 +85,7 @@ pub struct Arguments {
     ignore_syncs: bool,
     /// Only these kinds of clients.
     #[arg(long, value_enum, value_delimiter = ',')]
-    clients: Vec<Clients>,
+    clients: Vec<ClientKind>,
     /// MiB of each node's disk, where clients fill it.
     #[arg(long, default_value_t = 400, value_name = "MIB")]
     disk: u32,
@@ -107,42 +107,42 @@ pub struct Arguments {
 
 /// # Errors
 /// A promise was broken, a node panicked, or too little happened to prove anything.
-pub async fn run(arguments: &Arguments) -> Result<(), String> {
+pub async fn run(arguments: &RunArgs) -> Result<(), String> {
     let scenario = Scenario::new(arguments).map_err(|error| error.to_string())?;
     let seed = arguments.seed.unwrap_or_else(rand::random);
-    let time = scenario.duration;
+    let duration = scenario.duration;
     if !arguments.ports.is_empty() {
-        println!("chaos: seed {seed}, {:.0} s without faults", time.as_secs_f64());
+        println!("chaos: seed {seed}, {:.0} s without faults", duration.as_secs_f64());
         return run_on_external_brokers(arguments, &scenario, seed).await;
     }
-    println!("chaos: seed {seed}, {:.0} s of faults, {} nodes", time.as_secs_f64(), scenario.nodes);
+    println!("chaos: seed {seed}, {:.0} s of faults, {} nodes", duration.as_secs_f64(), scenario.nodes);
 
-    let mut own_settings = SETTINGS.to_vec();
-    if scenario.clients.contains(&Clients::Streams) {
-        own_settings.extend(LARGE_INBOXES);
+    let mut own_settings = BASE_SETTINGS.to_vec();
+    if scenario.clients.contains(&ClientKind::Streams) {
+        own_settings.extend(LARGE_INBOX_SETTINGS);
     }
     let settings = arguments.options.settings(&own_settings);
-    let setup = Setup {
+    let setup = ClusterSetup {
         disks: scenario.disks,
-        disk_mib: scenario.clients.contains(&Clients::Fillers).then_some(arguments.disk),
+        disk_mib: scenario.clients.contains(&ClientKind::Fillers).then_some(arguments.disk),
         net: scenario.faults.iter().any(|fault| fault.needs_relay()),
-        clocks: scenario.faults.contains(&Fault::ClockJump),
-        zones: scenario.faults.contains(&Fault::ZoneLoss),
-        guest: scenario.faults.contains(&Fault::Join),
+        clocks: scenario.faults.contains(&FaultKind::ClockJump),
+        zones: scenario.faults.contains(&FaultKind::ZoneLoss),
+        spare_node: scenario.faults.contains(&FaultKind::Join),
         ..arguments.options.setup(&settings)
     };
-    let mut cluster = Cluster::start(&setup).await?;
-    let schedule = Schedule::new(seed, &scenario.faults, scenario.nodes, time / PARTS);
-    let schedule = schedule.with_kills_of_all(arguments.all_at_once, time);
+    let mut cluster = ChaosCluster::start(&setup).await?;
+    let schedule = FaultSchedule::new(seed, &scenario.faults, scenario.nodes, duration / MAX_FAULT_SHARE_DIVISOR);
+    let schedule = schedule.with_kills_of_all(arguments.all_at_once, duration);
     print_omitted_faults(arguments.profile, &scenario, &schedule);
-    let recorder = Arc::new(Recorder::default());
-    let outcome = attempt(&mut cluster, arguments, &scenario, schedule, seed, &recorder).await;
-    if matches!(scenario.disks, Disks::LosePower | Disks::NeverSync) {
-        let lost = cluster.lost();
-        println!("chaos: power cuts discarded {} writes and {} directory changes", lost.writes, lost.names);
+    let recorder = Arc::new(RunRecorder::default());
+    let result = execute(&mut cluster, arguments, &scenario, schedule, seed, &recorder).await;
+    if matches!(scenario.disks, DiskMode::LosePower | DiskMode::NeverSync) {
+        let discarded = cluster.discarded_changes();
+        println!("chaos: power cuts discarded {} writes and {} directory changes", discarded.writes, discarded.dir_changes);
     }
-    let verdict = match outcome {
-        Ok(history) => judge(arguments, &scenario, &history).and_then(|()| report::says_something(&history, time)),
+    let verdict = match result {
+        Ok(history) => check_and_report(arguments, &scenario, &history).and_then(|()| report::ensure_enough_activity(&history, duration)),
         Err(error) => {
             // What was seen so far may say why.
             let history = recorder.take();
@@ -153,74 +153,74 @@ pub async fn run(arguments: &Arguments) -> Result<(), String> {
     cluster.finish(verdict)
 }
 
-async fn run_on_external_brokers(arguments: &Arguments, scenario: &Scenario, seed: u64) -> Result<(), String> {
+async fn run_on_external_brokers(arguments: &RunArgs, scenario: &Scenario, seed: u64) -> Result<(), String> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut plan = scenario.streams.plan.clone();
     // The sessions of earlier runs are still there.
     plan.root = format!("{}-{:08x}", plan.root, rand::random::<u32>());
-    let recorder = Recorder::default();
-    let mut crew = Crew::new(plan, Arc::from(arguments.ports.as_slice()), &mut rng);
-    crew.introduce().await?;
-    crew.start(scenario.streams.rate.into(), scenario.streams.max_in_flight.into(), &mut rng);
+    let recorder = RunRecorder::default();
+    let mut workload = DurableWorkload::new(plan, Arc::from(arguments.ports.as_slice()), &mut rng);
+    workload.subscribe_all().await?;
+    workload.start(scenario.streams.rate.into(), scenario.streams.max_in_flight.into(), &mut rng);
     tokio::time::sleep(scenario.duration).await;
-    crew.finish(&recorder).await?;
-    judge(arguments, scenario, &recorder.take())
+    workload.finish(&recorder).await?;
+    check_and_report(arguments, scenario, &recorder.take())
 }
 
 /// Names the faults that the profile or `--faults` includes, but that this run does not inject.
-fn print_omitted_faults(profile: Profile, scenario: &Scenario, schedule: &Schedule) {
-    let expected = |fault: &&Fault| scenario.faults.contains(fault) || profile.faults().contains(fault);
-    let omitted = Fault::value_variants().iter().filter(expected).filter(|fault| !schedule.kinds().contains(fault));
+fn print_omitted_faults(profile: RunProfile, scenario: &Scenario, schedule: &FaultSchedule) {
+    let expected = |fault: &&FaultKind| scenario.faults.contains(fault) || profile.faults().contains(fault);
+    let omitted = FaultKind::value_variants().iter().filter(expected).filter(|fault| !schedule.kinds().contains(fault));
     let names: Vec<&str> = omitted.map(|fault| fault.name()).collect();
     if !names.is_empty() {
         println!("chaos: left out here: {}", names.join(", "));
     }
 }
 
-async fn attempt(
-    cluster: &mut Cluster,
-    arguments: &Arguments,
+async fn execute(
+    cluster: &mut ChaosCluster,
+    arguments: &RunArgs,
     scenario: &Scenario,
-    schedule: Schedule,
+    schedule: FaultSchedule,
     seed: u64,
-    recorder: &Arc<Recorder>,
-) -> Result<History, String> {
-    let limit = Stage::limit(scenario);
+    recorder: &Arc<RunRecorder>,
+) -> Result<RunHistory, String> {
+    let limit = ClientPool::connection_limit(scenario);
     cluster.put(0, "limits", &serde_json::json!({ "max_connections": limit })).await?;
     let slack = Duration::try_from_secs_f64(arguments.slack).map_err(|error| format!("--slack: {error}"))?;
-    let revoked_within = REVOKED + slack;
-    recorder.add(|history| (history.limit, history.revoked_within) = (limit, revoked_within));
-    let stage = Stage::open(cluster, scenario, seed, recorder).await?;
-    let presence = Presence::start(cluster)?;
-    let injector = Injector::new(recorder, stage.storm(), stage.nodes());
-    let time = scenario.duration;
-    let hurt = {
-        let progress = stage.tell(TELL, time, injector.current());
+    let max_revocation_delay = PROMISED_REVOCATION_DELAY + slack;
+    recorder.update(|history| (history.connection_limit, history.max_revocation_delay) = (limit, max_revocation_delay));
+    let clients = ClientPool::start(cluster, scenario, seed, recorder).await?;
+    let presence_script = PresenceScript::start(cluster)?;
+    let injector = ChaosInjector::new(recorder, clients.storm_count(), clients.nodes());
+    let duration = scenario.duration;
+    let injected = {
+        let progress = clients.print_progress(PROGRESS_INTERVAL, duration, injector.status());
         tokio::select! {
-            hurt = injector.inject(cluster, schedule, time) => hurt,
+            injected = injector.inject(cluster, schedule, duration) => injected,
             () = progress => Ok(()),
         }
     };
     // A cluster that did not heal has lost already; its clients would wait in vain.
-    hurt?;
+    injected?;
     eprintln!("chaos: 100 %  the faults are over, clients finish");
-    let watching = stage.finish().await?;
-    gather::nobody_online(cluster).await?;
-    if let Some(presence) = presence
-        && let Err(finding) = presence.judge(cluster).await
+    let watchers = clients.finish().await?;
+    gather::wait_until_nobody_online(cluster).await?;
+    if let Some(presence_script) = presence_script
+        && let Err(finding) = presence_script.compare_with_cluster(cluster).await
     {
-        recorder.add(|history| history.findings.push(format!("P6: {finding}")));
+        recorder.update(|history| history.findings.push(format!("P6: {finding}")));
     }
-    gather::nobody_online(cluster).await?;
-    let (events, logs) = gather::logs(cluster).await?;
-    let watches = watching.finish().await?;
+    gather::wait_until_nobody_online(cluster).await?;
+    let (events, logs) = gather::fetch_event_logs(cluster).await?;
+    let watches = watchers.finish().await?;
     for node in 0..cluster.size() {
-        let told = cluster.get(node, "limits").await?["max_connections"].to_string();
-        let what = format!("the limit of connections at node-{node}");
-        let promised = limit.to_string();
-        recorder.add(|history| history.remembered.push(crate::history::Remembered { what, promised, told }));
+        let actual = cluster.get(node, "limits").await?["max_connections"].to_string();
+        let description = format!("the limit of connections at node-{node}");
+        let expected = limit.to_string();
+        recorder.update(|history| history.persisted_settings.push(crate::history::PersistedSetting { description, expected, actual }));
     }
-    gather::same_state_everywhere(cluster).await?;
+    gather::wait_for_identical_replicas(cluster).await?;
     let mut history = recorder.take();
     history.watches.extend(watches);
     history.events = events;
@@ -228,19 +228,19 @@ async fn attempt(
     Ok(history)
 }
 
-fn judge(arguments: &Arguments, scenario: &Scenario, history: &History) -> Result<(), String> {
-    let verdicts = check::all(history);
-    print!("{}", report::table(history, &verdicts));
+fn check_and_report(arguments: &RunArgs, scenario: &Scenario, history: &RunHistory) -> Result<(), String> {
+    let verdicts = check::check_all(history);
+    print!("{}", report::render(history, &verdicts));
     if let Some(path) = &arguments.out {
         std::fs::write(path, timeline::draw(history)).map_err(|error| format!("{}: {error}", path.display()))?;
         println!("chaos: the timeline is in {}", path.display());
     }
-    let broken: u64 = verdicts.iter().map(|verdict| verdict.broken).sum();
+    let violations: u64 = verdicts.iter().map(|verdict| verdict.violations).sum();
     for verdict in &verdicts {
         verdict.examples.iter().for_each(|example| println!("chaos: {}: {example}", verdict.promise));
     }
-    match broken {
-        0 => report::enough_acknowledged(history, scenario.min_acknowledged),
-        _ => Err(format!("{broken} violations, told above")),
+    match violations {
+        0 => report::ensure_enough_acknowledged(history, scenario.min_acknowledged),
+        _ => Err(format!("{violations} violations, told above")),
     }
 }

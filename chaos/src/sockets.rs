@@ -6,7 +6,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::net::TcpSocket;
 
 /// One that connects from that address of this machine.
-pub fn from(source: Ipv4Addr) -> std::io::Result<TcpSocket> {
+pub fn bind_to(source: Ipv4Addr) -> std::io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.bind(SocketAddr::from((source, 0)))?;
     Ok(socket)
@@ -14,9 +14,9 @@ pub fn from(source: Ipv4Addr) -> std::io::Result<TcpSocket> {
 
 /// # Errors
 /// The machine allows fewer.
-pub fn make_room(count: u64) -> Result<(), String> {
+pub fn raise_open_file_limit(count: u64) -> Result<(), String> {
     let mut limit = getrlimit(Resource::Nofile);
-    if limit.maximum.is_some_and(|most| most < count) {
+    if limit.maximum.is_some_and(|maximum| maximum < count) {
         return Err(format!("{count} open files are needed, and at most {:?} are allowed (ulimit -Hn)", limit.maximum));
     }
     limit.current = limit.maximum;

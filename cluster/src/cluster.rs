@@ -18,52 +18,52 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rollcall_proto::ids::{Epoch, LogIndex, NodeId, Seq};
 use rollcall_proto::schema::roster::{
-    CertificateRejected, Expected, Kick, Limits, NodeDraining, NodeStopped, Register, Release, Subscribe, Subscription,
-    TurnedAway, Unsubscribe, command, outcome,
+    CertificateRejected, ExpectedValue, KickSession, ConnectionLimits, NodeDraining, NodeStopped, SetRegistryEntry, Release, SubscribeCommand, Subscription,
+    ConnectionRefused, UnsubscribeCommand, roster_command, roster_outcome,
 };
-use rollcall_state::roster::level::{CLIENTS, REGISTRY};
-use rollcall_state::roster::{Roster, Session};
-use rollcall_storage::{DataDir, LogStats};
+use rollcall_state::roster::level::{REGISTERED_CLIENTS, REGISTRY};
+use rollcall_state::roster::{Roster, RosterSession};
+use rollcall_storage::{DataDir, RaftLogStats};
 use rollcall_util::supervisor::Supervisor;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::consensus::changes::Decision;
+use crate::consensus::changes::ChangeStatus;
 use crate::consensus::context::NodeContext;
-use crate::consensus::groups::{GroupError, Groups};
+use crate::consensus::groups::{GroupError, RaftGroups};
 use crate::consensus::leader_service::LeaderService;
-use crate::consensus::lease::Leases;
-use crate::consensus::propose::Proposals;
-use crate::consensus::reach::Reach;
-use crate::consensus::unavailable::Unavailable;
-use crate::node::blocking::blocking;
-use crate::node::config::Config;
-use crate::node::damage::Damage;
+use crate::consensus::lease::NodeLeases;
+use crate::consensus::propose::RosterClient;
+use crate::consensus::peer_monitor::PeerMonitor;
+use crate::consensus::error::ClusterError;
+use crate::node::blocking::run_blocking;
+use crate::node::config::ClusterNodeConfig;
+use crate::node::damage::DamageStatus;
 use crate::node::disk::DiskError;
 use crate::node::disk_health::DiskHealth;
-use crate::node::space::Space;
+use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::tls::NodeTlsError;
-use crate::recovery::backup::{Backup, NotHeld};
-use crate::replica::Replica;
+use crate::recovery::backup::{ClusterBackup, BackupPauseError};
+use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
-use crate::replica::newest::Newest;
-use crate::shard::Shards;
-use crate::transport::forward::Links;
+use crate::replica::retained_watermarks::RetainedWatermarks;
+use crate::shard::ShardRouter;
+use crate::transport::forward::OutboundLinks;
 
-pub use claim::Claimed;
-pub use members::Refused;
-pub use readiness::NotReady;
-pub use status::{GroupStatus, PeerStatus, Queues};
+pub use claim::ClaimOutcome;
+pub use members::OperationError;
+pub use readiness::NotReadyReason;
+pub use status::{GroupStatus, PeerStatus, ShardTotals};
 
 /// Why this node cannot start.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum ClusterStartError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     #[error("{key} {address} cannot be bound: {source}; free the port, or set {key} to another")]
     Bind { key: &'static str, address: String, source: io::Error },
     #[error("cluster.heartbeat and cluster.election do not fit together: {0}")]
-    Timing(String),
+    InvalidTiming(String),
     #[error(transparent)]
     Group(#[from] GroupError),
     #[error("cluster.tls: {0}")]
@@ -72,37 +72,37 @@ pub enum StartError {
 
 /// What a subscription came to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Subscribed {
+pub enum SubscribeOutcome {
     /// Every node knows it; it follows the event of that `seq`. One per filter: whether it was subscribed before.
-    After { seq: Seq, existed: Vec<bool> },
+    Accepted { seq: Seq, existed: Vec<bool> },
     /// The session would hold more than it may: nothing was changed.
-    TooMany,
+    LimitExceeded,
 }
 
 #[derive(Clone)]
 pub struct Cluster {
-    inner: Arc<Inner>,
+    inner: Arc<ClusterInner>,
 }
 
-struct Inner {
-    config: Arc<Config>,
-    replica: Arc<Replica>,
-    leases: Arc<Leases>,
-    links: Arc<Links>,
+struct ClusterInner {
+    config: Arc<ClusterNodeConfig>,
+    replica: Arc<RosterReplica>,
+    leases: Arc<NodeLeases>,
+    links: Arc<OutboundLinks>,
     leader_service: Arc<LeaderService>,
-    proposals: Proposals,
+    proposals: RosterClient,
     barrier: watch::Receiver<LogIndex>,
-    groups: Arc<Groups>,
-    shards: Arc<Shards>,
+    groups: Arc<RaftGroups>,
+    shards: Arc<ShardRouter>,
     /// Held by the one of all who wait for readiness that polls it.
     readiness_poll: tokio::sync::Mutex<()>,
     draining: AtomicBool,
     /// Once for each start.
     caught_up: watch::Receiver<bool>,
-    drain_asked: watch::Sender<bool>,
+    drain_requested: watch::Sender<bool>,
     context: Arc<NodeContext>,
-    reach: Reach,
-    newest: Newest,
+    peer_monitor: PeerMonitor,
+    retained_watermarks: RetainedWatermarks,
     _data_dir: DataDir,
 }
 
@@ -120,12 +120,12 @@ impl SubscriptionLimits {
 }
 
 impl Cluster {
-    pub fn config(&self) -> &Config {
+    pub fn config(&self) -> &ClusterNodeConfig {
         &self.inner.config
     }
 
-    pub fn me(&self) -> NodeId {
-        self.inner.replica.me()
+    pub fn node_id(&self) -> NodeId {
+        self.inner.replica.node_id()
     }
 
     /// This node's copy of the roster; hold it briefly, entries wait meanwhile.
@@ -133,35 +133,35 @@ impl Cluster {
         self.inner.replica.roster()
     }
 
-    pub fn replica(&self) -> &Arc<Replica> {
+    pub fn replica(&self) -> &Arc<RosterReplica> {
         &self.inner.replica
     }
 
     /// What this node's live subscribers were given last.
-    pub fn newest(&self) -> &Newest {
-        &self.inner.newest
+    pub fn retained_watermarks(&self) -> &RetainedWatermarks {
+        &self.inner.retained_watermarks
     }
 
     pub fn events(&self) -> &EventFeed {
         self.inner.replica.feed()
     }
 
-    pub fn leases(&self) -> &Arc<Leases> {
+    pub fn leases(&self) -> &Arc<NodeLeases> {
         &self.inner.leases
     }
 
-    pub fn links(&self) -> &Arc<Links> {
+    pub fn links(&self) -> &Arc<OutboundLinks> {
         &self.inner.links
     }
 
-    pub fn shards(&self) -> &Arc<Shards> {
+    pub fn shards(&self) -> &Arc<ShardRouter> {
         &self.inner.shards
     }
 
     /// Gives a session back; waits until it is done or this node has gone down, which gives back everything.
     pub async fn release(&self, release: Release) {
-        match self.inner.proposals.ask_patiently(command::Kind::Release(release)).await {
-            Ok(_) | Err(Unavailable::NotUp) => {}
+        match self.inner.proposals.propose_without_timeout(roster_command::Kind::Release(release)).await {
+            Ok(_) | Err(ClusterError::NodeNotUp) => {}
             Err(error) => tracing::warn!(%error, "a release was not confirmed"),
         }
     }
@@ -169,44 +169,44 @@ impl Cluster {
     /// Makes the event of a connection that this node has refused.
     ///
     /// # Errors
-    /// [`Unavailable`]: there may be no such event.
-    pub async fn turned_away(&self, who: TurnedAway) -> Result<(), Unavailable> {
-        self.inner.proposals.ask(command::Kind::TurnedAway(who)).await.map(|_| ())
+    /// [`ClusterError`]: there may be no such event.
+    pub async fn record_rejected_connection(&self, rejection: ConnectionRefused) -> Result<(), ClusterError> {
+        self.inner.proposals.propose(roster_command::Kind::ConnectionRefused(rejection)).await.map(|_| ())
     }
 
     /// Makes the event of a device's certificate that this node has not taken.
     ///
     /// # Errors
-    /// [`Unavailable`]: there may be no such event.
-    pub async fn certificate_rejected(&self, rejected: CertificateRejected) -> Result<(), Unavailable> {
-        if !self.has_level(REGISTRY).await {
-            return Err(Unavailable::Upgrading);
+    /// [`ClusterError`]: there may be no such event.
+    pub async fn record_rejected_certificate(&self, rejected: CertificateRejected) -> Result<(), ClusterError> {
+        if !self.wait_for_level(REGISTRY).await {
+            return Err(ClusterError::FeatureLevelTooLow);
         }
-        self.inner.proposals.ask(command::Kind::CertificateRejected(rejected)).await.map(|_| ())
+        self.inner.proposals.propose(roster_command::Kind::CertificateRejected(rejected)).await.map(|_| ())
     }
 
     /// Returns only when every node that may match a publish knows the subscriptions.
     ///
     /// # Errors
-    /// [`Unavailable`]; [`Unavailable::Superseded`] when the session is no longer owned at that epoch.
+    /// [`ClusterError`]; [`ClusterError::Superseded`] when the session is no longer owned at that epoch.
     pub async fn subscribe(
         &self,
         client_id: &str,
         epoch: Epoch,
         subscriptions: Vec<Subscription>,
         limits: SubscriptionLimits,
-    ) -> Result<Subscribed, Unavailable> {
+    ) -> Result<SubscribeOutcome, ClusterError> {
         let SubscriptionLimits { max_filters, max_bytes } = limits;
-        let command = Subscribe { client_id: client_id.into(), epoch: epoch.0, subscriptions, max_filters, max_bytes };
-        let answer = self.inner.proposals.ask(command::Kind::Subscribe(command)).await?;
-        match &answer.outcome {
-            outcome::Kind::Subscribed(subscribed) => {
-                self.everywhere(answer.index).await?;
-                Ok(Subscribed::After { seq: Seq(subscribed.after), existed: subscribed.existed.clone() })
+        let command = SubscribeCommand { client_id: client_id.into(), epoch: epoch.0, subscriptions, max_filters, max_bytes };
+        let response = self.inner.proposals.propose(roster_command::Kind::Subscribe(command)).await?;
+        match &response.outcome {
+            roster_outcome::Kind::Subscribed(subscribed) => {
+                self.wait_for_barrier(response.index).await?;
+                Ok(SubscribeOutcome::Accepted { seq: Seq(subscribed.after_seq), existed: subscribed.existed.clone() })
             }
-            outcome::Kind::TooMany(_) => Ok(Subscribed::TooMany),
-            outcome::Kind::Stale(_) => Err(Unavailable::Superseded),
-            other => Err(unexpected(other)),
+            roster_outcome::Kind::TooManySubscriptions(_) => Ok(SubscribeOutcome::LimitExceeded),
+            roster_outcome::Kind::Stale(_) => Err(ClusterError::Superseded),
+            other => Err(unexpected_outcome(other)),
         }
     }
 
@@ -219,28 +219,28 @@ impl Cluster {
         client_id: &str,
         epoch: Epoch,
         filters: Vec<String>,
-    ) -> Result<Vec<bool>, Unavailable> {
-        let command = Unsubscribe { client_id: client_id.into(), epoch: epoch.0, filters };
-        let answer = self.inner.proposals.ask(command::Kind::Unsubscribe(command)).await?;
-        match &answer.outcome {
-            outcome::Kind::Unsubscribed(unsubscribed) => {
-                self.everywhere(answer.index).await?;
+    ) -> Result<Vec<bool>, ClusterError> {
+        let command = UnsubscribeCommand { client_id: client_id.into(), epoch: epoch.0, filters };
+        let response = self.inner.proposals.propose(roster_command::Kind::Unsubscribe(command)).await?;
+        match &response.outcome {
+            roster_outcome::Kind::Unsubscribed(unsubscribed) => {
+                self.wait_for_barrier(response.index).await?;
                 Ok(unsubscribed.existed.clone())
             }
-            outcome::Kind::Stale(_) => Err(Unavailable::Superseded),
-            other => Err(unexpected(other)),
+            roster_outcome::Kind::Stale(_) => Err(ClusterError::Superseded),
+            other => Err(unexpected_outcome(other)),
         }
     }
 
     /// The barrier: a lease that still runs somewhere holds it for at most one route lease.
-    async fn everywhere(&self, index: LogIndex) -> Result<(), Unavailable> {
+    async fn wait_for_barrier(&self, index: LogIndex) -> Result<(), ClusterError> {
         let mut barrier = self.inner.barrier.clone();
         // What changed nothing has nothing to wait for but the last change before it.
-        let changed = index.min(self.inner.replica.route_index());
-        let passed = barrier.wait_for(|index| *index >= changed);
+        let target_index = index.min(self.inner.replica.route_index());
+        let passed = barrier.wait_for(|index| *index >= target_index);
         match timeout(self.inner.config.claim_timeout, passed).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(Unavailable::Timeout),
+            Ok(Err(_)) | Err(_) => Err(ClusterError::Timeout),
         }
     }
 
@@ -248,9 +248,9 @@ impl Cluster {
     /// sessions do not count: ending the session of a sink would drop its messages.
     ///
     /// # Errors
-    /// [`Unavailable`]
-    pub async fn kick(&self, client_id: &str, purge: bool) -> Result<bool, Unavailable> {
-        if self.roster().session(client_id).is_some_and(Session::is_clusters_own) {
+    /// [`ClusterError`]
+    pub async fn kick(&self, client_id: &str, purge: bool) -> Result<bool, ClusterError> {
+        if self.roster().session(client_id).is_some_and(RosterSession::is_internal) {
             return Ok(false);
         }
         self.kick_any(client_id, purge).await
@@ -259,48 +259,48 @@ impl Cluster {
     /// Ends one of the cluster's own sessions, and drops the messages that wait for it.
     ///
     /// # Errors
-    /// [`Unavailable`]
-    pub async fn end_own_session(&self, client_id: &str) -> Result<(), Unavailable> {
+    /// [`ClusterError`]
+    pub async fn end_internal_session(&self, client_id: &str) -> Result<(), ClusterError> {
         self.kick_any(client_id, true).await.map(drop)
     }
 
-    async fn kick_any(&self, client_id: &str, purge: bool) -> Result<bool, Unavailable> {
-        let command = Kick { client_id: client_id.into(), purge };
-        let answer = self.inner.proposals.ask_for_change(command::Kind::Kick(command)).await?;
-        Ok(matches!(answer.outcome, outcome::Kind::Done(_)))
+    async fn kick_any(&self, client_id: &str, purge: bool) -> Result<bool, ClusterError> {
+        let command = KickSession { client_id: client_id.into(), purge };
+        let response = self.inner.proposals.propose_tracked(roster_command::Kind::Kick(command)).await?;
+        Ok(matches!(response.outcome, roster_outcome::Kind::Done(_)))
     }
 
     /// # Errors
-    /// [`Unavailable`]
-    pub async fn set_limits(&self, limits: Limits) -> Result<(), Unavailable> {
-        self.inner.proposals.ask_for_change(command::Kind::SetLimits(limits)).await.map(|_| ())
+    /// [`ClusterError`]
+    pub async fn set_limits(&self, limits: ConnectionLimits) -> Result<(), ClusterError> {
+        self.inner.proposals.propose_tracked(roster_command::Kind::SetLimits(limits)).await.map(|_| ())
     }
 
     /// Whether the cluster has this feature level. One that was just formed or upgraded is given a moment to reach it.
-    pub async fn has_level(&self, level: u32) -> bool {
-        let known = |_: &LogIndex| self.roster().level() >= level;
-        timeout(self.inner.config.claim_timeout, self.inner.replica.applied().wait_for(known)).await.is_ok()
+    pub async fn wait_for_level(&self, level: u32) -> bool {
+        let is_reached = |_: &LogIndex| self.roster().level() >= level;
+        timeout(self.inner.config.claim_timeout, self.inner.replica.applied().wait_for(is_reached)).await.is_ok()
     }
 
     /// Makes an entry in the registry, or changes or removes it; whether there was one. Returns only when every node that may
     /// let clients in knows it.
     ///
     /// # Errors
-    /// [`Refused::Now`] while some node's version does not know the registry yet, and where the entry is not as expected;
-    /// [`Refused::Unavailable`].
-    pub async fn register(&self, register: Register) -> Result<bool, Refused> {
-        if !self.has_level(if register.client.is_some() { CLIENTS } else { REGISTRY }).await {
-            let why = "not every node's version knows the registry: upgrade them all (GET /api/v1/cluster, `level`)";
-            return Err(Refused::Now(why.into()));
+    /// [`OperationError::Rejected`] while some node's version does not know the registry yet, and where the entry is not as expected;
+    /// [`OperationError::ClusterError`].
+    pub async fn register(&self, register: SetRegistryEntry) -> Result<bool, OperationError> {
+        if !self.wait_for_level(if register.client.is_some() { REGISTERED_CLIENTS } else { REGISTRY }).await {
+            let reason = "not every node's version knows the registry: upgrade them all (GET /api/v1/cluster, `level`)";
+            return Err(OperationError::Rejected(reason.into()));
         }
-        let answer = self.inner.proposals.ask_for_change(command::Kind::Register(register)).await?;
-        match &answer.outcome {
-            outcome::Kind::Registered(registered) => {
-                self.everywhere(answer.index).await.map_err(|_| Unavailable::Spreading)?;
+        let response = self.inner.proposals.propose_tracked(roster_command::Kind::SetRegistryEntry(register)).await?;
+        match &response.outcome {
+            roster_outcome::Kind::RegistryUpdated(registered) => {
+                self.wait_for_barrier(response.index).await.map_err(|_| ClusterError::BarrierTimeout)?;
                 Ok(registered.existed)
             }
-            outcome::Kind::Conflict(conflict) => Err(Refused::Now(conflict.why.clone())),
-            other => Err(unexpected(other).into()),
+            roster_outcome::Kind::Conflict(conflict) => Err(OperationError::Rejected(conflict.reason.clone())),
+            other => Err(unexpected_outcome(other).into()),
         }
     }
 
@@ -308,37 +308,37 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`Self::register`].
-    pub async fn exchange(
+    pub async fn compare_and_swap(
         &self,
         section: &str,
         name: &str,
-        before: Option<Bytes>,
+        expected_value: Option<Bytes>,
         value: Option<Bytes>,
-    ) -> Result<bool, Refused> {
-        let expected = Some(Expected { value: before });
-        let register = Register { section: section.into(), name: name.into(), value, expected, ..Register::default() };
+    ) -> Result<bool, OperationError> {
+        let expected = Some(ExpectedValue { value: expected_value });
+        let register = SetRegistryEntry { section: section.into(), name: name.into(), value, expected, ..SetRegistryEntry::default() };
         self.register(register).await
     }
 
-    /// What has become of a change that was [`Unavailable::Undecided`] on this node; `None` where it knows of none.
-    pub fn decision(&self, change: u32) -> Option<Decision> {
-        self.inner.proposals.decision(change)
+    /// What has become of a change that was [`ClusterError::Undecided`] on this node; `None` where it knows of none.
+    pub fn change_status(&self, change_id: u32) -> Option<ChangeStatus> {
+        self.inner.proposals.change_status(change_id)
     }
 
     /// The term in which this node leads the roster, if it does: who does something for all nodes does it here.
-    pub fn leading(&self) -> Option<u64> {
-        self.inner.leader_service.leading()
+    pub fn leader_term(&self) -> Option<u64> {
+        self.inner.leader_service.leader_term()
     }
 
     /// No new connections from now on, and another leader, so that what follows holds up nobody.
     ///
     /// # Errors
-    /// [`Unavailable`] when the cluster does not answer; the node then stops without the others knowing why.
-    pub fn begin_drain(&self) -> BoxFuture<'_, Result<(), Unavailable>> {
+    /// [`ClusterError`] when the cluster does not answer; the node then stops without the others knowing why.
+    pub fn begin_drain(&self) -> BoxFuture<'_, Result<(), ClusterError>> {
         Box::pin(async move {
             self.inner.draining.store(true, Ordering::Release);
-            self.inner.proposals.ask(command::Kind::NodeDraining(NodeDraining {})).await?;
-            self.hand_over().await;
+            self.inner.proposals.propose(roster_command::Kind::NodeDraining(NodeDraining {})).await?;
+            self.transfer_all_leadership().await;
             Ok(())
         })
     }
@@ -346,10 +346,10 @@ impl Cluster {
     /// The last word of this node: whatever it still held is released as drained, and it routes nothing any more.
     ///
     /// # Errors
-    /// [`Unavailable`]
-    pub async fn finish_drain(&self) -> Result<(), Unavailable> {
-        self.inner.leases.give_up_routes_for_good();
-        self.inner.proposals.ask(command::Kind::NodeStopped(NodeStopped {})).await.map(|_| ())
+    /// [`ClusterError`]
+    pub async fn finish_drain(&self) -> Result<(), ClusterError> {
+        self.inner.leases.revoke_route_lease_permanently();
+        self.inner.proposals.propose(roster_command::Kind::NodeStopped(NodeStopped {})).await.map(|_| ())
     }
 
     /// Stops all groups; what was acknowledged is on disk already.
@@ -357,7 +357,7 @@ impl Cluster {
         Box::pin(async move {
             self.inner.groups.shutdown().await;
             let replica = self.inner.replica.clone();
-            if let Err(error) = blocking(move || replica.feed().sync()).await.flatten() {
+            if let Err(error) = run_blocking(move || replica.feed().sync()).await.flatten() {
                 tracing::error!(%error, "the event log was not synced; it will be made again from the log");
             }
         })
@@ -366,14 +366,14 @@ impl Cluster {
     /// Everything that is acknowledged when this is called is in it. Commands wait for some milliseconds meanwhile.
     ///
     /// # Errors
-    /// [`NotHeld`] where a group has no leader, or a node is too busy.
-    pub fn backup(&self) -> BoxFuture<'_, Result<Backup, NotHeld>> {
-        Box::pin(Backup::take(&self.inner.context))
+    /// [`BackupPauseError`] where a group has no leader, or a node is too busy.
+    pub fn backup(&self) -> BoxFuture<'_, Result<ClusterBackup, BackupPauseError>> {
+        Box::pin(ClusterBackup::capture(&self.inner.context))
     }
 
     /// How much room there is on disks.
-    pub fn space(&self) -> &Space {
-        &self.inner.context.space
+    pub fn disk_space(&self) -> &DiskSpaceMonitor {
+        &self.inner.context.disk_space
     }
 
     pub(crate) fn context(&self) -> &Arc<NodeContext> {
@@ -385,8 +385,8 @@ impl Cluster {
     }
 
     /// What was found damaged on this node's disk.
-    pub fn damage(&self) -> Damage {
-        self.inner.groups.damage().get()
+    pub fn damage_status(&self) -> DamageStatus {
+        self.inner.groups.damage().status()
     }
 
     /// Runs this node's long-lived tasks.
@@ -395,14 +395,14 @@ impl Cluster {
     }
 
     /// Size and speed of the write-ahead log.
-    pub fn log_stats(&self) -> LogStats {
+    pub fn log_stats(&self) -> RaftLogStats {
         self.inner.groups.log().stats()
     }
 }
 
-fn unexpected(outcome: &outcome::Kind) -> Unavailable {
+fn unexpected_outcome(outcome: &roster_outcome::Kind) -> ClusterError {
     tracing::error!(?outcome, "the roster gave an answer that does not fit the command");
-    Unavailable::Unexpected
+    ClusterError::UnexpectedOutcome
 }
 
 #[cfg(test)]

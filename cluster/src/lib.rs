@@ -30,31 +30,31 @@ mod simulation;
 mod testing;
 mod transport;
 
-pub use cluster::files::FetchError;
+pub use cluster::files::FileFetchError;
 pub use cluster::{
-    Claimed, Cluster, GroupStatus, NotReady, PeerStatus, Queues, Refused, StartError, Subscribed, SubscriptionLimits,
+    ClaimOutcome, Cluster, GroupStatus, NotReadyReason, PeerStatus, ShardTotals, OperationError, ClusterStartError, SubscribeOutcome, SubscriptionLimits,
 };
-pub use consensus::changes::Decision;
+pub use consensus::changes::ChangeStatus;
 pub use consensus::groups::GroupError;
 pub use consensus::lease;
-pub use consensus::unavailable::Unavailable;
+pub use consensus::error::ClusterError;
 pub use membership::balance;
 pub use node::clock::next_tick;
-pub use node::config::Config;
-pub use node::damage::Damage;
+pub use node::config::ClusterNodeConfig;
+pub use node::damage::DamageStatus;
 pub use node::disk_health::DiskHealth;
-pub use node::space::Space;
+pub use node::disk_space::DiskSpaceMonitor;
 pub use node::{meters, tls};
 pub use recovery::{backup, recover, restore};
-pub use replica::newest::Newest;
-pub use replica::pace::Pace;
-pub use replica::{Observer, feed};
-pub use rollcall_storage::{FileError, Files, LogStats, NewFile, Room, is_sha256};
+pub use replica::retained_watermarks::RetainedWatermarks;
+pub use replica::ticker::AdaptiveTicker;
+pub use replica::{ClusterObserver, feed};
+pub use rollcall_storage::{FileStoreError, FileStore, RaftLogStats, PendingFile, DiskSpace, is_sha256};
 pub use rollcall_util::supervisor::{NodeFailure, Supervisor};
 pub use shard::{
-    Answer, InboxDepth, InboxMessage, InboxReader, InboxState, Mark, Most, Retained, RetainedMessages, ShardAnswer,
-    Turn,
+    ShardResponseFuture, InboxDepth, InboxMessage, InboxReader, InboxState, RetainedReadPoint, ReadLimit, RetainFuture, RetainedMessagePage, ShardResponse,
+    OrderingPermit,
 };
 pub use transport::forward;
-pub use transport::guests::{Guest, Guests};
-pub use transport::relay::{Answering, RelayError, Relayed};
+pub use transport::handshake_limiter::{HandshakePermit, HandshakeLimiter};
+pub use transport::relay::{RelayHandler, RelayError, RelayResponse};

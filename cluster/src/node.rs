@@ -1,6 +1,6 @@
 //! This node by itself: its configuration, clocks, certificates and disk.
 
-pub(crate) mod away;
+pub(crate) mod downtime;
 pub(crate) mod blocking;
 pub(crate) mod clock;
 pub(crate) mod config;
@@ -8,5 +8,5 @@ pub(crate) mod damage;
 pub(crate) mod disk;
 pub(crate) mod disk_health;
 pub mod meters;
-pub(crate) mod space;
+pub(crate) mod disk_space;
 pub mod tls;

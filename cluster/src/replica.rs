@@ -1,15 +1,15 @@
 //! This node's copy of the roster and all that follows from it while entries are applied: events, routes, answers.
 
 pub mod feed;
-pub(crate) mod newest;
-pub(crate) mod pace;
-pub mod parcel;
+pub(crate) mod retained_watermarks;
+pub(crate) mod ticker;
+pub mod link_message;
 pub(crate) mod pending;
-pub(crate) mod recent;
+pub(crate) mod expiring_map;
 pub(crate) mod replicated;
 pub(crate) mod shard;
 pub(crate) mod spill;
-mod writers;
+mod retained_writers;
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -22,30 +22,30 @@ use prost::Message as _;
 use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_proto::message::Message;
 use rollcall_proto::schema::node::ActivitySample;
-use rollcall_proto::schema::roster::{Batch, Outcome, Release, outcome};
+use rollcall_proto::schema::roster::{RosterBatch, RosterOutcome, Release, roster_outcome};
 use rollcall_state::message::{self, from_body};
-use rollcall_state::roster::level::LEVEL;
-use rollcall_state::roster::{Effects, Entered, Lost, PendingWill, Roster};
-use rollcall_state::routes::Routes;
+use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
+use rollcall_state::roster::{RosterEffects, RegistryChange, LostConnection, PendingWill, Roster};
+use rollcall_state::routes::RouteTable;
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::node::clock::{LogClock, boottime};
 use crate::replica::feed::EventFeed;
-use crate::replica::pace::Pace;
-use crate::replica::parcel::Parcel;
-use crate::replica::pending::Pending;
-use crate::replica::replicated::{Frozen, Replicated};
+use crate::replica::ticker::AdaptiveTicker;
+use crate::replica::link_message::LinkMessage;
+use crate::replica::pending::PendingProposals;
+use crate::replica::replicated::{FrozenState, ReplicatedState};
 
 /// What the program around the cluster is told. Called while an entry is applied: it must not block.
-pub trait Observer: Send + Sync + 'static {
+pub trait ClusterObserver: Send + Sync + 'static {
     /// A connection of this node no longer owns its session.
-    fn lost(&self, lost: &Lost);
+    fn on_session_lost(&self, on_session_lost: &LostConnection);
     /// This node has lost its lease: every connection must be closed at once.
-    fn fenced(&self);
+    fn on_fenced(&self);
     /// The roster has been replaced by a snapshot: connections that it does not know are lost.
-    fn replaced(&self, roster: &Roster);
+    fn on_roster_replaced(&self, roster: &Roster);
     /// Publishes of another node in their order, for the sessions of this one.
-    fn forwarded(&self, parcels: Vec<Parcel>);
+    fn on_forwarded(&self, messages: Vec<LinkMessage>);
     /// Whether the client of one of this node's connections does not keep up.
     fn is_busy(&self, _connection: u64) -> bool {
         false
@@ -58,24 +58,24 @@ pub trait Observer: Send + Sync + 'static {
         None
     }
     /// A will, for the live sessions of this node: every node is told at the same entry.
-    fn will(&self, message: Arc<Message>);
+    fn on_will(&self, message: Arc<Message>);
     /// Something in the registry has changed.
-    fn registered(&self, entered: &Entered);
+    fn on_registry_change(&self, entered: &RegistryChange);
     /// What this node has counted since that time, the oldest first: one sample for each `step` or shorter. In milliseconds.
-    fn activity(&self, _after: u64, _step: u64) -> Vec<ActivitySample> {
+    fn activity(&self, _after_ms: u64, _step_ms: u64) -> Vec<ActivitySample> {
         Vec::new()
     }
 }
 
-pub struct Replica {
+pub struct RosterReplica {
     me: NodeId,
     roster: RwLock<Roster>,
     clock: Arc<LogClock>,
     /// Index of the last entry that the roster has seen; stored under its lock.
-    seen: AtomicU64,
-    routes: RwLock<Routes>,
+    last_batch_index: AtomicU64,
+    routes: RwLock<RouteTable>,
     /// Rises whenever the routes change: what was matched under another generation must be matched again.
-    generation: AtomicU64,
+    routes_generation: AtomicU64,
     feed: EventFeed,
     /// Index of the last applied entry.
     applied: watch::Sender<LogIndex>,
@@ -85,37 +85,37 @@ pub struct Replica {
     /// Number of the last will that this node's sessions were given.
     last_will: AtomicU64,
     /// Wills have become due.
-    fired: Notify,
+    wills_fired: Notify,
     /// As in [`Roster::wills_delivered`].
     wills_delivered: watch::Sender<u64>,
     /// This node's epoch; 0 while it is not up.
     epoch: watch::Sender<NodeEpoch>,
-    pub(crate) pending: Pending,
-    observer: Arc<dyn Observer>,
+    pub(crate) pending: PendingProposals,
+    observer: Arc<dyn ClusterObserver>,
 }
 
-impl Replica {
-    pub(crate) fn new(me: NodeId, feed: EventFeed, observer: Arc<dyn Observer>) -> Self {
-        Replica {
+impl RosterReplica {
+    pub(crate) fn new(me: NodeId, feed: EventFeed, observer: Arc<dyn ClusterObserver>) -> Self {
+        RosterReplica {
             me,
             roster: RwLock::default(),
             clock: Arc::default(),
-            seen: AtomicU64::new(0),
-            routes: RwLock::new(Routes::new(me)),
-            generation: AtomicU64::new(1),
+            last_batch_index: AtomicU64::new(0),
+            routes: RwLock::new(RouteTable::new(me)),
+            routes_generation: AtomicU64::new(1),
             feed,
             applied: watch::Sender::new(LogIndex(0)),
             route_index: AtomicU64::new(0),
             last_will: AtomicU64::new(0),
-            fired: Notify::new(),
+            wills_fired: Notify::new(),
             wills_delivered: watch::Sender::new(0),
             epoch: watch::Sender::new(NodeEpoch(0)),
-            pending: Pending::default(),
+            pending: PendingProposals::default(),
             observer,
         }
     }
 
-    pub fn me(&self) -> NodeId {
+    pub fn node_id(&self) -> NodeId {
         self.me
     }
 
@@ -125,10 +125,10 @@ impl Replica {
 
     /// A copy, which shares all pages with the original, and the index it is exactly the state of; `None` while an entry is
     /// being applied.
-    pub(crate) fn exactly(&self) -> Option<(LogIndex, Roster)> {
+    pub(crate) fn consistent_copy(&self) -> Option<(LogIndex, Roster)> {
         let applied = *self.applied.borrow();
         let roster = self.roster.read();
-        (self.seen.load(Ordering::Acquire) <= applied.0).then(|| (applied, roster.clone()))
+        (self.last_batch_index.load(Ordering::Acquire) <= applied.0).then(|| (applied, roster.clone()))
     }
 
     /// The time of the roster's log, which everything in the cluster is measured by.
@@ -136,12 +136,12 @@ impl Replica {
         &self.clock
     }
 
-    pub fn routes(&self) -> RwLockReadGuard<'_, Routes> {
+    pub fn routes(&self) -> RwLockReadGuard<'_, RouteTable> {
         self.routes.read()
     }
 
-    pub fn generation(&self) -> u64 {
-        self.generation.load(Ordering::Acquire)
+    pub fn routes_generation(&self) -> u64 {
+        self.routes_generation.load(Ordering::Acquire)
     }
 
     pub fn feed(&self) -> &EventFeed {
@@ -153,8 +153,8 @@ impl Replica {
     }
 
     /// For a task that looks at the roster this often while something happens.
-    pub fn pace(&self, every: Duration) -> Pace {
-        Pace::new(every, self.applied())
+    pub fn ticker(&self, interval: Duration) -> AdaptiveTicker {
+        AdaptiveTicker::new(interval, self.applied())
     }
 
     pub(crate) fn route_index(&self) -> LogIndex {
@@ -171,57 +171,57 @@ impl Replica {
     }
 
     /// Waits until wills have become due since the last time.
-    pub(crate) async fn wills_fired(&self) {
-        self.fired.notified().await;
+    pub(crate) async fn wait_for_fired_wills(&self) {
+        self.wills_fired.notified().await;
     }
 
-    pub(crate) fn observer(&self) -> &Arc<dyn Observer> {
+    pub(crate) fn observer(&self) -> &Arc<dyn ClusterObserver> {
         &self.observer
     }
 
-    fn apply_batch(&self, index: LogIndex, time: LogTime, batch: &Batch) -> io::Result<()> {
+    fn apply_batch(&self, index: LogIndex, time: LogTime, batch: &RosterBatch) -> io::Result<()> {
         let (effects, delivered) = {
             let mut roster = self.roster.write();
-            self.seen.store(index.0, Ordering::Release);
+            self.last_batch_index.store(index.0, Ordering::Release);
             let effects = roster.apply(time, batch);
             check_level(&roster)?;
-            self.clock.set(roster.time());
+            self.clock.observe(roster.time());
             (effects, roster.wills_delivered())
         };
-        self.change_routes(index, &effects);
+        self.apply_route_changes(index, &effects);
         let epoch = *self.epoch.borrow();
-        for lost in effects.lost.iter().filter(|lost| (lost.owner.node, lost.owner.node_epoch) == (self.me, epoch)) {
-            self.observer.lost(lost);
+        for lost in effects.lost_connections.iter().filter(|lost| (lost.owner.node, lost.owner.node_epoch) == (self.me, epoch)) {
+            self.observer.on_session_lost(lost);
         }
-        self.end_epochs(&effects);
-        for will in &effects.wills {
+        self.end_epoch_if_fenced(&effects);
+        for will in &effects.published_wills {
             self.deliver_will(will, will.matched_at);
         }
-        effects.registered.iter().for_each(|entered| self.observer.registered(entered));
-        if !effects.registered.is_empty() || !effects.wills.is_empty() {
+        effects.registry_changes.iter().for_each(|entered| self.observer.on_registry_change(entered));
+        if !effects.registry_changes.is_empty() || !effects.published_wills.is_empty() {
             self.route_index.store(index.0, Ordering::Release);
         }
-        if effects.fired {
-            self.fired.notify_one();
+        if effects.wills_fired {
+            self.wills_fired.notify_one();
         }
         self.wills_delivered.send_if_modified(|last| std::mem::replace(last, delivered) != delivered);
         self.feed.append(effects.events)?;
         if batch.node() == self.me {
-            self.notice_arrival(batch, &effects.outcomes);
+            self.adopt_granted_epoch(batch, &effects.outcomes);
             self.pending.settle(batch.node_epoch(), batch.number, index, &effects.outcomes);
         }
         Ok(())
     }
 
-    fn change_routes(&self, index: LogIndex, effects: &Effects) {
-        if effects.routes.is_empty() {
+    fn apply_route_changes(&self, index: LogIndex, effects: &RosterEffects) {
+        if effects.route_changes.is_empty() {
             return;
         }
         let mut routes = self.routes.write();
-        for change in &effects.routes {
+        for change in &effects.route_changes {
             routes.change(change);
         }
-        self.generation.fetch_add(1, Ordering::AcqRel);
+        self.routes_generation.fetch_add(1, Ordering::AcqRel);
         self.route_index.store(index.0, Ordering::Release);
     }
 
@@ -233,94 +233,94 @@ impl Replica {
             return;
         }
         let age = now.since(pending.matched_at);
-        let left = pending.will.expires_in.map(|lives| lives.saturating_sub(age));
-        let expires_at = message::expires_at(left, boottime());
+        let remaining_ms = pending.will.expires_in_ms.map(|lifetime_ms| lifetime_ms.saturating_sub(age));
+        let expires_at = message::expires_at(remaining_ms, boottime());
         match from_body(pending.will.message.clone(), expires_at) {
             Some(message) => {
-                self.observer.will(Arc::new(Message { retained_at: pending.retained_at, ..message }));
+                self.observer.on_will(Arc::new(Message { retained_index: pending.retained_index, ..message }));
             }
             None => tracing::error!(client_id = &*pending.client_id, "a will in the log cannot be read"),
         }
     }
 
-    fn end_epochs(&self, effects: &Effects) {
-        for (node, epoch) in &effects.fenced {
+    fn end_epoch_if_fenced(&self, effects: &RosterEffects) {
+        for (node, epoch) in &effects.fenced_nodes {
             if *node == self.me && *self.epoch.borrow() == *epoch {
                 tracing::warn!(epoch = epoch.0, "the cluster has declared this node down: closing its connections");
-                self.stand_down();
+                self.end_epoch();
             }
         }
     }
 
     /// Forgets this node's epoch: nothing more is done in its name.
-    pub(crate) fn stand_down(&self) {
+    pub(crate) fn end_epoch(&self) {
         self.epoch.send_replace(NodeEpoch(0));
         self.pending.abandon();
-        self.observer.fenced();
+        self.observer.on_fenced();
     }
 
     /// At the very entry: the next one may end the epoch again.
-    fn notice_arrival(&self, batch: &Batch, outcomes: &[Outcome]) {
+    fn adopt_granted_epoch(&self, batch: &RosterBatch, outcomes: &[RosterOutcome]) {
         if batch.node_epoch != 0 || !self.pending.is_for(NodeEpoch(0), batch.number) {
             return;
         }
         for outcome in outcomes {
-            if let Some(outcome::Kind::NodeEpoch(granted)) = &outcome.kind {
+            if let Some(roster_outcome::Kind::NodeEpoch(granted)) = &outcome.kind {
                 self.epoch.send_replace(granted.epoch());
             }
         }
     }
 
     /// A snapshot takes the place of everything applied so far.
-    fn replace(&self, roster: Roster, index: LogIndex) {
+    fn install_roster(&self, roster: Roster, index: LogIndex) {
         {
             let mut current = self.roster.write();
-            self.seen.store(index.0, Ordering::Release);
+            self.last_batch_index.store(index.0, Ordering::Release);
             *current = roster;
-            self.clock.set(current.time());
+            self.clock.observe(current.time());
         }
         let roster = self.roster.read();
         let mut routes = self.routes.write();
-        *routes = Routes::new(self.me);
+        *routes = RouteTable::new(self.me);
         for change in roster.routes() {
             routes.change(&change);
         }
         drop(routes);
-        self.generation.fetch_add(1, Ordering::AcqRel);
+        self.routes_generation.fetch_add(1, Ordering::AcqRel);
         self.route_index.store(index.0, Ordering::Release);
         let epoch = *self.epoch.borrow();
         if epoch != NodeEpoch(0) {
             match roster.node(self.me) {
                 Some(node) if roster.is_current(self.me, epoch) => {
-                    self.pending.settle(epoch, node.last_number, index, &node.last_outcomes);
-                    self.observer.replaced(&roster);
-                    for will in roster.matched_after(self.last_will.load(Ordering::Acquire)) {
+                    self.pending.settle(epoch, node.last_batch_number, index, &node.last_outcomes);
+                    self.observer.on_roster_replaced(&roster);
+                    for will in roster.matched_wills_after(self.last_will.load(Ordering::Acquire)) {
                         self.deliver_will(will, roster.time());
                     }
                 }
-                Some(_) | None => self.stand_down(),
+                Some(_) | None => self.end_epoch(),
             }
         }
-        self.last_will.store(roster.will_number(), Ordering::Release);
+        self.last_will.store(roster.last_will_number(), Ordering::Release);
         self.wills_delivered.send_replace(roster.wills_delivered());
         drop(roster);
-        self.fired.notify_one();
-        self.advance(index);
+        self.wills_fired.notify_one();
+        self.mark_applied(index);
     }
 }
 
-impl Replicated for Replica {
+impl ReplicatedState for RosterReplica {
     fn apply(&self, index: LogIndex, time: LogTime, batch: &Bytes) -> io::Result<()> {
-        let batch = Batch::decode(batch.clone()).map_err(io::Error::other)?;
+        let batch = RosterBatch::decode(batch.clone()).map_err(io::Error::other)?;
         self.apply_batch(index, time, &batch)
     }
 
-    fn advance(&self, index: LogIndex) {
+    fn mark_applied(&self, index: LogIndex) {
         self.applied.send_replace(index);
     }
 
-    fn seen(&self) -> LogIndex {
-        LogIndex(self.seen.load(Ordering::Acquire))
+    fn last_batch_index(&self) -> LogIndex {
+        LogIndex(self.last_batch_index.load(Ordering::Acquire))
     }
 
     fn time(&self) -> LogTime {
@@ -331,17 +331,17 @@ impl Replicated for Replica {
         &self.clock
     }
 
-    fn weight(&self) -> u64 {
+    fn estimated_snapshot_bytes(&self) -> u64 {
         /// Bytes that a session with a few subscriptions takes.
-        const SESSION: u64 = 256;
-        self.roster().session_count() as u64 * SESSION
+        const AVERAGE_SESSION_BYTES: u64 = 256;
+        self.roster().session_count() as u64 * AVERAGE_SESSION_BYTES
     }
 
-    fn check(&self) {
-        self.roster().check();
+    fn check_invariants(&self) {
+        self.roster().check_invariants();
     }
 
-    fn freeze(self: Arc<Self>) -> Box<dyn Frozen> {
+    fn freeze(self: Arc<Self>) -> Box<dyn FrozenState> {
         let roster = self.roster().clone();
         Box::new(FrozenRoster { roster, replica: self })
     }
@@ -350,16 +350,16 @@ impl Replicated for Replica {
         let roster = Roster::read_from(&mut reader).map_err(io::Error::other)?;
         check_level(&roster)?;
         io::copy(reader, &mut io::sink())?;
-        self.replace(roster, index);
+        self.install_roster(roster, index);
         Ok(())
     }
 }
 
 /// What comes after a level that this version does not know it would apply in another way than the others.
 fn check_level(roster: &Roster) -> io::Result<()> {
-    if roster.level() > LEVEL {
+    if roster.level() > MAX_SUPPORTED_LEVEL {
         let level = roster.level();
-        let known = LEVEL;
+        let known = MAX_SUPPORTED_LEVEL;
         return Err(io::Error::other(format!(
             "the cluster is at feature level {level}, this version knows {known}: start a newer version of the program"
         )));
@@ -369,10 +369,10 @@ fn check_level(roster: &Roster) -> io::Result<()> {
 
 struct FrozenRoster {
     roster: Roster,
-    replica: Arc<Replica>,
+    replica: Arc<RosterReplica>,
 }
 
-impl Frozen for FrozenRoster {
+impl FrozenState for FrozenRoster {
     fn seq(&self) -> Seq {
         self.roster.seq()
     }

@@ -5,7 +5,7 @@
 
 mod appliance;
 mod broker;
-mod chance;
+mod seeded_rng;
 mod clients;
 mod clocks;
 mod collector;
@@ -14,10 +14,10 @@ mod filler;
 mod gates;
 mod monotonic;
 mod node;
-mod record;
+mod recorder;
 mod run;
 mod tests;
-mod visit;
+mod sim_client;
 
 use std::cell::Cell;
 use std::io;
@@ -25,45 +25,45 @@ use std::path::Path;
 use std::time::Duration;
 
 use rollcall_proto::time::BootTime;
-use rollcall_storage::Room;
+use rollcall_storage::DiskSpace;
 use rollcall_util::clock;
 
-use crate::transport::wiring::Wire;
+use crate::transport::socket::NodeSocket;
 
 /// What has passed since the machine's start when a simulation begins.
-const BOOTED: Duration = Duration::from_secs(1_000);
+const UPTIME_AT_START: Duration = Duration::from_secs(1_000);
 
 thread_local! {
     /// What time it is for those who look at nodes while none of them runs.
-    static BETWEEN_STEPS: Cell<Option<Duration>> = const { Cell::new(None) };
+    static ELAPSED_BETWEEN_STEPS: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
-pub(crate) fn is_on() -> bool {
+pub(crate) fn is_active() -> bool {
     turmoil::in_simulation()
 }
 
 /// The simulated monotonic clock, or the real one outside a simulation.
 pub(crate) fn boottime() -> BootTime {
-    let elapsed = turmoil::sim_elapsed().or_else(|| BETWEEN_STEPS.get());
-    elapsed.map_or_else(clock::boottime, |elapsed| BootTime::default() + BOOTED + elapsed)
+    let elapsed = turmoil::sim_elapsed().or_else(|| ELAPSED_BETWEEN_STEPS.get());
+    elapsed.map_or_else(clock::boottime, |elapsed| BootTime::default() + UPTIME_AT_START + elapsed)
 }
 
 /// The simulated wall clock of the calling node, or the real one outside a simulation.
 pub(crate) fn wall_ms() -> u64 {
-    let simulated = |since: Duration| (since.as_millis() as u64).saturating_add_signed(clocks::ahead());
+    let simulated = |since: Duration| (since.as_millis() as u64).saturating_add_signed(clocks::current_skew_ms());
     turmoil::since_epoch().map_or_else(clock::wall_ms, simulated)
 }
 
 /// How much room a simulated node's disk has.
-pub(crate) fn room(folder: &Path) -> Option<io::Result<Room>> {
-    is_on().then(|| disks::room(folder))
+pub(crate) fn disk_space(dir: &Path) -> Option<io::Result<DiskSpace>> {
+    is_active().then(|| disks::disk_space(dir))
 }
 
-pub(crate) async fn connect(address: String) -> io::Result<Wire> {
+pub(crate) async fn connect(address: String) -> io::Result<NodeSocket> {
     let stream = turmoil::net::TcpStream::connect(address).await?;
-    wire(stream)
+    wrap_stream(stream)
 }
 
-fn wire(stream: turmoil::net::TcpStream) -> io::Result<Wire> {
-    Ok(Wire::Encrypted(Box::new(gates::Gated::new(stream)?)))
+fn wrap_stream(stream: turmoil::net::TcpStream) -> io::Result<NodeSocket> {
+    Ok(NodeSocket::Encrypted(Box::new(gates::GatedStream::new(stream)?)))
 }

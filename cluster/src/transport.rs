@@ -2,10 +2,10 @@
 
 pub(crate) mod addresses;
 pub mod forward;
-pub(crate) mod guests;
+pub(crate) mod handshake_limiter;
 pub(crate) mod log_once;
 pub(crate) mod peers;
 pub(crate) mod protocol;
 pub(crate) mod relay;
-pub(crate) mod trunk;
-pub(crate) mod wiring;
+pub(crate) mod multiplexed_stream;
+pub(crate) mod socket;

@@ -4,14 +4,14 @@ use std::hint::black_box;
 
 use bytes::{Bytes, BytesMut};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use rollcall_proto::codec::{DEFAULT_MAX_PACKET, Decoder, PublishParts, encode, encode_publish};
+use rollcall_proto::codec::{DEFAULT_MAX_PACKET_BYTES, Decoder, PublishParts, encode, encode_publish};
 use rollcall_proto::packet::{Ack, Packet, PacketId, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_proto::trie::Trie;
+use rollcall_proto::trie::TopicTrie;
 
 const TOPIC: &str = "site/12/device/3456/temperature";
 /// As many as one read of 8 KiB may bring.
-const BATCH: usize = 64;
+const PACKETS_PER_BATCH: usize = 64;
 
 fn parts(qos: QoS) -> PublishParts<'static> {
     PublishParts {
@@ -29,7 +29,7 @@ fn parts(qos: QoS) -> PublishParts<'static> {
 
 fn batch(version: Version, qos: QoS) -> BytesMut {
     let mut batch = BytesMut::new();
-    for _ in 0..BATCH {
+    for _ in 0..PACKETS_PER_BATCH {
         encode_publish(&parts(qos), version, &mut batch).expect("a valid PUBLISH");
     }
     batch
@@ -37,7 +37,7 @@ fn batch(version: Version, qos: QoS) -> BytesMut {
 
 fn decode(c: &mut Criterion) {
     let mut group = c.benchmark_group("decode");
-    group.throughput(Throughput::Elements(BATCH as u64));
+    group.throughput(Throughput::Elements(PACKETS_PER_BATCH as u64));
     for (name, version, qos) in [
         ("qos0 v3.1.1", Version::V311, QoS::AtMostOnce),
         ("qos0 v5", Version::V5, QoS::AtMostOnce),
@@ -45,7 +45,7 @@ fn decode(c: &mut Criterion) {
     ] {
         let bytes = batch(version, qos);
         group.bench_function(format!("{name}, rollcall"), |b| {
-            let mut decoder = Decoder::with_version(version, DEFAULT_MAX_PACKET);
+            let mut decoder = Decoder::with_version(version, DEFAULT_MAX_PACKET_BYTES);
             let mut buf = BytesMut::with_capacity(bytes.len());
             b.iter(|| {
                 buf.reserve(bytes.len());
@@ -61,11 +61,11 @@ fn decode(c: &mut Criterion) {
                 buf.reserve(bytes.len());
                 buf.extend_from_slice(&bytes);
                 if version == Version::V5 {
-                    while let Ok(packet) = mqttbytes::v5::read(&mut buf, DEFAULT_MAX_PACKET) {
+                    while let Ok(packet) = mqttbytes::v5::read(&mut buf, DEFAULT_MAX_PACKET_BYTES) {
                         black_box(packet);
                     }
                 } else {
-                    while let Ok(packet) = mqttbytes::v4::read(&mut buf, DEFAULT_MAX_PACKET) {
+                    while let Ok(packet) = mqttbytes::v4::read(&mut buf, DEFAULT_MAX_PACKET_BYTES) {
                         black_box(packet);
                     }
                 }
@@ -77,14 +77,14 @@ fn decode(c: &mut Criterion) {
 
 fn encode_publishes(c: &mut Criterion) {
     let mut group = c.benchmark_group("encode");
-    group.throughput(Throughput::Elements(BATCH as u64));
+    group.throughput(Throughput::Elements(PACKETS_PER_BATCH as u64));
     let len = batch(Version::V5, QoS::AtLeastOnce).len();
     for (name, version) in [("qos0 v3.1.1", Version::V311), ("qos0 v5", Version::V5)] {
         group.bench_function(format!("{name}, rollcall"), |b| {
             let mut out = BytesMut::with_capacity(len);
             b.iter(|| {
                 out.clear();
-                for _ in 0..BATCH {
+                for _ in 0..PACKETS_PER_BATCH {
                     encode_publish(black_box(&parts(QoS::AtMostOnce)), version, &mut out).expect("a valid PUBLISH");
                 }
                 black_box(&out);
@@ -97,7 +97,7 @@ fn encode_publishes(c: &mut Criterion) {
         let mut out = BytesMut::with_capacity(len);
         b.iter(|| {
             out.clear();
-            for _ in 0..BATCH {
+            for _ in 0..PACKETS_PER_BATCH {
                 black_box(&publish).write(&mut out).expect("a valid PUBLISH");
             }
             black_box(&out);
@@ -108,7 +108,7 @@ fn encode_publishes(c: &mut Criterion) {
         let mut out = BytesMut::with_capacity(len);
         b.iter(|| {
             out.clear();
-            for _ in 0..BATCH {
+            for _ in 0..PACKETS_PER_BATCH {
                 encode(black_box(&ack), Version::V5, &mut out).expect("a valid PUBACK");
             }
             black_box(&out);
@@ -119,7 +119,7 @@ fn encode_publishes(c: &mut Criterion) {
 
 fn match_topics(c: &mut Criterion) {
     c.bench_function("match one topic among 100,000 filters", |b| {
-        let mut trie = Trie::new();
+        let mut trie = TopicTrie::new();
         for device in 0..100_000 {
             trie.get_or_insert_with(&format!("site/{}/device/{device}/+", device % 100), || device);
         }

@@ -25,15 +25,15 @@ pub use publish::{PublishParts, encode_publish, publish_len};
 
 use crate::packet::{Packet, PacketId, PacketType, QoS, Version};
 use header::FixedHeader;
-use reader::Reader;
-use writer::{Counter, Out, varint_len, write_header};
+use reader::PacketBodyReader;
+use writer::{LengthCounter, PacketSink, varint_len, write_header};
 
 /// Bytes of the largest packet accepted by default, its fixed header included.
-pub const DEFAULT_MAX_PACKET: usize = 256 * 1024;
+pub const DEFAULT_MAX_PACKET_BYTES: usize = 256 * 1024;
 
 /// A PUBLISH by its first bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Oversized {
+pub struct OversizedPublish {
     pub qos: QoS,
     pub dup: bool,
     pub packet_id: Option<PacketId>,
@@ -45,20 +45,20 @@ pub struct Oversized {
 #[derive(Debug, Clone)]
 pub struct Decoder {
     version: Option<Version>,
-    max_packet: usize,
+    max_packet_bytes: usize,
     allows_any_ack_error: bool,
 }
 
 impl Decoder {
     /// For a connection whose first packet will be a CONNECT, which sets the version. `max_packet` is in bytes, fixed
     /// header included.
-    pub fn new(max_packet: usize) -> Self {
-        Decoder { version: None, max_packet, allows_any_ack_error: false }
+    pub fn new(max_packet_bytes: usize) -> Self {
+        Decoder { version: None, max_packet_bytes, allows_any_ack_error: false }
     }
 
     /// For the direction that has no CONNECT.
-    pub fn with_version(version: Version, max_packet: usize) -> Self {
-        Decoder { version: Some(version), max_packet, allows_any_ack_error: false }
+    pub fn with_version(version: Version, max_packet_bytes: usize) -> Self {
+        Decoder { version: Some(version), max_packet_bytes, allows_any_ack_error: false }
     }
 
     /// Also accepts error codes in PUBACK and PUBREC that the standard does not list there. Mosquitto sends 0x95, for example.
@@ -82,14 +82,14 @@ impl Decoder {
     /// `buf` untouched: who discards `size` bytes may go on decoding after them.
     pub fn decode(&mut self, buf: &mut BytesMut) -> Result<Option<Packet>, DecodeError> {
         let Some(header) = FixedHeader::read(buf, self.version)? else { return Ok(None) };
-        let size = header.width + header.remaining;
-        if size > self.max_packet {
-            return Err(DecodeError::PacketTooLarge { size, limit: self.max_packet });
+        let size = header.header_len + header.remaining_len;
+        if size > self.max_packet_bytes {
+            return Err(DecodeError::PacketTooLarge { size, limit: self.max_packet_bytes });
         }
         if buf.len() < size {
             return Ok(None);
         }
-        self.decode_whole(header, buf)
+        self.decode_complete(header, buf)
     }
 
     /// What `buf` begins with, if that is a PUBLISH which is too large: enough of it to answer it without the rest. `None`
@@ -97,41 +97,41 @@ impl Decoder {
     ///
     /// # Errors
     /// [`DecodeError`] if it is another packet, or no proper one.
-    pub fn peek_oversized(&self, buf: &[u8]) -> Result<Option<Oversized>, DecodeError> {
+    pub fn peek_oversized(&self, buf: &[u8]) -> Result<Option<OversizedPublish>, DecodeError> {
         let Some(header) = FixedHeader::read(buf, self.version)? else { return Ok(None) };
-        let size = header.width + header.remaining;
+        let size = header.header_len + header.remaining_len;
         if header.packet_type != PacketType::Publish {
-            return Err(DecodeError::PacketTooLarge { size, limit: self.max_packet });
+            return Err(DecodeError::PacketTooLarge { size, limit: self.max_packet_bytes });
         }
-        publish::peek(header, &buf[header.width..], size, self.version.unwrap_or(Version::V311))
+        publish::peek(header, &buf[header.header_len..], size, self.version.unwrap_or(Version::V311))
     }
 
     /// `buf` begins with one whole packet.
-    fn decode_whole(&mut self, header: FixedHeader, buf: &mut BytesMut) -> Result<Option<Packet>, DecodeError> {
+    fn decode_complete(&mut self, header: FixedHeader, buf: &mut BytesMut) -> Result<Option<Packet>, DecodeError> {
         // PINGREQ is the one packet let through without a version; it is the same in all of them.
         let version = self.version.unwrap_or(Version::V311);
         let packet_type = header.packet_type;
-        let mut body = buf.split_to(header.width + header.remaining).freeze();
-        body.advance(header.width);
-        let r = &mut Reader::new(body);
+        let mut body = buf.split_to(header.header_len + header.remaining_len).freeze();
+        body.advance(header.header_len);
+        let reader = &mut PacketBodyReader::new(body);
         let packet = match packet_type {
-            PacketType::Connect => Packet::Connect(connect::decode(header, r, &mut self.version)?),
-            PacketType::ConnAck => Packet::ConnAck(Box::new(connack::decode(r, version)?)),
-            PacketType::Publish => return publish::decode(header, r.take_rest(), version),
-            PacketType::PubAck => Packet::PubAck(ack::decode(packet_type, r, version, self.allows_any_ack_error)?),
-            PacketType::PubRec => Packet::PubRec(ack::decode(packet_type, r, version, self.allows_any_ack_error)?),
-            PacketType::PubRel => Packet::PubRel(ack::decode(packet_type, r, version, false)?),
-            PacketType::PubComp => Packet::PubComp(ack::decode(packet_type, r, version, false)?),
-            PacketType::Subscribe => Packet::Subscribe(Box::new(subscribe::decode(r, version)?)),
-            PacketType::SubAck => Packet::SubAck(Box::new(suback::decode(r, version)?)),
-            PacketType::Unsubscribe => Packet::Unsubscribe(Box::new(subscribe::decode_unsubscribe(r, version)?)),
-            PacketType::UnsubAck => Packet::UnsubAck(Box::new(suback::decode_unsuback(r, version)?)),
+            PacketType::Connect => Packet::Connect(connect::decode(header, reader, &mut self.version)?),
+            PacketType::ConnAck => Packet::ConnAck(Box::new(connack::decode(reader, version)?)),
+            PacketType::Publish => return publish::decode(header, reader.take_rest(), version),
+            PacketType::PubAck => Packet::PubAck(ack::decode(packet_type, reader, version, self.allows_any_ack_error)?),
+            PacketType::PubRec => Packet::PubRec(ack::decode(packet_type, reader, version, self.allows_any_ack_error)?),
+            PacketType::PubRel => Packet::PubRel(ack::decode(packet_type, reader, version, false)?),
+            PacketType::PubComp => Packet::PubComp(ack::decode(packet_type, reader, version, false)?),
+            PacketType::Subscribe => Packet::Subscribe(Box::new(subscribe::decode(reader, version)?)),
+            PacketType::SubAck => Packet::SubAck(Box::new(suback::decode(reader, version)?)),
+            PacketType::Unsubscribe => Packet::Unsubscribe(Box::new(subscribe::decode_unsubscribe(reader, version)?)),
+            PacketType::UnsubAck => Packet::UnsubAck(Box::new(suback::decode_unsuback(reader, version)?)),
             PacketType::PingReq => Packet::PingReq,
             PacketType::PingResp => Packet::PingResp,
-            PacketType::Disconnect => Packet::Disconnect(Box::new(disconnect::decode(r, version)?)),
-            PacketType::Auth => Packet::Auth(Box::new(disconnect::decode_auth(r)?)),
+            PacketType::Disconnect => Packet::Disconnect(Box::new(disconnect::decode(reader, version)?)),
+            PacketType::Auth => Packet::Auth(Box::new(disconnect::decode_auth(reader)?)),
         };
-        r.end()?;
+        reader.expect_end()?;
         Ok(Some(packet))
     }
 }
@@ -168,26 +168,26 @@ fn first_byte(packet: &Packet) -> u8 {
 }
 
 fn body_len(packet: &Packet, version: Version) -> Result<u32, EncodeError> {
-    let mut counter = Counter::default();
+    let mut counter = LengthCounter::default();
     write_body(packet, version, &mut counter);
     counter.finish()
 }
 
-fn write_body<W: Out>(packet: &Packet, version: Version, w: &mut W) {
+fn write_body<W: PacketSink>(packet: &Packet, version: Version, sink: &mut W) {
     let packet_type = packet.packet_type();
     match packet {
-        Packet::Connect(p) => connect::write(p, w),
-        Packet::ConnAck(p) => connack::write(p, version, w),
-        Packet::Publish(p) => publish::write(p, version, w),
+        Packet::Connect(p) => connect::write(p, sink),
+        Packet::ConnAck(p) => connack::write(p, version, sink),
+        Packet::Publish(p) => publish::write(p, version, sink),
         Packet::PubAck(p) | Packet::PubRec(p) | Packet::PubRel(p) | Packet::PubComp(p) => {
-            ack::write(packet_type, p, version, w);
+            ack::write(packet_type, p, version, sink);
         }
-        Packet::Subscribe(p) => subscribe::write(p, version, w),
-        Packet::SubAck(p) => suback::write(p, version, w),
-        Packet::Unsubscribe(p) => subscribe::write_unsubscribe(p, version, w),
-        Packet::UnsubAck(p) => suback::write_unsuback(p, version, w),
+        Packet::Subscribe(p) => subscribe::write(p, version, sink),
+        Packet::SubAck(p) => suback::write(p, version, sink),
+        Packet::Unsubscribe(p) => subscribe::write_unsubscribe(p, version, sink),
+        Packet::UnsubAck(p) => suback::write_unsuback(p, version, sink),
         Packet::PingReq | Packet::PingResp => {}
-        Packet::Disconnect(p) => disconnect::write(p, version, w),
-        Packet::Auth(p) => disconnect::write_auth(p, version, w),
+        Packet::Disconnect(p) => disconnect::write(p, version, sink),
+        Packet::Auth(p) => disconnect::write_auth(p, version, sink),
     }
 }

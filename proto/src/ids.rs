@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_are_written_as_the_numbers_that_they_are() {
+    fn ids_display_as_plain_numbers_with_padding() {
         assert_eq!(format!("{:06} {} {:x}", Seq(42), GroupId(7), 255), "000042 7 ff");
         assert_eq!(format!("{} {:04}", NodeId(0xabc), NodeId(0xabc)), "abc 0abc");
     }

@@ -28,7 +28,7 @@ pub struct Message {
     /// Who sends it to another node sends what remains.
     pub expires_at: Option<BootTime>,
     /// Where a retained one that its shard has committed lies in that shard's log; else 0.
-    pub retained_at: u64,
+    pub retained_index: u64,
     /// `Some` if the message is addressed to one session, whatever that is subscribed to.
     pub recipient: Option<Box<Recipient>>,
 }
@@ -51,7 +51,7 @@ impl Message {
             properties: None,
             publisher: ByteString::new(),
             expires_at: None,
-            retained_at: 0,
+            retained_index: 0,
             recipient: None,
         }
     }
@@ -61,12 +61,12 @@ impl Message {
         let Publish { topic, payload, qos, retain, mut properties, .. } = publish;
         let mut expires_at = None;
         if let Some(p) = &mut properties {
-            expires_at = p.message_expiry.take().map(|seconds| expiry(now, seconds));
+            expires_at = p.message_expiry.take().map(|seconds| expiry_deadline(now, seconds));
             p.topic_alias = None;
             p.subscription_ids.clear();
         }
         let properties = properties.filter(|p| **p != PublishProperties::default());
-        Message { topic, payload, qos, retain, properties, publisher, expires_at, retained_at: 0, recipient: None }
+        Message { topic, payload, qos, retain, properties, publisher, expires_at, retained_index: 0, recipient: None }
     }
 
     /// The message that `will` becomes when it is published at `now`: its expiry counts from then
@@ -87,8 +87,8 @@ impl Message {
             retain: will.retain,
             properties: (properties != PublishProperties::default()).then(|| Box::new(properties)),
             publisher,
-            expires_at: will.properties.message_expiry.map(|seconds| expiry(now, seconds)),
-            retained_at: 0,
+            expires_at: will.properties.message_expiry.map(|seconds| expiry_deadline(now, seconds)),
+            retained_index: 0,
             recipient: None,
         }
     }
@@ -98,7 +98,7 @@ impl Message {
     }
 
     /// Seconds that remain at `now`, begun ones counted whole, so that a message that is not expired never says 0.
-    pub fn remaining_expiry(&self, now: BootTime) -> Option<u32> {
+    pub fn remaining_expiry_secs(&self, now: BootTime) -> Option<u32> {
         let left = self.expires_at?.since(now);
         let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
         Some(u32::try_from(seconds).unwrap_or(u32::MAX))
@@ -118,7 +118,7 @@ impl Message {
     }
 }
 
-fn expiry(now: BootTime, seconds: u32) -> BootTime {
+fn expiry_deadline(now: BootTime, seconds: u32) -> BootTime {
     now + Duration::from_secs(seconds.into())
 }
 
@@ -168,7 +168,7 @@ pub struct Delivery {
 
 impl Delivery {
     /// To somebody who has not subscribed.
-    pub fn unasked(message: Arc<Message>, qos: QoS) -> Self {
+    pub fn unsolicited(message: Arc<Message>, qos: QoS) -> Self {
         Delivery { message, qos, retain: false, dup: false, subscription_ids: SubscriptionIds::None, share: None }
     }
 }
@@ -183,7 +183,7 @@ pub(crate) struct TopicAlias {
 
 /// A PUBLISH to be written now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outgoing {
+pub struct OutgoingPublish {
     pub delivery: Delivery,
     /// `Some` exactly when the QoS is above 0.
     pub packet_id: Option<PacketId>,
@@ -193,16 +193,16 @@ pub struct Outgoing {
     properties: Option<Box<PublishProperties>>,
 }
 
-impl Outgoing {
+impl OutgoingPublish {
     /// `delivery` as it goes out at `now`.
     pub(crate) fn new(delivery: Delivery, packet_id: Option<PacketId>, now: BootTime) -> Self {
         let message = &delivery.message;
-        let properties = message.remaining_expiry(now).map(|seconds| {
+        let properties = message.remaining_expiry_secs(now).map(|seconds| {
             let mut properties = message.properties.clone().unwrap_or_default();
             properties.message_expiry = Some(seconds);
             properties
         });
-        Outgoing { delivery, packet_id, alias: None, properties }
+        OutgoingPublish { delivery, packet_id, alias: None, properties }
     }
 
     /// What [`crate::codec::encode_publish`] writes.

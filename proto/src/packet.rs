@@ -272,7 +272,7 @@ pub enum RetainHandling {
 
 impl RetainHandling {
     /// Whether retained messages are sent to a subscription, which may have `existed` before [MQTT 5.0 §3.8.3.1].
-    pub fn wants(self, existed: bool) -> bool {
+    pub fn sends_retained(self, existed: bool) -> bool {
         match self {
             RetainHandling::Send => true,
             RetainHandling::SendIfNew => !existed,

@@ -6,7 +6,7 @@ mod authentication;
 mod config;
 mod connect;
 mod detach;
-mod end;
+mod close;
 mod inbound;
 mod outbound;
 mod request;
@@ -19,20 +19,20 @@ use std::sync::Arc;
 use bytestring::ByteString;
 
 pub use action::{
-    Action, Authentication, Close, CloseStage, ConnectRequest, Delivered, DropReason, PublishToken, SubscribeRequest,
+    SessionAction, AuthenticationStart, SessionClose, CloseStage, ConnectRequest, DeliveryOutcome, DropReason, PublishToken, SubscribeRequest,
     UnsubscribeRequest,
 };
-pub use config::{ClientIdPolicy, KeepAliveGrace, KeepAliveOutside, Overflow, SessionConfig};
+pub use config::{ClientIdPolicy, KeepAliveGrace, KeepAliveOutOfRange, OverflowPolicy, SessionConfig};
 
 use crate::packet::{Packet, Version, Will};
 use crate::properties::ConnAckProperties;
 use crate::reason::{DisconnectReason, ReasonCode};
 use crate::time::BootTime;
-use authentication::Exchange;
-use inbound::Inbound;
-use outbound::Outbound;
-use request::Requests;
-use timers::Clock;
+use authentication::AuthExchange;
+use inbound::InboundState;
+use outbound::OutboundState;
+use request::SubscriptionRequests;
+use timers::IdleTimer;
 
 /// The server's side of one connection.
 ///
@@ -45,11 +45,11 @@ use timers::Clock;
 /// and after every such call carries out all of `poll_action`. `poll_timeout` says when `handle_timeout` is due; a
 /// packet only ever moves that later, so a timer once set need not be moved before it fires.
 ///
-/// After [`Action::Close`] every call is without effect.
+/// After [`SessionAction::SessionClose`] every call is without effect.
 #[derive(Debug)]
 pub struct Session {
     config: Arc<SessionConfig>,
-    stage: Stage,
+    stage: SessionStage,
     version: Version,
     /// See [`crate::packet::Connect::is_bridge`].
     is_bridge: bool,
@@ -57,26 +57,26 @@ pub struct Session {
     username: Option<ByteString>,
     will: Option<Box<Will>>,
     /// Seconds, as the client's CONNECT asked.
-    asked_expiry: u32,
+    requested_expiry_secs: u32,
     /// Seconds.
-    keep_alive: u16,
+    keep_alive_secs: u16,
     /// What the CONNACK will say if the claim is granted.
-    greeting: Option<Box<ConnAckProperties>>,
+    connack_properties: Option<Box<ConnAckProperties>>,
     /// The session outlives its connections, and what it sends and receives above QoS 0 is recorded.
     has_inbox: bool,
     /// Acknowledgements may say more than their code.
-    wants_reasons: bool,
+    wants_problem_information: bool,
     /// For a client that authenticates by a method.
-    exchange: Option<Box<Exchange>>,
-    clock: Clock,
-    inbound: Inbound,
-    requests: Requests,
-    outbound: Outbound,
-    actions: VecDeque<Action>,
+    auth_exchange: Option<Box<AuthExchange>>,
+    idle_timer: IdleTimer,
+    inbound: InboundState,
+    requests: SubscriptionRequests,
+    outbound: OutboundState,
+    actions: VecDeque<SessionAction>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum SessionStage {
     AwaitConnect,
     /// The client owes an AUTH before its claim goes on.
     Authenticating,
@@ -89,22 +89,22 @@ impl Session {
     /// For a connection accepted at `now`.
     pub fn new(config: Arc<SessionConfig>, now: BootTime) -> Self {
         Session {
-            stage: Stage::AwaitConnect,
+            stage: SessionStage::AwaitConnect,
             version: Version::V311,
             is_bridge: false,
             client_id: ByteString::new(),
             username: None,
             will: None,
-            asked_expiry: 0,
-            keep_alive: 0,
-            greeting: None,
+            requested_expiry_secs: 0,
+            keep_alive_secs: 0,
+            connack_properties: None,
             has_inbox: false,
-            wants_reasons: true,
-            exchange: None,
-            clock: Clock::new(now, Some(config.connect_timeout)),
-            inbound: Inbound::default(),
-            requests: Requests::default(),
-            outbound: Outbound::default(),
+            wants_problem_information: true,
+            auth_exchange: None,
+            idle_timer: IdleTimer::new(now, Some(config.connect_timeout)),
+            inbound: InboundState::default(),
+            requests: SubscriptionRequests::default(),
+            outbound: OutboundState::default(),
             actions: VecDeque::new(),
             config,
         }
@@ -113,10 +113,10 @@ impl Session {
     /// A packet from the client.
     pub fn handle_packet(&mut self, packet: Packet, now: BootTime) {
         match self.stage {
-            Stage::Closed => {}
-            Stage::AwaitConnect => match packet {
+            SessionStage::Closed => {}
+            SessionStage::AwaitConnect => match packet {
                 Packet::Connect(connect) => self.on_connect(*connect),
-                Packet::PingReq => self.finish(DisconnectReason::PingWithoutConnect, None),
+                Packet::PingReq => self.close_silently(DisconnectReason::PingWithoutConnect, None),
                 Packet::ConnAck(_)
                 | Packet::Publish(_)
                 | Packet::PubAck(_)
@@ -129,14 +129,14 @@ impl Session {
                 | Packet::UnsubAck(_)
                 | Packet::PingResp
                 | Packet::Disconnect(_)
-                | Packet::Auth(_) => self.finish(DisconnectReason::TcpClosed, Some("the first packet is no CONNECT")),
+                | Packet::Auth(_) => self.close_silently(DisconnectReason::TcpClosed, Some("the first packet is no CONNECT")),
             },
-            Stage::Authenticating => self.on_answer(packet),
-            Stage::Claiming => {
-                self.finish(DisconnectReason::ServerInternalError, Some("a packet was handled before the claim was"));
+            SessionStage::Authenticating => self.on_packet_while_authenticating(packet),
+            SessionStage::Claiming => {
+                self.close_silently(DisconnectReason::ServerInternalError, Some("a packet was handled before the claim was"));
             }
-            Stage::Online => {
-                self.clock.touch(now);
+            SessionStage::Online => {
+                self.idle_timer.touch(now);
                 self.on_packet(packet, now);
             }
         }
@@ -153,10 +153,10 @@ impl Session {
             Packet::Unsubscribe(unsubscribe) => self.on_unsubscribe(*unsubscribe),
             Packet::PingReq => self.send(Packet::PingResp),
             Packet::Disconnect(disconnect) => self.on_disconnect(*disconnect),
-            Packet::Connect(_) => self.fail(ReasonCode::ProtocolError, "a second CONNECT [MQTT-3.1.0-2]"),
+            Packet::Connect(_) => self.fail_protocol(ReasonCode::ProtocolError, "a second CONNECT [MQTT-3.1.0-2]"),
             Packet::Auth(auth) => self.on_auth(*auth),
             Packet::ConnAck(_) | Packet::SubAck(_) | Packet::UnsubAck(_) | Packet::PingResp => {
-                self.fail(ReasonCode::ProtocolError, "a packet that only a server sends");
+                self.fail_protocol(ReasonCode::ProtocolError, "a packet that only a server sends");
             }
         }
     }
@@ -167,23 +167,23 @@ impl Session {
             return;
         }
         match self.stage {
-            Stage::AwaitConnect => self.finish(DisconnectReason::TcpClosed, Some("no CONNECT in time")),
-            Stage::Authenticating => self.finish(DisconnectReason::TcpClosed, Some("no AUTH in time")),
-            Stage::Online => self.end_for(DisconnectReason::KeepAliveTimeout),
-            Stage::Claiming | Stage::Closed => {}
+            SessionStage::AwaitConnect => self.close_silently(DisconnectReason::TcpClosed, Some("no CONNECT in time")),
+            SessionStage::Authenticating => self.close_silently(DisconnectReason::TcpClosed, Some("no AUTH in time")),
+            SessionStage::Online => self.disconnect_with_reason(DisconnectReason::KeepAliveTimeout),
+            SessionStage::Claiming | SessionStage::Closed => {}
         }
     }
 
     /// When [`Session::handle_timeout`] is due; `None` while nothing is timed.
     pub fn poll_timeout(&self) -> Option<BootTime> {
         match self.stage {
-            Stage::AwaitConnect | Stage::Authenticating | Stage::Online => self.clock.deadline(),
-            Stage::Claiming | Stage::Closed => None,
+            SessionStage::AwaitConnect | SessionStage::Authenticating | SessionStage::Online => self.idle_timer.deadline(),
+            SessionStage::Claiming | SessionStage::Closed => None,
         }
     }
 
     /// What is to be done next.
-    pub fn poll_action(&mut self) -> Option<Action> {
+    pub fn poll_action(&mut self) -> Option<SessionAction> {
         self.actions.pop_front()
     }
 
@@ -191,22 +191,22 @@ impl Session {
     /// answer is outstanding, or the client has more waiting than it may. Never ignore it while a claim is open.
     pub fn accepts_packets(&self) -> bool {
         match self.stage {
-            Stage::AwaitConnect | Stage::Authenticating => true,
-            Stage::Claiming | Stage::Closed => false,
-            Stage::Online => {
-                self.requests.len() < self.config.max_requests
-                    && self.inbound.unanswered() < usize::from(self.config.receive_maximum.get())
+            SessionStage::AwaitConnect | SessionStage::Authenticating => true,
+            SessionStage::Claiming | SessionStage::Closed => false,
+            SessionStage::Online => {
+                self.requests.len() < self.config.max_pending_requests
+                    && self.inbound.pending_ack_count() < usize::from(self.config.receive_maximum.get())
             }
         }
     }
 
     /// The shell stops reading from this client: its keep alive stands still until [`Session::release`].
-    pub fn hold(&mut self, now: BootTime) {
-        self.clock.hold(now);
+    pub fn pause_keep_alive(&mut self, now: BootTime) {
+        self.idle_timer.pause(now);
     }
 
-    pub fn release(&mut self, now: BootTime) {
-        self.clock.release(now);
+    pub fn resume_keep_alive(&mut self, now: BootTime) {
+        self.idle_timer.resume(now);
     }
 
     /// Gives back the memory of queues that are empty, for a connection that idles.
@@ -220,11 +220,11 @@ impl Session {
     }
 
     pub fn is_closed(&self) -> bool {
-        self.stage == Stage::Closed
+        self.stage == SessionStage::Closed
     }
 
     pub fn is_online(&self) -> bool {
-        self.stage == Stage::Online
+        self.stage == SessionStage::Online
     }
 
     /// How to encode for this client: 3.1.1 until its CONNECT said otherwise.
@@ -253,17 +253,17 @@ impl Session {
 
     /// The method of enhanced authentication, where the client's CONNECT named one.
     pub fn authentication_method(&self) -> Option<&ByteString> {
-        self.exchange.as_ref().map(|exchange| &exchange.method)
+        self.auth_exchange.as_ref().map(|auth_exchange| &auth_exchange.method)
     }
 
     /// When the client's last packet came.
-    pub fn heard_at(&self) -> BootTime {
-        self.clock.last_seen()
+    pub fn last_packet_at(&self) -> BootTime {
+        self.idle_timer.last_seen()
     }
 
     /// Seconds; 0 is none.
-    pub fn keep_alive(&self) -> u16 {
-        self.keep_alive
+    pub fn keep_alive_secs(&self) -> u16 {
+        self.keep_alive_secs
     }
 
     /// Messages waiting for a place in the client's window.

@@ -7,20 +7,20 @@ pub const MAX_TOPIC_LEN: usize = 65_535;
 pub const SHARE_PREFIX: &str = "$share/";
 
 /// Where only the server writes, what happens to clients; and, as Alibaba Cloud's IoT platform has it, to devices.
-pub const EVENTS: [&str; 2] = ["$events", "/as/mqtt/status"];
+pub const EVENT_TOPIC_ROOTS: [&str; 2] = ["$events", "/as/mqtt/status"];
 
-/// What a filter of one of [`EVENTS`] matches, with `/#` after it.
+/// What a filter of one of [`EVENT_TOPIC_ROOTS`] matches, with `/#` after it.
 pub fn is_event_topic(topic: &str) -> bool {
     let is_below = |events| topic.strip_prefix(events).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-    EVENTS.into_iter().any(is_below)
+    EVENT_TOPIC_ROOTS.into_iter().any(is_below)
 }
 
 /// Whether clients may not publish there: on the server's own topics. Mosquitto's bridges say below `$SYS` whether they are
 /// connected, also by their will, and so that topic is open.
-pub fn is_closed(topic: &str) -> bool {
-    let is_own =
+pub fn is_reserved(topic: &str) -> bool {
+    let is_system =
         |rest: &str| (rest.is_empty() || rest.starts_with('/')) && !matches("$SYS/broker/connection/+/state", topic);
-    is_event_topic(topic) || topic.strip_prefix("$SYS").is_some_and(is_own)
+    is_event_topic(topic) || topic.strip_prefix("$SYS").is_some_and(is_system)
 }
 
 /// Why a string is no topic name or no topic filter.
@@ -51,14 +51,14 @@ pub enum TopicError {
 
 /// A topic filter as SUBSCRIBE carries it, taken apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Filter<'a> {
+pub struct TopicFilter<'a> {
     /// The share name of a shared subscription.
     pub group: Option<&'a str>,
     /// What topics are matched against.
     pub filter: &'a str,
 }
 
-impl<'a> Filter<'a> {
+impl<'a> TopicFilter<'a> {
     /// Whether it may match more than one topic.
     pub fn has_wildcard(&self) -> bool {
         self.filter.contains(['+', '#'])
@@ -70,7 +70,7 @@ impl<'a> Filter<'a> {
         check_length(filter)?;
         let Some(shared) = filter.strip_prefix(SHARE_PREFIX) else {
             validate_levels(filter)?;
-            return Ok(Filter { group: None, filter });
+            return Ok(TopicFilter { group: None, filter });
         };
         let (group, rest) = shared.split_once('/').ok_or(TopicError::MalformedShare)?;
         if group.is_empty() || group.contains(['+', '#']) || rest.is_empty() {
@@ -80,7 +80,7 @@ impl<'a> Filter<'a> {
             return Err(TopicError::Nul);
         }
         validate_levels(rest)?;
-        Ok(Filter { group: Some(group), filter: rest })
+        Ok(TopicFilter { group: Some(group), filter: rest })
     }
 }
 
@@ -116,24 +116,24 @@ fn has_nul_or_wildcard(bytes: &[u8]) -> bool {
 
 #[inline]
 fn word_has_nul_or_wildcard(chunk: [u8; 8]) -> bool {
-    const LOW: u64 = u64::from_ne_bytes([0x01; 8]);
-    const HIGH: u64 = u64::from_ne_bytes([0x80; 8]);
+    const LOW_BITS: u64 = u64::from_ne_bytes([0x01; 8]);
+    const HIGH_BITS: u64 = u64::from_ne_bytes([0x80; 8]);
     // `+` and `#` differ in this bit alone.
-    const DIFFERENCE: u64 = u64::from_ne_bytes([b'+' ^ b'#'; 8]);
-    const PLUS: u64 = u64::from_ne_bytes([b'+'; 8]);
+    const WILDCARD_DIFFERENCE_BIT: u64 = u64::from_ne_bytes([b'+' ^ b'#'; 8]);
+    const PLUS_BYTES: u64 = u64::from_ne_bytes([b'+'; 8]);
     let word = u64::from_ne_bytes(chunk);
-    let wildcards = (word | DIFFERENCE) ^ PLUS;
+    let wildcards = (word | WILDCARD_DIFFERENCE_BIT) ^ PLUS_BYTES;
     // Not zero exactly if some byte is zero.
-    let zero_byte = |word: u64| word.wrapping_sub(LOW) & !word & HIGH;
+    let zero_byte = |word: u64| word.wrapping_sub(LOW_BITS) & !word & HIGH_BITS;
     (zero_byte(word) | zero_byte(wildcards)) != 0
 }
 
 /// Whether `filter` is a valid filter, shared or not.
 ///
 /// # Errors
-/// Those of [`Filter::parse`].
+/// Those of [`TopicFilter::parse`].
 pub fn validate_filter(filter: &str) -> Result<(), TopicError> {
-    Filter::parse(filter).map(|_| ())
+    TopicFilter::parse(filter).map(|_| ())
 }
 
 fn check_length(topic: &str) -> Result<(), TopicError> {
@@ -205,10 +205,10 @@ pub fn overlap(one: &str, other: &str) -> bool {
     if !reaches(one, other) || !reaches(other, one) {
         return false;
     }
-    let mut ones = one.split('/');
-    let mut others = other.split('/');
+    let mut one_levels = one.split('/');
+    let mut other_levels = other.split('/');
     loop {
-        match (ones.next(), others.next()) {
+        match (one_levels.next(), other_levels.next()) {
             (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
             (Some(one), Some(other)) if one == other || one == "+" || other == "+" => {}
             (Some(_), _) | (None, Some(_)) => return false,
@@ -221,17 +221,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_do_not_publish_on_topics_of_the_server() {
-        for closed in ["$SYS", "$SYS/broker/uptime", "$SYS/broker/connection/edge", "$events/client_connected/x"] {
-            assert!(is_closed(closed), "{closed}");
+    fn server_topics_are_reserved() {
+        for reserved in ["$SYS", "$SYS/broker/uptime", "$SYS/broker/connection/edge", "$events/client_connected/x"] {
+            assert!(is_reserved(reserved), "{reserved}");
         }
         for open in ["$SYSTEM", "a/$SYS", "$thing/up", "SYS", "$SYS/broker/connection/edge/state"] {
-            assert!(!is_closed(open), "{open}");
+            assert!(!is_reserved(open), "{open}");
         }
     }
 
     #[test]
-    fn a_filter_matches_as_the_specification_says() {
+    fn filters_match_the_specification_examples() {
         let cases = [
             ("sport/tennis/player1/#", "sport/tennis/player1", true),
             ("sport/tennis/player1/#", "sport/tennis/player1/score/wimbledon", true),
@@ -260,10 +260,10 @@ mod tests {
 
     /// All filters of up to three levels of a small alphabet, and all topics of one level more.
     #[test]
-    fn filters_cover_and_overlap_as_the_topics_that_they_match() {
-        let all = |letters: &[&str], most: usize| {
+    fn covers_and_overlap_agree_with_exhaustive_matching() {
+        let all = |letters: &[&str], max_levels: usize| {
             let mut found = vec![Vec::new()];
-            for _ in 0..most {
+            for _ in 0..max_levels {
                 let longer = found.iter().flat_map(|levels: &Vec<String>| {
                     letters.iter().map(|letter| [levels.clone(), vec![(*letter).to_owned()]].concat())
                 });
@@ -290,7 +290,7 @@ mod tests {
 
     /// [MQTT-4.7.2-1]
     #[test]
-    fn a_leading_wildcard_never_matches_a_dollar_topic() {
+    fn leading_wildcard_never_matches_a_dollar_topic() {
         assert!(!matches("#", "$SYS/uptime"));
         assert!(!matches("+/uptime", "$SYS/uptime"));
         assert!(!matches("+", "$SYS"));
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_shares_its_level_with_nothing() {
+    fn wildcard_must_occupy_a_whole_level() {
         for valid in ["#", "+", "a/#", "+/a", "a/+/b", "/", "//", "+/#", "+/+", "$SYS/#", "$share", "$sharez/a"] {
             assert_eq!(validate_filter(valid), Ok(()), "{valid}");
         }
@@ -324,19 +324,19 @@ mod tests {
 
     /// [MQTT-4.8.2-1], [MQTT-4.8.2-2]
     #[test]
-    fn a_shared_filter_is_taken_apart() {
-        assert_eq!(Filter::parse("$share/g/a/+"), Ok(Filter { group: Some("g"), filter: "a/+" }));
-        assert_eq!(Filter::parse("$share/g//"), Ok(Filter { group: Some("g"), filter: "/" }));
-        assert_eq!(Filter::parse("$SHARE/g/a"), Ok(Filter { group: None, filter: "$SHARE/g/a" }));
+    fn shared_filter_is_split_into_group_and_filter() {
+        assert_eq!(TopicFilter::parse("$share/g/a/+"), Ok(TopicFilter { group: Some("g"), filter: "a/+" }));
+        assert_eq!(TopicFilter::parse("$share/g//"), Ok(TopicFilter { group: Some("g"), filter: "/" }));
+        assert_eq!(TopicFilter::parse("$SHARE/g/a"), Ok(TopicFilter { group: None, filter: "$SHARE/g/a" }));
         for malformed in ["$share/", "$share/g", "$share/g/", "$share//a", "$share/+/a", "$share/g#/a"] {
-            assert_eq!(Filter::parse(malformed), Err(TopicError::MalformedShare), "{malformed}");
+            assert_eq!(TopicFilter::parse(malformed), Err(TopicError::MalformedShare), "{malformed}");
         }
-        assert_eq!(Filter::parse("$share/g/a#"), Err(TopicError::MisplacedHash));
-        assert_eq!(Filter::parse("$share/g\0/a"), Err(TopicError::Nul));
+        assert_eq!(TopicFilter::parse("$share/g/a#"), Err(TopicError::MisplacedHash));
+        assert_eq!(TopicFilter::parse("$share/g\0/a"), Err(TopicError::Nul));
     }
 
     #[test]
-    fn a_forbidden_character_is_found_wherever_it_is() {
+    fn forbidden_character_is_detected_at_every_position() {
         for len in 1..40 {
             for at in 0..len {
                 for byte in 0..=0x7F_u8 {
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_has_no_wildcards_no_nul_and_a_length() {
+    fn topic_name_rejects_wildcards_nul_and_invalid_length() {
         assert_eq!(validate_name("a/b $ é"), Ok(()));
         assert_eq!(validate_name(&"x".repeat(MAX_TOPIC_LEN)), Ok(()));
         assert_eq!(validate_name(&"x".repeat(MAX_TOPIC_LEN + 1)), Err(TopicError::TooLong));

@@ -8,23 +8,23 @@ use std::num::NonZero;
 /// Filters must be valid, share groups taken off (see [`crate::topic::Filter`]). A filter may have tens of thousands of
 /// levels: nodes lie in one vector and nothing here recurses, not even dropping it.
 #[derive(Debug, Clone)]
-pub struct Trie<T> {
-    /// The root is [`ROOT`]; a removed node's place is used again.
-    nodes: Vec<Node<T>>,
+pub struct TopicTrie<T> {
+    /// The root is [`ROOT_INDEX`]; a removed node's place is used again.
+    nodes: Vec<TrieNode<T>>,
     free: Vec<NodeIndex>,
     len: usize,
 }
 
 type NodeIndex = u32;
 
-const ROOT: NodeIndex = 0;
+const ROOT_INDEX: NodeIndex = 0;
 
 /// One level of some filters. Most nodes have one child and no value, and are kept small for that.
 #[derive(Debug, Clone)]
-struct Node<T> {
+struct TrieNode<T> {
     /// The root's is itself.
     parent: NodeIndex,
-    children: Children,
+    children: LiteralChildren,
     /// The child for a `+` level. The root is nobody's child.
     plus: Option<NonZero<NodeIndex>>,
     /// What the filter that ends with this level leads to.
@@ -33,13 +33,13 @@ struct Node<T> {
     hash_value: Option<Box<T>>,
 }
 
-impl<T> Node<T> {
+impl<T> TrieNode<T> {
     fn new(parent: NodeIndex) -> Self {
-        Node { parent, children: Children::None, plus: None, value: None, hash_value: None }
+        TrieNode { parent, children: LiteralChildren::None, plus: None, value: None, hash_value: None }
     }
 
     fn is_unused(&self) -> bool {
-        matches!(self.children, Children::None)
+        matches!(self.children, LiteralChildren::None)
             && self.plus.is_none()
             && self.value.is_none()
             && self.hash_value.is_none()
@@ -57,58 +57,58 @@ impl<T> Node<T> {
 
 /// The children of a node, by their literal levels.
 #[derive(Debug, Clone)]
-enum Children {
+enum LiteralChildren {
     None,
     One(Box<str>, NodeIndex),
     #[expect(clippy::box_collection, reason = "keeps the common cases small")]
     Many(Box<HashMap<Box<str>, NodeIndex>>),
 }
 
-impl Children {
+impl LiteralChildren {
     fn get(&self, level: &str) -> Option<NodeIndex> {
         match self {
-            Children::None => None,
-            Children::One(only, child) => (**only == *level).then_some(*child),
-            Children::Many(children) => children.get(level).copied(),
+            LiteralChildren::None => None,
+            LiteralChildren::One(only, child) => (**only == *level).then_some(*child),
+            LiteralChildren::Many(children) => children.get(level).copied(),
         }
     }
 
     /// The level must be new.
     fn insert(&mut self, level: &str, child: NodeIndex) {
         match self {
-            Children::None => *self = Children::One(level.into(), child),
-            Children::One(first, first_child) => {
+            LiteralChildren::None => *self = LiteralChildren::One(level.into(), child),
+            LiteralChildren::One(first, first_child) => {
                 let both = [(std::mem::take(first), *first_child), (level.into(), child)];
-                *self = Children::Many(Box::new(both.into()));
+                *self = LiteralChildren::Many(Box::new(both.into()));
             }
-            Children::Many(children) => drop(children.insert(level.into(), child)),
+            LiteralChildren::Many(children) => drop(children.insert(level.into(), child)),
         }
     }
 
     /// The level must exist.
     fn remove(&mut self, level: &str) {
         match self {
-            Children::Many(children) if children.len() > 1 => drop(children.remove(level)),
-            Children::None | Children::One(..) | Children::Many(_) => *self = Children::None,
+            LiteralChildren::Many(children) if children.len() > 1 => drop(children.remove(level)),
+            LiteralChildren::None | LiteralChildren::One(..) | LiteralChildren::Many(_) => *self = LiteralChildren::None,
         }
     }
 }
 
 /// A filter as the path to its node and which of the node's two values it means.
-struct Path<'a> {
+struct FilterPath<'a> {
     /// `None` is the root itself, where only `#` is filed.
     levels: Option<&'a str>,
-    hash: bool,
+    ends_with_hash: bool,
 }
 
-impl<'a> Path<'a> {
+impl<'a> FilterPath<'a> {
     fn new(filter: &'a str) -> Self {
         if filter == "#" {
-            return Path { levels: None, hash: true };
+            return FilterPath { levels: None, ends_with_hash: true };
         }
         match filter.strip_suffix("/#") {
-            Some(levels) => Path { levels: Some(levels), hash: true },
-            None => Path { levels: Some(filter), hash: false },
+            Some(levels) => FilterPath { levels: Some(levels), ends_with_hash: true },
+            None => FilterPath { levels: Some(filter), ends_with_hash: false },
         }
     }
 
@@ -117,15 +117,15 @@ impl<'a> Path<'a> {
     }
 }
 
-impl<T> Default for Trie<T> {
+impl<T> Default for TopicTrie<T> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<T> Trie<T> {
+impl<T> TopicTrie<T> {
     pub fn new() -> Self {
-        Trie { nodes: vec![Node::new(ROOT)], free: Vec::new(), len: 0 }
+        TopicTrie { nodes: vec![TrieNode::new(ROOT_INDEX)], free: Vec::new(), len: 0 }
     }
 
     /// Filters with a value.
@@ -138,141 +138,141 @@ impl<T> Trie<T> {
     }
 
     pub fn get(&self, filter: &str) -> Option<&T> {
-        let path = Path::new(filter);
+        let path = FilterPath::new(filter);
         let node = self.node(self.find(&path)?);
-        if path.hash { node.hash_value.as_deref() } else { node.value.as_deref() }
+        if path.ends_with_hash { node.hash_value.as_deref() } else { node.value.as_deref() }
     }
 
     pub fn get_mut(&mut self, filter: &str) -> Option<&mut T> {
-        let path = Path::new(filter);
-        let at = self.find(&path)?;
-        self.slot(at, path.hash).as_deref_mut()
+        let path = FilterPath::new(filter);
+        let index = self.find(&path)?;
+        self.slot(index, path.ends_with_hash).as_deref_mut()
     }
 
     /// The value of `filter`, made by `value` if there is none.
     pub fn get_or_insert_with(&mut self, filter: &str, value: impl FnOnce() -> T) -> &mut T {
-        let path = Path::new(filter);
-        let at = path.levels().fold(ROOT, |at, level| self.child_or_insert(at, level));
-        if self.slot(at, path.hash).is_none() {
+        let path = FilterPath::new(filter);
+        let index = path.levels().fold(ROOT_INDEX, |index, level| self.child_or_insert(index, level));
+        if self.slot(index, path.ends_with_hash).is_none() {
             self.len += 1;
         }
-        self.slot(at, path.hash).get_or_insert_with(|| Box::new(value()))
+        self.slot(index, path.ends_with_hash).get_or_insert_with(|| Box::new(value()))
     }
 
     pub fn remove(&mut self, filter: &str) -> Option<T> {
-        let path = Path::new(filter);
-        let mut at = self.find(&path)?;
-        let value = self.slot(at, path.hash).take()?;
+        let path = FilterPath::new(filter);
+        let mut index = self.find(&path)?;
+        let value = self.slot(index, path.ends_with_hash).take()?;
         self.len -= 1;
         for level in path.levels().rev() {
-            if !self.node(at).is_unused() {
+            if !self.node(index).is_unused() {
                 break;
             }
-            at = self.remove_child(at, level);
+            index = self.remove_child(index, level);
         }
         Some(*value)
     }
 
     /// Calls `visit` with the value of each filter that matches `topic`, in no particular order. Allocates nothing.
     pub fn for_each_match<'a>(&'a self, topic: &str, mut visit: impl FnMut(&'a T)) {
-        let mut walk = Walk { trie: self, topic, at: ROOT, next: 0 };
+        let mut walk = MatchWalker { trie: self, topic, index: ROOT_INDEX, next_level_offset: 0 };
         loop {
             walk.visit_here(&mut visit);
-            if !walk.descend() && !walk.turn_back() {
+            if !walk.descend() && !walk.backtrack() {
                 return;
             }
         }
     }
 
-    fn node(&self, at: NodeIndex) -> &Node<T> {
-        &self.nodes[at as usize]
+    fn node(&self, index: NodeIndex) -> &TrieNode<T> {
+        &self.nodes[index as usize]
     }
 
-    fn node_mut(&mut self, at: NodeIndex) -> &mut Node<T> {
-        &mut self.nodes[at as usize]
+    fn node_mut(&mut self, index: NodeIndex) -> &mut TrieNode<T> {
+        &mut self.nodes[index as usize]
     }
 
-    fn slot(&mut self, at: NodeIndex, hash: bool) -> &mut Option<Box<T>> {
-        let node = self.node_mut(at);
-        if hash { &mut node.hash_value } else { &mut node.value }
+    fn slot(&mut self, index: NodeIndex, ends_with_hash: bool) -> &mut Option<Box<T>> {
+        let node = self.node_mut(index);
+        if ends_with_hash { &mut node.hash_value } else { &mut node.value }
     }
 
-    fn find(&self, path: &Path<'_>) -> Option<NodeIndex> {
-        path.levels().try_fold(ROOT, |at, level| self.node(at).child(level))
+    fn find(&self, path: &FilterPath<'_>) -> Option<NodeIndex> {
+        path.levels().try_fold(ROOT_INDEX, |index, level| self.node(index).child(level))
     }
 
-    fn child_or_insert(&mut self, at: NodeIndex, level: &str) -> NodeIndex {
-        if let Some(child) = self.node(at).child(level) {
+    fn child_or_insert(&mut self, index: NodeIndex, level: &str) -> NodeIndex {
+        if let Some(child) = self.node(index).child(level) {
             return child;
         }
         let child = match self.free.pop() {
             Some(free) => {
-                *self.node_mut(free) = Node::new(at);
+                *self.node_mut(free) = TrieNode::new(index);
                 free
             }
             None => {
-                self.nodes.push(Node::new(at));
+                self.nodes.push(TrieNode::new(index));
                 // Overflowing this would take 200 GB of nodes.
                 (self.nodes.len() - 1) as NodeIndex
             }
         };
         if level == "+" {
-            self.node_mut(at).plus = NonZero::new(child);
+            self.node_mut(index).plus = NonZero::new(child);
         } else {
-            self.node_mut(at).children.insert(level, child);
+            self.node_mut(index).children.insert(level, child);
         }
         child
     }
 
     /// Takes the unused node `at`, which its parent knows as `level`, out; returns the parent.
-    fn remove_child(&mut self, at: NodeIndex, level: &str) -> NodeIndex {
-        let parent = self.node(at).parent;
+    fn remove_child(&mut self, index: NodeIndex, level: &str) -> NodeIndex {
+        let parent = self.node(index).parent;
         if level == "+" {
             self.node_mut(parent).plus = None;
         } else {
             self.node_mut(parent).children.remove(level);
         }
-        self.free.push(at);
+        self.free.push(index);
         parent
     }
 }
 
 /// A depth-first search that keeps no stack: each node knows its parent, and the topic is read backwards on the way
 /// up. At each node the literal child is tried first, then `+`.
-struct Walk<'a, 'b, T> {
-    trie: &'a Trie<T>,
+struct MatchWalker<'a, 'b, T> {
+    trie: &'a TopicTrie<T>,
     topic: &'b str,
-    at: NodeIndex,
+    index: NodeIndex,
     /// Where the level below `at` begins in `topic`; `topic.len() + 1` when there is none.
-    next: usize,
+    next_level_offset: usize,
 }
 
-impl<'a, T> Walk<'a, '_, T> {
+impl<'a, T> MatchWalker<'a, '_, T> {
     fn visit_here(&self, visit: &mut impl FnMut(&'a T)) {
-        let node = self.trie.node(self.at);
+        let node = self.trie.node(self.index);
         if let Some(value) = node.hash_value.as_ref().filter(|_| self.wildcards_match()) {
             visit(value);
         }
-        if let Some(value) = node.value.as_ref().filter(|_| self.next > self.topic.len()) {
+        if let Some(value) = node.value.as_ref().filter(|_| self.next_level_offset > self.topic.len()) {
             visit(value);
         }
     }
 
     /// [MQTT-4.7.2-1]
     fn wildcards_match(&self) -> bool {
-        self.at != ROOT || !self.topic.starts_with('$')
+        self.index != ROOT_INDEX || !self.topic.starts_with('$')
     }
 
     /// Goes to the first child that matches the next level, if there is one.
     fn descend(&mut self) -> bool {
-        let Some(rest) = self.topic.get(self.next..) else { return false };
+        let Some(rest) = self.topic.get(self.next_level_offset..) else { return false };
         let level = rest.find('/').map_or(rest, |end| &rest[..end]);
-        let node = self.trie.node(self.at);
+        let node = self.trie.node(self.index);
         let plus = node.plus().filter(|_| self.wildcards_match());
         match node.children.get(level).or(plus) {
             Some(child) => {
-                self.at = child;
-                self.next += level.len() + 1;
+                self.index = child;
+                self.next_level_offset += level.len() + 1;
                 true
             }
             None => false,
@@ -280,16 +280,16 @@ impl<'a, T> Walk<'a, '_, T> {
     }
 
     /// Goes up until a `+` beside the way is left, and into it.
-    fn turn_back(&mut self) -> bool {
-        while self.at != ROOT {
-            let child = self.at;
-            let behind_child = self.next;
-            self.at = self.trie.node(child).parent;
-            self.next = self.topic[..behind_child - 1].rfind('/').map_or(0, |slash| slash + 1);
-            let plus = self.trie.node(self.at).plus().filter(|&plus| plus != child && self.wildcards_match());
+    fn backtrack(&mut self) -> bool {
+        while self.index != ROOT_INDEX {
+            let child = self.index;
+            let behind_child = self.next_level_offset;
+            self.index = self.trie.node(child).parent;
+            self.next_level_offset = self.topic[..behind_child - 1].rfind('/').map_or(0, |slash| slash + 1);
+            let plus = self.trie.node(self.index).plus().filter(|&plus| plus != child && self.wildcards_match());
             if let Some(plus) = plus {
-                self.at = plus;
-                self.next = behind_child;
+                self.index = plus;
+                self.next_level_offset = behind_child;
                 return true;
             }
         }

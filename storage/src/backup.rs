@@ -11,10 +11,10 @@ use std::io::{self, Read};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-const MAGIC: [u8; 8] = *b"rollcBAK";
-const VERSION: u32 = 1;
+const BACKUP_MAGIC: [u8; 8] = *b"rollcBAK";
+const FORMAT_VERSION: u32 = 1;
 /// No record is larger.
-const MAX_RECORD: usize = 64 << 20;
+const MAX_RECORD_BYTES: usize = 64 << 20;
 
 /// Why a backup cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -22,7 +22,7 @@ pub enum BackupError {
     #[error("it broke off: {0}")]
     Io(io::Error),
     #[error("it is no backup of Rollcall")]
-    Foreign,
+    NotABackup,
     #[error("it has format {found}, this program knows formats up to {known}: use the newer program")]
     NewerFormat { found: u32, known: u32 },
     #[error("it is damaged at byte {offset}: use another copy, or an older backup")]
@@ -35,17 +35,17 @@ pub enum BackupError {
 #[derive(Debug, Default)]
 pub struct BackupWriter {
     crc: crc32fast::Hasher,
-    begun: bool,
+    header_written: bool,
 }
 
 impl BackupWriter {
     /// What follows in the file. A payload may have up to 64 MiB.
-    pub fn record(&mut self, payload: &[u8]) -> Bytes {
-        debug_assert!(payload.len() <= MAX_RECORD, "a record that nobody would read");
+    pub fn encode_record(&mut self, payload: &[u8]) -> Bytes {
+        debug_assert!(payload.len() <= MAX_RECORD_BYTES, "a record that nobody would read");
         let mut bytes = BytesMut::with_capacity(payload.len() + 20);
-        if !std::mem::replace(&mut self.begun, true) {
-            bytes.put_slice(&MAGIC);
-            bytes.put_u32_le(VERSION);
+        if !std::mem::replace(&mut self.header_written, true) {
+            bytes.put_slice(&BACKUP_MAGIC);
+            bytes.put_u32_le(FORMAT_VERSION);
         }
         bytes.put_u32_le(payload.len() as u32);
         bytes.put_slice(payload);
@@ -70,14 +70,14 @@ impl<R: Read> BackupReader<R> {
     pub fn new(input: R) -> Result<Self, BackupError> {
         let mut reader = BackupReader { input, crc: crc32fast::Hasher::new(), offset: 0 };
         let mut magic = [0; 8];
-        match reader.fill(&mut magic) {
-            Ok(()) if magic == MAGIC => {}
-            Ok(()) | Err(BackupError::Truncated { .. }) => return Err(BackupError::Foreign),
+        match reader.read_exact(&mut magic) {
+            Ok(()) if magic == BACKUP_MAGIC => {}
+            Ok(()) | Err(BackupError::Truncated { .. }) => return Err(BackupError::NotABackup),
             Err(error) => return Err(error),
         }
-        match reader.number()? {
-            VERSION => Ok(reader),
-            found if found > VERSION => Err(BackupError::NewerFormat { found, known: VERSION }),
+        match reader.read_u32()? {
+            FORMAT_VERSION => Ok(reader),
+            found if found > FORMAT_VERSION => Err(BackupError::NewerFormat { found, known: FORMAT_VERSION }),
             _ => Err(BackupError::Damaged { offset: 8 }),
         }
     }
@@ -86,40 +86,40 @@ impl<R: Read> BackupReader<R> {
     ///
     /// # Errors
     /// [`BackupError`]; also at the end of the file, since only a payload can say that it is the last.
-    pub fn record(&mut self) -> Result<Bytes, BackupError> {
+    pub fn read_record(&mut self) -> Result<Bytes, BackupError> {
         let begin = self.offset;
         let damaged = || BackupError::Damaged { offset: begin };
-        let length = self.number()? as usize;
-        if length > MAX_RECORD {
+        let length = self.read_u32()? as usize;
+        if length > MAX_RECORD_BYTES {
             return Err(damaged());
         }
         let mut payload = vec![0; length];
-        self.fill(&mut payload)?;
+        self.read_exact(&mut payload)?;
         let covered = self.crc.clone();
-        let told = self.number()?;
+        let stored_crc = self.read_u32()?;
         self.crc = covered.clone();
-        if told == covered.finalize() { Ok(payload.into()) } else { Err(damaged()) }
+        if stored_crc == covered.finalize() { Ok(payload.into()) } else { Err(damaged()) }
     }
 
     /// After the last record.
     ///
     /// # Errors
     /// [`BackupError`] if the file goes on.
-    pub fn end(&mut self) -> Result<(), BackupError> {
-        match self.fill(&mut [0]) {
+    pub fn expect_eof(&mut self) -> Result<(), BackupError> {
+        match self.read_exact(&mut [0]) {
             Err(BackupError::Truncated { .. }) => Ok(()),
             Ok(()) => Err(BackupError::Damaged { offset: self.offset - 1 }),
             Err(error) => Err(error),
         }
     }
 
-    fn number(&mut self) -> Result<u32, BackupError> {
+    fn read_u32(&mut self) -> Result<u32, BackupError> {
         let mut bytes = [0; 4];
-        self.fill(&mut bytes)?;
+        self.read_exact(&mut bytes)?;
         Ok(u32::from_le_bytes(bytes))
     }
 
-    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
+    fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
         self.input.read_exact(bytes).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => BackupError::Truncated { offset: self.offset },
             _ => BackupError::Io(error),
@@ -138,7 +138,7 @@ mod tests {
 
     fn file() -> Vec<u8> {
         let mut writer = BackupWriter::default();
-        RECORDS.iter().flat_map(|record| writer.record(record)).collect()
+        RECORDS.iter().flat_map(|record| writer.encode_record(record)).collect()
     }
 
     /// The records before the first error, and that.
@@ -149,23 +149,23 @@ mod tests {
             Err(error) => return (records, Err(error)),
         };
         while records.len() < RECORDS.len() {
-            match reader.record() {
+            match reader.read_record() {
                 Ok(record) => records.push(record),
                 Err(error) => return (records, Err(error)),
             }
         }
-        (records, reader.end())
+        (records, reader.expect_eof())
     }
 
     #[test]
-    fn what_was_written_is_read() {
+    fn records_round_trip() {
         let (records, end) = read(&file());
         assert_eq!(records, RECORDS);
         end.unwrap();
     }
 
     #[test]
-    fn any_flipped_bit_is_found_before_its_record_is_given_out() {
+    fn flipped_bit_is_detected_before_record_is_returned() {
         let good = file();
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_cut_anywhere_is_told_from_a_whole_one_and_so_is_one_that_goes_on() {
+    fn truncation_and_trailing_bytes_are_detected() {
         let good = file();
         for length in 0..good.len() {
             let (_, end) = read(&good[..length]);
@@ -189,17 +189,17 @@ mod tests {
     }
 
     #[test]
-    fn records_that_changed_places_are_found() {
+    fn reordered_records_are_detected() {
         let mut writer = BackupWriter::default();
-        let [first, second, third] = [b"one", b"two", b"tri"].map(|record| writer.record(record));
+        let [first, second, third] = [b"one", b"two", b"tri"].map(|record| writer.encode_record(record));
         let (records, end) = read(&[first, third, second].concat());
         assert_eq!(records, [&b"one"[..]]);
         assert!(matches!(end, Err(BackupError::Damaged { .. })), "{end:?}");
     }
 
     #[test]
-    fn other_files_and_newer_formats_are_refused_by_name() {
-        assert!(matches!(read(b"PK\x03\x04 and more").1, Err(BackupError::Foreign)));
+    fn other_file_types_and_newer_formats_have_distinct_errors() {
+        assert!(matches!(read(b"PK\x03\x04 and more").1, Err(BackupError::NotABackup)));
         let mut newer = file();
         newer[8] = 2;
         assert!(matches!(read(&newer).1, Err(BackupError::NewerFormat { found: 2, known: 1 })));

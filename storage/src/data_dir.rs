@@ -10,18 +10,18 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use crate::disk::{DiskFile, create_dir};
-use discard::{DISCARDED, LOST_AND_FOUND, empty_if_discarded};
-pub use discard::{discard_elsewhere, settle};
-pub use error::{DataDirError, Identity};
-use meta::Meta;
+use discard::{DISCARD_MARKER_FILE, LOST_AND_FOUND, empty_if_discarded};
+pub use discard::{discard_if_relocated, record_location};
+pub use error::{DataDirError, DataDirIdentity};
+use meta::DataDirMeta;
 pub use repair::RepairMarker;
 
-const LOCK: &str = "lock";
-const META: &str = "meta";
-const META_TMP: &str = "meta.tmp";
+const LOCK_FILE: &str = "lock";
+const META_FILE: &str = "meta";
+const META_TMP_FILE: &str = "meta.tmp";
 /// What may stand in a directory that is not ours yet: leftovers of a first start that was cut short, and what a file
 /// system puts at its root.
-const HARMLESS: [&str; 4] = [LOCK, META_TMP, DISCARDED, LOST_AND_FOUND];
+const ALLOWED_IN_EMPTY_DIR: [&str; 4] = [LOCK_FILE, META_TMP_FILE, DISCARD_MARKER_FILE, LOST_AND_FOUND];
 
 /// An open, locked data directory; the lock is held until it is dropped.
 #[derive(Debug)]
@@ -33,28 +33,28 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// The name of the [`Reserve`](crate::Reserve) within it.
-    pub const RESERVE: &str = "reserve";
+    /// The name of the [`DiskReserve`](crate::DiskReserve) within it.
+    pub const RESERVE_FILE: &str = "reserve";
 
     /// Opens the directory, or makes an empty one this node's with `new_node_id` as its id.
     ///
     /// # Errors
     /// [`DataDirError`]; nothing in the directory was changed then.
-    pub fn open(path: &Path, identity: &Identity, new_node_id: u64) -> Result<DataDir, DataDirError> {
+    pub fn open(path: &Path, identity: &DataDirIdentity, new_node_id: u64) -> Result<DataDir, DataDirError> {
         check_name("cluster", &identity.cluster)?;
         check_name("node", &identity.node)?;
-        let failed = |source| DataDirError::Io { path: path.to_path_buf(), source };
-        create_dir(path).map_err(failed)?;
-        refuse_foreign(path)?;
-        let lock = lock(path)?;
-        empty_if_discarded(path).map_err(failed)?;
-        let meta_path = path.join(META);
+        let io_error = |source| DataDirError::Io { path: path.to_path_buf(), source };
+        create_dir(path).map_err(io_error)?;
+        check_no_foreign_files(path)?;
+        let lock = acquire_lock(path)?;
+        empty_if_discarded(path).map_err(io_error)?;
+        let meta_path = path.join(META_FILE);
         let (node_id, created) = match std::fs::read(&meta_path) {
-            Ok(bytes) => (existing(path, &Meta::parse(&meta_path, &bytes)?, identity)?, false),
+            Ok(bytes) => (check_identity(path, &DataDirMeta::parse(&meta_path, &bytes)?, identity)?, false),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // Between the first look and the lock another process may have filled the directory.
-                refuse_foreign(path)?;
-                write_meta(path, &Meta { node_id: new_node_id, identity: identity.clone() }).map_err(failed)?;
+                check_no_foreign_files(path)?;
+                write_meta(path, &DataDirMeta { node_id: new_node_id, identity: identity.clone() }).map_err(io_error)?;
                 (new_node_id, true)
             }
             Err(source) => return Err(DataDirError::Io { path: meta_path, source }),
@@ -66,8 +66,8 @@ impl DataDir {
     ///
     /// # Errors
     /// [`DataDirError`]
-    pub fn open_existing(path: &Path, identity: &Identity) -> Result<DataDir, DataDirError> {
-        let meta = path.join(META);
+    pub fn open_existing(path: &Path, identity: &DataDirIdentity) -> Result<DataDir, DataDirError> {
+        let meta = path.join(META_FILE);
         match meta.try_exists() {
             Ok(true) => DataDir::open(path, identity, 0),
             Ok(false) => Err(DataDirError::Missing { path: path.to_path_buf() }),
@@ -79,16 +79,16 @@ impl DataDir {
     ///
     /// # Errors
     /// [`DataDirError`]; nothing in the directory was changed then.
-    pub fn prepare(path: &Path, identity: &Identity) -> Result<DataDir, DataDirError> {
+    pub fn prepare(path: &Path, identity: &DataDirIdentity) -> Result<DataDir, DataDirError> {
         check_name("cluster", &identity.cluster)?;
         check_name("node", &identity.node)?;
-        let failed = |source| DataDirError::Io { path: path.to_path_buf(), source };
-        create_dir(path).map_err(failed)?;
-        refuse_foreign(path)?;
-        let lock = lock(path)?;
+        let io_error = |source| DataDirError::Io { path: path.to_path_buf(), source };
+        create_dir(path).map_err(io_error)?;
+        check_no_foreign_files(path)?;
+        let lock = acquire_lock(path)?;
         // Under the lock: a node that runs is told of as such, and none can begin here meanwhile.
-        refuse_foreign(path)?;
-        if path.join(META).try_exists().map_err(failed)? {
+        check_no_foreign_files(path)?;
+        if path.join(META_FILE).try_exists().map_err(io_error)? {
             return Err(DataDirError::Occupied { path: path.to_path_buf() });
         }
         Ok(DataDir { path: path.to_path_buf(), node_id: 0, created: true, _lock: lock })
@@ -98,8 +98,8 @@ impl DataDir {
     ///
     /// # Errors
     /// When the disk fails; the directory is then still the earlier node's, or already the new one's.
-    pub fn change_node_id(&mut self, identity: &Identity, node_id: u64) -> io::Result<()> {
-        write_meta(&self.path, &Meta { node_id, identity: identity.clone() })?;
+    pub fn change_node_id(&mut self, identity: &DataDirIdentity, node_id: u64) -> io::Result<()> {
+        write_meta(&self.path, &DataDirMeta { node_id, identity: identity.clone() })?;
         self.node_id = node_id;
         Ok(())
     }
@@ -125,7 +125,7 @@ impl DataDir {
         self.path.join("raft-log")
     }
 
-    /// Where the [`Snapshots`](crate::Snapshots) of all groups belong.
+    /// Where the [`SnapshotStore`](crate::SnapshotStore) of all groups belong.
     pub fn snapshots(&self) -> PathBuf {
         self.path.join("snapshots")
     }
@@ -140,48 +140,48 @@ impl DataDir {
         self.path.join("bodies")
     }
 
-    /// Where the [`Files`](crate::Files) belong.
+    /// Where the [`FileStore`](crate::FileStore) belong.
     pub fn files(&self) -> PathBuf {
         self.path.join("files")
     }
 
     /// Says whether the node is being repaired from its peers.
     pub fn repair_marker(&self) -> RepairMarker {
-        RepairMarker::of(self)
+        RepairMarker::new(self)
     }
 
-    /// Where the [`Reserve`](crate::Reserve) belongs.
+    /// Where the [`DiskReserve`](crate::DiskReserve) belongs.
     pub fn reserve(&self) -> PathBuf {
-        self.path.join(Self::RESERVE)
+        self.path.join(Self::RESERVE_FILE)
     }
 }
 
-fn check_name(what: &'static str, name: &str) -> Result<(), DataDirError> {
+fn check_name(kind: &'static str, name: &str) -> Result<(), DataDirError> {
     if name.is_empty() || name.len() > 255 || name.chars().any(char::is_control) {
-        return Err(DataDirError::Name { what, name: name.to_owned() });
+        return Err(DataDirError::InvalidName { kind, name: name.to_owned() });
     }
     Ok(())
 }
 
-fn refuse_foreign(path: &Path) -> Result<(), DataDirError> {
-    let failed = |source| DataDirError::Io { path: path.to_path_buf(), source };
-    if path.join(META).try_exists().map_err(failed)? {
+fn check_no_foreign_files(path: &Path) -> Result<(), DataDirError> {
+    let io_error = |source| DataDirError::Io { path: path.to_path_buf(), source };
+    if path.join(META_FILE).try_exists().map_err(io_error)? {
         return Ok(());
     }
-    for item in std::fs::read_dir(path).map_err(failed)? {
-        let name = item.map_err(failed)?.file_name();
-        if !HARMLESS.iter().any(|harmless| name == *harmless) {
-            return Err(DataDirError::Foreign { path: path.to_path_buf(), file: name.to_string_lossy().into_owned() });
+    for item in std::fs::read_dir(path).map_err(io_error)? {
+        let name = item.map_err(io_error)?.file_name();
+        if !ALLOWED_IN_EMPTY_DIR.iter().any(|allowed| name == *allowed) {
+            return Err(DataDirError::ForeignFiles { path: path.to_path_buf(), file: name.to_string_lossy().into_owned() });
         }
     }
     Ok(())
 }
 
-fn lock(path: &Path) -> Result<File, DataDirError> {
-    let lock_path = path.join(LOCK);
-    let failed = |source| DataDirError::Io { path: lock_path.clone(), source };
+fn acquire_lock(path: &Path) -> Result<File, DataDirError> {
+    let lock_path = path.join(LOCK_FILE);
+    let io_error = |source| DataDirError::Io { path: lock_path.clone(), source };
     let mut file =
-        OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&lock_path).map_err(failed)?;
+        OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&lock_path).map_err(io_error)?;
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
@@ -192,13 +192,13 @@ fn lock(path: &Path) -> Result<File, DataDirError> {
             };
             return Err(DataDirError::InUse { path: path.to_path_buf(), holder });
         }
-        Err(TryLockError::Error(source)) => return Err(failed(source)),
+        Err(TryLockError::Error(source)) => return Err(io_error(source)),
     }
-    file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id())).map_err(failed)?;
+    file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id())).map_err(io_error)?;
     Ok(file)
 }
 
-fn existing(path: &Path, meta: &Meta, identity: &Identity) -> Result<u64, DataDirError> {
+fn check_identity(path: &Path, meta: &DataDirMeta, identity: &DataDirIdentity) -> Result<u64, DataDirError> {
     let path = path.to_path_buf();
     if meta.identity.cluster != identity.cluster {
         let found = meta.identity.cluster.clone();
@@ -213,23 +213,23 @@ fn existing(path: &Path, meta: &Meta, identity: &Identity) -> Result<u64, DataDi
     Ok(meta.node_id)
 }
 
-fn write_meta(path: &Path, meta: &Meta) -> io::Result<()> {
-    let mut file = DiskFile::create(&path.join(META_TMP))?;
+fn write_meta(path: &Path, meta: &DataDirMeta) -> io::Result<()> {
+    let mut file = DiskFile::create(&path.join(META_TMP_FILE))?;
     file.write_all_at(meta.render().as_bytes(), 0)?;
     file.sync_all()?;
-    file.publish(&path.join(META))
+    file.rename_durably(&path.join(META_FILE))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn identity() -> Identity {
-        Identity { cluster: "fleet".into(), node: "node-0".into() }
+    fn identity() -> DataDirIdentity {
+        DataDirIdentity { cluster: "fleet".into(), node: "node-0".into() }
     }
 
     #[test]
-    fn a_directory_keeps_the_id_it_was_created_with() {
+    fn node_id_persists_across_opens() {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("a/b");
         let dir = DataDir::open(&path, &identity(), 7).unwrap();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_can_become_another_nodes_and_is_not_made_by_looking_for_it() {
+    fn open_existing_creates_nothing_and_node_id_can_change() {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("a");
         assert!(matches!(DataDir::open_existing(&path, &identity()), Err(DataDirError::Missing { .. })));
@@ -254,14 +254,14 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_being_filled_is_no_nodes_until_it_is_done() {
+    fn prepared_dir_cannot_be_opened_until_it_has_node_id() {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("a");
         let dir = DataDir::prepare(&path, &identity()).unwrap();
         std::fs::create_dir(dir.snapshots()).unwrap();
         drop(dir);
-        assert!(matches!(DataDir::open(&path, &identity(), 7), Err(DataDirError::Foreign { .. })));
-        assert!(matches!(DataDir::prepare(&path, &identity()), Err(DataDirError::Foreign { .. })));
+        assert!(matches!(DataDir::open(&path, &identity(), 7), Err(DataDirError::ForeignFiles { .. })));
+        assert!(matches!(DataDir::prepare(&path, &identity()), Err(DataDirError::ForeignFiles { .. })));
         std::fs::remove_dir(path.join("snapshots")).unwrap();
         let mut dir = DataDir::prepare(&path, &identity()).unwrap();
         dir.change_node_id(&identity(), 8).unwrap();
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_opener_is_refused_with_the_directorys_name() {
+    fn second_open_fails_with_path_and_pid() {
         let tmp = tempfile::tempdir().unwrap();
         let _held = DataDir::open(tmp.path(), &identity(), 7).unwrap();
         let error = DataDir::open(tmp.path(), &identity(), 7).unwrap_err();
@@ -283,42 +283,42 @@ mod tests {
     }
 
     #[test]
-    fn data_of_another_cluster_or_node_is_refused_and_left_alone() {
+    fn other_cluster_or_node_is_rejected_without_changes() {
         let tmp = tempfile::tempdir().unwrap();
         drop(DataDir::open(tmp.path(), &identity(), 7).unwrap());
-        let before = std::fs::read(tmp.path().join(META)).unwrap();
-        let other = Identity { cluster: "other".into(), ..identity() };
+        let before = std::fs::read(tmp.path().join(META_FILE)).unwrap();
+        let other = DataDirIdentity { cluster: "other".into(), ..identity() };
         assert!(matches!(DataDir::open(tmp.path(), &other, 8), Err(DataDirError::OtherCluster { .. })));
-        let other = Identity { node: "node-1".into(), ..identity() };
+        let other = DataDirIdentity { node: "node-1".into(), ..identity() };
         assert!(matches!(DataDir::open(tmp.path(), &other, 8), Err(DataDirError::OtherNode { .. })));
-        assert_eq!(std::fs::read(tmp.path().join(META)).unwrap(), before);
+        assert_eq!(std::fs::read(tmp.path().join(META_FILE)).unwrap(), before);
     }
 
     #[test]
-    fn a_newer_format_is_refused_and_left_alone() {
+    fn newer_format_is_rejected_without_changes() {
         let tmp = tempfile::tempdir().unwrap();
         let newer = "rollcall data format 2\nwhatever comes then\n";
-        std::fs::write(tmp.path().join(META), newer).unwrap();
+        std::fs::write(tmp.path().join(META_FILE), newer).unwrap();
         let error = DataDir::open(tmp.path(), &identity(), 8).unwrap_err();
         assert!(matches!(error, DataDirError::NewerFormat { found: 2, known: 1, .. }), "{error}");
-        assert_eq!(std::fs::read_to_string(tmp.path().join(META)).unwrap(), newer);
+        assert_eq!(std::fs::read_to_string(tmp.path().join(META_FILE)).unwrap(), newer);
     }
 
     #[test]
-    fn a_directory_with_foreign_files_is_refused_and_left_alone() {
+    fn foreign_files_are_rejected_without_changes() {
         let tmp = tempfile::tempdir().unwrap();
         std::fs::write(tmp.path().join("thesis.tex"), "x").unwrap();
         let error = DataDir::open(tmp.path(), &identity(), 7).unwrap_err();
-        assert!(matches!(&error, DataDirError::Foreign { file, .. } if file == "thesis.tex"), "{error}");
+        assert!(matches!(&error, DataDirError::ForeignFiles { file, .. } if file == "thesis.tex"), "{error}");
         assert_eq!(std::fs::read_dir(tmp.path()).unwrap().count(), 1);
     }
 
     #[test]
-    fn a_fresh_volume_and_a_first_start_cut_short_are_accepted() {
+    fn fresh_volume_and_interrupted_first_start_are_accepted() {
         let tmp = tempfile::tempdir().unwrap();
         std::fs::create_dir(tmp.path().join("lost+found")).unwrap();
-        std::fs::write(tmp.path().join(LOCK), "1\n").unwrap();
-        std::fs::write(tmp.path().join(META_TMP), "rollc").unwrap();
+        std::fs::write(tmp.path().join(LOCK_FILE), "1\n").unwrap();
+        std::fs::write(tmp.path().join(META_TMP_FILE), "rollc").unwrap();
         assert!(DataDir::open(tmp.path(), &identity(), 7).unwrap().created());
     }
 
@@ -326,21 +326,21 @@ mod tests {
     fn any_flipped_bit_in_the_meta_file_is_refused() {
         let tmp = tempfile::tempdir().unwrap();
         drop(DataDir::open(tmp.path(), &identity(), 7).unwrap());
-        let good = std::fs::read(tmp.path().join(META)).unwrap();
+        let good = std::fs::read(tmp.path().join(META_FILE)).unwrap();
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            std::fs::write(tmp.path().join(META), &bad).unwrap();
+            std::fs::write(tmp.path().join(META_FILE), &bad).unwrap();
             assert!(DataDir::open(tmp.path(), &identity(), 7).is_err(), "bit {bit}");
         }
     }
 
     #[test]
-    fn a_name_that_would_break_a_line_is_refused() {
+    fn invalid_names_are_rejected() {
         let tmp = tempfile::tempdir().unwrap();
         for name in ["", "a\nb", &"x".repeat(256)] {
-            let bad = Identity { node: name.into(), ..identity() };
-            assert!(matches!(DataDir::open(tmp.path(), &bad, 7), Err(DataDirError::Name { what: "node", .. })));
+            let bad = DataDirIdentity { node: name.into(), ..identity() };
+            assert!(matches!(DataDir::open(tmp.path(), &bad, 7), Err(DataDirError::InvalidName { kind: "node", .. })));
         }
     }
 }

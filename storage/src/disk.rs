@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 #[cfg(test)]
-use crate::fault::Faults;
+use crate::fault::FaultInjector;
 
 /// A file read and written by offset; in tests its writes and syncs can be made to fail.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub(crate) struct DiskFile {
     file: File,
     path: PathBuf,
     #[cfg(test)]
-    faults: Faults,
+    faults: FaultInjector,
 }
 
 impl DiskFile {
@@ -35,12 +35,12 @@ impl DiskFile {
             file,
             path: path.to_path_buf(),
             #[cfg(test)]
-            faults: Faults::default(),
+            faults: FaultInjector::default(),
         }
     }
 
     #[cfg(test)]
-    pub(crate) fn with_faults(mut self, faults: &Faults) -> DiskFile {
+    pub(crate) fn with_faults(mut self, faults: &FaultInjector) -> DiskFile {
         self.faults = faults.clone();
         self
     }
@@ -50,7 +50,7 @@ impl DiskFile {
     }
 
     /// Renames the file within its directory and makes the new name durable.
-    pub(crate) fn publish(&mut self, path: &Path) -> io::Result<()> {
+    pub(crate) fn rename_durably(&mut self, path: &Path) -> io::Result<()> {
         std::fs::rename(&self.path, path)?;
         self.path = path.to_path_buf();
         sync_parent(path)
@@ -153,9 +153,9 @@ pub(crate) fn random_salt(number: u64) -> u64 {
 }
 
 /// Reads little-endian integers off the front of a header.
-pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
+pub(crate) struct FieldReader<'a>(pub(crate) &'a [u8]);
 
-impl Fields<'_> {
+impl FieldReader<'_> {
     pub(crate) fn u8(&mut self) -> Option<u8> {
         let (first, rest) = self.0.split_first()?;
         self.0 = rest;

@@ -18,47 +18,47 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 pub use error::EventLogError;
-pub use scrub::EventSegment;
+pub use scrub::EventSegmentId;
 
 use crate::disk::{DiskFile, create_dir, numbered_files, remove_file};
-use crate::failure::{Failure, misuse};
+use crate::failure::{LogFailure, invalid_input};
 #[cfg(test)]
-use crate::fault::Faults;
-use record::{RECORD_HEADER, encode};
-use segment::{SUFFIX, Segment, View};
+use crate::fault::FaultInjector;
+use record::{RECORD_HEADER_BYTES, encode_record};
+use segment::{SEGMENT_SUFFIX, EventSegmentFile, SegmentView};
 
 /// One read returns about this much at most, so that a reader far behind takes bounded memory.
-const READ_BYTES: usize = 4 << 20;
+const MAX_READ_BYTES: usize = 4 << 20;
 /// The most bytes one event may have.
-const MAX_EVENT: usize = 16 << 20;
+const MAX_EVENT_BYTES: usize = 16 << 20;
 
 /// Sizes of an [`EventLog`].
 #[derive(Clone, Debug)]
 pub struct EventLogOptions {
     /// A segment file is closed once it has this many bytes: 4 KiB to 1 GiB, 4 MiB by default.
-    pub segment_size: u64,
+    pub segment_size_bytes: u64,
     #[cfg(test)]
-    pub(crate) faults: Faults,
+    pub(crate) faults: FaultInjector,
 }
 
 impl Default for EventLogOptions {
     fn default() -> Self {
         EventLogOptions {
-            segment_size: 4 << 20,
+            segment_size_bytes: 4 << 20,
             #[cfg(test)]
-            faults: Faults::default(),
+            faults: FaultInjector::default(),
         }
     }
 }
 
 impl EventLogOptions {
     #[cfg(test)]
-    fn faulty(&self, file: DiskFile) -> DiskFile {
+    fn inject_faults(&self, file: DiskFile) -> DiskFile {
         file.with_faults(&self.faults)
     }
 
     #[cfg(not(test))]
-    fn faulty(&self, file: DiskFile) -> DiskFile {
+    fn inject_faults(&self, file: DiskFile) -> DiskFile {
         file
     }
 }
@@ -68,21 +68,21 @@ impl EventLogOptions {
 pub struct EventLog {
     dir: PathBuf,
     options: EventLogOptions,
-    appender: Mutex<Appender>,
+    appender: Mutex<AppendState>,
     /// Never empty; the last one is being written.
-    segments: RwLock<VecDeque<Segment>>,
+    segments: RwLock<VecDeque<EventSegmentFile>>,
 }
 
 /// Held by whoever changes the log.
 #[derive(Debug)]
-struct Appender {
-    next: u64,
+struct AppendState {
+    next_seq: u64,
     /// The highest number known to be durable.
-    synced: u64,
+    synced_seq: u64,
     /// Counts resets: a sync that began before one says nothing about the log after it.
     resets: u64,
     buf: Vec<u8>,
-    failed: Option<Failure>,
+    failure: Option<LogFailure>,
 }
 
 /// What an append does when the last segment is full.
@@ -99,28 +99,28 @@ impl EventLog {
     /// # Errors
     /// [`EventLogError`] if the disk fails, or what is on it is damaged, incomplete or of a newer format.
     pub fn open(dir: &Path, options: EventLogOptions) -> Result<EventLog, EventLogError> {
-        if !(4 << 10..=1 << 30).contains(&options.segment_size) {
-            return Err(EventLogError::SegmentSize { found: options.segment_size });
+        if !(4 << 10..=1 << 30).contains(&options.segment_size_bytes) {
+            return Err(EventLogError::SegmentSize { found: options.segment_size_bytes });
         }
-        let failed = |source| EventLogError::Io { path: dir.to_path_buf(), source };
-        create_dir(dir).map_err(failed)?;
-        let files = remove_void(numbered_files(dir, SUFFIX).map_err(failed)?)?;
-        let mut segments: VecDeque<Segment> = VecDeque::new();
+        let io_error = |source| EventLogError::Io { path: dir.to_path_buf(), source };
+        create_dir(dir).map_err(io_error)?;
+        let files = remove_obsolete_segments(numbered_files(dir, SEGMENT_SUFFIX).map_err(io_error)?)?;
+        let mut segments: VecDeque<EventSegmentFile> = VecDeque::new();
         let last = files.len().saturating_sub(1);
-        for (at, (ordinal, path)) in files.into_iter().enumerate() {
-            let segment = Segment::open(&path, ordinal, at == last, &options)?;
+        for (index, (ordinal, path)) in files.into_iter().enumerate() {
+            let segment = EventSegmentFile::open(&path, ordinal, index == last, &options)?;
             if let Some(previous) = segments.back()
-                && (ordinal != previous.ordinal() + 1 || segment.first() != previous.next())
+                && (ordinal != previous.ordinal() + 1 || segment.first_seq() != previous.next_seq())
             {
-                return Err(EventLogError::Gap { path, expected: previous.next(), found: segment.first() });
+                return Err(EventLogError::Gap { path, expected: previous.next_seq(), found: segment.first_seq() });
             }
             segments.push_back(segment);
         }
         if segments.is_empty() {
-            segments.push_back(Segment::create(dir, 1, 1, true, &options).map_err(failed)?);
+            segments.push_back(EventSegmentFile::create(dir, 1, 1, true, &options).map_err(io_error)?);
         }
-        let next = segments.back().map_or(1, Segment::next);
-        let appender = Appender { next, synced: next - 1, resets: 0, buf: Vec::new(), failed: None };
+        let next_seq = segments.back().map_or(1, EventSegmentFile::next_seq);
+        let appender = AppendState { next_seq, synced_seq: next_seq - 1, resets: 0, buf: Vec::new(), failure: None };
         Ok(EventLog {
             dir: dir.to_path_buf(),
             options,
@@ -140,42 +140,42 @@ impl EventLog {
     }
 
     /// As [`append`](Self::append), but never waits for a sync. It appends fewer events, or none, if the segment is full or
-    /// the log is busy: see [`last`](Self::last).
+    /// the log is busy: see [`last_seq`](Self::last_seq).
     ///
     /// # Errors
     /// As [`append`](Self::append).
     pub fn append_without_sync(&self, events: &[(u64, Bytes)]) -> io::Result<()> {
         let Some(mut appender) = self.appender.try_lock() else { return Ok(()) };
-        appender.check()?;
+        appender.check_not_failed()?;
         self.append_locked(&mut appender, events, WhenFull::Stop)
     }
 
-    fn append_locked(&self, appender: &mut Appender, events: &[(u64, Bytes)], when_full: WhenFull) -> io::Result<()> {
-        let known = events.iter().take_while(|event| event.0 < appender.next).count();
+    fn append_locked(&self, appender: &mut AppendState, events: &[(u64, Bytes)], when_full: WhenFull) -> io::Result<()> {
+        let known = events.iter().take_while(|event| event.0 < appender.next_seq).count();
         let events = &events[known..];
-        for (expected, (seq, payload)) in (appender.next..).zip(events) {
+        for (expected, (seq, payload)) in (appender.next_seq..).zip(events) {
             if *seq != expected {
-                return Err(misuse(format!("event {seq} was appended where {expected} is due")));
+                return Err(invalid_input(format!("event {seq} was appended where {expected} is due")));
             }
-            if payload.len() > MAX_EVENT {
-                return Err(misuse(format!("event {seq} has {} bytes, more than {MAX_EVENT}", payload.len())));
+            if payload.len() > MAX_EVENT_BYTES {
+                return Err(invalid_input(format!("event {seq} has {} bytes, more than {MAX_EVENT_BYTES}", payload.len())));
             }
         }
         let result = self.write(appender, events, when_full);
-        appender.watch("writing", result)
+        appender.record_failure("writing", result)
     }
 
-    fn write(&self, appender: &mut Appender, mut events: &[(u64, Bytes)], when_full: WhenFull) -> io::Result<()> {
+    fn write(&self, appender: &mut AppendState, mut events: &[(u64, Bytes)], when_full: WhenFull) -> io::Result<()> {
         while !events.is_empty() {
             let view = self.active_view()?;
             appender.buf.clear();
             let mut sizes = Vec::new();
             for (seq, payload) in events {
-                if view.end + appender.buf.len() as u64 >= self.options.segment_size {
+                if view.end + appender.buf.len() as u64 >= self.options.segment_size_bytes {
                     break;
                 }
-                encode(&mut appender.buf, view.salt, *seq, appender.synced, payload);
-                sizes.push(RECORD_HEADER + payload.len());
+                encode_record(&mut appender.buf, view.salt, *seq, appender.synced_seq, payload);
+                sizes.push(RECORD_HEADER_BYTES + payload.len());
             }
             if sizes.is_empty() {
                 if when_full == WhenFull::Stop {
@@ -188,16 +188,16 @@ impl EventLog {
             if let Some(active) = self.segments.write().back_mut() {
                 active.extend(&sizes);
             }
-            appender.next += sizes.len() as u64;
+            appender.next_seq += sizes.len() as u64;
             events = &events[sizes.len()..];
         }
         Ok(())
     }
 
-    fn rotate(&self, appender: &mut Appender, active: &View) -> io::Result<()> {
+    fn rotate(&self, appender: &mut AppendState, active: &SegmentView) -> io::Result<()> {
         active.file.sync_data()?;
-        appender.synced = appender.next - 1;
-        let segment = Segment::create(&self.dir, active.ordinal + 1, appender.next, false, &self.options)?;
+        appender.synced_seq = appender.next_seq - 1;
+        let segment = EventSegmentFile::create(&self.dir, active.ordinal + 1, appender.next_seq, false, &self.options)?;
         self.segments.write().push_back(segment);
         Ok(())
     }
@@ -208,9 +208,9 @@ impl EventLog {
     /// If the disk fails; the log then takes no more.
     pub fn sync(&self) -> io::Result<()> {
         let appender = self.lock()?;
-        let last = appender.next - 1;
+        let last = appender.next_seq - 1;
         let resets = appender.resets;
-        if appender.synced >= last {
+        if appender.synced_seq >= last {
             return Ok(());
         }
         let view = self.active_view()?;
@@ -218,13 +218,13 @@ impl EventLog {
         let result = view.file.sync_data();
         let mut appender = self.appender.lock();
         if result.is_ok() && appender.resets == resets {
-            appender.synced = appender.synced.max(last);
+            appender.synced_seq = appender.synced_seq.max(last);
         }
-        appender.watch("syncing", result)
+        appender.record_failure("syncing", result)
     }
 
     /// The events after number `after`, in order: at most `limit`, and not many more than 4 MiB, but none only if there
-    /// is none. If the next one is no longer kept, they begin at [`first`](Self::first).
+    /// is none. If the next one is no longer kept, they begin at [`first_seq`](Self::first_seq).
     ///
     /// # Errors
     /// If the disk fails or an event on it is damaged.
@@ -232,25 +232,25 @@ impl EventLog {
         let mut events: Vec<(u64, Bytes)> = Vec::new();
         let mut bytes = 0;
         let mut next = after.saturating_add(1);
-        while events.len() < limit && bytes < READ_BYTES {
+        while events.len() < limit && bytes < MAX_READ_BYTES {
             let Some(view) = self.view_of(next) else { break };
-            next = next.max(view.first);
+            next = next.max(view.first_seq);
             let from = events.len();
-            view.read(next, limit - from, READ_BYTES - bytes, &mut events)?;
+            view.read(next, limit - from, MAX_READ_BYTES - bytes, &mut events)?;
             bytes += events[from..].iter().map(|event| event.1.len()).sum::<usize>();
             next += (events.len() - from) as u64;
         }
         Ok(events)
     }
 
-    /// The lowest number kept; one more than [`last`](Self::last) if there is none.
-    pub fn first(&self) -> u64 {
-        self.segments.read().front().map_or(1, Segment::first)
+    /// The lowest number kept; one more than [`last_seq`](Self::last_seq) if there is none.
+    pub fn first_seq(&self) -> u64 {
+        self.segments.read().front().map_or(1, EventSegmentFile::first_seq)
     }
 
     /// The highest number; 0 in a new log.
-    pub fn last(&self) -> u64 {
-        self.segments.read().back().map_or(0, |segment| segment.next() - 1)
+    pub fn last_seq(&self) -> u64 {
+        self.segments.read().back().map_or(0, |segment| segment.next_seq() - 1)
     }
 
     /// Drops all events; the next one will be `next` (at least 1). A crash leaves the log as before or as after.
@@ -262,16 +262,16 @@ impl EventLog {
         let next = next.max(1);
         let result = self.replace_all(next);
         if result.is_ok() {
-            appender.next = next;
-            appender.synced = next - 1;
+            appender.next_seq = next;
+            appender.synced_seq = next - 1;
             appender.resets += 1;
         }
-        appender.watch("resetting", result)
+        appender.record_failure("resetting", result)
     }
 
     fn replace_all(&self, next: u64) -> io::Result<()> {
         let ordinal = self.active_view()?.ordinal + 1;
-        let fresh = Segment::create(&self.dir, ordinal, next, true, &self.options)?;
+        let fresh = EventSegmentFile::create(&self.dir, ordinal, next, true, &self.options)?;
         let old = std::mem::replace(&mut *self.segments.write(), VecDeque::from([fresh]));
         old.iter().try_for_each(|segment| remove_file(segment.path()))
     }
@@ -282,15 +282,15 @@ impl EventLog {
     /// If the disk fails; the log then takes no more.
     pub fn retain(&self, records: u64) -> io::Result<()> {
         let mut appender = self.lock()?;
-        let result = self.drop_before(appender.next.saturating_sub(records));
-        appender.watch("removing old events", result)
+        let result = self.drop_before(appender.next_seq.saturating_sub(records));
+        appender.record_failure("removing old events", result)
     }
 
     fn drop_before(&self, needed: u64) -> io::Result<()> {
         loop {
             let mut segments = self.segments.write();
             let old = match segments.get(1) {
-                Some(second) if second.first() <= needed => segments.pop_front(),
+                Some(second) if second.first_seq() <= needed => segments.pop_front(),
                 Some(_) | None => None,
             };
             drop(segments);
@@ -299,31 +299,31 @@ impl EventLog {
         }
     }
 
-    fn lock(&self) -> io::Result<parking_lot::MutexGuard<'_, Appender>> {
+    fn lock(&self) -> io::Result<parking_lot::MutexGuard<'_, AppendState>> {
         let appender = self.appender.lock();
-        appender.check().map(|()| appender)
+        appender.check_not_failed().map(|()| appender)
     }
 
-    fn active_view(&self) -> io::Result<View> {
-        let gone = || io::Error::other("the event log has no segment");
-        self.segments.read().back().map(|segment| segment.view(segment.next())).ok_or_else(gone)
+    fn active_view(&self) -> io::Result<SegmentView> {
+        let no_segment = || io::Error::other("the event log has no segment");
+        self.segments.read().back().map(|segment| segment.view(segment.next_seq())).ok_or_else(no_segment)
     }
 
     /// What is needed to read from number `next` on.
-    fn view_of(&self, next: u64) -> Option<View> {
+    fn view_of(&self, next: u64) -> Option<SegmentView> {
         let segments = self.segments.read();
-        let at = segments.partition_point(|segment| segment.next() <= next);
-        segments.get(at).filter(|segment| segment.next() > segment.first()).map(|segment| segment.view(next))
+        let index = segments.partition_point(|segment| segment.next_seq() <= next);
+        segments.get(index).filter(|segment| segment.next_seq() > segment.first_seq()).map(|segment| segment.view(next))
     }
 }
 
 /// Removes what a reset that was cut short has left: the files before the last fresh one, in whatever state they are.
-fn remove_void(mut files: Vec<(u64, PathBuf)>) -> Result<Vec<(u64, PathBuf)>, EventLogError> {
+fn remove_obsolete_segments(mut files: Vec<(u64, PathBuf)>) -> Result<Vec<(u64, PathBuf)>, EventLogError> {
     let mut valid = files.len();
     while valid > 0 {
         valid -= 1;
         let (ordinal, path) = &files[valid];
-        if Segment::is_fresh(path, *ordinal)? {
+        if EventSegmentFile::starts_log(path, *ordinal)? {
             break;
         }
     }
@@ -333,15 +333,15 @@ fn remove_void(mut files: Vec<(u64, PathBuf)>) -> Result<Vec<(u64, PathBuf)>, Ev
     Ok(files)
 }
 
-impl Appender {
-    fn check(&self) -> io::Result<()> {
-        self.failed.as_ref().map_or(Ok(()), |failure| Err(failure.to_error()))
+impl AppendState {
+    fn check_not_failed(&self) -> io::Result<()> {
+        self.failure.as_ref().map_or(Ok(()), |failure| Err(failure.to_error()))
     }
 
-    fn watch(&mut self, what: &str, result: io::Result<()>) -> io::Result<()> {
+    fn record_failure(&mut self, operation: &str, result: io::Result<()>) -> io::Result<()> {
         result.map_err(|error| {
-            tracing::error!(%error, "the event log failed while {what}");
-            self.failed.get_or_insert(Failure::new("event log", what, &error)).to_error()
+            tracing::error!(%error, "the event log failed while {operation}");
+            self.failure.get_or_insert(LogFailure::new("event log", operation, &error)).to_error()
         })
     }
 }

@@ -4,29 +4,29 @@ use std::io;
 
 /// Why a log failed; every operation after that fails with the same words.
 #[derive(Clone, Debug)]
-pub(crate) struct Failure {
+pub(crate) struct LogFailure {
     kind: io::ErrorKind,
-    text: String,
+    message: String,
 }
 
-impl Failure {
-    pub(crate) fn new(log: &str, what: &str, error: &io::Error) -> Failure {
-        let text = format!(
-            "the {log} failed while {what} ({error}) and takes no more writes; check the disk, then restart the node"
+impl LogFailure {
+    pub(crate) fn new(log: &str, operation: &str, error: &io::Error) -> LogFailure {
+        let message = format!(
+            "the {log} failed while {operation} ({error}) and takes no more writes; check the disk, then restart the node"
         );
-        Failure { kind: error.kind(), text }
+        LogFailure { kind: error.kind(), message }
     }
 
     /// Why, as told to those who watch the log.
-    pub(crate) fn text(&self) -> &str {
-        &self.text
+    pub(crate) fn message(&self) -> &str {
+        &self.message
     }
 
     pub(crate) fn to_error(&self) -> io::Error {
-        io::Error::new(self.kind, self.text.clone())
+        io::Error::new(self.kind, self.message.clone())
     }
 }
 
-pub(crate) fn misuse(text: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, text)
+pub(crate) fn invalid_input(message: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, message)
 }

@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 
 /// What goes wrong next; shared by all files of one log. By default nothing does.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Faults(Arc<Mutex<Plan>>);
+pub(crate) struct FaultInjector(Arc<Mutex<FaultPlan>>);
 
 #[derive(Debug, Default)]
-struct Plan {
+struct FaultPlan {
     sync_fails_after: Option<u32>,
     write_tears_at: Option<usize>,
     full: bool,
@@ -22,7 +22,7 @@ struct Plan {
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
-impl Faults {
+impl FaultInjector {
     /// The sync after `count` more fails once; those after it would succeed, as they do in the kernel.
     pub(crate) fn fail_sync_after(&self, count: u32) {
         self.0.lock().sync_fails_after = Some(count);

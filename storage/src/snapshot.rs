@@ -17,16 +17,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::disk::{Fields, create_dir, open_uncached, sync_dir};
+use crate::disk::{FieldReader, create_dir, open_uncached, sync_dir};
 
-const MAGIC: [u8; 8] = *b"rollcSNP";
-const VERSION: u32 = 1;
-const HEADER: usize = 16;
-const TRAILER: usize = 20;
+const SNAPSHOT_MAGIC: [u8; 8] = *b"rollcSNP";
+const FORMAT_VERSION: u32 = 1;
+const HEADER_BYTES: usize = 16;
+const TRAILER_BYTES: usize = 20;
 
 /// Why the snapshots of a group cannot be opened.
 #[derive(Debug, thiserror::Error)]
-pub enum SnapshotError {
+pub enum SnapshotStoreError {
     #[error("{path}: {source}; check that the disk is there, writable and not full", path = .path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(
@@ -40,37 +40,37 @@ pub enum SnapshotError {
 
 /// The snapshots of one group; several groups can share a directory.
 #[derive(Clone, Debug)]
-pub struct Snapshots {
-    inner: Arc<Inner>,
+pub struct SnapshotStore {
+    inner: Arc<SnapshotStoreInner>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct SnapshotStoreInner {
     dir: PathBuf,
     group: u32,
     /// Never held while the disk is waited for.
-    newest: Mutex<Option<Snapshot>>,
+    newest: Mutex<Option<StoredSnapshot>>,
     /// Held while files are renamed or removed.
-    publishing: Mutex<()>,
+    rename_lock: Mutex<()>,
     /// Tells these from those of an earlier opening, of which one may still be under way: no two have the same unfinished file.
-    opening: u64,
-    begun: AtomicU64,
-    abandoned: AtomicU64,
+    store_id: u64,
+    next_temp_number: AtomicU64,
+    abandoned_count: AtomicU64,
 }
 
-static OPENINGS: AtomicU64 = AtomicU64::new(0);
+static NEXT_STORE_ID: AtomicU64 = AtomicU64::new(0);
 
-impl Inner {
+impl SnapshotStoreInner {
     /// Where the next one is written.
-    fn next_unfinished(&self) -> PathBuf {
-        let number = self.begun.fetch_add(1, Ordering::Relaxed);
-        self.dir.join(format!("{}-{}-{number}.tmp", self.group, self.opening))
+    fn next_temp_path(&self) -> PathBuf {
+        let number = self.next_temp_number.fetch_add(1, Ordering::Relaxed);
+        self.dir.join(format!("{}-{}-{number}.tmp", self.group, self.store_id))
     }
 }
 
 /// A complete snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Snapshot {
+pub struct StoredSnapshot {
     /// The log index whose state it holds.
     pub index: u64,
     /// What was given to [`SnapshotWriter::finish`].
@@ -82,37 +82,37 @@ pub struct Snapshot {
     data_crc: u32,
 }
 
-impl Snapshots {
+impl SnapshotStore {
     /// Opens the snapshots of `group` in `dir`, creating it if need be. Unfinished ones are removed.
     ///
     /// # Errors
-    /// [`SnapshotError`] if the disk fails, or the newest snapshot's frame is damaged or of a newer format.
-    pub fn open(dir: &Path, group: u32) -> Result<Snapshots, SnapshotError> {
-        let failed = |source| SnapshotError::Io { path: dir.to_path_buf(), source };
-        create_dir(dir).map_err(failed)?;
+    /// [`SnapshotStoreError`] if the disk fails, or the newest snapshot's frame is damaged or of a newer format.
+    pub fn open(dir: &Path, group: u32) -> Result<SnapshotStore, SnapshotStoreError> {
+        let io_error = |source| SnapshotStoreError::Io { path: dir.to_path_buf(), source };
+        create_dir(dir).map_err(io_error)?;
         let mut found = Vec::new();
-        for item in std::fs::read_dir(dir).map_err(failed)? {
-            let path = item.map_err(failed)?.path();
+        for item in std::fs::read_dir(dir).map_err(io_error)? {
+            let path = item.map_err(io_error)?.path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let Some(name) = name.strip_prefix(&format!("{group}-")) else { continue };
             if name.ends_with(".tmp") {
-                std::fs::remove_file(&path).map_err(failed)?;
+                std::fs::remove_file(&path).map_err(io_error)?;
             } else if let Some(index) = name.strip_suffix(".snapshot").and_then(|index| index.parse::<u64>().ok()) {
                 found.push((index, path));
             }
         }
         found.sort();
-        let newest = found.pop().map(|(index, path)| Snapshot::load(&path, index)).transpose()?;
+        let newest = found.pop().map(|(index, path)| StoredSnapshot::load(&path, index)).transpose()?;
         for (_, older) in found {
-            std::fs::remove_file(&older).map_err(failed)?;
+            std::fs::remove_file(&older).map_err(io_error)?;
         }
-        let opening = OPENINGS.fetch_add(1, Ordering::Relaxed);
+        let store_id = NEXT_STORE_ID.fetch_add(1, Ordering::Relaxed);
         let newest = Mutex::new(newest);
-        let begun = AtomicU64::new(0);
-        let abandoned = AtomicU64::new(0);
+        let next_temp_number = AtomicU64::new(0);
+        let abandoned_count = AtomicU64::new(0);
         let inner =
-            Inner { dir: dir.to_path_buf(), group, newest, publishing: Mutex::default(), opening, begun, abandoned };
-        Ok(Snapshots { inner: Arc::new(inner) })
+            SnapshotStoreInner { dir: dir.to_path_buf(), group, newest, rename_lock: Mutex::default(), store_id, next_temp_number, abandoned_count };
+        Ok(SnapshotStore { inner: Arc::new(inner) })
     }
 
     /// Begins a snapshot. Several may be under way; one that is dropped unfinished leaves nothing.
@@ -120,7 +120,7 @@ impl Snapshots {
     /// # Errors
     /// If the file cannot be created.
     pub fn begin(&self) -> io::Result<SnapshotWriter> {
-        let path = self.inner.next_unfinished();
+        let path = self.inner.next_temp_path();
         let file = BufWriter::with_capacity(256 << 10, File::create(&path)?);
         let mut writer = SnapshotWriter {
             inner: self.inner.clone(),
@@ -128,28 +128,28 @@ impl Snapshots {
             path,
             crc: crc32fast::Hasher::new(),
             len: 0,
-            done: false,
+            finished: false,
         };
-        writer.file.write_all(&header())?;
+        writer.file.write_all(&encode_header())?;
         Ok(writer)
     }
 
     /// How many were begun and came to nothing.
-    pub fn abandoned(&self) -> u64 {
-        self.inner.abandoned.load(Ordering::Relaxed)
+    pub fn abandoned_count(&self) -> u64 {
+        self.inner.abandoned_count.load(Ordering::Relaxed)
     }
 
     /// Removes all of the group's.
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn remove(&self) -> Result<(), SnapshotError> {
-        let failed = |source| SnapshotError::Io { path: self.inner.dir.clone(), source };
-        let _publishing = self.inner.publishing.lock();
+    pub fn remove(&self) -> Result<(), SnapshotStoreError> {
+        let io_error = |source| SnapshotStoreError::Io { path: self.inner.dir.clone(), source };
+        let _rename_guard = self.inner.rename_lock.lock();
         let newest = self.inner.newest.lock().take();
         if let Some(snapshot) = newest {
-            std::fs::remove_file(&snapshot.path).map_err(failed)?;
-            sync_dir(&self.inner.dir).map_err(failed)?;
+            std::fs::remove_file(&snapshot.path).map_err(io_error)?;
+            sync_dir(&self.inner.dir).map_err(io_error)?;
         }
         Ok(())
     }
@@ -158,11 +158,11 @@ impl Snapshots {
     ///
     /// # Errors
     /// If it is damaged or cannot be read.
-    pub fn verify(&self) -> Result<u64, SnapshotError> {
+    pub fn verify(&self) -> Result<u64, SnapshotStoreError> {
         let Some(snapshot) = self.latest() else { return Ok(0) };
         let verified = verify_file(&snapshot.path, snapshot.index);
         // A file is renamed into place before it becomes the newest, and the older one is removed after that.
-        let _publishing = self.inner.publishing.lock();
+        let _rename_guard = self.inner.rename_lock.lock();
         if self.latest() == Some(snapshot) { verified } else { Ok(0) }
     }
 
@@ -170,12 +170,12 @@ impl Snapshots {
     ///
     /// # Errors
     /// If one is damaged or cannot be read.
-    pub fn verify_all(dir: &Path) -> Result<BTreeMap<u32, u64>, SnapshotError> {
-        let failed = |source| SnapshotError::Io { path: dir.to_path_buf(), source };
-        create_dir(dir).map_err(failed)?;
+    pub fn verify_all(dir: &Path) -> Result<BTreeMap<u32, u64>, SnapshotStoreError> {
+        let io_error = |source| SnapshotStoreError::Io { path: dir.to_path_buf(), source };
+        create_dir(dir).map_err(io_error)?;
         let mut newest = BTreeMap::new();
-        for item in std::fs::read_dir(dir).map_err(failed)? {
-            if let Some((group, index)) = item.map_err(failed)?.file_name().to_str().and_then(parse_name) {
+        for item in std::fs::read_dir(dir).map_err(io_error)? {
+            if let Some((group, index)) = item.map_err(io_error)?.file_name().to_str().and_then(parse_name) {
                 let known = newest.entry(group).or_default();
                 *known = index.max(*known);
             }
@@ -187,7 +187,7 @@ impl Snapshots {
     }
 
     /// The newest complete snapshot.
-    pub fn latest(&self) -> Option<Snapshot> {
+    pub fn latest(&self) -> Option<StoredSnapshot> {
         self.inner.newest.lock().clone()
     }
 }
@@ -195,12 +195,12 @@ impl Snapshots {
 /// Takes a snapshot's data.
 #[derive(Debug)]
 pub struct SnapshotWriter {
-    inner: Arc<Inner>,
+    inner: Arc<SnapshotStoreInner>,
     file: BufWriter<File>,
     path: PathBuf,
     crc: crc32fast::Hasher,
     len: u64,
-    done: bool,
+    finished: bool,
 }
 
 impl SnapshotWriter {
@@ -209,25 +209,25 @@ impl SnapshotWriter {
     ///
     /// # Errors
     /// If the disk fails; the snapshot before this one is then still the newest. `meta` must be less than 4 GiB.
-    pub fn finish(mut self, index: u64, meta: &[u8]) -> io::Result<Snapshot> {
+    pub fn finish(mut self, index: u64, meta: &[u8]) -> io::Result<StoredSnapshot> {
         let too_long = |_| io::Error::new(io::ErrorKind::InvalidInput, "a snapshot's meta must be less than 4 GiB");
         let meta_len = u32::try_from(meta.len()).map_err(too_long)?;
         let data_crc = self.crc.clone().finalize();
         self.file.write_all(meta)?;
-        self.file.write_all(&trailer(meta, self.len, meta_len, data_crc))?;
+        self.file.write_all(&encode_trailer(meta, self.len, meta_len, data_crc))?;
         self.file.flush()?;
         self.file.get_ref().sync_all()?;
 
         let inner = self.inner.clone();
-        let _publishing = inner.publishing.lock();
+        let _rename_guard = inner.rename_lock.lock();
         if let Some(newer) = inner.newest.lock().as_ref().filter(|newest| newest.index > index) {
             return Ok(newer.clone());
         }
         let path = self.inner.dir.join(file_name(self.inner.group, index));
         std::fs::rename(&self.path, &path)?;
-        self.done = true;
+        self.finished = true;
         sync_dir(&self.inner.dir)?;
-        let snapshot = Snapshot { index, meta: Bytes::copy_from_slice(meta), path, len: self.len, data_crc };
+        let snapshot = StoredSnapshot { index, meta: Bytes::copy_from_slice(meta), path, len: self.len, data_crc };
         let older = inner.newest.lock().replace(snapshot.clone());
         if let Some(older) = older.filter(|older| older.path != snapshot.path) {
             // A file that has vanished is repaired by taking a new snapshot.
@@ -252,47 +252,47 @@ impl Write for SnapshotWriter {
 
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
-        if self.done {
+        if self.finished {
             return;
         }
-        self.inner.abandoned.fetch_add(1, Ordering::Relaxed);
+        self.inner.abandoned_count.fetch_add(1, Ordering::Relaxed);
         if let Err(error) = std::fs::remove_file(&self.path) {
             tracing::warn!(path = %self.path.display(), %error, "an unfinished snapshot stays until the next start");
         }
     }
 }
 
-impl Snapshot {
-    fn load(path: &Path, index: u64) -> Result<Snapshot, SnapshotError> {
-        let failed = |source| SnapshotError::Io { path: path.to_path_buf(), source };
-        let damaged = || SnapshotError::Damaged { path: path.to_path_buf() };
-        let file = File::open(path).map_err(failed)?;
-        let total = file.metadata().map_err(failed)?.len();
-        let Some(trailer_at) = total.checked_sub(TRAILER as u64).filter(|&at| at >= HEADER as u64) else {
+impl StoredSnapshot {
+    fn load(path: &Path, index: u64) -> Result<StoredSnapshot, SnapshotStoreError> {
+        let io_error = |source| SnapshotStoreError::Io { path: path.to_path_buf(), source };
+        let damaged = || SnapshotStoreError::Damaged { path: path.to_path_buf() };
+        let file = File::open(path).map_err(io_error)?;
+        let total = file.metadata().map_err(io_error)?.len();
+        let Some(trailer_at) = total.checked_sub(TRAILER_BYTES as u64).filter(|&at| at >= HEADER_BYTES as u64) else {
             return Err(damaged());
         };
-        let mut head = [0; HEADER];
-        file.read_exact_at(&mut head, 0).map_err(failed)?;
-        let version = Fields(&head[8..]).u32().ok_or_else(damaged)?;
-        if head[..8] == MAGIC && version > VERSION {
-            return Err(SnapshotError::NewerFormat { path: path.to_path_buf(), found: version, known: VERSION });
+        let mut head = [0; HEADER_BYTES];
+        file.read_exact_at(&mut head, 0).map_err(io_error)?;
+        let version = FieldReader(&head[8..]).u32().ok_or_else(damaged)?;
+        if head[..8] == SNAPSHOT_MAGIC && version > FORMAT_VERSION {
+            return Err(SnapshotStoreError::NewerFormat { path: path.to_path_buf(), found: version, known: FORMAT_VERSION });
         }
-        let mut tail = [0; TRAILER];
-        file.read_exact_at(&mut tail, trailer_at).map_err(failed)?;
-        let mut fields = Fields(&tail);
+        let mut tail = [0; TRAILER_BYTES];
+        file.read_exact_at(&mut tail, trailer_at).map_err(io_error)?;
+        let mut fields = FieldReader(&tail);
         let len = fields.u64().ok_or_else(damaged)?;
         let meta_len = fields.u32().ok_or_else(damaged)?;
         let data_crc = fields.u32().ok_or_else(damaged)?;
-        let framed = (HEADER as u64).checked_add(len).and_then(|end| end.checked_add(u64::from(meta_len)));
-        if head != header() || framed != Some(trailer_at) {
+        let framed = (HEADER_BYTES as u64).checked_add(len).and_then(|end| end.checked_add(u64::from(meta_len)));
+        if head != encode_header() || framed != Some(trailer_at) {
             return Err(damaged());
         }
         let mut meta = vec![0; meta_len as usize];
-        file.read_exact_at(&mut meta, HEADER as u64 + len).map_err(failed)?;
-        if trailer(&meta, len, meta_len, data_crc) != tail {
+        file.read_exact_at(&mut meta, HEADER_BYTES as u64 + len).map_err(io_error)?;
+        if encode_trailer(&meta, len, meta_len, data_crc) != tail {
             return Err(damaged());
         }
-        Ok(Snapshot { index, meta: meta.into(), path: path.to_path_buf(), len, data_crc })
+        Ok(StoredSnapshot { index, meta: meta.into(), path: path.to_path_buf(), len, data_crc })
     }
 
     /// Opens the data for reading; an open reader keeps it, also when a newer snapshot takes its place.
@@ -301,9 +301,9 @@ impl Snapshot {
     /// `NotFound` if a newer one has replaced it, or if the disk fails.
     pub fn open(&self) -> io::Result<SnapshotReader> {
         let mut file = BufReader::with_capacity(256 << 10, File::open(&self.path)?);
-        file.seek_relative(HEADER as i64)?;
+        file.seek_relative(HEADER_BYTES as i64)?;
         let crc = crc32fast::Hasher::new();
-        Ok(SnapshotReader { file, path: self.path.clone(), left: self.len, crc, expected: self.data_crc })
+        Ok(SnapshotReader { file, path: self.path.clone(), bytes_left: self.len, crc, expected_crc: self.data_crc })
     }
 }
 
@@ -312,22 +312,22 @@ impl Snapshot {
 pub struct SnapshotReader {
     file: BufReader<File>,
     path: PathBuf,
-    left: u64,
+    bytes_left: u64,
     crc: crc32fast::Hasher,
-    expected: u32,
+    expected_crc: u32,
 }
 
 impl Read for SnapshotReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        let wanted = buf.len().min(usize::try_from(self.left).unwrap_or(usize::MAX));
+        let wanted = buf.len().min(usize::try_from(self.bytes_left).unwrap_or(usize::MAX));
         if wanted == 0 {
             return Ok(0);
         }
         let read = self.file.read(&mut buf[..wanted])?;
         self.crc.update(&buf[..read]);
-        self.left -= read as u64;
-        if read == 0 || self.left == 0 && self.crc.clone().finalize() != self.expected {
-            let error = SnapshotError::Damaged { path: self.path.clone() };
+        self.bytes_left -= read as u64;
+        if read == 0 || self.bytes_left == 0 && self.crc.clone().finalize() != self.expected_crc {
+            let error = SnapshotStoreError::Damaged { path: self.path.clone() };
             return Err(io::Error::new(io::ErrorKind::InvalidData, error));
         }
         Ok(read)
@@ -344,29 +344,29 @@ fn parse_name(name: &str) -> Option<(u32, u64)> {
     Some((group.parse().ok()?, index.parse().ok()?))
 }
 
-fn verify_file(path: &Path, index: u64) -> Result<u64, SnapshotError> {
-    let failed = |source: io::Error| match source.kind() {
-        io::ErrorKind::InvalidData => SnapshotError::Damaged { path: path.to_path_buf() },
-        _ => SnapshotError::Io { path: path.to_path_buf(), source },
+fn verify_file(path: &Path, index: u64) -> Result<u64, SnapshotStoreError> {
+    let io_error = |source: io::Error| match source.kind() {
+        io::ErrorKind::InvalidData => SnapshotStoreError::Damaged { path: path.to_path_buf() },
+        _ => SnapshotStoreError::Io { path: path.to_path_buf(), source },
     };
-    open_uncached(path).map_err(failed)?;
-    let mut reader = Snapshot::load(path, index)?.open().map_err(failed)?;
-    io::copy(&mut reader, &mut io::sink()).map_err(failed)
+    open_uncached(path).map_err(io_error)?;
+    let mut reader = StoredSnapshot::load(path, index)?.open().map_err(io_error)?;
+    io::copy(&mut reader, &mut io::sink()).map_err(io_error)
 }
 
 fn ignore_not_found(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }
 
-fn header() -> [u8; HEADER] {
-    let mut bytes = [0; HEADER];
-    bytes[..8].copy_from_slice(&MAGIC);
-    bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
+fn encode_header() -> [u8; HEADER_BYTES] {
+    let mut bytes = [0; HEADER_BYTES];
+    bytes[..8].copy_from_slice(&SNAPSHOT_MAGIC);
+    bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
     bytes
 }
 
-fn trailer(meta: &[u8], len: u64, meta_len: u32, data_crc: u32) -> [u8; TRAILER] {
-    let mut bytes = [0; TRAILER];
+fn encode_trailer(meta: &[u8], len: u64, meta_len: u32, data_crc: u32) -> [u8; TRAILER_BYTES] {
+    let mut bytes = [0; TRAILER_BYTES];
     bytes[..8].copy_from_slice(&len.to_le_bytes());
     bytes[8..12].copy_from_slice(&meta_len.to_le_bytes());
     bytes[12..16].copy_from_slice(&data_crc.to_le_bytes());
@@ -381,13 +381,13 @@ fn trailer(meta: &[u8], len: u64, meta_len: u32, data_crc: u32) -> [u8; TRAILER]
 mod tests {
     use super::*;
 
-    fn write(snapshots: &Snapshots, index: u64, data: &[u8]) -> Snapshot {
+    fn write(snapshots: &SnapshotStore, index: u64, data: &[u8]) -> StoredSnapshot {
         let mut writer = snapshots.begin().unwrap();
         writer.write_all(data).unwrap();
         writer.finish(index, format!("meta {index}").as_bytes()).unwrap()
     }
 
-    fn data(snapshot: &Snapshot) -> io::Result<Vec<u8>> {
+    fn data(snapshot: &StoredSnapshot) -> io::Result<Vec<u8>> {
         let mut data = Vec::new();
         snapshot.open()?.read_to_end(&mut data)?;
         Ok(data)
@@ -398,15 +398,15 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_snapshot_comes_back_and_older_ones_are_gone() {
+    fn only_newest_snapshot_is_kept() {
         let tmp = tempfile::tempdir().unwrap();
-        let snapshots = Snapshots::open(tmp.path(), 3).unwrap();
+        let snapshots = SnapshotStore::open(tmp.path(), 3).unwrap();
         assert_eq!(snapshots.latest(), None);
         let big: Vec<u8> = (0..1_000_000u32).map(|i| i as u8).collect();
         write(&snapshots, 9, b"old");
         let written = write(&snapshots, 10, &big);
         assert_eq!(files(tmp.path()), 1);
-        let reopened = Snapshots::open(tmp.path(), 3).unwrap().latest().unwrap();
+        let reopened = SnapshotStore::open(tmp.path(), 3).unwrap().latest().unwrap();
         assert_eq!(reopened, written);
         assert_eq!(reopened.meta, "meta 10");
         assert_eq!(data(&reopened).unwrap(), big);
@@ -415,7 +415,7 @@ mod tests {
     #[test]
     fn a_snapshot_finished_late_does_not_replace_a_newer_one() {
         let tmp = tempfile::tempdir().unwrap();
-        let snapshots = Snapshots::open(tmp.path(), 0).unwrap();
+        let snapshots = SnapshotStore::open(tmp.path(), 0).unwrap();
         let slow = snapshots.begin().unwrap();
         let newer = write(&snapshots, 20, b"newer");
         assert_eq!(slow.finish(10, b"late").unwrap(), newer);
@@ -423,67 +423,67 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_was_under_way_when_its_group_was_opened_again_never_takes_another_ones_place() {
+    fn writer_from_before_reopen_cannot_publish_another_writers_file() {
         let tmp = tempfile::tempdir().unwrap();
-        let mut abandoned = Snapshots::open(tmp.path(), 3).unwrap().begin().unwrap();
+        let mut abandoned = SnapshotStore::open(tmp.path(), 3).unwrap().begin().unwrap();
         abandoned.write_all(b"of the group before").unwrap();
-        let reopened = Snapshots::open(tmp.path(), 3).unwrap();
+        let reopened = SnapshotStore::open(tmp.path(), 3).unwrap();
         let mut half = reopened.begin().unwrap();
         half.write_all(b"half of").unwrap();
         assert!(abandoned.finish(9, b"").is_err(), "its file is gone");
         half.write_all(b" a state").unwrap();
         let whole = half.finish(5, b"").unwrap();
         assert_eq!((data(&whole).unwrap(), files(tmp.path())), (b"half of a state".to_vec(), 1));
-        assert_eq!(Snapshots::open(tmp.path(), 3).unwrap().latest(), Some(whole));
+        assert_eq!(SnapshotStore::open(tmp.path(), 3).unwrap().latest(), Some(whole));
     }
 
     #[test]
-    fn what_is_removed_does_not_come_back() {
+    fn removed_snapshot_stays_removed() {
         let tmp = tempfile::tempdir().unwrap();
-        let snapshots = Snapshots::open(tmp.path(), 3).unwrap();
+        let snapshots = SnapshotStore::open(tmp.path(), 3).unwrap();
         write(&snapshots, 9, b"gone");
         snapshots.remove().unwrap();
         assert_eq!((snapshots.latest(), files(tmp.path())), (None, 0));
         write(&snapshots, 1, b"anew");
-        assert_eq!(Snapshots::open(tmp.path(), 3).unwrap().latest().unwrap().index, 1);
+        assert_eq!(SnapshotStore::open(tmp.path(), 3).unwrap().latest().unwrap().index, 1);
     }
 
     #[test]
-    fn groups_in_one_directory_leave_each_other_alone() {
+    fn groups_in_one_dir_are_isolated() {
         let tmp = tempfile::tempdir().unwrap();
-        let one = Snapshots::open(tmp.path(), 1).unwrap();
+        let one = SnapshotStore::open(tmp.path(), 1).unwrap();
         write(&one, 5, b"one");
-        let under_way = one.begin().unwrap();
-        let eleven = Snapshots::open(tmp.path(), 11).unwrap();
+        let unfinished = one.begin().unwrap();
+        let eleven = SnapshotStore::open(tmp.path(), 11).unwrap();
         write(&eleven, 6, b"eleven");
         assert_eq!(data(&one.latest().unwrap()).unwrap(), b"one");
         assert_eq!(data(&eleven.latest().unwrap()).unwrap(), b"eleven");
-        under_way.finish(7, b"").unwrap();
+        unfinished.finish(7, b"").unwrap();
     }
 
     #[test]
     fn an_unfinished_snapshot_is_ignored_and_removed() {
         let tmp = tempfile::tempdir().unwrap();
-        let snapshots = Snapshots::open(tmp.path(), 0).unwrap();
+        let snapshots = SnapshotStore::open(tmp.path(), 0).unwrap();
         let kept = write(&snapshots, 5, b"kept");
         std::fs::write(tmp.path().join("0-7.tmp"), b"half").unwrap();
         let mut dropped = snapshots.begin().unwrap();
         dropped.write_all(b"half").unwrap();
         drop(dropped);
-        assert_eq!(Snapshots::open(tmp.path(), 0).unwrap().latest(), Some(kept));
+        assert_eq!(SnapshotStore::open(tmp.path(), 0).unwrap().latest(), Some(kept));
         assert_eq!(files(tmp.path()), 1);
     }
 
     #[test]
-    fn a_full_disk_is_an_error_and_the_snapshot_before_stays_the_newest() {
+    fn full_disk_keeps_previous_snapshot() {
         let tmp = tempfile::tempdir().unwrap();
-        let snapshots = Snapshots::open(tmp.path(), 0).unwrap();
+        let snapshots = SnapshotStore::open(tmp.path(), 0).unwrap();
         let kept = write(&snapshots, 5, b"five");
         // The state fits into the writer's buffer, or does not: the error comes at the end, or on the way.
         for size in [100, 1 << 20] {
             // The kernel's own full disk, where the next unfinished snapshot will be.
-            let next = snapshots.inner.next_unfinished();
-            snapshots.inner.begun.fetch_sub(1, Ordering::Relaxed);
+            let next = snapshots.inner.next_temp_path();
+            snapshots.inner.next_temp_number.fetch_sub(1, Ordering::Relaxed);
             std::os::unix::fs::symlink("/dev/full", next).unwrap();
             let mut writer = snapshots.begin().unwrap();
             let error = writer.write_all(&vec![7; size]).and_then(|()| writer.finish(6, b"").map(|_| ())).unwrap_err();
@@ -496,9 +496,9 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_keeps_its_data_when_a_newer_snapshot_comes() {
+    fn open_reader_survives_newer_snapshot() {
         let tmp = tempfile::tempdir().unwrap();
-        let snapshots = Snapshots::open(tmp.path(), 0).unwrap();
+        let snapshots = SnapshotStore::open(tmp.path(), 0).unwrap();
         let mut reader = write(&snapshots, 5, b"five").open().unwrap();
         write(&snapshots, 6, b"six");
         let mut text = String::new();
@@ -509,11 +509,11 @@ mod tests {
     #[test]
     fn any_flipped_bit_and_any_missing_byte_is_refused() {
         let tmp = tempfile::tempdir().unwrap();
-        let path = write(&Snapshots::open(tmp.path(), 0).unwrap(), 5, b"the state").path;
+        let path = write(&SnapshotStore::open(tmp.path(), 0).unwrap(), 5, b"the state").path;
         let good = std::fs::read(&path).unwrap();
         let refused = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
-            Snapshots::open(tmp.path(), 0).map_or(true, |found| data(&found.latest().unwrap()).is_err())
+            SnapshotStore::open(tmp.path(), 0).map_or(true, |found| data(&found.latest().unwrap()).is_err())
         };
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();

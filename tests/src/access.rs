@@ -5,76 +5,76 @@ use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use serde_json::Value;
 
-use crate::client::{Options, RawClient, SOON, publication};
+use crate::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
 use crate::cluster::TestCluster;
-use crate::events::{of_client, text};
+use crate::events::{events_of_client, string_field};
 use crate::patience::until;
 
 /// The password of every [`user`].
 pub const PASSWORD: &str = "secret";
 /// A bcrypt hash of [`PASSWORD`], made with Python's `crypt`.
-pub const BCRYPT: &str = "$2b$04$6pR11ENG7uX1Qhjf1IJUeOwngbmbl8npgyL2tdskSF19vzQRrGZfq";
+pub const BCRYPT_HASH: &str = "$2b$04$6pR11ENG7uX1Qhjf1IJUeOwngbmbl8npgyL2tdskSF19vzQRrGZfq";
 
 /// An MQTT 5.0 client whose client id and username are both `name`.
-pub fn user(name: &str) -> Options {
-    Options::v5(name).user(name, PASSWORD)
+pub fn user_options(name: &str) -> ClientOptions {
+    ClientOptions::v5(name).credentials(name, PASSWORD)
 }
 
 /// Publishes at QoS 1 and returns whether the broker accepted the message.
 pub async fn may_publish(client: &mut RawClient, topic: &str) -> bool {
-    !client.publish_with(publication(topic, "", QoS::AtLeastOnce)).await.is_error()
+    !client.publish_with(new_publish(topic, "", QoS::AtLeastOnce)).await.is_error()
 }
 
 /// Sends a PUT to `/api/v1/{path}` on the first node.
 pub async fn put(cluster: &TestCluster, path: &str, body: Value) -> StatusCode {
-    let answer = cluster.nodes[0].api().request(Method::PUT, &format!("/api/v1/{path}"), Some(&body)).await;
-    answer.expect("an answer").status()
+    let response = cluster.nodes[0].api().request(Method::PUT, &format!("/api/v1/{path}"), Some(&body)).await;
+    response.expect("an answer").status()
 }
 
 /// Sends a DELETE to `/api/v1/{path}` on the first node.
 pub async fn delete(cluster: &TestCluster, path: &str) -> StatusCode {
-    let answer = cluster.nodes[0].api().request(Method::DELETE, &format!("/api/v1/{path}"), None).await;
-    answer.expect("an answer").status()
+    let response = cluster.nodes[0].api().request(Method::DELETE, &format!("/api/v1/{path}"), None).await;
+    response.expect("an answer").status()
 }
 
 /// Connects and returns the reason code of the CONNACK.
-pub async fn greeted(cluster: &TestCluster, node: usize, options: &Options) -> ReasonCode {
+pub async fn connack_reason(cluster: &TestCluster, node: usize, options: &ClientOptions) -> ReasonCode {
     RawClient::try_connect(cluster.nodes[node].mqtt(), options).await.expect("a CONNACK").1.reason
 }
 
 /// Waits until a node that has not taken the change itself lets the client in.
-pub async fn is_let_in(cluster: &TestCluster, node: usize, options: &Options) {
-    until("the client is let in", SOON, || async {
-        let code = greeted(cluster, node, options).await;
+pub async fn wait_until_accepted(cluster: &TestCluster, node: usize, options: &ClientOptions) {
+    until("the client is let in", HANG_TIMEOUT, || async {
+        let code = connack_reason(cluster, node, options).await;
         if code == ReasonCode::Success { Ok(()) } else { Err(format!("{code:?}")) }
     })
     .await;
 }
 
 /// The event of the client's end.
-pub async fn ended(cluster: &TestCluster, client_id: &str) -> Value {
-    until(&format!("the end of {client_id}"), SOON, || async {
+pub async fn wait_for_disconnect_event(cluster: &TestCluster, client_id: &str) -> Value {
+    until(&format!("the end of {client_id}"), HANG_TIMEOUT, || async {
         let last = cluster.nodes.last().expect("a node");
-        let events = of_client(&last.api().events_after(0).await, client_id);
-        let last = events.last().filter(|event| text(event, "event") == "client.disconnected");
+        let events = events_of_client(&last.api().events_after(0).await, client_id);
+        let last = events.last().filter(|event| string_field(event, "event") == "client.disconnected");
         last.cloned().ok_or_else(|| format!("{events:?}"))
     })
     .await
 }
 
 /// As an editor on Windows saves it.
-pub fn from_windows(text: &str) -> String {
+pub fn with_windows_encoding(text: &str) -> String {
     format!("\u{feff}{}", text.replace('\n', " \t\r\n"))
 }
 
 /// Waits until there is one warning about files for each of these texts, and no other.
-pub async fn is_warned(cluster: &TestCluster, parts: &[&str]) {
-    until(&format!("warnings with {parts:?}"), SOON, || async {
+pub async fn wait_for_file_warnings(cluster: &TestCluster, parts: &[&str]) {
+    until(&format!("warnings with {parts:?}"), HANG_TIMEOUT, || async {
         let status = cluster.nodes[0].api().get("cluster").await?;
         let all = status["warnings"].as_array().expect("a list").iter();
-        let texts: Vec<_> = all.filter(|it| it["about"] == "access_file").map(|it| it["text"].to_string()).collect();
-        let fit = texts.len() == parts.len() && parts.iter().all(|part| texts.iter().any(|text| text.contains(part)));
-        if fit { Ok(()) } else { Err(format!("{texts:?}")) }
+        let texts: Vec<_> = all.filter(|warning| warning["about"] == "access_file").map(|warning| warning["text"].to_string()).collect();
+        let all_match = texts.len() == parts.len() && parts.iter().all(|part| texts.iter().any(|text| text.contains(part)));
+        if all_match { Ok(()) } else { Err(format!("{texts:?}")) }
     })
     .await;
 }

@@ -7,28 +7,28 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::binary::workspace;
+use crate::binary::workspace_root;
 use crate::patience::until;
 use crate::ports;
-use crate::receiver::Receiver;
+use crate::receiver::WebhookReceiver;
 
 /// Runs until it is dropped.
 pub struct Alertmanager {
     child: Child,
     port: u16,
     /// Whoever must look now.
-    on_call: Receiver,
-    _folder: TempDir,
+    on_call: WebhookReceiver,
+    _dir: TempDir,
 }
 
 impl Alertmanager {
     /// Waits for more alerts of the same cause for five seconds instead of half a minute: rules may be judged faster than in
     /// production, but leases and elections are not.
     pub async fn start() -> Self {
-        let folder = tempfile::Builder::new().prefix("rollcall-alertmanager-").tempdir().expect("a temporary folder");
-        let on_call = Receiver::start().await;
+        let dir = tempfile::Builder::new().prefix("rollcall-alertmanager-").tempdir().expect("a temporary folder");
+        let on_call = WebhookReceiver::start().await;
         let shipped =
-            fs::read_to_string(workspace().join("helm/rollcall/files/alertmanager.yaml")).expect("it is there");
+            fs::read_to_string(workspace_root().join("helm/rollcall/files/alertmanager.yaml")).expect("it is there");
         let mut config = shipped.clone();
         let webhook =
             format!("  - name: now\n    webhook_configs: [{{ url: '{}', send_resolved: false }}]\n", on_call.url);
@@ -40,11 +40,11 @@ impl Alertmanager {
             assert_eq!(config.matches(from).count(), 1, "{from} in {shipped}");
             config = config.replace(from, to);
         }
-        fs::write(folder.path().join("config.yaml"), config).expect("the configuration is written");
-        let port = ports::consecutive(1);
-        let log = fs::File::create(folder.path().join("log")).expect("a log file");
+        fs::write(dir.path().join("config.yaml"), config).expect("the configuration is written");
+        let port = ports::reserve_consecutive(1);
+        let log = fs::File::create(dir.path().join("log")).expect("a log file");
         let child = Command::new("prometheus-alertmanager")
-            .current_dir(folder.path())
+            .current_dir(dir.path())
             .args(["--config.file=config.yaml", "--storage.path=data", "--cluster.listen-address="])
             .arg(format!("--web.listen-address=127.0.0.1:{port}"))
             .stdin(Stdio::null())
@@ -54,10 +54,10 @@ impl Alertmanager {
         let child = child.unwrap_or_else(|error| {
             panic!("Alertmanager does not start ({error}): install the package prometheus-alertmanager")
         });
-        let alertmanager = Alertmanager { child, port, on_call, _folder: folder };
+        let alertmanager = Alertmanager { child, port, on_call, _dir: dir };
         until("Alertmanager is ready", Duration::from_secs(20), || async {
-            let answer = reqwest::get(format!("http://{}/-/ready", alertmanager.address())).await;
-            answer.and_then(reqwest::Response::error_for_status).map(drop).map_err(|error| error.to_string())
+            let response = reqwest::get(format!("http://{}/-/ready", alertmanager.address())).await;
+            response.and_then(reqwest::Response::error_for_status).map(drop).map_err(|error| error.to_string())
         })
         .await;
         alertmanager
@@ -77,7 +77,7 @@ impl Alertmanager {
             names.sort();
             names
         };
-        self.on_call.taken().into_iter().map(names).collect()
+        self.on_call.accepted_events().into_iter().map(names).collect()
     }
 }
 

@@ -16,52 +16,52 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-pub struct Authority {
-    folder: PathBuf,
+pub struct TestCa {
+    dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
     certificate: CertificateDer<'static>,
 }
 
 /// A certificate and its key, as PEM files.
 #[derive(Debug, Clone)]
-pub struct Issued {
+pub struct IssuedCertificate {
     pub cert: PathBuf,
     pub key: PathBuf,
 }
 
-impl Authority {
+impl TestCa {
     /// Writes its certificate and all it issues into `folder`.
-    pub fn new(folder: &Path, name: &str) -> Self {
+    pub fn new(dir: &Path, name: &str) -> Self {
         let mut params = CertificateParams::new(Vec::new()).expect("no names are no wrong names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate().expect("a key");
         let certificate = params.self_signed(&key).expect("it signs itself");
-        std::fs::write(folder.join(format!("{name}.pem")), certificate.pem()).expect("its certificate is written");
+        std::fs::write(dir.join(format!("{name}.pem")), certificate.pem()).expect("its certificate is written");
         let certificate = certificate.der().clone();
-        Authority { folder: folder.into(), issuer: Issuer::new(params, key), certificate }
+        TestCa { dir: dir.into(), issuer: Issuer::new(params, key), certificate }
     }
 
     /// The file with its certificate.
-    pub fn file(&self, name: &str) -> PathBuf {
-        self.folder.join(format!("{name}.pem"))
+    pub fn certificate_path(&self, name: &str) -> PathBuf {
+        self.dir.join(format!("{name}.pem"))
     }
 
     /// For `localhost` and 127.0.0.1.
-    pub fn issue(&self, name: &str) -> Issued {
-        self.issue_as(name, |_| {})
+    pub fn issue(&self, name: &str) -> IssuedCertificate {
+        self.issue_with(name, |_| {})
     }
 
     /// The same, good for so long from now on.
-    pub fn issue_for(&self, name: &str, lasting: Duration) -> Issued {
+    pub fn issue_with_validity(&self, name: &str, validity: Duration) -> IssuedCertificate {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("it is later than 1970");
-        self.issue_as(name, |params| params.not_after = date_time_ymd(1970, 1, 1) + now + lasting)
+        self.issue_with(name, |params| params.not_after = date_time_ymd(1970, 1, 1) + now + validity)
     }
 
     /// The list of what it has revoked, in PEM.
-    pub fn revoke(&self, revoked: &[&Issued]) -> String {
-        let serial = |issued: &&Issued| {
+    pub fn revoke(&self, revoked: &[&IssuedCertificate]) -> String {
+        let serial = |issued: &&IssuedCertificate| {
             let der = CertificateDer::from_pem_file(&issued.cert).expect("a certificate");
             let (_, parsed) = X509Certificate::from_der(&der).expect("it is one");
             SerialNumber::from_slice(parsed.raw_serial())
@@ -83,7 +83,7 @@ impl Authority {
         list.signed_by(&self.issuer).expect("it is signed").pem().expect("PEM")
     }
 
-    fn issue_as(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Issued {
+    fn issue_with(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> IssuedCertificate {
         let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
         let mut params = CertificateParams::new(names).expect("valid names");
         change(&mut params);
@@ -91,30 +91,30 @@ impl Authority {
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("it is signed");
         let issued =
-            Issued { cert: self.folder.join(format!("{name}.crt")), key: self.folder.join(format!("{name}.key")) };
+            IssuedCertificate { cert: self.dir.join(format!("{name}.crt")), key: self.dir.join(format!("{name}.key")) };
         std::fs::write(&issued.key, key.serialize_pem()).expect("the key is written");
         std::fs::write(&issued.cert, certificate.pem()).expect("the certificate is written");
         issued
     }
 
     /// A client that shows a certificate to which it has not the key.
-    pub fn impostor(&self, identity: &Issued, key: &Issued) -> Arc<ClientConfig> {
+    pub fn client_config_with_wrong_key(&self, identity: &IssuedCertificate, key: &IssuedCertificate) -> Arc<ClientConfig> {
         let cert = CertificateDer::from_pem_file(&identity.cert).expect("a certificate");
         let key = PrivateKeyDer::from_pem_file(&key.key).expect("a key");
         let signer = ring::sign::any_supported_type(&key).expect("it can sign");
-        let mut config = (*self.client(&TLS13, None)).clone();
+        let mut config = (*self.client_config(&TLS13, None)).clone();
         config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![cert], signer)));
         Arc::new(config)
     }
 
     /// A client that trusts this authority alone, and shows `identity`.
-    pub fn client(&self, version: &'static SupportedProtocolVersion, identity: Option<&Issued>) -> Arc<ClientConfig> {
+    pub fn client_config(&self, version: &'static SupportedProtocolVersion, identity: Option<&IssuedCertificate>) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.clone()).expect("a certificate");
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
         let builder = builder.with_protocol_versions(&[version]).expect("a version").with_root_certificates(roots);
         Arc::new(match identity {
-            Some(Issued { cert, key }) => {
+            Some(IssuedCertificate { cert, key }) => {
                 let cert = CertificateDer::from_pem_file(cert).expect("a certificate");
                 let key = PrivateKeyDer::from_pem_file(key).expect("a key");
                 builder.with_client_auth_cert(vec![cert], key).expect("they fit")

@@ -9,85 +9,85 @@ use rollcall_proto::packet::{Packet, QoS};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::client::{Options, RawClient, Received};
+use crate::client::{ClientOptions, RawClient, Received};
 use crate::cluster::TestCluster;
-use crate::footprint::{disk, peak_memory};
+use crate::footprint::{disk_usage_bytes, peak_memory_bytes};
 use crate::patience::until;
 
 /// Messages of one publisher on their way at once.
-const WINDOW: u32 = 200;
-const PUBLISHERS: usize = 8;
+const MAX_IN_FLIGHT: u32 = 200;
+const PUBLISHER_COUNT: usize = 8;
 /// Sessions that come back at one moment.
-const AT_ONCE: usize = 32;
+const MAX_CONCURRENT_SESSIONS: usize = 32;
 /// How long a message or an acknowledgement may take while the nodes work as fast as they can.
-const PATIENCE: Duration = Duration::from_secs(60);
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the log may take to be freed when nothing waits any more.
-const FREED: Duration = Duration::from_secs(120);
+const DISK_RECLAIM_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What may stay on the disk: a file of the log, and snapshots too small to be worth writing again.
-const LEFT: u64 = 128 << 20;
+const MAX_RESIDUAL_DISK_BYTES: u64 = 128 << 20;
 
 /// What waits for whom.
 #[derive(Debug, Clone, Copy)]
-pub struct Backlog {
+pub struct BacklogScenario {
     pub nodes: u16,
     pub sessions: u32,
     /// For each session.
     pub messages: u32,
     /// Bytes of one message.
-    pub payload: usize,
+    pub payload_bytes: usize,
     /// Bytes of messages that a node keeps in memory.
-    pub inbox_memory: u64,
+    pub inbox_memory_bytes: u64,
 }
 
 /// What it took. Of the node that needed the most.
 #[derive(Debug)]
-pub struct Report {
-    pub backlog: Backlog,
-    pub queued_in: Duration,
-    pub drained_in: Duration,
+pub struct BacklogReport {
+    pub backlog: BacklogScenario,
+    pub queue_time: Duration,
+    pub drain_time: Duration,
     /// Bytes, at any time.
-    pub memory: u64,
-    pub disk_before: u64,
-    pub disk_full: u64,
-    pub disk_after: u64,
+    pub peak_memory_bytes: u64,
+    pub disk_before_bytes: u64,
+    pub disk_full_bytes: u64,
+    pub disk_after_bytes: u64,
 }
 
-impl Backlog {
-    /// Panics where a message is lost, comes twice or out of order, or where more than [`LEFT`] stays on the disk.
-    pub async fn run(self, tell: fn(&str)) -> Report {
+impl BacklogScenario {
+    /// Panics where a message is lost, comes twice or out of order, or where more than [`MAX_RESIDUAL_DISK_BYTES`] stays on the disk.
+    pub async fn run(self, log_progress: fn(&str)) -> BacklogReport {
         let settings = [
-            format!("inbox.memory={}B", self.inbox_memory),
+            format!("inbox.memory={}B", self.inbox_memory_bytes),
             format!("inbox.max_messages={}", self.messages),
             "inbox.max_bytes=1GiB".to_owned(),
         ];
         let cluster = TestCluster::start_with(self.nodes, &settings.each_ref().map(String::as_str)).await;
-        self.leave_sessions(&cluster).await;
-        let disk_before = most_disk(&cluster);
-        tell(&format!("{} sessions are away; {} of disk", self.sessions, mib(disk_before)));
+        self.create_offline_sessions(&cluster).await;
+        let disk_before_bytes = max_disk_usage(&cluster);
+        log_progress(&format!("{} sessions are away; {} of disk", self.sessions, format_mib(disk_before_bytes)));
         let started = Instant::now();
         self.queue(&cluster).await;
-        let queued_in = started.elapsed();
-        let disk_full = most_disk(&cluster);
+        let queue_time = started.elapsed();
+        let disk_full_bytes = max_disk_usage(&cluster);
         let total = u64::from(self.sessions) * u64::from(self.messages);
-        tell(&format!("{total} messages wait after {queued_in:.1?}; {} of disk", mib(disk_full)));
+        log_progress(&format!("{total} messages wait after {queue_time:.1?}; {} of disk", format_mib(disk_full_bytes)));
         let started = Instant::now();
         self.drain(&cluster).await;
-        let drained_in = started.elapsed();
-        tell(&format!("all of them came in {drained_in:.1?}"));
-        let memory = cluster.nodes.iter().map(|node| peak_memory(node.pid())).max().unwrap_or_default();
-        let disk_after = until("the disk is given back", FREED, || {
-            let now = most_disk(&cluster);
-            let given_back = now <= disk_before + LEFT;
-            async move { if given_back { Ok(now) } else { Err(mib(now)) } }
+        let drain_time = started.elapsed();
+        log_progress(&format!("all of them came in {drain_time:.1?}"));
+        let peak_memory_bytes = cluster.nodes.iter().map(|node| peak_memory_bytes(node.pid())).max().unwrap_or_default();
+        let disk_after_bytes = until("the disk is given back", DISK_RECLAIM_TIMEOUT, || {
+            let now = max_disk_usage(&cluster);
+            let is_reclaimed = now <= disk_before_bytes + MAX_RESIDUAL_DISK_BYTES;
+            async move { if is_reclaimed { Ok(now) } else { Err(format_mib(now)) } }
         })
         .await;
-        Report { backlog: self, queued_in, drained_in, memory, disk_before, disk_full, disk_after }
+        BacklogReport { backlog: self, queue_time, drain_time, peak_memory_bytes, disk_before_bytes, disk_full_bytes, disk_after_bytes }
     }
 
-    async fn leave_sessions(self, cluster: &TestCluster) {
-        for_all(self.sessions, cluster, move |session, node| async move {
-            let mut client = RawClient::connect(node, &absent(session)).await;
+    async fn create_offline_sessions(self, cluster: &TestCluster) {
+        for_each_session(self.sessions, cluster, move |session, node| async move {
+            let mut client = RawClient::connect(node, &session_options(session)).await;
             client.subscribe(&topic(session), QoS::AtLeastOnce).await;
             client.disconnect().await;
         })
@@ -96,25 +96,25 @@ impl Backlog {
 
     async fn queue(self, cluster: &TestCluster) {
         let mut publishing = JoinSet::new();
-        for publisher in 0..PUBLISHERS {
+        for publisher in 0..PUBLISHER_COUNT {
             let node = cluster.nodes[publisher % cluster.nodes.len()].mqtt();
-            let options = Options::v5(format!("publisher-{publisher}"));
-            let sessions = (publisher as u32..self.sessions).step_by(PUBLISHERS);
+            let options = ClientOptions::v5(format!("publisher-{publisher}"));
+            let sessions = (publisher as u32..self.sessions).step_by(PUBLISHER_COUNT);
             publishing.spawn(async move {
                 let mut client = RawClient::connect(node, &options).await;
-                let mut open = 0;
+                let mut in_flight = 0;
                 for number in 0..self.messages {
                     for session in sessions.clone() {
                         client.publish_without_waiting(&topic(session), &self.body(number)).await;
-                        open += 1;
-                        while open >= WINDOW {
-                            acknowledged(&mut client).await;
-                            open -= 1;
+                        in_flight += 1;
+                        while in_flight >= MAX_IN_FLIGHT {
+                            expect_puback(&mut client).await;
+                            in_flight -= 1;
                         }
                     }
                 }
-                for _ in 0..open {
-                    acknowledged(&mut client).await;
+                for _ in 0..in_flight {
+                    expect_puback(&mut client).await;
                 }
             });
         }
@@ -122,13 +122,13 @@ impl Backlog {
     }
 
     async fn drain(self, cluster: &TestCluster) {
-        for_all(self.sessions, cluster, move |session, node| async move {
-            let (mut client, ack) = RawClient::try_connect(node, &absent(session)).await.expect("a CONNACK");
+        for_each_session(self.sessions, cluster, move |session, node| async move {
+            let (mut client, ack) = RawClient::try_connect(node, &session_options(session)).await.expect("a CONNACK");
             assert!(ack.session_present, "{session}");
             for number in 0..self.messages {
-                let message = client.message(PATIENCE).await;
+                let message = client.next_message(MESSAGE_TIMEOUT).await;
                 assert_eq!(&message.payload[..4], number.to_be_bytes(), "session {session}");
-                assert_eq!(message.payload.len(), self.payload.max(4));
+                assert_eq!(message.payload.len(), self.payload_bytes.max(4));
             }
             client.disconnect().await;
         })
@@ -136,18 +136,18 @@ impl Backlog {
     }
 
     fn body(self, number: u32) -> Vec<u8> {
-        let mut body = vec![number as u8; self.payload.max(4)];
+        let mut body = vec![number as u8; self.payload_bytes.max(4)];
         body[..4].copy_from_slice(&number.to_be_bytes());
         body
     }
 }
 
 /// Does the same for each session, some at a time; they come to a node other than the one before.
-async fn for_all<F>(sessions: u32, cluster: &TestCluster, act: impl Fn(u32, std::net::SocketAddr) -> F)
+async fn for_each_session<F>(sessions: u32, cluster: &TestCluster, act: impl Fn(u32, std::net::SocketAddr) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    let permits = Arc::new(Semaphore::new(AT_ONCE));
+    let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_SESSIONS));
     let mut tasks = JoinSet::new();
     for session in 0..sessions {
         let permit = permits.clone().acquire_owned().await.expect("the semaphore stays open");
@@ -160,40 +160,40 @@ where
     tasks.join_all().await;
 }
 
-fn absent(session: u32) -> Options {
-    Options::v5(format!("absent-{session}")).persistent()
+fn session_options(session: u32) -> ClientOptions {
+    ClientOptions::v5(format!("absent-{session}")).persistent()
 }
 
 fn topic(session: u32) -> String {
     format!("backlog/of/{session}")
 }
 
-async fn acknowledged(client: &mut RawClient) {
-    match client.receive(PATIENCE).await {
+async fn expect_puback(client: &mut RawClient) {
+    match client.receive(MESSAGE_TIMEOUT).await {
         Received::Packet(Packet::PubAck(_)) => {}
         other => panic!("{other:?} came instead of a PUBACK"),
     }
 }
 
-fn most_disk(cluster: &TestCluster) -> u64 {
-    cluster.nodes.iter().map(|node| disk(&node.spec.data_dir)).max().unwrap_or_default()
+fn max_disk_usage(cluster: &TestCluster) -> u64 {
+    cluster.nodes.iter().map(|node| disk_usage_bytes(&node.spec.data_dir)).max().unwrap_or_default()
 }
 
-fn mib(bytes: u64) -> String {
+fn format_mib(bytes: u64) -> String {
     format!("{:.0} MiB", bytes as f64 / f64::from(1 << 20))
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for BacklogReport {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Backlog { nodes, sessions, messages, payload, inbox_memory } = self.backlog;
+        let BacklogScenario { nodes, sessions, messages, payload_bytes, inbox_memory_bytes } = self.backlog;
         let total = f64::from(sessions) * f64::from(messages);
-        writeln!(out, "{total} messages of {payload} B for {sessions} absent sessions, {nodes} nodes")?;
-        writeln!(out, "queued   {:>10.1?}  {:>8.0}/s", self.queued_in, total / self.queued_in.as_secs_f64())?;
-        writeln!(out, "drained  {:>10.1?}  {:>8.0}/s", self.drained_in, total / self.drained_in.as_secs_f64())?;
-        writeln!(out, "memory   {:>10}  at most, inbox.memory {}", mib(self.memory), mib(inbox_memory))?;
-        let before = mib(self.disk_before);
-        let full = mib(self.disk_full);
-        let after = mib(self.disk_after);
+        writeln!(out, "{total} messages of {payload_bytes} B for {sessions} absent sessions, {nodes} nodes")?;
+        writeln!(out, "queued   {:>10.1?}  {:>8.0}/s", self.queue_time, total / self.queue_time.as_secs_f64())?;
+        writeln!(out, "drained  {:>10.1?}  {:>8.0}/s", self.drain_time, total / self.drain_time.as_secs_f64())?;
+        writeln!(out, "memory   {:>10}  at most, inbox.memory {}", format_mib(self.peak_memory_bytes), format_mib(inbox_memory_bytes))?;
+        let before = format_mib(self.disk_before_bytes);
+        let full = format_mib(self.disk_full_bytes);
+        let after = format_mib(self.disk_after_bytes);
         writeln!(out, "disk     {before:>10}  before, {full} full, {after} after")
     }
 }

@@ -7,7 +7,7 @@ mod mosquitto;
 mod nats;
 mod peers;
 mod rabbitmq;
-mod secured;
+mod tls;
 
-pub use broker::Broker;
-pub use secured::Secured;
+pub use broker::BenchBroker;
+pub use tls::TlsEndpoint;

@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::Path;
 
-use crate::binary::{source, sources};
+use crate::binary::{read_source, rust_files};
 
 /// What stands for a test that could be there and is not.
-pub const NOT_YET: &str = "no test yet";
+pub const NO_TEST_YET: &str = "no test yet";
 
 /// A version of the protocol: its file, and how its ids end in tests.
-const VERSIONS: [(&str, &str, &str); 2] = [("5.0", "mqtt-5.0.tsv", ""), ("3.1.1", "mqtt-3.1.1.tsv", "/3.1.1")];
+const MQTT_VERSIONS: [(&str, &str, &str); 2] = [("5.0", "mqtt-5.0.tsv", ""), ("3.1.1", "mqtt-3.1.1.tsv", "/3.1.1")];
 
 /// One numbered statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,10 +22,10 @@ pub struct Clause {
     /// As tests write it: without brackets, with the version where that is not 5.0.
     pub id: String,
     /// `server`, `client` or `both`.
-    pub whom: String,
+    pub applies_to: String,
     pub statement: String,
     /// Why no test carries it; empty where one must.
-    pub why: String,
+    pub exemption: String,
 }
 
 impl Clause {
@@ -36,43 +36,43 @@ impl Clause {
 
 /// Where a test that carries an id is.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct TestLocation {
     pub file: String,
     pub function: String,
 }
 
 /// By id, the tests that carry it.
-pub type Carried = BTreeMap<String, BTreeSet<Place>>;
+pub type TestsByClause = BTreeMap<String, BTreeSet<TestLocation>>;
 
 /// All statements of each version, in the order of the specification.
-pub fn clauses() -> Vec<(&'static str, Vec<Clause>)> {
-    VERSIONS.into_iter().map(|(version, file, suffix)| (version, read(file, suffix))).collect()
+pub fn load_clauses() -> Vec<(&'static str, Vec<Clause>)> {
+    MQTT_VERSIONS.into_iter().map(|(version, file, suffix)| (version, read_clause_file(file, suffix))).collect()
 }
 
-fn read(file: &str, suffix: &str) -> Vec<Clause> {
-    let text = source(&Path::new("tests/clauses").join(file));
+fn read_clause_file(file: &str, suffix: &str) -> Vec<Clause> {
+    let text = read_source(&Path::new("tests/clauses").join(file));
     let clause = |line: &str| {
         let fields: Vec<&str> = line.split('\t').collect();
-        let [id, whom, statement, why] = fields[..] else { panic!("{file}: four fields, not {line:?}") };
-        assert!(["server", "client", "both"].contains(&whom), "{file}: {id} is about {whom:?}");
-        Clause { id: format!("{id}{suffix}"), whom: whom.into(), statement: statement.into(), why: why.into() }
+        let [id, applies_to, statement, exemption] = fields[..] else { panic!("{file}: four fields, not {line:?}") };
+        assert!(["server", "client", "both"].contains(&applies_to), "{file}: {id} is about {applies_to:?}");
+        Clause { id: format!("{id}{suffix}"), applies_to: applies_to.into(), statement: statement.into(), exemption: exemption.into() }
     };
     text.lines().skip(1).map(clause).collect()
 }
 
 /// The ids that tests anywhere in the workspace carry.
-pub fn carried() -> Carried {
-    let mut carried = Carried::new();
-    for file in sources() {
-        let text = source(&file);
-        for (function, ids) in tests(&text, is_case_file(&file)) {
+pub fn find_tests_by_clause() -> TestsByClause {
+    let mut coverage = TestsByClause::new();
+    for file in rust_files() {
+        let text = read_source(&file);
+        for (function, ids) in find_tests(&text, is_case_file(&file)) {
             for id in ids {
-                let place = Place { file: file.display().to_string(), function: function.clone() };
-                carried.entry(id).or_default().insert(place);
+                let location = TestLocation { file: file.display().to_string(), function: function.clone() };
+                coverage.entry(id).or_default().insert(location);
             }
         }
     }
-    carried
+    coverage
 }
 
 /// Whether the tests of a file are cases of the conformance suite, which have no attribute.
@@ -81,7 +81,7 @@ fn is_case_file(file: &Path) -> bool {
 }
 
 /// The test functions of a file, each with the ids in the comments above it and within it.
-fn tests(text: &str, cases: bool) -> Vec<(String, BTreeSet<String>)> {
+fn find_tests(text: &str, cases: bool) -> Vec<(String, BTreeSet<String>)> {
     let mut found: Vec<(String, BTreeSet<String>)> = Vec::new();
     let mut above = BTreeSet::new();
     let mut is_test = false;
@@ -104,7 +104,7 @@ fn tests(text: &str, cases: bool) -> Vec<(String, BTreeSet<String>)> {
         } else {
             let ids = std::mem::take(&mut above);
             let marked = std::mem::take(&mut is_test);
-            if let Some(name) = function(code)
+            if let Some(name) = function_name(code)
                 && (marked || cases && code.contains("(broker: Broker)"))
             {
                 found.push((name.to_owned(), ids));
@@ -116,7 +116,7 @@ fn tests(text: &str, cases: bool) -> Vec<(String, BTreeSet<String>)> {
 }
 
 /// The name of the function that begins on this line.
-fn function(code: &str) -> Option<&str> {
+fn function_name(code: &str) -> Option<&str> {
     let code = code.strip_prefix("pub ").unwrap_or(code);
     let code = code.strip_prefix("async ").unwrap_or(code);
     code.strip_prefix("fn ")?.split(['(', '<']).next()
@@ -129,62 +129,62 @@ fn ids_in(line: &str) -> impl Iterator<Item = String> {
 }
 
 /// What is wrong between statements and tests; nothing, if all is well.
-pub fn complaints(clauses: &[(&str, Vec<Clause>)], carried: &Carried) -> Vec<String> {
-    let all: BTreeMap<&str, &Clause> = clauses.iter().flat_map(|(_, of)| of).map(|c| (&*c.id, c)).collect();
-    let mut complaints = Vec::new();
-    if all.len() < clauses.iter().map(|(_, of)| of.len()).sum() {
-        complaints.push("an id is there twice".to_owned());
+pub fn coverage_errors(clauses: &[(&str, Vec<Clause>)], coverage: &TestsByClause) -> Vec<String> {
+    let all: BTreeMap<&str, &Clause> = clauses.iter().flat_map(|(_, version_clauses)| version_clauses).map(|c| (&*c.id, c)).collect();
+    let mut errors = Vec::new();
+    if all.len() < clauses.iter().map(|(_, version_clauses)| version_clauses.len()).sum() {
+        errors.push("an id is there twice".to_owned());
     }
-    for (id, places) in carried.iter().filter(|(id, _)| !all.contains_key(&***id)) {
-        complaints.push(format!("{id} is no statement of MQTT, but {places:?} carry it"));
+    for (id, locations) in coverage.iter().filter(|(id, _)| !all.contains_key(&***id)) {
+        errors.push(format!("{id} is no statement of MQTT, but {locations:?} carry it"));
     }
     for (id, clause) in all {
-        match (carried.contains_key(id), clause.why.is_empty()) {
-            (false, true) => complaints.push(format!("{id} has neither a test nor a reason: {}", clause.statement)),
-            (true, false) => complaints.push(format!("{id} has tests, and the reason for none: {}", clause.why)),
+        match (coverage.contains_key(id), clause.exemption.is_empty()) {
+            (false, true) => errors.push(format!("{id} has neither a test nor a reason: {}", clause.statement)),
+            (true, false) => errors.push(format!("{id} has tests, and the reason for none: {}", clause.exemption)),
             (true, true) | (false, false) => {}
         }
     }
-    complaints
+    errors
 }
 
 /// `docs/conformance.md`.
-pub fn document(clauses: &[(&str, Vec<Clause>)], carried: &Carried) -> String {
+pub fn render_document(clauses: &[(&str, Vec<Clause>)], coverage: &TestsByClause) -> String {
     let mut out = String::from(INTRODUCTION);
-    for (version, of) in clauses {
+    for (version, version_clauses) in clauses {
         // Writing to a String cannot fail.
-        let _ = write!(out, "\n## MQTT {version}\n\n{COUNTS}");
-        let mut chapters: Vec<&str> = of.iter().map(Clause::chapter).collect();
+        let _ = write!(out, "\n## MQTT {version}\n\n{COUNTS_HEADER}");
+        let mut chapters: Vec<&str> = version_clauses.iter().map(Clause::chapter).collect();
         chapters.dedup();
         for chapter in &chapters {
-            let of: Vec<&Clause> = of.iter().filter(|clause| clause.chapter() == *chapter).collect();
-            let _ = writeln!(out, "| {chapter} | {} |", counts(&of));
+            let version_clauses: Vec<&Clause> = version_clauses.iter().filter(|clause| clause.chapter() == *chapter).collect();
+            let _ = writeln!(out, "| {chapter} | {} |", format_counts(&version_clauses));
         }
-        let _ = writeln!(out, "| all | {} |", counts(&of.iter().collect::<Vec<_>>()));
+        let _ = writeln!(out, "| all | {} |", format_counts(&version_clauses.iter().collect::<Vec<_>>()));
         for chapter in chapters {
             let _ = write!(out, "\n### {version}, chapter {chapter}\n\n| | | tests |\n|---|---|---|\n");
-            for clause in of.iter().filter(|clause| clause.chapter() == chapter) {
-                let _ = writeln!(out, "| {} | {} | {} |", short(&clause.id), clause.statement, proof(clause, carried));
+            for clause in version_clauses.iter().filter(|clause| clause.chapter() == chapter) {
+                let _ = writeln!(out, "| {} | {} | {} |", short_id(&clause.id), clause.statement, format_evidence(clause, coverage));
             }
         }
     }
     out
 }
 
-fn counts(clauses: &[&Clause]) -> String {
-    let tested = clauses.iter().filter(|clause| clause.why.is_empty()).count();
-    let not_yet = clauses.iter().filter(|clause| clause.why == NOT_YET).count();
+fn format_counts(clauses: &[&Clause]) -> String {
+    let tested = clauses.iter().filter(|clause| clause.exemption.is_empty()).count();
+    let not_yet = clauses.iter().filter(|clause| clause.exemption == NO_TEST_YET).count();
     format!("{} | {tested} | {} | {not_yet}", clauses.len(), clauses.len() - tested - not_yet)
 }
 
-fn short(id: &str) -> &str {
+fn short_id(id: &str) -> &str {
     id.trim_start_matches("MQTT-").trim_end_matches("/3.1.1")
 }
 
-fn proof(clause: &Clause, carried: &Carried) -> String {
-    let Some(places) = carried.get(&clause.id) else { return format!("*{}*", clause.why) };
-    let place = |place: &Place| format!("[`{}`](../{})", place.function, place.file);
-    places.iter().map(place).collect::<Vec<_>>().join("<br>")
+fn format_evidence(clause: &Clause, coverage: &TestsByClause) -> String {
+    let Some(locations) = coverage.get(&clause.id) else { return format!("*{}*", clause.exemption) };
+    let location = |location: &TestLocation| format!("[`{}`](../{})", location.function, location.file);
+    locations.iter().map(location).collect::<Vec<_>>().join("<br>")
 }
 
 const INTRODUCTION: &str = "# Conformance
@@ -197,14 +197,14 @@ A statement without a test has a reason instead: it is about clients alone, or a
 do. Where a test could be and is not, that is counted apart.
 ";
 
-const COUNTS: &str = "| chapter | statements | with tests | with reasons | no test yet |\n|---|---|---|---|---|\n";
+const COUNTS_HEADER: &str = "| chapter | statements | with tests | with reasons | no test yet |\n|---|---|---|---|---|\n";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// With other brackets, so that this file carries none of these itself.
-    const TEXT: &str = "
+    const SAMPLE_SOURCE: &str = "
 /// [ID-9.9.9-9] is not in a test.
 fn helper() {}
 
@@ -228,14 +228,14 @@ async fn a_case(broker: Broker) {
 ";
 
     fn found(cases: bool) -> Vec<(String, Vec<String>)> {
-        tests(&TEXT.replace("[ID-", "[MQTT-"), cases)
+        find_tests(&SAMPLE_SOURCE.replace("[ID-", "[MQTT-"), cases)
             .into_iter()
             .map(|(name, ids)| (name, ids.into_iter().collect()))
             .collect()
     }
 
     #[test]
-    fn a_test_carries_what_is_above_it_and_within_it() {
+    fn clause_ids_above_and_inside_a_test_are_found() {
         let ids = |ids: &[&str]| ids.iter().map(|id| format!("MQTT-{id}")).collect::<Vec<_>>();
         let first = ("a_test".to_owned(), ids(&["1.0.0-1", "1.0.0-2/3.1.1", "1.0.0-3"]));
         let second = ("another".to_owned(), ids(&["1.0.0-4"]));
@@ -245,20 +245,20 @@ async fn a_case(broker: Broker) {
     }
 
     #[test]
-    fn what_is_missing_twice_or_unknown_is_complained_of() {
-        let clause = |id: &str, why: &str| Clause {
+    fn untested_doubly_covered_and_unknown_clauses_are_errors() {
+        let clause = |id: &str, exemption: &str| Clause {
             id: id.into(),
-            whom: "server".into(),
+            applies_to: "server".into(),
             statement: "it does".into(),
-            why: why.into(),
+            exemption: exemption.into(),
         };
         let clauses = [("5.0", vec![clause("MQTT-1", ""), clause("MQTT-2", "declined"), clause("MQTT-3", "declined")])];
-        let place = Place { file: "f.rs".into(), function: "f".into() };
-        let carried: Carried = ["MQTT-2", "MQTT-4"].map(|id| (id.to_owned(), BTreeSet::from([place.clone()]))).into();
-        let complaints = complaints(&clauses, &carried);
-        assert_eq!(complaints.len(), 3, "{complaints:?}");
+        let location = TestLocation { file: "f.rs".into(), function: "f".into() };
+        let coverage: TestsByClause = ["MQTT-2", "MQTT-4"].map(|id| (id.to_owned(), BTreeSet::from([location.clone()]))).into();
+        let errors = coverage_errors(&clauses, &coverage);
+        assert_eq!(errors.len(), 3, "{errors:?}");
         for id in ["MQTT-1", "MQTT-2", "MQTT-4"] {
-            assert!(complaints.iter().any(|complaint| complaint.starts_with(id)), "{id}: {complaints:?}");
+            assert!(errors.iter().any(|error| error.starts_with(id)), "{id}: {errors:?}");
         }
     }
 }

@@ -19,12 +19,12 @@ use rollcall_proto::properties::{DisconnectProperties, SubscribeProperties, Unsu
 use rollcall_proto::reason::ReasonCode;
 use tokio::net::TcpStream;
 
-pub use exchange::{ack, publication};
-pub use options::Options;
-use wire::Wire;
+pub use exchange::{ack, new_publish};
+pub use options::ClientOptions;
+use wire::PacketStream;
 
 /// How long to wait for something that nothing should delay. It only catches hangs, so it is generous.
-pub const SOON: Duration = Duration::from_secs(30);
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What came of waiting for a packet.
 #[derive(Debug)]
@@ -33,18 +33,18 @@ pub enum Received {
     /// The broker closed the connection.
     Closed,
     /// Nothing came within the limit.
-    Silence,
+    TimedOut,
 }
 
 #[derive(Debug)]
 pub struct RawClient {
-    wire: Wire,
+    wire: PacketStream,
     /// For what a failed test says.
     name: String,
     /// Empty unless [`Self::try_connect`] sent the CONNECT.
     client_id: String,
     /// Read while something else was waited for.
-    set_aside: VecDeque<Packet>,
+    buffered: VecDeque<Packet>,
     last_packet_id: u16,
 }
 
@@ -53,13 +53,13 @@ impl RawClient {
     ///
     /// # Errors
     /// The connection was refused or did not come about.
-    pub async fn tcp(node: SocketAddr, version: Version) -> io::Result<Self> {
-        let wire = Wire::open(node, version).await?;
+    pub async fn open_tcp(node: SocketAddr, version: Version) -> io::Result<Self> {
+        let wire = PacketStream::open(node, version).await?;
         Ok(Self {
             wire,
             name: format!("a client of {node}"),
             client_id: String::new(),
-            set_aside: VecDeque::new(),
+            buffered: VecDeque::new(),
             last_packet_id: 0,
         })
     }
@@ -67,18 +67,18 @@ impl RawClient {
     /// Connects and answers with the CONNACK, whatever it says.
     ///
     /// # Errors
-    /// No TCP connection, closed before the CONNACK, or no CONNACK within [`SOON`].
+    /// No TCP connection, closed before the CONNACK, or no CONNACK within [`HANG_TIMEOUT`].
     pub async fn try_connect(node: SocketAddr, connect: impl Into<Connect>) -> io::Result<(Self, ConnAck)> {
         let connect = connect.into();
-        let mut client = Self::tcp(node, connect.version).await?;
+        let mut client = Self::open_tcp(node, connect.version).await?;
         client.name = format!("{} on {node}", connect.client_id);
         client.client_id = connect.client_id.to_string();
         client.send(&Packet::Connect(Box::new(connect))).await?;
-        match client.receive(SOON).await {
+        match client.receive(HANG_TIMEOUT).await {
             Received::Packet(Packet::ConnAck(ack)) => Ok((client, *ack)),
             Received::Packet(other) => Err(io::Error::other(format!("{other:?} came instead of a CONNACK"))),
             Received::Closed => Err(io::ErrorKind::ConnectionReset.into()),
-            Received::Silence => Err(io::ErrorKind::TimedOut.into()),
+            Received::TimedOut => Err(io::ErrorKind::TimedOut.into()),
         }
     }
 
@@ -108,33 +108,33 @@ impl RawClient {
     }
 
     /// The next packet in the order of arrival.
-    pub async fn receive(&mut self, limit: Duration) -> Received {
-        match self.set_aside.pop_front() {
+    pub async fn receive(&mut self, timeout: Duration) -> Received {
+        match self.buffered.pop_front() {
             Some(packet) => Received::Packet(packet),
-            None => self.wire.receive(limit).await,
+            None => self.wire.receive(timeout).await,
         }
     }
 
     /// The first packet that `wanted` takes; the others stay for later. Panics when none comes within `limit`.
-    pub async fn wait_for<T>(&mut self, what: &str, limit: Duration, wanted: impl Fn(&Packet) -> Option<T>) -> T {
-        for place in 0..self.set_aside.len() {
-            if let Some(found) = wanted(&self.set_aside[place]) {
-                self.set_aside.remove(place);
+    pub async fn wait_for<T>(&mut self, description: &str, timeout: Duration, select: impl Fn(&Packet) -> Option<T>) -> T {
+        for index in 0..self.buffered.len() {
+            if let Some(found) = select(&self.buffered[index]) {
+                self.buffered.remove(index);
                 return found;
             }
         }
         let started = Instant::now();
         loop {
-            match self.wire.receive(limit.saturating_sub(started.elapsed())).await {
-                Received::Packet(packet) => match wanted(&packet) {
+            match self.wire.receive(timeout.saturating_sub(started.elapsed())).await {
+                Received::Packet(packet) => match select(&packet) {
                     Some(found) => return found,
-                    None => self.set_aside.push_back(packet),
+                    None => self.buffered.push_back(packet),
                 },
                 Received::Closed => {
-                    panic!("{}: closed instead of {what}; before it came {:?}", self.name, self.set_aside)
+                    panic!("{}: closed instead of {description}; before it came {:?}", self.name, self.buffered)
                 }
-                Received::Silence => {
-                    panic!("{}: no {what} within {limit:?}; before it came {:?}", self.name, self.set_aside)
+                Received::TimedOut => {
+                    panic!("{}: no {description} within {timeout:?}; before it came {:?}", self.name, self.buffered)
                 }
             }
         }
@@ -142,16 +142,16 @@ impl RawClient {
 
     /// Subscribes and waits for the SUBACK.
     pub async fn subscribe(&mut self, filter: &str, qos: QoS) -> ReasonCode {
-        self.subscribe_within(filter, qos, SOON).await
+        self.subscribe_within(filter, qos, HANG_TIMEOUT).await
     }
 
-    pub async fn subscribe_within(&mut self, filter: &str, qos: QoS, limit: Duration) -> ReasonCode {
+    pub async fn subscribe_within(&mut self, filter: &str, qos: QoS, timeout: Duration) -> ReasonCode {
         let packet_id = self.next_packet_id();
         let filters = vec![(ByteString::from(filter), SubscribeOptions { qos, ..Default::default() })];
         let packet = Subscribe { packet_id, filters, properties: SubscribeProperties::default() };
         self.send(&Packet::Subscribe(Box::new(packet))).await.expect("SUBSCRIBE is sent");
         let reasons = self
-            .wait_for("SUBACK", limit, |packet| match packet {
+            .wait_for("SUBACK", timeout, |packet| match packet {
                 Packet::SubAck(ack) if ack.packet_id == packet_id => Some(ack.reasons.clone()),
                 _ => None,
             })
@@ -165,7 +165,7 @@ impl RawClient {
         let filters = vec![ByteString::from(filter)];
         let packet = Unsubscribe { packet_id, filters, properties: UnsubscribeProperties::default() };
         self.send(&Packet::Unsubscribe(Box::new(packet))).await.expect("UNSUBSCRIBE is sent");
-        self.wait_for("UNSUBACK", SOON, |packet| match packet {
+        self.wait_for("UNSUBACK", HANG_TIMEOUT, |packet| match packet {
             Packet::UnsubAck(ack) if ack.packet_id == packet_id => Some(()),
             _ => None,
         })
@@ -174,12 +174,12 @@ impl RawClient {
 
     /// Publishes; at QoS 1 and 2 it returns when the broker has taken responsibility.
     pub async fn publish(&mut self, topic: &str, payload: &[u8], qos: QoS) {
-        self.publish_with(publication(topic, payload, qos)).await;
+        self.publish_with(new_publish(topic, payload, qos)).await;
     }
 
     /// Publishes a retained message at QoS 1; returns at its PUBACK.
     pub async fn retain(&mut self, topic: &str, payload: &[u8]) {
-        self.publish_with(Publish { retain: true, ..publication(topic, payload, QoS::AtLeastOnce) }).await;
+        self.publish_with(Publish { retain: true, ..new_publish(topic, payload, QoS::AtLeastOnce) }).await;
     }
 
     /// Publishes at QoS 1; the PUBACK is left to the caller.
@@ -195,43 +195,43 @@ impl RawClient {
             return false;
         }
         loop {
-            match self.wire.receive(SOON).await {
+            match self.wire.receive(HANG_TIMEOUT).await {
                 Received::Packet(Packet::PubAck(ack)) => return ack.reason == ReasonCode::Success,
-                Received::Packet(packet) => self.set_aside.push_back(packet),
+                Received::Packet(packet) => self.buffered.push_back(packet),
                 Received::Closed => return false,
-                Received::Silence => panic!("{}: neither a PUBACK nor an end", self.name),
+                Received::TimedOut => panic!("{}: neither a PUBACK nor an end", self.name),
             }
         }
     }
 
     /// The next message, acknowledged as its QoS asks. Panics when none comes within `limit`.
-    pub async fn message(&mut self, limit: Duration) -> Publish {
-        let message = self.wait_for("PUBLISH", limit, publish).await;
-        self.take(message).await
+    pub async fn next_message(&mut self, timeout: Duration) -> Publish {
+        let message = self.wait_for("PUBLISH", timeout, as_publish).await;
+        self.acknowledge(message).await
     }
 
-    /// As [`Self::message`], `None` when none comes within `limit`; anything else that comes is an error.
-    pub async fn message_within(&mut self, limit: Duration) -> Option<Publish> {
-        match self.receive(limit).await {
-            Received::Packet(Packet::Publish(message)) => Some(self.take(message).await),
-            Received::Silence => None,
+    /// As [`Self::next_message`], `None` when none comes within `limit`; anything else that comes is an error.
+    pub async fn try_next_message(&mut self, timeout: Duration) -> Option<Publish> {
+        match self.receive(timeout).await {
+            Received::Packet(Packet::Publish(message)) => Some(self.acknowledge(message).await),
+            Received::TimedOut => None,
             other => panic!("{}: {other:?} came instead of a PUBLISH", self.name),
         }
     }
 
-    async fn take(&mut self, message: Publish) -> Publish {
+    async fn acknowledge(&mut self, message: Publish) -> Publish {
         match (message.qos, message.packet_id) {
             (QoS::AtLeastOnce, Some(id)) => self.send(&Packet::PubAck(ack(id))).await.expect("PUBACK is sent"),
             (QoS::ExactlyOnce, Some(id)) => {
                 self.send(&Packet::PubRec(ack(id))).await.expect("PUBREC is sent");
-                self.wait_for("PUBREL", SOON, |p| {
+                self.wait_for("PUBREL", HANG_TIMEOUT, |p| {
                     matches!(p, Packet::PubRel(rel) if rel.packet_id == id).then_some(())
                 })
                 .await;
                 self.send(&Packet::PubComp(ack(id))).await.expect("PUBCOMP is sent");
             }
             (QoS::AtMostOnce, None) => {}
-            wrong => panic!("a PUBLISH with {wrong:?}"),
+            invalid => panic!("a PUBLISH with {invalid:?}"),
         }
         message
     }
@@ -239,12 +239,12 @@ impl RawClient {
     /// A PINGREQ goes out and its PINGRESP comes back; what the broker sent before it is set aside.
     pub async fn ping(&mut self) {
         self.send(&Packet::PingReq).await.expect("PINGREQ is sent");
-        self.wait_for("PINGRESP", SOON, |packet| matches!(packet, Packet::PingResp).then_some(())).await;
+        self.wait_for("PINGRESP", HANG_TIMEOUT, |packet| matches!(packet, Packet::PingResp).then_some(())).await;
     }
 
     /// The messages that have arrived and were not taken, without waiting.
-    pub fn messages_set_aside(&self) -> impl Iterator<Item = &Publish> {
-        self.set_aside.iter().filter_map(|packet| if let Packet::Publish(p) = packet { Some(p) } else { None })
+    pub fn buffered_messages(&self) -> impl Iterator<Item = &Publish> {
+        self.buffered.iter().filter_map(|packet| if let Packet::Publish(p) = packet { Some(p) } else { None })
     }
 
     /// The connection itself, for those who count bytes instead of packets. Nothing may have been set aside.
@@ -256,7 +256,7 @@ impl RawClient {
 
     /// As [`Self::into_stream`], with what has arrived behind the last packet.
     pub fn into_parts(self) -> (TcpStream, BytesMut) {
-        assert!(self.set_aside.is_empty(), "packets would be lost: {:?}", self.set_aside);
+        assert!(self.buffered.is_empty(), "packets would be lost: {:?}", self.buffered);
         self.wire.into_parts()
     }
 
@@ -268,38 +268,38 @@ impl RawClient {
     pub async fn disconnect_with(mut self, reason: ReasonCode) {
         let packet = Disconnect { reason, properties: DisconnectProperties::default() };
         self.send(&Packet::Disconnect(Box::new(packet))).await.expect("DISCONNECT is sent");
-        self.closed(SOON).await;
+        self.wait_for_close(HANG_TIMEOUT).await;
     }
 
     /// Waits until the broker closes the connection and tells the DISCONNECT it sent before, if it did.
-    pub async fn closed(&mut self, limit: Duration) -> Option<Disconnect> {
+    pub async fn wait_for_close(&mut self, timeout: Duration) -> Option<Disconnect> {
         let started = Instant::now();
         let mut last = None;
         loop {
-            match self.receive(limit.saturating_sub(started.elapsed())).await {
+            match self.receive(timeout.saturating_sub(started.elapsed())).await {
                 Received::Packet(Packet::Disconnect(packet)) => last = Some(*packet),
                 Received::Packet(_) => {}
                 Received::Closed => return last,
-                Received::Silence => panic!("{}: not closed within {limit:?}; last DISCONNECT: {last:?}", self.name),
+                Received::TimedOut => panic!("{}: not closed within {timeout:?}; last DISCONNECT: {last:?}", self.name),
             }
         }
     }
 
     /// Whether the broker has closed the connection, as far as has been heard within `limit`.
-    pub async fn is_closed_within(&mut self, limit: Duration) -> bool {
+    pub async fn is_closed_within(&mut self, timeout: Duration) -> bool {
         let started = Instant::now();
         loop {
-            match self.wire.receive(limit.saturating_sub(started.elapsed())).await {
-                Received::Packet(packet) => self.set_aside.push_back(packet),
+            match self.wire.receive(timeout.saturating_sub(started.elapsed())).await {
+                Received::Packet(packet) => self.buffered.push_back(packet),
                 Received::Closed => return true,
-                Received::Silence => return false,
+                Received::TimedOut => return false,
             }
         }
     }
 
     fn publish_packet(&mut self, topic: &str, payload: &[u8], qos: QoS) -> Publish {
         let packet_id = (qos != QoS::AtMostOnce).then(|| self.next_packet_id());
-        Publish { packet_id, ..publication(topic, payload, qos) }
+        Publish { packet_id, ..new_publish(topic, payload, qos) }
     }
 
     fn next_packet_id(&mut self) -> PacketId {
@@ -308,7 +308,7 @@ impl RawClient {
     }
 }
 
-fn publish(packet: &Packet) -> Option<Publish> {
+fn as_publish(packet: &Packet) -> Option<Publish> {
     match packet {
         Packet::Publish(message) => Some(message.clone()),
         _ => None,

@@ -9,11 +9,11 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::binary::{rollcall, workspace};
+use crate::binary::{rollcall_binary, workspace_root};
 use crate::cluster::TestCluster;
 
 /// Longer than any of these programs needs on a busy machine.
-pub const PROGRAM_LIMIT: Duration = Duration::from_secs(90);
+pub const PROGRAM_TIMEOUT: Duration = Duration::from_secs(90);
 /// Lines of a running program that are shown when a test gives up on it.
 const RECENT_LINES: usize = 20;
 
@@ -26,24 +26,24 @@ pub fn command(program: &str, arguments: &[&str]) -> Command {
 }
 
 /// As [`command`], with each line of its output written at once although nobody watches on a terminal.
-pub fn line_by_line(program: &str, arguments: &[&str]) -> Command {
+pub fn line_buffered_command(program: &str, arguments: &[&str]) -> Command {
     command("stdbuf", &[&["-oL", program], arguments].concat())
 }
 
 /// The Python that has the pinned clients of `tests/clients/requirements.txt`.
 pub fn python() -> PathBuf {
-    clients_folder().join(".venv/bin/python")
+    clients_dir().join(".venv/bin/python")
 }
 
 /// Where the real clients' scripts and what they are installed from lie.
-pub fn clients_folder() -> PathBuf {
-    workspace().join("tests/clients")
+pub fn clients_dir() -> PathBuf {
+    workspace_root().join("tests/clients")
 }
 
 /// Runs it to its end and panics with what it printed unless it succeeded.
-pub async fn succeed(mut command: Command) -> Output {
-    let output = timeout(PROGRAM_LIMIT, command.output()).await;
-    let output = output.unwrap_or_else(|_| panic!("{command:?} has not ended within {PROGRAM_LIMIT:?}"));
+pub async fn run_successfully(mut command: Command) -> Output {
+    let output = timeout(PROGRAM_TIMEOUT, command.output()).await;
+    let output = output.unwrap_or_else(|_| panic!("{command:?} has not ended within {PROGRAM_TIMEOUT:?}"));
     let output = output.unwrap_or_else(|error| {
         panic!("{command:?} does not start ({error}): `cargo xtask` installs what a suite needs")
     });
@@ -54,31 +54,31 @@ pub async fn succeed(mut command: Command) -> Output {
 }
 
 /// A program that goes on running while its output is read line by line. Dropping it kills it.
-pub struct Running {
+pub struct RunningProgram {
     lines: Lines<BufReader<ChildStdout>>,
     recent: VecDeque<String>,
     pub child: Child,
-    what: String,
+    description: String,
 }
 
-impl Running {
+impl RunningProgram {
     pub fn start(mut command: Command) -> Self {
-        let what = format!("{command:?}");
+        let description = format!("{command:?}");
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap_or_else(|error| {
-            panic!("{what} does not start ({error}): `cargo xtask` installs what a suite needs")
+            panic!("{description} does not start ({error}): `cargo xtask` installs what a suite needs")
         });
         let output = child.stdout.take().expect("its output is piped");
-        Self { lines: BufReader::new(output).lines(), recent: VecDeque::new(), child, what }
+        Self { lines: BufReader::new(output).lines(), recent: VecDeque::new(), child, description }
     }
 
     /// The next line it prints; panics when it ends or none comes within `limit`.
-    pub async fn line(&mut self, limit: Duration) -> String {
-        self.line_with("", limit).await
+    pub async fn next_line(&mut self, max_wait: Duration) -> String {
+        self.wait_for_line("", max_wait).await
     }
 
     /// Reads on until a line contains `part`, and answers with that line. A panic shows the last lines before it.
-    pub async fn line_with(&mut self, part: &str, limit: Duration) -> String {
-        let deadline = Instant::now() + limit;
+    pub async fn wait_for_line(&mut self, part: &str, max_wait: Duration) -> String {
+        let deadline = Instant::now() + max_wait;
         let failure = loop {
             match timeout_at(deadline, self.lines.next_line()).await {
                 Ok(Ok(Some(line))) => {
@@ -92,19 +92,19 @@ impl Running {
                 }
                 Ok(Ok(None)) => break "it has ended".to_owned(),
                 Ok(Err(error)) => break error.to_string(),
-                Err(_) => break format!("{limit:?} have passed"),
+                Err(_) => break format!("{max_wait:?} have passed"),
             }
         };
-        panic!("{} printed no line with {part:?}: {failure}. Its last lines: {:#?}", self.what, self.recent);
+        panic!("{} printed no line with {part:?}: {failure}. Its last lines: {:#?}", self.description, self.recent);
     }
 }
 
 /// Runs `rollcall bench` against all nodes and returns its JSON report.
-pub async fn bench(cluster: &TestCluster, arguments: &[&str]) -> serde_json::Value {
+pub async fn run_bench(cluster: &TestCluster, arguments: &[&str]) -> serde_json::Value {
     /// A million sessions take a few minutes.
     const TIMEOUT: Duration = Duration::from_secs(1_800);
     let nodes: Vec<String> = cluster.nodes.iter().map(|node| node.mqtt().to_string()).collect();
-    let mut program = command(&rollcall().display().to_string(), &["bench", "--json", "--to", &nodes.join(",")]);
+    let mut program = command(&rollcall_binary().display().to_string(), &["bench", "--json", "--to", &nodes.join(",")]);
     program.args(arguments);
     let output = timeout(TIMEOUT, program.output()).await.expect("it ends in time").expect("it runs");
     assert!(output.status.success(), "{arguments:?}: {output:?}");

@@ -3,7 +3,7 @@
 use reqwest::{Client, Method, Response};
 use serde_json::Value;
 
-use crate::client::SOON;
+use crate::client::HANG_TIMEOUT;
 use crate::patience::until;
 
 /// How many events one request asks for.
@@ -11,20 +11,20 @@ const EVENTS_PER_PAGE: usize = 1000;
 
 /// One node's HTTP address. Cloning is cheap.
 #[derive(Debug, Clone)]
-pub struct Api {
+pub struct ApiClient {
     http: Client,
     base: String,
     token: Option<String>,
 }
 
-impl Api {
+impl ApiClient {
     pub fn new(port: u16) -> Self {
-        let http = Client::builder().timeout(SOON).build().expect("an HTTP client");
+        let http = Client::builder().timeout(HANG_TIMEOUT).build().expect("an HTTP client");
         Self { http, base: format!("http://127.0.0.1:{port}"), token: None }
     }
 
     /// The same, as somebody who shows that token.
-    pub fn showing(self, token: &str) -> Self {
+    pub fn with_token(self, token: &str) -> Self {
         Self { token: Some(token.to_owned()), ..self }
     }
 
@@ -42,19 +42,19 @@ impl Api {
 
     /// The JSON that a GET of `/api/v1/{path}` answers; anything but success is an error.
     pub async fn get(&self, path: &str) -> Result<Value, String> {
-        let answer = self.request(Method::GET, &format!("/api/v1/{path}"), None).await?;
-        let status = answer.status();
-        let text = answer.text().await.map_err(|error| error.to_string())?;
+        let response = self.request(Method::GET, &format!("/api/v1/{path}"), None).await?;
+        let status = response.status();
+        let text = response.text().await.map_err(|error| error.to_string())?;
         if !status.is_success() {
             return Err(format!("GET {path}: {status}: {text}"));
         }
         serde_json::from_str(&text).map_err(|error| format!("GET {path}: {error}: {text}"))
     }
 
-    pub async fn ready(&self) -> Result<(), String> {
-        let answer = self.request(Method::GET, "/readyz", None).await?;
-        let status = answer.status();
-        if status.is_success() { Ok(()) } else { Err(answer.text().await.unwrap_or_else(|_| status.to_string())) }
+    pub async fn check_ready(&self) -> Result<(), String> {
+        let response = self.request(Method::GET, "/readyz", None).await?;
+        let status = response.status();
+        if status.is_success() { Ok(()) } else { Err(response.text().await.unwrap_or_else(|_| status.to_string())) }
     }
 
     /// The name of the node that leads the roster, as this node believes.
@@ -73,7 +73,7 @@ impl Api {
 
     /// Waits until this node has applied at least `count` events.
     pub async fn wait_for_events(&self, count: u64) {
-        until(&format!("there are {count} events"), SOON, || async {
+        until(&format!("there are {count} events"), HANG_TIMEOUT, || async {
             let last = self.last_seq().await?;
             if last >= count { Ok(()) } else { Err(format!("there are {last}")) }
         })
@@ -96,11 +96,11 @@ impl Api {
     /// One session as JSON, `None` when this node knows no such session.
     pub async fn session(&self, client_id: &str) -> Option<Value> {
         let path = format!("/api/v1/sessions/{}", percent_encoded(client_id));
-        let answer = self.request(Method::GET, &path, None).await.expect("the session is asked for");
-        if answer.status() == reqwest::StatusCode::NOT_FOUND {
+        let response = self.request(Method::GET, &path, None).await.expect("the session is asked for");
+        if response.status() == reqwest::StatusCode::NOT_FOUND {
             return None;
         }
-        Some(answer.error_for_status().expect("a session or 404").json().await.expect("a session is JSON"))
+        Some(response.error_for_status().expect("a session or 404").json().await.expect("a session is JSON"))
     }
 
     /// All sessions with this prefix, page by page.
@@ -126,8 +126,8 @@ impl Api {
 
     /// A metric without labels; 0 where it is not there.
     pub async fn metric(&self, name: &str) -> f64 {
-        let answer = self.request(Method::GET, "/metrics", None).await.expect("metrics");
-        let text = answer.text().await.expect("text");
+        let response = self.request(Method::GET, "/metrics", None).await.expect("metrics");
+        let text = response.text().await.expect("text");
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         value.map_or(0.0, |value| value.parse().expect("a number"))
     }

@@ -11,25 +11,25 @@ use flate2::write::GzEncoder;
 use tempfile::TempDir;
 use tokio::process::Command;
 
-use crate::binary::{rollcall, workspace};
-use crate::client::{Options, RawClient};
+use crate::binary::{rollcall_binary, workspace_root};
+use crate::client::{ClientOptions, RawClient};
 use crate::cluster::TestCluster;
-use crate::external::{PROGRAM_LIMIT, command};
+use crate::external::{PROGRAM_TIMEOUT, command};
 use crate::ports;
-use crate::profile::Profile;
+use crate::profile::TestProfile;
 
-pub const TOKEN: &str = "the-token-of-the-administrator";
+pub const ADMIN_TOKEN: &str = "the-token-of-the-administrator";
 
 /// The files of the machine on which the old broker runs.
-pub struct Machine(TempDir);
+pub struct LegacyHost(TempDir);
 
-impl Default for Machine {
+impl Default for LegacyHost {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Machine {
+impl LegacyHost {
     pub fn new() -> Self {
         Self(tempfile::tempdir().expect("a folder"))
     }
@@ -38,7 +38,7 @@ impl Machine {
         self.0.path().join(path)
     }
 
-    /// `ROOT` in the text stands for the machine's folder.
+    /// `ROOT_INDEX` in the text stands for the machine's folder.
     pub fn write(&self, path: &str, text: &str) {
         let path = self.path(path);
         fs::create_dir_all(path.parent().expect("a folder")).expect("it is made");
@@ -51,22 +51,22 @@ impl Machine {
 
     pub fn command(&self, line: &str) -> Command {
         let words: Vec<_> = line.split(' ').collect();
-        let program = if words[0] == "rollcall" { rollcall() } else { Path::new(words[0]) };
+        let program = if words[0] == "rollcall" { rollcall_binary() } else { Path::new(words[0]) };
         let mut command = command(&program.display().to_string(), &words[1..]);
-        command.current_dir(self.0.path()).env("ROLLCALL_TOKEN", TOKEN);
+        command.current_dir(self.0.path()).env("ROLLCALL_TOKEN", ADMIN_TOKEN);
         command
     }
 
     pub async fn run(&self, line: &str) -> String {
         // An import also waits for its cluster to start.
-        let output = tokio::time::timeout(PROGRAM_LIMIT, self.command(line).output()).await;
+        let output = tokio::time::timeout(PROGRAM_TIMEOUT, self.command(line).output()).await;
         let output = output.expect("it ends in time").unwrap_or_else(|error| panic!("{line}: {error}"));
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).expect("text")
     }
 
     /// The error of a command that must fail.
-    pub async fn error(&self, line: &str) -> String {
+    pub async fn run_expecting_error(&self, line: &str) -> String {
         let output = self.command(line).output().await.expect("it runs");
         let error = String::from_utf8(output.stderr).expect("text");
         assert_eq!(output.status.code(), Some(1), "{line}: {error}");
@@ -75,9 +75,9 @@ impl Machine {
 
     /// Nodes with the written configuration, each with its own ports. They are not ready yet.
     pub fn start(&self, count: u16, more_listeners: &[&str], settings: &[&str]) -> TestCluster {
-        TestCluster::spawn_changed(count, settings, |spec| {
+        TestCluster::spawn_customized(count, settings, |spec| {
             spec.file = Some(self.path("etc/rollcall/imported/rollcall.toml"));
-            let bind = |name| format!("listeners.{name}.bind=127.0.0.1:{}", ports::consecutive(1));
+            let bind = |name| format!("listeners.{name}.bind=127.0.0.1:{}", ports::reserve_consecutive(1));
             spec.settings.extend(more_listeners.iter().map(bind));
         })
     }
@@ -86,8 +86,8 @@ impl Machine {
     pub async fn start_in_place(&self, settings: &[&str]) -> TestCluster {
         let file = self.path("out/rollcall.toml");
         let has_tcp_listener = self.read("out/rollcall.toml").contains("[listeners.tcp]");
-        Profile::Functional
-            .start_changed(1, settings, |spec| {
+        TestProfile::Functional
+            .start_customized(1, settings, |spec| {
                 spec.file = Some(file.clone());
                 let own_port = format!("listeners.tcp.bind=127.0.0.1:{}", spec.mqtt_port);
                 spec.settings.retain(|setting| !has_tcp_listener || *setting != own_port);
@@ -97,10 +97,10 @@ impl Machine {
 
     /// Runs the first command of the guide with an empty folder: what it prints, and the files that it writes.
     pub async fn write_configuration(&self, broker: &str) -> (String, BTreeMap<PathBuf, String>) {
-        let folder = self.path("etc/rollcall/imported");
-        let _ = fs::remove_dir_all(&folder);
-        let printed = self.run(&documented(broker)[0]).await;
-        let files = fs::read_dir(folder).expect("it is there").map(|entry| {
+        let dir = self.path("etc/rollcall/imported");
+        let _ = fs::remove_dir_all(&dir);
+        let printed = self.run(&documented_commands(broker)[0]).await;
+        let files = fs::read_dir(dir).expect("it is there").map(|entry| {
             let path = entry.expect("a file").path();
             assert_eq!(path.metadata().expect("a file").permissions().mode() & 0o777, 0o600, "{path:?}");
             (path.clone(), fs::read_to_string(path).expect("text"))
@@ -109,12 +109,12 @@ impl Machine {
     }
 
     /// Writes `settings` into `folder` and packs the folder as `emqx-export.tar.gz`.
-    pub fn export_emqx(&self, folder: &str, settings: &str) {
-        self.write(&format!("{folder}/META.hocon"), "edition = ce\nversion = \"5.8.6\"\n");
-        self.write(&format!("{folder}/cluster.hocon"), settings);
+    pub fn export_emqx(&self, dir: &str, settings: &str) {
+        self.write(&format!("{dir}/META.hocon"), "edition = ce\nversion = \"5.8.6\"\n");
+        self.write(&format!("{dir}/cluster.hocon"), settings);
         let file = fs::File::create(self.path("emqx-export.tar.gz")).expect("the archive is created");
         let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::fast()));
-        archive.append_dir_all(folder, self.path(folder)).expect("the folder is packed");
+        archive.append_dir_all(dir, self.path(dir)).expect("the folder is packed");
         archive.into_inner().and_then(GzEncoder::finish).expect("the archive is written");
     }
 
@@ -129,34 +129,34 @@ impl Machine {
 }
 
 /// The two commands of the guide, with paths below the working directory.
-pub fn documented(broker: &str) -> [String; 2] {
-    let guide = fs::read_to_string(workspace().join("docs/migration.md")).expect("the guide");
+pub fn documented_commands(broker: &str) -> [String; 2] {
+    let guide = fs::read_to_string(workspace_root().join("docs/migration.md")).expect("the guide");
     let lines = guide.lines().map(str::trim).filter(|line| line.starts_with(&format!("rollcall import {broker} ")));
     lines.map(|line| line.replace(" /", " ")).collect::<Vec<_>>().try_into().expect("two commands")
 }
 
 /// The second command of the guide, for this node.
-pub fn upload(broker: &str, cluster: &TestCluster, node: usize) -> String {
-    let [_, line] = documented(broker);
+pub fn upload_command(broker: &str, cluster: &TestCluster, node: usize) -> String {
+    let [_, line] = documented_commands(broker);
     assert!(line.ends_with("--url http://127.0.0.1:8080"), "{line}");
     line.replace("http://127.0.0.1:8080", cluster.nodes[node].api().base())
 }
 
 #[track_caller]
-pub fn assert_says(text: &str, parts: &[&str]) {
+pub fn assert_contains_all(text: &str, parts: &[&str]) {
     parts.iter().for_each(|part| assert!(text.contains(part), "{part:?} is not in:\n{text}"));
 }
 
 /// The part of the table below a heading.
-pub fn below<'a>(printed: &'a str, heading: &str) -> &'a str {
+pub fn section_under<'a>(printed: &'a str, heading: &str) -> &'a str {
     printed.split("\n\n").find(|part| part.starts_with(heading)).unwrap_or_default()
 }
 
 /// A free port on 127.0.0.1.
 pub fn free_address() -> SocketAddr {
-    ([127, 0, 0, 1], ports::consecutive(1)).into()
+    ([127, 0, 0, 1], ports::reserve_consecutive(1)).into()
 }
 
-pub async fn connects(broker: SocketAddr, options: &Options) -> bool {
-    RawClient::try_connect(broker, options).await.is_ok_and(|(_, answer)| !answer.reason.is_error())
+pub async fn can_connect(broker: SocketAddr, options: &ClientOptions) -> bool {
+    RawClient::try_connect(broker, options).await.is_ok_and(|(_, connack)| !connack.reason.is_error())
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 pub struct Latencies(Vec<Duration>);
 
 impl Latencies {
-    pub fn add(&mut self, one: Duration) {
-        self.0.push(one);
+    pub fn add(&mut self, latency: Duration) {
+        self.0.push(latency);
     }
 
     pub fn merge(&mut self, other: Latencies) {
@@ -25,11 +25,11 @@ impl Latencies {
     }
 
     /// The duration that `share` (0 to 1) of the rounds stayed within. Zero when nothing was measured.
-    pub fn quantile(&self, share: f64) -> Duration {
+    pub fn quantile(&self, quantile: f64) -> Duration {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
-        let place = (share * sorted.len() as f64).ceil() as usize;
-        sorted.get(place.saturating_sub(1)).copied().unwrap_or_default()
+        let rank = (quantile * sorted.len() as f64).ceil() as usize;
+        sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
     }
 }
 
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quantile_is_the_smallest_duration_that_covers_the_share() {
+    fn quantile_uses_the_nearest_rank() {
         let mut rounds = Latencies::default();
         (1..=100).rev().for_each(|ms| rounds.add(Duration::from_millis(ms)));
         assert_eq!(rounds.quantile(0.5), Duration::from_millis(50));

@@ -15,7 +15,7 @@
 //! - [`bench`]: our broker and others' under measurement
 //! - [`samples`], [`prometheus`], [`alertmanager`]: metrics as a node tells them, who watches them, and who calls people
 //! - [`latency`], [`footprint`], [`patience`]: figures, and bounded waiting for a condition
-//! - [`passage`]: figures in documents
+//! - [`doc_section`]: figures in documents
 
 pub mod access;
 pub mod alertmanager;
@@ -35,7 +35,7 @@ pub mod http;
 pub mod import;
 pub mod latency;
 pub mod node;
-pub mod passage;
+pub mod doc_section;
 pub mod profile;
 pub mod prometheus;
 pub mod samples;

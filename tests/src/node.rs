@@ -8,19 +8,19 @@ use std::time::Duration;
 use rollcall_harness::node::{NodeError, NodeProcess, Signal};
 pub use rollcall_harness::node::{NodeSpec, find_panic};
 
-use crate::http::Api;
+use crate::http::ApiClient;
 
 /// A node that is running, paused or dead. Dropping it kills the process.
 ///
 /// If the node has panicked, the test fails when the process exits, is killed or is dropped. The spec and the log are
 /// available through [`NodeProcess`].
 #[derive(Debug)]
-pub struct Node {
+pub struct TestNode {
     process: NodeProcess,
     paused: bool,
 }
 
-impl Node {
+impl TestNode {
     pub fn start(spec: NodeSpec) -> Self {
         let mut node = Self { process: NodeProcess::new(spec), paused: false };
         node.spawn();
@@ -34,7 +34,7 @@ impl Node {
     }
 
     /// Waits until the node reports that it is ready.
-    pub async fn ready(&mut self) {
+    pub async fn wait_until_ready(&mut self) {
         or_panic(self.process.wait_until_ready().await);
     }
 
@@ -47,8 +47,8 @@ impl Node {
         self.mqtt().to_string()
     }
 
-    pub fn api(&self) -> Api {
-        Api::new(self.spec.http_port)
+    pub fn api(&self) -> ApiClient {
+        ApiClient::new(self.spec.http_port)
     }
 
     pub fn is_running(&self) -> bool {
@@ -93,12 +93,12 @@ impl Node {
 
     /// Sends SIGHUP, which reloads the configuration.
     #[track_caller]
-    pub fn hang_up(&self) {
+    pub fn send_sighup(&self) {
         or_panic(self.process.signal(Signal::HUP));
     }
 
     /// Waits until the process exits by itself.
-    pub async fn ended(&mut self, timeout: Duration) -> ExitStatus {
+    pub async fn wait_for_exit(&mut self, timeout: Duration) -> ExitStatus {
         or_panic(self.process.wait_for_exit(timeout).await)
     }
 
@@ -111,7 +111,7 @@ impl Node {
     }
 }
 
-impl Deref for Node {
+impl Deref for TestNode {
     type Target = NodeProcess;
 
     fn deref(&self) -> &NodeProcess {
@@ -119,7 +119,7 @@ impl Deref for Node {
     }
 }
 
-impl DerefMut for Node {
+impl DerefMut for TestNode {
     fn deref_mut(&mut self) -> &mut NodeProcess {
         &mut self.process
     }

@@ -1,16 +1,16 @@
 //! Runs one test in two forms: small and tolerant of a busy machine, or at full size with deadlines.
 //!
 //! Each test target defines a constant `PROFILE`. The `timing` target compiles some modules of `cluster` and `browser` a second
-//! time with [`Profile::Timing`].
+//! time with [`TestProfile::Timing`].
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::client::SOON;
+use crate::client::HANG_TIMEOUT;
 use crate::cluster::TestCluster;
-use crate::fleet::Fleet;
+use crate::fleet::DeviceFleet;
 use crate::node::NodeSpec;
 
 /// Settings under which a slow machine causes no refusals and few elections. A test's own settings override them.
@@ -30,14 +30,14 @@ pub fn use_short_leases(spec: &mut NodeSpec) {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Profile {
+pub enum TestProfile {
     /// Checks behaviour only. Many tests run at the same time, and timeouts only catch hangs.
     Functional,
     /// Also checks speed. One test runs at a time, and nodes have their default settings.
     Timing,
 }
 
-impl Profile {
+impl TestProfile {
     /// Selects the size of a load.
     pub const fn size<T: Copy>(self, functional: T, timing: T) -> T {
         match self {
@@ -48,7 +48,7 @@ impl Profile {
 
     /// Returns how long to wait for something that is promised within `promised`.
     pub const fn deadline(self, promised: Duration) -> Duration {
-        self.size(promised.saturating_add(SOON), promised)
+        self.size(promised.saturating_add(HANG_TIMEOUT), promised)
     }
 
     /// Returns how long to wait until a change of users, policies or certificates has disconnected a client.
@@ -64,21 +64,21 @@ impl Profile {
 
     /// [`TestCluster::start_with`] with this profile's settings.
     pub async fn start_with(self, count: u16, settings: &[&str]) -> TestCluster {
-        self.start_changed(count, settings, |_| {}).await
+        self.start_customized(count, settings, |_| {}).await
     }
 
-    /// [`TestCluster::start_changed`] with this profile's settings.
-    pub async fn start_changed(self, count: u16, settings: &[&str], change: impl Fn(&mut NodeSpec)) -> TestCluster {
-        TestCluster::start_changed(count, &self.prepare(settings), |spec| {
-            change(spec);
+    /// [`TestCluster::start_customized`] with this profile's settings.
+    pub async fn start_customized(self, count: u16, settings: &[&str], customize: impl Fn(&mut NodeSpec)) -> TestCluster {
+        TestCluster::start_customized(count, &self.prepare(settings), |spec| {
+            customize(spec);
             ignore_system_certificates(spec);
         })
         .await
     }
 
-    /// [`Fleet::start`] with this profile's settings.
-    pub async fn start_fleet(self) -> Fleet {
-        Fleet::start_changed(&self.prepare(&[]), ignore_system_certificates).await
+    /// [`DeviceFleet::start`] with this profile's settings.
+    pub async fn start_fleet(self) -> DeviceFleet {
+        DeviceFleet::start_customized(&self.prepare(&[]), ignore_system_certificates).await
     }
 
     /// Prepares this process for a cluster, and returns this profile's settings followed by `settings`.

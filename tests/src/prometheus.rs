@@ -10,21 +10,21 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::alertmanager::Alertmanager;
-use crate::binary::workspace;
+use crate::binary::workspace_root;
 use crate::cluster::TestCluster;
 use crate::http::percent_encoded;
-use crate::node::Node;
+use crate::node::TestNode;
 use crate::patience::until;
 use crate::ports;
 
 /// The rule file that is shipped.
 pub fn alerts_file() -> PathBuf {
-    workspace().join("helm/rollcall/files/alerts.yaml")
+    workspace_root().join("helm/rollcall/files/alerts.yaml")
 }
 
 /// The same rules with seconds for minutes, in `for: 5m` and in ranges such as `[5m]`; nothing else is changed, thresholds
 /// least of all. Scraped every half second, they see what the real ones see that are scraped every half minute.
-pub fn in_seconds(rules: &str) -> String {
+pub fn minutes_to_seconds(rules: &str) -> String {
     let line = |line: &str| {
         let mut parts = line.split('[');
         let before = parts.next().unwrap_or_default().to_owned();
@@ -43,14 +43,14 @@ pub fn in_seconds(rules: &str) -> String {
 pub struct Prometheus {
     child: Child,
     port: u16,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Prometheus {
     /// Scrapes all nodes of the cluster as one job, twice a second, and judges these rules as often. Its alerts go to the
     /// Alertmanager, if there is one.
     pub async fn start(cluster: &TestCluster, rules: &str, alertmanager: Option<&Alertmanager>) -> Self {
-        let folder = tempfile::Builder::new().prefix("rollcall-prometheus-").tempdir().expect("a temporary folder");
+        let dir = tempfile::Builder::new().prefix("rollcall-prometheus-").tempdir().expect("a temporary folder");
         let alertmanagers: Vec<String> = alertmanager.map(Alertmanager::address).into_iter().collect();
         let config = format!(
             "global: {{ scrape_interval: 500ms, scrape_timeout: 400ms, evaluation_interval: 500ms }}\n\
@@ -58,13 +58,13 @@ impl Prometheus {
              alerting: {{ alertmanagers: [{{ static_configs: [{{ targets: {alertmanagers:?} }}] }}] }}\n\
              scrape_configs:\n  - job_name: rollcall\n    file_sd_configs: [{{ files: [targets.json] }}]\n"
         );
-        write_targets(folder.path(), &cluster.nodes);
-        fs::write(folder.path().join("rules.yaml"), rules).expect("the rules are written");
-        fs::write(folder.path().join("prometheus.yaml"), config).expect("the configuration is written");
-        let port = ports::consecutive(1);
-        let log = fs::File::create(folder.path().join("log")).expect("a log file");
+        write_targets(dir.path(), &cluster.nodes);
+        fs::write(dir.path().join("rules.yaml"), rules).expect("the rules are written");
+        fs::write(dir.path().join("prometheus.yaml"), config).expect("the configuration is written");
+        let port = ports::reserve_consecutive(1);
+        let log = fs::File::create(dir.path().join("log")).expect("a log file");
         let child = Command::new("prometheus")
-            .current_dir(folder.path())
+            .current_dir(dir.path())
             .args(["--config.file=prometheus.yaml", "--storage.tsdb.path=data"])
             .arg(format!("--web.listen-address=127.0.0.1:{port}"))
             .stdin(Stdio::null())
@@ -72,7 +72,7 @@ impl Prometheus {
             .stderr(log)
             .spawn()
             .unwrap_or_else(|error| panic!("prometheus does not start ({error}): install the package prometheus"));
-        let prometheus = Prometheus { child, port, folder };
+        let prometheus = Prometheus { child, port, dir };
         until("Prometheus has scraped all nodes", Duration::from_secs(20), || async {
             let up = prometheus.query("sum(up)").await?;
             let count = up.first().and_then(|sample| sample["value"][1].as_str()).unwrap_or("0").to_owned();
@@ -83,8 +83,8 @@ impl Prometheus {
     }
 
     /// From now on, it finds only these nodes.
-    pub fn find(&self, nodes: &[Node]) {
-        write_targets(self.folder.path(), nodes);
+    pub fn set_targets(&self, nodes: &[TestNode]) {
+        write_targets(self.dir.path(), nodes);
     }
 
     /// The samples of an instant query.
@@ -93,22 +93,22 @@ impl Prometheus {
     /// What went wrong, with the end of its log.
     pub async fn query(&self, expression: &str) -> Result<Vec<Value>, String> {
         let url = format!("http://127.0.0.1:{}/api/v1/query?query={}", self.port, percent_encoded(expression));
-        let answer = reqwest::get(url).await.map_err(|error| format!("{error}; it logged {}", self.log()))?;
-        let answer: Value = answer.json().await.map_err(|error| error.to_string())?;
-        answer["data"]["result"].as_array().cloned().ok_or_else(|| answer.to_string())
+        let response = reqwest::get(url).await.map_err(|error| format!("{error}; it logged {}", self.log()))?;
+        let response: Value = response.json().await.map_err(|error| error.to_string())?;
+        response["data"]["result"].as_array().cloned().ok_or_else(|| response.to_string())
     }
 
     /// The names of the alerts that have fired since it was started.
     ///
     /// # Errors
     /// As [`Self::query`].
-    pub async fn fired(&self) -> Result<BTreeSet<String>, String> {
+    pub async fn fired_alerts(&self) -> Result<BTreeSet<String>, String> {
         let found = self.query("group by (alertname) (last_over_time(ALERTS{alertstate=\"firing\"}[1h]))").await?;
         Ok(found.iter().filter_map(|sample| sample["metric"]["alertname"].as_str()).map(str::to_owned).collect())
     }
 
     fn log(&self) -> String {
-        fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
+        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 }
 
@@ -120,10 +120,10 @@ impl Drop for Prometheus {
 }
 
 /// Prometheus watches this file.
-fn write_targets(folder: &Path, nodes: &[Node]) {
+fn write_targets(dir: &Path, nodes: &[TestNode]) {
     let addresses: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.spec.http_port)).collect();
     let targets = json!([{ "targets": addresses }]).to_string();
-    fs::write(folder.join("targets.json"), targets).expect("the targets are written");
+    fs::write(dir.join("targets.json"), targets).expect("the targets are written");
 }
 
 /// Runs `promtool` and panics with what it says unless it is content.
@@ -131,19 +131,19 @@ pub fn promtool(arguments: &[&str], file: &Path) -> String {
     let output = Command::new("promtool").args(arguments).arg(file).output();
     let output =
         output.unwrap_or_else(|error| panic!("promtool does not start ({error}): install the package prometheus"));
-    let told = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "promtool {arguments:?} {}:\n{told}", file.display());
-    told
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "promtool {arguments:?} {}:\n{printed}", file.display());
+    printed
 }
 
 #[cfg(test)]
 mod tests {
-    use super::in_seconds;
+    use super::minutes_to_seconds;
 
     #[test]
-    fn minutes_become_seconds_where_they_are_times() {
+    fn only_durations_are_converted_to_seconds() {
         let rules = "  - expr: rate(a{b=\"5m\"}[5m]) > 1 and c[1d]\n    for: 10m\n    summary: 10m";
         let expected = "  - expr: rate(a{b=\"5m\"}[5s]) > 1 and c[1d]\n    for: 10s\n    summary: 10m\n";
-        assert_eq!(in_seconds(rules), expected);
+        assert_eq!(minutes_to_seconds(rules), expected);
     }
 }

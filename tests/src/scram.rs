@@ -7,41 +7,41 @@ use ring::digest::{SHA256, digest};
 use ring::hmac::{self, HMAC_SHA256};
 use ring::pbkdf2::{self, PBKDF2_HMAC_SHA256};
 
-pub const METHOD: &str = "SCRAM-SHA-256";
+pub const AUTH_METHOD: &str = "SCRAM-SHA-256";
 
-/// One exchange, begun by [`Exchange::first`].
-pub struct Exchange {
+/// One exchange, begun by [`ScramClient::client_first`].
+pub struct ScramClient {
     /// `n,,`, or `y,,` for a client that supports channel binding and believes that the server does not.
     pub header: &'static str,
-    bare: String,
+    client_first_bare: String,
     password: String,
 }
 
 /// The client's last word, and what the server must say to it.
-pub struct Last {
+pub struct ClientFinal {
     pub proof: Bytes,
-    pub expected: Bytes,
+    pub expected_server_final: Bytes,
 }
 
 fn sign(key: &[u8], text: &[u8]) -> Vec<u8> {
     hmac::sign(&hmac::Key::new(HMAC_SHA256, key), text).as_ref().to_vec()
 }
 
-impl Exchange {
+impl ScramClient {
     pub fn new(username: &str, password: &str) -> Self {
         Self::with_nonce(username, password, &format!("{:032x}", rand::random::<u128>()))
     }
 
     fn with_nonce(username: &str, password: &str, nonce: &str) -> Self {
-        Self { header: "n,,", bare: format!("n={username},r={nonce}"), password: password.to_owned() }
+        Self { header: "n,,", client_first_bare: format!("n={username},r={nonce}"), password: password.to_owned() }
     }
 
-    pub fn first(&self) -> Bytes {
-        format!("{}{}", self.header, self.bare).into()
+    pub fn client_first(&self) -> Bytes {
+        format!("{}{}", self.header, self.client_first_bare).into()
     }
 
     /// Answers the server's challenge.
-    pub fn last(&self, challenge: &[u8]) -> Last {
+    pub fn client_final(&self, challenge: &[u8]) -> ClientFinal {
         let challenge = std::str::from_utf8(challenge).expect("text");
         let part = |name: &str| challenge.split(',').find_map(|part| part.strip_prefix(name)).expect("it has one");
         let salt = BASE64_STANDARD.decode(part("s=")).expect("base64");
@@ -50,12 +50,12 @@ impl Exchange {
         pbkdf2::derive(PBKDF2_HMAC_SHA256, iterations, &salt, self.password.as_bytes(), &mut salted);
         let client_key = sign(&salted, b"Client Key");
         let without_proof = format!("c={},r={}", BASE64_STANDARD.encode(self.header), part("r="));
-        let signed = format!("{},{challenge},{without_proof}", self.bare);
+        let signed = format!("{},{challenge},{without_proof}", self.client_first_bare);
         let signature = sign(digest(&SHA256, &client_key).as_ref(), signed.as_bytes());
         let proof: Vec<u8> = client_key.iter().zip(&signature).map(|(one, other)| one ^ other).collect();
-        let expected = BASE64_STANDARD.encode(sign(&sign(&salted, b"Server Key"), signed.as_bytes()));
+        let expected_server_final = BASE64_STANDARD.encode(sign(&sign(&salted, b"Server Key"), signed.as_bytes()));
         let proof = format!("{without_proof},p={}", BASE64_STANDARD.encode(proof));
-        Last { proof: proof.into(), expected: format!("v={expected}").into() }
+        ClientFinal { proof: proof.into(), expected_server_final: format!("v={expected_server_final}").into() }
     }
 }
 
@@ -65,13 +65,13 @@ mod tests {
 
     /// RFC 7677 §3.
     #[test]
-    fn it_agrees_with_the_example_of_its_specification() {
-        let exchange = Exchange::with_nonce("user", "pencil", "rOprNGfwEbeRWgbNEkqO");
-        assert_eq!(exchange.first(), "n,,n=user,r=rOprNGfwEbeRWgbNEkqO");
+    fn exchange_matches_the_rfc_7677_example() {
+        let client = ScramClient::with_nonce("user", "pencil", "rOprNGfwEbeRWgbNEkqO");
+        assert_eq!(client.client_first(), "n,,n=user,r=rOprNGfwEbeRWgbNEkqO");
         let nonce = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
-        let last = exchange.last(format!("r={nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096").as_bytes());
+        let client_final = client.client_final(format!("r={nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096").as_bytes());
         let proof = "dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=";
-        assert_eq!(last.proof, format!("c=biws,r={nonce},p={proof}"));
-        assert_eq!(last.expected, "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=");
+        assert_eq!(client_final.proof, format!("c=biws,r={nonce},p={proof}"));
+        assert_eq!(client_final.expected_server_final, "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=");
     }
 }

@@ -18,11 +18,11 @@ use tokio_tungstenite::client_async;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
-use crate::authority::Issued;
+use crate::authority::IssuedCertificate;
 
 /// # Errors
 /// No connection, or a handshake that fails. With TLS 1.3 the server's no may come only after it.
-pub async fn encrypted(node: SocketAddr, config: Arc<ClientConfig>) -> io::Result<TlsStream<TcpStream>> {
+pub async fn connect_tls(node: SocketAddr, config: Arc<ClientConfig>) -> io::Result<TlsStream<TcpStream>> {
     let stream = TcpStream::connect(node).await?;
     stream.set_nodelay(true)?;
     let name = ServerName::try_from("localhost").expect("a name");
@@ -36,7 +36,7 @@ pub async fn tls(node: SocketAddr, config: Arc<ClientConfig>) -> SocketAddr {
     tokio::spawn(async move {
         let (mut inner, _) = listener.accept().await.expect("a client comes");
         inner.set_nodelay(true).expect("it is connected");
-        if let Ok(mut outer) = encrypted(node, config).await {
+        if let Ok(mut outer) = connect_tls(node, config).await {
             // Whichever end closes first, the other learns it by the end of its stream.
             let _ = copy_bidirectional(&mut inner, &mut outer).await;
         }
@@ -77,7 +77,7 @@ pub async fn websocket(server: SocketAddr, path: &str, tls: Option<Arc<ClientCon
 }
 
 /// An address that speaks TLS as who `identity` is, and leads to one that does not.
-pub async fn behind_tls(plain: SocketAddr, identity: &Issued) -> SocketAddr {
+pub async fn terminate_tls(plain: SocketAddr, identity: &IssuedCertificate) -> SocketAddr {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
     let address = listener.local_addr().expect("it is bound");
     let certificate = CertificateDer::from_pem_file(&identity.cert).expect("a certificate");

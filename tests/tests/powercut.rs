@@ -9,57 +9,57 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 
 use bytes::Bytes;
-use rollcall_chaos::disk::{Lost, PowerCut};
-use rollcall_storage::{EventLog, EventLogOptions, RaftLog, RaftLogOptions, Snapshots};
+use rollcall_chaos::disk::{DiscardedChanges, PowerCut};
+use rollcall_storage::{EventLog, EventLogOptions, RaftLog, RaftLogOptions, SnapshotStore};
 use rustix::process::{Signal, getpid, kill_process};
 use tempfile::TempDir;
 
 /// Names the script that this program runs when it is a child of its own.
-const SCRIPT: &str = "POWERCUT_TEST_SCRIPT";
-const FOLDER: &str = "POWERCUT_TEST_FOLDER";
+const SCRIPT_ENV_VAR: &str = "POWERCUT_TEST_SCRIPT";
+const DIR_ENV_VAR: &str = "POWERCUT_TEST_FOLDER";
 /// The test that a child process is started with. It calls [`run_script_if_child`] first.
 const CHILD_ENTRY_TEST: &str = "a_process_without_the_layer_is_left_alone";
 
 /// In a child process, runs its script and then dies by SIGKILL. Otherwise does nothing.
 fn run_script_if_child() {
-    let Some(script) = std::env::var_os(SCRIPT) else { return };
-    let folder = std::env::var_os(FOLDER).expect("a folder to work in");
+    let Some(script) = std::env::var_os(SCRIPT_ENV_VAR) else { return };
+    let folder = std::env::var_os(DIR_ENV_VAR).expect("a folder to work in");
     let dir = Path::new(&folder);
     match script.to_str() {
         Some("content") => change_content(dir),
         Some("names") => change_names(dir),
         Some("twice") => overwrite(dir, b"second"),
-        Some("storage") => use_storage(dir),
+        Some("storage") => write_storage_forever(dir),
         other => panic!("no script {other:?}"),
     }
     kill_process(getpid(), Signal::KILL).expect("a process can kill itself");
 }
 
-fn spawn(script: &str, dir: &Path, env: Vec<(String, String)>) -> Child {
+fn spawn_script(script: &str, dir: &Path, env: Vec<(String, String)>) -> Child {
     let mut command = Command::new(std::env::current_exe().expect("a running program has a path"));
-    command.args(["--exact", CHILD_ENTRY_TEST, "--nocapture"]).env(SCRIPT, script).env(FOLDER, dir).envs(env);
+    command.args(["--exact", CHILD_ENTRY_TEST, "--nocapture"]).env(SCRIPT_ENV_VAR, script).env(DIR_ENV_VAR, dir).envs(env);
     command.stdout(Stdio::piped()).spawn().expect("the child starts")
 }
 
 /// Runs a script to the SIGKILL at its end.
-fn run(script: &str, dir: &Path, env: Vec<(String, String)>) {
-    let output = spawn(script, dir, env).wait_with_output().expect("the child ends");
+fn run_script(script: &str, dir: &Path, env: Vec<(String, String)>) {
+    let output = spawn_script(script, dir, env).wait_with_output().expect("the child ends");
     assert_eq!(output.status.signal(), Some(9), "{script}: {}", String::from_utf8_lossy(&output.stdout));
 }
 
 /// A folder with some files that have long been durable.
-fn prepared() -> (TempDir, std::path::PathBuf, PowerCut) {
+fn prepare_disk() -> (TempDir, std::path::PathBuf, PowerCut) {
     let folder = tempfile::Builder::new().prefix("rollcall-powercut-").tempdir().expect("a temporary folder");
     let dir = folder.path().join("disk");
     fs::create_dir(&dir).expect("the folder is ours");
     for name in ["overwritten", "emptied", "shortened", "lengthened", "renamed", "replaced", "removed", "kept"] {
-        fs::write(dir.join(name), old(name)).expect("the folder is ours");
+        fs::write(dir.join(name), original_content(name)).expect("the folder is ours");
     }
-    let power = PowerCut::over(&dir);
+    let power = PowerCut::for_data_dir(&dir);
     (folder, dir, power)
 }
 
-fn old(name: &str) -> Vec<u8> {
+fn original_content(name: &str) -> Vec<u8> {
     name.bytes().cycle().take(5000).collect()
 }
 
@@ -99,9 +99,9 @@ fn change_content(dir: &Path) {
 }
 
 fn check_content(dir: &Path, synced: bool) {
-    let mut overwritten = old("overwritten");
-    let mut lengthened = old("lengthened");
-    let mut shortened = old("shortened");
+    let mut overwritten = original_content("overwritten");
+    let mut lengthened = original_content("lengthened");
+    let mut shortened = original_content("shortened");
     if synced {
         overwritten[100..107].copy_from_slice(b"durable");
         lengthened.extend_from_slice(b"durable");
@@ -110,7 +110,7 @@ fn check_content(dir: &Path, synced: bool) {
     assert_eq!(read(&dir.join("overwritten")), overwritten);
     assert_eq!(read(&dir.join("lengthened")), lengthened);
     assert_eq!(read(&dir.join("shortened")), shortened);
-    assert_eq!(read(&dir.join("emptied")), old("emptied"));
+    assert_eq!(read(&dir.join("emptied")), original_content("emptied"));
 }
 
 fn create_synced(path: &Path) {
@@ -147,7 +147,7 @@ fn check_names(dir: &Path, synced: bool) {
         assert!(!dir.join(lost).exists(), "{lost} is there");
     }
     for kept in ["renamed", "replaced", "removed", "kept"] {
-        assert_eq!(read(&dir.join(kept)), old(kept), "{kept}");
+        assert_eq!(read(&dir.join(kept)), original_content(kept), "{kept}");
     }
     for durable in ["published", "durable-folder", "durable-folder/file"] {
         assert_eq!(dir.join(durable).exists(), synced, "{durable}");
@@ -156,29 +156,29 @@ fn check_names(dir: &Path, synced: bool) {
 }
 
 #[test]
-fn a_synced_write_survives_and_one_that_was_not_is_undone() {
-    let (_folder, dir, power) = prepared();
-    run("content", &dir, power.env());
+fn synced_write_survives_and_unsynced_write_is_undone() {
+    let (_temp_dir, dir, power) = prepare_disk();
+    run_script("content", &dir, power.env());
     assert_eq!(read(&dir.join("emptied")), b"lost", "the layer must not be what loses it before the cut");
     assert!(power.cut().writes > 0);
     check_content(&dir, true);
-    assert_eq!(power.cut(), Lost::default(), "a cut has nothing to undo twice");
+    assert_eq!(power.cut(), DiscardedChanges::default(), "a cut has nothing to undo twice");
 }
 
 #[test]
-fn names_survive_if_their_directory_was_synced_and_are_undone_if_not() {
-    let (_folder, dir, power) = prepared();
-    run("names", &dir, power.env());
+fn directory_changes_survive_only_if_directory_was_synced() {
+    let (_temp_dir, dir, power) = prepare_disk();
+    run_script("names", &dir, power.env());
     assert!(!dir.join("removed").exists(), "the layer must not be what undoes it before the cut");
-    assert!(power.cut().names >= 7);
+    assert!(power.cut().dir_changes >= 7);
     check_names(&dir, true);
 }
 
 #[test]
-fn on_a_disk_that_does_not_sync_everything_is_undone() {
+fn everything_is_undone_if_disk_ignores_sync() {
     for script in ["content", "names"] {
-        let (_folder, dir, power) = prepared();
-        run(script, &dir, power.env_ignoring_syncs());
+        let (_temp_dir, dir, power) = prepare_disk();
+        run_script(script, &dir, power.env_ignoring_syncs());
         power.cut();
         check_content(&dir, false);
         check_names(&dir, false);
@@ -186,21 +186,21 @@ fn on_a_disk_that_does_not_sync_everything_is_undone() {
 }
 
 #[test]
-fn what_a_killed_process_left_unsynced_stays_so_in_the_next_one() {
-    let (_folder, dir, power) = prepared();
-    run("content", &dir, power.env());
-    run("twice", &dir, power.env());
+fn unsynced_writes_of_killed_process_stay_unsynced() {
+    let (_temp_dir, dir, power) = prepare_disk();
+    run_script("content", &dir, power.env());
+    run_script("twice", &dir, power.env());
     assert_eq!(&read(&dir.join("overwritten"))[100..107], b"secondt");
     power.cut();
     check_content(&dir, true);
 }
 
 #[test]
-fn a_process_without_the_layer_is_left_alone() {
+fn process_without_layer_is_unaffected() {
     run_script_if_child();
-    let (_folder, dir, power) = prepared();
-    run("names", &dir, Vec::new());
-    assert_eq!(power.cut(), Lost::default());
+    let (_temp_dir, dir, power) = prepare_disk();
+    run_script("names", &dir, Vec::new());
+    assert_eq!(power.cut(), DiscardedChanges::default());
     assert!(dir.join("created").exists());
 }
 
@@ -208,31 +208,31 @@ fn payload(index: u64) -> Bytes {
     (0..300).map(|at| (index.wrapping_mul(31) + at) as u8).collect()
 }
 
-fn raft_log(dir: &Path) -> RaftLog {
-    let options = RaftLogOptions { segment_size: 16 << 10, ..RaftLogOptions::default() };
+fn open_raft_log(dir: &Path) -> RaftLog {
+    let options = RaftLogOptions { segment_size_bytes: 16 << 10, ..RaftLogOptions::default() };
     RaftLog::open(&dir.join("raft-log"), options).expect("the log opens")
 }
 
-fn event_log(dir: &Path) -> EventLog {
-    let options = EventLogOptions { segment_size: 8 << 10 };
+fn open_event_log(dir: &Path) -> EventLog {
+    let options = EventLogOptions { segment_size_bytes: 8 << 10 };
     EventLog::open(&dir.join("events"), options).expect("the events open")
 }
 
-fn snapshots(dir: &Path) -> Snapshots {
-    Snapshots::open(&dir.join("snapshots"), 1).expect("the snapshots open")
+fn open_snapshots(dir: &Path) -> SnapshotStore {
+    SnapshotStore::open(&dir.join("snapshots"), 1).expect("the snapshots open")
 }
 
 /// Appends for ever, with snapshots and purges, and says what is durable.
-fn use_storage(dir: &Path) {
-    let log = raft_log(dir);
-    let events = event_log(dir);
-    let snapshots = snapshots(dir);
-    for index in log.state(1).last_index.map_or(0, |last| last + 1).. {
+fn write_storage_forever(dir: &Path) {
+    let log = open_raft_log(dir);
+    let events = open_event_log(dir);
+    let snapshots = open_snapshots(dir);
+    for index in log.group_state(1).last_index.map_or(0, |last| last + 1).. {
         let (tx, rx) = mpsc::channel();
         log.append(1, vec![(index, payload(index))], move |result| tx.send(result).expect("it is waited for"));
         rx.recv().expect("an answer").expect("the disk works");
         println!("entry {index}");
-        let last = events.last();
+        let last = events.last_seq();
         events.append(&[(last + 1, payload(last + 1))]).expect("the disk works");
         if index % 20 == 19 {
             events.sync().expect("the disk works");
@@ -248,15 +248,15 @@ fn use_storage(dir: &Path) {
 }
 
 #[derive(Debug, Default)]
-struct Durable {
+struct DurableMarks {
     entry: Option<u64>,
     event: u64,
     snapshot: Option<u64>,
 }
 
 /// Lets a child use the storage until it has `count` more entries, kills it, and returns what it called durable.
-fn use_storage_until(count: usize, dir: &Path, env: Vec<(String, String)>, mut durable: Durable) -> Durable {
-    let mut child = spawn("storage", dir, env);
+fn write_storage_and_kill(count: usize, dir: &Path, env: Vec<(String, String)>, mut durable: DurableMarks) -> DurableMarks {
+    let mut child = spawn_script("storage", dir, env);
     let mut entries = 0;
     for line in BufReader::new(child.stdout.take().expect("its output is piped")).lines() {
         let line = line.expect("its output is text");
@@ -276,34 +276,34 @@ fn use_storage_until(count: usize, dir: &Path, env: Vec<(String, String)>, mut d
 }
 
 #[test]
-fn what_the_storage_calls_durable_survives_power_cuts_and_kills() {
-    let (_folder, dir, power) = prepared();
-    let mut durable = Durable::default();
+fn durable_storage_writes_survive_power_cuts_and_kills() {
+    let (_temp_dir, dir, power) = prepare_disk();
+    let mut durable = DurableMarks::default();
     for round in 0..8 {
-        durable = use_storage_until(37 + 13 * round, &dir, power.env(), durable);
+        durable = write_storage_and_kill(37 + 13 * round, &dir, power.env(), durable);
         // Now and then the process alone dies, and the power is cut in its next life.
         if round % 3 == 1 {
             continue;
         }
         power.cut();
-        let log = raft_log(&dir);
+        let log = open_raft_log(&dir);
         let entries = log.read(1, 0..u64::MAX, u64::MAX).expect("the log can be read");
-        assert!(log.state(1).last_index >= durable.entry, "{durable:?}, but the last is {:?}", log.state(1).last_index);
+        assert!(log.group_state(1).last_index >= durable.entry, "{durable:?}, but the last is {:?}", log.group_state(1).last_index);
         assert!(entries.iter().all(|(index, found)| *found == payload(*index)));
-        let events = event_log(&dir);
-        assert!(events.last() >= durable.event, "{durable:?}, but the last is {}", events.last());
-        let latest = snapshots(&dir).latest().map(|snapshot| snapshot.index);
+        let events = open_event_log(&dir);
+        assert!(events.last_seq() >= durable.event, "{durable:?}, but the last is {}", events.last_seq());
+        let latest = open_snapshots(&dir).latest().map(|snapshot| snapshot.index);
         assert!(latest >= durable.snapshot, "{durable:?}, but the newest is {latest:?}");
     }
 }
 
 #[test]
-fn on_a_disk_that_does_not_sync_the_storage_loses_all_it_called_durable() {
-    let (_folder, dir, power) = prepared();
-    let durable = use_storage_until(60, &dir, power.env_ignoring_syncs(), Durable::default());
+fn storage_loses_everything_if_disk_ignores_sync() {
+    let (_temp_dir, dir, power) = prepare_disk();
+    let durable = write_storage_and_kill(60, &dir, power.env_ignoring_syncs(), DurableMarks::default());
     assert!(durable.entry > Some(30) && durable.event > 0 && durable.snapshot.is_some(), "{durable:?}");
     power.cut();
-    assert_eq!(raft_log(&dir).state(1).last_index, None);
-    assert_eq!(event_log(&dir).last(), 0);
-    assert_eq!(snapshots(&dir).latest(), None);
+    assert_eq!(open_raft_log(&dir).group_state(1).last_index, None);
+    assert_eq!(open_event_log(&dir).last_seq(), 0);
+    assert_eq!(open_snapshots(&dir).latest(), None);
 }

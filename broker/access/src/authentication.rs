@@ -13,135 +13,135 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_config::{self as config, Method, UnknownUsername, UsernameSource};
+use rollcall_config::{self as config, AuthenticationMethod, UnknownUsernameAction, UsernameSource};
 use rollcall_proto::session::ConnectRequest;
 
 use super::{
-    AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, Directory, Login, Proof, Refusal, Rights, Shown, Who,
+    AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, AccessDirectory, Login, Proof, Refusal, ClientPermissions, PeerCertificate, Principal,
 };
-use password::Passwords;
-use rehash::Rehasher;
+use password::PasswordVerifier;
+use rehash::PasswordRehasher;
 use remote::permissions::HttpAuthorizer;
-use remote::{Question, Remote};
-use scram::Exchange;
-use signature::Signatures;
-use token::{TokenError, Tokens};
+use remote::{HttpLoginRequest, HttpAuthenticator};
+use scram::ScramExchange;
+use signature::SasVerifier;
+use token::{JwtKeyError, JwtVerifier};
 
 /// A method cannot be used as it is configured.
 #[derive(Debug, thiserror::Error)]
-pub enum SetupError {
+pub enum AuthenticationSetupError {
     #[error("access.jwt: {0}")]
-    Tokens(#[from] TokenError),
+    Jwt(#[from] JwtKeyError),
     #[error("{0}")]
     Http(String),
 }
 
 /// All methods that are configured; the listeners share them.
-pub struct Authenticators {
-    passwords: Arc<Passwords>,
-    rehasher: Option<Rehasher>,
-    tokens: Option<Arc<Tokens>>,
-    signatures: Option<Signatures>,
-    remote: Option<Remote>,
+pub struct AuthenticationBackends {
+    passwords: Arc<PasswordVerifier>,
+    rehasher: Option<PasswordRehasher>,
+    tokens: Option<Arc<JwtVerifier>>,
+    signatures: Option<SasVerifier>,
+    remote: Option<HttpAuthenticator>,
     authorizer: Option<Arc<HttpAuthorizer>>,
 }
 
-impl Authenticators {
+impl AuthenticationBackends {
     /// # Errors
-    /// [`SetupError`] if a file with keys or the template of a request cannot be used.
-    pub fn new(config: &config::Access) -> Result<Arc<Self>, SetupError> {
-        let passwords = Arc::new(Passwords::new(config));
-        Ok(Arc::new(Authenticators {
-            rehasher: config.rehash.then(|| Rehasher::new(passwords.clone())),
+    /// [`AuthenticationSetupError`] if a file with keys or the template of a request cannot be used.
+    pub fn new(config: &config::AccessSection) -> Result<Arc<Self>, AuthenticationSetupError> {
+        let passwords = Arc::new(PasswordVerifier::new(config));
+        Ok(Arc::new(AuthenticationBackends {
+            rehasher: config.rehash_passwords.then(|| PasswordRehasher::new(passwords.clone())),
             passwords,
-            tokens: Tokens::new(&config.jwt)?,
-            signatures: Signatures::new(&config.sas),
-            remote: Remote::new(&config.http).map_err(SetupError::Http)?,
-            authorizer: HttpAuthorizer::new(&config.http).map_err(SetupError::Http)?,
+            tokens: JwtVerifier::new(&config.jwt)?,
+            signatures: SasVerifier::new(&config.sas),
+            remote: HttpAuthenticator::new(&config.http).map_err(AuthenticationSetupError::Http)?,
+            authorizer: HttpAuthorizer::new(&config.http).map_err(AuthenticationSetupError::Http)?,
         }))
     }
 
     /// Checks the request templates of `access.http` alone.
     ///
     /// # Errors
-    /// [`SetupError::Http`]
-    pub fn check_http(config: &config::Authenticator) -> Result<(), SetupError> {
-        Remote::new(config).map_err(SetupError::Http)?;
-        HttpAuthorizer::new(config).map_err(SetupError::Http)?;
+    /// [`AuthenticationSetupError::Http`]
+    pub fn check_http(config: &config::HttpAuthSection) -> Result<(), AuthenticationSetupError> {
+        HttpAuthenticator::new(config).map_err(AuthenticationSetupError::Http)?;
+        HttpAuthorizer::new(config).map_err(AuthenticationSetupError::Http)?;
         Ok(())
     }
 
     /// Reads the keys for tokens again and again, as long as the node runs.
-    pub async fn keep_fresh(self: Arc<Self>) {
+    pub async fn refresh_keys_periodically(self: Arc<Self>) {
         if let Some(tokens) = self.tokens.clone() {
-            tokens.keep_fresh().await;
+            tokens.refresh_keys_periodically().await;
         }
     }
 }
 
 /// Who may connect on one listener.
-pub struct Access {
+pub struct ListenerAccessControl {
     /// The name of the listener.
     pub listener: Arc<str>,
-    pub directory: Arc<Directory>,
-    authenticators: Arc<Authenticators>,
+    pub directory: Arc<AccessDirectory>,
+    backends: Arc<AuthenticationBackends>,
     /// Tried before `methods`.
     custom_methods: Vec<Arc<dyn Authenticator>>,
-    methods: Vec<Method>,
+    methods: Vec<AuthenticationMethod>,
     authorizer: Option<Arc<dyn Authorizer>>,
-    anonymous: bool,
-    unknown_username: UnknownUsername,
+    allows_anonymous: bool,
+    unknown_username: UnknownUsernameAction,
     /// A valid certificate is enough to connect.
     certificate_authenticates: bool,
     username_source: UsernameSource,
     pub client_id_from_username: bool,
     /// Whether clients may do what no policy is about.
-    pub allows: bool,
+    pub allows_by_default: bool,
     /// A will that is not allowed is left out; otherwise its client is refused.
-    drops_wills: bool,
+    drops_forbidden_wills: bool,
     /// For each client in the registry. 0: any number.
-    pub sessions_per_client: u32,
+    pub max_sessions_per_client: u32,
     /// Clients connect over TLS.
     is_encrypted: bool,
 }
 
 /// What follows from one step of an enhanced authentication [MQTT 5.0 §4.12].
-pub enum Step {
-    Challenge(Box<Exchange>, Bytes),
+pub enum EnhancedAuthStep {
+    Challenge(Box<ScramExchange>, Bytes),
     /// The client is known. The bytes are the last data that its method sends to it, if there are any.
-    Known(Box<Proof>, Option<Bytes>),
+    Authenticated(Box<Proof>, Option<Bytes>),
 }
 
 /// Azure's names for methods whose data are a token.
 const TOKEN_METHODS: [&str; 2] = ["OAUTH2-JWT", "CUSTOM-JWT"];
 
-impl Access {
+impl ListenerAccessControl {
     pub fn new(
-        config: &config::Access,
+        config: &config::AccessSection,
         name: &str,
-        listener: &config::Listener,
-        directory: Arc<Directory>,
-        authenticators: Arc<Authenticators>,
+        listener: &config::ListenerSection,
+        directory: Arc<AccessDirectory>,
+        backends: Arc<AuthenticationBackends>,
         plugins: AccessPlugins,
     ) -> Self {
-        let uses_http = listener.authentication.contains(&Method::Http);
-        let http_authorizer = authenticators.authorizer.clone().filter(|_| uses_http);
+        let uses_http = listener.authentication.contains(&AuthenticationMethod::Http);
+        let http_authorizer = backends.authorizer.clone().filter(|_| uses_http);
         let authorizer = plugins.authorizer.or(http_authorizer.map(|http| http as Arc<dyn Authorizer>));
-        Access {
+        ListenerAccessControl {
             listener: name.into(),
             directory,
-            authenticators,
+            backends,
             custom_methods: plugins.authenticators,
             methods: listener.authentication.clone(),
             authorizer: authorizer.filter(|_| !plugins.policies_only),
-            anonymous: listener.allows_anonymous(config),
+            allows_anonymous: listener.allows_anonymous(config),
             unknown_username: listener.unknown_username,
             certificate_authenticates: listener.tls.client_cert_authenticates,
             username_source: listener.tls.username_from,
             client_id_from_username: listener.client_id_from_username,
-            allows: config.default == config::AccessDefault::Allow && !plugins.policies_only,
-            drops_wills: config.forbidden == config::access::Forbidden::Drop,
-            sessions_per_client: config.sessions_per_client,
+            allows_by_default: config.default == config::AccessDefault::Allow && !plugins.policies_only,
+            drops_forbidden_wills: config.deny_action == config::access::DenyAction::Drop,
+            max_sessions_per_client: config.max_sessions_per_client,
             is_encrypted: listener.r#type.is_encrypted(),
         }
     }
@@ -154,12 +154,12 @@ impl Access {
     pub async fn authenticate(
         &self,
         request: &ConnectRequest,
-        certificate: Option<&Shown>,
+        certificate: Option<&PeerCertificate>,
         host: Option<&str>,
         source: IpAddr,
     ) -> Result<Proof, Refusal> {
         let mut request = Cow::Borrowed(request);
-        if let Some(name) = self.username_in(certificate)? {
+        if let Some(name) = self.username_from_certificate(certificate)? {
             if self.certificate_authenticates {
                 return Ok(Proof::of_user(name));
             }
@@ -174,32 +174,32 @@ impl Access {
             }
         }
         for method in &self.methods {
-            let known = match method {
-                Method::Password => self.by_password(request, source).await?,
-                Method::Jwt => self.by_token(request)?,
-                Method::Sas => self.by_signature(request)?,
-                Method::Http => self.by_remote(request, certificate, source).await?,
+            let result = match method {
+                AuthenticationMethod::Password => self.authenticate_by_password(request, source).await?,
+                AuthenticationMethod::Jwt => self.authenticate_by_jwt(request)?,
+                AuthenticationMethod::Sas => self.authenticate_by_sas(request)?,
+                AuthenticationMethod::Http => self.authenticate_by_http(request, certificate, source).await?,
             };
-            if let Some(proof) = known {
+            if let Some(proof) = result {
                 return Ok(proof);
             }
         }
-        if self.anonymous || (certificate.is_some() && self.certificate_authenticates) {
+        if self.allows_anonymous || (certificate.is_some() && self.certificate_authenticates) {
             match (request.username.as_deref(), self.unknown_username) {
-                (None, _) | (_, UnknownUsername::Anonymous) => return Ok(Proof::default()),
-                (Some(name), UnknownUsername::Trust) => return Ok(Proof::of_user(name)),
-                (Some(_), UnknownUsername::Refuse) => {}
+                (None, _) | (_, UnknownUsernameAction::Anonymous) => return Ok(Proof::default()),
+                (Some(name), UnknownUsernameAction::Trust) => return Ok(Proof::of_user(name)),
+                (Some(_), UnknownUsernameAction::Refuse) => {}
             }
         }
         if let Some(password) = &request.password {
             // Neither the time that this takes nor the answer shows whether there is such a user.
-            self.authenticators.passwords.check_nobody(password.to_vec(), source).await?;
+            self.backends.passwords.check_unknown_user(password.to_vec(), source).await?;
         }
         Err(Refusal::NotAuthenticated)
     }
 
     /// The name in the client's certificate, if the listener uses it as the username.
-    fn username_in<'a>(&self, certificate: Option<&'a Shown>) -> Result<Option<&'a str>, Refusal> {
+    fn username_from_certificate<'a>(&self, certificate: Option<&'a PeerCertificate>) -> Result<Option<&'a str>, Refusal> {
         let Some(certificate) = certificate else { return Ok(None) };
         let name = match self.username_source {
             UsernameSource::Connect => return Ok(None),
@@ -212,73 +212,73 @@ impl Access {
 
     /// The stored account of a user who can sign in with a password on this listener.
     pub fn account(&self, username: &str) -> Option<Bytes> {
-        if !self.methods.contains(&Method::Password) {
+        if !self.methods.contains(&AuthenticationMethod::Password) {
             return None;
         }
         self.directory.account(&self.listener, username)
     }
 
     /// Whoever gives the name of a user must also give that user's password.
-    async fn by_password(&self, request: &ConnectRequest, source: IpAddr) -> Result<Option<Proof>, Refusal> {
+    async fn authenticate_by_password(&self, request: &ConnectRequest, source: IpAddr) -> Result<Option<Proof>, Refusal> {
         let Some(username) = request.username.as_deref() else { return Ok(None) };
         let Some(account) = self.account(username) else { return Ok(None) };
         let password = request.password.as_deref().ok_or(Refusal::NotAuthenticated)?;
-        self.authenticators.passwords.check(&account, password, source).await?;
-        if let Some(rehasher) = &self.authenticators.rehasher
+        self.backends.passwords.check(&account, password, source).await?;
+        if let Some(rehasher) = &self.backends.rehasher
             && let Some(cluster) = self.directory.cluster.get()
         {
-            rehasher.logged_in(cluster, username, &account, password);
+            rehasher.on_login(cluster, username, &account, password);
         }
         Ok(Some(Proof::of_password(username, account)))
     }
 
-    fn by_token(&self, request: &ConnectRequest) -> Result<Option<Proof>, Refusal> {
-        let Some(tokens) = &self.authenticators.tokens else { return Ok(None) };
+    fn authenticate_by_jwt(&self, request: &ConnectRequest) -> Result<Option<Proof>, Refusal> {
+        let Some(tokens) = &self.backends.tokens else { return Ok(None) };
         let token = tokens.find(request.username.as_deref(), request.password.as_deref());
-        token.map(|token| tokens.judge(token, &request.client_id)).transpose()
+        token.map(|token| tokens.verify(token, &request.client_id)).transpose()
     }
 
-    fn by_signature(&self, request: &ConnectRequest) -> Result<Option<Proof>, Refusal> {
-        let Some(signatures) = &self.authenticators.signatures else { return Ok(None) };
+    fn authenticate_by_sas(&self, request: &ConnectRequest) -> Result<Option<Proof>, Refusal> {
+        let Some(signatures) = &self.backends.signatures else { return Ok(None) };
         let signature = signatures.find(request.password.as_deref());
-        signature.map(|signature| signatures.judge(signature, &request.client_id)).transpose()
+        signature.map(|signature| signatures.verify(signature, &request.client_id)).transpose()
     }
 
-    async fn by_remote(
+    async fn authenticate_by_http(
         &self,
         request: &ConnectRequest,
-        certificate: Option<&Shown>,
+        certificate: Option<&PeerCertificate>,
         source: IpAddr,
     ) -> Result<Option<Proof>, Refusal> {
-        let Some(remote) = &self.authenticators.remote else { return Ok(None) };
-        let question = Question {
+        let Some(remote) = &self.backends.remote else { return Ok(None) };
+        let login = HttpLoginRequest {
             client_id: request.client_id.to_string(),
             username: request.username.as_ref().map(ToString::to_string),
             password: request.password.as_ref().map(|password| String::from_utf8_lossy(password).into_owned()),
             address: source,
-            common_name: certificate.map(|shown| shown.common_name.clone()),
-            subject: certificate.map(|shown| shown.subject().to_owned()),
+            common_name: certificate.map(|peer| peer.common_name.clone()),
+            subject: certificate.map(|peer| peer.subject().to_owned()),
         };
         // Boxed, so that it takes no memory where no server is asked.
-        Box::pin(remote.judge(question)).await
+        Box::pin(remote.authenticate(login)).await
     }
 
     /// What the policies allow the client, and who is asked where none of them fits.
     ///
     /// # Errors
-    /// As [`Directory::admit`].
-    pub fn admit(&self, who: Who<'_>) -> Result<(Rights, Option<Arc<dyn ClientAuthorizer>>), Refusal> {
-        let rights = self.directory.admit(who, self.allows)?;
-        let Some(authorizer) = self.authorizer.clone().filter(|_| !who.is_superuser) else { return Ok((rights, None)) };
-        Ok((rights.without_default(), Some(authorizer.for_client(who, self.allows))))
+    /// As [`AccessDirectory::admit`].
+    pub fn admit(&self, principal: Principal<'_>) -> Result<(ClientPermissions, Option<Arc<dyn ClientAuthorizer>>), Refusal> {
+        let rights = self.directory.admit(principal, self.allows_by_default)?;
+        let Some(authorizer) = self.authorizer.clone().filter(|_| !principal.is_superuser) else { return Ok((rights, None)) };
+        Ok((rights.with_default_allow(), Some(authorizer.for_client(principal, self.allows_by_default))))
     }
 
     /// The client may not publish its will.
     ///
     /// # Errors
     /// [`Refusal::Will`], unless it may connect without one.
-    pub fn forbid_will(&self, request: &mut ConnectRequest) -> Result<(), Refusal> {
-        if !self.drops_wills {
+    pub fn handle_forbidden_will(&self, request: &mut ConnectRequest) -> Result<(), Refusal> {
+        if !self.drops_forbidden_wills {
             return Err(Refusal::Will);
         }
         tracing::info!(client_id = %request.client_id, "a will that is not allowed is left out");
@@ -287,38 +287,38 @@ impl Access {
     }
 
     /// Whether the username of a CONNECT is a token, and so must not be shown to anybody.
-    pub fn is_secret(&self, username: Option<&str>) -> bool {
-        self.authenticators.tokens.as_ref().is_some_and(|tokens| tokens.is_in_username(username))
+    pub fn is_secret_username(&self, username: Option<&str>) -> bool {
+        self.backends.tokens.as_ref().is_some_and(|tokens| tokens.is_in_username(username))
     }
 
     /// Begins an enhanced authentication.
     ///
     /// # Errors
     /// [`Refusal::Method`] if the listener does not have this method.
-    pub fn begin(&self, method: &str, data: &[u8], client_id: &str, source: IpAddr) -> Result<Step, Refusal> {
-        if method == scram::METHOD && self.methods.contains(&Method::Password) {
-            if !self.authenticators.passwords.may_try(source) {
+    pub fn begin_enhanced_auth(&self, method: &str, data: &[u8], client_id: &str, source: IpAddr) -> Result<EnhancedAuthStep, Refusal> {
+        if method == scram::METHOD_NAME && self.methods.contains(&AuthenticationMethod::Password) {
+            if !self.backends.passwords.allows_attempt(source) {
                 return Err(Refusal::Unchecked);
             }
             let account = |name: &str| self.account(name);
             // This key is the same on every node and after a restart, so that unknown users always get the same salt,
             // as real ones do.
             let key = self.directory.cluster_id().to_be_bytes();
-            let (exchange, answer) = scram::begin(data, account, &key)?;
-            return Ok(Step::Challenge(Box::new(exchange), answer));
+            let (exchange, challenge) = scram::begin(data, account, &key)?;
+            return Ok(EnhancedAuthStep::Challenge(Box::new(exchange), challenge));
         }
-        let tokens = self.authenticators.tokens.as_ref().filter(|_| self.methods.contains(&Method::Jwt));
+        let tokens = self.backends.tokens.as_ref().filter(|_| self.methods.contains(&AuthenticationMethod::Jwt));
         let tokens = tokens.filter(|_| TOKEN_METHODS.contains(&method)).ok_or(Refusal::Method)?;
         let token = std::str::from_utf8(data).map_err(|_| Refusal::NotAuthenticated)?;
-        Ok(Step::Known(Box::new(tokens.judge(token, client_id)?), None))
+        Ok(EnhancedAuthStep::Authenticated(Box::new(tokens.verify(token, client_id)?), None))
     }
 
     /// Judges the client's answer to a challenge.
     ///
     /// # Errors
     /// [`Refusal::NotAuthenticated`]
-    pub fn finish(&self, exchange: Exchange, data: &[u8], source: IpAddr) -> Result<Step, Refusal> {
-        let known = exchange.finish(data).inspect_err(|_| self.authenticators.passwords.was_wrong(source));
-        known.map(|(username, account, last)| Step::Known(Box::new(Proof::of_password(&username, account)), Some(last)))
+    pub fn finish_enhanced_auth(&self, exchange: ScramExchange, data: &[u8], source: IpAddr) -> Result<EnhancedAuthStep, Refusal> {
+        let verified = exchange.finish(data).inspect_err(|_| self.backends.passwords.record_failure(source));
+        verified.map(|(username, account, server_final)| EnhancedAuthStep::Authenticated(Box::new(Proof::of_password(&username, account)), Some(server_final)))
     }
 }

@@ -1,25 +1,25 @@
 //! Block rules: clients that may not connect, whatever policies say.
 
-use rollcall_util::addresses::Addresses;
+use rollcall_util::addresses::AddressMatcher;
 use rollcall_util::glob;
 use serde::{Deserialize, Serialize};
 
-use super::Who;
-use super::who::{Named, is_called};
+use super::Principal;
+use super::principal::{RuleSubject, matches_name_pattern};
 
 /// Give one of client id, username and address. All may contain the wildcards `*` and `?`; the address may also be a
 /// network: `10.0.0.0/8`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub struct Block {
+#[schema(as = Block)] pub struct BlockRule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     client_id: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     username: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
-    ip: Option<Addresses>,
+    ip: Option<AddressMatcher>,
     /// `*` and `?` in `username` and `client_id` are ordinary characters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     literal: bool,
@@ -28,9 +28,9 @@ pub struct Block {
     expires_at: Option<u64>,
 }
 
-impl Block {
+impl BlockRule {
     /// For exactly this client. `None` if its id has wildcards in it, which would stand for others too.
-    pub fn of_client(client_id: &str) -> Option<Self> {
+    pub fn for_client(client_id: &str) -> Option<Self> {
         let client_id = (!glob::has_wildcard(client_id)).then(|| client_id.to_owned())?;
         Some(Self { client_id: Some(client_id), username: None, ip: None, literal: false, expires_at: None })
     }
@@ -43,33 +43,33 @@ impl Block {
     /// # Errors
     /// What is wrong with it, and what to do.
     pub fn check(&self) -> Result<(), String> {
-        let named = [self.client_id.is_some(), self.username.is_some(), self.ip.is_some()];
-        if named.into_iter().filter(|is_named| *is_named).count() != 1 {
+        let exact_subject = [self.client_id.is_some(), self.username.is_some(), self.ip.is_some()];
+        if exact_subject.into_iter().filter(|is_named| *is_named).count() != 1 {
             return Err("give one of client_id, username and ip".into());
         }
-        self.ip.as_ref().map_or(Ok(()), |ip| ip.check().map_err(|error| format!("ip: {error}")))
+        self.ip.as_ref().map_or(Ok(()), |ip| ip.validate().map_err(|error| format!("ip: {error}")))
     }
 
     /// The one user or client that it is about, if it is about one alone.
-    pub(super) fn named(&self) -> Option<Named<'_>> {
-        Named::of(&self.username, &self.client_id, self.literal)
+    pub(super) fn exact_subject(&self) -> Option<RuleSubject<'_>> {
+        RuleSubject::from_patterns(&self.username, &self.client_id, self.literal)
     }
 
-    pub(super) fn is_about_address(&self) -> bool {
+    pub(super) fn is_address_rule(&self) -> bool {
         self.ip.is_some()
     }
 
     /// `now` is in milliseconds since 1970.
-    pub(super) fn hits(&self, who: Who<'_>, now: u64) -> bool {
-        if self.expires_at.is_some_and(|at| at <= now) {
+    pub(super) fn matches(&self, principal: Principal<'_>, now_ms: u64) -> bool {
+        if self.expires_at.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
             return false;
         }
-        let hits = |pattern: &Option<String>, text: Option<&str>| {
-            pattern.as_deref().zip(text).is_some_and(|(pattern, text)| is_called(pattern, self.literal, text))
+        let matches_name = |pattern: &Option<String>, text: Option<&str>| {
+            pattern.as_deref().zip(text).is_some_and(|(pattern, text)| matches_name_pattern(pattern, self.literal, text))
         };
-        hits(&self.client_id, Some(who.client_id))
-            || hits(&self.username, who.username)
-            || self.ip.as_ref().is_some_and(|ip| ip.contains(who.address))
+        matches_name(&self.client_id, Some(principal.client_id))
+            || matches_name(&self.username, principal.username)
+            || self.ip.as_ref().is_some_and(|ip| ip.contains(principal.address))
     }
 }
 
@@ -78,11 +78,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_names_one_thing_and_ends_when_it_says() {
-        let rule = |text: &str| serde_json::from_str::<Block>(text).expect("a rule");
+    fn rule_has_exactly_one_criterion_and_expires() {
+        let rule = |text: &str| serde_json::from_str::<BlockRule>(text).expect("a rule");
         let address = "::ffff:10.0.0.9".parse().expect("an address");
         let attributes = [&crate::NO_ATTRIBUTES; 3];
-        let who = Who {
+        let principal = Principal {
             client_id: "pump-7",
             username: Some("eve"),
             is_proven: false,
@@ -99,10 +99,10 @@ mod tests {
             r#"{"ip":"10.0.*","expires_at":11}"#,
             r#"{"ip":"10.0.0.0/8"}"#,
         ] {
-            assert!(rule(hit).check().is_ok() && rule(hit).hits(who, 10), "{hit}");
+            assert!(rule(hit).check().is_ok() && rule(hit).matches(principal, 10), "{hit}");
         }
-        assert!(!rule(r#"{"ip":"10.0.*","expires_at":11}"#).hits(who, 11));
-        assert!(!rule(r#"{"username":"*"}"#).hits(Who { username: None, ..who }, 10));
+        assert!(!rule(r#"{"ip":"10.0.*","expires_at":11}"#).matches(principal, 11));
+        assert!(!rule(r#"{"username":"*"}"#).matches(Principal { username: None, ..principal }, 10));
         for bad in ["{}", r#"{"ip":"10.0.0.1","username":"a"}"#, r#"{"ip":"127.0.0.300"}"#] {
             assert!(rule(bad).check().is_err(), "{bad}");
         }

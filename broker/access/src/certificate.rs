@@ -22,17 +22,17 @@ use x509_parser::prelude::{
     CertificateRevocationList, FromDer as _, GeneralName, ParsedExtension, X509Certificate, X509Name,
 };
 
-use super::policy::Attributes;
+use super::policy::ClientAttributes;
 
 /// The attribute with the whole subject of a certificate.
 pub const SUBJECT_ATTRIBUTE: &str = "Certificate.Subject.DN";
 /// The access method that stands for an OCSP responder [RFC 5280 §4.2.2.1].
-const OCSP: &str = "1.3.6.1.5.5.7.48.1";
+const OCSP_ACCESS_METHOD_OID: &str = "1.3.6.1.5.5.7.48.1";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub enum Status {
+#[schema(as = Status)] pub enum CertificateStatus {
     Active,
     Inactive,
     /// Final.
@@ -41,13 +41,13 @@ pub enum Status {
     PendingActivation,
 }
 
-impl Status {
+impl CertificateStatus {
     pub fn as_str(self) -> &'static str {
         match self {
-            Status::Active => "active",
-            Status::Inactive => "inactive",
-            Status::Revoked => "revoked",
-            Status::PendingActivation => "pending_activation",
+            CertificateStatus::Active => "active",
+            CertificateStatus::Inactive => "inactive",
+            CertificateStatus::Revoked => "revoked",
+            CertificateStatus::PendingActivation => "pending_activation",
         }
     }
 }
@@ -55,13 +55,13 @@ impl Status {
 /// An authority that issues certificates to devices, as it is stored in the registry under its serial number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Authority {
+#[schema(as = Authority)] pub struct CaCertificateEntry {
     /// PEM.
     pub certificate: String,
     pub common_name: String,
     /// Milliseconds since 1970.
     pub expires_at: u64,
-    pub status: Status,
+    pub status: CertificateStatus,
     /// A certificate that is shown for the first time becomes active at once.
     pub automatic_activation: bool,
     /// PEM: the certificates that it has revoked.
@@ -73,7 +73,7 @@ pub struct Authority {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-pub enum Source {
+#[schema(as = Source)] pub enum RegistrationSource {
     Api,
     /// Just in time: a device has shown it.
     Jitp,
@@ -82,7 +82,7 @@ pub enum Source {
 /// The certificate of a device, as it is stored in the registry under its serial number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Device {
+#[schema(as = Device)] pub struct DeviceCertificateEntry {
     /// SHA-256 of the certificate, in hexadecimal.
     pub fingerprint: String,
     pub ca_sn: String,
@@ -92,13 +92,13 @@ pub struct Device {
     /// The only client id that may use it. Left out: any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_id: Option<String>,
-    pub status: Status,
-    pub source: Source,
+    pub status: CertificateStatus,
+    pub source: RegistrationSource,
 }
 
 /// The certificate that a client has shown in its TLS handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shown {
+pub struct PeerCertificate {
     pub sn: String,
     pub ca_sn: String,
     /// The serial numbers of the whole chain, beginning with this certificate's.
@@ -107,20 +107,20 @@ pub struct Shown {
     pub fingerprint: String,
     pub expires_at: u64,
     /// For `${Certificate.Subject.…}` in policies.
-    pub attributes: Attributes,
+    pub attributes: ClientAttributes,
     /// Its alternative names, each with its kind: `dns`, `uri`, `ip` or `email`.
-    pub names: Vec<(&'static str, String)>,
+    pub alternative_names: Vec<(&'static str, String)>,
     /// Who can be asked whether it was revoked.
-    pub responder: Option<Box<Responder>>,
+    pub responder: Option<Box<OcspResponder>>,
     /// It was verified by the authorities in the registry, and not by those in the listener's `client_ca`.
     pub is_registered: bool,
     /// It was accepted without a known issuer, because a client in the registry has its thumbprint.
-    pub is_by_thumbprint: bool,
+    pub is_trusted_by_thumbprint: bool,
 }
 
 /// The OCSP responder of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Responder {
+pub struct OcspResponder {
     pub url: String,
     /// The issuer's certificate, if the client has sent it too.
     pub issuer: Option<Vec<u8>>,
@@ -165,7 +165,7 @@ pub fn common_name(name: &X509Name<'_>) -> String {
     name.iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned()
 }
 
-pub fn expires_at(certificate: &X509Certificate<'_>) -> u64 {
+pub fn expires_at_ms(certificate: &X509Certificate<'_>) -> u64 {
     u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0).saturating_mul(1000)
 }
 
@@ -173,36 +173,36 @@ pub fn expires_at(certificate: &X509Certificate<'_>) -> u64 {
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn revoked(crl: &str, authority: &X509Certificate<'_>) -> Result<HashSet<String>, String> {
+pub fn parse_revoked_serials(crl: &str, authority: &X509Certificate<'_>) -> Result<HashSet<String>, String> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(crl.as_bytes()).map_err(|error| error.to_string())?;
     let (_, list) = CertificateRevocationList::from_der(&pem.contents).map_err(|error| error.to_string())?;
     list.verify_signature(authority.public_key()).map_err(|_| "that authority has not signed it".to_owned())?;
     Ok(list.iter_revoked_certificates().map(|revoked| hex_serial(revoked.raw_serial())).collect())
 }
 
-impl Shown {
+impl PeerCertificate {
     /// From the certificates that a client has sent: its own, and those of its issuers.
     ///
     /// # Errors
     /// [`CertificateError`]
-    pub fn of(device: &[u8], issuers: &[CertificateDer<'_>]) -> Result<Self, CertificateError> {
+    pub fn from_chain(device: &[u8], issuers: &[CertificateDer<'_>]) -> Result<Self, CertificateError> {
         let parsed = parse(device)?;
         let mut chain = vec![serial(&parsed)];
         for issuer in issuers {
             chain.push(serial(&parse(issuer)?));
         }
-        Ok(Shown {
+        Ok(PeerCertificate {
             sn: chain[0].clone(),
             ca_sn: chain.get(1).cloned().unwrap_or_default(),
             chain,
             common_name: common_name(parsed.subject()),
             fingerprint: fingerprint(device),
-            expires_at: expires_at(&parsed),
-            attributes: subject(parsed.subject()),
-            names: alternative_names(&parsed),
-            responder: responder(&parsed, issuers),
+            expires_at: expires_at_ms(&parsed),
+            attributes: subject_attributes(parsed.subject()),
+            alternative_names: alternative_names(&parsed),
+            responder: find_ocsp_responder(&parsed, issuers),
             is_registered: false,
-            is_by_thumbprint: false,
+            is_trusted_by_thumbprint: false,
         })
     }
 
@@ -212,7 +212,7 @@ impl Shown {
     }
 
     /// Adds the authority, whose certificate clients need not send.
-    pub fn issued_by(&mut self, sn: &str) {
+    pub fn set_issuer(&mut self, sn: &str) {
         if !self.chain.iter().any(|known| known == sn) {
             self.chain.push(sn.to_owned());
         }
@@ -220,13 +220,13 @@ impl Shown {
     }
 }
 
-fn responder(certificate: &X509Certificate<'_>, issuers: &[CertificateDer<'_>]) -> Option<Box<Responder>> {
+fn find_ocsp_responder(certificate: &X509Certificate<'_>, issuers: &[CertificateDer<'_>]) -> Option<Box<OcspResponder>> {
     let access = certificate.extensions().iter().find_map(|extension| match extension.parsed_extension() {
         ParsedExtension::AuthorityInfoAccess(access) => Some(access),
         _ => None,
     })?;
-    let url = access.accessdescs.iter().find_map(|one| match &one.access_location {
-        GeneralName::URI(url) if one.access_method.to_id_string() == OCSP && web::is_url(url) => {
+    let url = access.accessdescs.iter().find_map(|description| match &description.access_location {
+        GeneralName::URI(url) if description.access_method.to_id_string() == OCSP_ACCESS_METHOD_OID && web::is_url(url) => {
             Some((*url).to_owned())
         }
         _ => None,
@@ -235,7 +235,7 @@ fn responder(certificate: &X509Certificate<'_>, issuers: &[CertificateDer<'_>]) 
         parse(der).is_ok_and(|issuer| issuer.subject().as_raw() == certificate.issuer().as_raw())
     };
     let issuer = issuers.iter().find(is_issuer).map(|der| der.to_vec());
-    Some(Box::new(Responder { url, issuer }))
+    Some(Box::new(OcspResponder { url, issuer }))
 }
 
 fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<(&'static str, String)> {
@@ -255,8 +255,8 @@ fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<(&'static str, St
 }
 
 /// The fields of the subject, under the short names that openssl prints.
-fn subject(name: &X509Name<'_>) -> Attributes {
-    const KNOWN: [(&str, &str); 8] = [
+fn subject_attributes(name: &X509Name<'_>) -> ClientAttributes {
+    const SHORT_NAMES: [(&str, &str); 8] = [
         ("2.5.4.3", "CN"),
         ("2.5.4.10", "O"),
         ("2.5.4.11", "OU"),
@@ -266,10 +266,10 @@ fn subject(name: &X509Name<'_>) -> Attributes {
         ("2.5.4.5", "serialNumber"),
         ("1.2.840.113549.1.9.1", "emailAddress"),
     ];
-    let mut found = Attributes::from([(SUBJECT_ATTRIBUTE.to_owned(), distinguished_name(name))]);
+    let mut found = ClientAttributes::from([(SUBJECT_ATTRIBUTE.to_owned(), distinguished_name(name))]);
     for attribute in name.iter_attributes() {
         let oid = attribute.attr_type().to_id_string();
-        if let (Some((_, short)), Ok(value)) = (KNOWN.iter().find(|(known, _)| *known == oid), attribute.as_str()) {
+        if let (Some((_, short)), Ok(value)) = (SHORT_NAMES.iter().find(|(known, _)| *known == oid), attribute.as_str()) {
             found.entry(format!("Certificate.Subject.{short}")).or_insert_with(|| value.to_owned());
         }
     }

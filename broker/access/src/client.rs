@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::certificate::Shown;
-use super::policy::Attributes;
+use super::certificate::PeerCertificate;
+use super::policy::ClientAttributes;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -27,7 +27,7 @@ impl ClientState {
 /// Which part of a client's certificate must match its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub enum Scheme {
+#[schema(as = Scheme)] pub enum ValidationScheme {
     SubjectMatchesAuthenticationName,
     DnsMatchesAuthenticationName,
     UriMatchesAuthenticationName,
@@ -40,8 +40,8 @@ pub enum Scheme {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub struct ClientCertificate {
-    pub validation_scheme: Scheme,
+#[schema(as = ClientCertificate)] pub struct CertificateRequirement {
+    pub validation_scheme: ValidationScheme,
     /// SHA-256 of the certificates, in hexadecimal. Two are allowed, so that one can replace the other.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allowed_thumbprints: Vec<String>,
@@ -50,7 +50,7 @@ pub struct ClientCertificate {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub struct Client {
+#[schema(as = Client)] pub struct ClientDefinition {
     #[serde(default)]
     pub state: ClientState,
     /// For groups and topic spaces. Values are texts, whole numbers and lists of texts; 4 KiB in all.
@@ -59,30 +59,30 @@ pub struct Client {
     pub attributes: Map<String, Value>,
     /// The certificate that the client must show. Left out: it proves its name by a password or a token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub certificate: Option<ClientCertificate>,
+    pub certificate: Option<CertificateRequirement>,
 }
 
 /// A client as it is stored in the registry, under its name in lower case.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct ClientEntry {
     /// As the operator has written it.
     pub name: String,
     /// Milliseconds since 1970.
     pub created_at: u64,
     pub updated_at: u64,
-    pub client: Client,
+    pub client: ClientDefinition,
 }
 
 /// All attributes together, in bytes of JSON.
-const MOST: usize = 4 << 10;
-const THUMBPRINTS: usize = 2;
+const MAX_ATTRIBUTES_BYTES: usize = 4 << 10;
+const MAX_THUMBPRINTS: usize = 2;
 
 /// Under which name a client is stored: names that differ only in case are the same.
-pub fn key_of(name: &str) -> String {
+pub fn client_key(name: &str) -> String {
     name.to_lowercase()
 }
 
-impl Client {
+impl ClientDefinition {
     /// # Errors
     /// What is wrong with it, and what to do.
     pub fn check(&self) -> Result<(), String> {
@@ -91,7 +91,7 @@ impl Client {
         let is_value = |value: &Value| match value {
             Value::String(_) => true,
             Value::Number(number) => number.is_i64(),
-            Value::Array(several) => several.iter().all(Value::is_string),
+            Value::Array(items) => items.iter().all(Value::is_string),
             Value::Null | Value::Bool(_) | Value::Object(_) => false,
         };
         if let Some((name, _)) = self.attributes.iter().find(|(name, value)| !is_name(name) || !is_value(value)) {
@@ -100,14 +100,14 @@ impl Client {
             ));
         }
         let size = serde_json::to_vec(&self.attributes).map_or(usize::MAX, |text| text.len());
-        if size > MOST {
-            return Err(format!("attributes: they have {size} bytes, and may have {MOST}"));
+        if size > MAX_ATTRIBUTES_BYTES {
+            return Err(format!("attributes: they have {size} bytes, and may have {MAX_ATTRIBUTES_BYTES}"));
         }
         let Some(certificate) = &self.certificate else { return Ok(()) };
-        let given = &certificate.allowed_thumbprints;
-        let by_thumbprint = certificate.validation_scheme == Scheme::ThumbprintMatch;
+        let thumbprints = &certificate.allowed_thumbprints;
+        let by_thumbprint = certificate.validation_scheme == ValidationScheme::ThumbprintMatch;
         let is_hash = |text: &String| text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit());
-        if by_thumbprint == given.is_empty() || given.len() > THUMBPRINTS || !given.iter().all(is_hash) {
+        if by_thumbprint == thumbprints.is_empty() || thumbprints.len() > MAX_THUMBPRINTS || !thumbprints.iter().all(is_hash) {
             return Err(
                 "certificate: allowed_thumbprints go with ThumbprintMatch: one or two SHA-256 in hexadecimal".into()
             );
@@ -116,29 +116,29 @@ impl Client {
     }
 }
 
-impl ClientCertificate {
+impl CertificateRequirement {
     /// Whether the certificate that was shown is the one that this client must have.
-    pub(super) fn fits(&self, name: &str, shown: &Shown) -> bool {
-        let has = |kind: &str| shown.names.iter().any(|(of, found)| *of == kind && found.eq_ignore_ascii_case(name));
+    pub(super) fn is_satisfied_by(&self, name: &str, certificate: &PeerCertificate) -> bool {
+        let has = |kind: &str| certificate.alternative_names.iter().any(|(of, found)| *of == kind && found.eq_ignore_ascii_case(name));
         match self.validation_scheme {
-            Scheme::SubjectMatchesAuthenticationName => shown.common_name.eq_ignore_ascii_case(name),
-            Scheme::DnsMatchesAuthenticationName => has("dns"),
-            Scheme::UriMatchesAuthenticationName => has("uri"),
-            Scheme::IpMatchesAuthenticationName => has("ip"),
-            Scheme::EmailMatchesAuthenticationName => has("email"),
-            Scheme::ThumbprintMatch => {
-                self.allowed_thumbprints.iter().any(|allowed| allowed.eq_ignore_ascii_case(&shown.fingerprint))
+            ValidationScheme::SubjectMatchesAuthenticationName => certificate.common_name.eq_ignore_ascii_case(name),
+            ValidationScheme::DnsMatchesAuthenticationName => has("dns"),
+            ValidationScheme::UriMatchesAuthenticationName => has("uri"),
+            ValidationScheme::IpMatchesAuthenticationName => has("ip"),
+            ValidationScheme::EmailMatchesAuthenticationName => has("email"),
+            ValidationScheme::ThumbprintMatch => {
+                self.allowed_thumbprints.iter().any(|allowed| allowed.eq_ignore_ascii_case(&certificate.fingerprint))
             }
         }
     }
 }
 
-impl Entry {
+impl ClientEntry {
     /// The client's values for the variables in policies and topic spaces.
-    pub fn variables(&self) -> Attributes {
+    pub fn variables(&self) -> ClientAttributes {
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let attributes = self.client.attributes.iter();
-        let mut variables: Attributes =
+        let mut variables: ClientAttributes =
             attributes.map(|(name, value)| (format!("client.attributes.{name}"), text(value))).collect();
         variables.insert("client.authenticationName".into(), self.name.clone());
         variables
@@ -152,8 +152,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attributes_are_few_and_plain_and_thumbprints_are_hashes() {
-        let check = |text: Value| serde_json::from_value::<Client>(text).map_err(|error| error.to_string())?.check();
+    fn attributes_and_thumbprints_are_validated() {
+        let check = |text: Value| serde_json::from_value::<ClientDefinition>(text).map_err(|error| error.to_string())?.check();
         let hash = "0".repeat(64);
         assert_eq!(check(json!({ "attributes": { "type": "pump", "floor": 3, "tags": ["a"] } })), Ok(()));
         assert_eq!(

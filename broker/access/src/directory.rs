@@ -13,74 +13,74 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rollcall_cluster::Cluster;
 use rollcall_config as config;
-use rollcall_state::roster::{Entered, Roster};
+use rollcall_state::roster::{RegistryChange, Roster};
 use rollcall_util::clock::wall_ms;
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::certificate::ocsp::Responders;
-use super::certificate::trust::Trust;
-use super::client::{ClientState, Entry, key_of};
-use super::files::current::Current;
-use super::files::stored::FILES;
-use super::space::grants;
+use super::certificate::ocsp::OcspClient;
+use super::certificate::trust::TrustStore;
+use super::client::{ClientState, ClientEntry, client_key};
+use super::files::current::ActiveFiles;
+use super::files::stored::FILES_SECTION;
+use super::space::resolve_bindings;
 use super::{
-    Account, BLOCK_RULES, Block, CA_CERTIFICATES, CLIENT_GROUPS, CLIENTS, DEVICE_CERTIFICATES, Decision, NO_ATTRIBUTES,
-    PERMISSION_BINDINGS, POLICIES, Policy, Refusal, Rights, Rules, Shown, TOPIC_SPACES, USERS, Who, Wish,
+    Account, BLOCK_RULES_SECTION, BlockRule, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, DEVICE_CERTIFICATES_SECTION, RuleDecision, NO_ATTRIBUTES,
+    PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy, Refusal, ClientPermissions, CompiledRules, PeerCertificate, TOPIC_SPACES_SECTION, USERS_SECTION, Principal, AccessRequest,
 };
 use crate::DeviceRegistry;
-use crate::registry::{entries, entry, parsed};
-use changes::Changes;
+use crate::registry::{parse_section, parse_entry, parse_value};
+use changes::AccessChanges;
 
 /// Changes are collected for this long before connections are looked at again.
-const GATHERING: Duration = Duration::from_millis(100);
+const CHANGE_DEBOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Where there are many rules that change all the time, compiling them for clients that connect takes no more than one part in
 /// so many of the time.
-const SHARE: u32 = 10;
+const COMPILE_BUDGET_DIVISOR: u32 = 10;
 
 /// Compiling may be so far ahead of its share. That is one second of compiling, so that a thread which was only kept
 /// waiting does not use it up.
-const AHEAD: Duration = Duration::from_secs(10);
+const MAX_COMPILE_BUDGET_DEBT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy)]
-struct Compiled {
+struct LastCompilation {
     version: u64,
     /// Compiling has used up its share of the time until then.
-    share_until: Instant,
+    budget_used_until: Instant,
 }
 
 #[derive(Default)]
-pub struct Directory {
+pub struct AccessDirectory {
     /// `None` if OCSP responders are not asked.
-    pub(super) responders: Option<Responders>,
+    pub(super) ocsp_client: Option<OcspClient>,
     /// Set once, before the first connection.
     pub(super) cluster: OnceLock<Cluster>,
-    pub(super) files: Current,
+    pub(super) files: ActiveFiles,
     /// The names and ports of this node's listeners.
     listeners: Vec<(String, u16)>,
-    rules: ArcSwap<Rules>,
+    rules: ArcSwap<CompiledRules>,
     /// How often the rules have changed.
     version: AtomicU64,
     /// How often they were compiled: until then, everybody is judged by the old ones.
     generation: AtomicU64,
-    compiled: Mutex<Option<Compiled>>,
+    compiled: Mutex<Option<LastCompilation>>,
     /// `None` until it is needed, and after authorities have changed.
-    trust: Mutex<Option<Arc<Trust>>>,
+    trust_store: Mutex<Option<Arc<TrustStore>>>,
     /// Thumbprints that clients in the registry may use instead of a certificate from a known authority, with the names of
     /// these clients; `None` until needed.
     thumbprints: Mutex<Option<HashMap<String, String>>>,
     pub(super) devices: Option<Arc<dyn DeviceRegistry>>,
-    changes: Mutex<Changes>,
+    changes: Mutex<AccessChanges>,
     changed: Notify,
 }
 
-impl Directory {
+impl AccessDirectory {
     pub fn new(config: &config::Config, devices: Option<Arc<dyn DeviceRegistry>>) -> Self {
-        let responders = (config.access.ocsp != config::Ocsp::Off).then(|| Responders::new(&config.access));
+        let ocsp_client = (config.access.ocsp != config::OcspMode::Off).then(|| OcspClient::new(&config.access));
         let listeners = config.listeners.iter().map(|(name, listener)| (name.clone(), listener.bind.port())).collect();
-        Directory { responders, listeners, devices, ..Directory::default() }
+        AccessDirectory { ocsp_client, listeners, devices, ..AccessDirectory::default() }
     }
 
     /// The listeners that a session with this local address may be on. Sessions only record the address, so if none of this
@@ -105,42 +105,42 @@ impl Directory {
     pub fn attach(&self, cluster: Cluster) {
         // Called once. A second cluster would be ignored.
         let _ = self.cluster.set(cluster);
-        self.everything_changed();
+        self.on_registry_replaced();
     }
 
     /// An entry of the registry has been written or removed.
-    pub fn entered(&self, entered: &Entered) {
-        if &*entered.section == FILES {
-            return self.files_changed();
+    pub fn on_entry_changed(&self, on_entry_changed: &RegistryChange) {
+        if &*on_entry_changed.section == FILES_SECTION {
+            return self.on_files_changed();
         }
         {
             let mut changes = self.changes.lock();
-            let values = [&entered.before, &entered.after].into_iter().flatten();
-            match &*entered.section {
-                USERS => drop(changes.users.insert(entered.name.clone())),
-                CLIENTS => {
-                    changes.registered.insert(entered.name.clone());
+            let values = [&on_entry_changed.before, &on_entry_changed.after].into_iter().flatten();
+            match &*on_entry_changed.section {
+                USERS_SECTION => drop(changes.users.insert(on_entry_changed.name.clone())),
+                CLIENTS_SECTION => {
+                    changes.registered.insert(on_entry_changed.name.clone());
                     *self.thumbprints.lock() = None;
                 }
-                CLIENT_GROUPS | TOPIC_SPACES | PERMISSION_BINDINGS => {
-                    self.rules_changed();
-                    changes.everybody = true;
+                CLIENT_GROUPS_SECTION | TOPIC_SPACES_SECTION | PERMISSION_BINDINGS_SECTION => {
+                    self.mark_rules_outdated();
+                    changes.affects_all = true;
                 }
-                DEVICE_CERTIFICATES => drop(changes.certificates.insert(entered.name.clone())),
-                POLICIES => {
-                    self.rules_changed();
-                    values.for_each(|rule| changes.add(parsed(rule).as_ref().and_then(Policy::named)));
+                DEVICE_CERTIFICATES_SECTION => drop(changes.certificates.insert(on_entry_changed.name.clone())),
+                POLICIES_SECTION => {
+                    self.mark_rules_outdated();
+                    values.for_each(|rule| changes.add_subject(parse_value(rule).as_ref().and_then(Policy::exact_subject)));
                 }
-                BLOCK_RULES => {
-                    self.rules_changed();
-                    values.for_each(|rule| changes.add(parsed(rule).as_ref().and_then(Block::named)));
+                BLOCK_RULES_SECTION => {
+                    self.mark_rules_outdated();
+                    values.for_each(|rule| changes.add_subject(parse_value(rule).as_ref().and_then(BlockRule::exact_subject)));
                 }
-                CA_CERTIFICATES => {
-                    *self.trust.lock() = None;
-                    changes.everybody = true;
+                CA_CERTIFICATES_SECTION => {
+                    *self.trust_store.lock() = None;
+                    changes.affects_all = true;
                 }
                 _ => {
-                    let device = self.devices.as_ref().and_then(|devices| devices.on_entry_changed(entered));
+                    let device = self.devices.as_ref().and_then(|devices| devices.on_entry_changed(on_entry_changed));
                     let Some(username) = device else { return };
                     changes.devices.insert(username);
                 }
@@ -150,38 +150,38 @@ impl Directory {
     }
 
     /// The whole roster was replaced, for example by a snapshot.
-    pub fn everything_changed(&self) {
-        *self.trust.lock() = None;
+    pub fn on_registry_replaced(&self) {
+        *self.trust_store.lock() = None;
         *self.thumbprints.lock() = None;
         if let Some(devices) = &self.devices {
             devices.on_registry_replaced();
         }
-        self.files_changed();
+        self.on_files_changed();
     }
 
     /// Any user or policy may be another one now.
-    pub(super) fn files_changed(&self) {
-        self.files.changed();
-        self.rules_changed();
-        self.changes.lock().everybody = true;
+    pub(super) fn on_files_changed(&self) {
+        self.files.invalidate();
+        self.mark_rules_outdated();
+        self.changes.lock().affects_all = true;
         self.changed.notify_one();
     }
 
-    fn rules_changed(&self) {
+    fn mark_rules_outdated(&self) {
         self.version.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Waits for the next changes. They are in force when this returns.
-    pub async fn changes(&self) -> Changes {
+    pub async fn next_changes(&self) -> AccessChanges {
         loop {
             self.changed.notified().await;
-            sleep(GATHERING).await;
+            sleep(CHANGE_DEBOUNCE_INTERVAL).await;
             let mut changes = std::mem::take(&mut *self.changes.lock());
             if let Some(devices) = &self.devices {
                 changes.add_gateways(&**devices);
             }
             self.compile(|_| true);
-            if !changes.are_none() {
+            if !changes.is_empty() {
                 return changes;
             }
         }
@@ -189,13 +189,13 @@ impl Directory {
 
     /// The compiled rules. Who has just entered one expects it to count for the next client, so outdated ones are compiled
     /// again first, as far as their share of the time allows.
-    fn rules(&self) -> Arc<Rules> {
-        self.compile(|last| last.share_until <= Instant::now() + AHEAD);
+    fn rules(&self) -> Arc<CompiledRules> {
+        self.compile(|last| last.budget_used_until <= Instant::now() + MAX_COMPILE_BUDGET_DEBT);
         self.rules.load_full()
     }
 
     /// Compiles the rules, unless nothing has changed since the last time or `is_due` says no to that time.
-    fn compile(&self, is_due: impl Fn(Compiled) -> bool) {
+    fn compile(&self, is_due: impl Fn(LastCompilation) -> bool) {
         let Some(cluster) = self.cluster.get() else { return };
         let mut compiled = self.compiled.lock();
         let version = self.version.load(Ordering::Acquire);
@@ -205,15 +205,15 @@ impl Directory {
         }
         // A copy is cheap, and does not hold the lock while the rules are compiled.
         let roster = cluster.roster().clone();
-        self.rules.store(Arc::new(rules_of(&roster, &self.files)));
+        self.rules.store(Arc::new(compile_rules(&roster, &self.files)));
         self.generation.fetch_add(1, Ordering::AcqRel);
-        let share_began = compiled.map_or(began, |last| last.share_until.max(began));
-        *compiled = Some(Compiled { version, share_until: share_began + began.elapsed() * SHARE });
+        let budget_start = compiled.map_or(began, |last| last.budget_used_until.max(began));
+        *compiled = Some(LastCompilation { version, budget_used_until: budget_start + began.elapsed() * COMPILE_BUDGET_DIVISOR });
     }
 
-    /// Whether a block rule or a policy explicitly denies the request. For [`Wish::Connect`], only block rules count.
-    pub fn denies(&self, who: Who<'_>, wish: Wish<'_>) -> bool {
-        self.rules().denies(who, wall_ms(), wish)
+    /// Whether a block rule or a policy explicitly denies the request. For [`AccessRequest::Connect`], only block rules count.
+    pub fn denies(&self, principal: Principal<'_>, request: AccessRequest<'_>) -> bool {
+        self.rules().denies(principal, wall_ms(), request)
     }
 
     /// Rises whenever [`Self::admit`] may answer differently for anybody.
@@ -224,42 +224,42 @@ impl Directory {
     /// The client in the registry that may show the certificate with this thumbprint.
     pub fn client_with_thumbprint(&self, thumbprint: &str) -> Option<String> {
         let cluster = self.cluster.get()?;
-        let mut known = self.thumbprints.lock();
-        let known = known.get_or_insert_with(|| {
+        let mut owners = self.thumbprints.lock();
+        let owners = owners.get_or_insert_with(|| {
             let roster = cluster.roster().clone();
-            let clients = entries::<Entry>(&roster, CLIENTS).into_iter();
+            let clients = parse_section::<ClientEntry>(&roster, CLIENTS_SECTION).into_iter();
             let certificates =
                 clients.filter_map(|(_, entry)| Some((entry.name, entry.client.certificate?.allowed_thumbprints)));
-            let one_each = certificates.flat_map(|(name, thumbprints)| {
+            let pairs = certificates.flat_map(|(name, thumbprints)| {
                 thumbprints.into_iter().map(move |thumbprint| (thumbprint.to_lowercase(), name.clone()))
             });
-            one_each.collect()
+            pairs.collect()
         });
-        known.get(thumbprint).cloned()
+        owners.get(thumbprint).cloned()
     }
 
     /// The authorities in the registry.
-    pub(super) fn trust(&self) -> Arc<Trust> {
-        let mut trust = self.trust.lock();
+    pub(super) fn trust_store(&self) -> Arc<TrustStore> {
+        let mut trust = self.trust_store.lock();
         if let Some(trust) = &*trust {
             return trust.clone();
         }
         let Some(cluster) = self.cluster.get() else { return Arc::default() };
         // A copy is cheap, and does not hold the lock while certificates are parsed.
         let roster = cluster.roster().clone();
-        trust.insert(Arc::new(Trust::new(&roster))).clone()
+        trust.insert(Arc::new(TrustStore::new(&roster))).clone()
     }
 
     /// An entry of the registry. One that cannot be parsed counts as missing.
     pub fn entry<T: DeserializeOwned>(&self, section: &str, name: &str) -> Option<T> {
-        let value = self.cluster.get()?.roster().entry(section, name).cloned()?;
-        entry(section, name, &value)
+        let value = self.cluster.get()?.roster().registry_entry(section, name).cloned()?;
+        parse_entry(section, name, &value)
     }
 
     /// The entry of a user, as it is stored. A user of the listener's file comes first.
     pub fn account(&self, listener: &str, username: &str) -> Option<Bytes> {
         let cluster = self.cluster.get()?;
-        self.files.account(cluster, listener, username).or_else(|| cluster.roster().entry(USERS, username).cloned())
+        self.files.account(cluster, listener, username).or_else(|| cluster.roster().registry_entry(USERS_SECTION, username).cloned())
     }
 
     pub(super) fn is_superuser(&self, listener: &str, username: Option<&str>) -> bool {
@@ -271,44 +271,44 @@ impl Directory {
     ///
     /// # Errors
     /// [`Refusal::NotAuthenticated`]
-    pub fn client(&self, name: Option<&str>, shown: Option<&Shown>, is_proven: bool) -> Result<Option<Entry>, Refusal> {
+    pub fn authenticate_client(&self, name: Option<&str>, certificate: Option<&PeerCertificate>, is_proven: bool) -> Result<Option<ClientEntry>, Refusal> {
         // Only the client's entry can vouch for a certificate without a known issuer.
-        let is_unissued = shown.is_some_and(|shown| shown.is_by_thumbprint);
-        let none = if is_unissued { Err(Refusal::NotAuthenticated) } else { Ok(None) };
-        let name = name.filter(|name| !name.is_empty()).or(shown.map(|shown| &*shown.common_name));
-        let Some(entry) = name.and_then(|name| self.entry::<Entry>(CLIENTS, &key_of(name))) else { return none };
+        let has_unknown_issuer = certificate.is_some_and(|certificate| certificate.is_trusted_by_thumbprint);
+        let no_entry = if has_unknown_issuer { Err(Refusal::NotAuthenticated) } else { Ok(None) };
+        let name = name.filter(|name| !name.is_empty()).or(certificate.map(|certificate| &*certificate.common_name));
+        let Some(entry) = name.and_then(|name| self.entry::<ClientEntry>(CLIENTS_SECTION, &client_key(name))) else { return no_entry };
         if entry.client.state == ClientState::Disabled {
             return Err(Refusal::Disabled);
         }
-        match (&entry.client.certificate, shown) {
-            (Some(wanted), Some(shown)) if wanted.fits(&entry.name, shown) => Ok(Some(entry)),
+        match (&entry.client.certificate, certificate) {
+            (Some(requirement), Some(certificate)) if requirement.is_satisfied_by(&entry.name, certificate) => Ok(Some(entry)),
             (Some(_), _) => Err(Refusal::NotAuthenticated),
-            (None, _) if is_proven && !is_unissued => Ok(Some(entry)),
-            (None, _) => none,
+            (None, _) if is_proven && !has_unknown_issuer => Ok(Some(entry)),
+            (None, _) => no_entry,
         }
     }
 
-    /// As [`Rules::decide`], for a client that has proved its username and has connected from `address`.
+    /// As [`CompiledRules::decide`], for a client that has proved its username and has connected from `address`.
     pub fn decide(
         &self,
         client_id: &str,
         username: Option<&str>,
         address: IpAddr,
         listener: &str,
-        allows: bool,
-        wish: Wish<'_>,
-    ) -> Decision {
-        let client = username.and_then(|name| self.entry::<Entry>(CLIENTS, &key_of(name)));
+        allows_by_default: bool,
+        request: AccessRequest<'_>,
+    ) -> RuleDecision {
+        let client = username.and_then(|name| self.entry::<ClientEntry>(CLIENTS_SECTION, &client_key(name)));
         if let Some(entry) = client.as_ref().filter(|entry| entry.client.state == ClientState::Disabled) {
-            return Decision {
+            return RuleDecision {
                 is_allowed: false,
-                by: Some(format!("the entry of the client {}, which is disabled", entry.name)),
-                entry: Some((CLIENTS, entry.name.clone())),
+                deciding_rule: Some(format!("the entry of the client {}, which is disabled", entry.name)),
+                entry: Some((CLIENTS_SECTION, entry.name.clone())),
             };
         }
-        let variables = client.as_ref().map(Entry::variables).unwrap_or_default();
+        let variables = client.as_ref().map(ClientEntry::variables).unwrap_or_default();
         let attributes = [&variables, &NO_ATTRIBUTES, &NO_ATTRIBUTES];
-        let who = Who {
+        let principal = Principal {
             client_id,
             username,
             is_proven: true,
@@ -319,24 +319,24 @@ impl Directory {
             client: client.as_ref(),
             policies: &[],
         };
-        self.rules().decide(who, allows, wall_ms(), wish)
+        self.rules().decide(principal, allows_by_default, wall_ms(), request)
     }
 
     /// # Errors
-    /// As [`Rules::admit`]; [`Refusal::Busy`] while a file of users or permissions is missing.
-    pub fn admit(&self, who: Who<'_>, allows: bool) -> Result<Rights, Refusal> {
+    /// As [`CompiledRules::admit`]; [`Refusal::Busy`] while a file of users or permissions is missing.
+    pub fn admit(&self, principal: Principal<'_>, allows_by_default: bool) -> Result<ClientPermissions, Refusal> {
         if self.cluster.get().is_some_and(|cluster| self.files.is_incomplete(cluster)) {
             return Err(Refusal::Busy);
         }
-        self.rules().admit(who, allows, wall_ms())
+        self.rules().admit(principal, allows_by_default, wall_ms())
     }
 }
 
-pub(super) fn rules_of(roster: &Roster, files: &Current) -> Rules {
-    let groups = entries(roster, CLIENT_GROUPS);
-    let spaces = entries(roster, TOPIC_SPACES);
-    let grants = grants(groups, spaces, entries(roster, PERMISSION_BINDINGS));
-    let mut policies = entries(roster, POLICIES);
+pub(super) fn compile_rules(roster: &Roster, files: &ActiveFiles) -> CompiledRules {
+    let groups = parse_section(roster, CLIENT_GROUPS_SECTION);
+    let spaces = parse_section(roster, TOPIC_SPACES_SECTION);
+    let grants = resolve_bindings(groups, spaces, parse_section(roster, PERMISSION_BINDINGS_SECTION));
+    let mut policies = parse_section(roster, POLICIES_SECTION);
     policies.extend(files.policies(roster));
-    Rules::new(policies, entries(roster, BLOCK_RULES), grants)
+    CompiledRules::new(policies, parse_section(roster, BLOCK_RULES_SECTION), grants)
 }

@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rollcall_proto::packet::QoS;
-use rollcall_state::roster::{Roster, Session, SessionFilter};
+use rollcall_state::roster::{Roster, RosterSession, SessionFilter};
 use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 
 use super::DeviceRegistry;
-use super::client::{ClientState, Entry, key_of};
-use super::directory::rules_of;
-use super::{BLOCK_RULES, Block, CLIENTS, Directory, Effect, NO_ATTRIBUTES, POLICIES, Policy, Rules, USERS, Who};
-use crate::registry::{entry, parsed};
+use super::client::{ClientState, ClientEntry, client_key};
+use super::directory::compile_rules;
+use super::{BLOCK_RULES_SECTION, BlockRule, CLIENTS_SECTION, AccessDirectory, PolicyEffect, NO_ATTRIBUTES, POLICIES_SECTION, Policy, CompiledRules, USERS_SECTION, Principal};
+use crate::registry::{parse_entry, parse_value};
 
 /// An entry of the registry that would change.
-pub struct Change {
+pub struct ProposedChange {
     pub section: &'static str,
     pub name: String,
     /// As it would be stored; `None` if it is removed.
@@ -28,7 +28,7 @@ pub struct Change {
 /// The clients that a change would disconnect.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Disconnects {
+#[schema(as = Disconnects)] pub struct DisconnectEstimate {
     /// How many clients there are.
     pub count: u64,
     /// How many more may be disconnected. What they may do depends on their tokens or certificates, which are not known here.
@@ -40,73 +40,73 @@ pub struct Disconnects {
 }
 
 /// Client ids that are named.
-const EXAMPLES: usize = 10;
+const MAX_EXAMPLES: usize = 10;
 /// How long sessions are looked at.
-const LONGEST: Duration = Duration::from_secs(1);
+const MAX_SCAN_DURATION: Duration = Duration::from_secs(1);
 /// Sessions between two looks at the clock.
-const STEP: usize = 1_000;
+const SCAN_PAGE_SIZE: usize = 1_000;
 
-impl Directory {
+impl AccessDirectory {
     /// `allows`: whether clients may do what no policy is about.
-    pub fn dry_run(&self, change: Change, allows: bool) -> Disconnects {
-        let mut found = Disconnects::default();
-        let Some(cluster) = self.cluster.get() else { return found };
+    pub fn dry_run(&self, change: ProposedChange, allows_by_default: bool) -> DisconnectEstimate {
+        let mut estimate = DisconnectEstimate::default();
+        let Some(cluster) = self.cluster.get() else { return estimate };
         // A copy is cheap, and does not hold the lock.
         let roster = cluster.roster().clone();
-        let Some(judge) = Judge::new(&roster, self, change, allows) else { return found };
+        let Some(evaluator) = ChangeEvaluator::new(&roster, self, change, allows_by_default) else { return estimate };
         let online = SessionFilter { online: Some(true), ..SessionFilter::default() };
         let began = Instant::now();
-        let mut looked_at = 0;
+        let mut scanned = 0;
         let mut after = None;
         loop {
-            let page = roster.list(&online, after.as_deref(), STEP);
-            looked_at += page.items.len() as u64;
+            let page = roster.list_sessions(&online, after.as_deref(), SCAN_PAGE_SIZE);
+            scanned += page.items.len() as u64;
             page.items
                 .into_iter()
-                .for_each(|(client_id, session)| found.add(client_id, judge.fate(self, client_id, session)));
-            after = page.next;
+                .for_each(|(client_id, session)| estimate.add(client_id, evaluator.evaluate(self, client_id, session)));
+            after = page.next_cursor;
             if after.is_none() {
-                return found;
+                return estimate;
             }
-            if began.elapsed() > LONGEST {
-                return found.of_all(looked_at, roster.connections());
+            if began.elapsed() > MAX_SCAN_DURATION {
+                return estimate.extrapolate(scanned, roster.connections());
             }
         }
     }
 }
 
-impl Disconnects {
-    fn add(&mut self, client_id: &str, fate: Fate) {
-        match fate {
-            Fate::Stays => return,
-            Fate::Uncertain => self.uncertain += 1,
-            Fate::Leaves => self.count += 1,
+impl DisconnectEstimate {
+    fn add(&mut self, client_id: &str, impact: SessionImpact) {
+        match impact {
+            SessionImpact::Unaffected => return,
+            SessionImpact::Uncertain => self.uncertain += 1,
+            SessionImpact::Disconnected => self.count += 1,
         }
-        if self.examples.len() < EXAMPLES {
+        if self.examples.len() < MAX_EXAMPLES {
             self.examples.push(client_id.to_owned());
         }
     }
 
     /// The order of sessions has nothing to do with what they are, so the first ones stand for all.
-    fn of_all(self, looked_at: u64, connections: u64) -> Self {
-        let all = |number: u64| (u128::from(number) * u128::from(connections) / u128::from(looked_at.max(1))) as u64;
-        Disconnects { count: all(self.count), uncertain: all(self.uncertain), estimated: true, ..self }
+    fn extrapolate(self, scanned: u64, connections: u64) -> Self {
+        let scale = |number: u64| (u128::from(number) * u128::from(connections) / u128::from(scanned.max(1))) as u64;
+        DisconnectEstimate { count: scale(self.count), uncertain: scale(self.uncertain), estimated: true, ..self }
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
-    Stays,
+enum SessionImpact {
+    Unaffected,
     Uncertain,
-    Leaves,
+    Disconnected,
 }
 
 /// Who may lose something by the change.
-enum Concerned {
+enum AffectedClients {
     /// All of this user's clients: they would have to show their password again.
     User(String),
     /// Those that a new block rule hits at this time, in milliseconds since 1970.
-    Blocked(Block, u64),
+    Blocked(BlockRule, u64),
     /// Those that one of these is about: a policy that no longer allows something, or that denies something.
     ByPolicy(Vec<Policy>),
     /// A client of the registry, under this key.
@@ -115,69 +115,69 @@ enum Concerned {
     Registered,
 }
 
-impl Concerned {
+impl AffectedClients {
     /// `None` if the change takes nothing from anybody.
-    fn new(before: Option<&Bytes>, change: &Change) -> Option<Self> {
+    fn new(before: Option<&Bytes>, change: &ProposedChange) -> Option<Self> {
         let after = change.value.as_ref();
         match change.section {
-            USERS => Some(Concerned::User(change.name.clone())),
+            USERS_SECTION => Some(AffectedClients::User(change.name.clone())),
             _ if before == after => None,
-            BLOCK_RULES => Some(Concerned::Blocked(parsed(after?)?, wall_ms())),
-            POLICIES => {
-                let with =
-                    |value: Option<&Bytes>, effect| value.and_then(parsed::<Policy>).filter(|it| it.effect == effect);
-                let taking = [with(before, Effect::Allow), with(after, Effect::Deny)];
-                let taking: Vec<_> = taking.into_iter().flatten().collect();
-                (!taking.is_empty()).then_some(Concerned::ByPolicy(taking))
+            BLOCK_RULES_SECTION => Some(AffectedClients::Blocked(parse_value(after?)?, wall_ms())),
+            POLICIES_SECTION => {
+                let policy_with =
+                    |value: Option<&Bytes>, effect| value.and_then(parse_value::<Policy>).filter(|policy| policy.effect == effect);
+                let restricting = [policy_with(before, PolicyEffect::Allow), policy_with(after, PolicyEffect::Deny)];
+                let restricting: Vec<_> = restricting.into_iter().flatten().collect();
+                (!restricting.is_empty()).then_some(AffectedClients::ByPolicy(restricting))
             }
-            CLIENTS => Some(Concerned::Client(change.name.clone())),
-            _ => Some(Concerned::Registered),
+            CLIENTS_SECTION => Some(AffectedClients::Client(change.name.clone())),
+            _ => Some(AffectedClients::Registered),
         }
     }
 
-    fn has(&self, who: Who<'_>, session: &Session) -> bool {
+    fn contains(&self, principal: Principal<'_>, session: &RosterSession) -> bool {
         match self {
-            Concerned::User(name) => who.username == Some(name),
-            Concerned::Blocked(block, now) => block.hits(who, *now),
-            Concerned::ByPolicy(policies) => policies.iter().any(|policy| policy.is_about(who)),
-            Concerned::Client(key) => who.username.is_some_and(|name| key_of(name) == *key),
-            Concerned::Registered => session.registered,
+            AffectedClients::User(name) => principal.username == Some(name),
+            AffectedClients::Blocked(block, now) => block.matches(principal, *now),
+            AffectedClients::ByPolicy(policies) => policies.iter().any(|policy| policy.applies_to(principal)),
+            AffectedClients::Client(key) => principal.username.is_some_and(|name| client_key(name) == *key),
+            AffectedClients::Registered => session.registered,
         }
     }
 }
 
-struct Judge {
-    concerned: Concerned,
-    before: Registry,
-    after: Registry,
+struct ChangeEvaluator {
+    affected: AffectedClients,
+    before: RegistrySnapshot,
+    after: RegistrySnapshot,
     /// Whether clients may do what no policy is about.
-    allows: bool,
+    allows_by_default: bool,
 }
 
-impl Judge {
-    fn new(roster: &Roster, directory: &Directory, change: Change, allows: bool) -> Option<Self> {
-        let concerned = Concerned::new(roster.entry(change.section, &change.name), &change)?;
-        let after = roster.clone().with_entry(change.section, &change.name, change.value);
-        Some(Judge {
-            concerned,
-            before: Registry::new(roster.clone(), directory),
-            after: Registry::new(after, directory),
-            allows,
+impl ChangeEvaluator {
+    fn new(roster: &Roster, directory: &AccessDirectory, change: ProposedChange, allows_by_default: bool) -> Option<Self> {
+        let affected = AffectedClients::new(roster.registry_entry(change.section, &change.name), &change)?;
+        let after = roster.clone().with_registry_entry(change.section, &change.name, change.value);
+        Some(ChangeEvaluator {
+            affected,
+            before: RegistrySnapshot::new(roster.clone(), directory),
+            after: RegistrySnapshot::new(after, directory),
+            allows_by_default,
         })
     }
 
-    fn fate(&self, directory: &Directory, client_id: &str, session: &Session) -> Fate {
+    fn evaluate(&self, directory: &AccessDirectory, client_id: &str, session: &RosterSession) -> SessionImpact {
         let listeners = directory.listeners_at(session.peer.sockname());
-        let fates = listeners.into_iter().map(|listener| self.fate_on(listener, directory, client_id, session));
-        fates.reduce(|one, other| if one == other { one } else { Fate::Uncertain }).unwrap_or(Fate::Stays)
+        let impacts = listeners.into_iter().map(|listener| self.evaluate_on_listener(listener, directory, client_id, session));
+        impacts.reduce(|one, other| if one == other { one } else { SessionImpact::Uncertain }).unwrap_or(SessionImpact::Unaffected)
     }
 
-    fn fate_on(&self, listener: &str, directory: &Directory, client_id: &str, session: &Session) -> Fate {
+    fn evaluate_on_listener(&self, listener: &str, directory: &AccessDirectory, client_id: &str, session: &RosterSession) -> SessionImpact {
         let peer = session.peer.peername().parse::<SocketAddr>();
         let address = peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.ip());
         let username = session.peer.username();
         let attributes = [&NO_ATTRIBUTES; 3];
-        let who = Who {
+        let principal = Principal {
             client_id,
             username,
             is_proven: true,
@@ -188,55 +188,55 @@ impl Judge {
             client: None,
             policies: &[],
         };
-        if !self.concerned.has(who, session) {
-            return Fate::Stays;
+        if !self.affected.contains(principal, session) {
+            return SessionImpact::Unaffected;
         }
-        if matches!(self.concerned, Concerned::User(_) | Concerned::Blocked(..)) {
-            return Fate::Leaves;
+        if matches!(self.affected, AffectedClients::User(_) | AffectedClients::Blocked(..)) {
+            return SessionImpact::Disconnected;
         }
-        let who = Who { is_superuser: directory.is_superuser(listener, username), ..who };
-        let allows = self.allows && !session.device;
-        if self.after.lets_stay(who, session, allows) {
-            Fate::Stays
-        } else if self.before.lets_stay(who, session, allows) {
-            Fate::Leaves
+        let principal = Principal { is_superuser: directory.is_superuser(listener, username), ..principal };
+        let allows_by_default = self.allows_by_default && !session.device;
+        if self.after.allows_session(principal, session, allows_by_default) {
+            SessionImpact::Unaffected
+        } else if self.before.allows_session(principal, session, allows_by_default) {
+            SessionImpact::Disconnected
         } else {
             // It is connected for a reason that is not known here.
-            Fate::Uncertain
+            SessionImpact::Uncertain
         }
     }
 }
 
 /// All entries and rules, without or with the change.
-struct Registry {
+struct RegistrySnapshot {
     roster: Roster,
-    rules: Rules,
+    rules: CompiledRules,
     devices: Option<Arc<dyn DeviceRegistry>>,
 }
 
-impl Registry {
-    fn new(roster: Roster, directory: &Directory) -> Self {
-        let rules = rules_of(&roster, &directory.files).quiet();
-        Registry { roster, rules, devices: directory.devices.clone() }
+impl RegistrySnapshot {
+    fn new(roster: Roster, directory: &AccessDirectory) -> Self {
+        let rules = compile_rules(&roster, &directory.files).without_warnings();
+        RegistrySnapshot { roster, rules, devices: directory.devices.clone() }
     }
 
     /// Whether the client may be connected, and have all its subscriptions.
-    fn lets_stay(&self, who: Who<'_>, session: &Session, allows: bool) -> bool {
-        let name = who.username.unwrap_or_default();
-        let key = key_of(name);
-        let client = self.roster.entry(CLIENTS, &key).and_then(|value| entry::<Entry>(CLIENTS, &key, value));
+    fn allows_session(&self, principal: Principal<'_>, session: &RosterSession, allows_by_default: bool) -> bool {
+        let name = principal.username.unwrap_or_default();
+        let key = client_key(name);
+        let client = self.roster.registry_entry(CLIENTS_SECTION, &key).and_then(|value| parse_entry::<ClientEntry>(CLIENTS_SECTION, &key, value));
         let is_disabled = client.as_ref().is_some_and(|entry| entry.client.state == ClientState::Disabled);
         if is_disabled || session.registered && client.is_none() {
             return false;
         }
         let client = client.filter(|_| session.registered);
-        let variables = client.as_ref().map(Entry::variables).unwrap_or_default();
+        let variables = client.as_ref().map(ClientEntry::variables).unwrap_or_default();
         let device = self.devices.as_ref().filter(|_| session.device).and_then(|devices| devices.grants(name));
-        let (own, policies) = device.as_ref().map_or((&NO_ATTRIBUTES, &[][..]), |(own, policies)| (own, &**policies));
-        let attributes = [&variables, own, &NO_ATTRIBUTES];
-        let who = Who { attributes, client: client.as_ref(), policies, ..who };
-        let Ok(rights) = self.rules.admit(who, allows, wall_ms()) else { return false };
-        let may = |qos: u32, filter| rights.may_subscribe(filter, QoS::from_bits(qos as u8).unwrap_or_default());
-        rights.are_unlimited() || session.subscriptions.iter().all(|(filter, options)| may(options.qos, filter))
+        let (device_attributes, policies) = device.as_ref().map_or((&NO_ATTRIBUTES, &[][..]), |(device_attributes, policies)| (device_attributes, &**policies));
+        let attributes = [&variables, device_attributes, &NO_ATTRIBUTES];
+        let principal = Principal { attributes, client: client.as_ref(), policies, ..principal };
+        let Ok(rights) = self.rules.admit(principal, allows_by_default, wall_ms()) else { return false };
+        let may_subscribe = |qos: u32, filter| rights.may_subscribe(filter, QoS::from_bits(qos as u8).unwrap_or_default());
+        rights.is_unrestricted() || session.subscriptions.iter().all(|(filter, options)| may_subscribe(options.qos, filter))
     }
 }

@@ -15,5 +15,5 @@ pub(super) mod stored;
 mod watch;
 
 pub(super) use id::PolicyFile;
-pub use stored::complaints;
-pub use watch::{FileError, Watcher, check, withdraw_unconfigured};
+pub use stored::file_warnings;
+pub use watch::{AccessFileError, AccessFileWatcher, check_files, withdraw_unconfigured};

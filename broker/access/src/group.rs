@@ -5,14 +5,14 @@ use serde_json::{Map, Value};
 /// `attributes.NAME` compared by `=`, `<>`, `!=`, `<`, `>`, `<=`, `>=` or `IN [...]`, joined by `and`, `or` and
 /// parentheses.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Query {
-    Compare(String, Operator, Vec<Value>),
-    All(Vec<Query>),
-    Any(Vec<Query>),
+pub enum GroupQuery {
+    Compare(String, ComparisonOperator, Vec<Value>),
+    All(Vec<GroupQuery>),
+    Any(Vec<GroupQuery>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operator {
+pub enum ComparisonOperator {
     Equal,
     Unequal,
     Less,
@@ -22,49 +22,49 @@ pub enum Operator {
     In,
 }
 
-const OPERATORS: [(&str, Operator); 7] = [
-    ("<>", Operator::Unequal),
-    ("!=", Operator::Unequal),
-    ("<=", Operator::AtMost),
-    (">=", Operator::AtLeast),
-    ("=", Operator::Equal),
-    ("<", Operator::Less),
-    (">", Operator::Greater),
+const OPERATOR_SYMBOLS: [(&str, ComparisonOperator); 7] = [
+    ("<>", ComparisonOperator::Unequal),
+    ("!=", ComparisonOperator::Unequal),
+    ("<=", ComparisonOperator::AtMost),
+    (">=", ComparisonOperator::AtLeast),
+    ("=", ComparisonOperator::Equal),
+    ("<", ComparisonOperator::Less),
+    (">", ComparisonOperator::Greater),
 ];
-const PREFIX: &str = "attributes.";
+const ATTRIBUTE_PREFIX: &str = "attributes.";
 /// How deep parentheses may be nested.
-const DEEPEST: usize = 32;
+const MAX_NESTING_DEPTH: usize = 32;
 
 #[derive(Clone, Debug, PartialEq)]
-enum Token {
+enum QueryToken {
     Word(String),
     Literal(Value),
-    Operator(Operator),
+    Operator(ComparisonOperator),
     /// `( ) [ ] ,`
     Sign(char),
 }
 
-impl Query {
+impl GroupQuery {
     /// # Errors
     /// What is wrong with the text.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let mut parser = Parser { tokens: tokens(text)?, at: 0 };
-        let query = parser.any(0)?;
+        let mut parser = QueryParser { tokens: tokenize(text)?, position: 0 };
+        let query = parser.parse_or(0)?;
         match parser.peek() {
             None => Ok(query),
             Some(token) => Err(format!("{token:?} comes where the query could end: join comparisons by and, or")),
         }
     }
 
-    pub fn holds(&self, attributes: &Map<String, Value>) -> bool {
+    pub fn matches(&self, attributes: &Map<String, Value>) -> bool {
         match self {
-            Query::All(all) => all.iter().all(|query| query.holds(attributes)),
-            Query::Any(any) => any.iter().any(|query| query.holds(attributes)),
-            Query::Compare(name, operator, values) => {
+            GroupQuery::All(all) => all.iter().all(|query| query.matches(attributes)),
+            GroupQuery::Any(any) => any.iter().any(|query| query.matches(attributes)),
+            GroupQuery::Compare(name, operator, values) => {
                 // A missing attribute is unequal to everything; all other comparisons with it are false.
-                let Some(found) = attributes.get(name) else { return *operator == Operator::Unequal };
+                let Some(found) = attributes.get(name) else { return *operator == ComparisonOperator::Unequal };
                 let equal = |value: &Value| match found {
-                    Value::Array(several) => several.contains(value),
+                    Value::Array(items) => items.contains(value),
                     one => one == value,
                 };
                 let order = || match (found, values.first()) {
@@ -73,119 +73,119 @@ impl Query {
                     (_, None) => None,
                 };
                 match operator {
-                    Operator::Equal | Operator::In => values.iter().any(equal),
-                    Operator::Unequal => !values.iter().any(equal),
-                    Operator::Less => order().is_some_and(std::cmp::Ordering::is_lt),
-                    Operator::Greater => order().is_some_and(std::cmp::Ordering::is_gt),
-                    Operator::AtMost => order().is_some_and(std::cmp::Ordering::is_le),
-                    Operator::AtLeast => order().is_some_and(std::cmp::Ordering::is_ge),
+                    ComparisonOperator::Equal | ComparisonOperator::In => values.iter().any(equal),
+                    ComparisonOperator::Unequal => !values.iter().any(equal),
+                    ComparisonOperator::Less => order().is_some_and(std::cmp::Ordering::is_lt),
+                    ComparisonOperator::Greater => order().is_some_and(std::cmp::Ordering::is_gt),
+                    ComparisonOperator::AtMost => order().is_some_and(std::cmp::Ordering::is_le),
+                    ComparisonOperator::AtLeast => order().is_some_and(std::cmp::Ordering::is_ge),
                 }
             }
         }
     }
 }
 
-struct Parser {
-    tokens: Vec<Token>,
-    at: usize,
+struct QueryParser {
+    tokens: Vec<QueryToken>,
+    position: usize,
 }
 
-impl Parser {
-    fn peek(&self) -> Option<&Token> {
-        self.tokens.get(self.at)
+impl QueryParser {
+    fn peek(&self) -> Option<&QueryToken> {
+        self.tokens.get(self.position)
     }
 
-    fn next(&mut self) -> Option<Token> {
-        self.at += 1;
-        self.tokens.get(self.at - 1).cloned()
+    fn next(&mut self) -> Option<QueryToken> {
+        self.position += 1;
+        self.tokens.get(self.position - 1).cloned()
     }
 
-    fn takes(&mut self, wanted: &Token) -> bool {
-        let is_next = match (self.peek(), wanted) {
-            (Some(Token::Word(word)), Token::Word(wanted)) => word.eq_ignore_ascii_case(wanted),
-            (next, wanted) => next == Some(wanted),
+    fn consume_if(&mut self, expected: &QueryToken) -> bool {
+        let is_next = match (self.peek(), expected) {
+            (Some(QueryToken::Word(word)), QueryToken::Word(expected)) => word.eq_ignore_ascii_case(expected),
+            (next, expected) => next == Some(expected),
         };
-        self.at += usize::from(is_next);
+        self.position += usize::from(is_next);
         is_next
     }
 
     /// `and` binds closer than `or`.
-    fn any(&mut self, depth: usize) -> Result<Query, String> {
-        let mut queries = vec![self.all(depth)?];
-        while self.takes(&Token::Word("or".into())) {
-            queries.push(self.all(depth)?);
+    fn parse_or(&mut self, depth: usize) -> Result<GroupQuery, String> {
+        let mut queries = vec![self.parse_and(depth)?];
+        while self.consume_if(&QueryToken::Word("or".into())) {
+            queries.push(self.parse_and(depth)?);
         }
-        Ok(Query::Any(queries))
+        Ok(GroupQuery::Any(queries))
     }
 
-    fn all(&mut self, depth: usize) -> Result<Query, String> {
-        let mut queries = vec![self.one(depth)?];
-        while self.takes(&Token::Word("and".into())) {
-            queries.push(self.one(depth)?);
+    fn parse_and(&mut self, depth: usize) -> Result<GroupQuery, String> {
+        let mut queries = vec![self.parse_term(depth)?];
+        while self.consume_if(&QueryToken::Word("and".into())) {
+            queries.push(self.parse_term(depth)?);
         }
-        Ok(Query::All(queries))
+        Ok(GroupQuery::All(queries))
     }
 
-    fn one(&mut self, depth: usize) -> Result<Query, String> {
-        if self.takes(&Token::Sign('(')) {
-            if depth >= DEEPEST {
-                return Err(format!("more than {DEEPEST} parentheses within each other"));
+    fn parse_term(&mut self, depth: usize) -> Result<GroupQuery, String> {
+        if self.consume_if(&QueryToken::Sign('(')) {
+            if depth >= MAX_NESTING_DEPTH {
+                return Err(format!("more than {MAX_NESTING_DEPTH} parentheses within each other"));
             }
-            let inner = self.any(depth + 1)?;
-            return if self.takes(&Token::Sign(')')) { Ok(inner) } else { Err("a ) is missing".into()) };
+            let inner = self.parse_or(depth + 1)?;
+            return if self.consume_if(&QueryToken::Sign(')')) { Ok(inner) } else { Err("a ) is missing".into()) };
         }
         let name = match self.next() {
-            Some(Token::Word(word)) if word.len() > PREFIX.len() && word.starts_with(PREFIX) => {
-                word[PREFIX.len()..].to_owned()
+            Some(QueryToken::Word(word)) if word.len() > ATTRIBUTE_PREFIX.len() && word.starts_with(ATTRIBUTE_PREFIX) => {
+                word[ATTRIBUTE_PREFIX.len()..].to_owned()
             }
-            other => return Err(format!("a comparison begins with {PREFIX}NAME, not with {other:?}")),
+            other => return Err(format!("a comparison begins with {ATTRIBUTE_PREFIX}NAME, not with {other:?}")),
         };
-        if self.takes(&Token::Word("in".into())) {
-            return Ok(Query::Compare(name, Operator::In, self.several()?));
+        if self.consume_if(&QueryToken::Word("in".into())) {
+            return Ok(GroupQuery::Compare(name, ComparisonOperator::In, self.parse_list()?));
         }
         match (self.next(), self.next()) {
-            (Some(Token::Operator(operator)), Some(Token::Literal(value))) => {
-                Ok(Query::Compare(name, operator, vec![value]))
+            (Some(QueryToken::Operator(operator)), Some(QueryToken::Literal(value))) => {
+                Ok(GroupQuery::Compare(name, operator, vec![value]))
             }
             other => {
-                Err(format!("{PREFIX}{name} is compared by {other:?}: give an operator, and a number or \"text\""))
+                Err(format!("{ATTRIBUTE_PREFIX}{name} is compared by {other:?}: give an operator, and a number or \"text\""))
             }
         }
     }
 
-    fn several(&mut self) -> Result<Vec<Value>, String> {
+    fn parse_list(&mut self) -> Result<Vec<Value>, String> {
         let list = "IN takes [\"a\", \"b\"]";
-        if !self.takes(&Token::Sign('[')) {
+        if !self.consume_if(&QueryToken::Sign('[')) {
             return Err(list.into());
         }
         let mut values = Vec::new();
         loop {
-            let Some(Token::Literal(value)) = self.next() else { return Err(list.into()) };
+            let Some(QueryToken::Literal(value)) = self.next() else { return Err(list.into()) };
             values.push(value);
-            if self.takes(&Token::Sign(']')) {
+            if self.consume_if(&QueryToken::Sign(']')) {
                 return Ok(values);
             }
-            if !self.takes(&Token::Sign(',')) {
+            if !self.consume_if(&QueryToken::Sign(',')) {
                 return Err(list.into());
             }
         }
     }
 }
 
-fn tokens(text: &str) -> Result<Vec<Token>, String> {
+fn tokenize(text: &str) -> Result<Vec<QueryToken>, String> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
         let length;
-        if let Some((sign, operator)) = OPERATORS.iter().find(|(sign, _)| rest.starts_with(sign)) {
-            tokens.push(Token::Operator(*operator));
+        if let Some((sign, operator)) = OPERATOR_SYMBOLS.iter().find(|(sign, _)| rest.starts_with(sign)) {
+            tokens.push(QueryToken::Operator(*operator));
             length = sign.len();
         } else if "()[],".contains(first) {
-            tokens.push(Token::Sign(first));
+            tokens.push(QueryToken::Sign(first));
             length = 1;
         } else if first == '"' || first == '\'' {
             let end = rest[1..].find(first).ok_or("a quote is not closed")?;
-            tokens.push(Token::Literal(rest[1..=end].into()));
+            tokens.push(QueryToken::Literal(rest[1..=end].into()));
             length = end + 2;
         } else {
             let ends = |c: char| !(c.is_alphanumeric() || "._-".contains(c));
@@ -195,8 +195,8 @@ fn tokens(text: &str) -> Result<Vec<Token>, String> {
             }
             let word = &rest[..length];
             tokens.push(match word.parse::<i64>() {
-                Ok(number) => Token::Literal(number.into()),
-                Err(_) => Token::Word(word.to_owned()),
+                Ok(number) => QueryToken::Literal(number.into()),
+                Err(_) => QueryToken::Word(word.to_owned()),
             });
         }
         rest = rest[length..].trim_start();
@@ -211,10 +211,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_is_about_attributes_and_and_binds_closer_than_or() {
+    fn query_compares_attributes_and_respects_precedence() {
         let attributes = json!({ "type": "sensor", "floor": 7, "tags": ["a", "b"] });
         let attributes = attributes.as_object().expect("an object");
-        for (text, holds) in [
+        for (text, expected) in [
             ("attributes.type = \"sensor\"", true),
             ("attributes.floor > 6 and attributes.floor <= 7", true),
             ("attributes.floor IN [1, 2] OR attributes.type IN ['sensor', 'fan']", true),
@@ -225,12 +225,12 @@ mod tests {
             ("attributes.none != 1", true),
             ("attributes.type > 5", false),
         ] {
-            assert_eq!(Query::parse(text).map(|query| query.holds(attributes)), Ok(holds), "{text}");
+            assert_eq!(GroupQuery::parse(text).map(|query| query.matches(attributes)), Ok(expected), "{text}");
         }
     }
 
     #[test]
-    fn what_is_no_query_is_refused() {
+    fn invalid_query_is_rejected() {
         for text in [
             "",
             "type = 1",
@@ -242,8 +242,8 @@ mod tests {
             "attributes.a = \"b",
             "attributes.a ~ 1",
         ] {
-            assert!(Query::parse(text).is_err(), "{text}");
+            assert!(GroupQuery::parse(text).is_err(), "{text}");
         }
-        assert!(Query::parse(&"(".repeat(10_000)).is_err());
+        assert!(GroupQuery::parse(&"(".repeat(10_000)).is_err());
     }
 }

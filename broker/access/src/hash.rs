@@ -11,22 +11,22 @@ use sha2::Digest as _;
 use subtle::ConstantTimeEq as _;
 
 // Anybody who knows a username can make a node compute its hash, so what a hash may cost is limited.
-const MOST_ARGON2_KIB: u32 = 256 << 10;
-const MOST_ARGON2_PASSES: u32 = 16;
+const MAX_ARGON2_MEMORY_KIB: u32 = 256 << 10;
+const MAX_ARGON2_PASSES: u32 = 16;
 const BCRYPT_COSTS: RangeInclusive<u32> = 4..=14;
 /// For all blocks of the output together.
-const MOST_ITERATIONS: u32 = 1_000_000;
+const MAX_PBKDF2_ITERATIONS: u32 = 1_000_000;
 /// A shorter hash would fit wrong passwords too.
 const PBKDF2_BYTES: RangeInclusive<usize> = 16..=128;
 /// Bytes of the whole text.
-const LONGEST: usize = 1_024;
+const MAX_HASH_TEXT_BYTES: usize = 1_024;
 /// A salt of so many bytes cannot be guessed.
-const GOOD_SALT: usize = 12;
+const MIN_STRONG_SALT_BYTES: usize = 12;
 
-const OWN: &str = "$argon2id$";
-const BEGINNINGS: [&str; 8] = [OWN, "$6$", "$7$", "$2a$", "$2b$", "$2y$", "$pbkdf2-", "$salted-"];
+const ARGON2ID_PREFIX: &str = "$argon2id$";
+const HASH_PREFIXES: [&str; 8] = [ARGON2ID_PREFIX, "$6$", "$7$", "$2a$", "$2b$", "$2y$", "$pbkdf2-", "$salted-"];
 
-struct Function {
+struct HashFunction {
     name: &'static str,
     bytes: usize,
     digest: fn(&[u8]) -> Vec<u8>,
@@ -35,7 +35,7 @@ struct Function {
 
 macro_rules! function {
     ($name:literal, $bytes:literal, $type:ty) => {
-        Function {
+        HashFunction {
             name: $name,
             bytes: $bytes,
             digest: |data| <$type>::digest(data).to_vec(),
@@ -44,7 +44,7 @@ macro_rules! function {
     };
 }
 
-static FUNCTIONS: [Function; 6] = [
+static HASH_FUNCTIONS: [HashFunction; 6] = [
     function!("md5", 16, md5::Md5),
     function!("sha1", 20, sha1::Sha1),
     function!("sha224", 28, sha2::Sha224),
@@ -55,16 +55,16 @@ static FUNCTIONS: [Function; 6] = [
 
 /// How the salt and the password are combined.
 #[derive(Clone, Copy)]
-enum Mixing {
+enum SaltScheme {
     SaltFirst,
     SaltLast,
     Pbkdf2(u32),
 }
 
-enum Hash {
+enum ParsedHash {
     Argon2(Box<PasswordHash>),
     Bcrypt,
-    Salted { function: &'static Function, mixing: Mixing, salt: Vec<u8>, hash: Vec<u8> },
+    Salted { function: &'static HashFunction, mixing: SaltScheme, salt: Vec<u8>, hash: Vec<u8> },
 }
 
 /// Whether passwords can be checked against this hash, at a cost that a node can bear at each login.
@@ -76,16 +76,16 @@ pub fn check(text: &str) -> Result<(), String> {
 }
 
 /// Whether a text that may also be a password is meant as a hash, even a damaged one.
-pub fn is_meant(text: &str) -> bool {
-    is_own(text) || BEGINNINGS.iter().any(|begin| text.strip_prefix(begin).is_some_and(|rest| rest.contains('$')))
+pub fn has_hash_prefix(text: &str) -> bool {
+    is_argon2id(text) || HASH_PREFIXES.iter().any(|prefix| text.strip_prefix(prefix).is_some_and(|rest| rest.contains('$')))
 }
 
-pub(super) fn is_own(text: &str) -> bool {
-    text.starts_with(OWN)
+pub(super) fn is_argon2id(text: &str) -> bool {
+    text.starts_with(ARGON2ID_PREFIX)
 }
 
-pub(super) fn has_good_salt(text: &str) -> bool {
-    !matches!(parse(text), Ok(Hash::Salted { salt, .. }) if salt.len() < GOOD_SALT)
+pub(super) fn has_strong_salt(text: &str) -> bool {
+    !matches!(parse(text), Ok(ParsedHash::Salted { salt, .. }) if salt.len() < MIN_STRONG_SALT_BYTES)
 }
 
 /// The name of the algorithm, such as `pbkdf2-sha512`.
@@ -101,13 +101,13 @@ pub fn algorithm(text: &str) -> &str {
 /// Whether this is the hash of the password. It takes a while.
 pub(super) fn verify(text: &str, password: &[u8]) -> bool {
     match parse(text) {
-        Ok(Hash::Argon2(hash)) => Argon2::default().verify_password(password, &*hash).is_ok(),
-        Ok(Hash::Bcrypt) => bcrypt::verify(password, text).unwrap_or(false),
-        Ok(Hash::Salted { function, mixing, salt, hash }) => {
+        Ok(ParsedHash::Argon2(hash)) => Argon2::default().verify_password(password, &*hash).is_ok(),
+        Ok(ParsedHash::Bcrypt) => bcrypt::verify(password, text).unwrap_or(false),
+        Ok(ParsedHash::Salted { function, mixing, salt, hash }) => {
             let computed = match mixing {
-                Mixing::SaltFirst => (function.digest)(&[&salt[..], password].concat()),
-                Mixing::SaltLast => (function.digest)(&[password, &salt[..]].concat()),
-                Mixing::Pbkdf2(iterations) => {
+                SaltScheme::SaltFirst => (function.digest)(&[&salt[..], password].concat()),
+                SaltScheme::SaltLast => (function.digest)(&[password, &salt[..]].concat()),
+                SaltScheme::Pbkdf2(iterations) => {
                     let mut computed = vec![0; hash.len()];
                     (function.pbkdf2)(password, &salt, iterations, &mut computed);
                     computed
@@ -119,50 +119,50 @@ pub(super) fn verify(text: &str, password: &[u8]) -> bool {
     }
 }
 
-fn parse(text: &str) -> Result<Hash, String> {
-    if text.len() > LONGEST {
-        return Err(format!("a hash has at most {LONGEST} characters"));
+fn parse(text: &str) -> Result<ParsedHash, String> {
+    if text.len() > MAX_HASH_TEXT_BYTES {
+        return Err(format!("a hash has at most {MAX_HASH_TEXT_BYTES} characters"));
     }
     let name = algorithm(text);
     let (scheme, function) = name.split_once('-').unwrap_or((name, ""));
     let parts: Vec<&str> = text.split('$').collect();
     match (scheme, &parts[..]) {
-        ("argon2id", ["", ..]) => argon2(text),
+        ("argon2id", ["", ..]) => parse_argon2(text),
         ("bcrypt", ["", ..]) => match text.parse::<bcrypt::HashParts>() {
-            Ok(parts) if BCRYPT_COSTS.contains(&parts.get_cost()) => Ok(Hash::Bcrypt),
+            Ok(parts) if BCRYPT_COSTS.contains(&parts.get_cost()) => Ok(ParsedHash::Bcrypt),
             Ok(_) => Err(format!("the cost of bcrypt must be from {} to {}", BCRYPT_COSTS.start(), BCRYPT_COSTS.end())),
             Err(_) => Err("this bcrypt hash is damaged or cut off: it should have 60 characters".into()),
         },
         ("salted", ["", "6", salt, hash] | ["", _, "suffix", salt, hash]) => {
-            salted(function, Mixing::SaltLast, salt, hash, true)
+            parse_salted(function, SaltScheme::SaltLast, salt, hash, true)
         }
-        ("salted", ["", _, "prefix", salt, hash]) => salted(function, Mixing::SaltFirst, salt, hash, true),
+        ("salted", ["", _, "prefix", salt, hash]) => parse_salted(function, SaltScheme::SaltFirst, salt, hash, true),
         ("pbkdf2", ["", id, iterations, salt, hash]) => {
             let iterations = iterations.parse().map_err(|_| "the iterations of PBKDF2 must be a number")?;
-            salted(function, Mixing::Pbkdf2(iterations), salt, hash, *id == "7")
+            parse_salted(function, SaltScheme::Pbkdf2(iterations), salt, hash, *id == "7")
         }
-        _ => Err(format!("this is not a complete hash of a known kind; these begin with {}", BEGINNINGS.join(" "))),
+        _ => Err(format!("this is not a complete hash of a known kind; these begin with {}", HASH_PREFIXES.join(" "))),
     }
 }
 
-fn argon2(text: &str) -> Result<Hash, String> {
+fn parse_argon2(text: &str) -> Result<ParsedHash, String> {
     let form = "give argon2id as a PHC string, as $argon2id$v=19$m=19456,t=2,p=1$SALT$HASH";
     let hash = PasswordHash::new(text).map_err(|error| format!("{error}; {form}"))?;
-    if !is_own(text) || hash.salt.is_none() || hash.hash.is_none() {
+    if !is_argon2id(text) || hash.salt.is_none() || hash.hash.is_none() {
         return Err(form.into());
     }
     let params = Params::try_from(&hash).map_err(|error| format!("{error}; {form}"))?;
-    if params.m_cost() > MOST_ARGON2_KIB || params.t_cost() > MOST_ARGON2_PASSES {
+    if params.m_cost() > MAX_ARGON2_MEMORY_KIB || params.t_cost() > MAX_ARGON2_PASSES {
         return Err(format!(
-            "m is at most {MOST_ARGON2_KIB} (KiB) and t at most {MOST_ARGON2_PASSES}: each login costs as much"
+            "m is at most {MAX_ARGON2_MEMORY_KIB} (KiB) and t at most {MAX_ARGON2_PASSES}: each login costs as much"
         ));
     }
-    Ok(Hash::Argon2(Box::new(hash)))
+    Ok(ParsedHash::Argon2(Box::new(hash)))
 }
 
 /// `is_one_block`: the hash must be exactly as long as the function's output.
-fn salted(name: &str, mixing: Mixing, salt: &str, hash: &str, is_one_block: bool) -> Result<Hash, String> {
-    let function = FUNCTIONS.iter().find(|function| function.name == name);
+fn parse_salted(name: &str, mixing: SaltScheme, salt: &str, hash: &str, is_one_block: bool) -> Result<ParsedHash, String> {
+    let function = HASH_FUNCTIONS.iter().find(|function| function.name == name);
     let function = function.ok_or("the hash function is none of md5, sha1, sha224, sha256, sha384 and sha512")?;
     let decoded = |text: &str| {
         let bytes = BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('='));
@@ -173,16 +173,16 @@ fn salted(name: &str, mixing: Mixing, salt: &str, hash: &str, is_one_block: bool
     if is_one_block && hash.len() != function.bytes {
         return Err(format!("the hash has {} bytes, but {name} gives {}", hash.len(), function.bytes));
     }
-    if let Mixing::Pbkdf2(iterations) = mixing {
+    if let SaltScheme::Pbkdf2(iterations) = mixing {
         if !PBKDF2_BYTES.contains(&hash.len()) {
             return Err(format!("the hash must have {} to {} bytes", PBKDF2_BYTES.start(), PBKDF2_BYTES.end()));
         }
-        let most = MOST_ITERATIONS / hash.len().div_ceil(function.bytes) as u32;
-        if !(1..=most).contains(&iterations) {
-            return Err(format!("the iterations must be from 1 to {most}: each login costs as much"));
+        let max_iterations = MAX_PBKDF2_ITERATIONS / hash.len().div_ceil(function.bytes) as u32;
+        if !(1..=max_iterations).contains(&iterations) {
+            return Err(format!("the iterations must be from 1 to {max_iterations}: each login costs as much"));
         }
     }
-    Ok(Hash::Salted { function, mixing, salt, hash })
+    Ok(ParsedHash::Salted { function, mixing, salt, hash })
 }
 
 #[cfg(test)]
@@ -190,12 +190,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hash_is_taken_only_if_a_password_can_be_held_against_it() {
+    fn only_complete_and_affordable_hashes_are_accepted() {
         let parts = "c2FsdHNhbHRzYWx0$MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE";
         for good in ["$argon2id$v=19$m=19456,t=2,p=1", "$pbkdf2-sha256$1000000", "$salted-sha256$prefix"] {
             assert_eq!(check(&format!("{good}${parts}")), Ok(()));
         }
-        let beginnings = [
+        let prefixes = [
             "$argon2i$v=19$m=19456,t=2,p=1",
             "$argon2id$v=19$m=4194304,t=2,p=1",
             "$argon2id$v=19$m=19456,t=99,p=1",
@@ -213,8 +213,8 @@ mod tests {
             "$pbkdf2-sha256$1$c2FsdA$".to_owned(),
             format!("$2b$15${}", ".".repeat(53)),
         ];
-        for wrong in beginnings.map(|begin| format!("{begin}${parts}")).into_iter().chain(others) {
-            assert!(!check(&wrong).expect_err(&wrong).contains("c2Fsd"));
+        for invalid in prefixes.map(|prefix| format!("{prefix}${parts}")).into_iter().chain(others) {
+            assert!(!check(&invalid).expect_err(&invalid).contains("c2Fsd"));
         }
     }
 }

@@ -38,25 +38,25 @@ pub mod registry;
 mod rules;
 mod sections;
 pub mod space;
-mod who;
+mod principal;
 
 pub use authentication::password::Account;
-pub use authentication::scram::Exchange;
-pub use authentication::{Access, Authenticators, SetupError, Step};
-pub use block::Block;
-pub use certificate::Shown;
-pub use certificate::verification::{Judged, Rejected, judged_by_file, registration};
-pub use directory::Directory;
-pub use directory::changes::Changes;
-pub use dry_run::{Change, Disconnects};
+pub use authentication::scram::ScramExchange;
+pub use authentication::{ListenerAccessControl, AuthenticationBackends, AuthenticationSetupError, EnhancedAuthStep};
+pub use block::BlockRule;
+pub use certificate::PeerCertificate;
+pub use certificate::verification::{CertificateVerdict, RejectedCertificate, verdict_from_listener_ca, registration_command};
+pub use directory::AccessDirectory;
+pub use directory::changes::AccessChanges;
+pub use dry_run::{ProposedChange, DisconnectEstimate};
 pub use mosquitto::LineError;
-pub use plugin::{AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, Device, DeviceRegistry, Login};
-pub use policy::{Action, Attributes, Effect, NO_ATTRIBUTES, Policy};
+pub use plugin::{AccessPlugins, Authenticator, Authorizer, ClientAuthorizer, DeviceIdentity, DeviceRegistry, Login};
+pub use policy::{PolicyAction, ClientAttributes, PolicyEffect, NO_ATTRIBUTES, Policy};
 pub use proof::Proof;
 pub use refusal::Refusal;
-pub use rules::{Decision, Rights, Rules, Wish};
+pub use rules::{RuleDecision, ClientPermissions, CompiledRules, AccessRequest};
 pub use sections::{
-    BLOCK_RULES, CA_CERTIFICATES, CLIENT_GROUPS, CLIENTS, DEVICE_CERTIFICATES, LONGEST_NAME, PERMISSION_BINDINGS,
-    POLICIES, TOPIC_SPACES, USERS,
+    BLOCK_RULES_SECTION, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, DEVICE_CERTIFICATES_SECTION, MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION,
+    POLICIES_SECTION, TOPIC_SPACES_SECTION, USERS_SECTION,
 };
-pub use who::Who;
+pub use principal::Principal;

@@ -6,36 +6,36 @@ use rollcall_proto::topic;
 use rollcall_util::glob;
 
 use super::certificate::fingerprint;
-use super::{Account, Action, Effect, Policy};
+use super::{Account, PolicyAction, PolicyEffect, Policy};
 
 /// What is wrong in a file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {why}")]
+#[error("line {line}: {reason}")]
 pub struct LineError {
     pub line: usize,
-    pub why: String,
+    pub reason: String,
 }
 
 // Priorities, in the order in which Mosquitto decides. Among topics and among patterns, `deny` comes first wherever it
 // stands in the file; what allows has the next number.
-const TOPICS: u32 = 1_000;
-const WILDCARD_NAMES: u32 = 1_002;
-const PATTERNS: u32 = 1_003;
-const OTHERWISE: u32 = 1_005;
+const TOPIC_PRIORITY: u32 = 1_000;
+const WILDCARD_NAME_PRIORITY: u32 = 1_002;
+const PATTERN_PRIORITY: u32 = 1_003;
+const FALLBACK_PRIORITY: u32 = 1_005;
 
-const BOTH: &[Action] = &[Action::Publish, Action::Receive];
+const READ_WRITE_ACTIONS: &[PolicyAction] = &[PolicyAction::Publish, PolicyAction::Receive];
 /// The words that may stand before a topic.
-const RIGHTS: [(&str, Effect, &[Action]); 4] = [
-    ("deny", Effect::Deny, BOTH),
-    ("read", Effect::Allow, &[Action::Receive]),
-    ("write", Effect::Allow, &[Action::Publish]),
-    ("readwrite", Effect::Allow, BOTH),
+const ACCESS_KEYWORDS: [(&str, PolicyEffect, &[PolicyAction]); 4] = [
+    ("deny", PolicyEffect::Deny, READ_WRITE_ACTIONS),
+    ("read", PolicyEffect::Allow, &[PolicyAction::Receive]),
+    ("write", PolicyEffect::Allow, &[PolicyAction::Publish]),
+    ("readwrite", PolicyEffect::Allow, READ_WRITE_ACTIONS),
 ];
 /// Bytes of a username that fit into the name of a policy.
-const LONGEST_NAME: usize = 200;
+const MAX_USERNAME_BYTES_IN_POLICY_NAME: usize = 200;
 
 /// The lines that are neither empty nor comments, with their numbers.
-pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+pub fn content_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(text.lines().map(str::trim_ascii)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
 }
 
@@ -43,7 +43,7 @@ pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 ///
 /// # Errors
 /// The first line that is wrong. It is not quoted, as it may hold a password.
-pub fn users(text: &str) -> Result<Vec<(String, Account)>, LineError> {
+pub fn parse_password_file(text: &str) -> Result<Vec<(String, Account)>, LineError> {
     let mut known = HashSet::new();
     let mut user = |text: &str| {
         let (name, hash) = text.split_once(':').ok_or("this is not username:hash")?;
@@ -60,17 +60,17 @@ pub fn users(text: &str) -> Result<Vec<(String, Account)>, LineError> {
         }
         Ok((name.to_owned(), Account::with_hash(hash)?))
     };
-    lines(text).map(|(line, text)| user(text).map_err(|why| LineError { line, why })).collect()
+    content_lines(text).map(|(line, text)| user(text).map_err(|reason| LineError { line, reason })).collect()
 }
 
 /// A topic filter as a resource in which nothing is a variable.
-pub fn literal(filter: &str) -> String {
+pub fn literal_resource(filter: &str) -> String {
     filter.replace("${", "${$}{")
 }
 
 /// A topic filter with `%c` and `%u` as a resource.
-pub fn pattern(filter: &str) -> String {
-    literal(filter).replace("%c", "${ClientId}").replace("%u", "${Username}")
+pub fn pattern_resource(filter: &str) -> String {
+    literal_resource(filter).replace("%c", "${ClientId}").replace("%u", "${Username}")
 }
 
 /// Policies that decide as Mosquitto does with this ACL file: every subscription is granted, and a message is only
@@ -78,78 +78,78 @@ pub fn pattern(filter: &str) -> String {
 ///
 /// # Errors
 /// The first line that is wrong.
-pub fn policies(text: &str) -> Result<Vec<(String, Policy)>, LineError> {
+pub fn parse_acl_file(text: &str) -> Result<Vec<(String, Policy)>, LineError> {
     let mut policies = BTreeMap::new();
     let mut user = None;
     let mut has_patterns = false;
-    for (line, text) in lines(text) {
-        let wrong = |why: String| LineError { line, why };
-        let (scope, rest) = match first_word(text) {
+    for (line, text) in content_lines(text) {
+        let line_error = |reason: String| LineError { line, reason };
+        let (scope, rest) = match split_first_word(text) {
             Some(("user", name)) => {
                 user = Some(name);
                 continue;
             }
-            Some(("topic", rest)) => (user.map_or(Scope::Anonymous, Scope::User), rest),
+            Some(("topic", rest)) => (user.map_or(AclScope::Anonymous, AclScope::User), rest),
             Some(("pattern", rest)) => {
                 has_patterns = true;
-                (Scope::Pattern, rest)
+                (AclScope::Pattern, rest)
             }
-            _ => return Err(wrong("write user NAME, topic [ACCESS] TOPIC or pattern [ACCESS] TOPIC".into())),
+            _ => return Err(line_error("write user NAME, topic [ACCESS] TOPIC or pattern [ACCESS] TOPIC".into())),
         };
-        add(&mut policies, scope, rest).map_err(wrong)?;
+        add_acl_line(&mut policies, scope, rest).map_err(line_error)?;
     }
     if has_patterns {
         // No pattern counts for a client with a wildcard in its names, not even one without variables.
         for (word, names) in [("plus", "*+*"), ("hash", "*#*")] {
-            let deny = || everything(WILDCARD_NAMES, Effect::Deny, BOTH);
+            let deny = || policy_for_all_topics(WILDCARD_NAME_PRIORITY, PolicyEffect::Deny, READ_WRITE_ACTIONS);
             policies.insert(format!("acl-{word}-in-username"), Policy { username: Some(names.into()), ..deny() });
             policies.insert(format!("acl-{word}-in-client-id"), Policy { client_id: Some(names.into()), ..deny() });
         }
     }
-    policies.insert("acl-subscribe".into(), everything(OTHERWISE, Effect::Allow, &[Action::Subscribe]));
-    policies.insert("acl-otherwise".into(), everything(OTHERWISE, Effect::Deny, BOTH));
+    policies.insert("acl-subscribe".into(), policy_for_all_topics(FALLBACK_PRIORITY, PolicyEffect::Allow, &[PolicyAction::Subscribe]));
+    policies.insert("acl-otherwise".into(), policy_for_all_topics(FALLBACK_PRIORITY, PolicyEffect::Deny, READ_WRITE_ACTIONS));
     Ok(policies.into_iter().collect())
 }
 
 /// The clients that a line applies to.
 #[derive(Clone, Copy)]
-enum Scope<'a> {
+enum AclScope<'a> {
     Anonymous,
     User(&'a str),
     Pattern,
 }
 
 /// Adds `[ACCESS] TOPIC` to the policy for these clients and this access.
-fn add(policies: &mut BTreeMap<String, Policy>, scope: Scope<'_>, text: &str) -> Result<(), String> {
-    let (word, filter) = first_word(text).unwrap_or(("readwrite", text));
-    let right = RIGHTS.into_iter().find(|(known, ..)| *known == word);
+fn add_acl_line(policies: &mut BTreeMap<String, Policy>, scope: AclScope<'_>, text: &str) -> Result<(), String> {
+    let (word, filter) = split_first_word(text).unwrap_or(("readwrite", text));
+    let right = ACCESS_KEYWORDS.into_iter().find(|(known, ..)| *known == word);
     let (_, effect, actions) = right.ok_or_else(|| format!("{word:?} is none of read, write, readwrite and deny"))?;
     topic::validate_filter(filter).map_err(|error| format!("{filter:?}: {error}"))?;
-    let at = |priority: u32| everything(priority + u32::from(effect == Effect::Allow), effect, actions);
+    let policy_at = |priority: u32| policy_for_all_topics(priority + u32::from(effect == PolicyEffect::Allow), effect, actions);
     let (clients, policy, resource) = match scope {
-        Scope::Anonymous => ("anonymous".to_owned(), Policy { anonymous: Some(true), ..at(TOPICS) }, literal(filter)),
-        Scope::User(name) => {
-            let is_plain = name.len() <= LONGEST_NAME && !name.contains(char::is_control);
-            let shown = if is_plain { name.to_owned() } else { fingerprint(name.as_bytes()) };
-            let policy = Policy { username: Some(name.into()), literal: glob::has_wildcard(name), ..at(TOPICS) };
-            (format!("user-{shown}"), policy, literal(filter))
+        AclScope::Anonymous => ("anonymous".to_owned(), Policy { anonymous: Some(true), ..policy_at(TOPIC_PRIORITY) }, literal_resource(filter)),
+        AclScope::User(name) => {
+            let is_plain = name.len() <= MAX_USERNAME_BYTES_IN_POLICY_NAME && !name.contains(char::is_control);
+            let label = if is_plain { name.to_owned() } else { fingerprint(name.as_bytes()) };
+            let policy = Policy { username: Some(name.into()), literal: glob::has_wildcard(name), ..policy_at(TOPIC_PRIORITY) };
+            (format!("user-{label}"), policy, literal_resource(filter))
         }
         // Mosquitto skips it for clients without a username, also where it denies.
-        Scope::Pattern if filter.contains("%u") => {
-            ("pattern-users".to_owned(), Policy { anonymous: Some(false), ..at(PATTERNS) }, pattern(filter))
+        AclScope::Pattern if filter.contains("%u") => {
+            ("pattern-users".to_owned(), Policy { anonymous: Some(false), ..policy_at(PATTERN_PRIORITY) }, pattern_resource(filter))
         }
-        Scope::Pattern => ("pattern".to_owned(), at(PATTERNS), pattern(filter)),
+        AclScope::Pattern => ("pattern".to_owned(), policy_at(PATTERN_PRIORITY), pattern_resource(filter)),
     };
     policies.entry(format!("acl-{clients}-{word}")).or_insert(policy).resources.push(resource);
     Ok(())
 }
 
-fn everything(priority: u32, effect: Effect, actions: &[Action]) -> Policy {
-    Policy { priority, actions: actions.to_vec(), ..Policy::of(effect, Action::Publish, Vec::new()) }
+fn policy_for_all_topics(priority: u32, effect: PolicyEffect, actions: &[PolicyAction]) -> Policy {
+    Policy { priority, actions: actions.to_vec(), ..Policy::new(effect, PolicyAction::Publish, Vec::new()) }
 }
 
 /// `None` if there is only one.
-fn first_word(text: &str) -> Option<(&str, &str)> {
+fn split_first_word(text: &str) -> Option<(&str, &str)> {
     text.split_once([' ', '\t']).map(|(word, rest)| (word, rest.trim_ascii()))
 }
 
@@ -158,15 +158,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_line_is_named_by_its_number_and_no_password_is_quoted() {
-        for wrong in ["user", "topic", "topic reed a", "pattern read a/#/b", "eve:s3cret"] {
-            let error = policies(&format!("# rules\n\n{wrong}\n")).expect_err(wrong);
-            assert!(error.line == 3 && !error.why.contains("s3cret"), "{error}");
+    fn errors_name_the_line_and_never_quote_a_password() {
+        for invalid in ["user", "topic", "topic reed a", "pattern read a/#/b", "eve:s3cret"] {
+            let error = parse_acl_file(&format!("# rules\n\n{invalid}\n")).expect_err(invalid);
+            assert!(error.line == 3 && !error.reason.contains("s3cret"), "{error}");
         }
         let good = format!("bob:$6$c2FsdA==${}==", "A".repeat(86));
-        for wrong in ["s3cret", "eve:s3cret", "eve:$s3cret", "eve:", &good[3..], &good, &good[1..60]] {
-            let error = users(&format!("{good}\n\n{wrong}\n")).expect_err(wrong);
-            assert!(error.line == 3 && !error.why.contains("s3cret"), "{error}");
+        for invalid in ["s3cret", "eve:s3cret", "eve:$s3cret", "eve:", &good[3..], &good, &good[1..60]] {
+            let error = parse_password_file(&format!("{good}\n\n{invalid}\n")).expect_err(invalid);
+            assert!(error.line == 3 && !error.reason.contains("s3cret"), "{error}");
         }
     }
 }

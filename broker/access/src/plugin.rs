@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use rollcall_proto::session::ConnectRequest;
-use rollcall_state::roster::Entered;
+use rollcall_state::roster::RegistryChange;
 
-use crate::{Attributes, Policy, Proof, Refusal, Shown, Who, Wish};
+use crate::{ClientAttributes, Policy, Proof, Refusal, PeerCertificate, Principal, AccessRequest};
 
 /// What is added to the configured methods and policies of one listener.
 #[derive(Clone, Default)]
@@ -27,7 +27,7 @@ pub struct AccessPlugins {
 pub struct Login<'a> {
     pub request: &'a ConnectRequest,
     /// The client's certificate, already verified.
-    pub certificate: Option<&'a Shown>,
+    pub certificate: Option<&'a PeerCertificate>,
     /// The server name that the client sent in its TLS handshake.
     pub host: Option<&'a str>,
     /// The client's address, from the PROXY header where the listener has one.
@@ -58,19 +58,19 @@ pub trait Authenticator: Send + Sync + 'static {
 pub trait Authorizer: Send + Sync + 'static {
     /// Called when a client has authenticated, and again when a change in the registry concerns it. It must not block.
     /// `allows_by_default` is `access.default`, for requests on which the authorizer has no opinion.
-    fn for_client(self: Arc<Self>, client: Who<'_>, allows_by_default: bool) -> Arc<dyn ClientAuthorizer>;
+    fn for_client(self: Arc<Self>, client: Principal<'_>, allows_by_default: bool) -> Arc<dyn ClientAuthorizer>;
 }
 
 /// An [`Authorizer`]'s decisions for one connection.
 pub trait ClientAuthorizer: Any + Send + Sync {
     /// The decision, if it is known without waiting. This runs for every message, so it must be cheap.
-    fn cached(&self, request: Wish<'_>) -> Option<bool>;
+    fn cached(&self, request: AccessRequest<'_>) -> Option<bool>;
 
     /// Makes a decision that is not [`cached`](Self::cached). The connection's later messages wait for it, in order.
     ///
     /// # Errors
     /// [`Refusal::Busy`] if no decision is possible now. The request is not carried out.
-    fn authorize<'a>(&'a self, request: Wish<'a>) -> BoxFuture<'a, Result<bool, Refusal>>;
+    fn authorize<'a>(&'a self, request: AccessRequest<'a>) -> BoxFuture<'a, Result<bool, Refusal>>;
 
     /// Whether `newer` would decide the same. If so, the connection keeps `self` and its cache.
     fn is_equivalent(&self, _newer: &dyn ClientAuthorizer) -> bool {
@@ -82,7 +82,7 @@ pub trait ClientAuthorizer: Any + Send + Sync {
 ///
 /// A device has one session in the cluster under its username, whatever its client id is. It may be a gateway that acts for
 /// other devices.
-pub trait Device: Any + Debug + Send + Sync {
+pub trait DeviceIdentity: Any + Debug + Send + Sync {
     /// Checks that the device may stay connected. Called after its claim, and whenever its entry has changed.
     ///
     /// # Errors
@@ -91,19 +91,19 @@ pub trait Device: Any + Debug + Send + Sync {
 
     /// If the request is about a device that this gateway may act for, returns the gateway's own equivalent of its topic or
     /// filter. Unless a policy decides about the request itself, it is allowed if that equivalent is.
-    fn delegate(&self, request: Wish<'_>) -> Option<String>;
+    fn delegate(&self, request: AccessRequest<'_>) -> Option<String>;
 
     /// Whether a message belongs to another device, although this one has a subscription or a permission that covers its topic.
     /// The device then does not receive it, unless it is addressed to the device's session, and cannot leave it as a will.
-    fn is_foreign(&self, request: Wish<'_>) -> bool;
+    fn is_foreign(&self, request: AccessRequest<'_>) -> bool;
 }
 
-/// Keeps [`Device`]s in sections of the cluster's registry that this crate does not know.
+/// Keeps [`DeviceIdentity`]s in sections of the cluster's registry that this crate does not know.
 ///
 /// The two notifications are called while the roster applies its log. They must be quick, and must not lock the roster.
 pub trait DeviceRegistry: Send + Sync + 'static {
     /// An entry of such a section was written or removed. Returns the username of a device that must be revalidated.
-    fn on_entry_changed(&self, change: &Entered) -> Option<String>;
+    fn on_entry_changed(&self, change: &RegistryChange) -> Option<String>;
 
     /// Any entry may have changed, for example because a snapshot was installed.
     fn on_registry_replaced(&self);
@@ -112,5 +112,5 @@ pub trait DeviceRegistry: Send + Sync + 'static {
     fn gateways_of(&self, username: &str) -> Vec<String>;
 
     /// The attributes and policies that the device with this username gets when it connects. Dry runs use them.
-    fn grants(&self, username: &str) -> Option<(Attributes, Arc<[Policy]>)>;
+    fn grants(&self, username: &str) -> Option<(ClientAttributes, Arc<[Policy]>)>;
 }

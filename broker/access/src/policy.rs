@@ -1,33 +1,33 @@
 //! Policies: who may connect, publish and subscribe, and to which topics.
 
-pub(super) mod applied;
+pub(super) mod resolved;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rollcall_proto::topic;
 use rollcall_state::roster::level::{LISTENER_POLICIES, MIGRATION};
-use rollcall_util::addresses::Addresses;
+use rollcall_util::addresses::AddressMatcher;
 use serde::{Deserialize, Serialize};
 
 use crate::files::PolicyFile;
 
 /// What else is known about a client, for variables in policies: `Claim.site` → `berlin`.
-pub type Attributes = BTreeMap<String, String>;
+pub type ClientAttributes = BTreeMap<String, String>;
 
-pub static NO_ATTRIBUTES: Attributes = Attributes::new();
+pub static NO_ATTRIBUTES: ClientAttributes = ClientAttributes::new();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-pub enum Effect {
+#[schema(as = Effect)] pub enum PolicyEffect {
     Allow,
     Deny,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub enum Action {
+#[schema(as = Action)] pub enum PolicyAction {
     #[serde(rename = "connect")]
     Connect,
     #[serde(rename = "pub")]
@@ -43,7 +43,7 @@ pub enum Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-pub enum Match {
+#[schema(as = Match)] pub enum ResourceMatch {
     /// It is the same text as a resource: wildcards stand only for themselves.
     Exact,
     /// A resource covers all topics of the filter.
@@ -59,8 +59,8 @@ pub struct Policy {
     /// Policies with lower numbers come first.
     #[serde(default)]
     pub(super) priority: u32,
-    pub(super) effect: Effect,
-    pub(super) actions: Vec<Action>,
+    pub(super) effect: PolicyEffect,
+    pub(super) actions: Vec<PolicyAction>,
     /// Topic filters. They may contain variables: `${Username}` and `${ClientId}`; `${Certificate.Subject.CN}` (or `O`,
     /// `OU` …) from the client's certificate; `${Claim.NAME}` from its token; `${client.attributes.NAME}` from its
     /// entry in the registry; `${Device.ProductKey}` and `${Device.Name}` for devices of products. Filters that begin
@@ -82,11 +82,11 @@ pub struct Policy {
     pub(super) anonymous: Option<bool>,
     /// Left out: a policy that allows must cover the whole filter, and one that denies any part of it.
     #[serde(default, rename = "match", skip_serializing_if = "Option::is_none")]
-    pub(super) matching: Option<Match>,
+    pub(super) matching: Option<ResourceMatch>,
     /// An address, a network or a pattern: `10.0.0.0/8`, `10.0.*`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
-    pub(super) ip: Option<Addresses>,
+    pub(super) ip: Option<AddressMatcher>,
     /// Only clients of the listeners with these names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) listeners: Vec<String>,
@@ -101,19 +101,19 @@ pub struct Policy {
     pub(super) file: Option<Arc<PolicyFile>>,
 }
 
-const DOLLAR: &str = "${$}";
-const USERNAME: &str = "Username";
-const CLIENT_ID: &str = "ClientId";
+const ESCAPED_DOLLAR: &str = "${$}";
+const USERNAME_VARIABLE: &str = "Username";
+const CLIENT_ID_VARIABLE: &str = "ClientId";
 /// All other variables begin with one of these.
-const ATTRIBUTES: [&str; 4] = ["Certificate.Subject.", "Claim.", "client.", "Device."];
+const ATTRIBUTE_PREFIXES: [&str; 4] = ["Certificate.Subject.", "Claim.", "client.", "Device."];
 
 impl Policy {
     /// A policy that allows these actions on these topics, without further conditions.
-    pub fn allowing(actions: &[Action], resources: Vec<String>) -> Self {
-        Policy { actions: actions.to_vec(), ..Policy::of(Effect::Allow, Action::Connect, resources) }
+    pub fn allowing(actions: &[PolicyAction], resources: Vec<String>) -> Self {
+        Policy { actions: actions.to_vec(), ..Policy::new(PolicyEffect::Allow, PolicyAction::Connect, resources) }
     }
 
-    pub fn of(effect: Effect, action: Action, resources: Vec<String>) -> Self {
+    pub fn new(effect: PolicyEffect, action: PolicyAction, resources: Vec<String>) -> Self {
         Policy {
             priority: 0,
             effect,
@@ -150,8 +150,8 @@ impl Policy {
         self.literal
             || self.anonymous.is_some()
             || self.matching.is_some()
-            || self.actions.contains(&Action::Receive)
-            || self.resources.iter().any(|resource| resource.contains(DOLLAR))
+            || self.actions.contains(&PolicyAction::Receive)
+            || self.resources.iter().any(|resource| resource.contains(ESCAPED_DOLLAR))
     }
 
     /// # Errors
@@ -163,19 +163,19 @@ impl Policy {
         if let Some(qos) = self.qos.iter().find(|qos| **qos > 2) {
             return Err(format!("qos: {qos} is none of 0, 1 and 2"));
         }
-        if let Some(name) = self.listeners.iter().find(|name| !rollcall_config::is_name(name)) {
+        if let Some(name) = self.listeners.iter().find(|name| !rollcall_config::is_valid_name(name)) {
             return Err(format!("listeners: {name:?} is not the name of a listener"));
         }
         if let Some(ip) = &self.ip {
-            ip.check().map_err(|error| format!("ip: {error}"))?;
+            ip.validate().map_err(|error| format!("ip: {error}"))?;
         }
         for resource in &self.resources {
             let is_known = |name: &str| {
-                [USERNAME, CLIENT_ID].contains(&name) || ATTRIBUTES.iter().any(|begin| name.starts_with(begin))
+                [USERNAME_VARIABLE, CLIENT_ID_VARIABLE].contains(&name) || ATTRIBUTE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
             };
-            let plain = filled_in(resource, |name| is_known(name).then_some("x")).ok_or_else(|| {
+            let plain = expand_variables(resource, |name| is_known(name).then_some("x")).ok_or_else(|| {
                 format!(
-                    "resources: {resource:?} has a variable that is none of ${{{USERNAME}}}, ${{{CLIENT_ID}}}, \
+                    "resources: {resource:?} has a variable that is none of ${{{USERNAME_VARIABLE}}}, ${{{CLIENT_ID_VARIABLE}}}, \
                      ${{Certificate.Subject.…}}, ${{Claim.…}}, ${{client.…}} and ${{Device.…}}"
                 )
             })?;
@@ -186,7 +186,7 @@ impl Policy {
 }
 
 /// The resource with its variables replaced; `None` if one of them has no value.
-pub(super) fn filled_in<T: AsRef<str>>(resource: &str, value: impl Fn(&str) -> Option<T>) -> Option<String> {
+pub(super) fn expand_variables<T: AsRef<str>>(resource: &str, value: impl Fn(&str) -> Option<T>) -> Option<String> {
     let mut text = String::with_capacity(resource.len());
     let mut rest = resource;
     while let Some((before, variable)) = rest.split_once("${") {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Attributes, Device, Policy};
+use super::{ClientAttributes, DeviceIdentity, Policy};
 
 #[derive(Clone, Debug, Default)]
 pub struct Proof {
@@ -15,9 +15,9 @@ pub struct Proof {
     /// Whoever vouches for the client says that it is a superuser.
     pub is_superuser: bool,
     pub username: Option<String>,
-    pub attributes: Attributes,
+    pub attributes: ClientAttributes,
     pub policies: Arc<[Policy]>,
-    pub device: Option<Arc<dyn Device>>,
+    pub device: Option<Arc<dyn DeviceIdentity>>,
     /// For a client that does not know its own yet.
     pub client_id: Option<String>,
     /// Topic and payload of a message that this client gets before any other.

@@ -1,14 +1,14 @@
 //! The sections of the cluster's registry that say who may connect, and what they may do.
 
-pub const USERS: &str = "users";
-pub const POLICIES: &str = "policies";
-pub const BLOCK_RULES: &str = "block-rules";
-pub const CA_CERTIFICATES: &str = "ca-certificates";
-pub const DEVICE_CERTIFICATES: &str = "device-certificates";
-pub const CLIENTS: &str = "clients";
-pub const CLIENT_GROUPS: &str = "client-groups";
-pub const TOPIC_SPACES: &str = "topic-spaces";
-pub const PERMISSION_BINDINGS: &str = "permission-bindings";
+pub const USERS_SECTION: &str = "users";
+pub const POLICIES_SECTION: &str = "policies";
+pub const BLOCK_RULES_SECTION: &str = "block-rules";
+pub const CA_CERTIFICATES_SECTION: &str = "ca-certificates";
+pub const DEVICE_CERTIFICATES_SECTION: &str = "device-certificates";
+pub const CLIENTS_SECTION: &str = "clients";
+pub const CLIENT_GROUPS_SECTION: &str = "client-groups";
+pub const TOPIC_SPACES_SECTION: &str = "topic-spaces";
+pub const PERMISSION_BINDINGS_SECTION: &str = "permission-bindings";
 
 /// The most characters that the name of a user or a rule may have.
-pub const LONGEST_NAME: usize = 256;
+pub const MAX_NAME_CHARS: usize = 256;

@@ -4,15 +4,15 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::client::Entry;
-use super::group::Query;
-use super::policy::Action;
-use super::{Effect, Policy};
+use super::client::ClientEntry;
+use super::group::GroupQuery;
+use super::policy::PolicyAction;
+use super::{PolicyEffect, Policy};
 
 /// The group of all clients in the registry.
-pub const ALL: &str = "$all";
+pub const ALL_CLIENTS_GROUP: &str = "$all";
 /// Templates that a topic space may have.
-const TEMPLATES: usize = 10;
+const MAX_TEMPLATES: usize = 10;
 
 /// Clients in the registry, chosen by their attributes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ pub struct TopicSpace {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub enum Permission {
+#[schema(as = Permission)] pub enum TopicSpacePermission {
     Publisher,
     Subscriber,
 }
@@ -47,14 +47,14 @@ pub struct PermissionBinding {
     /// `$all` stands for all clients in the registry.
     pub client_group: String,
     pub topic_space: String,
-    pub permission: Permission,
+    pub permission: TopicSpacePermission,
 }
 
 impl ClientGroup {
     /// # Errors
     /// What is wrong with it, and what to do.
     pub fn check(&self) -> Result<(), String> {
-        Query::parse(&self.query).map(drop).map_err(|error| format!("query: {error}"))
+        GroupQuery::parse(&self.query).map(drop).map_err(|error| format!("query: {error}"))
     }
 }
 
@@ -62,51 +62,51 @@ impl TopicSpace {
     /// # Errors
     /// What is wrong with it, and what to do.
     pub fn check(&self) -> Result<(), String> {
-        if self.templates.is_empty() || self.templates.len() > TEMPLATES {
-            return Err(format!("templates: give 1 to {TEMPLATES}"));
+        if self.templates.is_empty() || self.templates.len() > MAX_TEMPLATES {
+            return Err(format!("templates: give 1 to {MAX_TEMPLATES}"));
         }
-        self.policy(Permission::Publisher).check().map_err(|error| error.replacen("resources", "templates", 1))
+        self.to_policy(TopicSpacePermission::Publisher).check().map_err(|error| error.replacen("resources", "templates", 1))
     }
 
-    fn policy(&self, permission: Permission) -> Policy {
+    fn to_policy(&self, permission: TopicSpacePermission) -> Policy {
         let action = match permission {
-            Permission::Publisher => Action::Publish,
-            Permission::Subscriber => Action::Subscribe,
+            TopicSpacePermission::Publisher => PolicyAction::Publish,
+            TopicSpacePermission::Subscriber => PolicyAction::Subscribe,
         };
-        Policy::of(Effect::Allow, action, self.templates.clone())
+        Policy::new(PolicyEffect::Allow, action, self.templates.clone())
     }
 }
 
 /// A permission binding with its group and topic space looked up.
 #[derive(Clone, Debug)]
-pub struct Grant {
+pub struct ResolvedBinding {
     /// The binding's.
     pub name: String,
     /// `None`: all clients in the registry.
-    group: Option<Query>,
+    group: Option<GroupQuery>,
     pub policy: Policy,
 }
 
-impl Grant {
-    pub fn is_for(&self, client: &Entry) -> bool {
-        self.group.as_ref().is_none_or(|query| query.holds(&client.client.attributes))
+impl ResolvedBinding {
+    pub fn applies_to(&self, client: &ClientEntry) -> bool {
+        self.group.as_ref().is_none_or(|query| query.matches(&client.client.attributes))
     }
 }
 
 /// Bindings whose group or topic space does not exist are left out.
-pub fn grants(
+pub fn resolve_bindings(
     groups: Vec<(String, ClientGroup)>,
     spaces: Vec<(String, TopicSpace)>,
     bindings: Vec<(String, PermissionBinding)>,
-) -> Vec<Grant> {
+) -> Vec<ResolvedBinding> {
     let groups: HashMap<_, _> = groups.into_iter().collect();
     let spaces: HashMap<_, _> = spaces.into_iter().collect();
-    let of = |(name, binding): (String, PermissionBinding)| {
+    let resolve = |(name, binding): (String, PermissionBinding)| {
         let group = match binding.client_group.as_str() {
-            ALL => None,
-            group => Some(Query::parse(&groups.get(group)?.query).ok()?),
+            ALL_CLIENTS_GROUP => None,
+            group => Some(GroupQuery::parse(&groups.get(group)?.query).ok()?),
         };
-        Some(Grant { name, group, policy: spaces.get(&binding.topic_space)?.policy(binding.permission) })
+        Some(ResolvedBinding { name, group, policy: spaces.get(&binding.topic_space)?.to_policy(binding.permission) })
     };
-    bindings.into_iter().filter_map(of).collect()
+    bindings.into_iter().filter_map(resolve).collect()
 }

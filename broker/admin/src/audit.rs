@@ -2,7 +2,7 @@
 //! page and `rollcall ctl audit`.
 
 pub(super) mod journal;
-mod sentence;
+mod description;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -25,106 +25,106 @@ use tokio::{task::spawn_blocking, time::timeout};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{
-    auth::Who,
-    auth::role::{Role, is_harmless},
-    extract::QueryOf,
+    auth::AdminPrincipal,
+    auth::role::{Role, is_safe_method},
+    extract::ApiQuery,
     paging,
     problem::Problem,
     relay,
     state::AdminState,
 };
-use journal::{Change, Journal};
+use journal::{AuditEntry, AuditJournal};
 
 /// How long the list waits for another node.
-const PATIENCE: Duration = Duration::from_secs(3);
+const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Bytes of another node's answer.
-const LARGEST: usize = 4 << 20;
+const MAX_PEER_RESPONSE_BYTES: usize = 4 << 20;
 /// Characters that are kept of each text that the caller has chosen.
 const MAX_TEXT_CHARS: usize = 300;
-const BACKUP: &str = "/api/v1/backup";
+const BACKUP_PATH: &str = "/api/v1/backup";
 
 /// What programs do all day is only in the log: otherwise nothing else would be left on the list.
-const TRAFFIC: [&str; 4] = ["/api/v1/publish", "/api/v1/rrpc", "/api/v5/publish", "/api/v5/publish/bulk"];
+const HIGH_VOLUME_PATHS: [&str; 4] = ["/api/v1/publish", "/api/v1/rrpc", "/api/v5/publish", "/api/v5/publish/bulk"];
 
 /// What only the body of a request tells. Its handler adds it to the extensions of the answer.
 #[derive(Clone)]
-pub(super) enum Detail {
-    Who(String, Role),
-    What(String),
+pub(super) enum AuditDetail {
+    Principal(String, Role),
+    Description(String),
 }
 
 /// Notes a request when it is dropped, so also if the client does not wait for the answer.
-pub(super) struct Record {
-    journal: Arc<Journal>,
+pub(super) struct AuditGuard {
+    journal: Arc<AuditJournal>,
     peer: Option<SocketAddr>,
-    change: Change,
-    is_kept: bool,
+    entry: AuditEntry,
+    should_persist: bool,
 }
 
-impl Record {
+impl AuditGuard {
     /// `who`: `None` for somebody unknown. Their requests are only in the log, because anybody can send many of them.
-    pub(super) fn new<B>(journal: &Arc<Journal>, request: &Request<B>, who: Option<&Who>) -> Self {
+    pub(super) fn new<B>(journal: &Arc<AuditJournal>, request: &Request<B>, principal: Option<&AdminPrincipal>) -> Self {
         let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
         let path = request.uri().path();
-        let is_traffic = TRAFFIC.contains(&path) && who.is_some_and(|who| who.session.is_none());
-        let change = Change {
+        let is_high_volume = HIGH_VOLUME_PATHS.contains(&path) && principal.is_some_and(|principal| principal.session.is_none());
+        let entry = AuditEntry {
             time: wall_ms(),
-            user: who.and_then(|who| who.user.clone()),
-            role: who.map(|who| who.role),
+            user: principal.and_then(|principal| principal.user.clone()),
+            role: principal.map(|principal| principal.role),
             address: peer.map(|peer| peer.ip().to_canonical().to_string()),
             forwarded_for: forwarded_for(request.headers()),
-            node: journal.node().to_owned(),
-            what: shortened(&sentence::of(request.method().as_str(), request.uri())),
-            method: shortened(request.method().as_str()),
-            path: shortened(path),
+            node: journal.node_name().to_owned(),
+            description: sanitize(&description::describe_request(request.method().as_str(), request.uri())),
+            method: sanitize(request.method().as_str()),
+            path: sanitize(path),
             status: None,
         };
-        Self { journal: journal.clone(), peer, change, is_kept: who.is_some() && !is_traffic }
+        Self { journal: journal.clone(), peer, entry, should_persist: principal.is_some() && !is_high_volume }
     }
 
     /// What somebody did at the provider, who was unknown when the request came.
-    pub(super) fn of_person(mut self, user: &str, role: Option<Role>, what: String) -> Self {
-        self.change = Change { user: Some(user.to_owned()), role, what, ..self.change.clone() };
-        self.is_kept = true;
+    pub(super) fn with_oidc_user(mut self, user: &str, role: Option<Role>, description: String) -> Self {
+        self.entry = AuditEntry { user: Some(user.to_owned()), role, description, ..self.entry.clone() };
+        self.should_persist = true;
         self
     }
 
-    pub(super) fn with(mut self, detail: Option<&Detail>) -> Self {
+    pub(super) fn with_detail(mut self, detail: Option<&AuditDetail>) -> Self {
         match detail {
-            Some(Detail::Who(user, role)) => {
-                self.change.user = Some(user.clone());
-                self.change.role = Some(*role);
-                self.is_kept = true;
+            Some(AuditDetail::Principal(user, role)) => {
+                self.entry.user = Some(user.clone());
+                self.entry.role = Some(*role);
+                self.should_persist = true;
             }
-            Some(Detail::What(what)) => self.change.what = shortened(what),
+            Some(AuditDetail::Description(description)) => self.entry.description = sanitize(description),
             None => {}
         }
         self
     }
 
     pub(super) fn finish(mut self, status: StatusCode) {
-        self.change.status = Some(status.as_u16());
+        self.entry.status = Some(status.as_u16());
     }
 }
 
-impl Drop for Record {
+impl Drop for AuditGuard {
     fn drop(&mut self) {
-        let Change { user, role, method, path, status, .. } = &self.change;
+        let AuditEntry { user, role, method, path, status, .. } = &self.entry;
         let role = role.map_or_else(|| "none".to_owned(), |role| role.to_string());
         let peer = self.peer.map(|peer| peer.to_string());
         tracing::info!(target: "audit", role, user, peer, method, path, status, "HTTP request");
-        if self.is_kept {
-            self.journal.note(&self.change);
+        if self.should_persist {
+            self.journal.append(&self.entry);
         }
     }
 }
 
 /// Whether the request may change something, or takes all data out of the cluster.
 pub(super) fn is_audited<B>(request: &Request<B>) -> bool {
-    !is_harmless(request.method()) || request.uri().path() == BACKUP
+    !is_safe_method(request.method()) || request.uri().path() == BACKUP_PATH
 }
 
-fn shortened(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     escape_controls(text).chars().take(MAX_TEXT_CHARS).collect()
 }
 
@@ -151,7 +151,7 @@ pub(super) struct AuditQuery {
 /// Changes, the newest first.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct AuditList {
-    items: Vec<Change>,
+    items: Vec<AuditEntry>,
     /// Send it as `cursor` to get the next page; null on the last page.
     next: Option<String>,
     /// Nodes that do not answer now: what they have got is missing.
@@ -163,7 +163,7 @@ pub struct AuditList {
 /// Each node keeps at least the newest 2 MiB, which are several thousand requests, each of the changes by admins, of those by
 /// operators, and of all other and refused requests. Older ones are in its log.
 #[utoipa::path(
-    get, path = "/api/v1/audit", tag = "cluster", params(AuditQuery),
+    get, operation_id = "audit", path = "/api/v1/audit", tag = "cluster", params(AuditQuery),
     responses(
         (status = 200, description = "One page of the list", body = AuditList),
         (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
@@ -171,22 +171,22 @@ pub struct AuditList {
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn audit(
+pub(super) async fn list_audit_entries(
     State(state): State<AdminState>,
-    QueryOf(query): QueryOf<AuditQuery>,
+    ApiQuery(query): ApiQuery<AuditQuery>,
 ) -> Result<Json<AuditList>, Problem> {
-    let limit = paging::limit(query.limit, paging::MOST)?;
+    let limit = paging::validate_limit(query.limit, paging::MAX_PAGE_SIZE)?;
     let cluster = state.cluster()?;
-    let journal = state.audit.clone();
+    let journal = state.audit_journal.clone();
     let search = query.search.clone().unwrap_or_default().to_lowercase();
-    let own = spawn_blocking(move || journal.newest(limit + 1, query.cursor, &search));
-    let others = if state.is_relayed { Vec::new() } else { others(&state, cluster, limit, &query).await };
-    let own = own.await.unwrap_or_else(|cause| Err(std::io::Error::other(cause)));
-    let mut items = own.map_err(|cause| Problem::internal(format!("the list of changes cannot be read: {cause}")))?;
+    let local_entries = spawn_blocking(move || journal.read_newest(limit + 1, query.cursor, &search));
+    let peer_pages = if state.is_relayed { Vec::new() } else { query_peers(&state, cluster, limit, &query).await };
+    let local_entries = local_entries.await.unwrap_or_else(|cause| Err(std::io::Error::other(cause)));
+    let mut items = local_entries.map_err(|cause| Problem::internal(format!("the list of changes cannot be read: {cause}")))?;
     let mut missing = Vec::new();
     let mut has_more = false;
-    for (node, answer) in others {
-        match answer {
+    for (node, response) in peer_pages {
+        match response {
             Some(list) => {
                 has_more |= list.next.is_some();
                 items.extend(list.items);
@@ -194,11 +194,11 @@ pub(super) async fn audit(
             None => missing.push(node),
         }
     }
-    Ok(Json(page(items, limit, has_more, missing)))
+    Ok(Json(merge_page(items, limit, has_more, missing)))
 }
 
 /// What the other nodes have, by their names.
-async fn others(
+async fn query_peers(
     state: &AdminState,
     cluster: &Cluster,
     limit: usize,
@@ -207,28 +207,28 @@ async fn others(
     let cursor = query.cursor.map(|cursor| format!("&cursor={cursor}")).unwrap_or_default();
     let search = utf8_percent_encode(query.search.as_deref().unwrap_or_default(), NON_ALPHANUMERIC);
     // One more than fits, so that this node knows whether there is another page.
-    let path = format!("/api/v1/audit?limit={}&search={search}{cursor}", (limit + 1).min(paging::MOST));
+    let path = format!("/api/v1/audit?limit={}&search={search}{cursor}", (limit + 1).min(paging::MAX_PAGE_SIZE));
     let roster = cluster.roster().clone();
-    let asked = roster.nodes().filter(|node| node.id() != cluster.me()).map(|node| {
+    let requests = roster.nodes().filter(|node| node.id() != cluster.node_id()).map(|node| {
         let name = node.name.clone();
         let id = node.id();
         let path = &path;
         let is_silent = node.state() == NodeState::Down || cluster.silence_of(id).is_some();
         async move {
-            let answer = async {
-                let answer = relay::to(state, id, path).await.ok().filter(|answer| answer.status().is_success())?;
-                let body = to_bytes(answer.into_body(), LARGEST).await.ok()?;
+            let response = async {
+                let response = relay::forward_get(state, id, path).await.ok().filter(|response| response.status().is_success())?;
+                let body = to_bytes(response.into_body(), MAX_PEER_RESPONSE_BYTES).await.ok()?;
                 serde_json::from_slice(&body).ok()
             };
-            (name, if is_silent { None } else { timeout(PATIENCE, answer).await.ok().flatten() })
+            (name, if is_silent { None } else { timeout(PEER_REQUEST_TIMEOUT, response).await.ok().flatten() })
         }
     });
-    join_all(asked).await
+    join_all(requests).await
 }
 
 /// One page of what the nodes have; `has_more`: some have older entries that are not among these.
-fn page(mut items: Vec<Change>, limit: usize, has_more: bool, missing: Vec<String>) -> AuditList {
-    items.sort_by_key(|change| std::cmp::Reverse(change.time));
+fn merge_page(mut items: Vec<AuditEntry>, limit: usize, has_more: bool, missing: Vec<String>) -> AuditList {
+    items.sort_by_key(|entry| std::cmp::Reverse(entry.time));
     // What has happened in the same millisecond stays together: the next page begins before it.
     let mut end = items.len().min(limit);
     while end < items.len() && items[end].time == items[end - 1].time {
@@ -244,8 +244,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_ends_between_two_milliseconds() {
-        let change = |time| Change {
+    fn page_never_splits_entries_of_the_same_millisecond() {
+        let entry = |time| AuditEntry {
             time,
             user: None,
             role: None,
@@ -254,13 +254,13 @@ mod tests {
             node: "a".into(),
             method: "PUT".into(),
             path: "/".into(),
-            what: "do it".into(),
+            description: "do it".into(),
             status: None,
         };
-        let list = page([1, 5, 3, 3, 4].map(change).into(), 3, false, Vec::new());
-        assert_eq!(list.items.iter().map(|change| change.time).collect::<Vec<_>>(), [5, 4, 3, 3]);
+        let list = merge_page([1, 5, 3, 3, 4].map(entry).into(), 3, false, Vec::new());
+        assert_eq!(list.items.iter().map(|entry| entry.time).collect::<Vec<_>>(), [5, 4, 3, 3]);
         assert_eq!(list.next.as_deref(), Some("3"));
-        assert_eq!(page([1, 2].map(change).into(), 2, false, Vec::new()).next, None);
-        assert_eq!(page([1, 2].map(change).into(), 2, true, Vec::new()).next.as_deref(), Some("1"));
+        assert_eq!(merge_page([1, 2].map(entry).into(), 2, false, Vec::new()).next, None);
+        assert_eq!(merge_page([1, 2].map(entry).into(), 2, true, Vec::new()).next.as_deref(), Some("1"));
     }
 }

@@ -3,7 +3,7 @@
 //! Programs send a token, or to `/api/v5` an API key. People at the live page have a cookie, which any node accepts.
 
 pub(super) mod credentials;
-mod keys;
+mod api_keys;
 pub(super) mod role;
 
 use std::sync::Arc;
@@ -21,157 +21,157 @@ use futures_util::StreamExt as _;
 use tokio::time::sleep;
 
 use super::{
-    audit::{Record, is_audited},
+    audit::{AuditGuard, is_audited},
     problem::Problem,
     state::AdminState,
 };
 use crate::routes::RouteRoles;
-use credentials::{API_KEY, Credentials, Session};
-use role::{Role, is_emqx, is_harmless};
+use credentials::{API_KEY_PREFIX, AdminCredentials, LoginSession};
+use role::{Role, is_emqx_path, is_safe_method};
 
 /// The names of the cookie. Browsers accept the first one only by TLS, and from no other host.
-pub(super) const COOKIES: [&str; 2] = ["__Host-rollcall", "rollcall"];
+pub(super) const SESSION_COOKIE_NAMES: [&str; 2] = ["__Host-rollcall", "rollcall"];
 /// The page sends this header. Other sites cannot: browsers would first ask this node whether they may, and it says no.
-const FROM_PAGE: &str = "x-rollcall-page";
+const CSRF_HEADER: &str = "x-rollcall-page";
 /// The section of the registry with the sessions that were ended by signing out, until they would have expired.
-pub(super) const SIGNED_OUT: &str = "signed-out";
+pub(super) const SIGNED_OUT_SECTION: &str = "signed-out";
 /// How often the credentials of an open stream are checked again.
 const STREAM_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Who sends a request.
 #[derive(Clone, Debug)]
-pub(super) struct Who {
+pub(super) struct AdminPrincipal {
     /// The name of a person, or the configuration key of a token. `None` if nobody has to show anything.
     pub user: Option<String>,
     pub role: Role,
     /// For those who have shown a cookie.
-    pub session: Option<Session>,
+    pub session: Option<LoginSession>,
 }
 
 impl AdminState {
-    fn who(&self, request: &Request<()>) -> Option<Who> {
+    fn authenticate(&self, request: &Request<()>) -> Option<AdminPrincipal> {
         let credentials = self.credentials.load();
-        if !credentials.are_needed() {
-            return Some(Who { user: None, role: Role::Admin, session: None });
+        if !credentials.is_auth_required() {
+            return Some(AdminPrincipal { user: None, role: Role::Admin, session: None });
         }
-        if let Some(who) = with_api_key(&credentials, request) {
-            return Some(who);
+        if let Some(principal) = authenticate_api_key(&credentials, request) {
+            return Some(principal);
         }
-        if let Some(shown) = shown(request, "bearer") {
-            let role = credentials.role_of(shown)?;
-            return Some(Who { user: Some(role.key().to_owned()), role, session: None });
+        if let Some(token) = authorization_value(request, "bearer") {
+            let role = credentials.role_of_token(token)?;
+            return Some(AdminPrincipal { user: Some(role.token_config_key().to_owned()), role, session: None });
         }
-        let session = COOKIES.iter().find_map(|name| credentials.session_of(cookie(request.headers(), name)?))?;
-        let is_over = self.cluster().is_ok_and(|cluster| cluster.roster().entry(SIGNED_OUT, &session.id).is_some());
-        (!is_over).then(|| Who { user: Some(session.user.clone()), role: session.role, session: Some(session) })
+        let session = SESSION_COOKIE_NAMES.iter().find_map(|name| credentials.verify_cookie(cookie_value(request.headers(), name)?))?;
+        let is_signed_out = self.cluster().is_ok_and(|cluster| cluster.roster().registry_entry(SIGNED_OUT_SECTION, &session.id).is_some());
+        (!is_signed_out).then(|| AdminPrincipal { user: Some(session.user.clone()), role: session.role, session: Some(session) })
     }
 }
 
 /// The value of a cookie.
-pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub(super) fn cookie_value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let all = headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
     all.flat_map(|line| line.split(';')).find_map(|pair| pair.trim().strip_prefix(name)?.strip_prefix('='))
 }
 
 /// Somebody who shows an API key, or the token that they got for it.
-fn with_api_key(credentials: &Credentials, request: &Request<()>) -> Option<Who> {
-    let path = Some(request.uri().path()).filter(|path| is_emqx(path))?;
-    let (user, key) = match shown(request, "basic") {
+fn authenticate_api_key(credentials: &AdminCredentials, request: &Request<()>) -> Option<AdminPrincipal> {
+    let path = Some(request.uri().path()).filter(|path| is_emqx_path(path))?;
+    let (user, key) = match authorization_value(request, "basic") {
         Some(encoded) => {
             let pair = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
             let (name, secret) = pair.split_once(':')?;
-            (format!("{API_KEY}{name}"), credentials.api_keys.proven(name, secret)?)
+            (format!("{API_KEY_PREFIX}{name}"), credentials.api_keys.verify(name, secret)?)
         }
-        None => credentials.logged_in(shown(request, "bearer")?)?,
+        None => credentials.verify_api_key_token(authorization_value(request, "bearer")?)?,
     };
     // Roles include each other, and none may only publish. The lowest one may do nothing in this API.
-    let role = if key.only_publishes && !path.starts_with("/api/v5/publish") { Role::Metrics } else { key.role };
-    Some(Who { user: Some(user), role, session: None })
+    let role = if key.is_publish_only && !path.starts_with("/api/v5/publish") { Role::Metrics } else { key.role };
+    Some(AdminPrincipal { user: Some(user), role, session: None })
 }
 
-/// What follows this scheme in the header `Authorization`.
-fn shown<'a>(request: &'a Request<()>, wanted: &str) -> Option<&'a str> {
-    let given = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?;
-    let (scheme, token) = given.split_once(' ')?;
-    scheme.eq_ignore_ascii_case(wanted).then(|| token.trim())
+/// What follows this scheme in the header `ClientAuthorization`.
+fn authorization_value<'a>(request: &'a Request<()>, expected_scheme: &str) -> Option<&'a str> {
+    let value = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, token) = value.split_once(' ')?;
+    scheme.eq_ignore_ascii_case(expected_scheme).then(|| token.trim())
 }
 
 /// Whether a page of another site, open in an operator's browser, may have sent this. Where no token is needed or a cookie is
 /// sent along, it would succeed.
-fn may_come_from_another_site(request: &Request<()>, who: &Who) -> bool {
-    if is_harmless(request.method()) {
+fn is_possible_csrf(request: &Request<()>, principal: &AdminPrincipal) -> bool {
+    if is_safe_method(request.method()) {
         return false;
     }
     let site = request.headers().get("sec-fetch-site").and_then(|site| site.to_str().ok());
-    let is_unmarked = who.session.is_some() && !request.headers().contains_key(FROM_PAGE);
-    is_unmarked || matches!(site, Some("cross-site" | "same-site"))
+    let lacks_csrf_header = principal.session.is_some() && !request.headers().contains_key(CSRF_HEADER);
+    lacks_csrf_header || matches!(site, Some("cross-site" | "same-site"))
 }
 
 /// Refuses requests without the role that their route needs, and records those that the audit list has.
 ///
 /// Handlers can extract `Extension<Option<Who>>`, and `Extension<Role>` if the caller is known.
-pub(super) async fn check(
+pub(super) async fn authorize_request(
     State((state, roles)): State<(AdminState, Arc<RouteRoles>)>,
     request: Request,
     next: Next,
 ) -> Response {
     let (head, body) = request.into_parts();
     let head = Request::from_parts(head, ());
-    let who = state.who(&head);
-    let record = is_audited(&head).then(|| Record::new(&state.audit, &head, who.as_ref()));
+    let principal = state.authenticate(&head);
+    let audit_guard = is_audited(&head).then(|| AuditGuard::new(&state.audit_journal, &head, principal.as_ref()));
     let route = head.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
-    let needed = roles.required(head.method(), route);
-    let refused = match (needed, &who) {
-        (_, Some(who)) if may_come_from_another_site(&head, who) => Some(Problem::foreign_page()),
+    let required_role = roles.required_role(head.method(), route);
+    let rejection = match (required_role, &principal) {
+        (_, Some(principal)) if is_possible_csrf(&head, principal) => Some(Problem::cross_site_request()),
         (None, _) => None,
         (Some(_), None) => Some(Problem::unauthorized()),
-        (Some(needed), Some(who)) => (who.role < needed).then(|| forbidden(who, needed)),
+        (Some(required_role), Some(principal)) => (principal.role < required_role).then(|| insufficient_role(principal, required_role)),
     };
-    let response = match refused {
+    let response = match rejection {
         Some(problem) => problem.into_response(),
         None => {
             let mut request = head.clone().map(|()| body);
-            if let Some(who) = &who {
-                request.extensions_mut().insert(who.role);
+            if let Some(principal) = &principal {
+                request.extensions_mut().insert(principal.role);
             }
-            request.extensions_mut().insert(who);
+            request.extensions_mut().insert(principal);
             next.run(request).await
         }
     };
-    if let Some(record) = record {
-        record.with(response.extensions().get()).finish(response.status());
+    if let Some(audit_guard) = audit_guard {
+        audit_guard.with_detail(response.extensions().get()).finish(response.status());
     }
-    match needed {
-        Some(needed) if response.body().size_hint().exact().is_none() => response
-            .map(|stream| Body::from_stream(stream.into_data_stream().take_until(loses_role(state, head, needed)))),
+    match required_role {
+        Some(required_role) if response.body().size_hint().exact().is_none() => response
+            .map(|stream| Body::from_stream(stream.into_data_stream().take_until(wait_for_role_loss(state, head, required_role)))),
         Some(_) | None => response,
     }
 }
 
 /// Waits until the credentials of a request no longer give the role: its sender has signed out, or a token, a key or a group was
 /// changed.
-async fn loses_role(state: AdminState, request: Request<()>, needed: Role) {
+async fn wait_for_role_loss(state: AdminState, request: Request<()>, required_role: Role) {
     loop {
         sleep(STREAM_RECHECK_INTERVAL).await;
-        if state.who(&request).is_none_or(|who| who.role < needed) {
+        if state.authenticate(&request).is_none_or(|principal| principal.role < required_role) {
             return;
         }
     }
 }
 
-fn forbidden(who: &Who, needed: Role) -> Problem {
-    let role = who.role;
-    if who.session.is_some() {
-        return Problem::forbidden(format!("this needs the role {needed}, but you are signed in with the role {role}"));
+fn insufficient_role(principal: &AdminPrincipal, required_role: Role) -> Problem {
+    let role = principal.role;
+    if principal.session.is_some() {
+        return Problem::forbidden(format!("this needs the role {required_role}, but you are signed in with the role {role}"));
     }
-    if who.user.as_ref().is_some_and(|user| user.starts_with(API_KEY)) {
+    if principal.user.as_ref().is_some_and(|user| user.starts_with(API_KEY_PREFIX)) {
         return Problem::forbidden(format!(
-            "this needs the role {needed}, which this key does not have in http.api_keys_file"
+            "this needs the role {required_role}, which this key does not have in http.api_keys_file"
         ));
     }
-    let other = if needed == Role::Operator { "http.operator_token or " } else { "" };
-    let key = if needed == Role::Operator { Role::Admin.key() } else { needed.key() };
+    let other = if required_role == Role::Operator { "http.operator_token or " } else { "" };
+    let key = if required_role == Role::Operator { Role::Admin.token_config_key() } else { required_role.token_config_key() };
     Problem::forbidden(format!(
-        "this needs the role {needed}, but the token is for the role {role}: send the token of {other}{key}"
+        "this needs the role {required_role}, but the token is for the role {role}: send the token of {other}{key}"
     ))
 }

@@ -3,7 +3,7 @@
 pub(super) mod activity;
 pub(super) mod backup;
 pub(super) mod changes;
-pub(super) mod inside;
+pub(super) mod diagnostics;
 pub(super) mod nodes;
 
 use std::io;
@@ -11,19 +11,19 @@ use std::io;
 use axum::{Json, extract::State};
 use rollcall_cluster::{Cluster, GroupStatus};
 use rollcall_proto::ids::{GroupId, LogIndex, NodeId};
-use rollcall_proto::schema::roster::Limits;
+use rollcall_proto::schema::roster::ConnectionLimits;
 use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{
-    condition::Condition,
-    extract::{BodyOf, QueryOf},
+    condition::ClusterCondition,
+    extract::{ApiJson, ApiQuery},
     problem::Problem,
     state::AdminState,
-    warnings::{self, Warning},
+    warnings::{self, ClusterWarning},
 };
-use nodes::name_of;
+use nodes::node_name;
 
 /// The cluster as the node that answers sees it.
 #[derive(Debug, Serialize, ToSchema)]
@@ -45,9 +45,9 @@ pub struct ClusterView {
     /// The number of connections, as `max_connections` limits it.
     connections: u64,
     /// How things are, in one sentence.
-    health: Condition,
+    health: ClusterCondition,
     /// What needs an operator's attention, the worst first.
-    warnings: Vec<Warning>,
+    warnings: Vec<ClusterWarning>,
     /// Where Grafana is (`http.grafana_url`); null if that is not configured.
     grafana_url: Option<String>,
     /// The Raft groups: the roster, and the shards with the messages.
@@ -87,42 +87,42 @@ pub(super) struct ClusterQuery {
 }
 
 /// With more sessions, the state is hashed only on request. So many take a few milliseconds.
-const HASHED_BY_DEFAULT: usize = 100_000;
+const MAX_SESSIONS_HASHED_BY_DEFAULT: usize = 100_000;
 
 /// Shows the cluster: its size, its warnings, and the state of its Raft groups.
 #[utoipa::path(
-    get, path = "/api/v1/cluster", tag = "cluster", params(ClusterQuery),
+    get, operation_id = "cluster", path = "/api/v1/cluster", tag = "cluster", params(ClusterQuery),
     responses(
         (status = 200, description = "The cluster", body = ClusterView),
         (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn cluster(
+pub(super) async fn get_cluster(
     State(state): State<AdminState>,
-    QueryOf(query): QueryOf<ClusterQuery>,
+    ApiQuery(query): ApiQuery<ClusterQuery>,
 ) -> Result<Json<ClusterView>, Problem> {
     let cluster = state.cluster()?;
     // A copy shares its pages with the original, so the lock is held only for a moment.
     let roster = cluster.roster().clone();
     let config = cluster.config();
-    let hashed = query.hash.unwrap_or(roster.session_count() <= HASHED_BY_DEFAULT);
+    let should_hash = query.hash.unwrap_or(roster.session_count() <= MAX_SESSIONS_HASHED_BY_DEFAULT);
     let mut groups = Vec::new();
     for status in cluster.groups() {
-        let state = if hashed { hash(cluster, status.number).await? } else { None };
-        groups.push(view_of(&roster, &status, state));
+        let state = if should_hash { hash_group_state(cluster, status.group_id).await? } else { None };
+        groups.push(group_view(&roster, &status, state));
     }
-    let warnings = warnings::current(cluster, &roster, &state.warnings.load(), state.certificates());
+    let warnings = warnings::collect_warnings(cluster, &roster, &state.config_warnings.load(), state.certificates());
     Ok(Json(ClusterView {
         name: config.cluster_name.clone(),
         cluster_id: if roster.cluster_id() == 0 { String::new() } else { format!("{:016x}", roster.cluster_id()) },
         node: config.node_name.clone(),
         seq: roster.seq().0,
-        time: roster.date_of(roster.time()),
+        time: roster.wall_time_ms_at(roster.time()),
         level: roster.level(),
         sessions: roster.session_count(),
         connections: roster.connections(),
-        health: Condition::new(cluster.readiness(), &warnings),
+        health: ClusterCondition::new(cluster.readiness(), &warnings),
         warnings,
         grafana_url: state.grafana_url.as_deref().map(Into::into),
         groups,
@@ -130,12 +130,12 @@ pub(super) async fn cluster(
 }
 
 /// `state`: an index, and the hash of the state at that index.
-fn view_of(roster: &Roster, status: &GroupStatus, state: Option<(LogIndex, String)>) -> GroupView {
-    let names = |ids: &[NodeId]| ids.iter().map(|id| name_of(roster, *id)).collect();
+fn group_view(roster: &Roster, status: &GroupStatus, state: Option<(LogIndex, String)>) -> GroupView {
+    let names = |ids: &[NodeId]| ids.iter().map(|id| node_name(roster, *id)).collect();
     GroupView {
         group: status.name(),
-        held: status.held,
-        leader: status.leader.map(|id| name_of(roster, id)),
+        held: status.has_replica,
+        leader: status.leader.map(|id| node_name(roster, id)),
         term: status.term,
         last_index: status.last_index.0,
         applied: state.as_ref().map_or(status.applied_index.0, |(index, _)| index.0),
@@ -145,11 +145,11 @@ fn view_of(roster: &Roster, status: &GroupStatus, state: Option<(LogIndex, Strin
     }
 }
 
-async fn hash(cluster: &Cluster, group: GroupId) -> Result<Option<(LogIndex, String)>, Problem> {
+async fn hash_group_state(cluster: &Cluster, group: GroupId) -> Result<Option<(LogIndex, String)>, Problem> {
     let cluster = cluster.clone();
     let hashing = tokio::task::spawn_blocking(move || {
-        let mut hash = Fnv::default();
-        let written = cluster.outline(group, &mut hash);
+        let mut hash = FnvHasher::default();
+        let written = cluster.write_state_fingerprint(group, &mut hash);
         written.map(|written| written.map(|index| (index, format!("{:016x}", hash.0)))).transpose()
     });
     match hashing.await {
@@ -160,15 +160,15 @@ async fn hash(cluster: &Cluster, group: GroupId) -> Result<Option<(LogIndex, Str
 }
 
 /// FNV-1a with 64 bits. It is there to find states that differ because of a fault, not because of an attacker.
-struct Fnv(u64);
+struct FnvHasher(u64);
 
-impl Default for Fnv {
+impl Default for FnvHasher {
     fn default() -> Self {
         Self(0xcbf2_9ce4_8422_2325)
     }
 }
 
-impl io::Write for Fnv {
+impl io::Write for FnvHasher {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         for byte in bytes {
             self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
@@ -195,14 +195,14 @@ pub struct LimitsBody {
 
 /// Shows the limits on connections.
 #[utoipa::path(
-    get, path = "/api/v1/limits", tag = "cluster",
+    get, operation_id = "limits", path = "/api/v1/limits", tag = "cluster",
     responses(
         (status = 200, description = "The limits", body = LimitsBody),
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn limits(State(state): State<AdminState>) -> Result<Json<LimitsBody>, Problem> {
-    let Limits { max_connections, max_connections_per_node } = state.cluster()?.roster().limits();
+pub(super) async fn get_limits(State(state): State<AdminState>) -> Result<Json<LimitsBody>, Problem> {
+    let ConnectionLimits { max_connections, max_connections_per_node } = state.cluster()?.roster().limits();
     Ok(Json(LimitsBody { max_connections, max_connections_per_node }))
 }
 
@@ -221,9 +221,9 @@ pub(super) async fn limits(State(state): State<AdminState>) -> Result<Json<Limit
 )]
 pub(super) async fn set_limits(
     State(state): State<AdminState>,
-    BodyOf(body): BodyOf<LimitsBody>,
+    ApiJson(body): ApiJson<LimitsBody>,
 ) -> Result<Json<LimitsBody>, Problem> {
     let LimitsBody { max_connections, max_connections_per_node } = body;
-    state.cluster()?.set_limits(Limits { max_connections, max_connections_per_node }).await?;
+    state.cluster()?.set_limits(ConnectionLimits { max_connections, max_connections_per_node }).await?;
     Ok(Json(body))
 }

@@ -1,17 +1,17 @@
 //! How things are, in one sentence. The live page, `rollcall ctl` and `rollcall top` show this one, and make none of their
 //! own.
 
-use rollcall_cluster::{NodeFailure, NotReady};
+use rollcall_cluster::{NodeFailure, NotReadyReason};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::warnings::{About, Warning};
+use super::warnings::{WarningKind, ClusterWarning};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-// The schema `State` is that of a firmware upgrade.
+// The schema `ConditionState` is that of a firmware upgrade.
 #[schema(as = ConditionState)]
-pub enum State {
+pub enum ConditionState {
     /// Clients are served, and nothing needs attention.
     Serving,
     /// Clients are served, but something needs attention.
@@ -22,8 +22,8 @@ pub enum State {
 
 /// How things are, as the node that answers sees it.
 #[derive(Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub struct Condition {
-    state: State,
+#[schema(as = Condition)] pub struct ClusterCondition {
+    state: ConditionState,
     /// One sentence for people, without a full stop. Its wording may change.
     text: String,
     /// Since when, in milliseconds since 1970; null if that is not known.
@@ -32,68 +32,68 @@ pub struct Condition {
     runbook: Option<&'static str>,
 }
 
-impl Condition {
+impl ClusterCondition {
     /// `warnings`: the worst first.
-    pub fn new(readiness: Result<(), NotReady>, warnings: &[Warning]) -> Self {
+    pub fn new(readiness: Result<(), NotReadyReason>, warnings: &[ClusterWarning]) -> Self {
         let worst = warnings.first();
         // A node with a bad disk also loses its majority, but that is only the effect.
-        let has_own_cause = matches!(readiness, Err(NotReady::DiskStalled | NotReady::Failed(_)));
-        if (has_own_cause || worst.is_none_or(|worst| worst.about != About::NoMajority))
-            && let Some((text, runbook)) = readiness.err().and_then(not_ready)
+        let has_own_cause = matches!(readiness, Err(NotReadyReason::DiskStalled | NotReadyReason::Failed(_)));
+        if (has_own_cause || worst.is_none_or(|worst| worst.about != WarningKind::NoMajority))
+            && let Some((text, runbook)) = readiness.err().and_then(describe_not_ready)
         {
-            return Condition { state: State::NotServing, text: text.into(), since: None, runbook: Some(runbook) };
+            return ClusterCondition { state: ConditionState::NotServing, text: text.into(), since: None, runbook: Some(runbook) };
         }
         let Some(worst) = worst else {
-            return Condition { state: State::Serving, text: "Serving".into(), since: None, runbook: None };
+            return ClusterCondition { state: ConditionState::Serving, text: "Serving".into(), since: None, runbook: None };
         };
         let same = warnings.iter().filter(|warning| warning.about == worst.about);
-        let state = if worst.about == About::NoMajority { State::NotServing } else { State::Impaired };
-        let text = sentence(worst.about, same.clone().count());
-        Condition { state, text, since: same.filter_map(|warning| warning.since).min(), runbook: worst.runbook }
+        let state = if worst.about == WarningKind::NoMajority { ConditionState::NotServing } else { ConditionState::Impaired };
+        let text = summarize_warnings(worst.about, same.clone().count());
+        ClusterCondition { state, text, since: same.filter_map(|warning| warning.since).min(), runbook: worst.runbook }
     }
 }
 
 /// Why the node serves nobody, and the runbook. `None` if a warning says it better.
-fn not_ready(why: NotReady) -> Option<(&'static str, &'static str)> {
-    match why {
-        NotReady::Failed(NodeFailure::Disk(_)) => {
+fn describe_not_ready(reason: NotReadyReason) -> Option<(&'static str, &'static str)> {
+    match reason {
+        NotReadyReason::Failed(NodeFailure::Disk(_)) => {
             Some(("The disk of this node has failed: it serves no clients", "/docs/runbooks#rollcalldiskfailed"))
         }
-        NotReady::Failed(_) => Some(("This node has failed, and is about to exit", "/docs/runbooks#rollcallnotready")),
-        NotReady::DiskStalled => {
+        NotReadyReason::Failed(_) => Some(("This node has failed, and is about to exit", "/docs/runbooks#rollcallnotready")),
+        NotReadyReason::DiskStalled => {
             Some(("The disk of this node hangs: it accepts no new clients", "/docs/runbooks#rollcalldiskstalled"))
         }
-        NotReady::Joining => {
+        NotReadyReason::Joining => {
             Some(("This node is not up in the cluster yet: it serves no clients", "/docs/runbooks#rollcallnotready"))
         }
-        NotReady::Behind => {
+        NotReadyReason::CatchingUp => {
             Some(("This node is catching up: it serves no clients yet", "/docs/runbooks#rollcallnotready"))
         }
-        NotReady::Draining => {
+        NotReadyReason::Draining => {
             Some(("This node is draining: its clients go to other nodes", "/docs/runbooks#rollcallnotready"))
         }
-        NotReady::Fenced => Some((NO_MAJORITY, "/docs/runbooks#rollcallfenced")),
+        NotReadyReason::Fenced => Some((NO_MAJORITY_TEXT, "/docs/runbooks#rollcallfenced")),
     }
 }
 
-const NO_MAJORITY: &str = "No majority: nobody can connect to this node";
+const NO_MAJORITY_TEXT: &str = "No majority: nobody can connect to this node";
 
-fn sentence(about: About, count: usize) -> String {
+fn summarize_warnings(about: WarningKind, count: usize) -> String {
     match (about, count) {
-        (About::NoMajority, _) => NO_MAJORITY.into(),
-        (About::ShardWithoutMajority, _) => "Too many nodes are down: some clients cannot connect".into(),
-        (About::NodeSilent, 1) => "One node is down, nothing is lost".into(),
-        (About::NodeSilent, count) => format!("{count} nodes are down, nothing is lost"),
-        (About::LinkStalled, _) => "Serving, but messages do not reach another node".into(),
-        (About::DiskSlow, _) => "Serving, but the disk of a node is very slow".into(),
-        (About::DataDamaged, _) => "Serving, but a file of this node is damaged".into(),
-        (About::ZoneAtRisk, _) => "Serving, but the loss of one zone would stop clients".into(),
-        (About::DiskLow, _) => "Serving, but the disk of this node is almost full".into(),
-        (About::CertificateExpired, _) => "Serving, but a certificate has expired".into(),
-        (About::SinkFailing, 1) => "Serving, but a sink accepts nothing".into(),
-        (About::SinkFailing, count) => format!("Serving, but {count} sinks accept nothing"),
-        (About::AccessFile, _) => "A file of users or permissions is not in force".into(),
-        (About::OpenListener, _) => "Serving, and open to everybody".into(),
+        (WarningKind::NoMajority, _) => NO_MAJORITY_TEXT.into(),
+        (WarningKind::ShardWithoutMajority, _) => "Too many nodes are down: some clients cannot connect".into(),
+        (WarningKind::NodeSilent, 1) => "One node is down, nothing is lost".into(),
+        (WarningKind::NodeSilent, count) => format!("{count} nodes are down, nothing is lost"),
+        (WarningKind::LinkStalled, _) => "Serving, but messages do not reach another node".into(),
+        (WarningKind::DiskSlow, _) => "Serving, but the disk of a node is very slow".into(),
+        (WarningKind::DataDamaged, _) => "Serving, but a file of this node is damaged".into(),
+        (WarningKind::ZoneAtRisk, _) => "Serving, but the loss of one zone would stop clients".into(),
+        (WarningKind::DiskLow, _) => "Serving, but the disk of this node is almost full".into(),
+        (WarningKind::CertificateExpired, _) => "Serving, but a certificate has expired".into(),
+        (WarningKind::SinkFailing, 1) => "Serving, but a sink accepts nothing".into(),
+        (WarningKind::SinkFailing, count) => format!("Serving, but {count} sinks accept nothing"),
+        (WarningKind::AccessFile, _) => "A file of users or permissions is not in force".into(),
+        (WarningKind::OpenListener, _) => "Serving, and open to everybody".into(),
     }
 }
 
@@ -101,24 +101,24 @@ fn sentence(about: About, count: usize) -> String {
 mod tests {
     use super::*;
 
-    fn warning(about: About, since: u64) -> Warning {
-        Warning { about, since: Some(since), text: String::new(), runbook: None }
+    fn warning(about: WarningKind, since: u64) -> ClusterWarning {
+        ClusterWarning { about, since: Some(since), text: String::new(), runbook: None }
     }
 
     #[test]
-    fn the_worst_comes_first_and_counts_its_like() {
-        let told = |readiness, warnings: &[Warning]| {
-            let condition = Condition::new(readiness, warnings);
+    fn condition_reports_the_most_severe_warning_and_its_count() {
+        let condition_of = |readiness, warnings: &[ClusterWarning]| {
+            let condition = ClusterCondition::new(readiness, warnings);
             (condition.state, condition.text, condition.since)
         };
-        assert_eq!(told(Ok(()), &[]), (State::Serving, "Serving".into(), None));
-        let down = [warning(About::NodeSilent, 7), warning(About::NodeSilent, 5), warning(About::OpenListener, 1)];
+        assert_eq!(condition_of(Ok(()), &[]), (ConditionState::Serving, "Serving".into(), None));
+        let down = [warning(WarningKind::NodeSilent, 7), warning(WarningKind::NodeSilent, 5), warning(WarningKind::OpenListener, 1)];
         let text = "2 nodes are down, nothing is lost";
-        assert_eq!(told(Ok(()), &down), (State::Impaired, text.into(), Some(5)));
-        let alone = [warning(About::NoMajority, 9)];
-        for readiness in [Ok(()), Err(NotReady::Fenced), Err(NotReady::Behind)] {
-            assert_eq!(told(readiness, &alone), (State::NotServing, NO_MAJORITY.into(), Some(9)));
+        assert_eq!(condition_of(Ok(()), &down), (ConditionState::Impaired, text.into(), Some(5)));
+        let alone = [warning(WarningKind::NoMajority, 9)];
+        for readiness in [Ok(()), Err(NotReadyReason::Fenced), Err(NotReadyReason::CatchingUp)] {
+            assert_eq!(condition_of(readiness, &alone), (ConditionState::NotServing, NO_MAJORITY_TEXT.into(), Some(9)));
         }
-        assert_eq!(told(Err(NotReady::Draining), &down).0, State::NotServing);
+        assert_eq!(condition_of(Err(NotReadyReason::Draining), &down).0, ConditionState::NotServing);
     }
 }

@@ -18,40 +18,40 @@ use axum::{
 
 use super::ApiRoutes;
 use super::auth::role::Role::{Admin, Operator, Viewer};
-use super::publish::MOST_BODY;
+use super::publish::MAX_BODY_BYTES;
 
 /// Anybody can send a login, and parsed JSON can take sixty times its size.
 const MAX_LOGIN_BODY_BYTES: usize = 16 << 10;
 
-pub(super) fn add(routes: ApiRoutes) -> ApiRoutes {
-    const USERS: &str = "/api/v5/authentication/{id}/users";
-    const USER: &str = "/api/v5/authentication/{id}/users/{user_id}";
+pub(super) fn add_routes(routes: ApiRoutes) -> ApiRoutes {
+    const USERS_PATH: &str = "/api/v5/authentication/{id}/users";
+    const USER_PATH: &str = "/api/v5/authentication/{id}/users/{user_id}";
     let login = post(login::login).layer(DefaultBodyLimit::max(MAX_LOGIN_BODY_BYTES));
-    let publish_limit = DefaultBodyLimit::max(MOST_BODY);
+    let publish_limit = DefaultBodyLimit::max(MAX_BODY_BYTES);
     routes
-        .undocumented(None, Method::POST, "/api/v5/login", login)
-        .undocumented(Some(Viewer), Method::GET, "/api/v5/clients", get(clients::list))
-        .undocumented(Some(Viewer), Method::GET, "/api/v5/clients/{clientid}", get(clients::one))
-        .undocumented(Some(Operator), Method::DELETE, "/api/v5/clients/{clientid}", delete(clients::kick))
-        .undocumented(
+        .undocumented_route(None, Method::POST, "/api/v5/login", login)
+        .undocumented_route(Some(Viewer), Method::GET, "/api/v5/clients", get(clients::list_clients))
+        .undocumented_route(Some(Viewer), Method::GET, "/api/v5/clients/{clientid}", get(clients::get_client))
+        .undocumented_route(Some(Operator), Method::DELETE, "/api/v5/clients/{clientid}", delete(clients::kick_client))
+        .undocumented_route(
             Some(Viewer),
             Method::GET,
             "/api/v5/clients/{clientid}/subscriptions",
-            get(clients::subscriptions_of),
+            get(clients::list_client_subscriptions),
         )
-        .undocumented(Some(Viewer), Method::GET, "/api/v5/subscriptions", get(clients::subscriptions))
-        .undocumented(Some(Operator), Method::POST, "/api/v5/publish", post(publish::one).layer(publish_limit))
-        .undocumented(Some(Operator), Method::POST, "/api/v5/publish/bulk", post(publish::bulk).layer(publish_limit))
-        .undocumented(Some(Viewer), Method::GET, USERS, get(users::list))
-        .undocumented(Some(Admin), Method::POST, USERS, post(users::create))
-        .undocumented(Some(Viewer), Method::GET, USER, get(users::one))
-        .undocumented(Some(Admin), Method::PUT, USER, put(users::change))
-        .undocumented(Some(Admin), Method::DELETE, USER, delete(users::remove))
-        .undocumented(Some(Viewer), Method::GET, "/api/v5/banned", get(banned::list))
-        .undocumented(Some(Admin), Method::POST, "/api/v5/banned", post(banned::create))
-        .undocumented(Some(Admin), Method::DELETE, "/api/v5/banned/{as}/{*who}", delete(banned::remove))
-        .undocumented(Some(Viewer), Method::GET, "/api/v5/stats", get(nodes::stats))
-        .undocumented(Some(Viewer), Method::GET, "/api/v5/nodes", get(nodes::list))
-        .undocumented(Some(Viewer), Method::GET, "/api/v5/nodes/{node}", get(nodes::one))
-        .undocumented(Some(Viewer), Method::GET, "/api/v5/nodes/{node}/stats", get(nodes::stats_of))
+        .undocumented_route(Some(Viewer), Method::GET, "/api/v5/subscriptions", get(clients::list_subscriptions))
+        .undocumented_route(Some(Operator), Method::POST, "/api/v5/publish", post(publish::publish_one).layer(publish_limit))
+        .undocumented_route(Some(Operator), Method::POST, "/api/v5/publish/bulk", post(publish::publish_bulk).layer(publish_limit))
+        .undocumented_route(Some(Viewer), Method::GET, USERS_PATH, get(users::list_users))
+        .undocumented_route(Some(Admin), Method::POST, USERS_PATH, post(users::create_user))
+        .undocumented_route(Some(Viewer), Method::GET, USER_PATH, get(users::get_user))
+        .undocumented_route(Some(Admin), Method::PUT, USER_PATH, put(users::update_user))
+        .undocumented_route(Some(Admin), Method::DELETE, USER_PATH, delete(users::remove_user))
+        .undocumented_route(Some(Viewer), Method::GET, "/api/v5/banned", get(banned::list_bans))
+        .undocumented_route(Some(Admin), Method::POST, "/api/v5/banned", post(banned::create_ban))
+        .undocumented_route(Some(Admin), Method::DELETE, "/api/v5/banned/{as}/{*who}", delete(banned::remove_ban))
+        .undocumented_route(Some(Viewer), Method::GET, "/api/v5/stats", get(nodes::get_stats))
+        .undocumented_route(Some(Viewer), Method::GET, "/api/v5/nodes", get(nodes::list_nodes))
+        .undocumented_route(Some(Viewer), Method::GET, "/api/v5/nodes/{node}", get(nodes::get_node))
+        .undocumented_route(Some(Viewer), Method::GET, "/api/v5/nodes/{node}/stats", get(nodes::get_node_stats))
 }

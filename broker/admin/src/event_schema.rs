@@ -1,11 +1,11 @@
 //! The shapes of events as a JSON Schema, for programs that check events or generate code from it.
 
-use rollcall_core::events::Shape;
+use rollcall_core::events::EventJson;
 use serde_json::{Value, json};
 use utoipa::{PartialSchema as _, ToSchema as _};
 
 /// The values of `event` in each shape.
-const NAMES: &[(&str, &[&str])] = &[
+const EVENT_NAMES_BY_SHAPE: &[(&str, &[&str])] = &[
     ("ConnectedShape", &["client.connected"]),
     ("DisconnectedShape", &["client.disconnected"]),
     ("SubscriptionShape", &["client.subscribed", "client.unsubscribed"]),
@@ -16,27 +16,27 @@ const NAMES: &[(&str, &[&str])] = &[
 
 pub fn schema() -> Value {
     let mut shapes = Vec::new();
-    Shape::schemas(&mut shapes);
+    EventJson::schemas(&mut shapes);
     let mut document = json!({
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "A lifecycle event",
         "description": "On $events/…, over HTTP and in sinks of the mode native. Newer versions may add fields, and events.",
-        "oneOf": json!(Shape::schema())["oneOf"],
+        "oneOf": json!(EventJson::schema())["oneOf"],
         "$defs": shapes.into_iter().map(|(name, shape)| (name, json!(shape))).collect::<serde_json::Map<_, _>>(),
     });
-    for (shape, names) in NAMES {
+    for (shape, names) in EVENT_NAMES_BY_SHAPE {
         document["$defs"][shape]["properties"]["event"]["enum"] = json!(names);
     }
-    refer(&mut document);
+    rewrite_refs(&mut document);
     document
 }
 
 /// Changes references, because in OpenAPI the schemas are in another place.
-fn refer(value: &mut Value) {
+fn rewrite_refs(value: &mut Value) {
     match value {
         Value::String(text) => *text = text.replace("#/components/schemas/", "#/$defs/"),
-        Value::Array(items) => items.iter_mut().for_each(refer),
-        Value::Object(fields) => fields.values_mut().for_each(refer),
+        Value::Array(items) => items.iter_mut().for_each(rewrite_refs),
+        Value::Object(fields) => fields.values_mut().for_each(rewrite_refs),
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_schema_in_docs_is_the_one_the_program_has() {
+    fn schema_in_docs_is_up_to_date() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/events.schema.json");
         let schema = format!("{:#}\n", schema());
         if std::env::var_os("UPDATE").is_some() {
@@ -59,10 +59,10 @@ mod tests {
     }
 
     #[test]
-    fn each_shape_has_its_names() {
+    fn every_shape_lists_its_event_names() {
         let schema = schema();
         let shapes = schema["$defs"].as_object().unwrap();
-        assert!(shapes.keys().all(|shape| NAMES.iter().any(|(name, _)| name == shape)), "{:?}", shapes.keys());
-        assert_eq!(schema["oneOf"].as_array().unwrap().len(), NAMES.len());
+        assert!(shapes.keys().all(|shape| EVENT_NAMES_BY_SHAPE.iter().any(|(name, _)| name == shape)), "{:?}", shapes.keys());
+        assert_eq!(schema["oneOf"].as_array().unwrap().len(), EVENT_NAMES_BY_SHAPE.len());
     }
 }

@@ -11,27 +11,27 @@ use axum::{
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt as _, stream};
 use rollcall_cluster::Cluster;
-use rollcall_cluster::feed::{EventFeed, Recorded};
-use rollcall_config::EventNode;
+use rollcall_cluster::feed::{EventFeed, RecordedEvent};
+use rollcall_config::EventNodeFormat;
 use rollcall_core::events;
 use rollcall_proto::ids::Seq;
-use rollcall_proto::schema::roster::{Event, event};
+use rollcall_proto::schema::roster::{LifecycleEvent, lifecycle_event};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{extract::QueryOf, paging, problem::Problem, state::AdminState};
+use super::{extract::ApiQuery, paging, problem::Problem, state::AdminState};
 
 /// The most events on one page.
-const MOST: usize = 10_000;
+const MAX_EVENTS_PER_PAGE: usize = 10_000;
 /// How many events one request searches for those that match.
-const SEARCHED: u64 = 50_000;
+const MAX_EVENTS_SCANNED: u64 = 50_000;
 /// How many events are read at once.
-const BATCH: usize = 1_000;
+const READ_BATCH_SIZE: usize = 1_000;
 /// Proxies close connections that are silent for longer.
-pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(15);
-pub(super) const STILL_HERE: &[u8] = b": still here\n\n";
-pub(super) const EVENT_STREAM: &str = "text/event-stream";
+pub(super) const SSE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+pub(super) const SSE_KEEP_ALIVE_COMMENT: &[u8] = b": still here\n\n";
+pub(super) const SSE_CONTENT_TYPE: &str = "text/event-stream";
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -55,16 +55,16 @@ pub(super) struct EventsQuery {
 }
 
 /// Which events match; `None` matches all.
-struct Filter {
+struct EventFilter {
     clientid: Option<String>,
     event: Option<String>,
     reason: Option<String>,
 }
 
-impl Filter {
-    fn matches(&self, event: &Event) -> bool {
+impl EventFilter {
+    fn matches(&self, event: &LifecycleEvent) -> bool {
         let reason = || match &event.body {
-            Some(event::Body::Disconnected(body)) => Some(events::reason_name(body.reason())),
+            Some(lifecycle_event::Body::Disconnected(body)) => Some(events::reason_name(body.reason())),
             Some(_) | None => None,
         };
         self.clientid.as_ref().is_none_or(|client_id| *client_id == event.client_id)
@@ -80,7 +80,7 @@ impl Filter {
 /// A page of events.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct EventList {
-    #[schema(value_type = Vec<events::Shape<'static>>)]
+    #[schema(value_type = Vec<events::EventJson<'static>>)]
     items: Vec<()>,
     /// Send it as `after` to get the next page (with `newest_first`, as `before`); null if there are no more events for now.
     /// Other pages may be short or even empty: one request searches only some of the events.
@@ -94,7 +94,7 @@ pub struct EventList {
 /// All nodes have the same events in the same order. Each item is what clients get on `$events/…`. In a stream, the id of
 /// each event is its `seq`, and `Last-Event-ID` takes precedence over `after`.
 #[utoipa::path(
-    get, path = "/api/v1/events", tag = "events",
+    get, operation_id = "events", path = "/api/v1/events", tag = "events",
     params(EventsQuery, ("Last-Event-ID" = Option<u64>, Header, description = "Continue a stream after this `seq`")),
     responses(
         (status = 200, description = "One page of events, or a stream of them", content(
@@ -106,30 +106,30 @@ pub struct EventList {
         (status = 503, description = "The node is still starting, or has too many streams", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn events(
+pub(super) async fn list_events(
     State(state): State<AdminState>,
     headers: HeaderMap,
-    QueryOf(query): QueryOf<EventsQuery>,
+    ApiQuery(query): ApiQuery<EventsQuery>,
 ) -> Result<Response, Problem> {
-    let limit = paging::limit(query.limit, MOST)?;
+    let limit = paging::validate_limit(query.limit, MAX_EVENTS_PER_PAGE)?;
     let cluster = state.cluster()?.clone();
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    let follow = accept.split(',').any(|kind| kind.trim().starts_with(EVENT_STREAM));
+    let follow = accept.split(',').any(|kind| kind.trim().starts_with(SSE_CONTENT_TYPE));
     let last_id = if follow { last_event_id(&headers)? } else { None };
     let oldest = cluster.events().first();
     let after = last_id.or(query.after).unwrap_or(oldest.previous().0).min(u64::MAX - 1);
     if after + 1 < oldest.0 {
-        return Err(gone(after, oldest.0));
+        return Err(events_gone(after, oldest.0));
     }
-    let filter = Filter { clientid: query.clientid, event: query.event, reason: query.reason };
+    let filter = EventFilter { clientid: query.clientid, event: query.event, reason: query.reason };
     if !follow {
         let before = query.before.unwrap_or(u64::MAX);
-        let search = Search { filter, after, before, newest_first: query.newest_first, limit };
-        return page(cluster, state.event_node, search).await;
+        let search = EventSearch { filter, after, before, newest_first: query.newest_first, limit };
+        return page_response(cluster, state.event_node, search).await;
     }
-    let permit = state.followers.clone().try_acquire_owned();
-    let permit = permit.map_err(|_| Problem::too_many_followers(state.max_followers))?;
-    Ok(followed(Follower::new(cluster, state.event_node, after, filter, permit)))
+    let permit = state.event_stream_permits.clone().try_acquire_owned();
+    let permit = permit.map_err(|_| Problem::too_many_event_streams(state.max_event_streams))?;
+    Ok(event_stream_response(SseEventStream::new(cluster, state.event_node, after, filter, permit)))
 }
 
 fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
@@ -138,29 +138,29 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
     id.map(Some).ok_or_else(|| Problem::bad_request("Last-Event-ID: send the id of the last event that you have"))
 }
 
-fn gone(after: u64, oldest: u64) -> Problem {
-    Problem::gone(format!(
+fn events_gone(after: u64, oldest: u64) -> Problem {
+    Problem::events_gone(format!(
         "after={after}: the oldest event that is still stored is {oldest}; list the sessions again and continue from the \
          list's seq, or raise events.retention"
     ))
 }
 
-fn unreadable(cause: io::Error) -> Problem {
+fn event_log_error(cause: io::Error) -> Problem {
     Problem::internal(format!("the event log cannot be read: {cause}"))
 }
 
-async fn read(cluster: &Cluster, after: u64, limit: usize) -> Result<Vec<Arc<Recorded>>, Problem> {
-    let records = events::read(cluster, after, limit).await.map_err(unreadable)?;
+async fn read_events(cluster: &Cluster, after: u64, limit: usize) -> Result<Vec<Arc<RecordedEvent>>, Problem> {
+    let records = events::read(cluster, after, limit).await.map_err(event_log_error)?;
     match records.first() {
         // They were deleted before this node read them.
-        Some(first) if first.event.seq > after + 1 => Err(gone(after, first.event.seq)),
+        Some(first) if first.event.seq > after + 1 => Err(events_gone(after, first.event.seq)),
         Some(_) | None => Ok(records),
     }
 }
 
 /// A search for events.
-struct Search {
-    filter: Filter,
+struct EventSearch {
+    filter: EventFilter,
     after: u64,
     before: u64,
     newest_first: bool,
@@ -168,27 +168,27 @@ struct Search {
 }
 
 /// The events, and where the next page begins.
-type Found = (Vec<Arc<Recorded>>, Option<u64>);
+type EventPage = (Vec<Arc<RecordedEvent>>, Option<u64>);
 
-impl Search {
+impl EventSearch {
     /// Searches the events up to `last`. May block.
-    fn run(&self, feed: &EventFeed, last: u64) -> io::Result<Found> {
+    fn run(&self, feed: &EventFeed, last: u64) -> io::Result<EventPage> {
         let end = self.before.min(last + 1);
         if let Some(client_id) = &self.filter.clientid {
             let range = self.after + 1..end;
-            let (mut found, next) = feed.of_client(client_id, range, self.newest_first, self.limit)?;
+            let (mut found, next) = feed.read_for_client(client_id, range, self.newest_first, self.limit)?;
             found.retain(|record| self.filter.matches(&record.event));
             return Ok((found, next));
         }
-        let batch = if self.filter.matches_all() { self.limit } else { BATCH };
+        let batch = if self.filter.matches_all() { self.limit } else { READ_BATCH_SIZE };
         // The events between `after` and `before` are still to be searched.
         let mut after = self.after;
         let mut before = end;
         let mut found = Vec::new();
-        let mut left = SEARCHED;
-        while after + 1 < before && found.len() < self.limit && left > 0 {
+        let mut scan_budget = MAX_EVENTS_SCANNED;
+        while after + 1 < before && found.len() < self.limit && scan_budget > 0 {
             let count = (batch as u64).min(before - after - 1);
-            let mut records = read_whole(feed, if self.newest_first { before - 1 - count } else { after }, count)?;
+            let mut records = read_exact(feed, if self.newest_first { before - 1 - count } else { after }, count)?;
             if records.is_empty() {
                 return Ok((found, None));
             }
@@ -209,7 +209,7 @@ impl Search {
                     }
                 }
             }
-            left = left.saturating_sub(count);
+            scan_budget = scan_budget.saturating_sub(count);
         }
         let next = if self.newest_first { before } else { after };
         Ok((found, (after + 1 < before).then_some(next)))
@@ -217,7 +217,7 @@ impl Search {
 }
 
 /// All of the `count` events after `after` that are still stored: one read may return fewer.
-fn read_whole(feed: &EventFeed, after: u64, count: u64) -> io::Result<Vec<Arc<Recorded>>> {
+fn read_exact(feed: &EventFeed, after: u64, count: u64) -> io::Result<Vec<Arc<RecordedEvent>>> {
     let mut records = feed.read(Seq(after), count as usize)?;
     while let Some(last) = records.last().map(|record| record.event.seq).filter(|last| *last < after + count) {
         let more = feed.read(Seq(last), (after + count - last) as usize)?;
@@ -229,17 +229,17 @@ fn read_whole(feed: &EventFeed, after: u64, count: u64) -> io::Result<Vec<Arc<Re
     Ok(records)
 }
 
-async fn page(cluster: Cluster, node: EventNode, search: Search) -> Result<Response, Problem> {
+async fn page_response(cluster: Cluster, node: EventNodeFormat, search: EventSearch) -> Result<Response, Problem> {
     let feed = cluster.clone();
     let after = search.after;
-    let is_whole = search.filter.matches_all() && !search.newest_first;
+    let expects_no_gap = search.filter.matches_all() && !search.newest_first;
     // Taken before reading, so that whoever follows the events from there misses none.
     let seq = cluster.events().last();
     let found = tokio::task::spawn_blocking(move || search.run(feed.events(), seq.0)).await;
-    let (records, next) = found.unwrap_or_else(|cause| Err(io::Error::other(cause))).map_err(unreadable)?;
-    if let Some(first) = records.first().filter(|first| is_whole && first.event.seq > after + 1) {
+    let (records, next) = found.unwrap_or_else(|cause| Err(io::Error::other(cause))).map_err(event_log_error)?;
+    if let Some(first) = records.first().filter(|first| expects_no_gap && first.event.seq > after + 1) {
         // They were deleted before this node read them.
-        return Err(gone(after, first.event.seq));
+        return Err(events_gone(after, first.event.seq));
     }
     let mut body = BytesMut::with_capacity(64 + records.len() * 320);
     body.put_slice(b"{\"items\":[");
@@ -255,73 +255,73 @@ async fn page(cluster: Cluster, node: EventNode, search: Search) -> Result<Respo
 }
 
 /// One stream of events.
-struct Follower {
+struct SseEventStream {
     cluster: Cluster,
-    node: EventNode,
+    node: EventNodeFormat,
     /// `seq` of the last event sent.
     after: u64,
-    filter: Filter,
-    last: watch::Receiver<Seq>,
-    over: bool,
+    filter: EventFilter,
+    last_seq: watch::Receiver<Seq>,
+    is_finished: bool,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Follower {
-    fn new(cluster: Cluster, node: EventNode, after: u64, filter: Filter, permit: OwnedSemaphorePermit) -> Self {
-        let last = cluster.events().watch();
-        Self { cluster, node, after, filter, last, over: false, _permit: permit }
+impl SseEventStream {
+    fn new(cluster: Cluster, node: EventNodeFormat, after: u64, filter: EventFilter, permit: OwnedSemaphorePermit) -> Self {
+        let last_seq = cluster.events().watch();
+        Self { cluster, node, after, filter, last_seq, is_finished: false, _permit: permit }
     }
 
     /// Waits for events, or a comment that keeps the connection open. `None` ends the stream.
-    async fn next_piece(&mut self) -> Option<Bytes> {
+    async fn next_chunk(&mut self) -> Option<Bytes> {
         loop {
-            let piece = self.wait().await?;
-            if !piece.is_empty() {
-                return Some(piece);
+            let chunk = self.next_batch().await?;
+            if !chunk.is_empty() {
+                return Some(chunk);
             }
         }
     }
 
-    /// Like [`Self::next_piece`], but empty if none of the new events match.
-    async fn wait(&mut self) -> Option<Bytes> {
-        if self.over {
+    /// Like [`Self::next_chunk`], but empty if none of the new events match.
+    async fn next_batch(&mut self) -> Option<Bytes> {
+        if self.is_finished {
             return None;
         }
         let after = self.after;
-        match tokio::time::timeout(KEEP_ALIVE, self.last.wait_for(|last| last.0 > after)).await {
+        match tokio::time::timeout(SSE_KEEP_ALIVE_INTERVAL, self.last_seq.wait_for(|last| last.0 > after)).await {
             Ok(Ok(_)) => {}
             Ok(Err(_)) => return None,
-            Err(_) => return Some(Bytes::from_static(STILL_HERE)),
+            Err(_) => return Some(Bytes::from_static(SSE_KEEP_ALIVE_COMMENT)),
         }
-        let records = match read(&self.cluster, self.after, BATCH).await {
+        let records = match read_events(&self.cluster, self.after, READ_BATCH_SIZE).await {
             Ok(records) => records,
             Err(problem) => {
-                self.over = true;
+                self.is_finished = true;
                 return Some(format!("event: error\ndata: {}\n\n", problem.to_json()).into());
             }
         };
-        let mut piece = BytesMut::with_capacity(records.len() * 352);
+        let mut chunk = BytesMut::with_capacity(records.len() * 352);
         for record in &records {
             self.after = record.event.seq;
             if !self.filter.matches(&record.event) {
                 continue;
             }
-            piece.put_slice(format!("id: {}\ndata: ", record.event.seq).as_bytes());
-            piece.put_slice(record.rendered(|event| events::render(event, self.node)));
-            piece.put_slice(b"\n\n");
+            chunk.put_slice(format!("id: {}\ndata: ", record.event.seq).as_bytes());
+            chunk.put_slice(record.rendered(|event| events::render(event, self.node)));
+            chunk.put_slice(b"\n\n");
         }
-        Some(piece.freeze())
+        Some(chunk.freeze())
     }
 }
 
-fn followed(follower: Follower) -> Response {
-    let pieces = stream::unfold(follower, |mut follower| async move { Some((follower.next_piece().await?, follower)) });
-    streamed("events", pieces)
+fn event_stream_response(follower: SseEventStream) -> Response {
+    let chunks = stream::unfold(follower, |mut follower| async move { Some((follower.next_chunk().await?, follower)) });
+    sse_response("events", chunks)
 }
 
 /// An event stream, which begins at once with a comment about what follows.
-pub(super) fn streamed(what: &str, pieces: impl Stream<Item = Bytes> + Send + 'static) -> Response {
-    let opening = stream::once(std::future::ready(format!(": {what} follow\n\n").into()));
-    let headers = [(header::CONTENT_TYPE, EVENT_STREAM), (header::CACHE_CONTROL, "no-cache")];
-    (headers, Body::from_stream(opening.chain(pieces).map(Ok::<_, std::convert::Infallible>))).into_response()
+pub(super) fn sse_response(subject: &str, chunks: impl Stream<Item = Bytes> + Send + 'static) -> Response {
+    let opening = stream::once(std::future::ready(format!(": {subject} follow\n\n").into()));
+    let headers = [(header::CONTENT_TYPE, SSE_CONTENT_TYPE), (header::CACHE_CONTROL, "no-cache")];
+    (headers, Body::from_stream(opening.chain(chunks).map(Ok::<_, std::convert::Infallible>))).into_response()
 }

@@ -11,15 +11,15 @@ use serde_json::{Map, Value};
 use super::problem::Problem;
 
 /// The parts of the path, percent-decoded.
-pub struct PathOf<T>(pub T);
+pub struct ApiPath<T>(pub T);
 
 /// The query.
-pub struct QueryOf<T>(pub T);
+pub struct ApiQuery<T>(pub T);
 
 /// A JSON body.
-pub struct BodyOf<T>(pub T);
+pub struct ApiJson<T>(pub T);
 
-impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for PathOf<T> {
+impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for ApiPath<T> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
@@ -28,7 +28,7 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for PathOf<
     }
 }
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for QueryOf<T> {
+impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for ApiQuery<T> {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
@@ -37,15 +37,15 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for QueryOf<T> {
     }
 }
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for BodyOf<T> {
+impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for ApiJson<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
         // Read as a map first: serde would also accept an array of the fields' values.
         let body: Result<Json<Map<String, Value>>, JsonRejection> = Json::from_request(request, state).await;
-        let refuse = |status, cause: String| Problem::unprocessable(status, format!("{cause}; send a JSON object"));
-        let Json(map) = body.map_err(|cause| refuse(cause.status(), cause.body_text()))?;
+        let reject = |status, cause: String| Problem::unprocessable(status, format!("{cause}; send a JSON object"));
+        let Json(map) = body.map_err(|cause| reject(cause.status(), cause.body_text()))?;
         let value = T::deserialize(Value::Object(map));
-        value.map(Self).map_err(|cause| refuse(StatusCode::UNPROCESSABLE_ENTITY, cause.to_string()))
+        value.map(Self).map_err(|cause| reject(StatusCode::UNPROCESSABLE_ENTITY, cause.to_string()))
     }
 }

@@ -8,7 +8,7 @@ use super::{problem::Problem, state::AdminState};
 
 /// The node is alive, or ready.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Health {
+#[schema(as = Health)] pub struct HealthResponse {
     /// Always `ok`.
     status: &'static str,
 }
@@ -17,14 +17,14 @@ pub struct Health {
 #[utoipa::path(
     get, path = "/healthz", tag = "health",
     responses(
-        (status = 200, description = "The process is running", body = Health),
+        (status = 200, description = "The process is running", body = HealthResponse),
         (status = 503, description = "The node has failed, and is about to exit", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<Health>, Problem> {
+pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<HealthResponse>, Problem> {
     match state.cluster().ok().and_then(|cluster| cluster.supervisor().failure()) {
         Some(failure) => Err(Problem::not_ready(failure.to_string())),
-        None => Ok(Json(Health { status: "ok" })),
+        None => Ok(Json(HealthResponse { status: "ok" })),
     }
 }
 
@@ -32,14 +32,14 @@ pub(super) async fn healthz(State(state): State<AdminState>) -> Result<Json<Heal
 #[utoipa::path(
     get, path = "/readyz", tag = "health",
     responses(
-        (status = 200, description = "The node can serve clients", body = Health),
+        (status = 200, description = "The node can serve clients", body = HealthResponse),
         (status = 503, description = "The node cannot serve clients; the body says why", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn readyz(State(state): State<AdminState>) -> Result<Json<Health>, Problem> {
+pub(super) async fn readyz(State(state): State<AdminState>) -> Result<Json<HealthResponse>, Problem> {
     match state.cluster()?.readiness() {
-        Ok(()) => Ok(Json(Health { status: "ok" })),
-        Err(why) => Err(Problem::not_ready(why.to_string())),
+        Ok(()) => Ok(Json(HealthResponse { status: "ok" })),
+        Err(reason) => Err(Problem::not_ready(reason.to_string())),
     }
 }
 
@@ -49,7 +49,7 @@ pub(super) async fn readyz(State(state): State<AdminState>) -> Result<Json<Healt
     responses((status = 200, description = "The metrics", body = String, content_type = "text/plain"))
 )]
 pub(super) async fn metrics(State(state): State<AdminState>) -> impl IntoResponse {
-    let followers = state.max_followers.saturating_sub(state.followers.available_permits());
+    let followers = state.max_event_streams.saturating_sub(state.event_stream_permits.available_permits());
     let current = super::metrics::render(state.cluster().ok(), followers);
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], state.metrics.render() + &current)
 }

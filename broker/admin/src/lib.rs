@@ -15,10 +15,10 @@ mod events;
 pub mod extract;
 mod health;
 pub mod message;
-mod messages;
+mod message_stream;
 mod metrics;
 mod openapi;
-mod page;
+mod web_ui;
 pub mod paging;
 mod problem;
 mod publish;
@@ -48,46 +48,46 @@ use rollcall_cluster::Cluster;
 use utoipa_axum::{router::UtoipaMethodRouterExt as _, routes};
 
 use auth::role::Role::{Admin, Metrics, Operator, Viewer};
-use cluster::{activity, backup, changes, inside, nodes};
-use registry::{access, ca_certificates, check, clients, device_certificates, dry_run, sinks};
-use sessions::{connection, import, many, packets};
+use cluster::{activity, backup, changes, diagnostics, nodes};
+use registry::{access, ca_certificates, access_check, clients, device_certificates, dry_run, sinks};
+use sessions::{connection, import, bulk, packets};
 
 pub use auth::role::Role;
 pub use problem::Problem;
 pub use routes::ApiRoutes;
 pub use state::AdminState;
 
-use rollcall_core::system_topics::census::{FIGURES, Figures};
-use rollcall_http::server::WebServer;
+use rollcall_core::system_topics::cluster_stats::{NODE_STATS_PATH, NodeStats};
+use rollcall_http::server::HttpServer;
 
 /// Serves until the future is dropped. Requests and streams that are still open then end with the runtime.
-pub async fn serve(server: WebServer, state: AdminState, extra: ApiRoutes) -> Infallible {
+pub async fn serve(server: HttpServer, state: AdminState, extra_routes: ApiRoutes) -> Infallible {
     let metrics = state.metrics.clone();
     tokio::select! {
-        never = server.serve(router(state, extra)) => never,
-        never = upkeep(metrics) => never,
+        never = server.serve(router(state, extra_routes)) => never,
+        never = run_metrics_upkeep(metrics) => never,
     }
 }
 
 /// Histograms keep every sample until they are summed up. Without this, that would only happen when somebody asks for the
 /// metrics.
-async fn upkeep(metrics: PrometheusHandle) -> Infallible {
-    const PERIOD: Duration = Duration::from_secs(5);
+async fn run_metrics_upkeep(metrics: PrometheusHandle) -> Infallible {
+    const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
     loop {
-        tokio::time::sleep(PERIOD).await;
+        tokio::time::sleep(UPKEEP_INTERVAL).await;
         metrics.run_upkeep();
     }
 }
 
 /// From now on this node answers what others relay to it. Call it once, when the node has started.
-pub fn answer_others(state: &AdminState, cluster: &Cluster, extra: ApiRoutes) {
-    let figures = async |State(state): State<AdminState>| state.cluster().map(Figures::own).map(Json);
-    cluster.answer_with(relay::answering(state.clone(), documented(extra).into_parts().0.route(FIGURES, get(figures))));
+pub fn serve_relayed_requests(state: &AdminState, cluster: &Cluster, extra_routes: ApiRoutes) {
+    let local_stats = async |State(state): State<AdminState>| state.cluster().map(NodeStats::local).map(Json);
+    cluster.set_relay_handler(relay::relay_handler(state.clone(), documented_routes(extra_routes).into_parts().0.route(NODE_STATS_PATH, get(local_stats))));
 }
 
 /// All routes, and the live page.
-pub fn router(state: AdminState, extra: ApiRoutes) -> Router {
-    let routes = page::add(signin::add(emqx::add(documented(extra))), state.static_files);
+pub fn router(state: AdminState, extra_routes: ApiRoutes) -> Router {
+    let routes = web_ui::add_routes(signin::add_routes(emqx::add_routes(documented_routes(extra_routes))), state.static_files);
     let (routes, document, roles) = routes.into_parts();
     let document: Arc<str> = document.to_json().unwrap_or_default().into();
     routes
@@ -95,125 +95,125 @@ pub fn router(state: AdminState, extra: ApiRoutes) -> Router {
         .method_not_allowed_fallback(async |method: Method, uri: Uri| {
             Problem::method_not_allowed(method.as_str(), uri.path())
         })
-        .layer(axum::Extension(openapi::Document(document)))
-        .layer(middleware::from_fn_with_state((state.clone(), Arc::new(roles)), auth::check))
-        .layer(middleware::from_fn(emqx::errors::translate))
+        .layer(axum::Extension(openapi::OpenApiJson(document)))
+        .layer(middleware::from_fn_with_state((state.clone(), Arc::new(roles)), auth::authorize_request))
+        .layer(middleware::from_fn(emqx::errors::translate_errors))
         // Below the check of tokens: consumers show a key of their own.
-        .route(pull::PATH, post(pull::serve).layer(DefaultBodyLimit::max(pull::MAX_BODY_BYTES)))
+        .route(pull::PULL_PATH, post(pull::handle_pull_request).layer(DefaultBodyLimit::max(pull::MAX_BODY_BYTES)))
         .with_state(state)
 }
 
 /// The paths of all routes for programs, with parameters as `{name}`.
-pub fn paths(extra: ApiRoutes) -> Vec<String> {
-    emqx::add(documented(extra)).into_parts().2.into_paths()
+pub fn route_paths(extra_routes: ApiRoutes) -> Vec<String> {
+    emqx::add_routes(documented_routes(extra_routes)).into_parts().2.into_paths()
 }
 
 /// The routes in the OpenAPI document. Operators keep the cluster running and see messages; only admins decide who may do what.
-fn documented(extra: ApiRoutes) -> ApiRoutes {
+fn documented_routes(extra_routes: ApiRoutes) -> ApiRoutes {
     ApiRoutes::new()
-        .public(routes!(health::healthz))
-        .public(routes!(health::readyz))
-        .requiring(Metrics, routes!(health::metrics))
-        .requiring(Viewer, routes!(openapi::document))
+        .public_route(routes!(health::healthz))
+        .public_route(routes!(health::readyz))
+        .route(Metrics, routes!(health::metrics))
+        .route(Viewer, routes!(openapi::get_openapi_document))
         // Somebody whose session has just ended can sign out, too.
-        .public(routes!(signin::signin, signin::sign_out))
-        .requiring(Viewer, routes!(signin::sign_in))
-        .requiring(Viewer, routes!(audit::audit))
+        .public_route(routes!(signin::get_sign_in_status, signin::sign_out))
+        .route(Viewer, routes!(signin::sign_in))
+        .route(Viewer, routes!(audit::list_audit_entries))
         .merge(cluster_routes())
         .merge(client_routes())
         .merge(access_routes())
         .merge(sink_routes())
-        .merge(extra)
+        .merge(extra_routes)
 }
 
 fn cluster_routes() -> ApiRoutes {
     ApiRoutes::new()
-        .requiring(Viewer, routes!(cluster::cluster))
-        .requiring(Viewer, routes!(cluster::limits))
-        .requiring(Admin, routes!(cluster::set_limits))
-        .requiring(Viewer, routes!(activity::activity))
-        .requiring(Admin, routes!(backup::backup))
-        .requiring(Viewer, routes!(changes::change))
-        .requiring(Viewer, routes!(nodes::nodes))
-        .requiring(Admin, routes!(nodes::remove))
-        .requiring(Operator, routes!(nodes::drain))
-        .requiring(Operator, routes!(nodes::rebalance))
-        .requiring(Admin, routes!(nodes::reload))
+        .route(Viewer, routes!(cluster::get_cluster))
+        .route(Viewer, routes!(cluster::get_limits))
+        .route(Admin, routes!(cluster::set_limits))
+        .route(Viewer, routes!(activity::list_activity))
+        .route(Admin, routes!(backup::download_backup))
+        .route(Viewer, routes!(changes::change))
+        .route(Viewer, routes!(nodes::list_nodes))
+        .route(Admin, routes!(nodes::remove_node))
+        .route(Operator, routes!(nodes::drain_node))
+        .route(Operator, routes!(nodes::rebalance))
+        .route(Admin, routes!(nodes::reload))
         // The log names topics.
-        .requiring(Operator, routes!(inside::log))
-        .requiring(Viewer, routes!(inside::configuration))
+        .route(Operator, routes!(diagnostics::get_node_log))
+        .route(Viewer, routes!(diagnostics::get_node_configuration))
 }
 
 fn client_routes() -> ApiRoutes {
     ApiRoutes::new()
-        .requiring(Viewer, routes!(sessions::sessions))
-        .requiring(Admin, routes!(many::change))
-        .requiring(Viewer, routes!(sessions::session))
-        .requiring(Operator, routes!(sessions::kick))
-        .requiring(Viewer, routes!(connection::connection))
-        .requiring(Operator, routes!(packets::packets))
-        .requiring(Viewer, routes!(events::events))
-        .requiring(Viewer, routes!(reasons::reasons))
-        .requiring(Operator, routes!(publish::publish).layer(DefaultBodyLimit::max(publish::MOST_BODY)))
-        .requiring(Operator, routes!(messages::messages))
-        .requiring(Operator, routes!(retained::retained, retained::clear))
-        .requiring(Admin, routes!(import::import).layer(DefaultBodyLimit::max(import::MOST_BODY)))
+        .route(Viewer, routes!(sessions::list_sessions))
+        .route(Admin, routes!(bulk::apply_bulk_action))
+        .route(Viewer, routes!(sessions::get_session))
+        .route(Operator, routes!(sessions::kick_session))
+        .route(Viewer, routes!(connection::get_connection))
+        .route(Operator, routes!(packets::record_packets))
+        .route(Viewer, routes!(events::list_events))
+        .route(Viewer, routes!(reasons::list_reasons))
+        .route(Operator, routes!(publish::publish).layer(DefaultBodyLimit::max(publish::MAX_BODY_BYTES)))
+        .route(Operator, routes!(message_stream::stream_messages))
+        .route(Operator, routes!(retained::list_retained, retained::clear_retained))
+        .route(Admin, routes!(import::import).layer(DefaultBodyLimit::max(import::MAX_BODY_BYTES)))
 }
 
 fn access_routes() -> ApiRoutes {
     ApiRoutes::new()
-        .requiring(Viewer, routes!(check::check))
-        .requiring(Viewer, routes!(dry_run::dry_run))
-        .requiring(Viewer, routes!(access::users))
-        .requiring(Viewer, routes!(access::user))
-        .requiring(Admin, routes!(access::set_user, access::remove_user))
-        .requiring(Viewer, routes!(access::policies))
-        .requiring(Viewer, routes!(access::policy))
-        .requiring(Admin, routes!(access::set_policy, access::remove_policy))
-        .requiring(Viewer, routes!(access::block_rules))
-        .requiring(Viewer, routes!(access::block_rule))
-        .requiring(Admin, routes!(access::set_block_rule, access::remove_block_rule))
-        .requiring(Viewer, routes!(access::client_groups))
-        .requiring(Viewer, routes!(access::client_group))
-        .requiring(Admin, routes!(access::set_client_group, access::remove_client_group))
-        .requiring(Viewer, routes!(access::topic_spaces))
-        .requiring(Viewer, routes!(access::topic_space))
-        .requiring(Admin, routes!(access::set_topic_space, access::remove_topic_space))
-        .requiring(Viewer, routes!(access::permission_bindings))
-        .requiring(Viewer, routes!(access::permission_binding))
-        .requiring(Admin, routes!(access::set_permission_binding, access::remove_permission_binding))
-        .requiring(Viewer, routes!(clients::clients))
-        .requiring(Viewer, routes!(clients::client))
-        .requiring(Admin, routes!(clients::set_client, clients::remove_client))
-        .requiring(Viewer, routes!(ca_certificates::authorities))
-        .requiring(Admin, routes!(ca_certificates::add_authority))
-        .requiring(Admin, routes!(ca_certificates::registration_code))
-        .requiring(Viewer, routes!(ca_certificates::authority))
-        .requiring(Admin, routes!(ca_certificates::remove_authority))
-        .requiring(Admin, routes!(ca_certificates::switch_authority))
-        .requiring(Admin, routes!(ca_certificates::set_crl))
-        .requiring(Viewer, routes!(device_certificates::devices))
-        .requiring(Admin, routes!(device_certificates::add_device))
-        .requiring(Viewer, routes!(device_certificates::device))
-        .requiring(Admin, routes!(device_certificates::remove_device))
-        .requiring(Admin, routes!(device_certificates::change_device))
+        .route(Viewer, routes!(access_check::check_access))
+        .route(Viewer, routes!(dry_run::dry_run))
+        .route(Viewer, routes!(access::users))
+        .route(Viewer, routes!(access::user))
+        .route(Admin, routes!(access::set_user, access::remove_user))
+        .route(Viewer, routes!(access::policies))
+        .route(Viewer, routes!(access::policy))
+        .route(Admin, routes!(access::set_policy, access::remove_policy))
+        .route(Viewer, routes!(access::block_rules))
+        .route(Viewer, routes!(access::block_rule))
+        .route(Admin, routes!(access::set_block_rule, access::remove_block_rule))
+        .route(Viewer, routes!(access::client_groups))
+        .route(Viewer, routes!(access::client_group))
+        .route(Admin, routes!(access::set_client_group, access::remove_client_group))
+        .route(Viewer, routes!(access::topic_spaces))
+        .route(Viewer, routes!(access::topic_space))
+        .route(Admin, routes!(access::set_topic_space, access::remove_topic_space))
+        .route(Viewer, routes!(access::permission_bindings))
+        .route(Viewer, routes!(access::permission_binding))
+        .route(Admin, routes!(access::set_permission_binding, access::remove_permission_binding))
+        .route(Viewer, routes!(clients::list_clients))
+        .route(Viewer, routes!(clients::get_client))
+        .route(Admin, routes!(clients::set_client, clients::remove_client))
+        .route(Viewer, routes!(ca_certificates::list_authorities))
+        .route(Admin, routes!(ca_certificates::add_authority))
+        .route(Admin, routes!(ca_certificates::registration_code))
+        .route(Viewer, routes!(ca_certificates::get_authority))
+        .route(Admin, routes!(ca_certificates::remove_authority))
+        .route(Admin, routes!(ca_certificates::switch_authority))
+        .route(Admin, routes!(ca_certificates::set_crl))
+        .route(Viewer, routes!(device_certificates::list_device_certificates))
+        .route(Admin, routes!(device_certificates::add_device_certificate))
+        .route(Viewer, routes!(device_certificates::get_device_certificate))
+        .route(Admin, routes!(device_certificates::remove_device_certificate))
+        .route(Admin, routes!(device_certificates::change_device_certificate))
 }
 
 fn sink_routes() -> ApiRoutes {
     ApiRoutes::new()
         // The handlers of these three leave out what viewers may not see of messages.
-        .requiring(Viewer, routes!(sinks::sinks))
-        .requiring(Viewer, routes!(sinks::sink))
-        .requiring(Viewer, routes!(sinks::dead_letters))
-        .requiring(Admin, routes!(sinks::set_sink, sinks::remove_sink))
-        .requiring(Admin, routes!(sinks::remove_dead))
-        .requiring(Operator, routes!(sinks::retry))
-        .requiring(Operator, routes!(sinks::control::pause_sink))
-        .requiring(Operator, routes!(sinks::control::resume_sink))
-        .requiring(Operator, routes!(sinks::control::replay_sink))
-        .requiring(Operator, routes!(sinks::control::test_sink))
+        .route(Viewer, routes!(sinks::list_sinks))
+        .route(Viewer, routes!(sinks::get_sink))
+        .route(Viewer, routes!(sinks::list_dead_letters))
+        .route(Admin, routes!(sinks::set_sink, sinks::remove_sink))
+        .route(Admin, routes!(sinks::remove_dead_letters))
+        .route(Operator, routes!(sinks::retry_dead_letters))
+        .route(Operator, routes!(sinks::control::pause_sink))
+        .route(Operator, routes!(sinks::control::resume_sink))
+        .route(Operator, routes!(sinks::control::replay_sink))
+        .route(Operator, routes!(sinks::control::test_sink))
         // Webhooks get this as a link, with a code instead of a token.
-        .public(routes!(sinks::validate))
+        .public_route(routes!(sinks::validate_webhook))
 }
 
 #[cfg(test)]
@@ -221,8 +221,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operators_keep_the_cluster_running_and_do_not_decide_who_may_do_what() {
-        let (_, _, roles) = documented(ApiRoutes::new()).into_parts();
+    fn operational_routes_need_operator_and_access_changes_need_admin() {
+        let (_, _, roles) = documented_routes(ApiRoutes::new()).into_parts();
         for (method, route, role) in [
             (Method::DELETE, "sessions/{clientid}", Some(Operator)),
             (Method::POST, "nodes/{name}/drain", Some(Operator)),
@@ -238,7 +238,7 @@ mod tests {
             (Method::GET, "signin", None),
             (Method::POST, "signin", Some(Viewer)),
         ] {
-            assert_eq!(roles.required(&method, Some(&format!("/api/v1/{route}"))), role, "{method} {route}");
+            assert_eq!(roles.required_role(&method, Some(&format!("/api/v1/{route}"))), role, "{method} {route}");
         }
     }
 }

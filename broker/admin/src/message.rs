@@ -15,31 +15,31 @@ use utoipa::ToSchema;
 use super::problem::Problem;
 
 /// Bytes of a string or of binary data in a property.
-const MOST: usize = u16::MAX as usize;
+const MAX_PROPERTY_BYTES: usize = u16::MAX as usize;
 
 /// How the payload is written: as text, or for binary data as Base64.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Encoding {
+#[schema(as = Encoding)] pub enum PayloadEncoding {
     #[default]
     Plain,
     Base64,
 }
 
-impl Encoding {
+impl PayloadEncoding {
     /// Text stays text; anything else becomes Base64.
     pub fn encode(payload: &[u8]) -> (String, Self) {
         match std::str::from_utf8(payload) {
-            Ok(text) => (text.to_owned(), Encoding::Plain),
-            Err(_) => (BASE64_STANDARD.encode(payload), Encoding::Base64),
+            Ok(text) => (text.to_owned(), PayloadEncoding::Plain),
+            Err(_) => (BASE64_STANDARD.encode(payload), PayloadEncoding::Base64),
         }
     }
 
     pub fn decode(self, payload: String) -> Result<Bytes, Problem> {
-        let refuse = |error| Problem::invalid(format!("payload: this is not Base64: {error}"));
+        let reject = |error| Problem::invalid(format!("payload: this is not Base64: {error}"));
         match self {
-            Encoding::Plain => Ok(payload.into()),
-            Encoding::Base64 => BASE64_STANDARD.decode(payload).map(Into::into).map_err(refuse),
+            PayloadEncoding::Plain => Ok(payload.into()),
+            PayloadEncoding::Base64 => BASE64_STANDARD.decode(payload).map(Into::into).map_err(reject),
         }
     }
 }
@@ -50,20 +50,20 @@ pub struct MessageView {
     topic: String,
     /// The content of the message: as text if it is UTF-8, otherwise as Base64.
     payload: String,
-    encoding: Encoding,
+    encoding: PayloadEncoding,
     /// Bytes of the content.
     size: usize,
     qos: u8,
     /// The client that published it; null if it came over HTTP.
     clientid: Option<String>,
     /// Null if it has none.
-    properties: Option<Properties>,
+    properties: Option<MessageProperties>,
 }
 
 impl MessageView {
     /// With at most so many bytes of its payload.
-    pub(super) fn new(message: &Message, qos: QoS, most: usize) -> Self {
-        let (payload, encoding) = Encoding::encode(beginning(&message.payload, most));
+    pub(super) fn new(message: &Message, qos: QoS, max_bytes: usize) -> Self {
+        let (payload, encoding) = PayloadEncoding::encode(truncate_payload(&message.payload, max_bytes));
         Self {
             topic: message.topic.to_string(),
             payload,
@@ -71,17 +71,17 @@ impl MessageView {
             size: message.payload.len(),
             qos: qos as u8,
             clientid: (!message.publisher.is_empty()).then(|| message.publisher.to_string()),
-            properties: Properties::of(message),
+            properties: MessageProperties::from_message(message),
         }
     }
 }
 
 /// The first bytes of a payload. No character is cut in two.
-fn beginning(payload: &[u8], most: usize) -> &[u8] {
-    if payload.len() <= most {
+fn truncate_payload(payload: &[u8], max_bytes: usize) -> &[u8] {
+    if payload.len() <= max_bytes {
         return payload;
     }
-    let part = &payload[..most];
+    let part = &payload[..max_bytes];
     match std::str::from_utf8(part) {
         Err(error) if error.error_len().is_none() => &part[..error.valid_up_to()],
         Ok(_) | Err(_) => part,
@@ -91,7 +91,7 @@ fn beginning(payload: &[u8], most: usize) -> &[u8] {
 /// The properties that a publisher can give a message in MQTT 5.0.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Properties {
+#[schema(as = Properties)] pub struct MessageProperties {
     /// What the payload is, such as `image/png`.
     #[serde(skip_serializing_if = "Option::is_none")]
     content_type: Option<String>,
@@ -124,32 +124,32 @@ pub struct UserProperty {
 
 /// A string as MQTT can carry it.
 fn text(name: &str, text: String) -> Result<ByteString, Problem> {
-    if text.len() > MOST || text.contains('\0') {
-        return Err(Problem::invalid(format!("properties: {name}: MQTT allows {MOST} bytes, and no U+0000")));
+    if text.len() > MAX_PROPERTY_BYTES || text.contains('\0') {
+        return Err(Problem::invalid(format!("properties: {name}: MQTT allows {MAX_PROPERTY_BYTES} bytes, and no U+0000")));
     }
     Ok(text.into())
 }
 
-impl Properties {
-    fn of(message: &Message) -> Option<Self> {
-        let expiry = message.remaining_expiry(boottime());
-        let given = match message.properties.as_deref() {
+impl MessageProperties {
+    fn from_message(message: &Message) -> Option<Self> {
+        let expiry = message.remaining_expiry_secs(boottime());
+        let properties = match message.properties.as_deref() {
             None if expiry.is_none() => return None,
-            given => given.cloned().unwrap_or_default(),
+            properties => properties.cloned().unwrap_or_default(),
         };
-        let correlation = given.correlation_data.as_deref().map(Encoding::encode);
+        let correlation = properties.correlation_data.as_deref().map(PayloadEncoding::encode);
         let correlation_as = |wanted| {
             let as_wanted = correlation.as_ref().filter(|(_, encoding)| *encoding == wanted);
             as_wanted.map(|(data, _)| data.clone())
         };
-        let user = given.user.iter();
-        Some(Properties {
-            content_type: given.content_type.map(Into::into),
-            payload_format_indicator: given.payload_format.map(u8::from),
+        let user = properties.user.iter();
+        Some(MessageProperties {
+            content_type: properties.content_type.map(Into::into),
+            payload_format_indicator: properties.payload_format.map(u8::from),
             message_expiry_interval: expiry,
-            response_topic: given.response_topic.map(Into::into),
-            correlation_data: correlation_as(Encoding::Plain),
-            correlation_data_base64: correlation_as(Encoding::Base64),
+            response_topic: properties.response_topic.map(Into::into),
+            correlation_data: correlation_as(PayloadEncoding::Plain),
+            correlation_data_base64: correlation_as(PayloadEncoding::Base64),
             user_properties: user
                 .map(|(name, value)| UserProperty { name: name.to_string(), value: value.to_string() })
                 .collect(),
@@ -157,8 +157,8 @@ impl Properties {
     }
 
     /// As they are published with that payload.
-    pub(super) fn read(self, payload: &[u8]) -> Result<PublishProperties, Problem> {
-        let invalid = |what: &str| Problem::invalid(format!("properties: {what}"));
+    pub(super) fn into_publish_properties(self, payload: &[u8]) -> Result<PublishProperties, Problem> {
+        let invalid = |reason: &str| Problem::invalid(format!("properties: {reason}"));
         let payload_format = match self.payload_format_indicator {
             None => None,
             Some(0) => Some(false),
@@ -178,8 +178,8 @@ impl Properties {
             }
             (Some(_), Some(_)) => return Err(invalid("correlation_data: there are two of them")),
         };
-        if correlation_data.as_ref().is_some_and(|data| data.len() > MOST) {
-            return Err(invalid(&format!("correlation_data: MQTT allows {MOST} bytes")));
+        if correlation_data.as_ref().is_some_and(|data| data.len() > MAX_PROPERTY_BYTES) {
+            return Err(invalid(&format!("correlation_data: MQTT allows {MAX_PROPERTY_BYTES} bytes")));
         }
         let user = self.user_properties.into_iter();
         let user = user.map(|UserProperty { name, value }| {
@@ -204,42 +204,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_of_a_message_can_be_published_again() {
+    fn displayed_properties_round_trip_through_publish() {
         for correlation in [json!({ "correlation_data": "7" }), json!({ "correlation_data_base64": "AP8=" }), json!({})]
         {
-            let mut given = json!({
+            let mut properties = json!({
                 "content_type": "text/plain", "payload_format_indicator": 1, "response_topic": "answers/7",
                 "user_properties": [{ "name": "room", "value": "1" }, { "name": "room", "value": "2" }],
             });
-            given.as_object_mut().unwrap().extend(correlation.as_object().unwrap().clone());
-            let read = serde_json::from_value::<Properties>(given.clone()).unwrap().read(b"21").unwrap();
+            properties.as_object_mut().unwrap().extend(correlation.as_object().unwrap().clone());
+            let read = serde_json::from_value::<MessageProperties>(properties.clone()).unwrap().into_publish_properties(b"21").unwrap();
             let message = Message::from_server("room/7", "21", QoS::AtMostOnce);
-            let shown = MessageView::new(&Message { properties: Some(Box::new(read)), ..message }, QoS::AtMostOnce, 9);
-            assert_eq!(serde_json::to_value(shown.properties).unwrap(), given);
+            let view = MessageView::new(&Message { properties: Some(Box::new(read)), ..message }, QoS::AtMostOnce, 9);
+            assert_eq!(serde_json::to_value(view.properties).unwrap(), properties);
         }
     }
 
     #[test]
-    fn what_mqtt_cannot_carry_is_refused() {
-        for wrong in [
+    fn properties_invalid_in_mqtt_are_rejected() {
+        for invalid in [
             json!({ "payload_format_indicator": 1 }),
             json!({ "payload_format_indicator": 2 }),
             json!({ "response_topic": "answers/#" }),
             json!({ "correlation_data": "a", "correlation_data_base64": "YQ==" }),
             json!({ "content_type": "a\u{0}" }),
-            json!({ "user_properties": [{ "name": "a", "value": "a".repeat(MOST + 1) }] }),
+            json!({ "user_properties": [{ "name": "a", "value": "a".repeat(MAX_PROPERTY_BYTES + 1) }] }),
         ] {
-            let properties: Properties = serde_json::from_value(wrong.clone()).unwrap();
-            assert!(properties.read(&[0xff]).is_err(), "{wrong}");
+            let properties: MessageProperties = serde_json::from_value(invalid.clone()).unwrap();
+            assert!(properties.into_publish_properties(&[0xff]).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn a_long_payload_is_cut_between_characters() {
-        assert_eq!(beginning("aüb".as_bytes(), 2), b"a");
-        assert_eq!(beginning("aüb".as_bytes(), 3), "aü".as_bytes());
-        assert_eq!(beginning("aüb".as_bytes(), 4), "aüb".as_bytes());
-        assert_eq!(beginning(&[0xff, 0xfe, 0xfd], 2), [0xff, 0xfe]);
-        assert_eq!(beginning(&[b'a', 0xc3], 2), [b'a', 0xc3], "it is whole");
+    fn payload_is_truncated_at_a_character_boundary() {
+        assert_eq!(truncate_payload("aüb".as_bytes(), 2), b"a");
+        assert_eq!(truncate_payload("aüb".as_bytes(), 3), "aü".as_bytes());
+        assert_eq!(truncate_payload("aüb".as_bytes(), 4), "aüb".as_bytes());
+        assert_eq!(truncate_payload(&[0xff, 0xfe, 0xfd], 2), [0xff, 0xfe]);
+        assert_eq!(truncate_payload(&[b'a', 0xc3], 2), [b'a', 0xc3], "it is whole");
     }
 }

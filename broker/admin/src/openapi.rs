@@ -18,43 +18,43 @@ use utoipa::{
 
 use super::{
     auth::role::Role,
-    problem::{CONTENT_TYPE, Problem},
+    problem::{PROBLEM_CONTENT_TYPE, Problem},
     routes::RouteRoles,
 };
 
 /// The finished document, as text.
 #[derive(Clone)]
-pub(super) struct Document(pub Arc<str>);
+pub(super) struct OpenApiJson(pub Arc<str>);
 
 /// Schemas that belong to no single route.
 #[derive(OpenApi)]
 #[openapi(components(schemas(Problem)))]
-struct Shared;
+struct CommonSchemas;
 
-pub(super) fn base() -> utoipa::openapi::OpenApi {
+pub(super) fn base_document() -> utoipa::openapi::OpenApi {
     let info = Info::builder()
         .title("Rollcall")
         .version(env!("CARGO_PKG_VERSION"))
         .description(Some("The HTTP interface of the MQTT broker Rollcall: its cluster, clients, events, and who may do what. Errors are RFC 9457 problem JSON."))
         .build();
-    let mut components = Shared::openapi().components.unwrap_or_else(Components::new);
+    let mut components = CommonSchemas::openapi().components.unwrap_or_else(Components::new);
     components.add_security_scheme("token", SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
     OpenApiBuilder::new().info(info).components(Some(components)).build()
 }
 
 /// Adds the token, and the answers 401 and 403, to every route that needs a token.
-pub(super) fn complete(document: &mut utoipa::openapi::OpenApi, roles: &RouteRoles) {
+pub(super) fn add_security(document: &mut utoipa::openapi::OpenApi, roles: &RouteRoles) {
     for (path, item) in &mut document.paths.paths {
         for (method, operation) in operations(item) {
-            let Some(needed) = roles.required(&method, Some(path)) else { continue };
+            let Some(required_role) = roles.required_role(&method, Some(path)) else { continue };
             operation.security = Some(vec![SecurityRequirement::new("token", Vec::<String>::new())]);
-            let mut refuse = |status: &str, why: &str| {
-                let refusal = RefOr::T(problem_response(why));
+            let mut add_response = |status: &str, description: &str| {
+                let refusal = RefOr::T(problem_response(description));
                 operation.responses.responses.entry(status.to_owned()).or_insert(refusal);
             };
-            refuse("401", "The token is missing or wrong");
-            if needed > Role::Metrics {
-                refuse("403", &format!("This needs the role {needed}; the token is for a lesser one"));
+            add_response("401", "The token is missing or wrong");
+            if required_role > Role::Metrics {
+                add_response("403", &format!("This needs the role {required_role}; the token is for a lesser one"));
             }
         }
     }
@@ -74,14 +74,14 @@ pub(super) fn operations(item: &mut PathItem) -> impl Iterator<Item = (Method, &
 
 fn problem_response(description: &str) -> Response {
     let content = ContentBuilder::new().schema(Some(Ref::from_schema_name("Problem"))).build();
-    ResponseBuilder::new().description(description).content(CONTENT_TYPE, content).build()
+    ResponseBuilder::new().description(description).content(PROBLEM_CONTENT_TYPE, content).build()
 }
 
 /// Returns this document.
 #[utoipa::path(
-    get, path = "/api/v1/openapi.json", tag = "health",
+    get, operation_id = "document", path = "/api/v1/openapi.json", tag = "health",
     responses((status = 200, description = "An OpenAPI 3.1 document", body = Object, content_type = "application/json"))
 )]
-pub(super) async fn document(Extension(Document(text)): Extension<Document>) -> impl IntoResponse {
+pub(super) async fn get_openapi_document(Extension(OpenApiJson(text)): Extension<OpenApiJson>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], text.to_string())
 }

@@ -6,9 +6,9 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::problem::Problem;
 
-const DEFAULT: usize = 100;
+const DEFAULT_PAGE_SIZE: usize = 100;
 /// The most items on one page of most lists.
-pub(super) const MOST: usize = 1_000;
+pub(super) const MAX_PAGE_SIZE: usize = 1_000;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -43,29 +43,29 @@ pub struct List<T> {
 }
 
 /// The `limit` of a query, if it is allowed.
-pub(super) fn limit(wanted: Option<usize>, most: usize) -> Result<usize, Problem> {
-    let limit = wanted.unwrap_or(DEFAULT);
-    if (1..=most).contains(&limit) {
+pub(super) fn validate_limit(requested: Option<usize>, max: usize) -> Result<usize, Problem> {
+    let limit = requested.unwrap_or(DEFAULT_PAGE_SIZE);
+    if (1..=max).contains(&limit) {
         Ok(limit)
     } else {
-        Err(Problem::bad_request(format!("limit={limit}: it must be from 1 to {most}")))
+        Err(Problem::bad_request(format!("limit={limit}: it must be from 1 to {max}")))
     }
 }
 
 /// Where the next page begins: after this key, in hexadecimal, so that any can be part of a URL.
-pub(super) fn cursor(after: &str) -> String {
+pub(super) fn encode_cursor(after: &str) -> String {
     hex(after.as_bytes())
 }
 
 /// The key that a cursor stands for.
-pub(super) fn position(cursor: &str) -> Result<String, Problem> {
-    let wrong = || Problem::bad_request("cursor: send the `next` of the previous page, unchanged");
+pub(super) fn decode_cursor(cursor: &str) -> Result<String, Problem> {
+    let invalid = || Problem::bad_request("cursor: send the `next` of the previous page, unchanged");
     if !cursor.is_ascii() || !cursor.len().is_multiple_of(2) {
-        return Err(wrong());
+        return Err(invalid());
     }
     let bytes = (0..cursor.len()).step_by(2).map(|at| u8::from_str_radix(&cursor[at..at + 2], 16));
-    let bytes = bytes.collect::<Result<Vec<u8>, _>>().map_err(|_| wrong())?;
-    String::from_utf8(bytes).map_err(|_| wrong())
+    let bytes = bytes.collect::<Result<Vec<u8>, _>>().map_err(|_| invalid())?;
+    String::from_utf8(bytes).map_err(|_| invalid())
 }
 
 #[cfg(test)]
@@ -73,12 +73,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_carries_any_key() {
+    fn cursor_round_trips_any_key_and_rejects_garbage() {
         for key in ["", "a", "plant/7 &?%\u{0}", "größe 🚗"] {
-            assert_eq!(position(&cursor(key)).ok().as_deref(), Some(key));
+            assert_eq!(decode_cursor(&encode_cursor(key)).ok().as_deref(), Some(key));
         }
-        for wrong in ["\0nonsense", "abc", "zz", "ff", "ä"] {
-            assert!(position(wrong).is_err(), "{wrong:?}");
+        for invalid in ["\0nonsense", "abc", "zz", "ff", "ä"] {
+            assert!(decode_cursor(invalid).is_err(), "{invalid:?}");
         }
     }
 }

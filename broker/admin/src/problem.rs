@@ -4,12 +4,12 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use rollcall_cluster::{Refused, Unavailable};
+use rollcall_cluster::{OperationError, ClusterError};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 /// The media type of every error.
-pub const CONTENT_TYPE: &str = "application/problem+json";
+pub const PROBLEM_CONTENT_TYPE: &str = "application/problem+json";
 
 /// An error: what went wrong, and what to do about it (RFC 9457).
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -63,7 +63,7 @@ impl Problem {
         Self::new(StatusCode::NOT_FOUND, "not-found", "Not found", detail)
     }
 
-    pub fn foreign_page() -> Self {
+    pub fn cross_site_request() -> Self {
         let detail = "pages of other sites cannot change anything here; use this node's own page, or a program";
         Self::new(StatusCode::FORBIDDEN, "foreign-page", "The request comes from another site", detail)
     }
@@ -96,7 +96,7 @@ impl Problem {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "configuration-refused", title, detail)
     }
 
-    pub fn gone(detail: impl Into<String>) -> Self {
+    pub fn events_gone(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::GONE, "events-gone", "These events are no longer stored", detail)
     }
 
@@ -108,7 +108,7 @@ impl Problem {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", "The cluster cannot decide at the moment", detail)
     }
 
-    pub fn too_late(detail: impl Into<String>) -> Self {
+    pub fn gateway_timeout(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::GATEWAY_TIMEOUT, "too-late", "There was no answer in time", detail)
     }
 
@@ -116,25 +116,25 @@ impl Problem {
         &self.detail
     }
 
-    pub fn too_large(most: u64) -> Self {
-        let detail = format!("a message has at most {most} bytes, including its topic (inbox.max_bytes)");
+    pub fn message_too_large(max: u64) -> Self {
+        let detail = format!("a message has at most {max} bytes, including its topic (inbox.max_bytes)");
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "The message is too large", detail)
     }
 
-    pub fn too_many_followers(most: usize) -> Self {
+    pub fn too_many_event_streams(max: usize) -> Self {
         let detail =
-            format!("this node already has {most} event streams; ask another node, or raise http.max_followers");
+            format!("this node already has {max} event streams; ask another node, or raise http.max_followers");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "too-many-followers", "Too many event streams", detail)
     }
 
-    pub fn too_many_readers(most: usize) -> Self {
-        let detail = format!("this node already has {most} streams of messages; ask another node, or close one");
+    pub fn too_many_message_streams(max: usize) -> Self {
+        let detail = format!("this node already has {max} streams of messages; ask another node, or close one");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "too-many-readers", "Too many streams of messages", detail)
     }
 
-    pub fn too_many_recordings(most: usize) -> Self {
+    pub fn too_many_recordings(max: usize) -> Self {
         let detail =
-            format!("packets are already recorded for {most} readers, which is the most: end one of them first");
+            format!("packets are already recorded for {max} readers, which is the most: end one of them first");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "too-many-recordings", "Too many recordings", detail)
     }
 
@@ -148,20 +148,20 @@ impl Problem {
     }
 }
 
-impl From<Refused> for Problem {
-    fn from(cause: Refused) -> Self {
+impl From<OperationError> for Problem {
+    fn from(cause: OperationError) -> Self {
         match cause {
-            Refused::Now(why) => Self::conflict(why),
-            Refused::Unreachable(_) => Self::unavailable(cause.to_string()),
-            Refused::Unavailable(cause) => cause.into(),
+            OperationError::Rejected(reason) => Self::conflict(reason),
+            OperationError::Unreachable(_) => Self::unavailable(cause.to_string()),
+            OperationError::Unavailable(cause) => cause.into(),
         }
     }
 }
 
-impl From<Unavailable> for Problem {
-    fn from(cause: Unavailable) -> Self {
+impl From<ClusterError> for Problem {
+    fn from(cause: ClusterError) -> Self {
         match cause {
-            Unavailable::Undecided(change) => {
+            ClusterError::Undecided(change) => {
                 let detail = format!("{cause}; `rollcall ctl change {change}` shows what became of it");
                 let undecided = Self::new(StatusCode::SERVICE_UNAVAILABLE, "undecided", "Not decided yet", detail);
                 Self { change: Some(change), ..undecided }
@@ -174,15 +174,15 @@ impl From<Unavailable> for Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let status = self.status;
-        let mut answer = (status, axum::Json(self)).into_response();
-        answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
+        let mut response = (status, axum::Json(self)).into_response();
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_CONTENT_TYPE));
         if status == StatusCode::UNAUTHORIZED {
-            answer.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        answer
+        response
     }
 }
 
-fn as_number<S: serde::Serializer>(status: &StatusCode, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_u16(status.as_u16())
+fn as_number<S: serde::Serializer>(status: &StatusCode, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_u16(status.as_u16())
 }

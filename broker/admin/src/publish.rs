@@ -15,22 +15,22 @@ use tokio::time::timeout;
 use utoipa::ToSchema;
 
 use super::{
-    extract::BodyOf,
-    message::{Encoding, Properties},
+    extract::ApiJson,
+    message::{PayloadEncoding, MessageProperties},
     problem::Problem,
-    sessions::no_session,
+    sessions::session_not_found,
     state::AdminState,
 };
 
 /// How long the cluster may take. HTTP clients usually wait longer for an answer.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Bytes of a request. The largest message that an inbox takes by default has room, also as Base64.
-pub(super) const MOST_BODY: usize = 8 << 20;
+pub(super) const MAX_BODY_BYTES: usize = 8 << 20;
 
 /// A message to publish.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Publication {
+#[schema(as = Publication)] pub struct PublishRequest {
     topic: String,
     /// Only this client gets the message, whatever it is subscribed to.
     client_id: Option<String>,
@@ -38,7 +38,7 @@ pub struct Publication {
     #[serde(default)]
     payload: String,
     #[serde(default)]
-    encoding: Encoding,
+    encoding: PayloadEncoding,
     /// 0, 1 or 2; 1 by default.
     #[serde(default = "at_least_once")]
     qos: u8,
@@ -46,7 +46,7 @@ pub struct Publication {
     #[serde(default)]
     retain: bool,
     #[serde(default)]
-    properties: Properties,
+    properties: MessageProperties,
 }
 
 fn at_least_once() -> u8 {
@@ -55,7 +55,7 @@ fn at_least_once() -> u8 {
 
 /// The result of publishing a message.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Published {
+#[schema(as = Published)] pub struct PublishResponse {
     /// Whether anybody gets the message: a subscriber, or the single client (at QoS 0 only if it is connected).
     pub(super) matched: bool,
 }
@@ -65,9 +65,9 @@ pub struct Published {
 /// The answer comes when a client would get its PUBACK: at QoS 1 and 2, persistent sessions then get the message whatever
 /// happens.
 #[utoipa::path(
-    post, path = "/api/v1/publish", tag = "messages", request_body = Publication,
+    post, path = "/api/v1/publish", tag = "messages", request_body = PublishRequest,
     responses(
-        (status = 200, description = "The message was published", body = Published),
+        (status = 200, description = "The message was published", body = PublishResponse),
         (status = 400, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "There is no such client", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The body is too large", body = Problem, content_type = "application/problem+json"),
@@ -78,22 +78,22 @@ pub struct Published {
 )]
 pub(super) async fn publish(
     State(state): State<AdminState>,
-    BodyOf(body): BodyOf<Publication>,
-) -> Result<Json<Published>, Problem> {
+    ApiJson(body): ApiJson<PublishRequest>,
+) -> Result<Json<PublishResponse>, Problem> {
     let router = state.router()?.clone();
-    state.cluster()?.readiness().map_err(|why| Problem::not_ready(why.to_string()))?;
-    let (client_id, message) = body.read(state.max_message)?;
-    deliver(router, client_id, message).await.map(Json)
+    state.cluster()?.readiness().map_err(|reason| Problem::not_ready(reason.to_string()))?;
+    let (client_id, message) = body.into_message(state.max_message_bytes)?;
+    publish_and_wait(router, client_id, message).await.map(Json)
 }
 
 /// Returns when the message is as safe as a PUBACK promises.
-pub(super) async fn deliver(
+pub(super) async fn publish_and_wait(
     router: Arc<Router>,
     client_id: Option<String>,
     message: Arc<Message>,
-) -> Result<Published, Problem> {
+) -> Result<PublishResponse, Problem> {
     // In its own task: if the HTTP client disconnects early, a message is not left half delivered.
-    let publishing = tokio::spawn(timeout(TIMEOUT, route(router, client_id, message)));
+    let publishing = tokio::spawn(timeout(PUBLISH_TIMEOUT, route_message(router, client_id, message)));
     match publishing.await {
         Ok(Ok(published)) => published,
         Ok(Err(_)) => Err(Problem::unavailable(
@@ -103,12 +103,12 @@ pub(super) async fn deliver(
     }
 }
 
-impl Publication {
+impl PublishRequest {
     /// The message, and its client id if it is for a single client.
-    pub(super) fn read(self, most: u64) -> Result<(Option<String>, Arc<Message>), Problem> {
-        let Publication { topic, client_id, payload, encoding, qos, retain, properties } = self;
+    pub(super) fn into_message(self, max_bytes: u64) -> Result<(Option<String>, Arc<Message>), Problem> {
+        let PublishRequest { topic, client_id, payload, encoding, qos, retain, properties } = self;
         topic::validate_name(&topic).map_err(|error| Problem::invalid(format!("topic: {topic:?}: {error}")))?;
-        if topic::is_closed(&topic) {
+        if topic::is_reserved(&topic) {
             return Err(Problem::invalid(format!(
                 "topic: {topic:?}: only the cluster itself publishes events and system topics"
             )));
@@ -120,19 +120,19 @@ impl Publication {
         }
         let payload = encoding.decode(payload)?;
         let qos = QoS::from_bits(qos).ok_or_else(|| Problem::invalid(format!("qos: {qos} is not 0, 1 or 2")))?;
-        let properties = Some(Box::new(properties.read(&payload)?));
+        let properties = Some(Box::new(properties.into_publish_properties(&payload)?));
         let publish = Publish { dup: false, qos, retain, topic: topic.into(), packet_id: None, properties, payload };
         let message = Message::from_publish(publish, ByteString::new(), boottime());
-        if message.content_len() as u64 > most {
-            return Err(Problem::too_large(most));
+        if message.content_len() as u64 > max_bytes {
+            return Err(Problem::message_too_large(max_bytes));
         }
         Ok((client_id, Arc::new(message)))
     }
 }
 
-async fn route(router: Arc<Router>, client_id: Option<String>, message: Arc<Message>) -> Result<Published, Problem> {
+async fn route_message(router: Arc<Router>, client_id: Option<String>, message: Arc<Message>) -> Result<PublishResponse, Problem> {
     let routed = router.publish(client_id.as_deref(), &message).await?;
-    let mut routed = routed.ok_or_else(|| no_session(client_id.as_deref().unwrap_or_default()))?;
-    routed.received().await?;
-    Ok(Published { matched: routed.matched })
+    let mut routed = routed.ok_or_else(|| session_not_found(client_id.as_deref().unwrap_or_default()))?;
+    routed.wait_for_confirmation().await?;
+    Ok(PublishResponse { matched: routed.matched })
 }

@@ -12,31 +12,31 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use rollcall_sinks::cloudevents::{CloudEvent, Source};
-use rollcall_sinks::pull::{Failure, PullError, Received, Settled, Step, Subscription};
+use rollcall_sinks::cloudevents::{CloudEvent, CloudEventSource};
+use rollcall_sinks::pull::{SettleFailure, PullError, ReceivedEvent, SettleResult, SettleAction, PullSubscription};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::problem::Problem;
 use super::state::AdminState;
 
-/// The last part is `NAME:OPERATION`, with the name of a sink. There is only one log of events, so any topic will do.
-pub(super) const PATH: &str = "/topics/{topic}/eventsubscriptions/{subscription}";
+/// The last part is `FILE_NAME_FORMAT:OPERATION`, with the name of a sink. There is only one log of events, so any topic will do.
+pub(super) const PULL_PATH: &str = "/topics/{topic}/eventsubscriptions/{subscription}";
 
 /// How many events one request may receive, and how many seconds it may wait.
-const MOST: usize = 100;
-const LONGEST_WAIT: u64 = 120;
-const WAIT: u64 = 60;
+const MAX_EVENTS_PER_RECEIVE: usize = 100;
+const MAX_WAIT_SECS: u64 = 120;
+const DEFAULT_WAIT_SECS: u64 = 60;
 /// In seconds.
-const LONGEST_DELAY: u64 = 3_600;
+const MAX_RELEASE_DELAY_SECS: u64 = 3_600;
 /// Far more than the lock tokens of one request take. The body is read before the key is checked.
 pub(super) const MAX_BODY_BYTES: usize = 256 << 10;
-/// Before the key in the header `Authorization`.
-const SCHEME: &str = "SharedAccessKey";
+/// Before the key in the header `ClientAuthorization`.
+const AUTH_SCHEME: &str = "SharedAccessKey";
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Options {
+pub(super) struct PullQuery {
     max_events: Option<usize>,
     max_wait_time: Option<u64>,
     release_delay_in_seconds: Option<u64>,
@@ -44,18 +44,18 @@ pub(super) struct Options {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Tokens {
+struct SettleRequest {
     lock_tokens: Vec<String>,
 }
 
 #[derive(Serialize)]
-struct Events<'a> {
-    value: Vec<Details<'a>>,
+struct ReceiveResponse<'a> {
+    value: Vec<ReceiveDetails<'a>>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Details<'a> {
+struct ReceiveDetails<'a> {
     broker_properties: BrokerProperties<'a>,
     event: CloudEvent<'a>,
 }
@@ -69,120 +69,120 @@ struct BrokerProperties<'a> {
 
 /// An error as Azure's libraries read it.
 #[derive(Debug)]
-pub(super) struct Refusal(StatusCode, &'static str, String);
+pub(super) struct EventGridError(StatusCode, &'static str, String);
 
-impl Refusal {
+impl EventGridError {
     fn bad_request(message: impl ToString) -> Self {
-        Refusal(StatusCode::BAD_REQUEST, "BadRequest", message.to_string())
+        EventGridError(StatusCode::BAD_REQUEST, "BadRequest", message.to_string())
     }
 
     fn unavailable(message: impl ToString) -> Self {
-        Refusal(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", message.to_string())
+        EventGridError(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", message.to_string())
     }
 }
 
-impl From<Problem> for Refusal {
+impl From<Problem> for EventGridError {
     fn from(problem: Problem) -> Self {
-        Refusal::unavailable(problem.detail())
+        EventGridError::unavailable(problem.detail())
     }
 }
 
-impl From<PullError> for Refusal {
+impl From<PullError> for EventGridError {
     fn from(error: PullError) -> Self {
-        Refusal::unavailable(error)
+        EventGridError::unavailable(error)
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for EventGridError {
     fn into_response(self) -> Response {
-        let Refusal(status, code, message) = self;
-        let mut answer = (status, Json(json!({ "error": { "code": code, "message": message } }))).into_response();
+        let EventGridError(status, code, message) = self;
+        let mut response = (status, Json(json!({ "error": { "code": code, "message": message } }))).into_response();
         if status == StatusCode::UNAUTHORIZED {
-            answer.headers_mut().insert(header::WWW_AUTHENTICATE, header::HeaderValue::from_static(SCHEME));
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, header::HeaderValue::from_static(AUTH_SCHEME));
         }
-        answer
+        response
     }
 }
 
-/// The access key: in `Authorization` where Azure's libraries for namespaces have it, else in `aeg-sas-key`.
-fn key(headers: &HeaderMap) -> Option<&str> {
+/// The access key: in `ClientAuthorization` where Azure's libraries for namespaces have it, else in `aeg-sas-key`.
+fn access_key(headers: &HeaderMap) -> Option<&str> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let authorization = text("authorization").and_then(|value| value.split_once(' '));
-    let shared = authorization.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(SCHEME)).map(|(_, key)| key);
+    let shared = authorization.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(AUTH_SCHEME)).map(|(_, key)| key);
     shared.or_else(|| text("aeg-sas-key")).map(str::trim)
 }
 
-pub(super) async fn serve(
+pub(super) async fn handle_pull_request(
     State(state): State<AdminState>,
     Path((_topic, subscription)): Path<(String, String)>,
-    options: Result<Query<Options>, QueryRejection>,
+    options: Result<Query<PullQuery>, QueryRejection>,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<Response, Refusal> {
+) -> Result<Response, EventGridError> {
     let (name, operation) = subscription.rsplit_once(':').unwrap_or((&subscription, ""));
     let cluster = state.cluster()?;
     // A node that is cut off does not know of new events. The client tries again, and may reach another one.
-    cluster.readiness().map_err(Refusal::unavailable)?;
+    cluster.readiness().map_err(EventGridError::unavailable)?;
     let authenticate = || {
-        let found = Subscription::find(cluster, state.seal()?, name, key(&headers).unwrap_or_default());
-        found.map_err(Refusal::unavailable)?.ok_or_else(|| {
+        let found = PullSubscription::find(cluster, state.seal()?, name, access_key(&headers).unwrap_or_default());
+        found.map_err(EventGridError::unavailable)?.ok_or_else(|| {
             let message = format!(
-                "there is no sink {name} of the type pull with this access key: send the header `Authorization: {SCHEME} KEY`"
+                "there is no sink {name} of the type pull with this access key: send the header `Authorization: {AUTH_SCHEME} KEY`"
             );
-            Refusal(StatusCode::UNAUTHORIZED, "Unauthorized", message)
+            EventGridError(StatusCode::UNAUTHORIZED, "Unauthorized", message)
         })
     };
     let subscription = authenticate()?;
-    let Query(options) = options.map_err(|cause| Refusal::bad_request(cause.body_text()))?;
+    let Query(options) = options.map_err(|cause| EventGridError::bad_request(cause.body_text()))?;
     let step = match operation {
         "receive" => {
             let response = receive(&state, &subscription, &options).await?;
             // The key may have been replaced while the request waited. The locks of its events then expire.
             return authenticate().map(|_| response);
         }
-        "acknowledge" => Step::Acknowledge,
+        "acknowledge" => SettleAction::Acknowledge,
         "release" => {
             let delay = options.release_delay_in_seconds.unwrap_or_default();
-            Step::Release(within("releaseDelayInSeconds", delay, 0, LONGEST_DELAY)? * 1_000)
+            SettleAction::Release(check_range("releaseDelayInSeconds", delay, 0, MAX_RELEASE_DELAY_SECS)? * 1_000)
         }
-        "reject" => Step::Reject,
-        "renewLock" => Step::Renew,
+        "reject" => SettleAction::Reject,
+        "renewLock" => SettleAction::Renew,
         _ => {
             let message =
                 "after the name of the subscription comes :receive, :acknowledge, :release, :reject or :renewLock";
-            return Err(Refusal(StatusCode::NOT_FOUND, "NotFound", message.into()));
+            return Err(EventGridError(StatusCode::NOT_FOUND, "NotFound", message.into()));
         }
     };
-    let Tokens { lock_tokens } = serde_json::from_slice(&body).map_err(Refusal::bad_request)?;
-    Ok(settled(state.pull.settle(&subscription, &lock_tokens, step).await?))
+    let SettleRequest { lock_tokens } = serde_json::from_slice(&body).map_err(EventGridError::bad_request)?;
+    Ok(settle_response(state.pull.settle(&subscription, &lock_tokens, step).await?))
 }
 
-fn within(name: &str, value: u64, least: u64, most: u64) -> Result<u64, Refusal> {
-    if (least..=most).contains(&value) {
+fn check_range(name: &str, value: u64, min: u64, max: u64) -> Result<u64, EventGridError> {
+    if (min..=max).contains(&value) {
         Ok(value)
     } else {
-        Err(Refusal::bad_request(format!("{name}={value}: it must be from {least} to {most}")))
+        Err(EventGridError::bad_request(format!("{name}={value}: it must be from {min} to {max}")))
     }
 }
 
-async fn receive(state: &AdminState, subscription: &Subscription, options: &Options) -> Result<Response, Refusal> {
-    let most = within("maxEvents", options.max_events.unwrap_or(1) as u64, 1, MOST as u64)? as usize;
-    let wait = Duration::from_secs(within("maxWaitTime", options.max_wait_time.unwrap_or(WAIT), 1, LONGEST_WAIT)?);
-    let received = state.pull.receive(subscription, most, wait).await?;
-    let (path, cluster) = &*state.source;
-    let source = Source::new(path.as_deref(), cluster, state.cluster()?.roster().cluster_id(), state.event_node);
-    let value = received.iter().map(|Received { token, count, record }| Details {
-        broker_properties: BrokerProperties { lock_token: token, delivery_count: *count },
-        event: source.event(&record.event),
+async fn receive(state: &AdminState, subscription: &PullSubscription, options: &PullQuery) -> Result<Response, EventGridError> {
+    let max = check_range("maxEvents", options.max_events.unwrap_or(1) as u64, 1, MAX_EVENTS_PER_RECEIVE as u64)? as usize;
+    let wait = Duration::from_secs(check_range("maxWaitTime", options.max_wait_time.unwrap_or(DEFAULT_WAIT_SECS), 1, MAX_WAIT_SECS)?);
+    let received = state.pull.receive(subscription, max, wait).await?;
+    let (path, cluster) = &*state.cloud_event_source;
+    let source = CloudEventSource::new(path.as_deref(), cluster, state.cluster()?.roster().cluster_id(), state.event_node);
+    let value = received.iter().map(|ReceivedEvent { lock_token, delivery_count, record }| ReceiveDetails {
+        broker_properties: BrokerProperties { lock_token, delivery_count: *delivery_count },
+        event: source.to_cloud_event(&record.event),
     });
-    Ok(Json(Events { value: value.collect() }).into_response())
+    Ok(Json(ReceiveResponse { value: value.collect() }).into_response())
 }
 
-fn settled(Settled { succeeded, failed }: Settled) -> Response {
+fn settle_response(SettleResult { succeeded, failed }: SettleResult) -> Response {
     let failed = failed.into_iter().map(|(token, failure)| {
         let (code, message) = match failure {
-            Failure::Lost => ("TokenLost", "the token is unknown, or its lock has expired"),
-            Failure::NoRoom => ("DeadLettersFull", "there is no room for another dead letter (sinks.dead_letters)"),
+            SettleFailure::LockLost => ("TokenLost", "the token is unknown, or its lock has expired"),
+            SettleFailure::DeadLettersFull => ("DeadLettersFull", "there is no room for another dead letter (sinks.dead_letters)"),
         };
         json!({ "lockToken": token, "error": { "code": code, "message": message } })
     });

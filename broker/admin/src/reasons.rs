@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 /// Why connections end with this reason, and what to do about it. Code is in backticks.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Remedy {
+#[schema(as = Remedy)] pub struct ReasonExplanation {
     /// The `reason` of the event.
     #[serde(serialize_with = "by_name")]
     #[schema(value_type = String)]
@@ -18,22 +18,22 @@ pub struct Remedy {
     /// What the client sees, with MQTT 5.0 and with earlier versions.
     seen: &'static str,
     /// Why the connection ended.
-    why: &'static str,
+    #[serde(rename = "why")] cause: &'static str,
     /// What to do about it.
     remedy: &'static str,
 }
 
-fn by_name<S: serde::Serializer>(reason: &DisconnectReason, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(reason.as_str())
+fn by_name<S: serde::Serializer>(reason: &DisconnectReason, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(reason.as_str())
 }
 
-const fn remedy(reason: DisconnectReason, seen: &'static str, why: &'static str, remedy: &'static str) -> Remedy {
-    Remedy { reason, with_detail: false, seen, why, remedy }
+const fn remedy(reason: DisconnectReason, seen: &'static str, cause: &'static str, remedy: &'static str) -> ReasonExplanation {
+    ReasonExplanation { reason, with_detail: false, seen, cause, remedy }
 }
 
 use DisconnectReason as R;
 
-const REMEDIES: &[Remedy] = &[
+const REASON_EXPLANATIONS: &[ReasonExplanation] = &[
     remedy(R::Normal, "–", "the client sent DISCONNECT", "nothing"),
     remedy(
         R::TakenOver,
@@ -61,7 +61,7 @@ const REMEDIES: &[Remedy] = &[
         "the connection broke, or the client closed it without DISCONNECT",
         "check the device's power and network, and whether its program crashes",
     ),
-    Remedy {
+    ReasonExplanation {
         with_detail: true,
         ..remedy(
             R::TcpClosed,
@@ -142,18 +142,18 @@ const REMEDIES: &[Remedy] = &[
 /// All reasons why connections end.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ReasonList {
-    items: &'static [Remedy],
+    items: &'static [ReasonExplanation],
     /// Always null: the whole list is on one page.
     next: Option<String>,
 }
 
 /// Lists the reasons why connections end, what each one means, and what to do about it.
 #[utoipa::path(
-    get, path = "/api/v1/reasons", tag = "events",
+    get, operation_id = "reasons", path = "/api/v1/reasons", tag = "events",
     responses((status = 200, description = "The whole list", body = ReasonList))
 )]
-pub(super) async fn reasons() -> Json<ReasonList> {
-    Json(ReasonList { items: REMEDIES, next: None })
+pub(super) async fn list_reasons() -> Json<ReasonList> {
+    Json(ReasonList { items: REASON_EXPLANATIONS, next: None })
 }
 
 #[cfg(test)]
@@ -162,7 +162,7 @@ mod tests {
 
     use super::*;
 
-    const INTRODUCTION: &str = "# Why a client was disconnected or refused
+    const DOC_HEADER: &str = "# Why a client was disconnected or refused
 
 Generated from the table of reasons in the program (`UPDATE=1 cargo test -p rollcall` writes it anew).
 
@@ -174,7 +174,7 @@ live page shows the same beside each event.
 |---|---|---|---|
 ";
 
-    const END: &str = "
+    const DOC_FOOTER: &str = "
 To see at a terminal what happened to one client:
 
 ```sh
@@ -186,30 +186,30 @@ More: [who may do what](operations.md#who-may-do-what), [keys](configuration.md)
 ";
 
     /// `docs/reasons.md`.
-    fn reference() -> String {
-        let mut out = String::from(INTRODUCTION);
-        for Remedy { reason, with_detail, seen, why, remedy } in REMEDIES {
+    fn render_reference() -> String {
+        let mut out = String::from(DOC_HEADER);
+        for ReasonExplanation { reason, with_detail, seen, cause, remedy } in REASON_EXPLANATIONS {
             let detail = if *with_detail { " with `detail`" } else { "" };
-            writeln!(out, "| `{}`{detail} | {seen} | {why} | {remedy} |", reason.as_str()).unwrap();
+            writeln!(out, "| `{}`{detail} | {seen} | {cause} | {remedy} |", reason.as_str()).unwrap();
         }
-        out + END
+        out + DOC_FOOTER
     }
 
     #[test]
     fn every_reason_has_a_remedy() {
         for reason in DisconnectReason::ALL {
-            let of_reason = REMEDIES.iter().filter(|remedy| remedy.reason == *reason && !remedy.with_detail);
+            let of_reason = REASON_EXPLANATIONS.iter().filter(|remedy| remedy.reason == *reason && !remedy.with_detail);
             assert_eq!(of_reason.count(), 1, "{reason:?}");
         }
     }
 
     #[test]
-    fn the_reasons_in_docs_are_those_that_the_program_has() {
+    fn reasons_in_docs_are_up_to_date() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reasons.md");
         if std::env::var_os("UPDATE").is_some() {
-            fs::write(&path, reference()).unwrap();
+            fs::write(&path, render_reference()).unwrap();
         }
         let written = fs::read_to_string(&path).unwrap_or_default();
-        assert!(written == reference(), "docs/reasons.md is stale: run UPDATE=1 cargo nextest run -p rollcall");
+        assert!(written == render_reference(), "docs/reasons.md is stale: run UPDATE=1 cargo nextest run -p rollcall");
     }
 }

@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures_util::{FutureExt as _, StreamExt as _};
-use rollcall_cluster::{Answering, RelayError, Relayed};
+use rollcall_cluster::{RelayHandler, RelayError, RelayResponse};
 use rollcall_proto::ids::NodeId;
 use tower::ServiceExt as _;
 
@@ -18,14 +18,14 @@ use super::{AdminState, problem::Problem};
 
 /// Has another node answer the GET request, and hands on its answer as it comes. Whether the caller may ask has to be checked
 /// before.
-pub(super) async fn to(state: &AdminState, node: NodeId, path_and_query: &str) -> Result<Response, Problem> {
+pub(super) async fn forward_get(state: &AdminState, node: NodeId, path_and_query: &str) -> Result<Response, Problem> {
     if state.is_relayed {
         return Err(Problem::not_ready("what this is about has just moved to another node: try again"));
     }
     let cluster = state.cluster()?;
     let relayed = cluster.relay(node, path_and_query).await.map_err(|error| match error {
-        RelayError::NoNode => Problem::not_found("there is no such node; see /api/v1/nodes"),
-        RelayError::Older | RelayError::Unreachable(_) => {
+        RelayError::UnknownNode => Problem::not_found("there is no such node; see /api/v1/nodes"),
+        RelayError::Unsupported | RelayError::Unreachable(_) => {
             let name = cluster.roster().node(node).map(|node| node.name.clone()).unwrap_or_default();
             Problem::unavailable(format!("only {name} can answer this. {error}"))
         }
@@ -36,25 +36,25 @@ pub(super) async fn to(state: &AdminState, node: NodeId, path_and_query: &str) -
     Ok((status, headers, Body::from_stream(relayed.body)).into_response())
 }
 
-/// What a request asks for, as [`to`] takes it.
-pub(super) fn asked(uri: &Uri) -> &str {
-    uri.path_and_query().map_or(uri.path(), |asked| asked.as_str())
+/// What a request asks for, as [`forward_get`] takes it.
+pub(super) fn path_and_query(uri: &Uri) -> &str {
+    uri.path_and_query().map_or(uri.path(), |target| target.as_str())
 }
 
 /// Answers what other nodes relay to this one.
-pub(super) fn answering(mut state: AdminState, routes: Router<AdminState>) -> Answering {
+pub(super) fn relay_handler(mut state: AdminState, routes: Router<AdminState>) -> RelayHandler {
     state.is_relayed = true;
     let router = routes.with_state(state);
-    Box::new(move |path_and_query| answer(router.clone(), path_and_query).boxed())
+    Box::new(move |path_and_query| handle_relayed_request(router.clone(), path_and_query).boxed())
 }
 
-async fn answer(router: Router, path_and_query: String) -> Relayed {
+async fn handle_relayed_request(router: Router, path_and_query: String) -> RelayResponse {
     let response = match Request::get(&path_and_query).body(Body::empty()) {
         Ok(request) => router.oneshot(request).await.into_response(),
         Err(error) => Problem::bad_request(format!("{path_and_query}: {error}")).into_response(),
     };
     let content_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    Relayed {
+    RelayResponse {
         status: response.status().as_u16(),
         content_type: content_type.unwrap_or_default().to_owned(),
         body: Box::pin(response.into_body().into_data_stream().map(|data| data.map_err(io::Error::other))),

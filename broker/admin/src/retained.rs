@@ -5,29 +5,29 @@ use std::time::{Duration, Instant};
 
 use axum::{Json, extract::State};
 use futures_util::future::try_join_all;
-use rollcall_cluster::{Cluster, Most, RetainedMessages};
+use rollcall_cluster::{Cluster, ReadLimit, RetainedMessagePage};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::topic::Filter;
+use rollcall_proto::topic::TopicFilter;
 use rollcall_util::clock::boottime;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{
-    extract::QueryOf,
+    extract::ApiQuery,
     message::MessageView,
-    paging::{self, cursor, position},
+    paging::{self, encode_cursor, decode_cursor},
     problem::Problem,
-    publish::deliver,
+    publish::publish_and_wait,
     state::AdminState,
 };
 
 /// Bytes of messages that each shard may have on one page.
-const PAGE_BYTES: usize = 1 << 20;
+const MAX_PAGE_BYTES_PER_SHARD: usize = 1 << 20;
 /// How long one request may clear messages.
-const CLEAR_TIME: Duration = Duration::from_secs(10);
+const MAX_CLEAR_DURATION: Duration = Duration::from_secs(10);
 /// Messages that are cleared at once.
-const AT_ONCE: usize = 64;
+const MAX_CONCURRENT_CLEARS: usize = 64;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -67,30 +67,30 @@ impl From<&Message> for RetainedView {
         Self {
             message: MessageView::new(message, message.qos, usize::MAX),
             content_type: content_type.map(ToString::to_string),
-            expires_in: message.remaining_expiry(boottime()),
+            expires_in: message.remaining_expiry_secs(boottime()),
         }
     }
 }
 
 /// Lists retained messages.
 #[utoipa::path(
-    get, path = "/api/v1/retained", tag = "messages", params(RetainedQuery),
+    get, operation_id = "retained", path = "/api/v1/retained", tag = "messages", params(RetainedQuery),
     responses(
         (status = 200, description = "One page of the list", body = RetainedList),
         (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting, or the cluster did not answer in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn retained(
+pub(super) async fn list_retained(
     State(state): State<AdminState>,
-    QueryOf(query): QueryOf<RetainedQuery>,
+    ApiQuery(query): ApiQuery<RetainedQuery>,
 ) -> Result<Json<RetainedList>, Problem> {
-    let limit = paging::limit(query.limit, paging::MOST)?;
-    let after = query.cursor.as_deref().map(position).transpose()?;
+    let limit = paging::validate_limit(query.limit, paging::MAX_PAGE_SIZE)?;
+    let after = query.cursor.as_deref().map(decode_cursor).transpose()?;
     let filter = query.filter.as_deref().unwrap_or("#");
-    let page = page(state.cluster()?, filter, after.as_deref(), limit).await?;
+    let page = read_page(state.cluster()?, filter, after.as_deref(), limit).await?;
     let items = page.messages.iter().map(|message| RetainedView::from(&**message)).collect();
-    Ok(Json(RetainedList { items, next: page.next.as_deref().map(cursor) }))
+    Ok(Json(RetainedList { items, next: page.next.as_deref().map(encode_cursor) }))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -103,7 +103,7 @@ pub(super) struct ClearQuery {
 
 /// The result of clearing retained messages.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Cleared {
+#[schema(as = Cleared)] pub struct ClearResponse {
     /// How many messages were cleared.
     cleared: usize,
     /// Whether there may be more: one request clears as many as it can in 10 seconds.
@@ -114,56 +114,56 @@ pub struct Cleared {
 ///
 /// This does what clients do to clear a topic: it publishes an empty retained message, which subscribers get, too.
 #[utoipa::path(
-    delete, path = "/api/v1/retained", tag = "messages", params(ClearQuery),
+    delete, operation_id = "clear", path = "/api/v1/retained", tag = "messages", params(ClearQuery),
     responses(
-        (status = 200, description = "The messages were cleared", body = Cleared),
+        (status = 200, description = "The messages were cleared", body = ClearResponse),
         (status = 400, description = "The filter is missing or not valid", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting, or the cluster did not answer in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn clear(
+pub(super) async fn clear_retained(
     State(state): State<AdminState>,
-    QueryOf(query): QueryOf<ClearQuery>,
-) -> Result<Json<Cleared>, Problem> {
+    ApiQuery(query): ApiQuery<ClearQuery>,
+) -> Result<Json<ClearResponse>, Problem> {
     let cluster = state.cluster()?;
     let router = state.router()?;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut cleared = 0;
     let mut after = None;
     loop {
-        let page = page(cluster, &query.filter, after.as_deref(), paging::MOST).await?;
-        for some in page.messages.chunks(AT_ONCE) {
-            let clearing = some.iter().map(|message| {
+        let page = read_page(cluster, &query.filter, after.as_deref(), paging::MAX_PAGE_SIZE).await?;
+        for batch in page.messages.chunks(MAX_CONCURRENT_CLEARS) {
+            let clearing = batch.iter().map(|message| {
                 let empty = Message::from_server(message.topic.clone(), "", QoS::AtLeastOnce);
-                deliver(router.clone(), None, Arc::new(Message { retain: true, ..empty }))
+                publish_and_wait(router.clone(), None, Arc::new(Message { retain: true, ..empty }))
             });
             try_join_all(clearing).await?;
         }
         cleared += page.messages.len();
         after = page.next;
-        if after.is_none() || began.elapsed() > CLEAR_TIME {
-            return Ok(Json(Cleared { cleared, more: after.is_some() }));
+        if after.is_none() || started_at.elapsed() > MAX_CLEAR_DURATION {
+            return Ok(Json(ClearResponse { cleared, more: after.is_some() }));
         }
     }
 }
 
 /// What is retained under topics after `after`, on all shards.
-async fn page(cluster: &Cluster, filter: &str, after: Option<&str>, limit: usize) -> Result<RetainedMessages, Problem> {
-    let parsed = Filter::parse(filter).map_err(|error| Problem::bad_request(format!("filter={filter}: {error}")))?;
+async fn read_page(cluster: &Cluster, filter: &str, after: Option<&str>, limit: usize) -> Result<RetainedMessagePage, Problem> {
+    let parsed = TopicFilter::parse(filter).map_err(|error| Problem::bad_request(format!("filter={filter}: {error}")))?;
     if parsed.group.is_some() {
         return Err(Problem::bad_request(format!("filter={filter}: a shared subscription has no retained messages")));
     }
     let shards = if parsed.has_wildcard() { cluster.all_shards() } else { vec![cluster.shard_of(filter)] };
-    let most = Most { messages: limit, bytes: PAGE_BYTES };
+    let read_limit = ReadLimit { messages: limit, bytes: MAX_PAGE_BYTES_PER_SHARD };
     let pages = shards.into_iter().map(async |shard| {
-        let mark = cluster.retained_mark(shard).await?;
-        cluster.retained(shard, filter, after, most, mark).await
+        let mark = cluster.retained_read_point(shard).await?;
+        cluster.read_retained_page(shard, filter, after, read_limit, mark).await
     });
-    Ok(merge(try_join_all(pages).await?, limit))
+    Ok(merge_pages(try_join_all(pages).await?, limit))
 }
 
 /// Puts the pages of the shards in order. Where one of them goes on, nothing is known about the topics after that.
-fn merge(pages: Vec<RetainedMessages>, limit: usize) -> RetainedMessages {
+fn merge_pages(pages: Vec<RetainedMessagePage>, limit: usize) -> RetainedMessagePage {
     let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
     let mut messages: Vec<_> = pages.into_iter().flat_map(|page| page.messages).collect();
     if let Some(last) = &next {
@@ -174,25 +174,25 @@ fn merge(pages: Vec<RetainedMessages>, limit: usize) -> RetainedMessages {
         messages.truncate(limit);
         next = messages.last().map(|message| message.topic.to_string());
     }
-    RetainedMessages { messages, next }
+    RetainedMessagePage { messages, next }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn page(topics: &[&str], next: Option<&str>) -> RetainedMessages {
+    fn page(topics: &[&str], next: Option<&str>) -> RetainedMessagePage {
         let message = |topic: &&str| Arc::new(Message::from_server((*topic).to_owned(), "", QoS::AtMostOnce));
-        RetainedMessages { messages: topics.iter().map(message).collect(), next: next.map(Into::into) }
+        RetainedMessagePage { messages: topics.iter().map(message).collect(), next: next.map(Into::into) }
     }
 
-    fn merged(pages: Vec<RetainedMessages>, limit: usize) -> (Vec<String>, Option<String>) {
-        let RetainedMessages { messages, next } = merge(pages, limit);
+    fn merged(pages: Vec<RetainedMessagePage>, limit: usize) -> (Vec<String>, Option<String>) {
+        let RetainedMessagePage { messages, next } = merge_pages(pages, limit);
         (messages.iter().map(|message| message.topic.to_string()).collect(), next)
     }
 
     #[test]
-    fn the_pages_of_the_shards_become_one_without_gaps() {
+    fn shard_pages_merge_without_gaps() {
         let pages = || vec![page(&["a", "d", "e"], None), page(&["b", "c"], Some("c")), page(&[], None)];
         assert_eq!(merged(pages(), 9), (["a", "b", "c"].map(Into::into).into(), Some("c".into())), "d may not be next");
         assert_eq!(merged(pages(), 2), (["a", "b"].map(Into::into).into(), Some("b".into())));

@@ -28,16 +28,16 @@ impl ApiRoutes {
     }
 
     /// Adds what `utoipa_axum::routes!` returns, for callers with at least this role.
-    pub fn requiring(self, role: Role, routes: UtoipaMethodRouter<AdminState>) -> Self {
-        self.documented(Some(role), routes)
+    pub fn route(self, role: Role, routes: UtoipaMethodRouter<AdminState>) -> Self {
+        self.add_documented(Some(role), routes)
     }
 
     /// The same for routes that need no credentials.
-    pub(crate) fn public(self, routes: UtoipaMethodRouter<AdminState>) -> Self {
-        self.documented(None, routes)
+    pub(crate) fn public_route(self, routes: UtoipaMethodRouter<AdminState>) -> Self {
+        self.add_documented(None, routes)
     }
 
-    fn documented(mut self, role: Option<Role>, mut routes: UtoipaMethodRouter<AdminState>) -> Self {
+    fn add_documented(mut self, role: Option<Role>, mut routes: UtoipaMethodRouter<AdminState>) -> Self {
         for (path, item) in &mut routes.1.paths {
             let methods = openapi::operations(item).map(|(method, _)| (method, role));
             self.roles.0.entry(path.clone()).or_default().extend(methods);
@@ -47,7 +47,7 @@ impl ApiRoutes {
     }
 
     /// Adds a route that is not in the OpenAPI document. `handler` must serve only `method`.
-    pub(crate) fn undocumented(
+    pub(crate) fn undocumented_route(
         mut self,
         role: Option<Role>,
         method: Method,
@@ -74,15 +74,15 @@ impl ApiRoutes {
     }
 
     pub(crate) fn into_parts(self) -> (Router<AdminState>, OpenApi, RouteRoles) {
-        let (router, mut document) = OpenApiRouter::with_openapi(openapi::base()).merge(self.router).split_for_parts();
-        openapi::complete(&mut document, &self.roles);
+        let (router, mut document) = OpenApiRouter::with_openapi(openapi::base_document()).merge(self.router).split_for_parts();
+        openapi::add_security(&mut document, &self.roles);
         (router, document, self.roles)
     }
 }
 
 impl RouteRoles {
     /// The role that a request needs; `None` if everybody may send it. `route` is the declared path that it has matched.
-    pub(crate) fn required(&self, method: &Method, route: Option<&str>) -> Option<Role> {
+    pub(crate) fn required_role(&self, method: &Method, route: Option<&str>) -> Option<Role> {
         let method = if method == Method::HEAD { &Method::GET } else { method };
         let mut methods = route.and_then(|route| self.0.get(route)).into_iter().flatten();
         match methods.find(|(known, _)| known == method) {

@@ -2,7 +2,7 @@
 
 pub(super) mod connection;
 pub(super) mod import;
-pub(super) mod many;
+pub(super) mod bulk;
 pub(super) mod packets;
 mod search;
 
@@ -10,19 +10,19 @@ use axum::{Json, extract::State, http::StatusCode};
 use rollcall_cluster::Cluster;
 use rollcall_core::events::reason_name;
 use rollcall_proto::ids::{Epoch, NodeId};
-use rollcall_proto::schema::roster::event;
-use rollcall_state::roster::{NEVER, Roster, Session, SessionFilter, SessionOrder, SortKey};
+use rollcall_proto::schema::roster::lifecycle_event;
+use rollcall_state::roster::{NEVER_EXPIRES, Roster, RosterSession, SessionFilter, SessionOrder, SortKey};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{
-    cluster::nodes::{name_of, names},
-    extract::{PathOf, QueryOf},
-    paging::{self, position},
+    cluster::nodes::{node_name, joined_node_names},
+    extract::{ApiPath, ApiQuery},
+    paging::{self, decode_cursor},
     problem::Problem,
     state::AdminState,
 };
-use search::{Found, Search};
+use search::{SessionSearchPage, SessionSearch};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -45,7 +45,7 @@ pub(super) struct SessionsQuery {
     /// What to sort by. By default the list has no particular order, and its first page comes sooner if there are very many
     /// sessions.
     #[param(inline)]
-    sort: Option<Sort>,
+    sort: Option<SessionSort>,
     /// Sort from the highest to the lowest.
     #[serde(default)]
     descending: bool,
@@ -58,7 +58,7 @@ pub(super) struct SessionsQuery {
 /// What sessions are sorted by.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Sort {
+#[schema(as = Sort)] pub enum SessionSort {
     ClientId,
     Username,
     Address,
@@ -66,13 +66,13 @@ pub enum Sort {
     Since,
 }
 
-impl From<Sort> for SortKey {
-    fn from(sort: Sort) -> Self {
+impl From<SessionSort> for SortKey {
+    fn from(sort: SessionSort) -> Self {
         match sort {
-            Sort::ClientId => SortKey::ClientId,
-            Sort::Username => SortKey::Username,
-            Sort::Address => SortKey::Address,
-            Sort::Since => SortKey::Since,
+            SessionSort::ClientId => SortKey::ClientId,
+            SessionSort::Username => SortKey::Username,
+            SessionSort::Address => SortKey::Address,
+            SessionSort::Since => SortKey::Since,
         }
     }
 }
@@ -128,7 +128,7 @@ pub struct SessionView {
 
 /// A session with its subscriptions and its queue.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct OneSession {
+#[schema(as = OneSession)] pub struct SessionDetails {
     #[serde(flatten)]
     session: SessionView,
     subscriptions: Vec<SubscriptionView>,
@@ -137,11 +137,11 @@ pub struct OneSession {
     queue: Option<QueueView>,
 }
 
-impl OneSession {
+impl SessionDetails {
     fn new(cluster: &Cluster, client_id: &str) -> Result<Self, Problem> {
-        let queue = queue(cluster, client_id);
+        let queue = queue_view(cluster, client_id);
         let roster = cluster.roster();
-        let session = roster.session(client_id).ok_or_else(|| no_session(client_id))?;
+        let session = roster.session(client_id).ok_or_else(|| session_not_found(client_id))?;
         let subscriptions = session.subscriptions.iter().map(|(filter, options)| SubscriptionView {
             filter: filter.to_string(),
             qos: options.qos,
@@ -151,7 +151,7 @@ impl OneSession {
             subscription_id: (options.subscription_id != 0).then_some(options.subscription_id),
         });
         let subscriptions = subscriptions.collect();
-        Ok(OneSession { session: SessionView::new(&roster, client_id, session), subscriptions, queue })
+        Ok(SessionDetails { session: SessionView::new(&roster, client_id, session), subscriptions, queue })
     }
 }
 
@@ -169,15 +169,15 @@ pub struct QueueView {
 }
 
 /// From this node's replica, if it has one.
-fn queue(cluster: &Cluster, client_id: &str) -> Option<QueueView> {
+fn queue_view(cluster: &Cluster, client_id: &str) -> Option<QueueView> {
     let replica = cluster.shards().replica(cluster.shard_of(client_id))?;
     let shard = replica.shard();
     let inbox = shard.inbox(client_id)?;
     let messages = inbox.len();
     let bytes = inbox.bytes();
     let limits = inbox.limits();
-    let is_by_number = messages as u64 * limits.max_bytes >= bytes * limits.max_messages;
-    let raise = if is_by_number { "inbox.max_messages" } else { "inbox.max_bytes" };
+    let is_nearer_message_limit = messages as u64 * limits.max_bytes >= bytes * limits.max_messages;
+    let raise = if is_nearer_message_limit { "inbox.max_messages" } else { "inbox.max_bytes" };
     let dropped = inbox.dropped();
     Some(QueueView { messages, bytes, dropped, raise: (dropped > 0).then_some(raise) })
 }
@@ -200,19 +200,19 @@ pub struct SubscriptionView {
 }
 
 impl SessionView {
-    fn new(roster: &Roster, client_id: &str, session: &Session) -> Self {
+    fn new(roster: &Roster, client_id: &str, session: &RosterSession) -> Self {
         Self {
             clientid: client_id.to_owned(),
             online: session.owner.is_some(),
-            node: session.owner.map(|owner| name_of(roster, owner.node)),
+            node: session.owner.map(|owner| node_name(roster, owner.node)),
             epoch: session.epoch.0,
-            connected_at: session.connected_at,
-            disconnected_at: session.disconnected_at.map(|at| roster.date_of(at)),
+            connected_at: session.connected_at_ms,
+            disconnected_at: session.disconnected_at.map(|at| roster.wall_time_ms_at(at)),
             disconnect_reason: None,
             disconnect_detail: None,
-            session_expiry: (session.session_expiry != NEVER).then_some(session.session_expiry),
+            session_expiry: (session.session_expiry_secs != NEVER_EXPIRES).then_some(session.session_expiry_secs),
             clean_start: session.clean_start,
-            keepalive: session.keep_alive,
+            keepalive: session.keep_alive_secs,
             proto_ver: session.protocol_level,
             username: session.peer.username().map(Into::into),
             peername: session.peer.peername().into(),
@@ -223,27 +223,27 @@ impl SessionView {
 }
 
 /// Says why those have left that are offline.
-fn explain(cluster: &Cluster, sessions: &mut [SessionView]) {
-    let mut away: Vec<&mut SessionView> = sessions.iter_mut().filter(|session| !session.online).collect();
-    if away.is_empty() {
+fn add_disconnect_reasons(cluster: &Cluster, sessions: &mut [SessionView]) {
+    let mut offline: Vec<&mut SessionView> = sessions.iter_mut().filter(|session| !session.online).collect();
+    if offline.is_empty() {
         return;
     }
     let connections: Vec<(&str, Epoch)> =
-        away.iter().map(|session| (&*session.clientid, Epoch(session.epoch))).collect();
-    let ends = match cluster.events().ends(&connections) {
+        offline.iter().map(|session| (&*session.clientid, Epoch(session.epoch))).collect();
+    let ends = match cluster.events().find_disconnects(&connections) {
         Ok(Some(ends)) => ends,
         Ok(None) => {
             let cluster = cluster.clone();
             // The next request finds it.
-            tokio::task::spawn_blocking(move || cluster.events().index());
+            tokio::task::spawn_blocking(move || cluster.events().build_client_index());
             return;
         }
         Err(error) => {
             return tracing::warn!(%error, "the event log cannot be read: it is not known why clients have left");
         }
     };
-    for (session, end) in away.iter_mut().zip(ends) {
-        let Some(event::Body::Disconnected(body)) = end.as_ref().and_then(|end| end.event.body.as_ref()) else {
+    for (session, end) in offline.iter_mut().zip(ends) {
+        let Some(lifecycle_event::Body::Disconnected(body)) = end.as_ref().and_then(|end| end.event.body.as_ref()) else {
             continue;
         };
         session.disconnect_reason = Some(reason_name(body.reason()));
@@ -253,35 +253,35 @@ fn explain(cluster: &Cluster, sessions: &mut [SessionView]) {
 
 /// Lists sessions, online and offline.
 #[utoipa::path(
-    get, path = "/api/v1/sessions", tag = "sessions", params(SessionsQuery),
+    get, operation_id = "sessions", path = "/api/v1/sessions", tag = "sessions", params(SessionsQuery),
     responses(
         (status = 200, description = "One page of the list", body = SessionList),
         (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn sessions(
+pub(super) async fn list_sessions(
     State(state): State<AdminState>,
-    QueryOf(query): QueryOf<SessionsQuery>,
+    ApiQuery(query): ApiQuery<SessionsQuery>,
 ) -> Result<Json<SessionList>, Problem> {
-    let limit = paging::limit(query.limit, paging::MOST)?;
-    let after = query.cursor.as_deref().map(position).transpose()?;
+    let limit = paging::validate_limit(query.limit, paging::MAX_PAGE_SIZE)?;
+    let after = query.cursor.as_deref().map(decode_cursor).transpose()?;
     let cluster = state.cluster()?.clone();
-    let node = query.node.as_deref().map(|name| node_id(&cluster.roster(), name)).transpose()?;
+    let node = query.node.as_deref().map(|name| node_id_from_query(&cluster.roster(), name)).transpose()?;
     let filter = SessionFilter {
-        prefix: query.prefix,
-        part: query.search,
-        username: query.username,
-        address: query.address,
-        anywhere: query.text,
+        client_id_prefix: query.prefix,
+        client_id_contains: query.search,
+        username_contains: query.username,
+        address_contains: query.address,
+        any_contains: query.text,
         node,
         online: query.online,
     };
     let order = query.sort.map(|sort| SessionOrder { key: sort.into(), descending: query.descending });
-    let search = Search { filter, order, after, limit };
+    let search = SessionSearch { filter, order, after, limit };
     let listing = tokio::task::spawn_blocking(move || {
-        let Found { mut items, next, total, seq } = search.run(&cluster);
-        explain(&cluster, &mut items);
+        let SessionSearchPage { mut items, next, total, seq } = search.run(&cluster);
+        add_disconnect_reasons(&cluster, &mut items);
         SessionList { items, next, total, seq }
     });
     listing.await.map(Json).map_err(|cause| Problem::internal(format!("the sessions cannot be listed: {cause}")))
@@ -289,26 +289,26 @@ pub(super) async fn sessions(
 
 /// Shows a session with its subscriptions and its queue.
 #[utoipa::path(
-    get, path = "/api/v1/sessions/{clientid}", tag = "sessions",
+    get, operation_id = "session", path = "/api/v1/sessions/{clientid}", tag = "sessions",
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary")),
     responses(
-        (status = 200, description = "The session", body = OneSession),
+        (status = 200, description = "The session", body = SessionDetails),
         (status = 400, description = "The client id is not valid", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "There is no such session", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn session(
+pub(super) async fn get_session(
     State(state): State<AdminState>,
-    PathOf(client_id): PathOf<String>,
-) -> Result<Json<OneSession>, Problem> {
+    ApiPath(client_id): ApiPath<String>,
+) -> Result<Json<SessionDetails>, Problem> {
     let cluster = state.cluster()?.clone();
-    let showing = tokio::task::spawn_blocking(move || {
-        let mut shown = OneSession::new(&cluster, &client_id)?;
-        explain(&cluster, std::slice::from_mut(&mut shown.session));
-        Ok(Json(shown))
+    let task = tokio::task::spawn_blocking(move || {
+        let mut details = SessionDetails::new(&cluster, &client_id)?;
+        add_disconnect_reasons(&cluster, std::slice::from_mut(&mut details.session));
+        Ok(Json(details))
     });
-    showing.await.unwrap_or_else(|cause| Err(Problem::internal(format!("the session cannot be shown: {cause}"))))
+    task.await.unwrap_or_else(|cause| Err(Problem::internal(format!("the session cannot be shown: {cause}"))))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -322,7 +322,7 @@ pub(super) struct KickQuery {
 
 /// Disconnects a client, whatever node it is connected to.
 #[utoipa::path(
-    delete, path = "/api/v1/sessions/{clientid}", tag = "sessions",
+    delete, operation_id = "kick", path = "/api/v1/sessions/{clientid}", tag = "sessions",
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary"), KickQuery),
     responses(
         (status = 204, description = "The client was disconnected"),
@@ -331,21 +331,21 @@ pub(super) struct KickQuery {
         (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn kick(
+pub(super) async fn kick_session(
     State(state): State<AdminState>,
-    PathOf(client_id): PathOf<String>,
-    QueryOf(query): QueryOf<KickQuery>,
+    ApiPath(client_id): ApiPath<String>,
+    ApiQuery(query): ApiQuery<KickQuery>,
 ) -> Result<StatusCode, Problem> {
     let existed = state.cluster()?.kick(&client_id, query.purge).await?;
-    if existed { Ok(StatusCode::NO_CONTENT) } else { Err(no_session(&client_id)) }
+    if existed { Ok(StatusCode::NO_CONTENT) } else { Err(session_not_found(&client_id)) }
 }
 
-pub(super) fn no_session(client_id: &str) -> Problem {
+pub(super) fn session_not_found(client_id: &str) -> Problem {
     Problem::not_found(format!("there is no session with client id \"{client_id}\"; see /api/v1/sessions"))
 }
 
-fn node_id(roster: &Roster, name: &str) -> Result<NodeId, Problem> {
+fn node_id_from_query(roster: &Roster, name: &str) -> Result<NodeId, Problem> {
     let named = roster.node_named(name).map(|node| node.id());
     named
-        .ok_or_else(|| Problem::bad_request(format!("node={name}: there is no such node; there are {}", names(roster))))
+        .ok_or_else(|| Problem::bad_request(format!("node={name}: there is no such node; there are {}", joined_node_names(roster))))
 }

@@ -1,7 +1,7 @@
 //! Signing in to the live page: with a token, or at a provider of OpenID Connect. Either way the browser gets a cookie that any
 //! node accepts.
 
-pub(super) mod provider;
+pub(super) mod oidc;
 
 use std::sync::Arc;
 
@@ -21,27 +21,27 @@ use utoipa::ToSchema;
 
 use super::{
     ApiRoutes,
-    audit::Record,
-    auth::{COOKIES, SIGNED_OUT, Who, cookie, credentials::Session, role::Role},
-    page,
+    audit::AuditGuard,
+    auth::{SESSION_COOKIE_NAMES, SIGNED_OUT_SECTION, AdminPrincipal, cookie_value, credentials::LoginSession, role::Role},
+    web_ui,
     problem::Problem,
     registry,
     state::AdminState,
 };
-use provider::{Person, Provider, Trouble, refusal};
+use oidc::{OidcUser, OidcProvider, OidcError, format_oauth_error};
 
-const START: &str = "/api/v1/signin/start";
-const CALLBACK: &str = "/api/v1/signin/callback";
+const START_PATH: &str = "/api/v1/signin/start";
+const CALLBACK_PATH: &str = "/api/v1/signin/callback";
 /// Keeps the ticket of an attempt to sign in, until the browser comes back from the provider.
-const TICKETS: [&str; 2] = ["__Host-rollcall-signin", "rollcall-signin"];
+const TICKET_COOKIE_NAMES: [&str; 2] = ["__Host-rollcall-signin", "rollcall-signin"];
 /// Seconds that somebody has for signing in at the provider.
-const ATTEMPT: u64 = 600;
+const SIGN_IN_TIMEOUT_SECS: u64 = 600;
 /// Sessions that were signed out and have not expired yet. Each takes some room on every node.
-const MOST_SIGNED_OUT: usize = 10_000;
+const MAX_SIGNED_OUT_SESSIONS: usize = 10_000;
 
 /// Who asks, and how people can sign in.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct SignIn {
+#[schema(as = SignIn)] pub struct SignInStatus {
     /// The name of the person, or the configuration key of the token. Null if nobody is signed in, or nobody has to.
     user: Option<String>,
     /// What they may do. Null if nobody is signed in.
@@ -58,19 +58,19 @@ pub struct SignIn {
 
 /// Tells who is signed in, and how people can sign in.
 #[utoipa::path(
-    get, path = "/api/v1/signin", tag = "operators",
-    responses((status = 200, description = "Who asks, with their role", body = SignIn))
+    get, operation_id = "signin", path = "/api/v1/signin", tag = "operators",
+    responses((status = 200, description = "Who asks, with their role", body = SignInStatus))
 )]
-pub(super) async fn signin(State(state): State<AdminState>, Extension(who): Extension<Option<Who>>) -> Json<SignIn> {
-    let provider = state.provider.load();
-    let session = who.as_ref().and_then(|who| who.session.as_ref());
-    Json(SignIn {
+pub(super) async fn get_sign_in_status(State(state): State<AdminState>, Extension(principal): Extension<Option<AdminPrincipal>>) -> Json<SignInStatus> {
+    let provider = state.oidc_provider.load();
+    let session = principal.as_ref().and_then(|principal| principal.session.as_ref());
+    Json(SignInStatus {
         ends: session.map(|session| session.ends * 1000),
-        role: who.as_ref().map(|who| who.role),
-        token: state.credentials.load().have_token_for_people(),
-        provider: provider.as_ref().map(|provider| provider.name().to_owned()),
-        start: provider.as_ref().map(|provider| provider.start()),
-        user: who.and_then(|who| who.user),
+        role: principal.as_ref().map(|principal| principal.role),
+        token: state.credentials.load().has_sign_in_token(),
+        provider: provider.as_ref().map(|provider| provider.host_name().to_owned()),
+        start: provider.as_ref().map(|provider| provider.start_url()),
+        user: principal.and_then(|principal| principal.user),
     })
 }
 
@@ -84,16 +84,16 @@ pub(super) async fn signin(State(state): State<AdminState>, Extension(who): Exte
 )]
 pub(super) async fn sign_in(
     State(state): State<AdminState>,
-    Extension(who): Extension<Option<Who>>,
+    Extension(principal): Extension<Option<AdminPrincipal>>,
     headers: HeaderMap,
 ) -> Response {
-    let with_token = who.filter(|who| who.user.is_some() && who.session.is_none());
-    let admitted = with_token.and_then(|who| state.credentials.load().admit_token(who.role));
-    let Some((session, value)) = admitted else { return StatusCode::NO_CONTENT.into_response() };
+    let with_token = principal.filter(|principal| principal.user.is_some() && principal.session.is_none());
+    let issued = with_token.and_then(|principal| state.credentials.load().issue_token_session(principal.role));
+    let Some((session, value)) = issued else { return StatusCode::NO_CONTENT.into_response() };
     // Browsers say here how they have reached the page, also if a load balancer speaks TLS for this node.
     let origin = headers.get(header::ORIGIN).and_then(|origin| origin.to_str().ok());
     let is_secure = origin.is_some_and(|origin| origin.starts_with("https://"));
-    (StatusCode::NO_CONTENT, AppendHeaders([of_session(&session, &value, is_secure)])).into_response()
+    (StatusCode::NO_CONTENT, AppendHeaders([session_cookie(&session, &value, is_secure)])).into_response()
 }
 
 /// Signs a browser out: its cookie is no longer accepted by any node.
@@ -105,57 +105,57 @@ pub(super) async fn sign_in(
         (status = 503, description = "The cluster could not decide in time. The browser has lost its cookie, but a copy of it would be accepted", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn sign_out(State(state): State<AdminState>, Extension(who): Extension<Option<Who>>) -> Response {
-    let ended = match who.and_then(|who| who.session) {
-        Some(session) => end(&state, &session).await,
+pub(super) async fn sign_out(State(state): State<AdminState>, Extension(principal): Extension<Option<AdminPrincipal>>) -> Response {
+    let ended = match principal.and_then(|principal| principal.session) {
+        Some(session) => revoke_session(&state, &session).await,
         None => Ok(()),
     };
-    let answer = ended.map_or_else(IntoResponse::into_response, |()| StatusCode::NO_CONTENT.into_response());
-    (AppendHeaders(COOKIES.map(forget)), answer).into_response()
+    let response = ended.map_or_else(IntoResponse::into_response, |()| StatusCode::NO_CONTENT.into_response());
+    (AppendHeaders(SESSION_COOKIE_NAMES.map(clear_cookie)), response).into_response()
 }
 
 /// Every node remembers that the session is over, until it would have expired.
-async fn end(state: &AdminState, session: &Session) -> Result<(), Problem> {
+async fn revoke_session(state: &AdminState, session: &LoginSession) -> Result<(), Problem> {
     let now = wall_ms() / 1000;
     let ended: Vec<(String, u64)> = {
         let roster = state.cluster()?.roster().clone();
         let until = |value: &Bytes| serde_json::from_slice(value).unwrap_or_default();
-        roster.entries(SIGNED_OUT, None).map(|(id, value)| (id.to_owned(), until(value))).collect()
+        roster.registry_entries(SIGNED_OUT_SECTION, None).map(|(id, value)| (id.to_owned(), until(value))).collect()
     };
-    let (over, left): (Vec<_>, Vec<_>) = ended.into_iter().partition(|(_, until)| *until < now);
-    if left.len() >= MOST_SIGNED_OUT {
+    let (expired, unexpired): (Vec<_>, Vec<_>) = ended.into_iter().partition(|(_, until)| *until < now);
+    if unexpired.len() >= MAX_SIGNED_OUT_SESSIONS {
         return Err(Problem::conflict(
             "too many people have signed out in a short time: close the browser, and keep its cookies to yourself",
         ));
     }
-    registry::write(state, SIGNED_OUT, &session.id, registry::encode(&session.ends)?).await?;
-    registry::write_all(state, SIGNED_OUT, over.into_iter().map(|(id, _)| (id, None)).collect()).await
+    registry::write_entry(state, SIGNED_OUT_SECTION, &session.id, registry::encode_entry(&session.ends)?).await?;
+    registry::write_entries(state, SIGNED_OUT_SECTION, expired.into_iter().map(|(id, _)| (id, None)).collect()).await
 }
 
 /// The pages between which the provider sends a browser. They are no part of the interface for programs.
-pub(super) fn add(routes: ApiRoutes) -> ApiRoutes {
-    routes.undocumented(None, Method::GET, START, get(start)).undocumented(None, Method::GET, CALLBACK, get(callback))
+pub(super) fn add_routes(routes: ApiRoutes) -> ApiRoutes {
+    routes.undocumented_route(None, Method::GET, START_PATH, get(start_oidc_sign_in)).undocumented_route(None, Method::GET, CALLBACK_PATH, get(finish_oidc_sign_in))
 }
 
 /// Sends a browser to the provider.
-async fn start(State(state): State<AdminState>) -> Result<Response, Problem> {
-    let provider = configured(&state)?;
+async fn start_oidc_sign_in(State(state): State<AdminState>) -> Result<Response, Problem> {
+    let provider = configured_provider(&state)?;
     let is_secure = provider.is_secure();
-    let ticket = format!("{}.{:032x}", wall_ms() / 1000 + ATTEMPT, rand::random::<u128>());
-    let attempt = provider.attempt(&ticket);
-    Ok(match ask(provider, move |provider| provider.begin(&attempt)).await {
+    let ticket = format!("{}.{:032x}", wall_ms() / 1000 + SIGN_IN_TIMEOUT_SECS, rand::random::<u128>());
+    let attempt = provider.derive_attempt(&ticket);
+    Ok(match call_provider(provider, move |provider| provider.authorization_url(&attempt)).await {
         Ok(address) => {
             // `Lax`: the browser sends it when it comes back from another site.
-            let ticket = set(TICKETS, &ticket, "Lax", is_secure, ATTEMPT);
+            let ticket = set_cookie(TICKET_COOKIE_NAMES, &ticket, "Lax", is_secure, SIGN_IN_TIMEOUT_SECS);
             (AppendHeaders([ticket]), Redirect::to(&address)).into_response()
         }
-        Err(trouble) => told(&trouble),
+        Err(error) => oidc_error_page(&error),
     })
 }
 
 /// What the provider sends along with the browser. Some add more.
 #[derive(Debug, Default, Deserialize)]
-struct Answer {
+struct CallbackQuery {
     code: Option<String>,
     state: Option<String>,
     error: Option<String>,
@@ -163,105 +163,105 @@ struct Answer {
 }
 
 /// Takes a browser back from the provider, and signs it in.
-async fn callback(State(state): State<AdminState>, request: Request) -> Result<Response, Problem> {
-    let provider = configured(&state)?;
+async fn finish_oidc_sign_in(State(state): State<AdminState>, request: Request) -> Result<Response, Problem> {
+    let provider = configured_provider(&state)?;
     let request = request.map(drop);
-    let answer = Query::<Answer>::try_from_uri(request.uri()).map(|Query(answer)| answer).unwrap_or_default();
-    let ticket = TICKETS.iter().find_map(|name| cookie(request.headers(), name)).unwrap_or_default();
-    let attempt = provider.attempt(ticket);
+    let query = Query::<CallbackQuery>::try_from_uri(request.uri()).map(|Query(query)| query).unwrap_or_default();
+    let ticket = TICKET_COOKIE_NAMES.iter().find_map(|name| cookie_value(request.headers(), name)).unwrap_or_default();
+    let attempt = provider.derive_attempt(ticket);
     let is_fresh = ticket.split('.').next().and_then(|ends| ends.parse().ok()) > Some(wall_ms() / 1000);
-    let shown = answer.state.unwrap_or_default();
-    if !is_fresh || !bool::from(shown.as_bytes().ct_eq(attempt.state.as_bytes())) {
-        let why = "This was not begun in this browser, or more than 10 minutes ago. Please sign in again.";
-        return Ok(apology(StatusCode::BAD_REQUEST, why));
+    let returned_state = query.state.unwrap_or_default();
+    if !is_fresh || !bool::from(returned_state.as_bytes().ct_eq(attempt.state.as_bytes())) {
+        let reason = "This was not begun in this browser, or more than 10 minutes ago. Please sign in again.";
+        return Ok(error_page(StatusCode::BAD_REQUEST, reason));
     }
     let is_secure = provider.is_secure();
-    let found = match answer.code {
-        Some(code) => ask(provider, move |provider| provider.finish(&attempt, &code)).await,
-        None => Err(Trouble::Refused(refusal(&answer.error.into(), &answer.error_description.into()))),
+    let found = match query.code {
+        Some(code) => call_provider(provider, move |provider| provider.complete_sign_in(&attempt, &code)).await,
+        None => Err(OidcError::Refused(format_oauth_error(&query.error.into(), &query.error_description.into()))),
     };
-    let record = Record::new(&state.audit, &request, None);
-    let (record, response) = match found {
+    let audit_guard = AuditGuard::new(&state.audit_journal, &request, None);
+    let (audit_guard, response) = match found {
         Ok(person) => {
-            let words = format!("sign in (the provider calls them {})", person.subject);
-            let record = record.of_person(&person.name, Some(person.role), words);
-            (record, welcome(&state, person, is_secure))
+            let description = format!("sign in (the provider calls them {})", person.subject);
+            let audit_guard = audit_guard.with_oidc_user(&person.name, Some(person.role), description);
+            (audit_guard, redirect_with_session(&state, person, is_secure))
         }
-        Err(Trouble::NoRole { ref user, .. } | Trouble::GroupOverage { ref user, .. }) => {
-            let record = record.of_person(user, None, "sign in without a role here".to_owned());
-            (record, found.map_or_else(|trouble| told(&trouble), |_| StatusCode::OK.into_response()))
+        Err(OidcError::NoRole { ref user, .. } | OidcError::GroupOverage { ref user, .. }) => {
+            let audit_guard = audit_guard.with_oidc_user(user, None, "sign in without a role here".to_owned());
+            (audit_guard, found.map_or_else(|error| oidc_error_page(&error), |_| StatusCode::OK.into_response()))
         }
-        Err(trouble) => (record, told(&trouble)),
+        Err(error) => (audit_guard, oidc_error_page(&error)),
     };
-    record.finish(response.status());
-    Ok((AppendHeaders(TICKETS.map(forget)), response).into_response())
+    audit_guard.finish(response.status());
+    Ok((AppendHeaders(TICKET_COOKIE_NAMES.map(clear_cookie)), response).into_response())
 }
 
-fn configured(state: &AdminState) -> Result<Arc<Provider>, Problem> {
-    let provider = state.provider.load_full();
+fn configured_provider(state: &AdminState) -> Result<Arc<OidcProvider>, Problem> {
+    let provider = state.oidc_provider.load_full();
     provider.ok_or_else(|| Problem::not_found("people sign in with a token here: http.oidc.issuer is not set"))
 }
 
 /// Asks the provider, on a thread that may block.
-async fn ask<T: Send + 'static>(
-    provider: Arc<Provider>,
-    question: impl FnOnce(&Provider) -> Result<T, Trouble> + Send + 'static,
-) -> Result<T, Trouble> {
-    let place = provider.places.clone().try_acquire_owned().map_err(|_| Trouble::Busy)?;
-    let asked = spawn_blocking(move || {
-        let _place = place;
-        question(&provider)
+async fn call_provider<T: Send + 'static>(
+    provider: Arc<OidcProvider>,
+    call: impl FnOnce(&OidcProvider) -> Result<T, OidcError> + Send + 'static,
+) -> Result<T, OidcError> {
+    let permit = provider.permits.clone().try_acquire_owned().map_err(|_| OidcError::TooManySignIns)?;
+    let task = spawn_blocking(move || {
+        let _permit = permit;
+        call(&provider)
     });
-    asked.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+    task.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 
 /// The live page, with the cookie of a session.
-fn welcome(state: &AdminState, person: Person, is_secure: bool) -> Response {
-    match state.credentials.load().admit_person(person.name, person.role, person.groups) {
+fn redirect_with_session(state: &AdminState, person: OidcUser, is_secure: bool) -> Response {
+    match state.credentials.load().issue_oidc_session(person.name, person.role, person.groups) {
         Some((session, value)) => {
-            (AppendHeaders([of_session(&session, &value, is_secure)]), Redirect::to("/")).into_response()
+            (AppendHeaders([session_cookie(&session, &value, is_secure)]), Redirect::to("/")).into_response()
         }
         None => Problem::conflict("the configuration was changed meanwhile: sign in again").into_response(),
     }
 }
 
-fn told(trouble: &Trouble) -> Response {
-    tracing::warn!(%trouble, "somebody could not sign in at the provider");
-    let status = match trouble {
-        Trouble::Refused(_) | Trouble::Token(_) | Trouble::NoRole { .. } | Trouble::GroupOverage { .. } => {
+fn oidc_error_page(error: &OidcError) -> Response {
+    tracing::warn!(%error, "somebody could not sign in at the provider");
+    let status = match error {
+        OidcError::Refused(_) | OidcError::InvalidToken(_) | OidcError::NoRole { .. } | OidcError::GroupOverage { .. } => {
             StatusCode::FORBIDDEN
         }
-        Trouble::Busy => StatusCode::SERVICE_UNAVAILABLE,
-        Trouble::Web(_) | Trouble::Authorities(_) | Trouble::OtherIssuer { .. } | Trouble::Exposed(_) => {
+        OidcError::TooManySignIns => StatusCode::SERVICE_UNAVAILABLE,
+        OidcError::Request(_) | OidcError::ReadCaFile(_) | OidcError::IssuerMismatch { .. } | OidcError::InsecureEndpoint(_) => {
             StatusCode::BAD_GATEWAY
         }
     };
-    apology(status, &trouble.to_string())
+    error_page(status, &error.to_string())
 }
 
 /// A page that says why somebody is not signed in.
-fn apology(status: StatusCode, why: &str) -> Response {
-    let why = why.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+fn error_page(status: StatusCode, reason: &str) -> Response {
+    let reason = reason.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     let body = format!(
-        r#"<main class="login"><h1>You are not signed in</h1><p class="trouble" role="alert">{why}</p><p><a href="/">Back to Rollcall</a></p></main>"#
+        r#"<main class="login"><h1>You are not signed in</h1><p class="trouble" role="alert">{reason}</p><p><a href="/">Back to Rollcall</a></p></main>"#
     );
-    (status, page::html(&body)).into_response()
+    (status, web_ui::html_page(&body)).into_response()
 }
 
-type Header = (HeaderName, String);
+type CookieHeader = (HeaderName, String);
 
-fn of_session(session: &Session, value: &str, is_secure: bool) -> Header {
-    set(COOKIES, value, "Strict", is_secure, session.ends.saturating_sub(wall_ms() / 1000))
+fn session_cookie(session: &LoginSession, value: &str, is_secure: bool) -> CookieHeader {
+    set_cookie(SESSION_COOKIE_NAMES, value, "Strict", is_secure, session.ends.saturating_sub(wall_ms() / 1000))
 }
 
 /// A cookie that scripts cannot read. `names`: where the browser speaks TLS, and where it does not. `lasts`: in seconds.
-fn set([secure, plain]: [&str; 2], value: &str, same_site: &str, is_secure: bool, lasts: u64) -> Header {
+fn set_cookie([secure, plain]: [&str; 2], value: &str, same_site: &str, is_secure: bool, max_age_secs: u64) -> CookieHeader {
     let (name, attribute) = if is_secure { (secure, "; Secure") } else { (plain, "") };
-    let cookie = format!("{name}={value}; Path=/; Max-Age={lasts}; HttpOnly; SameSite={same_site}{attribute}");
+    let cookie = format!("{name}={value}; Path=/; Max-Age={max_age_secs}; HttpOnly; SameSite={same_site}{attribute}");
     (header::SET_COOKIE, cookie)
 }
 
-fn forget(name: &str) -> Header {
+fn clear_cookie(name: &str) -> CookieHeader {
     // Browsers ignore a cookie with this prefix that is not secure.
     let attribute = if name.starts_with("__Host-") { "; Secure" } else { "" };
     (header::SET_COOKIE, format!("{name}=; Path=/; Max-Age=0; HttpOnly; SameSite=Strict{attribute}"))

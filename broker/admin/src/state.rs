@@ -6,37 +6,37 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use metrics_exporter_prometheus::PrometheusHandle;
-use rollcall_access::Directory;
+use rollcall_access::AccessDirectory;
 use rollcall_cluster::Cluster;
-use rollcall_config::{self as config, AccessDefault, Config, EventNode, Problems};
-use rollcall_core::listener::transport::tls::Identity;
-use rollcall_core::node::Node;
+use rollcall_config::{self as config, AccessDefault, Config, EventNodeFormat, ConfigErrors};
+use rollcall_core::listener::transport::tls::TlsIdentity;
+use rollcall_core::node::BrokerNode;
 use rollcall_core::router::Router;
 use rollcall_http::StaticFile;
 use rollcall_outbound::SecretUrl;
-use rollcall_sinks::pull::Pull;
-use rollcall_sinks::seal::Seal;
-use rollcall_sinks::{Sinks, url_of};
+use rollcall_sinks::pull::PullService;
+use rollcall_sinks::cipher::SecretCipher;
+use rollcall_sinks::{SinkManager, http_base_url};
 use tokio::sync::Semaphore;
 
-use super::audit::journal::Journal;
-use super::auth::credentials::Credentials;
+use super::audit::journal::AuditJournal;
+use super::auth::credentials::AdminCredentials;
 use super::problem::Problem;
-use super::reloader::Reloader;
-use super::signin::provider::Provider;
-use super::warnings::{self, Warning};
+use super::reloader::ConfigReloader;
+use super::signin::oidc::OidcProvider;
+use super::warnings::{self, ClusterWarning};
 
 /// Streams of messages that one node has at the same time.
-pub(super) const MOST_READERS: usize = 32;
+pub(super) const MAX_MESSAGE_STREAMS: usize = 32;
 
 /// What exists once the node has started.
 struct NodeParts {
     cluster: Cluster,
     router: Arc<Router>,
-    directory: Arc<Directory>,
-    sinks: Arc<Sinks>,
+    directory: Arc<AccessDirectory>,
+    sinks: Arc<SinkManager>,
     /// Each with the name of its listener.
-    certificates: Vec<(String, Arc<Identity>)>,
+    certificates: Vec<(String, Arc<TlsIdentity>)>,
 }
 
 /// Cheap to clone. HTTP is served before the node has opened its disk: until then the parts of the node are missing, and
@@ -47,28 +47,28 @@ pub struct AdminState {
     /// The live page and the runbooks.
     pub(super) static_files: &'static [StaticFile],
     pub(super) metrics: PrometheusHandle,
-    pub(super) credentials: Arc<ArcSwap<Credentials>>,
+    pub(super) credentials: Arc<ArcSwap<AdminCredentials>>,
     /// Where people sign in, if that is configured.
-    pub(super) provider: Arc<ArcSwapOption<Provider>>,
+    pub(super) oidc_provider: Arc<ArcSwapOption<OidcProvider>>,
     /// What operators have changed through this node.
-    pub(super) audit: Arc<Journal>,
-    reloader: Arc<OnceLock<Arc<Reloader>>>,
-    pub(super) max_followers: usize,
+    pub(super) audit_journal: Arc<AuditJournal>,
+    reloader: Arc<OnceLock<Arc<ConfigReloader>>>,
+    pub(super) max_event_streams: usize,
     /// One permit for each event stream that may still be opened.
-    pub(super) followers: Arc<Semaphore>,
+    pub(super) event_stream_permits: Arc<Semaphore>,
     /// One permit for each stream of messages that may still be opened.
-    pub(super) readers: Arc<Semaphore>,
+    pub(super) message_stream_permits: Arc<Semaphore>,
     /// One at a time: each keeps a copy of the whole state.
-    pub(super) backups: Arc<Semaphore>,
-    pub(super) event_node: EventNode,
+    pub(super) backup_permits: Arc<Semaphore>,
+    pub(super) event_node: EventNodeFormat,
     /// Bytes of the largest message that a session can keep.
-    pub(super) max_message: u64,
+    pub(super) max_message_bytes: u64,
     /// Warnings about the configuration in force.
-    pub(super) warnings: Arc<ArcSwap<Vec<Warning>>>,
+    pub(super) config_warnings: Arc<ArcSwap<Vec<ClusterWarning>>>,
     /// `access.default`
     allows_by_default: Arc<AtomicBool>,
     /// Serves the consumers of sinks of the type `pull`.
-    pub(super) pull: Arc<Pull>,
+    pub(super) pull: Arc<PullService>,
     /// `http.history`
     pub(super) history: Duration,
     /// `http.grafana_url`
@@ -76,7 +76,7 @@ pub struct AdminState {
     /// Serves requests that other nodes have relayed. They are not relayed again.
     pub(super) is_relayed: bool,
     /// `source` of CloudEvents: `events.source`, and the name of the cluster.
-    pub(super) source: Arc<(Option<String>, String)>,
+    pub(super) cloud_event_source: Arc<(Option<String>, String)>,
 }
 
 impl AdminState {
@@ -86,37 +86,37 @@ impl AdminState {
         config: &Config,
         metrics: PrometheusHandle,
         static_files: &'static [StaticFile],
-    ) -> Result<Self, Problems> {
+    ) -> Result<Self, ConfigErrors> {
         Ok(Self {
             node: Arc::default(),
             static_files,
             metrics,
-            credentials: Arc::new(ArcSwap::from_pointee(Credentials::new(&config.http)?)),
-            provider: Arc::new(ArcSwapOption::from_pointee(provider(&config.http))),
-            audit: Journal::new(&config.node),
+            credentials: Arc::new(ArcSwap::from_pointee(AdminCredentials::new(&config.http)?)),
+            oidc_provider: Arc::new(ArcSwapOption::from_pointee(oidc_provider(&config.http))),
+            audit_journal: AuditJournal::new(&config.node),
             reloader: Arc::default(),
-            max_followers: config.http.max_followers,
-            followers: Arc::new(Semaphore::new(config.http.max_followers)),
-            readers: Arc::new(Semaphore::new(MOST_READERS)),
-            backups: Arc::new(Semaphore::new(1)),
-            event_node: config.events.node,
-            max_message: config.inbox.max_bytes,
-            warnings: Arc::new(ArcSwap::from_pointee(logged_warnings(config))),
+            max_event_streams: config.http.max_event_streams,
+            event_stream_permits: Arc::new(Semaphore::new(config.http.max_event_streams)),
+            message_stream_permits: Arc::new(Semaphore::new(MAX_MESSAGE_STREAMS)),
+            backup_permits: Arc::new(Semaphore::new(1)),
+            event_node: config.events.node_format,
+            max_message_bytes: config.inbox.max_bytes,
+            config_warnings: Arc::new(ArcSwap::from_pointee(log_config_warnings(config))),
             allows_by_default: Arc::new(AtomicBool::new(config.access.default == AccessDefault::Allow)),
-            pull: Arc::new(Pull::new(config)),
-            history: config.http.history,
+            pull: Arc::new(PullService::new(config)),
+            history: config.http.history_retention,
             grafana_url: config
                 .http
                 .grafana_url
                 .as_deref()
                 .map(|url| SecretUrl::from(url).without_credentials().into()),
             is_relayed: false,
-            source: Arc::new((config.events.source.clone(), config.cluster.name.clone())),
+            cloud_event_source: Arc::new((config.events.source.clone(), config.cluster.name.clone())),
         })
     }
 
     /// Call it once, when the node has started.
-    pub fn attach(&self, node: &Node, sinks: Arc<Sinks>) {
+    pub fn attach(&self, node: &BrokerNode, sinks: Arc<SinkManager>) {
         self.node.get_or_init(|| NodeParts {
             cluster: node.cluster.clone(),
             router: node.router.clone(),
@@ -124,11 +124,11 @@ impl AdminState {
             certificates: node.certificates(),
             sinks,
         });
-        self.audit.open();
+        self.audit_journal.open();
     }
 
     /// From now on the configuration can be reloaded.
-    pub fn attach_reloader(&self, reloader: Arc<Reloader>) {
+    pub fn attach_reloader(&self, reloader: Arc<ConfigReloader>) {
         self.reloader.get_or_init(|| reloader);
     }
 
@@ -136,10 +136,10 @@ impl AdminState {
     ///
     /// # Errors
     /// If the API keys cannot be used; then nothing is changed.
-    pub fn apply(&self, config: &Config) -> Result<(), Problems> {
-        self.credentials.store(Arc::new(Credentials::new(&config.http)?));
-        self.provider.store(provider(&config.http).map(Arc::new));
-        self.warnings.store(Arc::new(logged_warnings(config)));
+    pub fn apply_config(&self, config: &Config) -> Result<(), ConfigErrors> {
+        self.credentials.store(Arc::new(AdminCredentials::new(&config.http)?));
+        self.oidc_provider.store(oidc_provider(&config.http).map(Arc::new));
+        self.config_warnings.store(Arc::new(log_config_warnings(config)));
         self.allows_by_default.store(config.access.default == AccessDefault::Allow, Ordering::Relaxed);
         Ok(())
     }
@@ -158,15 +158,15 @@ impl AdminState {
         self.node().map(|node| &node.router)
     }
 
-    pub(super) fn seal(&self) -> Result<&Seal, Problem> {
-        self.sinks().map(|sinks| &sinks.seal)
+    pub(super) fn seal(&self) -> Result<&SecretCipher, Problem> {
+        self.sinks().map(|sinks| &sinks.cipher)
     }
 
-    pub(super) fn sinks(&self) -> Result<&Arc<Sinks>, Problem> {
+    pub(super) fn sinks(&self) -> Result<&Arc<SinkManager>, Problem> {
         self.node().map(|node| &node.sinks)
     }
 
-    pub(super) fn directory(&self) -> Result<&Directory, Problem> {
+    pub(super) fn directory(&self) -> Result<&AccessDirectory, Problem> {
         self.node().map(|node| &*node.directory)
     }
 
@@ -175,21 +175,21 @@ impl AdminState {
         self.allows_by_default.load(Ordering::Relaxed)
     }
 
-    pub(super) fn reloader(&self) -> Result<&Arc<Reloader>, Problem> {
+    pub(super) fn reloader(&self) -> Result<&Arc<ConfigReloader>, Problem> {
         self.reloader.get().ok_or_else(Problem::starting)
     }
 
-    pub(super) fn certificates(&self) -> &[(String, Arc<Identity>)] {
+    pub(super) fn certificates(&self) -> &[(String, Arc<TlsIdentity>)] {
         self.node.get().map_or(&[], |node| &node.certificates)
     }
 }
 
-fn provider(http: &config::Http) -> Option<Provider> {
-    Provider::new(&http.oidc, &url_of(http))
+fn oidc_provider(http: &config::HttpSection) -> Option<OidcProvider> {
+    OidcProvider::new(&http.oidc, &http_base_url(http))
 }
 
-fn logged_warnings(config: &Config) -> Vec<Warning> {
-    let warnings = warnings::of_config(config);
+fn log_config_warnings(config: &Config) -> Vec<ClusterWarning> {
+    let warnings = warnings::warnings_from_config(config);
     warnings.iter().for_each(|warning| tracing::warn!("{}", warning.text));
     warnings
 }

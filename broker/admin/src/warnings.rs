@@ -6,10 +6,10 @@ use rollcall_access::files;
 use rollcall_cluster::forward::LINK_STALL_THRESHOLD;
 use rollcall_cluster::{Cluster, GroupStatus};
 use rollcall_config::Config;
-use rollcall_core::listener::transport::tls::Identity;
+use rollcall_core::listener::transport::tls::TlsIdentity;
 use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::{NodeState, Placement};
-use rollcall_sinks::{SINKS, journal, without_content};
+use rollcall_proto::schema::roster::{NodeState, ShardPlacement};
+use rollcall_sinks::{SINKS_SECTION, journal, strip_sensitive_details};
 use rollcall_state::roster::Roster;
 use rollcall_util::clock::wall_ms;
 use serde::Serialize;
@@ -18,7 +18,7 @@ use utoipa::ToSchema;
 /// What a warning is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum About {
+#[schema(as = About)] pub enum WarningKind {
     NoMajority,
     ShardWithoutMajority,
     NodeSilent,
@@ -35,8 +35,8 @@ pub enum About {
 
 /// Something that needs an operator's attention.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub struct Warning {
-    pub(super) about: About,
+#[schema(as = Warning)] pub struct ClusterWarning {
+    pub(super) about: WarningKind,
     /// When it began, in milliseconds since 1970; null if that is not known.
     pub(super) since: Option<u64>,
     /// What is wrong, and what it means.
@@ -46,62 +46,62 @@ pub struct Warning {
 }
 
 /// All warnings now, the worst first. `of_config`: those about the configuration. `certificates`: by the listener's name.
-pub fn current(
+pub fn collect_warnings(
     cluster: &Cluster,
     roster: &Roster,
-    of_config: &[Warning],
-    certificates: &[(String, Arc<Identity>)],
-) -> Vec<Warning> {
-    let mut found: Vec<Warning> = no_majority(cluster).into_iter().collect();
-    if found.is_empty() {
-        let silent = silent_nodes(cluster, roster);
-        found.extend(stuck_shards(cluster, roster, silent.iter().filter_map(|warning| warning.since).max()));
-        found.extend(silent);
-        found.extend(stalled_links(cluster));
+    config_warnings: &[ClusterWarning],
+    certificates: &[(String, Arc<TlsIdentity>)],
+) -> Vec<ClusterWarning> {
+    let mut warnings: Vec<ClusterWarning> = no_majority_warning(cluster).into_iter().collect();
+    if warnings.is_empty() {
+        let silent = silent_node_warnings(cluster, roster);
+        warnings.extend(shard_quorum_warning(cluster, roster, silent.iter().filter_map(|warning| warning.since).max()));
+        warnings.extend(silent);
+        warnings.extend(stalled_link_warnings(cluster));
     }
-    found.extend(sick_disks(cluster));
-    found.extend(cluster.damage().unrepaired.into_iter().map(|(part, since)| Warning {
-        about: About::DataDamaged,
+    warnings.extend(slow_disk_warnings(cluster));
+    warnings.extend(cluster.damage_status().unrepaired.into_iter().map(|(part, since)| ClusterWarning {
+        about: WarningKind::DataDamaged,
         since: Some(since),
         text: format!("on this node, {part} is damaged and not repaired yet"),
         runbook: Some("/docs/runbooks#rollcalldatadamaged"),
     }));
-    if cluster.space().is_short() {
+    if cluster.disk_space().is_low() {
         let text = "the disk of this node is almost full: it stores only what it cannot refuse (disk.reserve)";
         let runbook = Some("/docs/runbooks#rollcalldisklow");
-        found.push(Warning { about: About::DiskLow, since: None, text: text.into(), runbook });
+        warnings.push(ClusterWarning { about: WarningKind::DiskLow, since: None, text: text.into(), runbook });
     }
     let expired = certificates.iter().filter_map(|(listener, identity)| {
         let since = u64::try_from(identity.expires_at()?).ok()? * 1_000;
         let text =
             format!("the certificate of the listener {listener} has expired: clients that check it cannot connect");
         let runbook = Some("/docs/runbooks#rollcallcertificateexpiring");
-        (since <= wall_ms()).then_some(Warning { about: About::CertificateExpired, since: Some(since), text, runbook })
+        (since <= wall_ms()).then_some(ClusterWarning { about: WarningKind::CertificateExpired, since: Some(since), text, runbook })
     });
-    found.extend(expired);
-    let failing = roster.entries(SINKS, None).filter_map(|(name, _)| {
-        let position = journal::position(roster, name)?;
+    warnings.extend(expired);
+    let failing = roster.registry_entries(SINKS_SECTION, None).filter_map(|(name, _)| {
+        let position = journal::read_position(roster, name)?;
         let error = position.error.unwrap_or_default();
-        let text = format!("the sink {name} takes nothing: {}", without_content(&error));
+        let text = format!("the sink {name} takes nothing: {}", strip_sensitive_details(&error));
         let runbook = Some("/docs/runbooks#rollcallsinkfailing");
-        Some(Warning { about: About::SinkFailing, since: Some(position.failing_since?), text, runbook })
+        Some(ClusterWarning { about: WarningKind::SinkFailing, since: Some(position.failing_since?), text, runbook })
     });
-    found.extend(failing);
+    warnings.extend(failing);
     let runbook = Some("/docs/access#when-files-differ");
-    found.extend(files::complaints(roster).into_iter().map(|text| Warning {
-        about: About::AccessFile,
+    warnings.extend(files::file_warnings(roster).into_iter().map(|text| ClusterWarning {
+        about: WarningKind::AccessFile,
         since: None,
         text,
         runbook,
     }));
-    found.extend(zones_at_risk(cluster, roster));
-    found.extend_from_slice(of_config);
-    found
+    warnings.extend(zone_risk_warnings(cluster, roster));
+    warnings.extend_from_slice(config_warnings);
+    warnings
 }
 
-fn no_majority(cluster: &Cluster) -> Option<Warning> {
-    let silence = cluster.leases().silence()?;
-    let left = cluster.leases().node_left().as_secs();
+fn no_majority_warning(cluster: &Cluster) -> Option<ClusterWarning> {
+    let silence = cluster.leases().time_without_quorum()?;
+    let left = cluster.leases().node_lease_remaining().as_secs();
     let clients = match left {
         0 => "It serves no clients until a majority is back".into(),
         left => format!(
@@ -113,15 +113,15 @@ fn no_majority(cluster: &Cluster) -> Option<Warning> {
         "this node reaches no majority of the cluster: what it shows of other nodes and of sessions may be out of date. {clients}"
     );
     let runbook = Some("/docs/runbooks#rollcallfenced");
-    Some(Warning { about: About::NoMajority, since: Some(ago(silence)), text, runbook })
+    Some(ClusterWarning { about: WarningKind::NoMajority, since: Some(wall_ms_ago(silence)), text, runbook })
 }
 
 /// The other nodes that are down, or do not answer.
-fn silent_nodes(cluster: &Cluster, roster: &Roster) -> Vec<Warning> {
+fn silent_node_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarning> {
     let silent = roster.nodes().filter_map(|node| {
         let since = match node.state() {
-            NodeState::Down => node.since,
-            _ => ago(cluster.silence_of(node.id())?),
+            NodeState::Down => node.state_since_ms,
+            _ => wall_ms_ago(cluster.silence_of(node.id())?),
         };
         let text = format!(
             "{} does not answer. Its clients connect to the other nodes, and nothing is lost, but there is one copy less of what it \
@@ -129,29 +129,29 @@ fn silent_nodes(cluster: &Cluster, roster: &Roster) -> Vec<Warning> {
             node.name, node.name
         );
         let runbook = Some("/docs/runbooks#rollcalldown");
-        Some(Warning { about: About::NodeSilent, since: Some(since), text, runbook })
+        Some(ClusterWarning { about: WarningKind::NodeSilent, since: Some(since), text, runbook })
     });
     silent.collect()
 }
 
-fn stalled_links(cluster: &Cluster) -> impl Iterator<Item = Warning> {
+fn stalled_link_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarning> {
     let stalled = cluster.peers().into_iter().filter(|peer| peer.link_stalled_for >= LINK_STALL_THRESHOLD);
-    stalled.map(|peer| Warning {
-        about: About::LinkStalled,
-        since: Some(ago(peer.link_stalled_for)),
+    stalled.map(|peer| ClusterWarning {
+        about: WarningKind::LinkStalled,
+        since: Some(wall_ms_ago(peer.link_stalled_for)),
         text: format!(
             "{} does not acknowledge the messages that this node forwards, so its clients do not get them. {} are waiting",
-            peer.name, peer.waiting
+            peer.name, peer.unacked_messages
         ),
         runbook: Some("/docs/runbooks#rollcallpeersilent"),
     })
 }
 
-fn sick_disks(cluster: &Cluster) -> impl Iterator<Item = Warning> {
-    let own = cluster.disk_health().is_sick.then(|| cluster.config().node_name.clone());
-    let others = cluster.peers().into_iter().filter(|peer| peer.has_sick_disk).map(|peer| peer.name);
-    own.into_iter().chain(others).map(|name| Warning {
-        about: About::DiskSlow,
+fn slow_disk_warnings(cluster: &Cluster) -> impl Iterator<Item = ClusterWarning> {
+    let own = cluster.disk_health().is_unhealthy.then(|| cluster.config().node_name.clone());
+    let others = cluster.peers().into_iter().filter(|peer| peer.has_unhealthy_disk).map(|peer| peer.name);
+    own.into_iter().chain(others).map(|name| ClusterWarning {
+        about: WarningKind::DiskSlow,
         since: None,
         text: format!(
             "the disk of {name} is much slower than the others. That node leads nothing, and may lose its clients"
@@ -161,7 +161,7 @@ fn sick_disks(cluster: &Cluster) -> impl Iterator<Item = Warning> {
 }
 
 /// The zones that a group needs for its majority. A cluster within one zone is taken to be meant that way.
-fn zones_at_risk(cluster: &Cluster, roster: &Roster) -> Vec<Warning> {
+fn zone_risk_warnings(cluster: &Cluster, roster: &Roster) -> Vec<ClusterWarning> {
     let zones = roster.zones();
     let names = zones.names();
     if names.len() < 2 {
@@ -169,27 +169,27 @@ fn zones_at_risk(cluster: &Cluster, roster: &Roster) -> Vec<Warning> {
     }
     let groups = cluster.groups();
     let at_risk = names.into_iter().filter_map(|zone| {
-        let stopped = groups.iter().filter(|group| zones.depends_on(&group.voters, zone));
+        let stopped = groups.iter().filter(|group| zones.majority_depends_on(&group.voters, zone));
         let stopped: Vec<String> = stopped.map(GroupStatus::name).collect();
         let text = format!(
             "without the zone {zone}, there would be no majority for {}. Spread the nodes over at least three zones",
             stopped.join(", ")
         );
         let runbook = Some("/docs/runbooks#zones");
-        (!stopped.is_empty()).then_some(Warning { about: About::ZoneAtRisk, since: None, text, runbook })
+        (!stopped.is_empty()).then_some(ClusterWarning { about: WarningKind::ZoneAtRisk, since: None, text, runbook })
     });
     at_risk.collect()
 }
 
 /// Shards of which too many replicas do not answer, although the cluster as a whole has its majority.
-fn stuck_shards(cluster: &Cluster, roster: &Roster, since: Option<u64>) -> Option<Warning> {
-    let answers = |id: &NodeId| {
+fn shard_quorum_warning(cluster: &Cluster, roster: &Roster, since: Option<u64>) -> Option<ClusterWarning> {
+    let is_responsive = |id: &NodeId| {
         let state = roster.node(*id).map(|node| node.state());
         matches!(state, Some(NodeState::Up | NodeState::Draining)) && cluster.silence_of(*id).is_none()
     };
-    let is_stuck = |placement: &&Placement| {
+    let is_stuck = |placement: &&ShardPlacement| {
         let members: Vec<NodeId> = placement.members().collect();
-        placement.formed && members.iter().filter(|id| answers(id)).count() * 2 <= members.len()
+        placement.formed && members.iter().filter(|id| is_responsive(id)).count() * 2 <= members.len()
     };
     let stuck = roster.placements().iter().filter(is_stuck).count();
     let all = roster.placements().len();
@@ -198,16 +198,16 @@ fn stuck_shards(cluster: &Cluster, roster: &Roster, since: Option<u64>) -> Optio
          cannot connect. Start the nodes that are down"
     );
     let runbook = Some("/docs/runbooks#rollcallnoleader");
-    (stuck > 0).then_some(Warning { about: About::ShardWithoutMajority, since, text, runbook })
+    (stuck > 0).then_some(ClusterWarning { about: WarningKind::ShardWithoutMajority, since, text, runbook })
 }
 
 /// The time that long ago, in milliseconds since 1970.
-pub fn ago(time: Duration) -> u64 {
-    wall_ms().saturating_sub(time.as_millis() as u64)
+pub fn wall_ms_ago(elapsed: Duration) -> u64 {
+    wall_ms().saturating_sub(elapsed.as_millis() as u64)
 }
 
 /// Warnings about listeners that let everybody in.
-pub fn of_config(config: &Config) -> Vec<Warning> {
+pub fn warnings_from_config(config: &Config) -> Vec<ClusterWarning> {
     let open = config.open_listeners().map(|(name, listener)| {
         let key = listener.anonymous.map_or("access.anonymous".to_owned(), |_| format!("listeners.{name}.anonymous"));
         let text = format!(
@@ -215,7 +215,7 @@ pub fn of_config(config: &Config) -> Vec<Warning> {
              (rollcall ctl users set NAME) and set {key} = false",
             listener.bind
         );
-        Warning { about: About::OpenListener, since: None, text, runbook: None }
+        ClusterWarning { about: WarningKind::OpenListener, since: None, text, runbook: None }
     });
     open.collect()
 }

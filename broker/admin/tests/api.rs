@@ -7,25 +7,25 @@ use std::time::Duration;
 
 use axum::{body::Body, http::StatusCode};
 use futures_util::StreamExt;
-use rollcall_access::Directory;
+use rollcall_access::AccessDirectory;
 use rollcall_admin::{AdminState, ApiRoutes, router};
-use rollcall_cluster::{Claimed, Cluster, SubscriptionLimits};
-use rollcall_config::{Config, Effective, Sources};
-use rollcall_core::node::{JoinedNode, Node};
+use rollcall_cluster::{ClaimOutcome, Cluster, SubscriptionLimits};
+use rollcall_config::{Config, EffectiveConfig, ConfigSources};
+use rollcall_core::node::{JoinedNode, BrokerNode};
 use rollcall_core::plugin::Plugins;
 use rollcall_proto::schema::roster::{Claim, Subscription, SubscriptionOptions};
-use rollcall_sinks::Sinks;
-use rollcall_sinks::seal::Seal;
+use rollcall_sinks::SinkManager;
+use rollcall_sinks::cipher::SecretCipher;
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
-struct Answer {
+struct TestResponse {
     status: StatusCode,
     headers: axum::http::HeaderMap,
     body: Vec<u8>,
 }
 
-impl Answer {
+impl TestResponse {
     fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap()
     }
@@ -43,34 +43,34 @@ impl Answer {
 
 fn config(set: &[&str]) -> Config {
     let set = set.iter().map(ToString::to_string).collect();
-    Effective::load(&Sources { set, ..Sources::default() }).unwrap().config
+    EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).unwrap().config
 }
 
 /// HTTP of a node that has not opened its disk yet.
-fn starting(set: &[&str]) -> AdminState {
+fn starting_state(set: &[&str]) -> AdminState {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
     AdminState::new(&config(set), recorder.handle(), &[]).unwrap()
 }
 
 /// HTTP of a cluster of one, ready.
-struct Serving {
+struct ReadyNode {
     state: AdminState,
     cluster: Cluster,
-    _node: Node,
+    _node: BrokerNode,
     _dir: tempfile::TempDir,
 }
 
-async fn serving() -> Serving {
+async fn start_node() -> ReadyNode {
     let dir = tempfile::tempdir().unwrap();
     let data = format!("node.data_dir={}", dir.path().join("data").display());
     let binds = ["listeners.tcp.bind=127.0.0.1:0", "http.bind=127.0.0.1:0", "cluster.rpc_bind=127.0.0.1:0"];
     let set = [&binds[..], &[&data, "http.max_followers=1"]].concat();
     let config = config(&set);
-    let directory = Arc::new(Directory::new(&config, None));
+    let directory = Arc::new(AccessDirectory::new(&config, None));
     let joined = JoinedNode::join(&config, directory).await.unwrap();
-    let sinks = Sinks::start(&config, &joined, Seal::new(&config.node).unwrap(), None);
+    let sinks = SinkManager::start(&config, &joined, SecretCipher::new(&config.node).unwrap(), None);
     let node = joined.listen(Plugins::default());
-    let state = starting(&set);
+    let state = starting_state(&set);
     let cluster = node.cluster.clone();
     state.attach(&node, sinks);
     tokio::time::timeout(Duration::from_secs(120), async {
@@ -80,12 +80,12 @@ async fn serving() -> Serving {
     })
     .await
     .unwrap();
-    Serving { state, cluster, _node: node, _dir: dir }
+    ReadyNode { state, cluster, _node: node, _dir: dir }
 }
 
-impl Serving {
-    async fn get(&self, path: &str) -> Answer {
-        ask_of(self.state.clone(), "GET", path, None).await
+impl ReadyNode {
+    async fn get(&self, path: &str) -> TestResponse {
+        request_with_token(self.state.clone(), "GET", path, None).await
     }
 
     /// A persistent session with one subscription.
@@ -94,10 +94,10 @@ impl Serving {
             client_id: client_id.into(),
             connection: 1_000_000,
             protocol_level: 5,
-            session_expiry: 3_600,
+            session_expiry_secs: 3_600,
             ..Claim::default()
         };
-        let Claimed::Granted { epoch, .. } = self.cluster.claim(claim).await.unwrap() else { panic!("refused") };
+        let ClaimOutcome::Granted { epoch, .. } = self.cluster.claim(claim).await.unwrap() else { panic!("refused") };
         let subscription = Subscription {
             filter: "told/+".into(),
             options: Some(SubscriptionOptions { qos: 1, ..SubscriptionOptions::default() }),
@@ -107,14 +107,14 @@ impl Serving {
     }
 }
 
-async fn send(state: AdminState, request: axum::http::Request<Body>) -> Answer {
-    let answer = router(state, ApiRoutes::new()).oneshot(request).await.unwrap();
-    let (parts, body) = answer.into_parts();
+async fn send(state: AdminState, request: axum::http::Request<Body>) -> TestResponse {
+    let response = router(state, ApiRoutes::new()).oneshot(request).await.unwrap();
+    let (parts, body) = response.into_parts();
     let body = axum::body::to_bytes(body, 1 << 20).await.unwrap().to_vec();
-    Answer { status: parts.status, headers: parts.headers, body }
+    TestResponse { status: parts.status, headers: parts.headers, body }
 }
 
-async fn ask_of(state: AdminState, method: &str, path: &str, token: Option<&str>) -> Answer {
+async fn request_with_token(state: AdminState, method: &str, path: &str, token: Option<&str>) -> TestResponse {
     let mut request = axum::http::Request::builder().method(method).uri(path);
     if let Some(token) = token {
         request = request.header("authorization", token);
@@ -122,57 +122,57 @@ async fn ask_of(state: AdminState, method: &str, path: &str, token: Option<&str>
     send(state, request.body(Body::empty()).unwrap()).await
 }
 
-async fn ask(method: &str, path: &str) -> Answer {
-    ask_of(starting(&[]), method, path, None).await
+async fn request_starting_node(method: &str, path: &str) -> TestResponse {
+    request_with_token(starting_state(&[]), method, path, None).await
 }
 
 #[tokio::test]
-async fn an_unknown_route_is_a_problem() {
-    ask("GET", "/nowhere").await.assert_problem(StatusCode::NOT_FOUND);
-    ask("GET", "/api/v1/nowhere").await.assert_problem(StatusCode::NOT_FOUND);
+async fn unknown_route_returns_404_problem() {
+    request_starting_node("GET", "/nowhere").await.assert_problem(StatusCode::NOT_FOUND);
+    request_starting_node("GET", "/api/v1/nowhere").await.assert_problem(StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
-async fn a_wrong_method_is_a_problem_that_tells_the_right_ones() {
+async fn unsupported_method_returns_405_with_allow_header() {
     for (method, path) in [("DELETE", "/healthz"), ("POST", "/api/v1/nodes"), ("DELETE", "/api/v1/limits")] {
-        let answer = ask(method, path).await;
-        answer.assert_problem(StatusCode::METHOD_NOT_ALLOWED);
-        assert!(answer.headers["allow"].to_str().unwrap().contains("GET"), "{:?}", answer.headers);
+        let response = request_starting_node(method, path).await;
+        response.assert_problem(StatusCode::METHOD_NOT_ALLOWED);
+        assert!(response.headers["allow"].to_str().unwrap().contains("GET"), "{:?}", response.headers);
     }
 }
 
 #[tokio::test]
-async fn a_node_that_is_starting_is_alive_but_answers_nothing_else() {
-    assert_eq!(ask("GET", "/healthz").await.status, StatusCode::OK);
-    assert_eq!(ask("GET", "/metrics").await.status, StatusCode::OK);
+async fn starting_node_serves_only_liveness_and_metrics() {
+    assert_eq!(request_starting_node("GET", "/healthz").await.status, StatusCode::OK);
+    assert_eq!(request_starting_node("GET", "/metrics").await.status, StatusCode::OK);
     for path in ["/readyz", "/api/v1/cluster", "/api/v1/nodes", "/api/v1/sessions", "/api/v1/events", "/api/v1/limits"]
     {
-        ask("GET", path).await.assert_problem(StatusCode::SERVICE_UNAVAILABLE);
+        request_starting_node("GET", path).await.assert_problem(StatusCode::SERVICE_UNAVAILABLE);
     }
 }
 
 #[tokio::test]
-async fn with_a_token_only_the_probes_are_open() {
-    let guarded = || starting(&["http.token=s3cret"]);
-    for wrong in [None, Some("Bearer wrong"), Some("s3cret"), Some("Basic s3cret"), Some("Bearer s3cret2")] {
+async fn only_probes_are_public_when_a_token_is_set() {
+    let guarded = || starting_state(&["http.token=s3cret"]);
+    for bad_token in [None, Some("Bearer wrong"), Some("s3cret"), Some("Basic s3cret"), Some("Bearer s3cret2")] {
         for path in ["/metrics", "/api/v1/openapi.json", "/api/v1/nowhere"] {
-            ask_of(guarded(), "GET", path, wrong).await.assert_problem(StatusCode::UNAUTHORIZED);
+            request_with_token(guarded(), "GET", path, bad_token).await.assert_problem(StatusCode::UNAUTHORIZED);
         }
     }
-    assert_eq!(ask_of(guarded(), "GET", "/healthz", None).await.status, StatusCode::OK);
-    ask_of(guarded(), "GET", "/readyz", None).await.assert_problem(StatusCode::SERVICE_UNAVAILABLE);
-    for right in ["Bearer s3cret", "bearer s3cret"] {
-        assert_eq!(ask_of(guarded(), "GET", "/metrics", Some(right)).await.status, StatusCode::OK);
+    assert_eq!(request_with_token(guarded(), "GET", "/healthz", None).await.status, StatusCode::OK);
+    request_with_token(guarded(), "GET", "/readyz", None).await.assert_problem(StatusCode::SERVICE_UNAVAILABLE);
+    for good_token in ["Bearer s3cret", "bearer s3cret"] {
+        assert_eq!(request_with_token(guarded(), "GET", "/metrics", Some(good_token)).await.status, StatusCode::OK);
     }
     for path in ["/api/v1/backup", "/api/v1/retained", "/api/v1/sessions/pump-7/packets"] {
-        let state = starting(&["http.token=s3cret", "http.viewer_token=look"]);
-        ask_of(state, "GET", path, Some("Bearer look")).await.assert_problem(StatusCode::FORBIDDEN);
+        let state = starting_state(&["http.token=s3cret", "http.viewer_token=look"]);
+        request_with_token(state, "GET", path, Some("Bearer look")).await.assert_problem(StatusCode::FORBIDDEN);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_queries_are_problems() {
-    let serving = serving().await;
+async fn invalid_queries_return_problems() {
+    let node = start_node().await;
     for path in [
         "/api/v1/events?after=minus-one",
         "/api/v1/events?limit=0",
@@ -189,22 +189,22 @@ async fn bad_queries_are_problems() {
         "/api/v1/access/check?clientid=a&action=pub&topic=a/%23",
         "/api/v1/retained?filter=a%23",
     ] {
-        serving.get(path).await.assert_problem(StatusCode::BAD_REQUEST);
+        node.get(path).await.assert_problem(StatusCode::BAD_REQUEST);
     }
-    serving.get("/api/v1/sessions/nobody").await.assert_problem(StatusCode::NOT_FOUND);
-    let answer = ask_of(serving.state.clone(), "DELETE", "/api/v1/sessions/nobody", None).await;
-    answer.assert_problem(StatusCode::NOT_FOUND);
+    node.get("/api/v1/sessions/nobody").await.assert_problem(StatusCode::NOT_FOUND);
+    let response = request_with_token(node.state.clone(), "DELETE", "/api/v1/sessions/nobody", None).await;
+    response.assert_problem(StatusCode::NOT_FOUND);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn limits_are_replaced_as_a_whole_and_nonsense_changes_nothing() {
-    let serving = serving().await;
+async fn put_limits_replaces_all_and_rejects_invalid_bodies() {
+    let node = start_node().await;
     let put = async |body: &str| {
         let request = axum::http::Request::put("/api/v1/limits").header("content-type", "application/json");
-        send(serving.state.clone(), request.body(Body::from(body.to_owned())).unwrap()).await
+        send(node.state.clone(), request.body(Body::from(body.to_owned())).unwrap()).await
     };
-    let answer = put(r#"{"max_connections": 7, "max_connections_per_node": 5}"#).await;
-    assert_eq!(answer.status, StatusCode::OK);
+    let response = put(r#"{"max_connections": 7, "max_connections_per_node": 5}"#).await;
+    assert_eq!(response.status, StatusCode::OK);
     for (body, status) in [
         (r#"{"max_connections": -1}"#, StatusCode::UNPROCESSABLE_ENTITY),
         (r#"{"max_conections": 5}"#, StatusCode::UNPROCESSABLE_ENTITY),
@@ -213,44 +213,44 @@ async fn limits_are_replaced_as_a_whole_and_nonsense_changes_nothing() {
     ] {
         put(body).await.assert_problem(status);
     }
-    let told = serving.get("/api/v1/limits").await.json();
-    assert_eq!(told, json!({"max_connections": 7, "max_connections_per_node": 5}));
+    let json = node.get("/api/v1/limits").await.json();
+    assert_eq!(json, json!({"max_connections": 7, "max_connections_per_node": 5}));
     put(r#"{"max_connections": 9}"#).await;
-    let told = serving.get("/api/v1/limits").await.json();
-    assert_eq!(told, json!({"max_connections": 9, "max_connections_per_node": null}));
+    let json = node.get("/api/v1/limits").await.json();
+    assert_eq!(json, json!({"max_connections": 9, "max_connections_per_node": null}));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_is_listed_told_kicked_and_purged() {
-    let serving = serving().await;
-    let epoch = serving.connect("a/strange id?").await;
-    let list = serving.get("/api/v1/sessions?prefix=a/&online=true&node=node-0").await.json();
+async fn session_can_be_listed_shown_kicked_and_purged() {
+    let node = start_node().await;
+    let epoch = node.connect("a/strange id?").await;
+    let list = node.get("/api/v1/sessions?prefix=a/&online=true&node=node-0").await.json();
     assert_eq!(list["items"].as_array().unwrap().len(), 1, "{list}");
     assert_eq!(list["items"][0]["clientid"], "a/strange id?");
     assert_eq!(list["next"], Value::Null);
     assert_eq!(list["seq"], 2, "true behind the connected and the subscribed");
     let path = "/api/v1/sessions/a%2Fstrange%20id%3F";
-    let told = serving.get(path).await.json();
-    assert_eq!((&told["epoch"], &told["online"], &told["node"]), (&json!(epoch), &json!(true), &json!("node-0")));
-    assert_eq!(told["subscriptions"][0]["filter"], "told/+");
-    let kick = ask_of(serving.state.clone(), "DELETE", path, None).await;
+    let json = node.get(path).await.json();
+    assert_eq!((&json["epoch"], &json["online"], &json["node"]), (&json!(epoch), &json!(true), &json!("node-0")));
+    assert_eq!(json["subscriptions"][0]["filter"], "told/+");
+    let kick = request_with_token(node.state.clone(), "DELETE", path, None).await;
     assert_eq!(kick.status, StatusCode::NO_CONTENT);
-    assert_eq!(serving.get(path).await.json()["online"], false);
-    let purge = ask_of(serving.state.clone(), "DELETE", &format!("{path}?purge=true"), None).await;
+    assert_eq!(node.get(path).await.json()["online"], false);
+    let purge = request_with_token(node.state.clone(), "DELETE", &format!("{path}?purge=true"), None).await;
     assert_eq!(purge.status, StatusCode::NO_CONTENT);
-    serving.get(path).await.assert_problem(StatusCode::NOT_FOUND);
+    node.get(path).await.assert_problem(StatusCode::NOT_FOUND);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pages_of_sessions_go_on_at_the_cursor() {
-    let serving = serving().await;
+async fn session_pages_continue_at_the_cursor() {
+    let node = start_node().await;
     for index in 0..5 {
-        serving.connect(&format!("paged-{index}")).await;
+        node.connect(&format!("paged-{index}")).await;
     }
     let mut ids = Vec::new();
     let mut query = "?limit=2".to_owned();
     loop {
-        let page = serving.get(&format!("/api/v1/sessions{query}")).await.json();
+        let page = node.get(&format!("/api/v1/sessions{query}")).await.json();
         ids.extend(page["items"].as_array().unwrap().iter().map(|item| item["clientid"].as_str().unwrap().to_owned()));
         let Some(next) = page["next"].as_str() else { break };
         query = format!("?limit=2&cursor={next}");
@@ -261,59 +261,59 @@ async fn pages_of_sessions_go_on_at_the_cursor() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_are_read_in_pages() {
-    let serving = serving().await;
-    serving.connect("one").await;
-    serving.connect("two").await;
-    let page = serving.get("/api/v1/events?limit=3").await.json();
+    let node = start_node().await;
+    node.connect("one").await;
+    node.connect("two").await;
+    let page = node.get("/api/v1/events?limit=3").await.json();
     let events: Vec<_> = page["items"].as_array().unwrap().iter().map(|event| event["event"].clone()).collect();
     assert_eq!(events, ["client.connected", "client.subscribed", "client.connected"]);
     assert_eq!((&page["next"], &page["seq"]), (&json!("3"), &json!(4)));
-    let rest = serving.get("/api/v1/events?after=3").await.json();
+    let rest = node.get("/api/v1/events?after=3").await.json();
     assert_eq!(rest["items"].as_array().unwrap().len(), 1);
     assert_eq!(rest["next"], Value::Null);
 }
 
-fn stream_from(last_id: &str) -> axum::http::Request<Body> {
+fn sse_request(last_id: &str) -> axum::http::Request<Body> {
     let request = axum::http::Request::get("/api/v1/events?after=0").header("accept", "text/event-stream");
     request.header("last-event-id", last_id).body(Body::empty()).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_are_followed_from_the_last_one_seen_and_followers_are_bounded() {
-    let serving = serving().await;
-    serving.connect("before").await;
-    let answer = router(serving.state.clone(), ApiRoutes::new()).oneshot(stream_from("1")).await.unwrap();
-    assert_eq!(answer.headers()["content-type"], "text/event-stream");
-    let mut pieces = answer.into_body().into_data_stream();
+async fn event_stream_resumes_at_last_event_id_and_streams_are_limited() {
+    let node = start_node().await;
+    node.connect("before").await;
+    let response = router(node.state.clone(), ApiRoutes::new()).oneshot(sse_request("1")).await.unwrap();
+    assert_eq!(response.headers()["content-type"], "text/event-stream");
+    let mut chunks = response.into_body().into_data_stream();
     let mut text = String::new();
-    serving.connect("while followed").await;
+    node.connect("while followed").await;
     while !text.contains("id: 4") {
-        text.push_str(std::str::from_utf8(&pieces.next().await.unwrap().unwrap()).unwrap());
+        text.push_str(std::str::from_utf8(&chunks.next().await.unwrap().unwrap()).unwrap());
     }
     let ids: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("id: ")).collect();
     assert_eq!(ids, ["2", "3", "4"], "{text}");
     assert!(text.contains("data: {\"clientid\":\"while followed\","), "{text}");
 
-    let second = send(serving.state.clone(), stream_from("1")).await;
+    let second = send(node.state.clone(), sse_request("1")).await;
     second.assert_problem(StatusCode::SERVICE_UNAVAILABLE);
-    drop(pieces);
-    let third = router(serving.state.clone(), ApiRoutes::new()).oneshot(stream_from("1")).await.unwrap();
+    drop(chunks);
+    let third = router(node.state.clone(), ApiRoutes::new()).oneshot(sse_request("1")).await.unwrap();
     assert_eq!(third.status(), StatusCode::OK, "a follower that left makes room");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_cluster_and_its_nodes_are_told() {
-    let serving = serving().await;
-    let told = serving.get("/api/v1/cluster").await.json();
-    let group = &told["groups"][0];
-    assert_eq!((&group["group"], &group["leader"]), (&json!("roster"), &json!("node-0")), "{told}");
-    assert_eq!(group["state_hash"].as_str().map(str::len), Some(16), "{told}");
+async fn cluster_and_node_routes_report_current_state() {
+    let node = start_node().await;
+    let json = node.get("/api/v1/cluster").await.json();
+    let group = &json["groups"][0];
+    assert_eq!((&group["group"], &group["leader"]), (&json!("roster"), &json!("node-0")), "{json}");
+    assert_eq!(group["state_hash"].as_str().map(str::len), Some(16), "{json}");
     let before = group["state_hash"].clone();
-    serving.connect("one").await;
-    let after = serving.get("/api/v1/cluster").await.json()["groups"][0]["state_hash"].clone();
+    node.connect("one").await;
+    let after = node.get("/api/v1/cluster").await.json()["groups"][0]["state_hash"].clone();
     assert_ne!(before, after, "another state has another hash");
-    let nodes = serving.get("/api/v1/nodes").await.json();
+    let nodes = node.get("/api/v1/nodes").await.json();
     assert_eq!((&nodes["items"][0]["name"], &nodes["items"][0]["state"]), (&json!("node-0"), &json!("up")), "{nodes}");
-    assert_eq!(serving.get("/readyz").await.status, StatusCode::OK);
-    assert!(String::from_utf8(serving.get("/metrics").await.body).is_ok());
+    assert_eq!(node.get("/readyz").await.status, StatusCode::OK);
+    assert!(String::from_utf8(node.get("/metrics").await.body).is_ok());
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
-use rollcall_outbound::dial::{Stream, dial};
+use rollcall_outbound::dial::{OutboundStream, dial};
 use rollcall_proto::codec::{self, Decoder};
 use rollcall_proto::packet::{Connect, Disconnect, Packet, PacketId, QoS, Subscribe, SubscribeOptions, Version};
 use rollcall_proto::properties::{ConnectProperties, DisconnectProperties, SubscribeProperties};
@@ -13,34 +13,34 @@ use rollcall_proto::reason::ReasonCode;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use super::error::Error;
-use super::target::Target;
+use super::error::BenchError;
+use super::target::TargetBroker;
 
-const VERSION: Version = Version::V311;
+const MQTT_VERSION: Version = Version::V311;
 /// Bytes.
-const MAX_PACKET: usize = 16 << 20;
+const MAX_PACKET_BYTES: usize = 16 << 20;
 /// Bytes per read.
-const READ: usize = 16 << 10;
+const READ_BUFFER_BYTES: usize = 16 << 10;
 
-pub struct Client {
+pub struct BenchClient {
     pub client_id: String,
-    stream: Box<dyn Stream>,
+    stream: Box<dyn OutboundStream>,
     decoder: Decoder,
     inbound: BytesMut,
     outbound: BytesMut,
-    patience: Duration,
+    response_timeout: Duration,
 }
 
-impl Client {
+impl BenchClient {
     /// Connects to the next node of `target`. The client id is the target's prefix with `name`.
-    pub async fn connect(target: &Target, name: &str, is_clean: bool) -> Result<Client, Error> {
+    pub async fn connect(target: &TargetBroker, name: &str, is_clean: bool) -> Result<BenchClient, BenchError> {
         let client_id = format!("{}-{name}", target.prefix);
-        let address = target.address().to_owned();
+        let address = target.next_address().to_owned();
         let opening = timeout(target.patience, dial(&address, target.tls.as_ref())).await;
         let stream = opening.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let stream = stream.map_err(|cause| Error::Unreachable { address: address.clone(), cause })?;
+        let stream = stream.map_err(|cause| BenchError::Unreachable { address: address.clone(), cause })?;
         let connect = Connect {
-            version: VERSION,
+            version: MQTT_VERSION,
             is_bridge: false,
             clean_start: is_clean,
             // Longer than any measurement, so that clients need not ping. Some brokers refuse clients without a keep alive.
@@ -51,88 +51,88 @@ impl Client {
             will: None,
             properties: ConnectProperties::default(),
         };
-        let decoder = Decoder::with_version(VERSION, MAX_PACKET);
+        let decoder = Decoder::with_version(MQTT_VERSION, MAX_PACKET_BYTES);
         let inbound = BytesMut::new();
         let outbound = BytesMut::new();
-        let patience = target.patience;
-        let mut client = Client { client_id, stream, decoder, inbound, outbound, patience };
-        client.put(&Packet::Connect(Box::new(connect)));
+        let response_timeout = target.patience;
+        let mut client = BenchClient { client_id, stream, decoder, inbound, outbound, response_timeout };
+        client.enqueue(&Packet::Connect(Box::new(connect)));
         client.flush().await?;
-        match client.next("a CONNACK").await? {
+        match client.next_packet("a CONNACK").await? {
             Packet::ConnAck(ack) if !ack.reason.is_error() => Ok(client),
             Packet::ConnAck(ack) => {
-                Err(Error::Refused { address, client_id: client.client_id, reason: format!("{:?}", ack.reason) })
+                Err(BenchError::Refused { address, client_id: client.client_id, reason: format!("{:?}", ack.reason) })
             }
-            other => Err(client.lost(io::Error::other(format!("a {} came first", other.packet_type())))),
+            other => Err(client.disconnected_error(io::Error::other(format!("a {} came first", other.packet_type())))),
         }
     }
 
     /// Sent by the next [`Self::flush`].
-    pub fn put(&mut self, packet: &Packet) {
+    pub fn enqueue(&mut self, packet: &Packet) {
         // Only invalid packets cannot be encoded, and this program makes none.
-        let _ = codec::encode(packet, VERSION, &mut self.outbound);
+        let _ = codec::encode(packet, MQTT_VERSION, &mut self.outbound);
     }
 
-    pub async fn flush(&mut self) -> Result<(), Error> {
+    pub async fn flush(&mut self) -> Result<(), BenchError> {
         let mut written = self.stream.write_all_buf(&mut self.outbound).await;
         if written.is_ok() {
             written = self.stream.flush().await;
         }
-        written.map_err(|cause| self.lost(cause))
+        written.map_err(|cause| self.disconnected_error(cause))
     }
 
     /// The next packet, if it has arrived already.
-    pub fn ready(&mut self) -> Result<Option<Packet>, Error> {
-        self.decoder.decode(&mut self.inbound).map_err(|cause| self.lost(io::Error::other(cause)))
+    pub fn try_next_packet(&mut self) -> Result<Option<Packet>, BenchError> {
+        self.decoder.decode(&mut self.inbound).map_err(|cause| self.disconnected_error(io::Error::other(cause)))
     }
 
     /// Waits for more data. The future may be dropped.
-    pub async fn fill(&mut self) -> Result<(), Error> {
-        self.inbound.reserve(READ);
+    pub async fn read_more(&mut self) -> Result<(), BenchError> {
+        self.inbound.reserve(READ_BUFFER_BYTES);
         match self.stream.read_buf(&mut self.inbound).await {
-            Ok(0) => Err(self.lost(io::ErrorKind::UnexpectedEof.into())),
+            Ok(0) => Err(self.disconnected_error(io::ErrorKind::UnexpectedEof.into())),
             Ok(_) => Ok(()),
-            Err(cause) => Err(self.lost(cause)),
+            Err(cause) => Err(self.disconnected_error(cause)),
         }
     }
 
-    pub async fn next(&mut self, awaited: &'static str) -> Result<Packet, Error> {
+    pub async fn next_packet(&mut self, expected: &'static str) -> Result<Packet, BenchError> {
         loop {
-            if let Some(packet) = self.ready()? {
+            if let Some(packet) = self.try_next_packet()? {
                 return Ok(packet);
             }
-            let patience = self.patience;
-            let silent = || Error::Silent { client_id: self.client_id.clone(), awaited, patience };
-            let silent = silent();
-            timeout(patience, self.fill()).await.map_err(|_| silent)??;
+            let response_timeout = self.response_timeout;
+            let timeout_error = || BenchError::Timeout { client_id: self.client_id.clone(), expected, timeout: response_timeout };
+            let timeout_error = timeout_error();
+            timeout(response_timeout, self.read_more()).await.map_err(|_| timeout_error)??;
         }
     }
 
-    pub async fn subscribe(&mut self, filter: &str, qos: QoS) -> Result<(), Error> {
+    pub async fn subscribe(&mut self, filter: &str, qos: QoS) -> Result<(), BenchError> {
         let packet_id = PacketId::MIN;
         let properties = SubscribeProperties::default();
         let filters = vec![(ByteString::from(filter), SubscribeOptions { qos, ..SubscribeOptions::default() })];
         let subscribe = Subscribe { packet_id, filters, properties };
-        self.put(&Packet::Subscribe(Box::new(subscribe)));
+        self.enqueue(&Packet::Subscribe(Box::new(subscribe)));
         self.flush().await?;
-        match self.next("a SUBACK").await? {
+        match self.next_packet("a SUBACK").await? {
             Packet::SubAck(ack) if ack.reasons.iter().all(|reason| !reason.is_error()) => Ok(()),
-            other => Err(self.lost(io::Error::other(format!("{filter} is refused: {other:?}")))),
+            other => Err(self.disconnected_error(io::Error::other(format!("{filter} is refused: {other:?}")))),
         }
     }
 
     /// Returns when the broker has closed the connection.
-    pub async fn disconnect(mut self) -> Result<(), Error> {
+    pub async fn disconnect(mut self) -> Result<(), BenchError> {
         let reason = ReasonCode::Success;
         let properties = DisconnectProperties::default();
-        self.put(&Packet::Disconnect(Box::new(Disconnect { reason, properties })));
+        self.enqueue(&Packet::Disconnect(Box::new(Disconnect { reason, properties })));
         self.flush().await?;
         // It may send more packets first, and may close the connection in any way.
-        let _ = timeout(self.patience, async { while self.fill().await.is_ok() {} }).await;
+        let _ = timeout(self.response_timeout, async { while self.read_more().await.is_ok() {} }).await;
         Ok(())
     }
 
-    pub fn lost(&self, cause: io::Error) -> Error {
-        Error::Lost { client_id: self.client_id.clone(), cause }
+    pub fn disconnected_error(&self, cause: io::Error) -> BenchError {
+        BenchError::Disconnected { client_id: self.client_id.clone(), cause }
     }
 }

@@ -5,17 +5,17 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use rollcall_terminal::{bar, duration};
+use rollcall_terminal::{progress_bar, parse_duration_arg};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::client::Client;
-use super::error::Error;
-use super::figures::{Latencies, rate, seconds};
-use super::target::Target;
+use super::client::BenchClient;
+use super::error::BenchError;
+use super::stats::{LatencySamples, rate_per_second, rounded_seconds};
+use super::target::TargetBroker;
 
 #[derive(Debug, Args)]
-pub struct Connects {
+pub struct ConnectBenchmark {
     /// How many clients connect
     #[arg(long, default_value_t = 1_000)]
     clients: u32,
@@ -23,7 +23,7 @@ pub struct Connects {
     #[arg(long, default_value_t = 100)]
     at_once: usize,
     /// How long the clients stay connected after the results are printed
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration_arg)]
     stay: Duration,
     /// Disconnect each client at once, and leave its persistent session on the broker
     #[arg(long, conflicts_with = "stay")]
@@ -31,7 +31,7 @@ pub struct Connects {
 }
 
 #[derive(Debug, Args)]
-pub struct Takeovers {
+pub struct TakeoverBenchmark {
     /// How many clients are replaced
     #[arg(long, default_value_t = 1_000)]
     clients: u32,
@@ -41,69 +41,69 @@ pub struct Takeovers {
 }
 
 /// The clients if they `stay`, how long each took to connect, and how long all took.
-async fn connect(
-    target: &Target,
+async fn connect_clients(
+    target: &TargetBroker,
     clients: u32,
-    at_once: usize,
+    concurrency: usize,
     is_clean: bool,
-    stay: bool,
-) -> Result<(Vec<Client>, Latencies, Duration), Error> {
-    let bar = bar(clients.into(), "{wide_bar} {pos} of {len} clients are connected, {elapsed}");
-    let began = Instant::now();
+    keep_connected: bool,
+) -> Result<(Vec<BenchClient>, LatencySamples, Duration), BenchError> {
+    let bar = progress_bar(clients.into(), "{wide_bar} {pos} of {len} clients are connected, {elapsed}");
+    let started = Instant::now();
     let connecting = stream::iter(0..clients).map(|number| async move {
-        let began = Instant::now();
-        let client = Client::connect(target, &number.to_string(), is_clean).await?;
-        let took = began.elapsed();
-        if stay {
-            return Ok((Some(client), took));
+        let started = Instant::now();
+        let client = BenchClient::connect(target, &number.to_string(), is_clean).await?;
+        let elapsed = started.elapsed();
+        if keep_connected {
+            return Ok((Some(client), elapsed));
         }
         client.disconnect().await?;
-        Ok::<_, Error>((None, took))
+        Ok::<_, BenchError>((None, elapsed))
     });
-    let mut connecting = connecting.buffer_unordered(at_once.max(1));
+    let mut connecting = connecting.buffer_unordered(concurrency.max(1));
     let mut connected = Vec::new();
-    let mut latencies = Latencies::default();
-    while let Some((client, took)) = connecting.try_next().await? {
+    let mut latencies = LatencySamples::default();
+    while let Some((client, elapsed)) = connecting.try_next().await? {
         connected.extend(client);
-        latencies.add(took);
+        latencies.add(elapsed);
         bar.inc(1);
     }
     bar.finish_and_clear();
-    Ok((connected, latencies, began.elapsed()))
+    Ok((connected, latencies, started.elapsed()))
 }
 
-fn results(clients: u32, latencies: Latencies, took: Duration) -> Value {
-    let mut figures = json!({ "clients": clients, "seconds": seconds(took), "per_second": rate(clients.into(), took) });
-    latencies.write_to(&mut figures);
-    figures
+fn build_report(clients: u32, latencies: LatencySamples, elapsed: Duration) -> Value {
+    let mut report = json!({ "clients": clients, "seconds": rounded_seconds(elapsed), "per_second": rate_per_second(clients.into(), elapsed) });
+    latencies.write_to(&mut report);
+    report
 }
 
-impl Connects {
-    pub async fn run(&self, target: &Target, print: impl Fn(&Value)) -> Result<(), Error> {
-        let Connects { clients, at_once, stay, leave_sessions } = *self;
-        let (connected, latencies, took) = connect(target, clients, at_once, !leave_sessions, !leave_sessions).await?;
-        print(&results(clients, latencies, took));
+impl ConnectBenchmark {
+    pub async fn run(&self, target: &TargetBroker, print: impl Fn(&Value)) -> Result<(), BenchError> {
+        let ConnectBenchmark { clients, at_once: concurrency, stay, leave_sessions } = *self;
+        let (connected, latencies, elapsed) = connect_clients(target, clients, concurrency, !leave_sessions, !leave_sessions).await?;
+        print(&build_report(clients, latencies, elapsed));
         sleep(stay).await;
-        stream::iter(connected).map(Client::disconnect).buffer_unordered(at_once.max(1)).try_collect().await
+        stream::iter(connected).map(BenchClient::disconnect).buffer_unordered(concurrency.max(1)).try_collect().await
     }
 }
 
-impl Takeovers {
-    pub async fn run(&self, target: &Arc<Target>) -> Result<Value, Error> {
-        let (older, ..) = connect(target, self.clients, self.at_once, true, true).await?;
+impl TakeoverBenchmark {
+    pub async fn run(&self, target: &Arc<TargetBroker>) -> Result<Value, BenchError> {
+        let (older, ..) = connect_clients(target, self.clients, self.at_once, true, true).await?;
         target.start_second_round();
-        let closed = older.into_iter().map(|mut client| async move { while client.fill().await.is_ok() {} });
+        let closed = older.into_iter().map(|mut client| async move { while client.read_more().await.is_ok() {} });
         let closed =
             tokio::spawn(async move { stream::iter(closed).buffer_unordered(usize::MAX).collect::<()>().await });
-        let (newer, latencies, took) = connect(target, self.clients, self.clients as usize, true, true).await?;
-        let began = Instant::now();
-        let awaited = "the older connections' end";
-        let silent = || Error::Silent { client_id: target.prefix.clone(), awaited, patience: target.patience };
+        let (newer, latencies, elapsed) = connect_clients(target, self.clients, self.clients as usize, true, true).await?;
+        let started = Instant::now();
+        let expected = "the older connections' end";
+        let timeout_error = || BenchError::Timeout { client_id: target.prefix.clone(), expected, timeout: target.patience };
         // The task neither panics nor is aborted.
-        let _ = tokio::time::timeout(target.patience, closed).await.map_err(|_| silent())?;
-        let mut figures = results(self.clients, latencies, took);
-        figures["all_older_closed_s"] = seconds(took + began.elapsed());
-        stream::iter(newer).map(Client::disconnect).buffer_unordered(self.at_once.max(1)).try_collect::<()>().await?;
-        Ok(figures)
+        let _ = tokio::time::timeout(target.patience, closed).await.map_err(|_| timeout_error())?;
+        let mut report = build_report(self.clients, latencies, elapsed);
+        report["all_older_closed_s"] = rounded_seconds(elapsed + started.elapsed());
+        stream::iter(newer).map(BenchClient::disconnect).buffer_unordered(self.at_once.max(1)).try_collect::<()>().await?;
+        Ok(report)
     }
 }

@@ -6,19 +6,19 @@ use std::time::Duration;
 use rollcall_util::pem::PemError;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum BenchError {
     #[error("{address} does not take the connection: {cause}; is a broker there (--to)?")]
     Unreachable { address: String, cause: io::Error },
     #[error("{address} refuses {client_id}: {reason}; check --username, and the broker's limits")]
     Refused { address: String, client_id: String, reason: String },
     #[error("{client_id} was disconnected: {cause}")]
-    Lost { client_id: String, cause: io::Error },
-    #[error("{client_id} has waited {patience:?} for {awaited} (--patience)")]
-    Silent { client_id: String, awaited: &'static str, patience: Duration },
+    Disconnected { client_id: String, cause: io::Error },
+    #[error("{client_id} has waited {timeout:?} for {expected} (--patience)")]
+    Timeout { client_id: String, expected: &'static str, timeout: Duration },
     #[error("--ca: {0}")]
-    Authority(#[from] PemError),
+    InvalidCa(#[from] PemError),
     #[error("cannot start the runtime: {0}")]
     Runtime(io::Error),
     #[error("{0} messages were lost, repeated or out of order")]
-    Wrong(u64),
+    DeliveryErrors(u64),
 }

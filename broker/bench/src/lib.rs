@@ -3,7 +3,7 @@
 mod client;
 mod connect;
 mod error;
-mod figures;
+mod stats;
 mod payload;
 mod publish;
 mod queue;
@@ -14,63 +14,63 @@ use std::sync::Arc;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-pub use error::Error;
-use target::Target;
+pub use error::BenchError;
+use target::TargetBroker;
 
 #[derive(Debug, Args)]
-pub struct Options {
+pub struct BenchArgs {
     #[command(flatten)]
-    target: Target,
+    target: TargetBroker,
     /// Print the results as a JSON object
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
-    measurement: Measurement,
+    measurement: BenchCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Measurement {
+enum BenchCommand {
     /// Connect many clients
-    Connect(connect::Connects),
+    Connect(connect::ConnectBenchmark),
     /// Connect clients with the ids of connected clients, all at once, so that the broker has to disconnect the old ones
-    Takeover(connect::Takeovers),
+    Takeover(connect::TakeoverBenchmark),
     /// Send messages from publishers to subscribers, and check that none is lost, repeated or out of order
-    Publish(publish::Publishes),
+    Publish(publish::PublishBenchmark),
     /// Publish messages for clients that are offline, which then connect and receive them
-    Queue(queue::Queues),
+    Queue(queue::QueueBenchmark),
 }
 
 /// Runs a measurement and prints the results.
 ///
 /// # Errors
-/// [`Error`]; also if messages were lost.
-pub fn run(options: Options) -> Result<(), Error> {
-    raise_limit();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(Error::Runtime)?;
-    let Options { mut target, json, measurement } = options;
+/// [`BenchError`]; also if messages were lost.
+pub fn run(options: BenchArgs) -> Result<(), BenchError> {
+    raise_open_file_limit();
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(BenchError::Runtime)?;
+    let BenchArgs { mut target, json, measurement } = options;
     target.load_ca()?;
     let target = Arc::new(target);
-    let print = |figures: &Value| if json { println!("{figures}") } else { print_figures(figures) };
+    let print = |report: &Value| if json { println!("{report}") } else { print_report(report) };
     runtime.block_on(async {
-        let (figures, wrong) = match &measurement {
-            Measurement::Connect(connects) => return connects.run(&target, print).await,
-            Measurement::Takeover(takeovers) => (takeovers.run(&target).await?, 0),
-            Measurement::Publish(publishes) => publishes.run(&target).await?,
-            Measurement::Queue(queues) => queues.run(&target).await?,
+        let (report, error_count) = match &measurement {
+            BenchCommand::Connect(connects) => return connects.run(&target, print).await,
+            BenchCommand::Takeover(takeovers) => (takeovers.run(&target).await?, 0),
+            BenchCommand::Publish(publishes) => publishes.run(&target).await?,
+            BenchCommand::Queue(queues) => queues.run(&target).await?,
         };
-        print(&figures);
-        if wrong == 0 { Ok(()) } else { Err(Error::Wrong(wrong)) }
+        print(&report);
+        if error_count == 0 { Ok(()) } else { Err(BenchError::DeliveryErrors(error_count)) }
     })
 }
 
-fn print_figures(figures: &Value) {
-    for (name, figure) in figures.as_object().into_iter().flatten() {
-        println!("{:<24} {figure:>12}", name.replace('_', " "));
+fn print_report(report: &Value) {
+    for (name, value) in report.as_object().into_iter().flatten() {
+        println!("{:<24} {value:>12}", name.replace('_', " "));
     }
 }
 
 /// Each client needs a file descriptor.
-fn raise_limit() {
+fn raise_open_file_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;

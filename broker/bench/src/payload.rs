@@ -5,53 +5,53 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use super::figures::Latencies;
+use super::stats::LatencySamples;
 
 /// The fewest bytes that a payload can have.
-pub const LEAST: usize = 20;
+pub const MIN_PAYLOAD_BYTES: usize = 20;
 
-pub fn payload(publisher: u32, number: u64, began: Instant, size: usize) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(size.max(LEAST));
+pub fn encode_payload(publisher: u32, number: u64, started: Instant, size_bytes: usize) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(size_bytes.max(MIN_PAYLOAD_BYTES));
     bytes.put_u32(publisher);
     bytes.put_u64(number);
-    bytes.put_u64(began.elapsed().as_nanos() as u64);
-    bytes.resize(size.max(LEAST), b'.');
+    bytes.put_u64(started.elapsed().as_nanos() as u64);
+    bytes.resize(size_bytes.max(MIN_PAYLOAD_BYTES), b'.');
     bytes.freeze()
 }
 
 /// What subscribers have received.
 #[derive(Default)]
-pub struct Seen {
+pub struct ReceiveStats {
     /// The expected number of each publisher's next message.
-    next: HashMap<u32, u64>,
+    next_by_publisher: HashMap<u32, u64>,
     pub received: u64,
     /// Messages that were repeated, or came after one with a higher number.
     pub disordered: u64,
-    pub latencies: Latencies,
+    pub latencies: LatencySamples,
 }
 
-impl Seen {
-    pub fn take(&mut self, payload: &[u8], began: Instant) {
-        let number = |at: usize, len: usize| {
+impl ReceiveStats {
+    pub fn record(&mut self, payload: &[u8], started: Instant) {
+        let read_field = |at: usize, len: usize| {
             payload.get(at..at + len).map(|bytes| bytes.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
         };
-        let (Some(publisher), Some(number), Some(sent)) = (number(0, 4), number(4, 8), number(12, 8)) else { return };
-        let next = self.next.entry(publisher as u32).or_default();
+        let (Some(publisher), Some(number), Some(sent_ns)) = (read_field(0, 4), read_field(4, 8), read_field(12, 8)) else { return };
+        let next = self.next_by_publisher.entry(publisher as u32).or_default();
         if number < *next {
             self.disordered += 1;
             return;
         }
         *next = number + 1;
         self.received += 1;
-        self.latencies.add(began.elapsed().saturating_sub(Duration::from_nanos(sent)));
+        self.latencies.add(started.elapsed().saturating_sub(Duration::from_nanos(sent_ns)));
     }
 
     /// The expected next number of each publisher.
     pub fn progress(&self) -> impl Iterator<Item = (u32, u64)> {
-        self.next.iter().map(|(publisher, next)| (*publisher, *next))
+        self.next_by_publisher.iter().map(|(publisher, next)| (*publisher, *next))
     }
 
-    pub fn merge(&mut self, other: Seen) {
+    pub fn merge(&mut self, other: ReceiveStats) {
         self.received += other.received;
         self.disordered += other.disordered;
         self.latencies.merge(other.latencies);
@@ -63,13 +63,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_again_or_too_late_is_seen() {
-        let began = Instant::now();
-        let mut seen = Seen::default();
+    fn duplicate_and_reordered_messages_are_counted() {
+        let started = Instant::now();
+        let mut stats = ReceiveStats::default();
         for number in [0, 1, 3, 2, 3, 4] {
-            seen.take(&payload(7, number, began, 64), began);
+            stats.record(&encode_payload(7, number, started, 64), started);
         }
-        seen.take(&payload(8, 0, began, 0), began);
-        assert_eq!((seen.received, seen.disordered), (5, 2));
+        stats.record(&encode_payload(8, 0, started, 0), started);
+        assert_eq!((stats.received, stats.disordered), (5, 2));
     }
 }

@@ -10,23 +10,23 @@ use bytestring::ByteString;
 use clap::{Args, ValueEnum};
 use rollcall_proto::packet::{Ack, Packet, PacketId, Publish, QoS};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_terminal::{bar, duration};
+use rollcall_terminal::{progress_bar, parse_duration_arg};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::client::Client;
-use super::error::Error;
-use super::figures::{rate, seconds};
-use super::payload::{LEAST, Seen, payload};
-use super::target::Target;
+use super::client::BenchClient;
+use super::error::BenchError;
+use super::stats::{rate_per_second, rounded_seconds};
+use super::payload::{MIN_PAYLOAD_BYTES, ReceiveStats, encode_payload};
+use super::target::TargetBroker;
 
 #[derive(Debug, Args)]
-pub struct Publishes {
+pub struct PublishBenchmark {
     /// Which publishers send to which subscribers
-    #[arg(long, value_enum, default_value_t = Shape::Pairs)]
-    shape: Shape,
+    #[arg(long, value_enum, default_value_t = Topology::Pairs)]
+    shape: Topology,
     /// The number of pairs, or of clients on the side with many
     #[arg(long, default_value_t = 10)]
     clients: u32,
@@ -42,12 +42,12 @@ pub struct Publishes {
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
     inflight: u16,
     /// How long to publish
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration_arg)]
     time: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Shape {
+enum Topology {
     /// Each publisher has its own subscriber
     Pairs,
     /// Many publishers, one subscriber
@@ -57,56 +57,56 @@ enum Shape {
 }
 
 /// Packets per write.
-const BATCH: u64 = 200;
+const MAX_PACKETS_PER_WRITE: u64 = 200;
 /// A subscriber that gets no message for so long after publishing has ended has got them all.
-const QUIET: Duration = Duration::from_secs(2);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many messages of one publisher have arrived. The broker does not tell the publisher that.
 #[derive(Default)]
-pub struct Arrivals {
+pub struct ArrivalCounter {
     /// At all subscribers together.
     count: AtomicU64,
     /// Wakes the publisher when more have arrived.
-    more: Notify,
+    changed: Notify,
 }
 
-impl Publishes {
-    pub async fn run(&self, target: &Arc<Target>) -> Result<(Value, u64), Error> {
+impl PublishBenchmark {
+    pub async fn run(&self, target: &Arc<TargetBroker>) -> Result<(Value, u64), BenchError> {
         let (publishers, subscribers) = match self.shape {
-            Shape::Pairs => (self.clients, self.clients),
-            Shape::FanIn => (self.clients, 1),
-            Shape::FanOut => (1, self.clients),
+            Topology::Pairs => (self.clients, self.clients),
+            Topology::FanIn => (self.clients, 1),
+            Topology::FanOut => (1, self.clients),
         };
         let qos = QoS::from_bits(self.qos).unwrap_or_default();
-        let began = Instant::now();
+        let run_started = Instant::now();
         let (stop, stopped) = watch::channel(false);
-        let arrivals: Arc<[Arrivals]> = (0..publishers).map(|_| Arrivals::default()).collect();
+        let arrivals: Arc<[ArrivalCounter]> = (0..publishers).map(|_| ArrivalCounter::default()).collect();
         let mut subscribing = JoinSet::new();
         for number in 0..subscribers {
-            let mut client = Client::connect(target, &format!("sub-{number}"), true).await?;
+            let mut client = BenchClient::connect(target, &format!("sub-{number}"), true).await?;
             client.subscribe(&self.topic(target, number), qos).await?;
-            subscribing.spawn(subscribe(client, began, stopped.clone(), arrivals.clone()));
+            subscribing.spawn(receive_until_idle(client, run_started, stopped.clone(), arrivals.clone()));
         }
         target.start_second_round();
         let mut publishing = JoinSet::new();
         for number in 0..publishers {
-            let client = Client::connect(target, &format!("pub-{number}"), true).await?;
+            let client = BenchClient::connect(target, &format!("pub-{number}"), true).await?;
             let topic = ByteString::from(self.topic(target, number));
-            let Publishes { rate, inflight, size, time, .. } = *self;
-            let most = u64::MAX;
+            let PublishBenchmark { rate, inflight, size, time, .. } = *self;
+            let max_messages = u64::MAX;
             let inflight = inflight.into();
-            let size = size.max(LEAST);
-            let source = Source { number, topic, qos, rate, most, inflight, size, began };
-            let until = Instant::now() + time;
+            let size = size.max(MIN_PAYLOAD_BYTES);
+            let publisher = BenchPublisher { number, topic, qos, rate, max_messages, inflight, size, run_started };
+            let deadline = Instant::now() + time;
             let arrivals = arrivals.clone();
             let copies = u64::from(subscribers.div_ceil(publishers));
             publishing.spawn(async move {
                 // Without a rate, no faster than messages arrive: otherwise brokers that may drop messages would.
                 let arrivals = (rate == 0).then(|| (&arrivals[number as usize], copies));
-                source.publish(client, until, arrivals).await
+                publisher.publish(client, deadline, arrivals).await
             });
         }
-        let bar = bar(self.time.as_secs(), "{wide_bar} {pos} of {len} seconds, {elapsed}");
+        let bar = progress_bar(self.time.as_secs(), "{wide_bar} {pos} of {len} seconds, {elapsed}");
         let started = Instant::now();
         let ticking = tokio::spawn(async move {
             loop {
@@ -115,110 +115,110 @@ impl Publishes {
             }
         });
         let mut published = 0;
-        while let Some(one) = publishing.join_next().await {
-            published += one.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
+        while let Some(result) = publishing.join_next().await {
+            published += result.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
         }
-        let took = started.elapsed();
+        let elapsed = started.elapsed();
         ticking.abort();
         stop.send_replace(true);
-        let mut seen = Seen::default();
-        while let Some(one) = subscribing.join_next().await {
-            seen.merge(one.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?);
+        let mut stats = ReceiveStats::default();
+        while let Some(result) = subscribing.join_next().await {
+            stats.merge(result.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?);
         }
-        let due = published * if self.shape == Shape::FanOut { u64::from(subscribers) } else { 1 };
-        let lost = due.saturating_sub(seen.received);
-        let wrong = seen.disordered;
-        let mut figures = json!({
-            "published": published, "received": seen.received, "lost": lost, "again_or_disordered": wrong,
-            "seconds": seconds(took), "published_per_second": rate(published, took), "received_per_second": rate(seen.received, took),
+        let expected = published * if self.shape == Topology::FanOut { u64::from(subscribers) } else { 1 };
+        let lost = expected.saturating_sub(stats.received);
+        let disordered = stats.disordered;
+        let mut report = json!({
+            "published": published, "received": stats.received, "lost": lost, "again_or_disordered": disordered,
+            "seconds": rounded_seconds(elapsed), "published_per_second": rate_per_second(published, elapsed), "received_per_second": rate_per_second(stats.received, elapsed),
         });
-        seen.latencies.write_to(&mut figures);
-        Ok((figures, lost + wrong))
+        stats.latencies.write_to(&mut report);
+        Ok((report, lost + disordered))
     }
 
-    fn topic(&self, target: &Target, number: u32) -> String {
-        let number = if self.shape == Shape::Pairs { number } else { 0 };
+    fn topic(&self, target: &TargetBroker, number: u32) -> String {
+        let number = if self.shape == Topology::Pairs { number } else { 0 };
         format!("{}/publish/{number}", target.prefix)
     }
 }
 
 /// Receives messages until publishing has ended and no more arrive.
-async fn subscribe(
-    mut client: Client,
-    began: Instant,
+async fn receive_until_idle(
+    mut client: BenchClient,
+    run_started: Instant,
     stopped: watch::Receiver<bool>,
-    arrivals: Arc<[Arrivals]>,
-) -> Result<Seen, Error> {
-    let mut seen = Seen::default();
-    let mut told = HashMap::<u32, u64>::new();
+    arrivals: Arc<[ArrivalCounter]>,
+) -> Result<ReceiveStats, BenchError> {
+    let mut stats = ReceiveStats::default();
+    let mut reported = HashMap::<u32, u64>::new();
     loop {
-        take(&mut client, &mut seen, began).await?;
-        for (publisher, next) in seen.progress() {
-            let before = told.insert(publisher, next).unwrap_or_default();
+        receive_buffered(&mut client, &mut stats, run_started).await?;
+        for (publisher, next) in stats.progress() {
+            let before = reported.insert(publisher, next).unwrap_or_default();
             if let Some(arrived) = arrivals.get(publisher as usize).filter(|_| next > before) {
                 arrived.count.fetch_add(next - before, Ordering::Relaxed);
-                arrived.more.notify_one();
+                arrived.changed.notify_one();
             }
         }
-        match timeout(QUIET, client.fill()).await {
+        match timeout(IDLE_TIMEOUT, client.read_more()).await {
             Ok(filled) => filled?,
             Err(_) if *stopped.borrow() => break,
             Err(_) => {}
         }
     }
     client.disconnect().await?;
-    Ok(seen)
+    Ok(stats)
 }
 
 /// Reads the messages that have arrived already, and acknowledges them.
-pub async fn take(client: &mut Client, seen: &mut Seen, began: Instant) -> Result<(), Error> {
-    while let Some(packet) = client.ready()? {
+pub async fn receive_buffered(client: &mut BenchClient, stats: &mut ReceiveStats, run_started: Instant) -> Result<(), BenchError> {
+    while let Some(packet) = client.try_next_packet()? {
         if let Packet::Publish(message) = &packet {
-            seen.take(&message.payload, began);
+            stats.record(&message.payload, run_started);
         }
-        answer(client, &packet);
+        acknowledge(client, &packet);
     }
     client.flush().await
 }
 
 /// Sends the acknowledgement that a packet requires.
-fn answer(client: &mut Client, packet: &Packet) {
+fn acknowledge(client: &mut BenchClient, packet: &Packet) {
     let ack = |packet_id| Ack { packet_id, reason: ReasonCode::Success, properties: None };
     match packet {
         Packet::Publish(Publish { packet_id: Some(id), qos: QoS::AtLeastOnce, .. }) => {
-            client.put(&Packet::PubAck(ack(*id)))
+            client.enqueue(&Packet::PubAck(ack(*id)))
         }
-        Packet::Publish(Publish { packet_id: Some(id), .. }) => client.put(&Packet::PubRec(ack(*id))),
-        Packet::PubRec(received) => client.put(&Packet::PubRel(ack(received.packet_id))),
-        Packet::PubRel(released) => client.put(&Packet::PubComp(ack(released.packet_id))),
+        Packet::Publish(Publish { packet_id: Some(id), .. }) => client.enqueue(&Packet::PubRec(ack(*id))),
+        Packet::PubRec(received) => client.enqueue(&Packet::PubRel(ack(received.packet_id))),
+        Packet::PubRel(released) => client.enqueue(&Packet::PubComp(ack(released.packet_id))),
         _ => {}
     }
 }
 
 /// The messages of one publisher.
-pub struct Source {
+pub struct BenchPublisher {
     pub number: u32,
     pub topic: ByteString,
     pub qos: QoS,
     /// Messages per second; 0 is as many as possible.
     pub rate: u64,
     /// The most messages in total.
-    pub most: u64,
+    pub max_messages: u64,
     pub inflight: u64,
     pub size: usize,
-    pub began: Instant,
+    pub run_started: Instant,
 }
 
-impl Source {
+impl BenchPublisher {
     /// Publishes until the time `until`, or until the last message. Returns how many were sent; above QoS 0 all of them were
     /// acknowledged. `arrivals` comes with the number of subscribers of each message; with it, messages are sent no faster
     /// than they arrive.
     pub async fn publish(
         self,
-        mut client: Client,
-        until: Instant,
-        arrivals: Option<(&Arrivals, u64)>,
-    ) -> Result<u64, Error> {
+        mut client: BenchClient,
+        deadline: Instant,
+        arrivals: Option<(&ArrivalCounter, u64)>,
+    ) -> Result<u64, BenchError> {
         let started = Instant::now();
         let mut sent = 0;
         let mut unacknowledged = 0;
@@ -226,72 +226,72 @@ impl Source {
         let missing = |sent: u64| {
             arrivals.map_or(0, |(arrived, copies)| sent.saturating_sub(arrived.count.load(Ordering::Relaxed) / copies))
         };
-        while sent < self.most && Instant::now() < until {
+        while sent < self.max_messages && Instant::now() < deadline {
             let due = match self.rate {
-                0 => self.most,
-                rate => self.most.min((started.elapsed().as_secs_f64() * rate as f64) as u64 + 1),
+                0 => self.max_messages,
+                rate => self.max_messages.min((started.elapsed().as_secs_f64() * rate as f64) as u64 + 1),
             };
-            let open = unacknowledged.max(missing(sent).saturating_sub(lost));
-            let now = BATCH.min(self.inflight.saturating_sub(open)).min(due - sent);
-            if now > 0 {
-                (sent..sent + now).for_each(|number| self.put(&mut client, number));
+            let outstanding = unacknowledged.max(missing(sent).saturating_sub(lost));
+            let batch_size = MAX_PACKETS_PER_WRITE.min(self.inflight.saturating_sub(outstanding)).min(due - sent);
+            if batch_size > 0 {
+                (sent..sent + batch_size).for_each(|number| self.enqueue_message(&mut client, number));
                 client.flush().await?;
-                sent += now;
-                unacknowledged += if self.qos == QoS::AtMostOnce { 0 } else { now };
+                sent += batch_size;
+                unacknowledged += if self.qos == QoS::AtMostOnce { 0 } else { batch_size };
                 // Gives other publishers a turn even if the socket accepts everything.
                 tokio::task::yield_now().await;
                 continue;
             }
             // Either it waits for an acknowledgement, or until the next message is due.
-            let turn = if due > sent {
-                until
+            let wake_at = if due > sent {
+                deadline
             } else {
                 started + Duration::from_secs_f64(sent as f64 / self.rate.max(1) as f64)
             };
-            let patience = turn.min(until).saturating_duration_since(Instant::now());
+            let delay = wake_at.min(deadline).saturating_duration_since(Instant::now());
             tokio::select! {
-                filled = client.fill() => filled?,
-                () = more(arrivals) => {}
-                () = sleep(patience.min(QUIET)) => if patience > QUIET { lost = missing(sent) },
+                filled = client.read_more() => filled?,
+                () = wait_for_arrivals(arrivals) => {}
+                () = sleep(delay.min(IDLE_TIMEOUT)) => if delay > IDLE_TIMEOUT { lost = missing(sent) },
             }
-            while let Some(packet) = client.ready()? {
-                unacknowledged -= u64::from(is_last(&packet));
-                answer(&mut client, &packet);
+            while let Some(packet) = client.try_next_packet()? {
+                unacknowledged -= u64::from(is_final_ack(&packet));
+                acknowledge(&mut client, &packet);
             }
             client.flush().await?;
         }
         while unacknowledged > 0 {
-            let packet = client.next("an acknowledgement").await?;
-            unacknowledged -= u64::from(is_last(&packet));
-            answer(&mut client, &packet);
+            let packet = client.next_packet("an acknowledgement").await?;
+            unacknowledged -= u64::from(is_final_ack(&packet));
+            acknowledge(&mut client, &packet);
             client.flush().await?;
         }
         client.disconnect().await?;
         Ok(sent)
     }
 
-    fn put(&self, client: &mut Client, number: u64) {
+    fn enqueue_message(&self, client: &mut BenchClient, number: u64) {
         let packet_id =
             PacketId::new((number % u64::from(u16::MAX)) as u16 + 1).filter(|_| self.qos != QoS::AtMostOnce);
-        client.put(&Packet::Publish(Publish {
+        client.enqueue(&Packet::Publish(Publish {
             dup: false,
             qos: self.qos,
             retain: false,
             topic: self.topic.clone(),
             packet_id,
             properties: None,
-            payload: payload(self.number, number, self.began, self.size),
+            payload: encode_payload(self.number, number, self.run_started, self.size),
         }));
     }
 }
 
-async fn more(arrivals: Option<(&Arrivals, u64)>) {
+async fn wait_for_arrivals(arrivals: Option<(&ArrivalCounter, u64)>) {
     match arrivals {
-        Some((arrived, _)) => arrived.more.notified().await,
+        Some((arrived, _)) => arrived.changed.notified().await,
         None => pending().await,
     }
 }
 
-fn is_last(packet: &Packet) -> bool {
+fn is_final_ack(packet: &Packet) -> bool {
     matches!(packet, Packet::PubAck(_) | Packet::PubComp(_))
 }

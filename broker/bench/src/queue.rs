@@ -7,21 +7,21 @@ use bytestring::ByteString;
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rollcall_proto::packet::QoS;
-use rollcall_terminal::bar;
+use rollcall_terminal::progress_bar;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::client::Client;
-use super::error::Error;
-use super::figures::{rate, seconds};
-use super::payload::{LEAST, Seen};
-use super::publish::{Source, take};
-use super::target::Target;
+use super::client::BenchClient;
+use super::error::BenchError;
+use super::stats::{rate_per_second, rounded_seconds};
+use super::payload::{MIN_PAYLOAD_BYTES, ReceiveStats};
+use super::publish::{BenchPublisher, receive_buffered};
+use super::target::TargetBroker;
 
-const FOR_EVER: Duration = Duration::from_secs(1 << 32);
+const NO_TIME_LIMIT: Duration = Duration::from_secs(1 << 32);
 
 #[derive(Debug, Args)]
-pub struct Queues {
+pub struct QueueBenchmark {
     /// The number of offline clients. Each has its own publisher
     #[arg(long, default_value_t = 100)]
     sessions: u32,
@@ -36,96 +36,96 @@ pub struct Queues {
     inflight: u16,
 }
 
-impl Queues {
+impl QueueBenchmark {
     /// Everything is at QoS 1.
-    pub async fn run(&self, target: &Arc<Target>) -> Result<(Value, u64), Error> {
-        let all = u64::from(self.sessions) * self.messages;
-        let each = || stream::iter(0..self.sessions);
+    pub async fn run(&self, target: &Arc<TargetBroker>) -> Result<(Value, u64), BenchError> {
+        let total_messages = u64::from(self.sessions) * self.messages;
+        let sessions = || stream::iter(0..self.sessions);
         // This also removes what an earlier run has left.
-        each().map(|number| self.leave(target, number)).buffer_unordered(100).try_collect::<()>().await?;
-        let bar = bar(2 * all, "{wide_bar} {pos} of {len} messages are queued, and received, {elapsed}");
-        let began = Instant::now();
-        let publishing = each().map(|number| self.publish(target, number, began, &bar));
+        sessions().map(|number| self.create_offline_session(target, number)).buffer_unordered(100).try_collect::<()>().await?;
+        let bar = progress_bar(2 * total_messages, "{wide_bar} {pos} of {len} messages are queued, and received, {elapsed}");
+        let run_started = Instant::now();
+        let publishing = sessions().map(|number| self.publish(target, number, run_started, &bar));
         publishing.buffer_unordered(self.sessions as usize).try_collect::<()>().await?;
-        let queued = began.elapsed();
-        let returned = Instant::now();
-        let taking = each().map(|number| self.take(target, number, began, &bar));
-        let mut taking = taking.buffer_unordered(self.sessions as usize);
-        let mut seen = Seen::default();
-        while let Some(one) = taking.try_next().await? {
-            seen.merge(one);
+        let queue_time = run_started.elapsed();
+        let reconnected_at = Instant::now();
+        let receiving = sessions().map(|number| self.drain_session(target, number, run_started, &bar));
+        let mut receiving = receiving.buffer_unordered(self.sessions as usize);
+        let mut stats = ReceiveStats::default();
+        while let Some(session_stats) = receiving.try_next().await? {
+            stats.merge(session_stats);
         }
-        let taken = returned.elapsed();
+        let receive_time = reconnected_at.elapsed();
         bar.finish_and_clear();
-        let lost = all - seen.received;
-        let wrong = seen.disordered;
-        let figures = json!({
-            "messages": all, "queued_per_second": rate(all, queued), "queued_s": seconds(queued),
-            "taken_per_second": rate(seen.received, taken), "taken_s": seconds(taken),
-            "lost": lost, "again_or_disordered": wrong,
+        let lost = total_messages - stats.received;
+        let disordered = stats.disordered;
+        let report = json!({
+            "messages": total_messages, "queued_per_second": rate_per_second(total_messages, queue_time), "queued_s": rounded_seconds(queue_time),
+            "taken_per_second": rate_per_second(stats.received, receive_time), "taken_s": rounded_seconds(receive_time),
+            "lost": lost, "again_or_disordered": disordered,
         });
-        Ok((figures, lost + wrong))
+        Ok((report, lost + disordered))
     }
 
-    fn name(number: u32) -> String {
+    fn session_name(number: u32) -> String {
         format!("away-{number}")
     }
 
-    fn topic(target: &Target, number: u32) -> String {
+    fn topic(target: &TargetBroker, number: u32) -> String {
         format!("{}/queue/{number}", target.prefix)
     }
 
     /// Leaves a new session with a subscription, and no client connected.
-    async fn leave(&self, target: &Target, number: u32) -> Result<(), Error> {
-        Client::connect(target, &Self::name(number), true).await?.disconnect().await?;
-        let mut client = Client::connect(target, &Self::name(number), false).await?;
+    async fn create_offline_session(&self, target: &TargetBroker, number: u32) -> Result<(), BenchError> {
+        BenchClient::connect(target, &Self::session_name(number), true).await?.disconnect().await?;
+        let mut client = BenchClient::connect(target, &Self::session_name(number), false).await?;
         client.subscribe(&Self::topic(target, number), QoS::AtLeastOnce).await?;
         client.disconnect().await
     }
 
     async fn publish(
         &self,
-        target: &Target,
+        target: &TargetBroker,
         number: u32,
-        began: Instant,
+        run_started: Instant,
         bar: &indicatif::ProgressBar,
-    ) -> Result<(), Error> {
-        let client = Client::connect(target, &format!("pub-{number}"), true).await?;
+    ) -> Result<(), BenchError> {
+        let client = BenchClient::connect(target, &format!("pub-{number}"), true).await?;
         let topic = ByteString::from(Self::topic(target, number));
         let qos = QoS::AtLeastOnce;
-        let size = self.size.max(LEAST);
-        let source =
-            Source { number, topic, qos, rate: 0, most: self.messages, inflight: self.inflight.into(), size, began };
+        let size = self.size.max(MIN_PAYLOAD_BYTES);
+        let publisher =
+            BenchPublisher { number, topic, qos, rate: 0, max_messages: self.messages, inflight: self.inflight.into(), size, run_started };
         // No time limit here: each acknowledgement has its own.
-        bar.inc(source.publish(client, began + FOR_EVER, None).await?);
+        bar.inc(publisher.publish(client, run_started + NO_TIME_LIMIT, None).await?);
         Ok(())
     }
 
     /// Receives all messages that wait, then ends the session.
-    async fn take(
+    async fn drain_session(
         &self,
-        target: &Target,
+        target: &TargetBroker,
         number: u32,
-        began: Instant,
+        run_started: Instant,
         bar: &indicatif::ProgressBar,
-    ) -> Result<Seen, Error> {
-        let mut client = Client::connect(target, &Self::name(number), false).await?;
-        let mut seen = Seen::default();
+    ) -> Result<ReceiveStats, BenchError> {
+        let mut client = BenchClient::connect(target, &Self::session_name(number), false).await?;
+        let mut stats = ReceiveStats::default();
         loop {
-            let before = seen.received;
-            take(&mut client, &mut seen, began).await?;
-            bar.inc(seen.received - before);
-            if seen.received >= self.messages {
+            let before = stats.received;
+            receive_buffered(&mut client, &mut stats, run_started).await?;
+            bar.inc(stats.received - before);
+            if stats.received >= self.messages {
                 break;
             }
-            match timeout(target.patience, client.fill()).await {
+            match timeout(target.patience, client.read_more()).await {
                 Ok(filled) => filled?,
                 // What has not arrived by now is lost.
                 Err(_) => break,
             }
         }
         client.disconnect().await?;
-        Client::connect(target, &Self::name(number), true).await?.disconnect().await?;
-        Ok(seen)
+        BenchClient::connect(target, &Self::session_name(number), true).await?.disconnect().await?;
+        Ok(stats)
     }
 }

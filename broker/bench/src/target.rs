@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use clap::Args;
-use rollcall_terminal::duration;
-use rollcall_util::pem::{Contents, PemError};
+use rollcall_terminal::parse_duration_arg;
+use rollcall_util::pem::{PemFile, PemError};
 use rustls::ClientConfig;
 
 /// The broker, and how clients connect to it.
 #[derive(Debug, Args)]
-pub struct Target {
+pub struct TargetBroker {
     /// The addresses of the broker's nodes. Clients connect to each of them in turn
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:1883", global = true)]
     to: Vec<String>,
@@ -26,7 +26,7 @@ pub struct Target {
     #[arg(long, default_value = "bench", global = true)]
     pub prefix: String,
     /// How long to wait for an answer
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration, global = true)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration_arg, global = true)]
     pub patience: Duration,
     /// Use TLS, and trust the authorities in this PEM file
     #[arg(long, value_name = "FILE", global = true)]
@@ -38,11 +38,11 @@ pub struct Target {
     turn: AtomicUsize,
 }
 
-impl Target {
+impl TargetBroker {
     /// The address for the next client.
-    pub fn address(&self) -> &str {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        &self.to[turn % self.to.len()]
+    pub fn next_address(&self) -> &str {
+        let index = self.turn.fetch_add(1, Ordering::Relaxed);
+        &self.to[index % self.to.len()]
     }
 
     /// Starts a second round, in which each client gets another node than the client at its place in the first round.
@@ -53,7 +53,7 @@ impl Target {
     /// Reads the file of `--ca`. Call it before the first client connects.
     pub fn load_ca(&mut self) -> Result<(), PemError> {
         let Some(file) = &self.ca else { return Ok(()) };
-        let authorities = Contents::read(file)?.authorities()?;
+        let authorities = PemFile::read(file)?.root_store()?;
         let config = ClientConfig::builder().with_root_certificates(authorities).with_no_client_auth();
         self.tls = Some(Arc::new(config));
         Ok(())

@@ -6,19 +6,19 @@ use std::path::PathBuf;
 use rollcall_util::pem::PemError;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum CertsError {
     #[error("{path}: {source}", path = .path.display())]
-    File { path: PathBuf, source: io::Error },
+    Io { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Pem(#[from] PemError),
-    #[error("{path} cannot be used: {why}", path = .path.display())]
-    Unusable { path: PathBuf, why: String },
+    #[error("{path} cannot be used: {reason}", path = .path.display())]
+    Unusable { path: PathBuf, reason: String },
     #[error("{path} exists already: to extend it, use `rollcall certs renew`; to change its names, remove it first", path = .path.display())]
-    Exists { path: PathBuf },
+    AlreadyExists { path: PathBuf },
     #[error("{path} is missing, and without it no certificates can be issued: run this where the authority was created", path = .path.display())]
-    NoAuthority { path: PathBuf },
+    MissingAuthority { path: PathBuf },
     #[error("the certificate cannot be created: {0}")]
     Issue(#[from] rcgen::Error),
     #[error("a client's name may only contain letters, digits and . _ - @, because it is also the name of a file")]
-    Name,
+    InvalidClientName,
 }

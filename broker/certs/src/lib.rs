@@ -3,49 +3,49 @@
 mod authority;
 mod error;
 mod file;
-mod folder;
+mod directory;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 use std::time::SystemTime;
 
-pub use authority::{Authority, key_of};
+pub use authority::{CertificateAuthority, parse_private_key};
 use chrono::{DateTime, Utc};
 use clap::{Args, Subcommand};
-pub use error::Error;
-pub use file::{Certificate, Readers, Subject, Use, write};
-use folder::Folder;
+pub use error::CertsError;
+pub use file::{CertificateFile, FileVisibility, CertificateSubject, KeyPurpose, write_atomically};
+use directory::CertificateDir;
 use rollcall_config::parse_duration;
-use rollcall_terminal::Table;
+use rollcall_terminal::TextTable;
 
 /// Certificates that expire sooner are renewed.
-const SOON: Duration = Duration::from_secs(30 * 24 * 3600);
+const RENEWAL_WINDOW: Duration = Duration::from_secs(30 * 24 * 3600);
 
 #[derive(Debug, Args)]
-pub struct Options {
+pub struct CertsOptions {
     /// The folder for all certificates and keys. The authority is created together with the first certificate
     #[arg(long, value_name = "FOLDER", default_value = ".", global = true)]
     folder: PathBuf,
     /// How long new certificates are valid, such as 365d
-    #[arg(long, value_name = "DURATION", default_value = "365d", global = true, value_parser = validity)]
+    #[arg(long, value_name = "DURATION", default_value = "365d", global = true, value_parser = parse_validity)]
     lasts: Duration,
     #[command(subcommand)]
-    command: Command,
+    command: CertsCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum CertsCommand {
     /// Issue a certificate for a node, which the nodes use among themselves (`cluster.tls`)
     Node {
         /// The host in the node's cluster.rpc_advertise, and any other names or addresses that it has
-        #[arg(required = true, value_parser = host)]
+        #[arg(required = true, value_parser = parse_host)]
         hosts: Vec<String>,
     },
     /// Issue a certificate for MQTT listeners and the HTTP interface
     Listener {
         /// The names and addresses that clients connect to
-        #[arg(required = true, value_parser = host)]
+        #[arg(required = true, value_parser = parse_host)]
         hosts: Vec<String>,
     },
     /// Issue a certificate that a client can authenticate with
@@ -66,11 +66,11 @@ enum Command {
 /// Runs `rollcall certs`.
 ///
 /// # Errors
-/// [`Error`], which names the file.
-pub fn run(options: &Options) -> Result<(), Error> {
-    let Options { folder, lasts, command } = options;
-    let issue = |file: String, subject: Subject| {
-        let issued = Folder::open_or_make(folder)?.issue(&file, &subject, *lasts)?;
+/// [`CertsError`], which names the file.
+pub fn run(options: &CertsOptions) -> Result<(), CertsError> {
+    let CertsOptions { folder, lasts, command } = options;
+    let issue = |file: String, subject: CertificateSubject| {
+        let issued = CertificateDir::open_or_create(folder)?.issue(&file, &subject, *lasts)?;
         println!(
             "{} and {}, issued by {}",
             issued.cert.display(),
@@ -80,44 +80,44 @@ pub fn run(options: &Options) -> Result<(), Error> {
         Ok(())
     };
     match command {
-        Command::Node { hosts } => {
-            issue(format!("node-{}", hosts[0]), Subject::of_hosts(hosts, &[Use::Server, Use::Client]))
+        CertsCommand::Node { hosts } => {
+            issue(format!("node-{}", hosts[0]), CertificateSubject::for_hosts(hosts, &[KeyPurpose::Server, KeyPurpose::Client]))
         }
-        Command::Listener { hosts } => issue("listener".into(), Subject::of_hosts(hosts, &[Use::Server])),
-        Command::Client { name } if !is_file_name(name) => Err(Error::Name),
-        Command::Client { name } => issue(format!("client-{name}"), Subject::of_client(name)),
-        Command::Renew { all } => renew(options, *all),
-        Command::List => list(options),
+        CertsCommand::Listener { hosts } => issue("listener".into(), CertificateSubject::for_hosts(hosts, &[KeyPurpose::Server])),
+        CertsCommand::Client { name } if !is_file_name(name) => Err(CertsError::InvalidClientName),
+        CertsCommand::Client { name } => issue(format!("client-{name}"), CertificateSubject::for_client(name)),
+        CertsCommand::Renew { all } => renew(options, *all),
+        CertsCommand::List => list(options),
     }
 }
 
-fn renew(options: &Options, all: bool) -> Result<(), Error> {
-    let soon = SystemTime::now() + SOON;
-    let due: Vec<Certificate> = file::all(&options.folder)?
+fn renew(options: &CertsOptions, all: bool) -> Result<(), CertsError> {
+    let renew_before = SystemTime::now() + RENEWAL_WINDOW;
+    let due: Vec<CertificateFile> = file::read_certificates(&options.folder)?
         .into_iter()
-        .filter(|certificate| !certificate.is_authority && (all || certificate.ends < soon))
+        .filter(|certificate| !certificate.is_authority && (all || certificate.not_after < renew_before))
         .collect();
     if due.is_empty() {
         println!("no certificate expires within 30 days");
         return Ok(());
     }
-    let folder = Folder::open(&options.folder)?;
+    let dir = CertificateDir::open(&options.folder)?;
     for certificate in due {
-        folder.renew(&certificate, options.lasts)?;
+        dir.renew(&certificate, options.lasts)?;
         println!("{} was renewed", certificate.path.display());
     }
     Ok(())
 }
 
-fn list(options: &Options) -> Result<(), Error> {
-    let mut table = Table::new(&["file", "name", "hosts", "ends"]);
-    for certificate in file::all(&options.folder)? {
+fn list(options: &CertsOptions) -> Result<(), CertsError> {
+    let mut table = TextTable::new(&["file", "name", "hosts", "ends"]);
+    for certificate in file::read_certificates(&options.folder)? {
         let file = certificate.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        table.row(vec![
+        table.push_row(vec![
             file,
             certificate.subject.name,
             certificate.subject.hosts.join(", "),
-            DateTime::<Utc>::from(certificate.ends).date_naive().to_string(),
+            DateTime::<Utc>::from(certificate.not_after).date_naive().to_string(),
         ]);
     }
     print!("{table}");
@@ -125,7 +125,7 @@ fn list(options: &Options) -> Result<(), Error> {
 }
 
 /// Accepts names and addresses that a certificate can contain.
-pub fn host(text: &str) -> Result<String, &'static str> {
+pub fn parse_host(text: &str) -> Result<String, &'static str> {
     let is_name = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._*".contains(&byte));
     if is_name || text.parse::<IpAddr>().is_ok() {
         Ok(text.to_owned())
@@ -139,6 +139,6 @@ fn is_file_name(name: &str) -> bool {
     (1..=64).contains(&name.len()) && name.bytes().all(is_plain)
 }
 
-fn validity(text: &str) -> Result<Duration, &'static str> {
-    parse_duration(text).filter(|lasts| !lasts.is_zero()).ok_or("a whole number and a unit: s, m, h or d")
+fn parse_validity(text: &str) -> Result<Duration, &'static str> {
+    parse_duration(text).filter(|validity| !validity.is_zero()).ok_or("a whole number and a unit: s, m, h or d")
 }

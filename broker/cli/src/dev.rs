@@ -10,50 +10,50 @@ use std::{
     time::Duration,
 };
 
-use rollcall_terminal::Table;
+use rollcall_terminal::TextTable;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::watch,
     task::JoinSet,
 };
 
-use child::{Child, Order, Output};
-pub use error::Error;
+use child::{DevNodeProcess, DesiredState, OutputMode};
+pub use error::DevError;
 use plan::NodePlan;
-pub use plan::Options;
+pub use plan::DevOptions;
 
 /// All nodes must be ready this long after the first one starts.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long stopping gracefully may take in addition to `drain.timeout`.
-const DRAIN_SLACK: Duration = Duration::from_secs(10);
-const RESPAWN_PAUSE: Duration = Duration::from_secs(1);
+const SHUTDOWN_MARGIN: Duration = Duration::from_secs(10);
+const RESPAWN_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs the cluster until told to stop.
 ///
 /// # Errors
 /// If the cluster cannot be started.
-pub fn run(options: Options) -> Result<(), Error> {
-    let plans = plan::plan(&options)?;
+pub fn run(options: DevOptions) -> Result<(), DevError> {
+    let plans = plan::plan_cluster(&options)?;
     plan::check_ports(&plans)?;
     std::fs::create_dir_all(&options.data_dir)
-        .map_err(|cause| Error::Directory { path: options.data_dir.clone(), cause })?;
-    let output = if io::stdout().is_terminal() { Output::Prefixed } else { Output::File };
+        .map_err(|cause| DevError::CreateDir { path: options.data_dir.clone(), cause })?;
+    let output = if io::stdout().is_terminal() { OutputMode::Prefixed } else { OutputMode::File };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
-        let stop = Stop { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? };
-        let mut cluster = Cluster::start(plans, output, options.respawn)?;
+        let stop = StopSignals { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? };
+        let mut cluster = DevCluster::start(plans, output, options.respawn)?;
         let result = cluster.run(stop).await;
-        cluster.end().await;
+        cluster.kill_all().await;
         result
     })
 }
 
-struct Stop {
+struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
 }
 
-impl Stop {
+impl StopSignals {
     async fn wait(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
@@ -62,88 +62,88 @@ impl Stop {
     }
 }
 
-struct Cluster {
+struct DevCluster {
     plans: Vec<NodePlan>,
-    output: Output,
+    output: OutputMode,
     respawn: bool,
-    orders: watch::Sender<Order>,
+    desired_state: watch::Sender<DesiredState>,
     /// One task per process, which returns the node's index when the process has ended.
     children: JoinSet<(usize, io::Result<ExitStatus>)>,
     pids: Vec<Option<u32>>,
 }
 
-impl Cluster {
-    fn start(plans: Vec<NodePlan>, output: Output, respawn: bool) -> Result<Self, Error> {
+impl DevCluster {
+    fn start(plans: Vec<NodePlan>, output: OutputMode, respawn: bool) -> Result<Self, DevError> {
         let pids = vec![None; plans.len()];
         let mut cluster =
-            Self { plans, output, respawn, orders: watch::Sender::new(Order::Run), children: JoinSet::new(), pids };
+            Self { plans, output, respawn, desired_state: watch::Sender::new(DesiredState::Run), children: JoinSet::new(), pids };
         (0..cluster.plans.len()).try_for_each(|index| cluster.spawn(index))?;
         Ok(cluster)
     }
 
-    fn spawn(&mut self, index: usize) -> Result<(), Error> {
+    fn spawn(&mut self, index: usize) -> Result<(), DevError> {
         let plan = &self.plans[index];
-        let child = Child::start(plan, self.output).map_err(|cause| Error::Spawn { node: plan.name.clone(), cause })?;
+        let child = DevNodeProcess::start(plan, self.output).map_err(|cause| DevError::Spawn { node: plan.name.clone(), cause })?;
         self.pids[index] = child.pid();
-        let orders = self.orders.subscribe();
-        self.children.spawn(async move { (index, child.supervise(orders).await) });
+        let desired_state = self.desired_state.subscribe();
+        self.children.spawn(async move { (index, child.supervise(desired_state).await) });
         Ok(())
     }
 
-    async fn run(&mut self, mut stop: Stop) -> Result<(), Error> {
+    async fn run(&mut self, mut stop: StopSignals) -> Result<(), DevError> {
         tokio::select! {
-            ready = self.all_ready() => ready?,
-            () = stop.wait() => return Err(Error::Interrupted),
+            ready = self.wait_until_all_ready() => ready?,
+            () = stop.wait() => return Err(DevError::Interrupted),
         }
-        self.announce();
+        self.print_summary();
         loop {
             tokio::select! {
                 () = stop.wait() => break,
-                Some(ended) = self.children.join_next() => self.after_end(ended).await?,
+                Some(exited) = self.children.join_next() => self.handle_exit(exited).await?,
             }
         }
         eprintln!("rollcall dev: stopping {} nodes", self.children.len());
-        self.orders.send_replace(Order::Terminate);
-        let patience = self.patience();
+        self.desired_state.send_replace(DesiredState::Terminate);
+        let shutdown_timeout = self.shutdown_timeout();
         tokio::select! {
-            () = self.all_ended() => {}
+            () = self.wait_for_all_exits() => {}
             () = stop.wait() => eprintln!("rollcall dev: stopped a second time: killing the remaining nodes"),
-            () = tokio::time::sleep(patience) => eprintln!("rollcall dev: killing nodes that have not stopped in time"),
+            () = tokio::time::sleep(shutdown_timeout) => eprintln!("rollcall dev: killing nodes that have not stopped in time"),
         }
         Ok(())
     }
 
     /// Kills all remaining processes.
-    async fn end(&mut self) {
-        self.orders.send_replace(Order::Kill);
-        self.all_ended().await;
+    async fn kill_all(&mut self) {
+        self.desired_state.send_replace(DesiredState::Kill);
+        self.wait_for_all_exits().await;
     }
 
-    async fn all_ended(&mut self) {
+    async fn wait_for_all_exits(&mut self) {
         while self.children.join_next().await.is_some() {}
     }
 
-    fn patience(&self) -> Duration {
-        self.plans.iter().map(|plan| plan.drain_timeout).max().unwrap_or_default() + DRAIN_SLACK
+    fn shutdown_timeout(&self) -> Duration {
+        self.plans.iter().map(|plan| plan.drain_timeout).max().unwrap_or_default() + SHUTDOWN_MARGIN
     }
 
-    async fn all_ready(&mut self) -> Result<(), Error> {
+    async fn wait_until_all_ready(&mut self) -> Result<(), DevError> {
         let mut waiting = JoinSet::new();
         for plan in &self.plans {
             let http = plan.http;
             let name = plan.name.clone();
-            let hint = self.hint(plan);
+            let hint = self.log_hint(plan);
             waiting.spawn(async move {
-                let ready = child::wait_until_ready(http, READY_WITHIN).await;
-                ready.map_err(|why| Error::NotReady { node: name, after: READY_WITHIN, why, hint })
+                let ready = child::wait_until_ready(http, STARTUP_TIMEOUT).await;
+                ready.map_err(|last_error| DevError::NotReady { node: name, after: STARTUP_TIMEOUT, last_error, hint })
             });
         }
         loop {
             tokio::select! {
-                Some(ended) = self.children.join_next() => {
-                    let Ok((index, Ok(status))) = ended else { continue };
+                Some(exited) = self.children.join_next() => {
+                    let Ok((index, Ok(status))) = exited else { continue };
                     let plan = &self.plans[index];
-                    return Err(Error::Ended { node: plan.name.clone(), status, hint: self.hint(plan) });
+                    return Err(DevError::ExitedEarly { node: plan.name.clone(), status, hint: self.log_hint(plan) });
                 }
                 ready = waiting.join_next() => match ready {
                     Some(Ok(ready)) => ready?,
@@ -154,42 +154,42 @@ impl Cluster {
         }
     }
 
-    fn hint(&self, plan: &NodePlan) -> String {
+    fn log_hint(&self, plan: &NodePlan) -> String {
         match self.output {
-            Output::Prefixed => "its log is above".to_owned(),
-            Output::File => format!("its log is {}", plan.log.display()),
+            OutputMode::Prefixed => "its log is above".to_owned(),
+            OutputMode::File => format!("its log is {}", plan.log.display()),
         }
     }
 
-    async fn after_end(
+    async fn handle_exit(
         &mut self,
-        ended: Result<(usize, io::Result<ExitStatus>), tokio::task::JoinError>,
-    ) -> Result<(), Error> {
-        let Ok((index, status)) = ended else { return Ok(()) };
+        exited: Result<(usize, io::Result<ExitStatus>), tokio::task::JoinError>,
+    ) -> Result<(), DevError> {
+        let Ok((index, status)) = exited else { return Ok(()) };
         let plan = &self.plans[index];
-        let how = status.map_or_else(|cause| cause.to_string(), |status| status.to_string());
+        let exit_reason = status.map_or_else(|cause| cause.to_string(), |status| status.to_string());
         self.pids[index] = None;
         if !self.respawn {
-            eprintln!("rollcall dev: {} ended ({how}); to start it again:\n  {}", plan.name, plan.command_line());
+            eprintln!("rollcall dev: {} ended ({exit_reason}); to start it again:\n  {}", plan.name, plan.command_line());
             return Ok(());
         }
-        eprintln!("rollcall dev: {} ended ({how}); starting it again", plan.name);
-        tokio::time::sleep(RESPAWN_PAUSE).await;
+        eprintln!("rollcall dev: {} ended ({exit_reason}); starting it again", plan.name);
+        tokio::time::sleep(RESPAWN_DELAY).await;
         self.spawn(index)
     }
 
-    fn announce(&self) {
-        let mut table = Table::new(&["node", "mqtt", "http", "rpc", "pid"]);
+    fn print_summary(&self) {
+        let mut table = TextTable::new(&["node", "mqtt", "http", "rpc", "pid"]);
         for (plan, pid) in self.plans.iter().zip(&self.pids) {
             let pid = pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string());
             let mqtt: Vec<String> = plan.mqtt.iter().map(ToString::to_string).collect();
             let http = format!("http://{}", plan.http);
-            table.row(vec![plan.name.clone(), mqtt.join(","), http, plan.rpc.to_string(), pid]);
+            table.push_row(vec![plan.name.clone(), mqtt.join(","), http, plan.rpc.to_string(), pid]);
         }
         println!("{table}");
         println!("to start a node again after it was killed:");
         self.plans.iter().for_each(|plan| println!("  {}", plan.command_line()));
-        if matches!(self.output, Output::File) {
+        if matches!(self.output, OutputMode::File) {
             println!("logs:");
             self.plans.iter().for_each(|plan| println!("  {}", plan.log.display()));
         }

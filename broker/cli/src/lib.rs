@@ -11,7 +11,7 @@ use std::{fmt::Display, fs, path::PathBuf, process::ExitCode};
 
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use clap_complete::Shell;
-use rollcall_config::{Effective, Sources, schema};
+use rollcall_config::{EffectiveConfig, ConfigSources, json_schema};
 use rollcall_http::StaticFile;
 use rollcall_server::ServerOptions;
 use rollcall_telemetry::LogFormat;
@@ -22,36 +22,36 @@ const ABOUT: &str = "A clustered MQTT broker that always knows who is connected.
 #[command(name = "rollcall", version = rollcall_config::version(), about = ABOUT, long_about = None, arg_required_else_help = true)]
 struct Cli {
     #[command(subcommand)]
-    command: Command,
+    command: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum CliCommand {
     /// Run one node
-    Serve(Serve),
+    Serve(ServeOptions),
     /// Run a cluster on this machine, one process per node
-    Dev(dev::Options),
+    Dev(dev::DevOptions),
     /// Print the effective configuration and where each value comes from
-    Config(Show),
+    Config(ConfigCommandOptions),
     /// Ask or control a running cluster
-    Ctl(rollcall_ctl::Options),
+    Ctl(rollcall_ctl::CtlOptions),
     /// Watch the cluster live: its nodes, their load, and the latest events
     #[cfg(feature = "tui")]
-    Top(rollcall_ctl::top::Options),
+    Top(rollcall_ctl::top::TopOptions),
     /// Put load on an MQTT broker, and measure what the clients see
-    Bench(rollcall_bench::Options),
+    Bench(rollcall_bench::BenchArgs),
     /// Write a backup of the whole cluster to a file, to object storage or to standard output
-    Backup(backup::Options),
+    Backup(backup::BackupOptions),
     /// Create a cluster of one node from a backup, in an empty data directory
-    Restore(Restore),
+    Restore(RestoreOptions),
     /// Create a cluster of one node from this node's data, if the majority of the nodes is lost for good
-    Recover(Recover),
+    Recover(RecoverOptions),
     /// Take over the configuration, users, rules and messages of Mosquitto or EMQX
-    Import(rollcall_import::Options),
+    Import(rollcall_import::ImportOptions),
     /// Create TLS certificates: your own authority, and certificates for nodes, listeners and clients
-    Certs(rollcall_certs::Options),
+    Certs(rollcall_certs::CertsOptions),
     /// Prepare Kubernetes for pods that start or go. The Helm chart runs this
-    Kube(kube::Options),
+    Kube(kube::KubeOptions),
     /// Print shell completions for this program. To use them: `source <(rollcall completions bash)`
     Completions { shell: Shell },
     /// Write manual pages for all commands to a folder
@@ -59,18 +59,18 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-struct Restore {
+struct RestoreOptions {
     /// The backup: a file, `-` for standard input, or s3://BUCKET/PATH. Of a folder (DIR/ or s3://BUCKET/PATH/), the newest
-    #[arg(value_parser = backup::place())]
-    file: backup::Place,
+    #[arg(value_parser = backup::location_parser())]
+    file: backup::BackupLocation,
     #[command(flatten)]
-    configuration: Configuration,
+    configuration: ConfigArgs,
 }
 
 #[derive(Debug, Args)]
-struct Show {
+struct ConfigCommandOptions {
     #[command(flatten)]
-    configuration: Configuration,
+    configuration: ConfigArgs,
     /// Print a JSON Schema for configuration files instead, for editors and other programs
     #[arg(long)]
     schema: bool,
@@ -80,9 +80,9 @@ struct Show {
 }
 
 #[derive(Debug, Args)]
-struct Recover {
+struct RecoverOptions {
     #[command(flatten)]
-    configuration: Configuration,
+    configuration: ConfigArgs,
     /// Create the cluster. Everything that only other nodes have stored is lost. Without this option, only what this node
     /// has stored is shown
     #[arg(long)]
@@ -90,9 +90,9 @@ struct Recover {
 }
 
 #[derive(Debug, Args)]
-struct Serve {
+struct ServeOptions {
     #[command(flatten)]
-    configuration: Configuration,
+    configuration: ConfigArgs,
     /// The format of log lines. By default for people at a terminal, otherwise JSON
     #[arg(long, value_enum, value_name = "FORMAT")]
     log: Option<LogFormat>,
@@ -103,7 +103,7 @@ struct Serve {
 
 /// Where the configuration comes from, in addition to the environment.
 #[derive(Debug, Args)]
-struct Configuration {
+struct ConfigArgs {
     /// The configuration file, in TOML
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -112,27 +112,27 @@ struct Configuration {
     set: Vec<String>,
 }
 
-impl Configuration {
-    fn load(self) -> Result<Effective, rollcall_config::Problems> {
-        Effective::load(&self.sources())
+impl ConfigArgs {
+    fn load(self) -> Result<EffectiveConfig, rollcall_config::ConfigErrors> {
+        EffectiveConfig::load(&self.sources())
     }
 
-    fn sources(self) -> Sources {
-        Sources::of_process(self.config, self.set)
+    fn sources(self) -> ConfigSources {
+        ConfigSources::from_process(self.config, self.set)
     }
 }
 
 /// What is wrong with a command line in a document; the first word is the program. A command without its arguments is right.
-pub fn complaint(words: &[String]) -> Option<String> {
+pub fn usage_error(words: &[String]) -> Option<String> {
     use clap::error::ErrorKind as Kind;
     let error = Cli::try_parse_from(words).err()?;
     let help = [Kind::DisplayHelp, Kind::DisplayVersion, Kind::DisplayHelpOnMissingArgumentOrSubcommand];
-    let is_right = help.contains(&error.kind()) || error.kind() == Kind::MissingRequiredArgument;
-    (!is_right).then(|| error.to_string())
+    let is_acceptable = help.contains(&error.kind()) || error.kind() == Kind::MissingRequiredArgument;
+    (!is_acceptable).then(|| error.to_string())
 }
 
 /// Lets `rollcall … | head` end without an error when `head` has read enough.
-fn end_quietly_on_broken_pipe() {
+fn exit_quietly_on_broken_pipe() {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let message = panic.payload().downcast_ref::<String>();
@@ -145,24 +145,24 @@ fn end_quietly_on_broken_pipe() {
 
 /// Runs the program. `static_files` are the live page and the runbooks, which `serve` offers.
 pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
-    end_quietly_on_broken_pipe();
+    exit_quietly_on_broken_pipe();
     match Cli::parse().command {
-        Command::Serve(Serve { configuration, log, exit_with_parent }) => {
+        CliCommand::Serve(ServeOptions { configuration, log, exit_with_parent }) => {
             let sources = configuration.sources();
-            match Effective::load(&sources) {
+            match EffectiveConfig::load(&sources) {
                 Ok(effective) => {
                     let options = ServerOptions { sources, static_files, ..ServerOptions::default() };
                     exit_code(serve::run(effective, options, log, exit_with_parent))
                 }
-                Err(problems) => refused(&problems),
+                Err(errors) => report_invalid_config(&errors),
             }
         }
-        Command::Dev(options) => exit_code(dev::run(options)),
-        Command::Config(Show { schema: true, .. }) => {
-            println!("{:#}", schema());
+        CliCommand::Dev(options) => exit_code(dev::run(options)),
+        CliCommand::Config(ConfigCommandOptions { schema: true, .. }) => {
+            println!("{:#}", json_schema());
             ExitCode::SUCCESS
         }
-        Command::Config(Show { configuration, secrets, .. }) => match configuration.load() {
+        CliCommand::Config(ConfigCommandOptions { configuration, secrets, .. }) => match configuration.load() {
             Ok(effective) => {
                 if secrets {
                     print!("{effective:#}")
@@ -171,34 +171,34 @@ pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
                 }
                 ExitCode::SUCCESS
             }
-            Err(problems) => refused(&problems),
+            Err(errors) => report_invalid_config(&errors),
         },
-        Command::Ctl(options) => exit_code(rollcall_ctl::run(options)),
+        CliCommand::Ctl(options) => exit_code(rollcall_ctl::run(options)),
         #[cfg(feature = "tui")]
-        Command::Top(options) => exit_code(rollcall_ctl::top::run(&options)),
-        Command::Bench(options) => exit_code(rollcall_bench::run(options)),
-        Command::Import(options) => exit_code(rollcall_import::run(options)),
-        Command::Certs(options) => exit_code(rollcall_certs::run(&options)),
-        Command::Kube(options) => exit_code(kube::run(&options)),
-        Command::Completions { shell } => {
+        CliCommand::Top(options) => exit_code(rollcall_ctl::top::run(&options)),
+        CliCommand::Bench(options) => exit_code(rollcall_bench::run(options)),
+        CliCommand::Import(options) => exit_code(rollcall_import::run(options)),
+        CliCommand::Certs(options) => exit_code(rollcall_certs::run(&options)),
+        CliCommand::Kube(options) => exit_code(kube::run(&options)),
+        CliCommand::Completions { shell } => {
             // Printed by `print!`, because only that ends quietly on a broken pipe.
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "rollcall", &mut script);
             print!("{}", String::from_utf8_lossy(&script));
             ExitCode::SUCCESS
         }
-        Command::Man { folder } => {
+        CliCommand::Man { folder } => {
             let written = fs::create_dir_all(&folder).and_then(|()| clap_mangen::generate_to(Cli::command(), &folder));
             exit_code(written)
         }
-        Command::Backup(options) => exit_code(backup::run(&options)),
-        Command::Restore(Restore { file, configuration }) => match configuration.load() {
+        CliCommand::Backup(options) => exit_code(backup::run(&options)),
+        CliCommand::Restore(RestoreOptions { file, configuration }) => match configuration.load() {
             Ok(effective) => exit_code(restore::run(&file, &effective)),
-            Err(problems) => refused(&problems),
+            Err(errors) => report_invalid_config(&errors),
         },
-        Command::Recover(Recover { configuration, accept_data_loss }) => match configuration.load() {
+        CliCommand::Recover(RecoverOptions { configuration, accept_data_loss }) => match configuration.load() {
             Ok(effective) => exit_code(recover::run(&effective, accept_data_loss)),
-            Err(problems) => refused(&problems),
+            Err(errors) => report_invalid_config(&errors),
         },
     }
 }
@@ -206,8 +206,8 @@ pub fn run(static_files: &'static [StaticFile]) -> ExitCode {
 /// EX_CONFIG of sysexits.h, so that a supervisor can tell this from a crash.
 const EXIT_CONFIG: u8 = 78;
 
-fn refused(problems: &impl Display) -> ExitCode {
-    eprintln!("rollcall: the configuration is refused\n{problems}");
+fn report_invalid_config(errors: &impl Display) -> ExitCode {
+    eprintln!("rollcall: the configuration is refused\n{errors}");
     ExitCode::from(EXIT_CONFIG)
 }
 

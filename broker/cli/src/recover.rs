@@ -5,17 +5,17 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
 
-use rollcall_cluster::recover::{RecoverError, Remains, Survivor, recover, remains};
-use rollcall_config::{Config, Effective};
+use rollcall_cluster::recover::{RecoverError, StoredGroupSummary, RecoveryTarget, recover, inspect_groups};
+use rollcall_config::{Config, EffectiveConfig};
 use rollcall_proto::ids::GroupId;
-use rollcall_terminal::Table;
+use rollcall_terminal::TextTable;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum RecoverCommandError {
     #[error("cannot start the runtime: {0}")]
     Runtime(io::Error),
     #[error(transparent)]
-    Owner(#[from] NotHandedOver),
+    Chown(#[from] ChownError),
     #[error(transparent)]
     Recover(#[from] RecoverError),
     #[error("nothing was changed: to make this node the whole cluster, add --accept-data-loss")]
@@ -25,23 +25,23 @@ pub enum Error {
 /// It is done, but the node may not be able to start.
 #[derive(Debug, thiserror::Error)]
 #[error("not all files could be given to the owner of the data directory: {0}; do that before you start the node")]
-pub struct NotHandedOver(io::Error);
+pub struct ChownError(io::Error);
 
 /// Shows what this node has stored and, if `accepted`, makes it the whole cluster.
 ///
 /// # Errors
 /// If it is not accepted, the node is still running, or the disk fails.
-pub fn run(effective: &Effective, accepted: bool) -> Result<(), Error> {
-    let survivor = survivor(&effective.config);
-    let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(Error::Runtime)?;
+pub fn run(effective: &EffectiveConfig, accepted: bool) -> Result<(), RecoverCommandError> {
+    let survivor = survivor_from_config(&effective.config);
+    let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(RecoverCommandError::Runtime)?;
     let done = runtime.block_on(async {
-        show(&remains(&survivor).await?);
+        print_groups(&inspect_groups(&survivor).await?);
         println!(
             "\nEverything that other nodes have acknowledged but this node has not stored will be lost. Choose the node with \
              the highest terms and indexes."
         );
         if !accepted {
-            return Err(Error::NotAccepted);
+            return Err(RecoverCommandError::NotAccepted);
         }
         recover(&survivor).await?;
         println!(
@@ -51,31 +51,31 @@ pub fn run(effective: &Effective, accepted: bool) -> Result<(), Error> {
         Ok(())
     });
     // Merely looking at the data creates files, too.
-    let handed_over = hand_over(&survivor.data_dir);
-    done.and(handed_over.map_err(Error::Owner))
+    let chowned = chown_to_dir_owner(&survivor.data_dir);
+    done.and(chowned.map_err(RecoverCommandError::Chown))
 }
 
 /// Gives what root has written to the owner of the data directory. Otherwise the service, which runs as another user, could
 /// not read it.
-pub(super) fn hand_over(data_dir: &Path) -> Result<(), NotHandedOver> {
-    if rustix::process::geteuid().is_root() { give_to_owner(data_dir).map_err(NotHandedOver) } else { Ok(()) }
+pub(super) fn chown_to_dir_owner(data_dir: &Path) -> Result<(), ChownError> {
+    if rustix::process::geteuid().is_root() { chown_recursively(data_dir).map_err(ChownError) } else { Ok(()) }
 }
 
-fn give_to_owner(folder: &Path) -> io::Result<()> {
-    let owner = metadata(folder)?;
-    for entry in read_dir(folder)? {
+fn chown_recursively(dir: &Path) -> io::Result<()> {
+    let owner = metadata(dir)?;
+    for entry in read_dir(dir)? {
         let entry = entry?;
         lchown(entry.path(), Some(owner.uid()), Some(owner.gid()))?;
         if entry.file_type()?.is_dir() {
-            give_to_owner(&entry.path())?;
+            chown_recursively(&entry.path())?;
         }
     }
     Ok(())
 }
 
 /// This node, according to its configuration.
-pub(crate) fn survivor(config: &Config) -> Survivor {
-    Survivor {
+pub(crate) fn survivor_from_config(config: &Config) -> RecoveryTarget {
+    RecoveryTarget {
         data_dir: config.node.data_dir.clone(),
         cluster_name: config.cluster.name.clone(),
         node_name: config.node.name.clone(),
@@ -83,11 +83,11 @@ pub(crate) fn survivor(config: &Config) -> Survivor {
     }
 }
 
-fn show(remains: &[Remains]) {
-    let mut table = Table::new(&["group", "term", "index", "voters"]);
-    for Remains { group, last: (term, index), voters } in remains {
+fn print_groups(remains: &[StoredGroupSummary]) {
+    let mut table = TextTable::new(&["group", "term", "index", "voters"]);
+    for StoredGroupSummary { group, last: (term, index), voters } in remains {
         let name = if *group == GroupId::ROSTER { "roster".to_owned() } else { format!("shard-{group}") };
-        table.row(vec![name, term.to_string(), index.to_string(), voters.join(" ")]);
+        table.push_row(vec![name, term.to_string(), index.to_string(), voters.join(" ")]);
     }
     print!("{table}");
 }

@@ -6,48 +6,48 @@ use std::{
 };
 
 use indicatif::HumanDuration;
-use rollcall_cluster::backup::Records;
+use rollcall_cluster::backup::BackupRecords;
 use rollcall_cluster::restore::{RestoreError, restore};
-use rollcall_config::Effective;
-use rollcall_terminal::{bar, spinner};
+use rollcall_config::EffectiveConfig;
+use rollcall_terminal::{progress_bar, spinner};
 
-use super::backup::Place;
-use super::recover::{NotHandedOver, hand_over, survivor};
+use super::backup::BackupLocation;
+use super::recover::{ChownError, chown_to_dir_owner, survivor_from_config};
 
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum RestoreCommandError {
     #[error("cannot start the runtime: {0}")]
     Runtime(io::Error),
     #[error(transparent)]
-    Owner(#[from] NotHandedOver),
+    Chown(#[from] ChownError),
     #[error("{from}: {cause}")]
-    Unreadable { from: Place, cause: io::Error },
+    Unreadable { from: BackupLocation, cause: io::Error },
     #[error("nothing was restored from {from}: {cause}")]
-    Restore { from: Place, cause: Box<RestoreError> },
+    Restore { from: BackupLocation, cause: Box<RestoreError> },
 }
 
 /// Fills the node's empty data directory.
 ///
 /// # Errors
 /// If the directory is not empty, or the backup is damaged or from a newer version. Then nothing is changed.
-pub fn run(from: &Place, effective: &Effective) -> Result<(), Error> {
-    let unreadable = |cause| Error::Unreadable { from: from.clone(), cause };
-    let newest = from.newest().map_err(unreadable)?;
-    let failed = |cause| Error::Restore { from: newest.clone(), cause: Box::new(cause) };
+pub fn run(from: &BackupLocation, effective: &EffectiveConfig) -> Result<(), RestoreCommandError> {
+    let unreadable = |cause| RestoreCommandError::Unreadable { from: from.clone(), cause };
+    let newest = from.resolve_newest().map_err(unreadable)?;
+    let failed = |cause| RestoreCommandError::Restore { from: newest.clone(), cause: Box::new(cause) };
     let (content, length) = newest.read().map_err(unreadable)?;
     let bar = match length {
-        Some(length) => bar(length, "{wide_bar} {bytes} of {total_bytes}, {elapsed}"),
+        Some(length) => progress_bar(length, "{wide_bar} {bytes} of {total_bytes}, {elapsed}"),
         None => spinner("{spinner} {bytes}, {elapsed}"),
     };
-    let backup = Records::open(bar.wrap_read(BufReader::new(content))).map_err(|cause| failed(cause.into()))?;
-    let made = SystemTime::UNIX_EPOCH + Duration::from_millis(backup.header().time);
-    let cluster = backup.header().cluster.clone();
-    let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(Error::Runtime)?;
-    let node = survivor(&effective.config);
+    let backup = BackupRecords::open(bar.wrap_read(BufReader::new(content))).map_err(|cause| failed(cause.into()))?;
+    let created_at = SystemTime::UNIX_EPOCH + Duration::from_millis(backup.header().created_at_ms);
+    let cluster = backup.header().cluster_name.clone();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(RestoreCommandError::Runtime)?;
+    let node = survivor_from_config(&effective.config);
     runtime.block_on(restore(backup, &node)).map_err(failed)?;
-    hand_over(&node.data_dir)?;
+    chown_to_dir_owner(&node.data_dir)?;
     bar.finish_and_clear();
-    let age = HumanDuration(made.elapsed().unwrap_or_default());
+    let age = HumanDuration(created_at.elapsed().unwrap_or_default());
     println!(
         "Done: this is cluster {cluster} as it was {age} ago. Start this node: it is the whole cluster now. Start the others \
          with empty data directories, and they will join it. Make sure that no node of the old cluster is still running."

@@ -3,15 +3,15 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use rollcall_admin::reloader::Reloader;
-use rollcall_config::Effective;
+use rollcall_admin::reloader::ConfigReloader;
+use rollcall_config::EffectiveConfig;
 use rollcall_server::{NodeFailure, Server, ServerOptions, StartError};
 use rollcall_telemetry::LogFormat;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum ServeError {
     #[error("cannot install signal handlers: {0}")]
     Signals(io::Error),
     #[error(transparent)]
@@ -25,12 +25,12 @@ pub enum Error {
 /// # Errors
 /// If the node cannot start, or fails while it runs.
 pub fn run(
-    effective: Effective,
+    effective: EffectiveConfig,
     options: ServerOptions,
     log: Option<LogFormat>,
     exit_with_parent: bool,
-) -> Result<(), Error> {
-    rollcall_telemetry::start_logging(log);
+) -> Result<(), ServeError> {
+    rollcall_telemetry::init_logging(log);
     if effective.is_default() {
         tracing::info!(
             "no configuration: running a cluster of one node on loopback, with data in ./rollcall-data, and anonymous clients \
@@ -39,8 +39,8 @@ pub fn run(
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(StartError::Runtime)?;
     let result = runtime.block_on(async {
-        let mut stop = stop_signal(exit_with_parent).map_err(Error::Signals)?;
-        let hangup = signal(SignalKind::hangup()).map_err(Error::Signals)?;
+        let mut stop = stop_signal(exit_with_parent).map_err(ServeError::Signals)?;
+        let hangup = signal(SignalKind::hangup()).map_err(ServeError::Signals)?;
         let server = tokio::select! {
             biased;
             server = Server::start(effective, options) => server?,
@@ -52,14 +52,14 @@ pub fn run(
         server.run_until(async { drop(stop.wait_for(|stop| *stop).await) }).await?;
         Ok(())
     });
-    if matches!(result, Err(Error::Failed(_))) {
+    if matches!(result, Err(ServeError::Failed(_))) {
         // Dropping the runtime would wait for threads that may be waiting for the disk.
         runtime.shutdown_background();
     }
     result
 }
 
-async fn reload_on_hangup(mut hangup: Signal, reloader: Arc<Reloader>) {
+async fn reload_on_hangup(mut hangup: Signal, reloader: Arc<ConfigReloader>) {
     while hangup.recv().await.is_some() {
         // The result is logged.
         let _ = reloader.reload().await;
@@ -72,14 +72,14 @@ fn stop_signal(exit_with_parent: bool) -> io::Result<watch::Receiver<bool>> {
     let (sender, stop) = watch::channel(false);
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let parent = if exit_with_parent { Some(parent_gone()?) } else { None };
+    let parent = if exit_with_parent { Some(watch_parent()?) } else { None };
     tokio::spawn(async move {
-        let why = tokio::select! {
+        let reason = tokio::select! {
             _ = interrupt.recv() => "SIGINT",
             _ = terminate.recv() => "SIGTERM",
-            () = ended(parent) => "the parent process is gone",
+            () = wait_for_parent_exit(parent) => "the parent process is gone",
         };
-        tracing::info!(why, "stopping");
+        tracing::info!(reason, "stopping");
         sender.send_replace(true);
         tokio::select! {
             _ = interrupt.recv() => {}
@@ -94,7 +94,7 @@ fn stop_signal(exit_with_parent: bool) -> io::Result<watch::Receiver<bool>> {
 /// How shells report that SIGINT ended a program.
 const EXIT_INTERRUPTED: i32 = 130;
 
-async fn ended(parent: Option<oneshot::Receiver<()>>) {
+async fn wait_for_parent_exit(parent: Option<oneshot::Receiver<()>>) {
     match parent {
         // The sender is dropped when standard input has ended.
         Some(gone) => drop(gone.await),
@@ -103,7 +103,7 @@ async fn ended(parent: Option<oneshot::Receiver<()>>) {
 }
 
 /// Reads on its own thread: the runtime could not end during a blocking read.
-fn parent_gone() -> io::Result<oneshot::Receiver<()>> {
+fn watch_parent() -> io::Result<oneshot::Receiver<()>> {
     let (alive, gone) = oneshot::channel();
     std::thread::Builder::new().name("parent".into()).spawn(move || {
         let mut ignored = [0; 64];

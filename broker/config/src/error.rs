@@ -2,52 +2,52 @@
 
 use std::{fmt, path::PathBuf};
 
-use super::source::Origin;
+use super::source::ValueOrigin;
 
 /// One error in a configuration.
 #[derive(Debug, thiserror::Error)]
-pub enum Problem {
+pub enum ConfigError {
     #[error("cannot read the configuration file {path}: {cause}", path = .path.display())]
-    Unreadable { path: PathBuf, cause: std::io::Error },
+    ReadFile { path: PathBuf, cause: std::io::Error },
     #[error("{path} is not TOML: {cause}", path = .path.display())]
-    NotToml { path: PathBuf, cause: Box<toml::de::Error> },
+    InvalidToml { path: PathBuf, cause: Box<toml::de::Error> },
     #[error("--set {0} has no `=`: write --set section.key=value")]
     SetWithoutValue(String),
     #[error("unknown key {key} ({origin}){}{}", suggestion(.nearest), listing(.siblings))]
-    UnknownKey { key: String, origin: Origin, nearest: Option<String>, siblings: Vec<String> },
+    UnknownKey { key: String, origin: ValueOrigin, nearest: Option<String>, siblings: Vec<String> },
     #[error("{key} ({origin}) is a section, not a key: give one of {}", .children.join(", "))]
-    Section { key: String, origin: Origin, children: Vec<String> },
-    #[error("{of} name `{name}` ({origin}): use 1 to 64 of the characters a-z 0-9 _ -")]
-    SectionName { of: String, name: String, origin: Origin },
+    NotAKey { key: String, origin: ValueOrigin, children: Vec<String> },
+    #[error("{section} name `{name}` ({origin}): use 1 to 64 of the characters a-z 0-9 _ -")]
+    InvalidSectionName { section: String, name: String, origin: ValueOrigin },
     #[error("{key} = {value} ({origin}): allowed is {allowed}{}", suggestion(.nearest))]
-    Value { key: String, value: String, origin: Origin, allowed: String, nearest: Option<String> },
+    InvalidValue { key: String, value: String, origin: ValueOrigin, allowed: String, nearest: Option<String> },
     #[error("{key} = {value} ({origin}): {rule}")]
-    Conflict { key: String, value: String, origin: Origin, rule: String },
+    Conflict { key: String, value: String, origin: ValueOrigin, rule: String },
     #[error("{key} is not set: {rule}")]
-    Missing { key: String, rule: String },
-    #[error("{key}: {path}: {why}", path = .path.display())]
-    File { key: &'static str, path: PathBuf, why: String },
+    MissingKey { key: String, rule: String },
+    #[error("{key}: {path}: {reason}", path = .path.display())]
+    File { key: &'static str, path: PathBuf, reason: String },
     #[error("the key table and its typed form differ: {0}")]
-    Shape(Box<toml::de::Error>),
+    Deserialize(Box<toml::de::Error>),
 }
 
 /// All errors in a configuration.
 #[derive(Debug)]
-pub struct Problems(pub Vec<Problem>);
+pub struct ConfigErrors(pub Vec<ConfigError>);
 
-impl fmt::Display for Problems {
+impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, problem) in self.0.iter().enumerate() {
+        for (index, error) in self.0.iter().enumerate() {
             if index > 0 {
                 writeln!(f)?;
             }
-            write!(f, "{problem}")?;
+            write!(f, "{error}")?;
         }
         Ok(())
     }
 }
 
-impl std::error::Error for Problems {}
+impl std::error::Error for ConfigErrors {}
 
 fn suggestion(nearest: &Option<String>) -> String {
     nearest.as_ref().map(|near| format!("; did you mean {near}?")).unwrap_or_default()

@@ -7,18 +7,18 @@
 //! - `typed`: the configuration as the program uses it
 //! - `reference` and `schema`: the table for people and for programs; `listing`: the values in force for both
 
-mod change;
-mod dialect;
+mod reload;
+mod listener_defaults;
 mod error;
-mod grace;
+mod keep_alive;
 mod key;
-mod kind;
+mod value_type;
 mod limits;
 mod listing;
-mod open;
+mod open_listeners;
 mod reference;
 mod resolve;
-mod rules;
+mod validation;
 mod schema;
 mod source;
 mod table;
@@ -26,21 +26,21 @@ mod typed;
 mod units;
 mod version;
 
-pub use change::Changes;
-pub use error::{Problem, Problems};
-pub use grace::KeepAliveGrace;
-pub use kind::is_name;
+pub use reload::Changes;
+pub use error::{ConfigError, ConfigErrors};
+pub use keep_alive::KeepAliveGrace;
+pub use value_type::is_valid_name;
 pub use listing::SettingView;
-pub use reference::reference;
-pub use resolve::{Effective, Setting};
-pub use rules::collide;
-pub use schema::schema;
-pub use source::{Origin, Sources, key_of};
+pub use reference::markdown_reference;
+pub use resolve::{EffectiveConfig, ResolvedSetting};
+pub use validation::addresses_conflict;
+pub use schema::json_schema;
+pub use source::{ValueOrigin, ConfigSources, key_from_env_var};
 pub use typed::{
-    Access, AccessDefault, Authenticator, Bridge, ClientAuth, ClientIdPolicy, Cluster, ClusterTls, Config, DeviceHttp,
-    Devices, Dialect, Disk, Drain, EventNode, Events, Excess, Http, Inbox, Jwt, JwtFrom, Limits, Listener, ListenerTls,
-    ListenerType, Method, Node, Ocsp, Oidc, Overflow, Oversize, ProxyProtocol, Rates, Retained, Sas, Secret, ServerTls,
-    Session, Sinks, SystemTopics, UnknownUsername, UsernameSource, WhenLow, access,
+    AccessSection, AccessDefault, HttpAuthSection, BridgeSection, ClientAuth, ClientIdPolicy, ClusterSection, ClusterTlsSection, Config, DeviceHttpSection,
+    DevicesSection, ListenerDialect, DiskSection, DrainSection, EventNodeFormat, EventsSection, RateLimitAction, HttpSection, InboxSection, JwtSection, JwtLocation, LimitsSection, ListenerSection, ListenerTlsSection,
+    ListenerType, AuthenticationMethod, NodeSection, OcspMode, OidcSection, InboxOverflowAction, OversizeAction, ProxyProtocol, RateLimits, RetainedSection, SasSection, SecretString, HttpTlsSection,
+    SessionSection, SinksSection, SystemTopicsSection, UnknownUsernameAction, UsernameSource, LowSpaceAction, access,
 };
 pub use units::{format_duration, format_size, parse_duration, parse_size};
 pub use version::version;

@@ -107,7 +107,7 @@ const LIMITS: &[(&[&str], &str, &str)] = &[
 ];
 
 /// As Markdown.
-pub(super) fn at_a_glance() -> String {
+pub(super) fn limits_reference() -> String {
     let mut out = String::from(
         "\n## When a limit is hit\n\nIf a reason code can stand for several limits, 5.0 clients are told which one it \
          was, in the reason string of the CONNACK, SUBACK, PUBACK, PUBREC or DISCONNECT. There is one more limit, \
@@ -130,7 +130,7 @@ mod tests {
     use rollcall_telemetry::table::SECTIONS;
 
     #[test]
-    fn every_key_and_every_metric_that_is_named_is_there() {
+    fn referenced_keys_and_metrics_exist() {
         for name in LIMITS.iter().flat_map(|(names, ..)| *names) {
             assert!(keys().any(|key| key.name == *name), "{name}");
         }

@@ -3,9 +3,9 @@
 use serde::Serialize;
 use serde_json::Value;
 
-use super::kind::Kind;
-use super::resolve::{Effective, Setting};
-use super::source::Origin;
+use super::value_type::ValueType;
+use super::resolve::{EffectiveConfig, ResolvedSetting};
+use super::source::ValueOrigin;
 use super::table::SECTIONS;
 
 /// A configuration key and its value.
@@ -28,10 +28,10 @@ pub struct SettingView {
     about: &'static str,
 }
 
-impl Effective {
+impl EffectiveConfig {
     /// All keys in the order of `docs/configuration.md`, without secrets.
     pub fn listing(&self) -> Vec<SettingView> {
-        let within = |section: &str, setting: &Setting| {
+        let within = |section: &str, setting: &ResolvedSetting| {
             setting.key.name.rsplit_once('.').is_some_and(|(table, _)| table == section)
         };
         let of = |section| self.settings.iter().filter(move |(_, setting)| within(section, setting));
@@ -39,11 +39,11 @@ impl Effective {
     }
 }
 
-fn view(name: &str, setting: &Setting) -> SettingView {
-    let Setting { key, value, origin } = setting;
-    let value = match (value, key.kind) {
-        (None, kind) => kind.unset().filter(|word| !word.is_empty()).map_or(Value::Null, Value::from),
-        (Some(_), Kind::Secret | Kind::Password) => "…".into(),
+fn view(name: &str, setting: &ResolvedSetting) -> SettingView {
+    let ResolvedSetting { key, value, origin } = setting;
+    let value = match (value, key.value_type) {
+        (None, kind) => kind.unset_literal().filter(|word| !word.is_empty()).map_or(Value::Null, Value::from),
+        (Some(_), ValueType::Secret | ValueType::Password) => "…".into(),
         (Some(value), _) => match setting.redacted_url() {
             Some(url) => url.into(),
             None => serde_json::to_value(value).unwrap_or_default(),
@@ -53,28 +53,28 @@ fn view(name: &str, setting: &Setting) -> SettingView {
         key: name.to_owned(),
         value,
         default: key.default,
-        is_default: *origin == Origin::Default,
+        is_default: *origin == ValueOrigin::Default,
         origin: origin.to_string(),
-        change: key.change.word(),
-        about: key.about,
+        change: key.reload_behavior.as_str(),
+        about: key.description,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Sources;
+    use crate::ConfigSources;
 
     #[test]
-    fn no_secret_is_listed_and_everything_else_is() {
+    fn listing_has_every_key_and_redacts_secrets() {
         let set = [
             "http.token=top-secret",
             "access.http.url=https://ann:top-secret@auth.example.org/ask?key=top-secret",
             "http.grafana_url=https://grafana.example.org",
             "cluster.lease=9s",
         ];
-        let sources = Sources { set: set.map(str::to_owned).into(), ..Sources::default() };
-        let effective = Effective::load(&sources).unwrap();
+        let sources = ConfigSources { set: set.map(str::to_owned).into(), ..ConfigSources::default() };
+        let effective = EffectiveConfig::load(&sources).unwrap();
         let listing = serde_json::to_value(effective.listing()).unwrap();
         assert!(!listing.to_string().contains("top-secret"), "{listing}");
         let listed = |key: &str| listing.as_array().unwrap().iter().find(|setting| setting["key"] == key).unwrap();

@@ -3,19 +3,19 @@
 use std::fmt::{self, Write};
 
 use super::{
-    kind::Kind,
-    limits::at_a_glance,
-    resolve::{Effective, Setting},
-    table::{Key, SECTIONS, keys},
+    value_type::ValueType,
+    limits::limits_reference,
+    resolve::{EffectiveConfig, ResolvedSetting},
+    table::{KeySpec, SECTIONS, keys},
 };
 
 /// The configuration in force as TOML, each value with its origin. The program can read it again. Only the alternate
 /// form (`{:#}`) contains secrets.
-impl fmt::Display for Effective {
+impl fmt::Display for EffectiveConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut last = "";
         for (section, _) in SECTIONS {
-            let of_section = |setting: &Setting| setting.key.name.rsplit_once('.').is_some_and(|(of, _)| of == section);
+            let of_section = |setting: &ResolvedSetting| setting.key.name.rsplit_once('.').is_some_and(|(of, _)| of == section);
             let found = self.settings.iter().filter(|(_, setting)| of_section(setting));
             for (name, setting) in found {
                 let Some((table, leaf)) = name.rsplit_once('.') else { continue };
@@ -32,10 +32,10 @@ impl fmt::Display for Effective {
     }
 }
 
-fn shown(leaf: &str, setting: &Setting) -> String {
-    match (&setting.value, setting.key.kind) {
+fn shown(leaf: &str, setting: &ResolvedSetting) -> String {
+    match (&setting.value, setting.key.value_type) {
         (Some(value), _) => format!("{leaf} = {value}"),
-        (None, kind) => format!("{leaf} = \"{}\"", kind.unset().unwrap_or_default()),
+        (None, kind) => format!("{leaf} = \"{}\"", kind.unset_literal().unwrap_or_default()),
     }
 }
 
@@ -44,26 +44,26 @@ fn left_out(leaf: &str) -> String {
 }
 
 /// `docs/configuration.md`.
-pub fn reference() -> String {
+pub fn markdown_reference() -> String {
     let mut out = String::from(INTRODUCTION);
     for (section, about) in SECTIONS {
-        let within = |key: &&Key| key.name.rsplit_once('.').is_some_and(|(table, _)| table == section);
+        let within = |key: &&KeySpec| key.name.rsplit_once('.').is_some_and(|(table, _)| table == section);
         // Writing to a String cannot fail.
         let _ =
             write!(out, "\n## `{section}`\n\n{about}\n\n| key | type | default | change | |\n|---|---|---|---|---|\n");
         for key in keys().filter(within) {
-            let default = match (key.kind, key.default) {
-                (Kind::Addresses, "") => "`[]`".to_owned(),
+            let default = match (key.value_type, key.default) {
+                (ValueType::Addresses, "") => "`[]`".to_owned(),
                 (_, "") => "not set".to_owned(),
                 (_, default) => format!("`{default}`"),
             };
-            let about = format!("{} Allowed: {}.", key.about, key.kind.allowed());
-            let kind = key.kind.name();
-            let change = key.change.word();
+            let about = format!("{} Allowed: {}.", key.description, key.value_type.describe_allowed());
+            let kind = key.value_type.name();
+            let change = key.reload_behavior.as_str();
             let _ = writeln!(out, "| `{}` | {kind} | {default} | {change} | {} |", key.name, about.replace('|', "\\|"));
         }
     }
-    out + &at_a_glance()
+    out + &limits_reference()
 }
 
 const INTRODUCTION: &str = "# Configuration

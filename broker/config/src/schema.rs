@@ -3,17 +3,17 @@
 use serde_json::{Map, Value, json};
 
 use super::{
-    kind::{Kind, Raw},
-    table::{Key, SECTIONS, keys},
+    value_type::{ValueType, RawValue},
+    table::{KeySpec, SECTIONS, keys},
 };
 
 /// The schema of a configuration file. `x-change` says when a running node uses a changed value: after a `restart` or a
 /// `reload`, or never, as it is changed `over HTTP`. Secrets are `writeOnly`.
-pub fn schema() -> Value {
+pub fn json_schema() -> Value {
     let mut root = section("Configuration of Rollcall.");
     root["$schema"] = json!("http://json-schema.org/draft-07/schema#");
     for (name, about) in SECTIONS {
-        let within = |key: &&Key| key.name.rsplit_once('.').is_some_and(|(of, _)| of == name);
+        let within = |key: &&KeySpec| key.name.rsplit_once('.').is_some_and(|(of, _)| of == name);
         let place = place(&mut root, name);
         place["description"] = json!(about);
         for key in keys().filter(within) {
@@ -45,14 +45,14 @@ fn place<'a>(root: &'a mut Value, name: &str) -> &'a mut Value {
     })
 }
 
-fn of_key(key: &Key) -> Value {
+fn of_key(key: &KeySpec) -> Value {
     let mut of = Map::new();
-    of.insert("description".into(), json!(format!("{} Allowed: {}.", key.about, key.kind.allowed())));
-    if let Ok(Some(default)) = key.kind.check(&Raw::Text(key.default.to_owned())) {
+    of.insert("description".into(), json!(format!("{} Allowed: {}.", key.description, key.value_type.describe_allowed())));
+    if let Ok(Some(default)) = key.value_type.validate(&RawValue::Text(key.default.to_owned())) {
         of.insert("default".into(), json!(default));
     }
-    of.insert("x-change".into(), json!(key.change.word()));
-    if let Value::Object(values) = values(key.kind) {
+    of.insert("x-change".into(), json!(key.reload_behavior.as_str()));
+    if let Value::Object(values) = values(key.value_type) {
         of.extend(values);
     }
     Value::Object(of)
@@ -60,35 +60,35 @@ fn of_key(key: &Key) -> Value {
 
 /// The type and form of the values. The schema does not contain the ranges of durations and sizes, nor how keys must
 /// fit together.
-fn values(kind: Kind) -> Value {
+fn values(kind: ValueType) -> Value {
     match kind {
-        Kind::Name => json!({ "type": "string", "pattern": "^[a-zA-Z0-9._-]{1,64}$" }),
-        Kind::OptionalName => json!({ "type": "string", "pattern": "^[a-zA-Z0-9._-]{0,64}$" }),
-        Kind::Path => json!({ "type": "string", "minLength": 1 }),
-        Kind::Secret | Kind::Password => json!({ "type": "string", "writeOnly": true }),
-        Kind::OptionalText
-        | Kind::OptionalPath
-        | Kind::OptionalAddress
-        | Kind::OptionalBind
-        | Kind::OptionalUrl
-        | Kind::Bind => {
+        ValueType::Name => json!({ "type": "string", "pattern": "^[a-zA-Z0-9._-]{1,64}$" }),
+        ValueType::OptionalName => json!({ "type": "string", "pattern": "^[a-zA-Z0-9._-]{0,64}$" }),
+        ValueType::Path => json!({ "type": "string", "minLength": 1 }),
+        ValueType::Secret | ValueType::Password => json!({ "type": "string", "writeOnly": true }),
+        ValueType::OptionalText
+        | ValueType::OptionalPath
+        | ValueType::OptionalAddress
+        | ValueType::OptionalBind
+        | ValueType::OptionalUrl
+        | ValueType::Bind => {
             json!({ "type": "string" })
         }
-        Kind::UrlPath => json!({ "type": "string", "pattern": "^(/|[*]$)" }),
-        Kind::Addresses | Kind::Networks | Kind::Texts => json!({ "type": "array", "items": { "type": "string" } }),
-        Kind::Bool => json!({ "type": "boolean" }),
-        Kind::OptionalBool => json!({ "enum": [true, false, ""] }),
-        Kind::Integer { min, max } => json!({ "type": "integer", "minimum": min, "maximum": max }),
-        Kind::Limit { min } => json!({ "type": ["integer", "string"], "minimum": min, "pattern": "^unlimited$" }),
-        Kind::Duration { .. } => json!({ "type": "string", "pattern": "^[0-9]+ *(ms|s|m|h|d)$" }),
-        Kind::DurationLimit { .. } => json!({ "type": "string", "pattern": "^([0-9]+ *(ms|s|m|h|d)|unlimited)$" }),
-        Kind::Durations { .. } => {
+        ValueType::UrlPath => json!({ "type": "string", "pattern": "^(/|[*]$)" }),
+        ValueType::Addresses | ValueType::Networks | ValueType::Texts => json!({ "type": "array", "items": { "type": "string" } }),
+        ValueType::Bool => json!({ "type": "boolean" }),
+        ValueType::OptionalBool => json!({ "enum": [true, false, ""] }),
+        ValueType::Integer { min, max } => json!({ "type": "integer", "minimum": min, "maximum": max }),
+        ValueType::Limit { min } => json!({ "type": ["integer", "string"], "minimum": min, "pattern": "^unlimited$" }),
+        ValueType::Duration { .. } => json!({ "type": "string", "pattern": "^[0-9]+ *(ms|s|m|h|d)$" }),
+        ValueType::DurationLimit { .. } => json!({ "type": "string", "pattern": "^([0-9]+ *(ms|s|m|h|d)|unlimited)$" }),
+        ValueType::Durations { .. } => {
             json!({ "type": "array", "items": { "type": "string", "pattern": "^[0-9]+ *(ms|s|m|h|d)$" } })
         }
-        Kind::Size { .. } => json!({ "type": "string", "pattern": "^[0-9]+ *(B|KiB|MiB|GiB)$" }),
-        Kind::SizeLimit { .. } => json!({ "type": "string", "pattern": "^([0-9]+ *(B|KiB|MiB|GiB)|unlimited)$" }),
-        Kind::Choice(words) => json!({ "enum": words }),
-        Kind::Choices(words) => json!({ "type": "array", "items": { "enum": words } }),
-        Kind::Grace => json!({ "type": "string", "pattern": "^([0-9.]+x|[+][0-9]+ *(ms|s|m|h|d))$" }),
+        ValueType::Size { .. } => json!({ "type": "string", "pattern": "^[0-9]+ *(B|KiB|MiB|GiB)$" }),
+        ValueType::SizeLimit { .. } => json!({ "type": "string", "pattern": "^([0-9]+ *(B|KiB|MiB|GiB)|unlimited)$" }),
+        ValueType::Choice(words) => json!({ "enum": words }),
+        ValueType::Choices(words) => json!({ "type": "array", "items": { "enum": words } }),
+        ValueType::Grace => json!({ "type": "string", "pattern": "^([0-9.]+x|[+][0-9]+ *(ms|s|m|h|d))$" }),
     }
 }

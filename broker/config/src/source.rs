@@ -12,11 +12,11 @@ use toml::{
     de::{DeTable, DeValue},
 };
 
-use super::{error::Problem, kind::Raw};
+use super::{error::ConfigError, value_type::RawValue};
 
 /// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum ValueOrigin {
     Default,
     /// Lines are counted from 1.
     File {
@@ -27,20 +27,20 @@ pub enum Origin {
     Set,
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for ValueOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Origin::Default => f.write_str("default"),
-            Origin::File { path, line } => write!(f, "{}:{line}", path.display()),
-            Origin::Env(variable) => write!(f, "env {variable}"),
-            Origin::Set => f.write_str("--set"),
+            ValueOrigin::Default => f.write_str("default"),
+            ValueOrigin::File { path, line } => write!(f, "{}:{line}", path.display()),
+            ValueOrigin::Env(variable) => write!(f, "env {variable}"),
+            ValueOrigin::Set => f.write_str("--set"),
         }
     }
 }
 
 /// Everything that was given to the program, before it is checked.
 #[derive(Clone, Debug, Default)]
-pub struct Sources {
+pub struct ConfigSources {
     pub file: Option<PathBuf>,
     /// Only variables that begin with [`ENV_PREFIX`] count.
     pub env: BTreeMap<String, String>,
@@ -50,17 +50,17 @@ pub struct Sources {
 
 /// A value, before it is checked.
 #[derive(Debug)]
-pub struct Found {
+pub struct Assignment {
     pub key: String,
-    pub raw: Raw,
-    pub origin: Origin,
+    pub raw: RawValue,
+    pub origin: ValueOrigin,
 }
 
 pub const ENV_PREFIX: &str = "ROLLCALL__";
 
-impl Sources {
+impl ConfigSources {
     /// The file and the `--set` arguments of a command line, and the environment of this process.
-    pub fn of_process(file: Option<PathBuf>, set: Vec<String>) -> Self {
+    pub fn from_process(file: Option<PathBuf>, set: Vec<String>) -> Self {
         // A value that is not UTF-8 is never valid. It is read all the same, so that the error names the key.
         let env = std::env::vars_os()
             .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()))
@@ -70,80 +70,80 @@ impl Sources {
     }
 
     /// All values. Later ones take precedence.
-    pub fn read(&self, problems: &mut Vec<Problem>) -> Vec<Found> {
-        let mut found = Vec::new();
+    pub fn read(&self, errors: &mut Vec<ConfigError>) -> Vec<Assignment> {
+        let mut assignments = Vec::new();
         if let Some(path) = &self.file {
             match text::read(path) {
-                Ok(text) => read_file(path, &text, &mut found, problems),
-                Err(cause) => problems.push(Problem::Unreadable { path: path.clone(), cause }),
+                Ok(text) => read_file(path, &text, &mut assignments, errors),
+                Err(cause) => errors.push(ConfigError::ReadFile { path: path.clone(), cause }),
             }
         }
         for (variable, value) in &self.env {
-            if let Some(key) = key_of(variable) {
-                found.push(Found { key, raw: Raw::Text(value.clone()), origin: Origin::Env(variable.clone()) });
+            if let Some(key) = key_from_env_var(variable) {
+                assignments.push(Assignment { key, raw: RawValue::Text(value.clone()), origin: ValueOrigin::Env(variable.clone()) });
             }
         }
         for assignment in &self.set {
             match assignment.split_once('=') {
-                Some((key, value)) => found.push(Found {
+                Some((key, value)) => assignments.push(Assignment {
                     key: key.trim().to_owned(),
-                    raw: Raw::Text(value.to_owned()),
-                    origin: Origin::Set,
+                    raw: RawValue::Text(value.to_owned()),
+                    origin: ValueOrigin::Set,
                 }),
-                None => problems.push(Problem::SetWithoutValue(assignment.clone())),
+                None => errors.push(ConfigError::SetWithoutValue(assignment.clone())),
             }
         }
-        found
+        assignments
     }
 }
 
 /// The key that an environment variable sets.
-pub fn key_of(variable: &str) -> Option<String> {
+pub fn key_from_env_var(variable: &str) -> Option<String> {
     Some(variable.strip_prefix(ENV_PREFIX)?.to_ascii_lowercase().replace("__", "."))
 }
 
-fn read_file(path: &Path, text: &str, found: &mut Vec<Found>, problems: &mut Vec<Problem>) {
+fn read_file(path: &Path, text: &str, assignments: &mut Vec<Assignment>, errors: &mut Vec<ConfigError>) {
     match DeTable::parse(text) {
-        Ok(table) => FileWalk { path, text, found }.table("", table.get_ref()),
-        Err(cause) => problems.push(Problem::NotToml { path: path.to_owned(), cause: Box::new(cause) }),
+        Ok(table) => TomlFlattener { path, text, assignments }.flatten("", table.get_ref()),
+        Err(cause) => errors.push(ConfigError::InvalidToml { path: path.to_owned(), cause: Box::new(cause) }),
     }
 }
 
-struct FileWalk<'a> {
+struct TomlFlattener<'a> {
     path: &'a Path,
     text: &'a str,
-    found: &'a mut Vec<Found>,
+    assignments: &'a mut Vec<Assignment>,
 }
 
-impl FileWalk<'_> {
-    fn table(&mut self, prefix: &str, table: &DeTable<'_>) {
-        for (name, value) in table {
+impl TomlFlattener<'_> {
+    fn flatten(&mut self, prefix: &str, flatten: &DeTable<'_>) {
+        for (name, value) in flatten {
             let key =
                 if prefix.is_empty() { name.get_ref().to_string() } else { format!("{prefix}.{}", name.get_ref()) };
             if let DeValue::Table(inner) = value.get_ref() {
-                self.table(&key, inner);
+                self.flatten(&key, inner);
             } else {
                 let line = self.text[..name.span().start].bytes().filter(|b| *b == b'\n').count() + 1;
-                let raw = self.raw(value);
-                self.found.push(Found { key, raw, origin: Origin::File { path: self.path.to_owned(), line } });
+                let raw = self.raw_value(value);
+                self.assignments.push(Assignment { key, raw, origin: ValueOrigin::File { path: self.path.to_owned(), line } });
             }
         }
     }
 
-    fn raw(&self, value: &Spanned<DeValue<'_>>) -> Raw {
+    fn raw_value(&self, value: &Spanned<DeValue<'_>>) -> RawValue {
         match value.get_ref() {
-            DeValue::String(text) => Raw::Text(text.to_string()),
-            DeValue::Boolean(value) => Raw::Bool(*value),
-            DeValue::Array(items) => Raw::List(items.iter().map(|item| self.raw(item)).collect()),
+            DeValue::String(text) => RawValue::Text(text.to_string()),
+            DeValue::Boolean(value) => RawValue::Bool(*value),
+            DeValue::Array(items) => RawValue::List(items.iter().map(|item| self.raw_value(item)).collect()),
             DeValue::Integer(number) => match i64::from_str_radix(number.as_str(), number.radix()) {
-                Ok(number) => Raw::Integer(number),
-                Err(_) => self.other(value),
+                Ok(number) => RawValue::Integer(number),
+                Err(_) => self.unsupported_value(value),
             },
-            DeValue::Float(_) | DeValue::Datetime(_) | DeValue::Table(_) => self.other(value),
+            DeValue::Float(_) | DeValue::Datetime(_) | DeValue::Table(_) => self.unsupported_value(value),
         }
     }
 
-    fn other(&self, value: &Spanned<DeValue<'_>>) -> Raw {
-        Raw::Other(self.text[value.span()].to_owned())
+    fn unsupported_value(&self, value: &Spanned<DeValue<'_>>) -> RawValue {
+        RawValue::Other(self.text[value.span()].to_owned())
     }
 }

@@ -11,9 +11,9 @@ mod sinks;
 mod stored;
 mod system;
 
-pub use super::key::{Change, Key};
+pub use super::key::{ReloadBehavior, KeySpec};
 use super::key::{bytes, count, key, live, ms, seed};
-use super::kind::Kind;
+use super::value_type::ValueType;
 use super::units::{HOUR, KIB, MIB, MINUTE, SECOND};
 
 /// With one second more, a session would never expire [MQTT 5.0 §3.1.2.11.2].
@@ -105,7 +105,7 @@ pub const SECTIONS: [(&str, &str); 26] = [
 ];
 
 /// All keys.
-pub fn keys() -> impl Iterator<Item = &'static Key> {
+pub fn keys() -> impl Iterator<Item = &'static KeySpec> {
     let groups = [
         KEYS,
         listeners::KEYS,
@@ -121,22 +121,22 @@ pub fn keys() -> impl Iterator<Item = &'static Key> {
     groups.into_iter().flatten()
 }
 
-const KEYS: &[Key] = &[
+const KEYS: &[KeySpec] = &[
     key(
         "node.name",
-        Kind::Name,
+        ValueType::Name,
         "node-0",
         "The name of this node. It must be unique in the cluster, and stay the same after a restart.",
     ),
     key(
         "node.data_dir",
-        Kind::Path,
+        ValueType::Path,
         "./rollcall-data",
         "The directory in which this node stores its data. Each node needs its own.",
     ),
     key(
         "node.advertise_mqtt",
-        Kind::OptionalAddress,
+        ValueType::OptionalAddress,
         "",
         "The address at which clients reach this node. Events contain it as `node`, and clients are sent to it while \
          another node drains. Not set: the address of the first listener. If that one listens on all addresses: the \
@@ -151,7 +151,7 @@ const KEYS: &[Key] = &[
     ),
     key(
         "node.place",
-        Kind::OptionalName,
+        ValueType::OptionalName,
         "",
         "The name of the machine or pod on which the node runs. If the node was removed from the cluster and is then \
          started in another place, it joins again: it empties its `data_dir` and exits, and is a new node at its next \
@@ -159,7 +159,7 @@ const KEYS: &[Key] = &[
     ),
     key(
         "node.zone",
-        Kind::OptionalName,
+        ValueType::OptionalName,
         "",
         "The zone in which the node runs: a group of machines that can fail together. The voters and the replicas of each \
          shard are spread over the zones. With three zones or more, the cluster survives the loss of any one.",
@@ -173,13 +173,13 @@ const KEYS: &[Key] = &[
     ),
     key(
         "node.secrets_key",
-        Kind::Secret,
+        ValueType::Secret,
         "",
         "The key that encrypts the secrets of sinks (signing secrets, headers, URLs with a query) in the registry and \
          in backups. It needs at least 32 characters, and must be the same on all nodes. Not set: these secrets are \
          stored without encryption. They are never shown in either case.",
     ),
-    key("node.secrets_key_file", Kind::OptionalPath, "", "A file that contains the key of `node.secrets_key`."),
+    key("node.secrets_key_file", ValueType::OptionalPath, "", "A file that contains the key of `node.secrets_key`."),
     live(
         "session.connect_timeout",
         ms(100, 10 * MINUTE),
@@ -188,7 +188,7 @@ const KEYS: &[Key] = &[
     ),
     live(
         "session.expiry_max",
-        Kind::DurationLimit { min: SECOND, max: SESSION_LONGEST },
+        ValueType::DurationLimit { min: SECOND, max: SESSION_LONGEST },
         "unlimited",
         "How long a session may exist without a connection. If a client asks for a longer time, its session ends \
          after this one, and 5.0 clients are told so. The persistent sessions of 3.x clients also end after this \
@@ -230,13 +230,13 @@ const KEYS: &[Key] = &[
     ),
     seed(
         "limits.max_connections",
-        Kind::Limit { min: 0 },
+        ValueType::Limit { min: 0 },
         "unlimited",
         "How many connections the whole cluster may have. This limit is exact.",
     ),
     seed(
         "limits.max_connections_per_node",
-        Kind::Limit { min: 0 },
+        ValueType::Limit { min: 0 },
         "unlimited",
         "How many connections each node may have. This limit is exact.",
     ),

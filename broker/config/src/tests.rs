@@ -2,22 +2,22 @@ use std::{fs, path::Path, time::Duration};
 
 use super::*;
 
-fn from_set(set: &[&str]) -> Result<Effective, Problems> {
-    Effective::load(&Sources { set: set.iter().map(ToString::to_string).collect(), ..Sources::default() })
+fn from_set(set: &[&str]) -> Result<EffectiveConfig, ConfigErrors> {
+    EffectiveConfig::load(&ConfigSources { set: set.iter().map(ToString::to_string).collect(), ..ConfigSources::default() })
 }
 
-fn refusal(set: &[&str]) -> String {
+fn error_text(set: &[&str]) -> String {
     from_set(set).unwrap_err().to_string()
 }
 
-fn file(dir: &tempfile::TempDir, text: &str) -> Sources {
+fn file_source(dir: &tempfile::TempDir, text: &str) -> ConfigSources {
     let path = dir.path().join("rollcall.toml");
     fs::write(&path, text).unwrap();
-    Sources { file: Some(path), ..Sources::default() }
+    ConfigSources { file: Some(path), ..ConfigSources::default() }
 }
 
 #[test]
-fn nothing_given_is_a_single_node_on_loopback() {
+fn defaults_are_a_single_node_on_loopback() {
     let effective = from_set(&[]).unwrap();
     assert!(effective.is_default());
     let config = effective.config;
@@ -32,25 +32,25 @@ fn nothing_given_is_a_single_node_on_loopback() {
 }
 
 #[test]
-fn every_key_reaches_a_typed_field() {
-    let sample = |key: &table::Key| match key.kind {
-        kind::Kind::Secret | kind::Kind::Password => key.name,
-        kind::Kind::OptionalAddress => "broker.example:1883",
-        kind::Kind::OptionalBind => "127.0.0.1:8443",
-        kind::Kind::OptionalUrl => "https://example.org",
-        kind::Kind::OptionalPath => "file.pem",
-        kind::Kind::OptionalName | kind::Kind::OptionalText | kind::Kind::Texts => "rack-7",
-        kind::Kind::Limit { .. } => "100",
-        kind::Kind::SizeLimit { .. } => "100KiB",
-        kind::Kind::DurationLimit { .. } => "7d",
+fn every_key_deserializes_into_its_field() {
+    let sample = |key: &table::KeySpec| match key.value_type {
+        value_type::ValueType::Secret | value_type::ValueType::Password => key.name,
+        value_type::ValueType::OptionalAddress => "broker.example:1883",
+        value_type::ValueType::OptionalBind => "127.0.0.1:8443",
+        value_type::ValueType::OptionalUrl => "https://example.org",
+        value_type::ValueType::OptionalPath => "file.pem",
+        value_type::ValueType::OptionalName | value_type::ValueType::OptionalText | value_type::ValueType::Texts => "rack-7",
+        value_type::ValueType::Limit { .. } => "100",
+        value_type::ValueType::SizeLimit { .. } => "100KiB",
+        value_type::ValueType::DurationLimit { .. } => "7d",
         _ => key.default,
     };
     let mut set: Vec<String> =
         table::keys().map(|key| format!("{}={}", key.name.replace("NAME", "tcp"), sample(key))).collect();
     set.extend(["listeners.tcp.type=tls".into(), "listeners.tcp.tls.client_auth=optional".into()]);
     set.push("http.oidc.session_key=0123456789abcdef0123456789abcdef".into());
-    let effective = Effective::load(&Sources { set, ..Sources::default() }).unwrap();
-    assert!(effective.settings.values().all(|setting| setting.origin == Origin::Set));
+    let effective = EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).unwrap();
+    assert!(effective.settings.values().all(|setting| setting.origin == ValueOrigin::Set));
     assert_eq!(effective.config.limits.max_connections_per_node, Some(100));
 }
 
@@ -65,15 +65,15 @@ fn every_key_belongs_to_a_section_of_the_reference() {
 #[test]
 fn set_wins_over_env_wins_over_file_wins_over_default() {
     let dir = tempfile::tempdir().unwrap();
-    let mut sources = file(&dir, "[drain]\nrate = 1\n[inbox]\nmax_messages = 1\n[session]\nreceive_maximum = 1\n");
+    let mut sources = file_source(&dir, "[drain]\nrate = 1\n[inbox]\nmax_messages = 1\n[session]\nreceive_maximum = 1\n");
     sources.env.insert("ROLLCALL__INBOX__MAX_MESSAGES".into(), "2".into());
     sources.env.insert("ROLLCALL__SESSION__RECEIVE_MAXIMUM".into(), "2".into());
     sources.set = vec!["session.receive_maximum=2".into(), "session.receive_maximum=3".into()];
-    let effective = Effective::load(&sources).unwrap();
+    let effective = EffectiveConfig::load(&sources).unwrap();
     assert_eq!(effective.config.drain.rate, 1);
     assert_eq!(effective.config.inbox.max_messages, 2);
     assert_eq!(effective.config.session.receive_maximum, 3);
-    assert_eq!(effective.config.events.retention, 1_000_000);
+    assert_eq!(effective.config.events.max_stored, 1_000_000);
     let origin = |key: &str| effective.settings[key].origin.to_string();
     assert!(origin("drain.rate").ends_with("rollcall.toml:2"), "{}", origin("drain.rate"));
     assert_eq!(origin("inbox.max_messages"), "env ROLLCALL__INBOX__MAX_MESSAGES");
@@ -82,43 +82,43 @@ fn set_wins_over_env_wins_over_file_wins_over_default() {
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_the_nearest_right_one() {
-    let text = refusal(&["cluster.lesae=7s"]);
+fn unknown_key_error_suggests_nearest_key() {
+    let text = error_text(&["cluster.lesae=7s"]);
     assert_eq!(text, "unknown key cluster.lesae (--set); did you mean cluster.lease?");
-    let text = refusal(&["lease=7s"]);
+    let text = error_text(&["lease=7s"]);
     assert!(text.ends_with("did you mean cluster.lease?"), "{text}");
-    let text = refusal(&["drain.zzz=7s"]);
+    let text = error_text(&["drain.zzz=7s"]);
     assert_eq!(text, "unknown key drain.zzz (--set) Allowed here: drain.rate, drain.timeout");
 }
 
 #[test]
-fn an_unknown_key_in_a_file_or_the_environment_says_where() {
+fn unknown_key_error_names_its_origin() {
     let dir = tempfile::tempdir().unwrap();
-    let mut sources = file(&dir, "[listeners.mqtt]\n\nbnid = \"127.0.0.1:1\"\n");
+    let mut sources = file_source(&dir, "[listeners.mqtt]\n\nbnid = \"127.0.0.1:1\"\n");
     sources.env.insert("ROLLCALL__HTTP__TOCKEN".into(), "x".into());
-    let text = Effective::load(&sources).unwrap_err().to_string();
+    let text = EffectiveConfig::load(&sources).unwrap_err().to_string();
     assert!(text.contains("rollcall.toml:3); did you mean listeners.mqtt.bind?"), "{text}");
     assert!(text.contains("http.tocken (env ROLLCALL__HTTP__TOCKEN); did you mean http.token?"), "{text}");
 }
 
 #[test]
-fn a_wrong_value_is_refused_with_what_is_allowed() {
-    let text = refusal(&["cluster.lease=7"]);
+fn invalid_value_error_lists_allowed_values() {
+    let text = error_text(&["cluster.lease=7"]);
     assert!(text.starts_with("cluster.lease = \"7\" (--set): allowed is a duration from 300ms to 2m"), "{text}");
-    let text = refusal(&["events.node=adress"]);
+    let text = error_text(&["events.node=adress"]);
     assert_eq!(text, "events.node = \"adress\" (--set): allowed is address or name; did you mean address?");
-    let text = refusal(&["listeners.tcp.type=udp"]);
+    let text = error_text(&["listeners.tcp.type=udp"]);
     assert_eq!(text, "listeners.tcp.type = \"udp\" (--set): allowed is tcp or tls or ws or wss");
-    let text = refusal(&["cluster=3"]);
+    let text = error_text(&["cluster=3"]);
     assert!(text.starts_with("cluster (--set) is a section, not a key: give one of cluster.batch_commands"), "{text}");
-    let text = refusal(&["listeners.Tcp.bind=127.0.0.1:1"]);
+    let text = error_text(&["listeners.Tcp.bind=127.0.0.1:1"]);
     assert!(text.starts_with("listener name `Tcp`"), "{text}");
-    assert!(refusal(&["nonsense"]).contains("--set section.key=value"));
+    assert!(error_text(&["nonsense"]).contains("--set section.key=value"));
 }
 
 #[test]
-fn everything_that_is_wrong_is_told_at_once() {
-    let text = refusal(&["cluster.lesae=7s", "drain.rate=-1", "http.bind=nowhere"]);
+fn all_errors_are_reported_together() {
+    let text = error_text(&["cluster.lesae=7s", "drain.rate=-1", "http.bind=nowhere"]);
     assert_eq!(text.lines().count(), 3, "{text}");
 }
 
@@ -126,46 +126,46 @@ fn everything_that_is_wrong_is_told_at_once() {
 fn values_of_the_wrong_toml_type_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let sources =
-        file(&dir, "[drain]\nrate = 1.5\n[cluster]\nname = 7\npeers = [1]\n[access]\nanonymous = \"maybe\"\n");
-    let text = Effective::load(&sources).unwrap_err().to_string();
-    for wrong in ["drain.rate = 1.5", "cluster.name = 7", "cluster.peers = [1]", "access.anonymous = \"maybe\""] {
-        assert!(text.contains(wrong), "{text}");
+        file_source(&dir, "[drain]\nrate = 1.5\n[cluster]\nname = 7\npeers = [1]\n[access]\nanonymous = \"maybe\"\n");
+    let text = EffectiveConfig::load(&sources).unwrap_err().to_string();
+    for expected in ["drain.rate = 1.5", "cluster.name = 7", "cluster.peers = [1]", "access.anonymous = \"maybe\""] {
+        assert!(text.contains(expected), "{text}");
     }
 }
 
 #[test]
 fn leases_out_of_order_are_refused() {
-    let text = refusal(&["cluster.lease=10s"]);
+    let text = error_text(&["cluster.lease=10s"]);
     assert_eq!(text, "cluster.lease = \"10s\" (--set): must be below cluster.node_timeout = \"10s\"");
-    let text = refusal(&["cluster.route_lease=8s"]);
+    let text = error_text(&["cluster.route_lease=8s"]);
     assert!(text.contains("must be below cluster.lease = \"7s\""), "{text}");
-    let text = refusal(&["cluster.election=1s"]);
+    let text = error_text(&["cluster.election=1s"]);
     assert!(text.starts_with("cluster.route_lease = \"2s\" (default): must be at least 3 times"), "{text}");
-    let text = refusal(&["cluster.heartbeat=300ms"]);
+    let text = error_text(&["cluster.heartbeat=300ms"]);
     assert!(text.contains("must be below cluster.election"), "{text}");
 }
 
 #[test]
-fn what_cannot_work_together_is_refused() {
-    let text = refusal(&["http.bind=0.0.0.0:1883", "http.open=true"]);
+fn conflicting_values_are_rejected() {
+    let text = error_text(&["http.bind=0.0.0.0:1883", "http.open=true"]);
     assert!(
         text.contains("listeners.tcp.bind = \"127.0.0.1:1883\" (default): is already taken by http.bind"),
         "{text}"
     );
-    let packet = |set: &[&str]| from_set(set).unwrap().config.listeners["tcp"].max_packet;
+    let packet = |set: &[&str]| from_set(set).unwrap().config.listeners["tcp"].max_packet_size;
     assert_eq!(packet(&[]), 2 << 20);
     assert_eq!(
         packet(&["inbox.max_bytes=1MiB"]),
         256 << 10,
         "what was right before there were larger packets is still"
     );
-    let text = refusal(&["listeners.tcp.max_packet=8MiB"]);
+    let text = error_text(&["listeners.tcp.max_packet=8MiB"]);
     assert!(text.contains("must not be above inbox.max_bytes"), "{text}");
-    let text = refusal(&["listeners.tcp.keep_alive_min=60s", "listeners.tcp.keep_alive_max=30s"]);
+    let text = error_text(&["listeners.tcp.keep_alive_min=60s", "listeners.tcp.keep_alive_max=30s"]);
     assert!(text.contains("must not be above listeners.tcp.keep_alive_max"), "{text}");
-    let text = refusal(&["cluster.peers=0.0.0.0:7400,b:7400", "cluster.rpc_bind=0.0.0.0:7400"]);
+    let text = error_text(&["cluster.peers=0.0.0.0:7400,b:7400", "cluster.rpc_bind=0.0.0.0:7400"]);
     assert!(text.contains("node.name is not set") && text.contains("cluster.rpc_advertise is not set"), "{text}");
-    let text = refusal(&["cluster.peers=a:7400,a:7400", "node.name=a"]);
+    let text = error_text(&["cluster.peers=a:7400,a:7400", "node.name=a"]);
     assert!(text.contains("must list this node too"), "{text}");
 }
 
@@ -176,73 +176,73 @@ fn a_peer_that_is_listed_twice_counts_once() {
 }
 
 #[test]
-fn the_schema_knows_every_key_and_when_it_comes_into_force() {
-    let schema = schema();
+fn schema_has_every_key_with_its_reload_behavior() {
+    let schema = json_schema();
     for key in table::keys() {
         let path = key.name.replace('.', "/properties/").replace("/properties/NAME", "/additionalProperties");
         let of = schema.pointer(&format!("/properties/{path}")).unwrap_or_else(|| panic!("{}", key.name));
-        assert_eq!(of["x-change"], key.change.word(), "{}", key.name);
+        assert_eq!(of["x-change"], key.reload_behavior.as_str(), "{}", key.name);
     }
 }
 
 #[test]
-fn what_a_listener_cannot_do_without_its_other_keys_is_refused() {
-    let text = refusal(&["listeners.a.type=tls", "listeners.a.tls.cert=c.pem"]);
+fn listener_keys_require_their_dependencies() {
+    let text = error_text(&["listeners.a.type=tls", "listeners.a.tls.cert=c.pem"]);
     assert!(text.contains("listeners.a.tls.key is not set"), "{text}");
-    let text = refusal(&["listeners.a.type=ws", "listeners.a.tls.cert=c.pem"]);
+    let text = error_text(&["listeners.a.type=ws", "listeners.a.tls.cert=c.pem"]);
     assert!(text.contains("is for listeners of type tls and wss"), "{text}");
     let tls = ["listeners.a.type=wss", "listeners.a.tls.cert=c.pem", "listeners.a.tls.key=k.pem"];
     assert!(from_set(&tls).is_ok());
     assert!(from_set(&[&tls[..], &["listeners.a.tls.client_auth=required"]].concat()).is_ok(), "by the registry");
-    let text = refusal(&[&tls[..], &["listeners.a.tls.client_ca=ca.pem"]].concat());
+    let text = error_text(&[&tls[..], &["listeners.a.tls.client_ca=ca.pem"]].concat());
     assert!(text.contains("client_ca") && text.contains("client_auth = none"), "{text}");
-    let text = refusal(&["listeners.a.tls.client_auth=required"]);
+    let text = error_text(&["listeners.a.tls.client_auth=required"]);
     assert!(text.contains("is for listeners of type tls and wss") && !text.contains("client_ca"), "{text}");
-    let text = refusal(&["listeners.a.proxy_protocol=v2"]);
+    let text = error_text(&["listeners.a.proxy_protocol=v2"]);
     assert!(text.contains("listeners.a.trusted_proxies is not set"), "{text}");
     assert!(from_set(&["listeners.a.proxy_protocol=v2", "listeners.a.trusted_proxies=10.0.0.0/8"]).is_ok());
 }
 
 #[test]
-fn nodes_speak_tls_or_stay_on_loopback_or_are_told_to_speak_plainly() {
+fn non_loopback_rpc_requires_tls_or_plaintext_opt_in() {
     let wide = ["cluster.rpc_bind=0.0.0.0:7400", "cluster.rpc_advertise=node-0.example:7400"];
-    let text = refusal(&wide);
+    let text = error_text(&wide);
     assert!(text.contains("cluster.rpc_bind") && text.contains("cluster.plaintext = true"), "{text}");
     assert!(from_set(&[&wide[..], &["cluster.plaintext=true"]].concat()).is_ok());
     let tls = ["cluster.tls.ca=ca.pem", "cluster.tls.cert=c.pem", "cluster.tls.key=k.pem"];
     assert!(from_set(&[&wide[..], &tls].concat()).is_ok());
-    let text = refusal(&[&wide[..], &tls, &["cluster.plaintext=true"]].concat());
+    let text = error_text(&[&wide[..], &tls, &["cluster.plaintext=true"]].concat());
     assert!(text.contains("cluster.plaintext") && text.contains("contradicts cluster.tls"), "{text}");
-    let text = refusal(&[&wide[..], &tls[..2]].concat());
+    let text = error_text(&[&wide[..], &tls[..2]].concat());
     assert!(text.contains("cluster.tls.key is not set") && text.contains("belong together"), "{text}");
 }
 
 #[test]
-fn http_is_open_to_others_only_where_that_is_said() {
+fn non_loopback_http_requires_token_or_opt_in() {
     let wide = "http.bind=0.0.0.0:8080";
-    let text = refusal(&[wide]);
+    let text = error_text(&[wide]);
     assert!(text.contains("http.bind") && text.contains("set http.token, or http.open = true"), "{text}");
     for token in ["http.open=true", "http.token=a", "http.viewer_token=a", "http.metrics_token=a"] {
         assert!(from_set(&[wide, token]).is_ok(), "{token}");
     }
-    let text = refusal(&["http.token=s3cret", "http.metrics_token=s3cret"]);
+    let text = error_text(&["http.token=s3cret", "http.metrics_token=s3cret"]);
     assert!(text.contains("http.metrics_token") && text.contains("the same as http.token"), "{text}");
     assert!(!text.contains("s3cret"), "{text}");
 }
 
 #[test]
-fn signing_in_at_a_provider_needs_what_all_nodes_share() {
-    let text = refusal(&["http.oidc.issuer=http://login.example.org", "http.oidc.session_key=short"]);
-    for wrong in [
+fn oidc_requires_https_client_id_session_key_and_roles() {
+    let text = error_text(&["http.oidc.issuer=http://login.example.org", "http.oidc.session_key=short"]);
+    for expected in [
         "http.oidc.issuer",
         "must begin with https://",
         "http.oidc.client_id is not set",
         "at least 32",
         "http.oidc.admins",
     ] {
-        assert!(text.contains(wrong), "{wrong}: {text}");
+        assert!(text.contains(expected), "{expected}: {text}");
     }
-    assert!(refusal(&["http.oidc.issuer=https://login.example.org"]).contains("`openssl rand -hex 32` makes one"));
+    assert!(error_text(&["http.oidc.issuer=https://login.example.org"]).contains("`openssl rand -hex 32` makes one"));
     let good = [
         "http.bind=0.0.0.0:8080",
         "http.oidc.issuer=http://localhost:5556/dex",
@@ -251,11 +251,11 @@ fn signing_in_at_a_provider_needs_what_all_nodes_share() {
         "http.oidc.viewers=Plant 7, staff",
     ];
     assert_eq!(from_set(&good).unwrap().config.http.oidc.viewers, ["Plant 7", "staff"]);
-    assert!(refusal(&["http.oidc.issuer=http://localhost@login.example.org"]).contains("must begin with https://"));
+    assert!(error_text(&["http.oidc.issuer=http://localhost@login.example.org"]).contains("must begin with https://"));
 }
 
 #[test]
-fn a_named_listener_takes_the_place_of_the_default_one() {
+fn named_listener_replaces_default_listener() {
     let effective = from_set(&["listeners.plant-7.bind=127.0.0.1:1884"]).unwrap();
     assert_eq!(effective.config.listeners.keys().collect::<Vec<_>>(), ["plant-7"]);
     assert_eq!(effective.config.listeners["plant-7"].max_qos, 2);
@@ -274,38 +274,38 @@ fn the_printed_configuration_names_origins_and_hides_secrets() {
 }
 
 #[test]
-fn the_printed_configuration_reads_back_without_its_secrets_or_with_them() {
+fn printed_configuration_includes_secrets_only_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let first = from_set(&["http.token=s3cret"]).unwrap();
-    let read = |text: String| Effective::load(&file(&dir, &text)).unwrap().config.http.token.map(|it| it.to_string());
+    let read = |text: String| EffectiveConfig::load(&file_source(&dir, &text)).unwrap().config.http.token.map(|it| it.to_string());
     assert_eq!(read(first.to_string()), None);
     assert_eq!(read(format!("{first:#}")), Some("s3cret".to_owned()));
-    let text = refusal(&["http.token=<redacted>"]);
+    let text = error_text(&["http.token=<redacted>"]);
     assert!(text.contains("http.token") && text.contains("but not <redacted>"), "{text}");
 }
 
 #[test]
-fn the_printed_configuration_reads_back_as_the_same() {
+fn printed_configuration_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let first = from_set(&["cluster.peers=a:7400,127.0.0.1:7400", "node.name=a", "listeners.tcp.keep_alive_grace=+5s"])
         .unwrap();
-    let second = Effective::load(&file(&dir, &first.to_string())).unwrap();
+    let second = EffectiveConfig::load(&file_source(&dir, &first.to_string())).unwrap();
     assert_eq!(format!("{:?}", first.config), format!("{:?}", second.config));
 }
 
 #[test]
-fn a_refused_secret_is_not_shown() {
-    let text = refusal(&["http.token=my secret"]);
+fn invalid_secret_is_redacted_in_error() {
+    let text = error_text(&["http.token=my secret"]);
     assert!(text.contains("http.token") && !text.contains("my secret"), "{text}");
 }
 
 #[test]
-fn the_reference_in_docs_is_the_one_the_program_has() {
+fn configuration_reference_is_up_to_date() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
     if std::env::var_os("UPDATE").is_some() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(&path, reference()).unwrap();
+        fs::write(&path, markdown_reference()).unwrap();
     }
     let written = fs::read_to_string(&path).unwrap_or_default();
-    assert!(written == reference(), "docs/configuration.md is stale: run UPDATE=1 cargo nextest run -p rollcall");
+    assert!(written == markdown_reference(), "docs/configuration.md is stale: run UPDATE=1 cargo nextest run -p rollcall");
 }

@@ -11,134 +11,134 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration}
 
 use serde::Deserialize;
 
-pub use access::{Access, AccessDefault, Authenticator, Jwt, JwtFrom, Ocsp, Sas};
-pub use bridges::Bridge;
-pub use secret::Secret;
-pub use stored::{Disk, Inbox, Overflow, Retained, WhenLow};
-pub use system::SystemTopics;
-pub use web::{DeviceHttp, Devices, Oidc, ServerTls};
+pub use access::{AccessSection, AccessDefault, HttpAuthSection, JwtSection, JwtLocation, OcspMode, SasSection};
+pub use bridges::BridgeSection;
+pub use secret::SecretString;
+pub use stored::{DiskSection, InboxSection, InboxOverflowAction, RetainedSection, LowSpaceAction};
+pub use system::SystemTopicsSection;
+pub use web::{DeviceHttpSection, DevicesSection, OidcSection, HttpTlsSection};
 
 use super::{
-    grace::KeepAliveGrace,
+    keep_alive::KeepAliveGrace,
     units::{duration, duration_if_any, durations, size, size_if_any},
 };
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    pub node: Node,
-    pub http: Http,
-    pub listeners: BTreeMap<String, Listener>,
-    pub cluster: Cluster,
-    pub session: Session,
-    pub limits: Limits,
-    pub access: Access,
-    pub inbox: Inbox,
-    pub retained: Retained,
-    pub disk: Disk,
-    pub events: Events,
-    pub sinks: Sinks,
+    pub node: NodeSection,
+    pub http: HttpSection,
+    pub listeners: BTreeMap<String, ListenerSection>,
+    pub cluster: ClusterSection,
+    pub session: SessionSection,
+    pub limits: LimitsSection,
+    pub access: AccessSection,
+    pub inbox: InboxSection,
+    pub retained: RetainedSection,
+    pub disk: DiskSection,
+    pub events: EventsSection,
+    pub sinks: SinksSection,
     #[serde(default)]
-    pub bridges: BTreeMap<String, Bridge>,
-    pub system_topics: SystemTopics,
-    pub device_http: DeviceHttp,
-    pub devices: Devices,
-    pub drain: Drain,
+    pub bridges: BTreeMap<String, BridgeSection>,
+    pub system_topics: SystemTopicsSection,
+    pub device_http: DeviceHttpSection,
+    pub devices: DevicesSection,
+    pub drain: DrainSection,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Node {
+pub struct NodeSection {
     pub name: String,
     pub data_dir: PathBuf,
     pub advertise_mqtt: Option<String>,
     #[serde(deserialize_with = "duration")]
-    pub reload: Duration,
-    pub place: Option<String>,
+    pub reload_interval: Duration,
+    pub host_id: Option<String>,
     pub zone: Option<String>,
     #[serde(deserialize_with = "duration")]
     pub exit_delay: Duration,
-    pub secrets_key: Option<Secret>,
+    pub secrets_key: Option<SecretString>,
     pub secrets_key_file: Option<PathBuf>,
     pub connect_rate: Option<u64>,
     pub publish_rate: Option<u64>,
     #[serde(default, deserialize_with = "size_if_any")]
-    pub publish_bytes: Option<u64>,
+    pub publish_byte_rate: Option<u64>,
 }
 
 /// Limits for each second. `None`: no limit.
 #[derive(Clone, Copy, Debug)]
-pub struct Rates {
+pub struct RateLimits {
     pub connect_rate: Option<u64>,
     pub publish_rate: Option<u64>,
     /// In bytes.
-    pub publish_bytes: Option<u64>,
+    pub publish_byte_rate: Option<u64>,
 }
 
-impl Node {
-    pub fn rates(&self) -> Rates {
-        let Node { connect_rate, publish_rate, publish_bytes, .. } = *self;
-        Rates { connect_rate, publish_rate, publish_bytes }
+impl NodeSection {
+    pub fn rate_limits(&self) -> RateLimits {
+        let NodeSection { connect_rate, publish_rate, publish_byte_rate, .. } = *self;
+        RateLimits { connect_rate, publish_rate, publish_byte_rate }
     }
 }
 
-impl Listener {
+impl ListenerSection {
     /// Whether clients may connect without credentials.
-    pub fn allows_anonymous(&self, access: &Access) -> bool {
+    pub fn allows_anonymous(&self, access: &AccessSection) -> bool {
         self.anonymous.unwrap_or(access.anonymous)
     }
 
     /// For all its clients together.
-    pub fn rates(&self) -> Rates {
-        let Listener { connect_rate, publish_rate, publish_bytes, .. } = *self;
-        Rates { connect_rate, publish_rate, publish_bytes }
+    pub fn rate_limits(&self) -> RateLimits {
+        let ListenerSection { connect_rate, publish_rate, publish_byte_rate, .. } = *self;
+        RateLimits { connect_rate, publish_rate, publish_byte_rate }
     }
 
     /// For each of its clients.
-    pub fn client_rates(&self) -> Rates {
+    pub fn client_rate_limits(&self) -> RateLimits {
         let publish_rate = self.client_publish_rate;
-        let publish_bytes = self.client_publish_bytes;
-        Rates { connect_rate: None, publish_rate, publish_bytes }
+        let publish_byte_rate = self.client_publish_byte_rate;
+        RateLimits { connect_rate: None, publish_rate, publish_byte_rate }
     }
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Http {
+pub struct HttpSection {
     pub bind: SocketAddr,
     pub url: Option<String>,
-    pub token: Option<Secret>,
-    pub operator_token: Option<Secret>,
-    pub viewer_token: Option<Secret>,
-    pub metrics_token: Option<Secret>,
+    pub token: Option<SecretString>,
+    pub operator_token: Option<SecretString>,
+    pub viewer_token: Option<SecretString>,
+    pub metrics_token: Option<SecretString>,
     pub api_keys_file: Option<PathBuf>,
-    pub open: bool,
+    pub allow_unauthenticated: bool,
     #[serde(deserialize_with = "duration")]
-    pub session: Duration,
-    pub tls: ServerTls,
-    pub oidc: Oidc,
+    pub session_ttl: Duration,
+    pub tls: HttpTlsSection,
+    pub oidc: OidcSection,
     pub max_connections: usize,
-    pub max_followers: usize,
+    pub max_event_streams: usize,
     #[serde(deserialize_with = "duration")]
-    pub history: Duration,
+    pub history_retention: Duration,
     pub grafana_url: Option<String>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Listener {
+pub struct ListenerSection {
     pub r#type: ListenerType,
     pub bind: SocketAddr,
-    pub dialect: Dialect,
+    pub dialect: ListenerDialect,
     /// For WebSocket clients.
     pub path: String,
     pub proxy_protocol: ProxyProtocol,
     pub trusted_proxies: Vec<String>,
-    pub tls: ListenerTls,
-    pub authentication: Vec<Method>,
+    pub tls: ListenerTlsSection,
+    pub authentication: Vec<AuthenticationMethod>,
     /// `None`: `access.anonymous` decides.
     pub anonymous: Option<bool>,
-    pub unknown_username: UnknownUsername,
+    pub unknown_username: UnknownUsernameAction,
     pub users_file: Option<PathBuf>,
     pub acl_file: Option<PathBuf>,
     pub max_connections: usize,
@@ -153,28 +153,28 @@ pub struct Listener {
     pub keep_alive_grace: KeepAliveGrace,
     /// In bytes.
     #[serde(deserialize_with = "size")]
-    pub max_packet: u64,
-    pub oversize: Oversize,
+    pub max_packet_size: u64,
+    pub oversize_action: OversizeAction,
     pub max_qos: u8,
     pub retain: bool,
-    pub max_filters: usize,
+    pub max_subscriptions: usize,
     #[serde(deserialize_with = "size")]
-    pub max_filter_bytes: u64,
+    pub max_subscription_bytes: u64,
     pub max_topic_levels: usize,
     pub connect_rate: Option<u64>,
     pub publish_rate: Option<u64>,
     #[serde(default, deserialize_with = "size_if_any")]
-    pub publish_bytes: Option<u64>,
+    pub publish_byte_rate: Option<u64>,
     pub client_publish_rate: Option<u64>,
     #[serde(default, deserialize_with = "size_if_any")]
-    pub client_publish_bytes: Option<u64>,
-    pub publish_excess: Excess,
+    pub client_publish_byte_rate: Option<u64>,
+    pub rate_limit_action: RateLimitAction,
 }
 
 /// The kind of clients that a listener is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Dialect {
+pub enum ListenerDialect {
     Standard,
     Alibaba,
     Tencent,
@@ -183,7 +183,7 @@ pub enum Dialect {
 /// What happens to a client that publishes faster than it may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Excess {
+pub enum RateLimitAction {
     Wait,
     Disconnect,
 }
@@ -206,7 +206,7 @@ impl ListenerType {
 /// A way in which clients prove who they are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Method {
+pub enum AuthenticationMethod {
     Password,
     Jwt,
     Sas,
@@ -224,7 +224,7 @@ pub enum ProxyProtocol {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ListenerTls {
+pub struct ListenerTlsSection {
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,
     pub chain: Option<PathBuf>,
@@ -235,7 +235,7 @@ pub struct ListenerTls {
     pub client_cert_authenticates: bool,
     pub username_from: UsernameSource,
     #[serde(deserialize_with = "duration")]
-    pub reload: Duration,
+    pub reload_interval: Duration,
 }
 
 /// Where the username of a client with a certificate comes from.
@@ -250,7 +250,7 @@ pub enum UsernameSource {
 /// What happens to a client that needs no credentials, but gives a username that no method knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum UnknownUsername {
+pub enum UnknownUsernameAction {
     Anonymous,
     Refuse,
     Trust,
@@ -268,7 +268,7 @@ pub enum ClientAuth {
 /// What happens when a packet is larger than `max_packet`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Oversize {
+pub enum OversizeAction {
     Drop,
     Disconnect,
 }
@@ -282,30 +282,30 @@ pub enum ClientIdPolicy {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ClusterTls {
+pub struct ClusterTlsSection {
     pub ca: Option<PathBuf>,
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,
     #[serde(deserialize_with = "duration")]
-    pub reload: Duration,
+    pub reload_interval: Duration,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Cluster {
+pub struct ClusterSection {
     pub name: String,
     pub peers: Vec<String>,
     pub rpc_bind: SocketAddr,
     pub rpc_advertise: Option<String>,
-    pub tls: ClusterTls,
+    pub tls: ClusterTlsSection,
     pub plaintext: bool,
     pub shards: u32,
     pub replicas: u32,
     pub voters: usize,
     #[serde(deserialize_with = "duration")]
-    pub heartbeat: Duration,
+    pub heartbeat_interval: Duration,
     #[serde(deserialize_with = "duration")]
-    pub election: Duration,
+    pub election_timeout: Duration,
     #[serde(deserialize_with = "duration")]
     pub route_lease: Duration,
     #[serde(deserialize_with = "duration")]
@@ -314,12 +314,12 @@ pub struct Cluster {
     pub node_timeout: Duration,
     #[serde(deserialize_with = "duration")]
     pub batch_interval: Duration,
-    pub batch_commands: usize,
-    pub queue: usize,
-    pub shard_queue: usize,
+    pub max_batch_commands: usize,
+    pub max_pending_commands: usize,
+    pub max_pending_shard_commands: usize,
     /// In bytes.
     #[serde(deserialize_with = "size")]
-    pub shard_queue_bytes: u64,
+    pub max_pending_shard_bytes: u64,
     #[serde(deserialize_with = "duration")]
     pub claim_timeout: Duration,
     pub link_window: usize,
@@ -328,15 +328,15 @@ pub struct Cluster {
     pub link_window_bytes: u64,
     #[serde(deserialize_with = "duration")]
     pub rpc_timeout: Duration,
-    pub reap_batch: u32,
+    pub reap_batch_size: u32,
     /// In bytes of log.
     #[serde(deserialize_with = "size")]
-    pub snapshot_after: u64,
+    pub snapshot_threshold: u64,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Session {
+pub struct SessionSection {
     #[serde(deserialize_with = "duration")]
     pub connect_timeout: Duration,
     #[serde(default, deserialize_with = "duration_if_any")]
@@ -344,7 +344,7 @@ pub struct Session {
     pub receive_maximum: u16,
     pub max_inflight: u16,
     pub topic_alias_maximum: u16,
-    pub topic_aliases_sent: u16,
+    pub max_outbound_topic_aliases: u16,
     /// In bytes.
     #[serde(deserialize_with = "size")]
     pub write_buffer: u64,
@@ -353,17 +353,17 @@ pub struct Session {
 /// The limits with which a cluster is formed. `None`: no limit.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Limits {
+pub struct LimitsSection {
     pub max_connections: Option<u64>,
     pub max_connections_per_node: Option<u64>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Events {
-    pub retention: u64,
-    pub memory: usize,
-    pub node: EventNode,
+pub struct EventsSection {
+    pub max_stored: u64,
+    pub cache_size: usize,
+    pub node_format: EventNodeFormat,
     pub source: Option<String>,
     pub refusal_burst: u64,
     /// Per second.
@@ -373,49 +373,49 @@ pub struct Events {
 /// What the field `node` of an event contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum EventNode {
+pub enum EventNodeFormat {
     Address,
     Name,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Sinks {
+pub struct SinksSection {
     pub file: Option<PathBuf>,
     pub directory: Option<PathBuf>,
     #[serde(deserialize_with = "duration")]
     pub timeout: Duration,
     #[serde(deserialize_with = "durations")]
-    pub retry: Vec<Duration>,
-    pub attempts: u32,
+    pub retry_delays: Vec<Duration>,
+    pub max_attempts: u32,
     #[serde(deserialize_with = "duration")]
-    pub expiry: Duration,
-    pub at_once: usize,
-    pub batch: usize,
-    pub window: usize,
-    pub dead_letters: usize,
+    pub max_retry_duration: Duration,
+    pub max_concurrent_requests: usize,
+    pub max_batch_size: usize,
+    pub max_inflight: usize,
+    pub max_dead_letters: usize,
     pub max_messages: u64,
     /// In bytes.
     #[serde(deserialize_with = "size")]
     pub max_bytes: u64,
     /// In bytes.
     #[serde(deserialize_with = "size")]
-    pub file_size: u64,
-    pub files: u32,
+    pub max_file_size: u64,
+    pub max_files: u32,
     #[serde(deserialize_with = "duration")]
-    pub lock: Duration,
+    pub visibility_timeout: Duration,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Drain {
+pub struct DrainSection {
     /// Clients per second.
     pub rate: u32,
     #[serde(deserialize_with = "duration")]
     pub timeout: Duration,
 }
 
-impl Cluster {
+impl ClusterSection {
     /// Where other nodes reach this one.
     pub fn advertised_rpc(&self) -> String {
         self.rpc_advertise.clone().unwrap_or_else(|| self.rpc_bind.to_string())

@@ -19,14 +19,14 @@ const SIZE_UNITS: [(&str, u64); 4] = [("KiB", KIB), ("MiB", MIB), ("GiB", GIB), 
 
 /// A whole number and a unit: `4ms`, `2s`, `5m`, `1h`, `7d`.
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    let (number, unit) = split(text)?;
+    let (number, unit) = split_number_and_unit(text)?;
     let scale = DURATION_UNITS.iter().find(|(name, _)| *name == unit)?.1;
     number.checked_mul(scale).map(Duration::from_millis)
 }
 
 /// A whole number and a unit: `512B`, `256KiB`, `64MiB`, `1GiB`. Returns bytes.
 pub fn parse_size(text: &str) -> Option<u64> {
-    let (number, unit) = split(text)?;
+    let (number, unit) = split_number_and_unit(text)?;
     let scale = SIZE_UNITS.iter().find(|(name, _)| *name == unit)?.1;
     number.checked_mul(scale)
 }
@@ -75,7 +75,7 @@ pub(super) fn duration_if_any<'de, D: Deserializer<'de>>(from: D) -> Result<Opti
     duration(from).map(Some)
 }
 
-fn split(text: &str) -> Option<(u64, &str)> {
+fn split_number_and_unit(text: &str) -> Option<(u64, &str)> {
     let digits = text.find(|c: char| !c.is_ascii_digit())?;
     let (number, unit) = text.split_at(digits);
     Some((number.parse().ok()?, unit.trim_start()))
@@ -90,8 +90,8 @@ mod tests {
         assert_eq!(parse_duration("4ms"), Some(Duration::from_millis(4)));
         assert_eq!(parse_duration("2 s"), Some(Duration::from_secs(2)));
         assert_eq!(parse_duration("7d"), Some(Duration::from_secs(7 * 86_400)));
-        for wrong in ["", "2", "s", "1.5s", "-1s", "2 seconds", "99999999999999999999s", "18446744073709551615d"] {
-            assert_eq!(parse_duration(wrong), None, "{wrong}");
+        for invalid in ["", "2", "s", "1.5s", "-1s", "2 seconds", "99999999999999999999s", "18446744073709551615d"] {
+            assert_eq!(parse_duration(invalid), None, "{invalid}");
         }
     }
 
@@ -99,13 +99,13 @@ mod tests {
     fn sizes_are_binary_units() {
         assert_eq!(parse_size("256KiB"), Some(262_144));
         assert_eq!(parse_size("0B"), Some(0));
-        for wrong in ["256", "256KB", "256k", "KiB", "1.5MiB"] {
-            assert_eq!(parse_size(wrong), None, "{wrong}");
+        for invalid in ["256", "256KB", "256k", "KiB", "1.5MiB"] {
+            assert_eq!(parse_size(invalid), None, "{invalid}");
         }
     }
 
     #[test]
-    fn what_is_formatted_reads_back_the_same() {
+    fn formatting_round_trips() {
         for ms in [0, 1, 999, 1_000, 1_500, 60_000, 90_000, 3_600_000, 86_400_000] {
             let duration = Duration::from_millis(ms);
             assert_eq!(parse_duration(&format_duration(duration)), Some(duration));

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rollcall_cluster::Cluster;
-use rollcall_cluster::feed::Recorded;
-use rollcall_config::EventNode;
+use rollcall_cluster::feed::RecordedEvent;
+use rollcall_config::EventNodeFormat;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::schema::roster::{
-    Certificate, CertificateStep, ClientChange, Connected, Disconnected, Event, Reason, Subscription, event,
+    CertificateEvent, CertificateStep, ClientChange, ConnectedEvent, DisconnectedEvent, LifecycleEvent, Reason, Subscription, lifecycle_event,
 };
 use serde::Serialize;
 use serde_json::Value;
@@ -18,48 +18,48 @@ use serde_json::Value;
 pub const ADDRESS_BLOCKED: &str = "address blocked";
 
 /// The topic an event is published on.
-pub fn topic(event: &Event) -> &'static str {
+pub fn topic(event: &LifecycleEvent) -> &'static str {
     match &event.body {
-        Some(event::Body::Connected(_)) => "$events/client_connected",
-        Some(event::Body::Disconnected(_)) => "$events/client_disconnected",
-        Some(event::Body::Subscribed(_)) => "$events/session_subscribed",
-        Some(event::Body::Unsubscribed(_)) => "$events/session_unsubscribed",
-        Some(event::Body::Certificate(certificate)) => match certificate.step() {
+        Some(lifecycle_event::Body::Connected(_)) => "$events/client_connected",
+        Some(lifecycle_event::Body::Disconnected(_)) => "$events/client_disconnected",
+        Some(lifecycle_event::Body::Subscribed(_)) => "$events/session_subscribed",
+        Some(lifecycle_event::Body::Unsubscribed(_)) => "$events/session_unsubscribed",
+        Some(lifecycle_event::Body::Certificate(certificate)) => match certificate.step() {
             CertificateStep::Registered => "$events/certificate_registered",
             CertificateStep::Changed => "$events/certificate_changed",
             CertificateStep::Rejected => "$events/certificate_rejected",
             CertificateStep::Unspecified => "$events/unknown",
         },
-        Some(event::Body::Client(client)) if client.deleted => "$events/client_deleted",
-        Some(event::Body::Client(_)) => "$events/client_updated",
+        Some(lifecycle_event::Body::Client(client)) if client.deleted => "$events/client_deleted",
+        Some(lifecycle_event::Body::Client(_)) => "$events/client_updated",
         None => "$events/unknown",
     }
 }
 
 /// The value of its field `event`.
-pub fn name(event: &Event) -> &'static str {
+pub fn name(event: &LifecycleEvent) -> &'static str {
     match &event.body {
-        Some(event::Body::Connected(_)) => "client.connected",
-        Some(event::Body::Disconnected(_)) => "client.disconnected",
-        Some(event::Body::Subscribed(_)) => "client.subscribed",
-        Some(event::Body::Unsubscribed(_)) => "client.unsubscribed",
-        Some(event::Body::Certificate(certificate)) => match certificate.step() {
+        Some(lifecycle_event::Body::Connected(_)) => "client.connected",
+        Some(lifecycle_event::Body::Disconnected(_)) => "client.disconnected",
+        Some(lifecycle_event::Body::Subscribed(_)) => "client.subscribed",
+        Some(lifecycle_event::Body::Unsubscribed(_)) => "client.unsubscribed",
+        Some(lifecycle_event::Body::Certificate(certificate)) => match certificate.step() {
             CertificateStep::Registered => "certificate.registered",
             CertificateStep::Changed => "certificate.changed",
             CertificateStep::Rejected => "certificate.rejected",
             CertificateStep::Unspecified => "unknown",
         },
-        Some(event::Body::Client(client)) if client.deleted => "client.deleted",
-        Some(event::Body::Client(_)) => "client.updated",
+        Some(lifecycle_event::Body::Client(client)) if client.deleted => "client.deleted",
+        Some(lifecycle_event::Body::Client(_)) => "client.updated",
         None => "unknown",
     }
 }
 
 /// The client or certificate that an event is about. Events about the same one have to stay in order.
-pub fn about(event: &Event) -> &str {
+pub fn ordering_key(event: &LifecycleEvent) -> &str {
     match &event.body {
-        Some(event::Body::Certificate(certificate)) => &certificate.sn,
-        Some(event::Body::Client(client)) => &client.name,
+        Some(lifecycle_event::Body::Certificate(certificate)) => &certificate.sn,
+        Some(lifecycle_event::Body::Client(client)) => &client.name,
         Some(_) | None => &event.client_id,
     }
 }
@@ -68,17 +68,17 @@ pub fn about(event: &Event) -> &str {
 ///
 /// # Errors
 /// If the disk fails or a record on it is damaged.
-pub async fn read(cluster: &Cluster, after: u64, limit: usize) -> io::Result<Vec<Arc<Recorded>>> {
+pub async fn read(cluster: &Cluster, after: u64, limit: usize) -> io::Result<Vec<Arc<RecordedEvent>>> {
     let feed = cluster.clone();
     let read = tokio::task::spawn_blocking(move || feed.events().read(Seq(after), limit)).await;
     read.unwrap_or_else(|cause| Err(io::Error::other(cause)))
 }
 
 /// The event as JSON. `node`: what its field `node` contains.
-pub fn render(event: &Event, node: EventNode) -> Bytes {
+pub fn render(event: &LifecycleEvent, node: EventNodeFormat) -> Bytes {
     let mut out = Vec::with_capacity(320);
     // Writing strings and numbers into memory cannot fail.
-    let _ = serde_json::to_writer(&mut out, &Shape::of(event, node));
+    let _ = serde_json::to_writer(&mut out, &EventJson::new(event, node));
     Bytes::from(out)
 }
 
@@ -87,18 +87,18 @@ pub fn render(event: &Event, node: EventNode) -> Bytes {
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
-pub enum Shape<'a> {
-    Connected(ConnectedShape<'a>),
-    Disconnected(DisconnectedShape<'a>),
-    Subscription(SubscriptionShape<'a>),
-    Certificate(CertificateShape<'a>),
-    Client(ClientShape<'a>),
-    Unknown(UnknownShape<'a>),
+#[schema(as = Shape)] pub enum EventJson<'a> {
+    Connected(ConnectedEventJson<'a>),
+    Disconnected(DisconnectedEventJson<'a>),
+    Subscription(SubscriptionEventJson<'a>),
+    Certificate(CertificateEventJson<'a>),
+    Client(ClientEventJson<'a>),
+    Unknown(UnknownEventJson<'a>),
 }
 
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct ConnectedShape<'a> {
+#[schema(as = ConnectedShape)] pub struct ConnectedEventJson<'a> {
     clientid: &'a str,
     clean_start: bool,
     /// Milliseconds since 1970, like all times in events.
@@ -122,7 +122,7 @@ pub struct ConnectedShape<'a> {
 
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct DisconnectedShape<'a> {
+#[schema(as = DisconnectedShape)] pub struct DisconnectedEventJson<'a> {
     clientid: &'a str,
     event: &'static str,
     disconnected_at: u64,
@@ -140,7 +140,7 @@ pub struct DisconnectedShape<'a> {
 
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct SubscriptionShape<'a> {
+#[schema(as = SubscriptionShape)] pub struct SubscriptionEventJson<'a> {
     clientid: &'a str,
     event: &'static str,
     node: &'a str,
@@ -158,7 +158,7 @@ pub struct SubscriptionShape<'a> {
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
-pub struct CertificateShape<'a> {
+#[schema(as = CertificateShape)] pub struct CertificateEventJson<'a> {
     event: &'static str,
     timestamp: u64,
     node: &'a str,
@@ -181,7 +181,7 @@ pub struct CertificateShape<'a> {
 /// A client in the registry was created, changed or removed.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct ClientShape<'a> {
+#[schema(as = ClientShape)] pub struct ClientEventJson<'a> {
     event: &'static str,
     timestamp: u64,
     node: &'a str,
@@ -198,7 +198,7 @@ pub struct ClientShape<'a> {
 /// An event that only a newer version of the program knows.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct UnknownShape<'a> {
+#[schema(as = UnknownShape)] pub struct UnknownEventJson<'a> {
     clientid: &'a str,
     event: &'static str,
     node: &'a str,
@@ -207,25 +207,25 @@ pub struct UnknownShape<'a> {
     epoch: u64,
 }
 
-impl<'a> Shape<'a> {
-    pub fn of(event: &'a Event, node: EventNode) -> Self {
+impl<'a> EventJson<'a> {
+    pub fn new(event: &'a LifecycleEvent, node: EventNodeFormat) -> Self {
         let node = match node {
-            EventNode::Address => event.node_address.as_str(),
-            EventNode::Name => event.node_name.as_str(),
+            EventNodeFormat::Address => event.node_address.as_str(),
+            EventNodeFormat::Name => event.node_name.as_str(),
         };
         match &event.body {
-            Some(event::Body::Connected(body)) => Shape::Connected(connected(event, node, body)),
-            Some(event::Body::Disconnected(body)) => Shape::Disconnected(disconnected(event, node, body)),
-            Some(event::Body::Subscribed(body) | event::Body::Unsubscribed(body)) => {
-                Shape::Subscription(subscription(event, node, body))
+            Some(lifecycle_event::Body::Connected(body)) => EventJson::Connected(connected_json(event, node, body)),
+            Some(lifecycle_event::Body::Disconnected(body)) => EventJson::Disconnected(disconnected_json(event, node, body)),
+            Some(lifecycle_event::Body::Subscribed(body) | lifecycle_event::Body::Unsubscribed(body)) => {
+                EventJson::Subscription(subscription_json(event, node, body))
             }
-            Some(event::Body::Certificate(body)) => Shape::Certificate(certificate(event, node, body)),
-            Some(event::Body::Client(body)) => Shape::Client(client(event, node, body)),
-            None => Shape::Unknown(UnknownShape {
+            Some(lifecycle_event::Body::Certificate(body)) => EventJson::Certificate(certificate_json(event, node, body)),
+            Some(lifecycle_event::Body::Client(body)) => EventJson::Client(client_json(event, node, body)),
+            None => EventJson::Unknown(UnknownEventJson {
                 clientid: &event.client_id,
                 event: name(event),
                 node,
-                timestamp: event.time,
+                timestamp: event.time_ms,
                 seq: event.seq,
                 epoch: event.epoch,
             }),
@@ -233,16 +233,16 @@ impl<'a> Shape<'a> {
     }
 }
 
-fn connected<'a>(event: &'a Event, node: &'a str, body: &'a Connected) -> ConnectedShape<'a> {
-    ConnectedShape {
+fn connected_json<'a>(event: &'a LifecycleEvent, node: &'a str, body: &'a ConnectedEvent) -> ConnectedEventJson<'a> {
+    ConnectedEventJson {
         clientid: &event.client_id,
         clean_start: body.clean_start,
-        connected_at: event.time,
+        connected_at: event.time_ms,
         event: name(event),
-        keepalive: body.keep_alive,
+        keepalive: body.keep_alive_secs,
         node,
         proto_ver: body.protocol_level,
-        timestamp: event.time,
+        timestamp: event.time_ms,
         username: event.username(),
         seq: event.seq,
         epoch: event.epoch,
@@ -251,11 +251,11 @@ fn connected<'a>(event: &'a Event, node: &'a str, body: &'a Connected) -> Connec
     }
 }
 
-fn disconnected<'a>(event: &'a Event, node: &'a str, body: &'a Disconnected) -> DisconnectedShape<'a> {
-    DisconnectedShape {
+fn disconnected_json<'a>(event: &'a LifecycleEvent, node: &'a str, body: &'a DisconnectedEvent) -> DisconnectedEventJson<'a> {
+    DisconnectedEventJson {
         clientid: &event.client_id,
         event: name(event),
-        disconnected_at: event.time,
+        disconnected_at: event.time_ms,
         node,
         reason: reason_name(body.reason()),
         username: event.username(),
@@ -267,24 +267,24 @@ fn disconnected<'a>(event: &'a Event, node: &'a str, body: &'a Disconnected) -> 
     }
 }
 
-fn subscription<'a>(event: &'a Event, node: &'a str, body: &'a Subscription) -> SubscriptionShape<'a> {
-    SubscriptionShape {
+fn subscription_json<'a>(event: &'a LifecycleEvent, node: &'a str, body: &'a Subscription) -> SubscriptionEventJson<'a> {
+    SubscriptionEventJson {
         clientid: &event.client_id,
         event: name(event),
         node,
         peerhost: &event.peername,
         qos: body.options.map_or(0, |options| options.qos),
-        timestamp: event.time,
+        timestamp: event.time_ms,
         topic: &body.filter,
         seq: event.seq,
         epoch: event.epoch,
     }
 }
 
-fn certificate<'a>(event: &'a Event, node: &'a str, body: &'a Certificate) -> CertificateShape<'a> {
-    CertificateShape {
+fn certificate_json<'a>(event: &'a LifecycleEvent, node: &'a str, body: &'a CertificateEvent) -> CertificateEventJson<'a> {
+    CertificateEventJson {
         event: name(event),
-        timestamp: event.time,
+        timestamp: event.time_ms,
         node,
         peer_name: &event.peername,
         ca_sn: &body.ca_sn,
@@ -297,16 +297,16 @@ fn certificate<'a>(event: &'a Event, node: &'a str, body: &'a Certificate) -> Ce
     }
 }
 
-fn client<'a>(event: &'a Event, node: &'a str, body: &'a ClientChange) -> ClientShape<'a> {
-    ClientShape {
+fn client_json<'a>(event: &'a LifecycleEvent, node: &'a str, body: &'a ClientChange) -> ClientEventJson<'a> {
+    ClientEventJson {
         event: name(event),
-        timestamp: event.time,
+        timestamp: event.time_ms,
         node,
         name: &body.name,
         state: &body.state,
         attributes: attributes(body),
-        created_at: body.created_at,
-        updated_at: body.updated_at,
+        created_at: body.created_at_ms,
+        updated_at: body.updated_at_ms,
         seq: event.seq,
     }
 }
@@ -344,11 +344,11 @@ mod tests {
 
     use super::*;
 
-    fn event(body: event::Body) -> Event {
-        Event {
+    fn event(body: lifecycle_event::Body) -> LifecycleEvent {
+        LifecycleEvent {
             has_unique_id: false,
             seq: 7,
-            time: 1_700_000_000_123,
+            time_ms: 1_700_000_000_123,
             client_id: "plant/7 \"a\"".into(),
             epoch: 3,
             node_address: "10.0.0.1:1883".into(),
@@ -359,64 +359,64 @@ mod tests {
         }
     }
 
-    fn rendered(event: &Event, node: EventNode) -> String {
+    fn rendered(event: &LifecycleEvent, node: EventNodeFormat) -> String {
         String::from_utf8(render(event, node).to_vec()).unwrap()
     }
 
     #[test]
-    fn a_connected_has_the_listed_fields_in_order_and_then_ours() {
+    fn connected_event_has_compatible_fields_first_then_extensions() {
         let sockname = "10.0.0.1:1883".into();
-        let body = Connected { clean_start: true, keep_alive: 60, protocol_level: 5, sockname, device: false };
-        let mut event = event(event::Body::Connected(body));
+        let body = ConnectedEvent { clean_start: true, keep_alive_secs: 60, protocol_level: 5, sockname, device: false };
+        let mut event = event(lifecycle_event::Body::Connected(body));
         assert_eq!(topic(&event), "$events/client_connected");
         assert_eq!(
-            rendered(&event, EventNode::Address),
+            rendered(&event, EventNodeFormat::Address),
             r#"{"clientid":"plant/7 \"a\"","clean_start":true,"connected_at":1700000000123,"event":"client.connected","keepalive":60,"node":"10.0.0.1:1883","proto_ver":5,"timestamp":1700000000123,"username":"ann","seq":7,"epoch":3,"peername":"10.0.0.9:40000","sockname":"10.0.0.1:1883"}"#
         );
         event.username = None;
         assert!(
-            rendered(&event, EventNode::Name)
+            rendered(&event, EventNodeFormat::Name)
                 .contains(r#""node":"node-0","proto_ver":5,"timestamp":1700000000123,"username":"","#)
         );
     }
 
     #[test]
-    fn a_disconnected_has_no_timestamp_and_a_detail_only_when_there_is_one() {
+    fn disconnected_event_omits_timestamp_and_empty_detail() {
         let reason = Reason::Takeovered.into();
         let sockname = "10.0.0.1:1883".into();
-        let body = Disconnected { reason, sockname, ..Disconnected::default() };
-        let mut event = event(event::Body::Disconnected(body));
+        let body = DisconnectedEvent { reason, sockname, ..DisconnectedEvent::default() };
+        let mut event = event(lifecycle_event::Body::Disconnected(body));
         assert_eq!(topic(&event), "$events/client_disconnected");
         assert_eq!(
-            rendered(&event, EventNode::Address),
+            rendered(&event, EventNodeFormat::Address),
             r#"{"clientid":"plant/7 \"a\"","event":"client.disconnected","disconnected_at":1700000000123,"node":"10.0.0.1:1883","reason":"takeovered","username":"ann","peername":"10.0.0.9:40000","sockname":"10.0.0.1:1883","seq":7,"epoch":3}"#
         );
-        event.body = Some(event::Body::Disconnected(Disconnected {
+        event.body = Some(lifecycle_event::Body::Disconnected(DisconnectedEvent {
             reason: Reason::TcpClosed.into(),
             detail: "QoS 3".into(),
-            ..Disconnected::default()
+            ..DisconnectedEvent::default()
         }));
-        assert!(rendered(&event, EventNode::Address).ends_with(r#","epoch":3,"detail":"QoS 3"}"#));
+        assert!(rendered(&event, EventNodeFormat::Address).ends_with(r#","epoch":3,"detail":"QoS 3"}"#));
     }
 
     #[test]
-    fn a_subscription_names_its_filter_as_topic_and_keeps_the_port_in_peerhost() {
+    fn subscription_event_has_filter_as_topic_and_port_in_peerhost() {
         let options = SubscriptionOptions { qos: 1, ..SubscriptionOptions::default() };
         let body = Subscription { filter: "plant/+/temp".into(), options: Some(options) };
-        let added = event(event::Body::Subscribed(body.clone()));
+        let added = event(lifecycle_event::Body::Subscribed(body.clone()));
         assert_eq!(topic(&added), "$events/session_subscribed");
         assert_eq!(
-            rendered(&added, EventNode::Address),
+            rendered(&added, EventNodeFormat::Address),
             r#"{"clientid":"plant/7 \"a\"","event":"client.subscribed","node":"10.0.0.1:1883","peerhost":"10.0.0.9:40000","qos":1,"timestamp":1700000000123,"topic":"plant/+/temp","seq":7,"epoch":3}"#
         );
-        let removed = event(event::Body::Unsubscribed(body));
+        let removed = event(lifecycle_event::Body::Unsubscribed(body));
         assert_eq!(topic(&removed), "$events/session_unsubscribed");
-        assert!(rendered(&removed, EventNode::Address).contains(r#""event":"client.unsubscribed""#));
+        assert!(rendered(&removed, EventNodeFormat::Address).contains(r#""event":"client.unsubscribed""#));
     }
 
     #[test]
-    fn a_certificate_event_names_serials_and_no_client() {
-        let told = |step: CertificateStep| Certificate {
+    fn certificate_event_has_serial_numbers_and_no_client_id() {
+        let certificate = |step: CertificateStep| CertificateEvent {
             step: step.into(),
             ca_sn: "7439".into(),
             sn: "1bf2".into(),
@@ -425,19 +425,19 @@ mod tests {
             chain_sn: "1bf2,7439".into(),
             detail: String::new(),
         };
-        let rejected = event(event::Body::Certificate(told(CertificateStep::Rejected)));
+        let rejected = event(lifecycle_event::Body::Certificate(certificate(CertificateStep::Rejected)));
         assert_eq!(topic(&rejected), "$events/certificate_rejected");
         assert_eq!(
-            rendered(&rejected, EventNode::Address),
+            rendered(&rejected, EventNodeFormat::Address),
             r#"{"event":"certificate.rejected","timestamp":1700000000123,"node":"10.0.0.1:1883","peerName":"10.0.0.9:40000","caSn":"7439","sn":"1bf2","commonName":"VIN-1234-5678","status":"pending_activation","certificateChainSn":"1bf2,7439","seq":7}"#
         );
-        let registered = event(event::Body::Certificate(told(CertificateStep::Registered)));
+        let registered = event(lifecycle_event::Body::Certificate(certificate(CertificateStep::Registered)));
         assert_eq!(topic(&registered), "$events/certificate_registered");
-        assert!(rendered(&registered, EventNode::Name).starts_with(r#"{"event":"certificate.registered","#));
+        assert!(rendered(&registered, EventNodeFormat::Name).starts_with(r#"{"event":"certificate.registered","#));
     }
 
     #[test]
-    fn reasons_are_spelled_as_consumers_know_them() {
+    fn reason_names_keep_their_compatible_spelling() {
         assert_eq!(reason_name(Reason::Takeovered), "takeovered");
         assert_eq!(reason_name(Reason::TooManyConnection), "too_many_connection");
         let names: std::collections::BTreeSet<_> =

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use bytestring::ByteString;
 use futures_util::future::BoxFuture;
-use rollcall_access::{AccessPlugins, Device};
-use rollcall_config::{self as config, Listener};
+use rollcall_access::{AccessPlugins, DeviceIdentity};
+use rollcall_config::{self as config, ListenerSection};
 use rollcall_proto::message::Message;
-use rollcall_proto::schema::roster::Event;
+use rollcall_proto::schema::roster::LifecycleEvent;
 use rollcall_proto::session::{ConnectRequest, SessionConfig};
 use tokio::sync::oneshot;
 
 use crate::connection::{ClientHandle, NewConnection};
-use crate::listener::transport::Layers;
+use crate::listener::transport::LayeredStream;
 
 /// Everything that is added to a node. The default is a plain MQTT broker.
 #[derive(Clone, Default)]
@@ -23,13 +23,13 @@ pub struct Plugins {
     /// For all listeners. A dialect can add to them.
     pub access: AccessPlugins,
     /// The implementation for each value of `listeners.NAME.dialect`. A listener without one speaks standard MQTT.
-    pub dialects: Vec<(config::Dialect, Arc<dyn Dialect>)>,
+    pub dialects: Vec<(config::ListenerDialect, Arc<dyn Dialect>)>,
     pub loop_detector: Option<Arc<dyn LoopDetector>>,
     pub status_format: Option<Arc<dyn StatusFormat>>,
 }
 
 impl Plugins {
-    pub(crate) fn dialect_of(&self, listener: &Listener) -> Option<&Arc<dyn Dialect>> {
+    pub(crate) fn dialect_of(&self, listener: &ListenerSection) -> Option<&Arc<dyn Dialect>> {
         self.dialects.iter().find(|(name, _)| *name == listener.dialect).map(|(_, dialect)| dialect)
     }
 }
@@ -37,7 +37,7 @@ impl Plugins {
 /// How the clients of one cloud's MQTT service differ from the standard. The default of each method is standard MQTT.
 pub trait Dialect: Send + Sync + 'static {
     /// Adjusts a listener's protocol rules and access control. Called at the start, and after each reload.
-    fn configure(&self, _listener: &Listener, _session: &mut SessionConfig, _access: &mut AccessPlugins) {}
+    fn configure(&self, _listener: &ListenerSection, _session: &mut SessionConfig, _access: &mut AccessPlugins) {}
 
     /// Serves the POST requests that arrive at the port of a WebSocket listener. Without a handler they are refused.
     fn http_handler(&self) -> Option<&dyn HttpHandler> {
@@ -45,12 +45,12 @@ pub trait Dialect: Send + Sync + 'static {
     }
 
     /// Filters that a device is subscribed to before its CONNACK, as by [`ClientHandle::subscribe_then_send`].
-    fn initial_subscriptions(&self, _device: &dyn Device, _request: &ConnectRequest) -> Option<Vec<String>> {
+    fn initial_subscriptions(&self, _device: &dyn DeviceIdentity, _request: &ConnectRequest) -> Option<Vec<String>> {
         None
     }
 
     /// The device has got its session, and its CONNACK is queued.
-    fn on_device_connected(&self, _device: &dyn Device) {}
+    fn on_device_connected(&self, _device: &dyn DeviceIdentity) {}
 
     /// Sees each publish of a client that is authorized, in order, before it is retained or routed.
     fn on_publish(&self, _client: ClientHandle<'_>, _message: &Arc<Message>) -> PublishAction {
@@ -84,7 +84,7 @@ pub enum PublishAction {
 pub trait HttpHandler: Send + Sync {
     /// Serves one connection, whose first request is still unread. It counts against the listener's `max_connections` until
     /// the future ends.
-    fn serve(&self, connection: NewConnection<Box<dyn Layers>>) -> BoxFuture<'static, ()>;
+    fn serve(&self, connection: NewConnection<Box<dyn LayeredStream>>) -> BoxFuture<'static, ()>;
 }
 
 /// Keeps messages from circulating between brokers that are bridged to each other. It applies to all listeners.
@@ -102,7 +102,7 @@ pub trait LoopDetector: Send + Sync + 'static {
 /// Each node renders it from the event log for its own subscribers, so both methods must depend on the event alone.
 pub trait StatusFormat: Send + Sync + 'static {
     /// `None` if the event has no status message. The topic must be below one of [`rollcall_proto::topic::EVENTS`].
-    fn topic(&self, event: &Event) -> Option<String>;
+    fn topic(&self, event: &LifecycleEvent) -> Option<String>;
 
-    fn payload(&self, event: &Event) -> Bytes;
+    fn payload(&self, event: &LifecycleEvent) -> Bytes;
 }

@@ -5,9 +5,9 @@ mod destinations;
 mod direct;
 pub mod drain;
 pub mod mailbox;
-mod matched;
+mod topic_routes;
 mod observer;
-pub mod own_session;
+pub mod internal_session;
 pub mod recordings;
 mod redeliver;
 mod routed;
@@ -20,37 +20,37 @@ use std::sync::{Arc, OnceLock, Weak};
 use arc_swap::ArcSwap;
 use bytestring::ByteString;
 use dashmap::DashMap;
-use rollcall_access::{Changes, Directory};
+use rollcall_access::{AccessChanges, AccessDirectory};
 use rollcall_cluster::Cluster;
-use rollcall_cluster::forward::{Link, Parcel};
+use rollcall_cluster::forward::{NodeLink, LinkMessage};
 use rollcall_config as config;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
-use rollcall_state::roster::Owner;
-use rollcall_telemetry::activity::History;
-use rollcall_telemetry::meters::Meters;
-use rollcall_telemetry::probe::Source;
+use rollcall_state::roster::SessionOwner;
+use rollcall_telemetry::activity::ActivityHistory;
+use rollcall_telemetry::meters::BrokerMeters;
+use rollcall_telemetry::probe::ArrivalPath;
 
 use crate::router::mailbox::Mailbox;
-pub use batch::Batch;
-use batch::UsedLinks;
-use destinations::{Destination, Destinations};
-use matched::Matched;
-use recordings::Recordings;
+pub use batch::PublishBatch;
+use batch::BatchLinks;
+use destinations::{ClientDestination, PublishDestinations};
+use topic_routes::TopicRoutes;
+use recordings::PacketRecordings;
 use rollcall_proto::ids::{Epoch, GroupId};
-use routed::Awaited;
-pub use routed::{Hold, Routed};
-use shared::SharedGroup;
+use routed::PendingConfirmation;
+pub use routed::{Backpressure, RoutedPublish};
+use shared::SharedSubscriptionGroup;
 
 /// Topics whose matches are cached. When there are more, the cache is emptied.
-const CACHED_TOPICS: usize = 65_536;
+const MAX_CACHED_TOPICS: usize = 65_536;
 /// The same limit in bytes: a topic may be long, and may have many subscribers.
 const MAX_CACHE_BYTES: usize = 64 << 20;
 
 /// A QoS 2 publish of a persistent session. The session's own shard receives it, once for each packet id, and hands it
 /// on to the others.
 #[derive(Debug, Clone, Copy)]
-pub struct Receipt {
+pub struct Qos2Receipt {
     pub shard: GroupId,
     pub incarnation: Epoch,
     pub epoch: Epoch,
@@ -59,43 +59,43 @@ pub struct Receipt {
 
 pub struct Router {
     /// For tasks of its own.
-    me: Weak<Router>,
+    weak_self: Weak<Router>,
     /// Set once, before the first connection comes.
     cluster: OnceLock<Cluster>,
     /// By connection number.
     connections: DashMap<u64, Arc<Mailbox>>,
-    cache: DashMap<ByteString, Arc<Matched>>,
+    route_cache: DashMap<ByteString, Arc<TopicRoutes>>,
     /// Approximate: it is not updated atomically with `cache`.
-    cache_bytes: AtomicIsize,
-    meters: Arc<Meters>,
+    route_cache_bytes: AtomicIsize,
+    meters: Arc<BrokerMeters>,
     /// Its rate is the one at which clients are sent to other nodes.
-    drain: Arc<ArcSwap<config::Drain>>,
-    directory: Arc<Directory>,
+    drain_config: Arc<ArcSwap<config::DrainSection>>,
+    directory: Arc<AccessDirectory>,
     /// Clients are being sent to other nodes.
-    sending_away: AtomicBool,
-    history: History,
-    pub recordings: Recordings,
+    is_rebalancing: AtomicBool,
+    history: ActivityHistory,
+    pub recordings: PacketRecordings,
 }
 
 impl Router {
     pub fn new(
-        meters: Arc<Meters>,
-        drain: Arc<ArcSwap<config::Drain>>,
-        directory: Arc<Directory>,
-        history: History,
+        meters: Arc<BrokerMeters>,
+        drain_config: Arc<ArcSwap<config::DrainSection>>,
+        directory: Arc<AccessDirectory>,
+        history: ActivityHistory,
     ) -> Arc<Self> {
-        Arc::new_cyclic(|me| Router {
-            me: me.clone(),
+        Arc::new_cyclic(|weak_self| Router {
+            weak_self: weak_self.clone(),
             cluster: OnceLock::new(),
             connections: DashMap::new(),
-            cache: DashMap::new(),
-            cache_bytes: AtomicIsize::new(0),
+            route_cache: DashMap::new(),
+            route_cache_bytes: AtomicIsize::new(0),
             meters,
-            drain,
+            drain_config,
             directory,
-            sending_away: AtomicBool::new(false),
+            is_rebalancing: AtomicBool::new(false),
             history,
-            recordings: Recordings::default(),
+            recordings: PacketRecordings::default(),
         })
     }
 
@@ -115,14 +115,14 @@ impl Router {
         self.connections.remove(&connection);
     }
 
-    pub fn connections(&self) -> usize {
+    pub fn connection_count(&self) -> usize {
         self.connections.len()
     }
 
     /// The mailbox of the connection that has this session, if it is one of this node.
     pub fn mailbox_of(&self, client_id: &str) -> Option<Arc<Mailbox>> {
         let cluster = self.cluster.get()?;
-        let owner = cluster.roster().session(client_id)?.owner.filter(|owner| owner.node == cluster.me())?;
+        let owner = cluster.roster().session(client_id)?.owner.filter(|owner| owner.node == cluster.node_id())?;
         Some(self.connections.get(&owner.connection)?.value().clone())
     }
 
@@ -135,26 +135,26 @@ impl Router {
     /// ever.
     pub async fn watch_registry(self: Arc<Self>) {
         loop {
-            let changes = self.directory.changes().await;
-            for mailbox in self.concerned(&changes) {
-                mailbox.reauthorize();
+            let changes = self.directory.next_changes().await;
+            for mailbox in self.affected_mailboxes(&changes) {
+                mailbox.request_reauthorization();
             }
         }
     }
 
     /// Runs for ever.
-    pub async fn keep_history(self: Arc<Self>, file: PathBuf) {
-        self.history.keep(file, || self.connections()).await;
+    pub async fn record_history(self: Arc<Self>, file: PathBuf) {
+        self.history.run_sampler(file, || self.connection_count()).await;
     }
 
-    fn concerned(&self, changes: &Changes) -> Vec<Arc<Mailbox>> {
-        let Some(cluster) = self.cluster.get().filter(|_| !changes.concern_all()) else { return self.mailboxes() };
-        let here = self.connections.iter().map(|entry| entry.value().clone());
-        let shows_one =
-            |mailbox: &Arc<Mailbox>| mailbox.certificate().is_some_and(|sn| changes.concern_certificate(sn));
-        let mut mailboxes: Vec<_> = here.filter(shows_one).collect();
-        let mailbox = |owner: Owner| Some(self.connections.get(&owner.connection)?.value().clone());
-        let me = cluster.me();
+    fn affected_mailboxes(&self, changes: &AccessChanges) -> Vec<Arc<Mailbox>> {
+        let Some(cluster) = self.cluster.get().filter(|_| !changes.affects_all_clients()) else { return self.mailboxes() };
+        let local = self.connections.iter().map(|entry| entry.value().clone());
+        let has_changed_certificate =
+            |mailbox: &Arc<Mailbox>| mailbox.certificate_serial().is_some_and(|sn| changes.affects_certificate(sn));
+        let mut mailboxes: Vec<_> = local.filter(has_changed_certificate).collect();
+        let mailbox = |owner: SessionOwner| Some(self.connections.get(&owner.connection)?.value().clone());
+        let me = cluster.node_id();
         {
             let roster = cluster.roster();
             let owners = changes.clients().filter_map(|client| roster.session(client)?.owner);
@@ -162,16 +162,16 @@ impl Router {
             let owners = owners.chain(of_devices);
             mailboxes.extend(owners.filter(|owner| owner.node == me).filter_map(mailbox));
         }
-        if !changes.concern_users() {
+        if !changes.affects_any_user() {
             return mailboxes;
         }
         // A copy shares everything with the original: entries wait for the copying alone.
         let roster = cluster.roster().clone();
-        let here =
+        let local =
             roster.sessions().filter_map(|session| Some((session, session.owner.filter(|owner| owner.node == me)?)));
-        let is_concerned = |name: Option<&str>| name.is_some_and(|name| changes.concern_user(name));
-        let concerned = here.filter(|(session, _)| is_concerned(session.peer.username()));
-        mailboxes.extend(concerned.filter_map(|(_, owner)| mailbox(owner)));
+        let is_affected = |name: Option<&str>| name.is_some_and(|name| changes.affects_user(name));
+        let affected = local.filter(|(session, _)| is_affected(session.peer.username()));
+        mailboxes.extend(affected.filter_map(|(_, owner)| mailbox(owner)));
         mailboxes
     }
 
@@ -179,28 +179,28 @@ impl Router {
     /// sessions: all of it or nothing. The message may wait in the batch until [`Self::flush`].
     ///
     /// # Errors
-    /// [`Hold`] when the publisher has to wait.
-    pub fn route(&self, batch: &mut Batch, message: &Arc<Message>, receipt: Option<Receipt>) -> Result<Routed, Hold> {
-        let Some(cluster) = self.cluster.get() else { return Ok(Routed::default()) };
+    /// [`Backpressure`] when the publisher has to wait.
+    pub fn route(&self, batch: &mut PublishBatch, message: &Arc<Message>, receipt: Option<Qos2Receipt>) -> Result<RoutedPublish, Backpressure> {
+        let Some(cluster) = self.cluster.get() else { return Ok(RoutedPublish::default()) };
         if !cluster.leases().may_route() {
-            return Err(Hold::Lease(cluster.clone()));
+            return Err(Backpressure::Lease(cluster.clone()));
         }
-        if batch.is_for_other(&message.topic, cluster.replica().generation()) {
+        if batch.needs_flush_before(&message.topic, cluster.replica().routes_generation()) {
             self.flush(batch);
         }
-        let matched = batch.matched.get_or_insert_with(|| self.matched(cluster, &message.topic));
-        let destinations = self.destinations(cluster, matched, &mut batch.links, message)?;
-        let is_matched = !matched.local.is_empty() || !matched.nodes.is_empty() || !destinations.is_empty();
-        let awaited = self.send(cluster, message, destinations, receipt)?;
-        self.deliver(cluster, batch, message, Source::Client);
-        Ok(Routed::new(is_matched, awaited))
+        let routes = batch.routes.get_or_insert_with(|| self.topic_routes(cluster, &message.topic));
+        let destinations = self.resolve_destinations(cluster, routes, &mut batch.links, message)?;
+        let is_matched = !routes.local.is_empty() || !routes.nodes.is_empty() || !destinations.is_empty();
+        let confirmations = self.dispatch(cluster, message, destinations, receipt)?;
+        self.add_to_batch(cluster, batch, message, ArrivalPath::Client);
+        Ok(RoutedPublish::new(is_matched, confirmations))
     }
 
     /// Hands over the messages that wait in a batch. To be called before any of them is acknowledged.
-    pub fn flush(&self, batch: &mut Batch) {
-        let Some(matched) = batch.matched.take() else { return };
+    pub fn flush(&self, batch: &mut PublishBatch) {
+        let Some(routes) = batch.routes.take() else { return };
         batch.links.flush();
-        for subscriber in &matched.local {
+        for subscriber in &routes.local {
             let deliveries = batch.messages.iter().filter_map(|message| subscriber.delivery(message));
             let dropped = subscriber.mailbox.deliver_all(deliveries);
             if dropped > 0 {
@@ -210,35 +210,35 @@ impl Router {
         batch.messages.clear();
     }
 
-    pub fn count_hold(&self, hold: &Hold) {
-        let held = match hold {
-            Hold::Lease(_) => &self.meters.held_lease,
-            Hold::Link { .. } => &self.meters.held_link,
-            Hold::Shard(..) => &self.meters.held_shard,
-            Hold::Disk(..) => &self.meters.held_disk,
+    pub fn count_backpressure(&self, backpressure: &Backpressure) {
+        let counter = match backpressure {
+            Backpressure::Lease(_) => &self.meters.held_lease,
+            Backpressure::Link { .. } => &self.meters.held_link,
+            Backpressure::Shard(..) => &self.meters.held_shard,
+            Backpressure::Disk(..) => &self.meters.held_disk,
         };
-        held.increment(1);
+        counter.increment(1);
     }
 
     /// Where the message goes besides this node's own subscribers: to the other nodes, into inboxes, and to one member
     /// of each shared subscription.
-    fn destinations(
+    fn resolve_destinations(
         &self,
         cluster: &Cluster,
-        matched: &Matched,
-        links: &mut UsedLinks,
+        routes: &TopicRoutes,
+        links: &mut BatchLinks,
         message: &Arc<Message>,
-    ) -> Result<Destinations, Hold> {
-        let nodes = if message.qos == QoS::AtMostOnce { &matched.nodes } else { &matched.live_nodes };
-        let mut destinations = Destinations { inboxes: matched.durable.of(message), ..Destinations::default() };
+    ) -> Result<PublishDestinations, Backpressure> {
+        let nodes = if message.qos == QoS::AtMostOnce { &routes.nodes } else { &routes.live_nodes };
+        let mut destinations = PublishDestinations { inboxes: routes.durable.for_message(message), ..PublishDestinations::default() };
         for node in nodes {
-            if let Some(link) = links.to(cluster, *node)
-                && self.is_open(&link, message.qos)?
+            if let Some(link) = links.link_to(cluster, *node)
+                && self.check_link(&link, message.qos)?
             {
-                destinations.links.push((link, Parcel::for_matching(message.clone())));
+                destinations.links.push((link, LinkMessage::for_matching(message.clone())));
             }
         }
-        for group in &matched.groups {
+        for group in &routes.shared_groups {
             if let Some(member) = self.choose_member(cluster, group, message)? {
                 destinations.add(member, message);
             }
@@ -250,22 +250,22 @@ impl Router {
     fn choose_member(
         &self,
         cluster: &Cluster,
-        group: &SharedGroup,
+        group: &SharedSubscriptionGroup,
         message: &Arc<Message>,
-    ) -> Result<Option<Destination>, Hold> {
-        self.if_open(group.choose(message, cluster), message)
+    ) -> Result<Option<ClientDestination>, Backpressure> {
+        self.check_destination(group.choose(message, cluster), message)
     }
 
     /// `None` when there is no destination, or the link to it drops the message.
-    fn if_open(&self, destination: Option<Destination>, message: &Message) -> Result<Option<Destination>, Hold> {
+    fn check_destination(&self, destination: Option<ClientDestination>, message: &Message) -> Result<Option<ClientDestination>, Backpressure> {
         match &destination {
-            Some(Destination::Link(link, _)) if !self.is_open(link, message.qos)? => Ok(None),
-            Some(Destination::Link(..) | Destination::Mailbox(..) | Destination::Inbox(..)) | None => Ok(destination),
+            Some(ClientDestination::Link(link, _)) if !self.check_link(link, message.qos)? => Ok(None),
+            Some(ClientDestination::Link(..) | ClientDestination::Mailbox(..) | ClientDestination::Inbox(..)) | None => Ok(destination),
         }
     }
 
     /// Whether the link takes a message. One of QoS 0 is dropped if the link is full and the other node silent.
-    fn is_open(&self, link: &Arc<Link>, qos: QoS) -> Result<bool, Hold> {
+    fn check_link(&self, link: &Arc<NodeLink>, qos: QoS) -> Result<bool, Backpressure> {
         let may_be_dropped = qos == QoS::AtMostOnce;
         if !link.is_full() {
             return Ok(true);
@@ -274,77 +274,77 @@ impl Router {
             self.meters.dropped.link_full.increment(1);
             return Ok(false);
         }
-        Err(Hold::Link { link: link.clone(), may_be_dropped })
+        Err(Backpressure::Link { link: link.clone(), may_be_dropped })
     }
 
     /// # Errors
-    /// [`Hold`] while the queue of a shard or a disk is full. Nothing was sent then.
-    fn send(
+    /// [`Backpressure`] while the queue of a shard or a disk is full. Nothing was sent then.
+    fn dispatch(
         &self,
         cluster: &Cluster,
         message: &Arc<Message>,
-        destinations: Destinations,
-        receipt: Option<Receipt>,
-    ) -> Result<Vec<Awaited>, Hold> {
+        destinations: PublishDestinations,
+        receipt: Option<Qos2Receipt>,
+    ) -> Result<Vec<PendingConfirmation>, Backpressure> {
         if destinations.is_empty() && receipt.is_none() {
             return Ok(Vec::new());
         }
-        let Destinations { links, inboxes, mailboxes } = destinations;
+        let PublishDestinations { links, inboxes, mailboxes } = destinations;
         let shards = receipt.iter().map(|receipt| receipt.shard);
         let shards = shards.chain(inboxes.iter().map(|inbox| inbox.shard()).filter(|_| receipt.is_none()));
         for shard in shards {
-            if !cluster.shards().has_room(shard) {
-                return Err(Hold::Shard(cluster.clone(), shard));
+            if !cluster.shards().has_capacity(shard) {
+                return Err(Backpressure::Shard(cluster.clone(), shard));
             }
         }
-        if let Some(full) = inboxes.iter().find(|inbox| cluster.shards().is_short_of_disk(inbox.shard())) {
-            return Err(Hold::Disk(cluster.clone(), full.shard()));
+        if let Some(full) = inboxes.iter().find(|inbox| cluster.shards().is_low_on_disk(inbox.shard())) {
+            return Err(Backpressure::Disk(cluster.clone(), full.shard()));
         }
-        let mut awaited = Vec::new();
+        let mut confirmations = Vec::new();
         for (link, parcel) in links {
             // A parcel for all who match leaves with its batch.
-            let number = if parcel.addressed { link.send(parcel) } else { link.push(parcel) };
+            let number = if parcel.recipients_only { link.send(parcel) } else { link.push(parcel) };
             self.meters.forwarded.increment(1);
             if message.qos != QoS::AtMostOnce || message.retain {
-                awaited.push(Awaited::Link(link, number));
+                confirmations.push(PendingConfirmation::Link(link, number));
             }
         }
         match receipt {
-            Some(Receipt { shard, incarnation, epoch, packet_id }) => {
-                let answer = cluster.receive(shard, incarnation, epoch, packet_id, message, inboxes);
-                awaited.push(Awaited::Shard(answer));
+            Some(Qos2Receipt { shard, incarnation, epoch, packet_id }) => {
+                let response = cluster.receive_qos2(shard, incarnation, epoch, packet_id, message, inboxes);
+                confirmations.push(PendingConfirmation::Shard(response));
             }
-            None => awaited.extend(cluster.enqueue(message, inboxes).into_iter().map(Awaited::Shard)),
+            None => confirmations.extend(cluster.enqueue(message, inboxes).into_iter().map(PendingConfirmation::Shard)),
         }
         for (mailbox, delivery) in mailboxes {
-            self.put(&mailbox, delivery);
+            self.deliver_to_mailbox(&mailbox, delivery);
         }
-        Ok(awaited)
+        Ok(confirmations)
     }
 
     /// Puts a delivery into a mailbox of this node. If the connection has ended, another member of the shared
     /// subscription gets it.
-    fn put(&self, mailbox: &Mailbox, delivery: Delivery) {
+    fn deliver_to_mailbox(&self, mailbox: &Mailbox, delivery: Delivery) {
         match mailbox.deliver(delivery) {
             Ok(0) => {}
             Ok(dropped) => self.meters.dropped.mailbox_full.increment(dropped as u64),
-            Err(delivery) => self.pass_on(vec![delivery]),
+            Err(delivery) => self.redeliver(vec![delivery]),
         }
     }
 
     /// Delivers a message of another node to the subscribers of this one.
-    fn deliver_here(&self, cluster: &Cluster, batch: &mut Batch, message: &Arc<Message>) {
-        if batch.is_for_other(&message.topic, cluster.replica().generation()) {
+    fn deliver_locally(&self, cluster: &Cluster, batch: &mut PublishBatch, message: &Arc<Message>) {
+        if batch.needs_flush_before(&message.topic, cluster.replica().routes_generation()) {
             self.flush(batch);
         }
-        batch.matched.get_or_insert_with(|| self.matched(cluster, &message.topic));
-        self.deliver(cluster, batch, message, Source::Node);
+        batch.routes.get_or_insert_with(|| self.topic_routes(cluster, &message.topic));
+        self.add_to_batch(cluster, batch, message, ArrivalPath::Node);
     }
 
     /// Whether a message can still be delivered to live sessions: a retained one only if they have not got a newer one
     /// on its topic.
     fn is_newest(&self, cluster: &Cluster, message: &Message) -> bool {
-        let is_newest = cluster.newest().take(message);
+        let is_newest = cluster.retained_watermarks().try_advance(message);
         if !is_newest {
             self.meters.dropped.outdated.increment(1);
         }
@@ -352,32 +352,32 @@ impl Router {
     }
 
     /// Adds a message to the batch of its topic, for the live sessions of this node.
-    fn deliver(&self, cluster: &Cluster, batch: &mut Batch, message: &Arc<Message>, source: Source) {
-        let Some(matched) = &batch.matched else { return };
-        if self.is_newest(cluster, message) && matched.local.iter().any(|subscriber| subscriber.gets(message)) {
-            self.meters.delivery.came(message, source);
+    fn add_to_batch(&self, cluster: &Cluster, batch: &mut PublishBatch, message: &Arc<Message>, source: ArrivalPath) {
+        let Some(routes) = &batch.routes else { return };
+        if self.is_newest(cluster, message) && routes.local.iter().any(|subscriber| subscriber.receives_live(message)) {
+            self.meters.delivery.on_arrival(message, source);
             batch.messages.push(message.clone());
         }
         // Nothing may overtake it: neither a newer retained message, nor the next one for a shared subscription.
-        if message.retain || !matched.groups.is_empty() {
+        if message.retain || !routes.shared_groups.is_empty() {
             self.flush(batch);
         }
     }
 
     /// Where messages on a topic go. It comes from the cache unless the routes have changed since.
-    fn matched(&self, cluster: &Cluster, topic: &ByteString) -> Arc<Matched> {
-        let generation = cluster.replica().generation();
-        if let Some(known) = self.cache.get(topic).filter(|known| known.generation == generation) {
-            return known.clone();
+    fn topic_routes(&self, cluster: &Cluster, topic: &ByteString) -> Arc<TopicRoutes> {
+        let generation = cluster.replica().routes_generation();
+        if let Some(cached) = self.route_cache.get(topic).filter(|cached| cached.generation == generation) {
+            return cached.clone();
         }
-        let matched = Arc::new(Matched::new(cluster, &self.connections, topic));
-        if self.cache.len() >= CACHED_TOPICS || self.cache_bytes.load(Ordering::Relaxed) >= MAX_CACHE_BYTES as isize {
-            self.cache.clear();
-            self.cache_bytes.store(0, Ordering::Relaxed);
+        let routes = Arc::new(TopicRoutes::new(cluster, &self.connections, topic));
+        if self.route_cache.len() >= MAX_CACHED_TOPICS || self.route_cache_bytes.load(Ordering::Relaxed) >= MAX_CACHE_BYTES as isize {
+            self.route_cache.clear();
+            self.route_cache_bytes.store(0, Ordering::Relaxed);
         }
-        let replaced = self.cache.insert(matched.topic.clone(), matched.clone());
-        let growth = matched.weight() as isize - replaced.map_or(0, |replaced| replaced.weight()) as isize;
-        self.cache_bytes.fetch_add(growth, Ordering::Relaxed);
-        matched
+        let replaced = self.route_cache.insert(routes.topic.clone(), routes.clone());
+        let growth = routes.weight() as isize - replaced.map_or(0, |replaced| replaced.weight()) as isize;
+        self.route_cache_bytes.fetch_add(growth, Ordering::Relaxed);
+        routes
     }
 }

@@ -4,17 +4,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rollcall_terminal::{cell, duration};
+use rollcall_terminal::{format_value, parse_duration_arg};
 use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::error::Error;
-use super::input::{read_entry, settable};
-use super::node::{Node, encoded, parameters};
+use super::error::CtlError;
+use super::input::{read_entry, strip_read_only_fields};
+use super::client::{AdminClient, encoded, query_suffix};
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Policies {
+pub(super) enum PolicyCommand {
     /// List all policies by name
     List,
     /// Show a policy
@@ -27,7 +27,7 @@ pub(super) enum Policies {
         #[arg(long, value_name = "FILE", conflicts_with = "Policy")]
         from: Option<PathBuf>,
         #[command(flatten)]
-        policy: Box<Policy>,
+        policy: Box<PolicyArgs>,
     },
     /// Remove a policy
     Remove { name: String },
@@ -35,7 +35,7 @@ pub(super) enum Policies {
 
 /// The body of the HTTP request. Options that are left out restrict nothing.
 #[derive(Debug, Args, Serialize)]
-pub(super) struct Policy {
+pub(super) struct PolicyArgs {
     /// Whether to allow or to deny
     #[arg(long, value_parser = ["allow", "deny"], required_unless_present = "from")]
     effect: Option<String>,
@@ -89,7 +89,7 @@ pub(super) struct Policy {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Rights {
+pub(super) enum AccessCommand {
     /// Tell whether a client may do something, and which rule decides it
     Check {
         client_id: String,
@@ -115,7 +115,7 @@ pub(super) enum Rights {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum BlockRules {
+pub(super) enum BlockRuleCommand {
     /// List all block rules by name
     List,
     /// Show a block rule
@@ -124,9 +124,9 @@ pub(super) enum BlockRules {
     Set {
         name: String,
         #[command(flatten)]
-        blocked: Blocked,
+        blocked: BlockTargetArgs,
         /// How long the rule applies, such as 2h. By default forever
-        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]
         lasts: Option<Duration>,
     },
     /// Remove a block rule
@@ -136,7 +136,7 @@ pub(super) enum BlockRules {
 /// What a block rule matches: exactly one of these.
 #[derive(Debug, Args, Serialize)]
 #[group(required = true, multiple = false)]
-pub(super) struct Blocked {
+pub(super) struct BlockTargetArgs {
     /// Block clients with this id; * and ? are wildcards
     #[arg(long)]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -152,7 +152,7 @@ pub(super) struct Blocked {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Entries {
+pub(super) enum EntryCommand {
     /// List all by name
     List,
     /// Show one
@@ -169,9 +169,9 @@ pub(super) enum Entries {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Clients {
+pub(super) enum ClientCommand {
     #[command(flatten)]
-    Entries(Entries),
+    Entries(EntryCommand),
     /// Let a disabled client connect again
     Enable { name: String },
     /// Disconnect a client, and do not let it connect again
@@ -179,114 +179,114 @@ pub(super) enum Clients {
     /// Manage groups of clients, which are defined by attributes
     Groups {
         #[command(subcommand)]
-        command: Entries,
+        command: EntryCommand,
     },
     /// Manage topic spaces: sets of topics that groups can get permissions for
     Spaces {
         #[command(subcommand)]
-        command: Entries,
+        command: EntryCommand,
     },
     /// Manage permission bindings: which group may publish or subscribe in which topic space
     Bindings {
         #[command(subcommand)]
-        command: Entries,
+        command: EntryCommand,
     },
 }
 
-impl Node<'_> {
-    pub(super) fn rights(&self, command: &Rights) -> Result<(), Error> {
-        let Rights::Check { client_id, action, topic, qos, retain, username, ip, listener } = command;
-        let given = parameters(&[
+impl AdminClient<'_> {
+    pub(super) fn run_access(&self, command: &AccessCommand) -> Result<(), CtlError> {
+        let AccessCommand::Check { client_id, action, topic, qos, retain, username, ip, listener } = command;
+        let given = query_suffix(&[
             ("topic", topic.as_deref()),
             ("username", username.as_deref()),
             ("ip", ip.as_deref()),
             ("listener", listener.as_deref()),
         ]);
         let query = format!("clientid={}&action={action}&qos={qos}&retain={retain}{given}", encoded(client_id));
-        self.show(&format!("access/check?{query}"), |answer| {
-            let decision = if answer["allowed"] == true { "allowed" } else { "denied" };
-            println!("{decision} by {}", cell(&answer["decided_by"]));
+        self.show(&format!("access/check?{query}"), |response| {
+            let decision = if response["allowed"] == true { "allowed" } else { "denied" };
+            println!("{decision} by {}", format_value(&response["decided_by"]));
         })
     }
 
-    pub(super) fn policies(&self, command: &Policies) -> Result<(), Error> {
+    pub(super) fn run_policies(&self, command: &PolicyCommand) -> Result<(), CtlError> {
         let columns =
             ["name", "priority", "effect", "actions", "resources", "username", "client_id", "ip", "qos", "retain"];
         match command {
-            Policies::List => self.pages("policies", "", &columns),
-            Policies::Show { name } => self.show_entry("policies", name),
-            Policies::Set { name, from: Some(file), .. } => self.set_entry("policies", name, &read_entry(file)?),
-            Policies::Set { name, from: None, policy } => self.set_entry("policies", name, &json!(policy)),
-            Policies::Remove { name } => self.remove_entry("policies", name),
+            PolicyCommand::List => self.print_list("policies", "", &columns),
+            PolicyCommand::Show { name } => self.show_entry("policies", name),
+            PolicyCommand::Set { name, from: Some(file), .. } => self.set_entry("policies", name, &read_entry(file)?),
+            PolicyCommand::Set { name, from: None, policy } => self.set_entry("policies", name, &json!(policy)),
+            PolicyCommand::Remove { name } => self.remove_entry("policies", name),
         }
     }
 
-    pub(super) fn block_rules(&self, command: &BlockRules) -> Result<(), Error> {
+    pub(super) fn run_block_rules(&self, command: &BlockRuleCommand) -> Result<(), CtlError> {
         match command {
-            BlockRules::List => self.pages("block-rules", "", &["name", "client_id", "username", "ip", "expires_at"]),
-            BlockRules::Show { name } => self.show_entry("block-rules", name),
-            BlockRules::Set { name, blocked, lasts } => {
+            BlockRuleCommand::List => self.print_list("block-rules", "", &["name", "client_id", "username", "ip", "expires_at"]),
+            BlockRuleCommand::Show { name } => self.show_entry("block-rules", name),
+            BlockRuleCommand::Set { name, blocked, lasts } => {
                 let mut rule = json!(blocked);
                 if let Some(lasts) = lasts {
                     rule["expires_at"] = json!(wall_ms() + lasts.as_millis() as u64);
                 }
                 self.set_entry("block-rules", name, &rule)
             }
-            BlockRules::Remove { name } => self.remove_entry("block-rules", name),
+            BlockRuleCommand::Remove { name } => self.remove_entry("block-rules", name),
         }
     }
 
-    pub(super) fn clients(&self, command: &Clients) -> Result<(), Error> {
+    pub(super) fn run_clients(&self, command: &ClientCommand) -> Result<(), CtlError> {
         match command {
-            Clients::Entries(command) => {
-                self.entries("clients", &["name", "state", "attributes", "certificate"], command)
+            ClientCommand::Entries(command) => {
+                self.run_entry_command("clients", &["name", "state", "attributes", "certificate"], command)
             }
-            Clients::Enable { name } => self.set_client_state(name, "Enabled"),
-            Clients::Disable { name } => self.set_client_state(name, "Disabled"),
-            Clients::Groups { command } => self.entries("client-groups", &["name", "query"], command),
-            Clients::Spaces { command } => self.entries("topic-spaces", &["name", "templates"], command),
-            Clients::Bindings { command } => {
-                self.entries("permission-bindings", &["name", "client_group", "topic_space", "permission"], command)
+            ClientCommand::Enable { name } => self.set_client_state(name, "Enabled"),
+            ClientCommand::Disable { name } => self.set_client_state(name, "Disabled"),
+            ClientCommand::Groups { command } => self.run_entry_command("client-groups", &["name", "query"], command),
+            ClientCommand::Spaces { command } => self.run_entry_command("topic-spaces", &["name", "templates"], command),
+            ClientCommand::Bindings { command } => {
+                self.run_entry_command("permission-bindings", &["name", "client_group", "topic_space", "permission"], command)
             }
         }
     }
 
     /// Tells whom a change would disconnect.
-    pub(super) fn try_entry(&self, section: &str, name: &str, entry: Option<&Value>) -> Result<(), Error> {
-        const TRIED: [&str; 7] =
+    pub(super) fn dry_run_entry(&self, section: &str, name: &str, entry: Option<&Value>) -> Result<(), CtlError> {
+        const DRY_RUN_SECTIONS: [&str; 7] =
             ["users", "policies", "block-rules", "clients", "client-groups", "topic-spaces", "permission-bindings"];
-        if !TRIED.contains(&section) {
-            return Err(Error::NoDryRun);
+        if !DRY_RUN_SECTIONS.contains(&section) {
+            return Err(CtlError::DryRunUnsupported);
         }
         // What is changed about a user makes no difference, and passwords must not be in addresses.
         let entry = entry.filter(|_| section != "users").map(Value::to_string);
-        let given = parameters(&[("name", Some(name)), ("entry", entry.as_deref())]);
-        self.show(&format!("access/dry-run?section={section}{given}"), |told| {
-            let about = if told["estimated"] == true { "about " } else { "" };
-            println!("this would disconnect {about}{} clients; nothing was changed", told["count"]);
-            if told["uncertain"] != 0 {
+        let given = query_suffix(&[("name", Some(name)), ("entry", entry.as_deref())]);
+        self.show(&format!("access/dry-run?section={section}{given}"), |result| {
+            let about = if result["estimated"] == true { "about " } else { "" };
+            println!("this would disconnect {about}{} clients; nothing was changed", result["count"]);
+            if result["uncertain"] != 0 {
                 println!(
                     "{about}{} more may be disconnected: their tokens or certificates decide it",
-                    told["uncertain"]
+                    result["uncertain"]
                 );
             }
-            if told["examples"] != json!([]) {
-                println!("for example {}", cell(&told["examples"]));
+            if result["examples"] != json!([]) {
+                println!("for example {}", format_value(&result["examples"]));
             }
         })
     }
 
-    fn entries(&self, section: &str, columns: &[&str], command: &Entries) -> Result<(), Error> {
+    fn run_entry_command(&self, section: &str, columns: &[&str], command: &EntryCommand) -> Result<(), CtlError> {
         match command {
-            Entries::List => self.pages(section, "", columns),
-            Entries::Show { name } => self.show_entry(section, name),
-            Entries::Set { name, from } => self.set_entry(section, name, &read_entry(from)?),
-            Entries::Remove { name } => self.remove_entry(section, name),
+            EntryCommand::List => self.print_list(section, "", columns),
+            EntryCommand::Show { name } => self.show_entry(section, name),
+            EntryCommand::Set { name, from } => self.set_entry(section, name, &read_entry(from)?),
+            EntryCommand::Remove { name } => self.remove_entry(section, name),
         }
     }
 
-    fn set_client_state(&self, name: &str, state: &str) -> Result<(), Error> {
-        let mut client = settable(self.get(&format!("clients/{}", encoded(name)))?);
+    fn set_client_state(&self, name: &str, state: &str) -> Result<(), CtlError> {
+        let mut client = strip_read_only_fields(self.get(&format!("clients/{}", encoded(name)))?);
         client["state"] = json!(state);
         self.set_entry("clients", name, &client)
     }

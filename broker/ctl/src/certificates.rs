@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use clap::{Subcommand, ValueEnum};
 use serde_json::json;
 
-use super::error::Error;
+use super::error::CtlError;
 use super::input::read_pem;
-use super::node::{Node, encoded};
+use super::client::{AdminClient, encoded};
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Certs {
+pub(super) enum CertCommand {
     /// List all device certificates by serial number
     List,
     /// Show a certificate
@@ -37,7 +37,7 @@ pub(super) enum Certs {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Authorities {
+pub(super) enum AuthorityCommand {
     /// List all authorities by serial number
     List,
     /// Show an authority
@@ -53,8 +53,8 @@ pub(super) enum Authorities {
         #[arg(long)]
         proof: PathBuf,
         /// What to do with devices whose certificates are new
-        #[arg(long, value_enum, default_value_t = Newcomer::Pending)]
-        newcomers: Newcomer,
+        #[arg(long, value_enum, default_value_t = NewCertificateStatus::Pending)]
+        newcomers: NewCertificateStatus,
     },
     /// Import the list of certificates that the authority has revoked. It replaces the previous list
     Crl { sn: String, file: PathBuf },
@@ -67,84 +67,84 @@ pub(super) enum Authorities {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Newcomer {
+pub(super) enum NewCertificateStatus {
     /// Refuse them until `certs activate`
     Pending,
     /// Let them connect
     Active,
 }
 
-const CERTIFICATE: &str = "CERTIFICATE";
-const DEVICES: &str = "device-certificates";
-const AUTHORITIES: &str = "ca-certificates";
+const CERTIFICATE_PEM_LABEL: &str = "CERTIFICATE";
+const DEVICE_CERTIFICATES_PATH: &str = "device-certificates";
+const CA_CERTIFICATES_PATH: &str = "ca-certificates";
 
-impl Node<'_> {
-    pub(super) fn certs(&self, command: &Certs) -> Result<(), Error> {
+impl AdminClient<'_> {
+    pub(super) fn run_certs(&self, command: &CertCommand) -> Result<(), CtlError> {
         match command {
-            Certs::List => {
-                self.pages(DEVICES, "", &["sn", "common_name", "status", "client_id", "ca_sn", "source", "expires_at"])
+            CertCommand::List => {
+                self.print_list(DEVICE_CERTIFICATES_PATH, "", &["sn", "common_name", "status", "client_id", "ca_sn", "source", "expires_at"])
             }
-            Certs::Show { sn } => self.show_entry(DEVICES, sn),
-            Certs::Add { file, ca, client_id } => self.add(
-                DEVICES,
-                &json!({ "certificate": read_pem(file, CERTIFICATE)?, "ca_sn": ca, "client_id": client_id }),
+            CertCommand::Show { sn } => self.show_entry(DEVICE_CERTIFICATES_PATH, sn),
+            CertCommand::Add { file, ca, client_id } => self.register_certificate(
+                DEVICE_CERTIFICATES_PATH,
+                &json!({ "certificate": read_pem(file, CERTIFICATE_PEM_LABEL)?, "ca_sn": ca, "client_id": client_id }),
             ),
-            Certs::Activate { sn } => self.act(DEVICES, sn, "activate", "is active"),
-            Certs::Deactivate { sn } => self.act(DEVICES, sn, "deactivate", "is inactive"),
-            Certs::Revoke { sn } => self.act(DEVICES, sn, "revoke", "is revoked"),
-            Certs::Remove { sn } => self.remove_entry(DEVICES, sn),
+            CertCommand::Activate { sn } => self.post_certificate_action(DEVICE_CERTIFICATES_PATH, sn, "activate", "is active"),
+            CertCommand::Deactivate { sn } => self.post_certificate_action(DEVICE_CERTIFICATES_PATH, sn, "deactivate", "is inactive"),
+            CertCommand::Revoke { sn } => self.post_certificate_action(DEVICE_CERTIFICATES_PATH, sn, "revoke", "is revoked"),
+            CertCommand::Remove { sn } => self.remove_entry(DEVICE_CERTIFICATES_PATH, sn),
         }
     }
 
-    pub(super) fn authorities(&self, command: &Authorities) -> Result<(), Error> {
+    pub(super) fn run_authorities(&self, command: &AuthorityCommand) -> Result<(), CtlError> {
         match command {
-            Authorities::List => {
-                self.pages(AUTHORITIES, "", &["sn", "common_name", "status", "automatic_activation", "expires_at"])
+            AuthorityCommand::List => {
+                self.print_list(CA_CERTIFICATES_PATH, "", &["sn", "common_name", "status", "automatic_activation", "expires_at"])
             }
-            Authorities::Show { sn } => self.show_entry(AUTHORITIES, sn),
-            Authorities::Code => {
-                let code = self.ask("POST", &format!("{AUTHORITIES}/registration-code"))?;
+            AuthorityCommand::Show { sn } => self.show_entry(CA_CERTIFICATES_PATH, sn),
+            AuthorityCommand::Code => {
+                let code = self.request_json("POST", &format!("{CA_CERTIFICATES_PATH}/registration-code"))?;
                 self.print(&code, |code| println!("{}", code["code"].as_str().unwrap_or_default()));
                 Ok(())
             }
-            Authorities::Add { file, proof, newcomers } => {
-                let certificate = read_pem(file, CERTIFICATE)?;
-                let verification_certificate = read_pem(proof, CERTIFICATE)?;
-                let automatic_activation = *newcomers == Newcomer::Active;
+            AuthorityCommand::Add { file, proof, newcomers } => {
+                let certificate = read_pem(file, CERTIFICATE_PEM_LABEL)?;
+                let verification_certificate = read_pem(proof, CERTIFICATE_PEM_LABEL)?;
+                let automatic_activation = *newcomers == NewCertificateStatus::Active;
                 let authority = json!({
                     "certificate": certificate,
                     "verification_certificate": verification_certificate,
                     "automatic_activation": automatic_activation,
                 });
-                self.add(AUTHORITIES, &authority)
+                self.register_certificate(CA_CERTIFICATES_PATH, &authority)
             }
-            Authorities::Crl { sn, file } => {
+            AuthorityCommand::Crl { sn, file } => {
                 self.send_json(
                     "PUT",
-                    &format!("{AUTHORITIES}/{}/crl", encoded(sn)),
+                    &format!("{CA_CERTIFICATES_PATH}/{}/crl", encoded(sn)),
                     &json!({ "crl": read_pem(file, "X509 CRL")? }),
                 )?;
-                self.tell(sn, "has a new revocation list");
+                self.print_confirmation(sn, "has a new revocation list");
                 Ok(())
             }
-            Authorities::Activate { sn } => self.act(AUTHORITIES, sn, "activate", "is active"),
-            Authorities::Deactivate { sn } => self.act(AUTHORITIES, sn, "deactivate", "is inactive"),
-            Authorities::Remove { sn } => self.remove_entry(AUTHORITIES, sn),
+            AuthorityCommand::Activate { sn } => self.post_certificate_action(CA_CERTIFICATES_PATH, sn, "activate", "is active"),
+            AuthorityCommand::Deactivate { sn } => self.post_certificate_action(CA_CERTIFICATES_PATH, sn, "deactivate", "is inactive"),
+            AuthorityCommand::Remove { sn } => self.remove_entry(CA_CERTIFICATES_PATH, sn),
         }
     }
 
     /// Registers a certificate under its serial number.
-    fn add(&self, section: &str, entry: &serde_json::Value) -> Result<(), Error> {
-        let registered = self.read(section, self.send_json("POST", section, entry)?)?;
+    fn register_certificate(&self, section: &str, entry: &serde_json::Value) -> Result<(), CtlError> {
+        let registered = self.read_json(section, self.send_json("POST", section, entry)?)?;
         self.print(&registered, |registered| {
             println!("{} is registered", registered["sn"].as_str().unwrap_or_default())
         });
         Ok(())
     }
 
-    fn act(&self, section: &str, sn: &str, action: &str, done: &str) -> Result<(), Error> {
+    fn post_certificate_action(&self, section: &str, sn: &str, action: &str, confirmation: &str) -> Result<(), CtlError> {
         self.send("POST", &format!("{section}/{}/{action}", encoded(sn)), "application/json")?;
-        self.tell(sn, done);
+        self.print_confirmation(sn, confirmation);
         Ok(())
     }
 }

@@ -4,21 +4,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
-use rollcall_terminal::{bar, cell, duration, print_fields};
-use rollcall_util::spreadsheet::credentials::{DOUBTFUL_DEVICE, doubtful_line, is_device_header};
-use rollcall_util::spreadsheet::{Table, text_cell};
+use rollcall_terminal::{progress_bar, format_value, parse_duration_arg, print_scalar_fields};
+use rollcall_util::spreadsheet::credentials::{AMBIGUOUS_DEVICE_LINE_MESSAGE, ambiguous_line, is_device_header};
+use rollcall_util::spreadsheet::{CsvTable, escape_cell};
 use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
 
-use super::error::Error;
-use super::input::{read, secret_line};
-use super::node::{Node, encoded};
+use super::error::CtlError;
+use super::input::{read_text_file, read_secret};
+use super::client::{AdminClient, encoded};
 
 /// Lines of an import in one request.
-const PART: usize = 2_000;
+const IMPORT_LINES_PER_REQUEST: usize = 2_000;
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Products {
+pub(super) enum ProductCommand {
     /// List all products by key
     List,
     /// Show a product
@@ -38,7 +38,7 @@ pub(super) enum Products {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Devices {
+pub(super) enum DeviceCommand {
     /// List the devices of a product
     List { product: String },
     /// Show a device
@@ -68,7 +68,7 @@ pub(super) enum Devices {
         #[arg(long)]
         topic: Option<String>,
         /// How long the device may take to answer, such as 5s
-        #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
+        #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration_arg)]
         timeout: Duration,
     },
 }
@@ -77,92 +77,92 @@ pub(super) fn device_path(product: &str, device: &str) -> String {
     format!("products/{}/devices/{}", encoded(product), encoded(device))
 }
 
-impl Node<'_> {
-    pub(super) fn products(&self, command: &Products) -> Result<(), Error> {
+impl AdminClient<'_> {
+    pub(super) fn run_products(&self, command: &ProductCommand) -> Result<(), CtlError> {
         match command {
-            Products::List => self.pages("products", "", &["product_key", "registration", "has_secret"]),
-            Products::Show { product } => self.show_entry("products", product),
-            Products::Set { product, registration } => {
+            ProductCommand::List => self.print_list("products", "", &["product_key", "registration", "has_secret"]),
+            ProductCommand::Show { product } => self.show_entry("products", product),
+            ProductCommand::Set { product, registration } => {
                 let mut entry = json!({ "registration": registration });
-                let secret = secret_line(&format!("secret of {product} (empty: as it is)"))?;
+                let secret = read_secret(&format!("secret of {product} (empty: as it is)"))?;
                 if !secret.is_empty() {
                     entry["product_secret"] = json!(secret);
                 }
                 self.set_entry("products", product, &entry)
             }
-            Products::Remove { product } => self.remove_entry("products", product),
+            ProductCommand::Remove { product } => self.remove_entry("products", product),
         }
     }
 
-    pub(super) fn devices(&self, command: &Devices) -> Result<(), Error> {
+    pub(super) fn run_devices(&self, command: &DeviceCommand) -> Result<(), CtlError> {
         match command {
-            Devices::List { product } => {
+            DeviceCommand::List { product } => {
                 let columns = ["device_name", "state", "online", "version", "clientid", "activated_at"];
-                self.pages(&format!("products/{}/devices", encoded(product)), "", &columns)
+                self.print_list(&format!("products/{}/devices", encoded(product)), "", &columns)
             }
-            Devices::Show { product, device } => self.show(&device_path(product, device), print_fields),
-            Devices::Add { product, device } => self.add_device(product, device),
-            Devices::Disable { product, device } => {
+            DeviceCommand::Show { product, device } => self.show(&device_path(product, device), print_scalar_fields),
+            DeviceCommand::Add { product, device } => self.add_device(product, device),
+            DeviceCommand::Disable { product, device } => {
                 self.send_json("PUT", &device_path(product, device), &json!({ "state": "Disabled" }))?;
-                self.tell(device, "is disabled");
+                self.print_confirmation(device, "is disabled");
                 Ok(())
             }
-            Devices::Remove { product, device } => {
+            DeviceCommand::Remove { product, device } => {
                 self.send("DELETE", &device_path(product, device), "application/json")?;
-                self.tell(device, "was removed");
+                self.print_confirmation(device, "was removed");
                 Ok(())
             }
-            Devices::Import { product, file, report } => self.import_devices(product, file, report.as_deref()),
-            Devices::Call { product, device, payload, topic, timeout } => {
+            DeviceCommand::Import { product, file, report } => self.import_devices(product, file, report.as_deref()),
+            DeviceCommand::Call { product, device, payload, topic, timeout } => {
                 let mut call = json!({
                     "product_key": product, "device_name": device, "payload": payload, "timeout": timeout.as_millis() as u64,
                 });
                 if let Some(topic) = topic {
                     call["topic"] = json!(topic);
                 }
-                let answer = self.read("rrpc", self.send_json("POST", "rrpc", &call)?)?;
-                self.print(&answer, |answer| println!("{}", cell(&answer["payload"])));
+                let response = self.read_json("rrpc", self.send_json("POST", "rrpc", &call)?)?;
+                self.print(&response, |response| println!("{}", format_value(&response["payload"])));
                 Ok(())
             }
         }
     }
 
-    fn add_device(&self, product: &str, device: &str) -> Result<(), Error> {
+    fn add_device(&self, product: &str, device: &str) -> Result<(), CtlError> {
         let path = device_path(product, device);
-        let answer = self.send_json("PUT", &path, &json!({ "state": "Enabled" }))?;
-        if answer.status() == 204 {
-            self.tell(device, "is enabled, and keeps its secret");
+        let response = self.send_json("PUT", &path, &json!({ "state": "Enabled" }))?;
+        if response.status() == 204 {
+            self.print_confirmation(device, "is enabled, and keeps its secret");
             return Ok(());
         }
-        let made = self.read(&path, answer)?;
-        self.print(&made, |made| {
-            println!("{device} was created; its secret, shown this once: {}", cell(&made["device_secret"]))
+        let created = self.read_json(&path, response)?;
+        self.print(&created, |created| {
+            println!("{device} was created; its secret, shown this once: {}", format_value(&created["device_secret"]))
         });
         Ok(())
     }
 
     /// Sends the file in parts. Lines that are refused are reported, and the others are imported.
-    fn import_devices(&self, product: &str, file: &Path, report: Option<&Path>) -> Result<(), Error> {
-        let text = read(file)?;
+    fn import_devices(&self, product: &str, file: &Path, report: Option<&Path>) -> Result<(), CtlError> {
+        let text = read_text_file(file)?;
         let lines: Vec<&str> = text.lines().collect();
-        let table = Table::read(&text, is_device_header);
-        if let Some(line) = doubtful_line(&table) {
-            return Err(Error::Line { file: file.display().to_string(), line, why: DOUBTFUL_DEVICE.into() });
+        let table = CsvTable::parse(&text, is_device_header);
+        if let Some(line) = ambiguous_line(&table) {
+            return Err(CtlError::InvalidLine { file: file.display().to_string(), line, reason: AMBIGUOUS_DEVICE_LINE_MESSAGE.into() });
         }
         // Each part is sent with a header, so that the node need not guess about its first line.
         let first = table.header_line.unwrap_or(0);
         let usual_header = format!("DeviceName{}DeviceSecret", table.separator);
         let header = table.header_line.map_or(usual_header.as_str(), |line| lines[line - 1]);
-        let progress = bar(lines.len() as u64, "{wide_bar} {pos} of {len} lines, {eta} left");
+        let progress = progress_bar(lines.len() as u64, "{wide_bar} {pos} of {len} lines, {eta} left");
         let mut results = Vec::new();
-        for (part, lines) in (0..).zip(lines[first..].chunks(PART)) {
+        for (part, lines) in (0..).zip(lines[first..].chunks(IMPORT_LINES_PER_REQUEST)) {
             let body: Vec<&str> = [header].into_iter().chain(lines.iter().copied()).collect();
             let path = format!("products/{}/devices/import", encoded(product));
-            let answer = self.read(&path, self.send_text(&path, "text/csv", body.join("\n"))?)?;
-            for mut item in answer["items"].as_array().cloned().unwrap_or_default() {
+            let response = self.read_json(&path, self.send_text(&path, "text/csv", body.join("\n"))?)?;
+            for mut item in response["items"].as_array().cloned().unwrap_or_default() {
                 // The answer counts the lines of this part only.
                 item["line"] =
-                    json!((item["line"].as_u64().unwrap_or_default() + (part * PART + first) as u64).saturating_sub(1));
+                    json!((item["line"].as_u64().unwrap_or_default() + (part * IMPORT_LINES_PER_REQUEST + first) as u64).saturating_sub(1));
                 results.push(item);
             }
             progress.inc(lines.len() as u64);
@@ -171,22 +171,22 @@ impl Node<'_> {
         if let Some(report) = report {
             write_report(report, &results)?;
         }
-        self.print_results(&results, report.is_some());
+        self.print_import_results(&results, report.is_some());
         let refused = results.iter().filter(|item| item["result"] == "refused").count();
-        if refused == 0 { Ok(()) } else { Err(Error::SomeRefused { refused, all: results.len() }) }
+        if refused == 0 { Ok(()) } else { Err(CtlError::LinesRefused { refused, total: results.len() }) }
     }
 
-    fn print_results(&self, results: &[Value], is_reported: bool) {
+    fn print_import_results(&self, results: &[Value], has_report_file: bool) {
         if self.json {
             return results.iter().for_each(|item| println!("{item}"));
         }
         for item in results {
-            let new_secret = item["device_secret"].as_str().filter(|_| !is_reported);
+            let new_secret = item["device_secret"].as_str().filter(|_| !has_report_file);
             match (item["result"].as_str(), new_secret) {
                 (Some("refused"), _) => {
-                    println!("line {}: {}: {}", item["line"], cell(&item["device_name"]), cell(&item["why"]));
+                    println!("line {}: {}: {}", item["line"], format_value(&item["device_name"]), format_value(&item["why"]));
                 }
-                (_, Some(secret)) => println!("{},{secret}", cell(&item["device_name"])),
+                (_, Some(secret)) => println!("{},{secret}", format_value(&item["device_name"])),
                 (_, None) => {}
             }
         }
@@ -196,20 +196,20 @@ impl Node<'_> {
 }
 
 /// As a CSV file for spreadsheets.
-fn write_report(file: &Path, results: &[Value]) -> Result<(), Error> {
+fn write_report(file: &Path, results: &[Value]) -> Result<(), CtlError> {
     let row = |item: &Value| {
-        let text = |name: &str| text_cell(&escape_controls(item[name].as_str().unwrap_or_default()));
+        let text = |name: &str| escape_cell(&escape_controls(item[name].as_str().unwrap_or_default()));
         format!(
             "{},{},{},{},{}\n",
             item["line"],
             text("device_name"),
             text("device_secret"),
-            cell(&item["result"]),
+            format_value(&item["result"]),
             text("why")
         )
     };
     let text: String = std::iter::once("line,device_name,device_secret,result,why\n".to_owned())
         .chain(results.iter().map(row))
         .collect();
-    std::fs::write(file, text).map_err(|cause| Error::Input { name: file.display().to_string(), cause })
+    std::fs::write(file, text).map_err(|cause| CtlError::Io { name: file.display().to_string(), cause })
 }

@@ -6,25 +6,25 @@ use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use console::Term;
-use rollcall_util::text::decoded;
+use rollcall_util::text::decode;
 use serde_json::Value;
 
-use super::error::Error;
+use super::error::CtlError;
 
 /// Reads a text file, or standard input if `file` is `-`.
-pub fn read(file: &Path) -> Result<String, Error> {
-    read_text(file, &read_bytes(file)?)
+pub fn read_text_file(file: &Path) -> Result<String, CtlError> {
+    decode_text(file, &read_bytes(file)?)
 }
 
 /// Reads an entry for the registry, also as `show --json` prints it.
-pub fn read_entry(file: &Path) -> Result<Value, Error> {
-    let entry = serde_json::from_str(&read(file)?);
-    entry.map(settable).map_err(|cause| Error::NotJson { name: name(file), cause })
+pub fn read_entry(file: &Path) -> Result<Value, CtlError> {
+    let entry = serde_json::from_str(&read_text_file(file)?);
+    entry.map(strip_read_only_fields).map_err(|cause| CtlError::InvalidJson { name: display_name(file), cause })
 }
 
 /// Removes the fields that are shown, but cannot be set.
-pub fn settable(mut entry: Value) -> Value {
-    const READ_ONLY: [&str; 10] = [
+pub fn strip_read_only_fields(mut entry: Value) -> Value {
+    const READ_ONLY_FIELDS: [&str; 10] = [
         "name",
         "paused",
         "lag_seconds",
@@ -37,17 +37,17 @@ pub fn settable(mut entry: Value) -> Value {
         "dead_letters",
     ];
     if let Some(fields) = entry.as_object_mut() {
-        fields.retain(|name, _| !READ_ONLY.contains(&name.as_str()));
+        fields.retain(|name, _| !READ_ONLY_FIELDS.contains(&name.as_str()));
     }
     entry
 }
 
 /// Reads a PEM file. A DER file, such as `.cer` and `.crl` files of Windows, is converted to PEM.
-pub fn read_pem(file: &Path, label: &str) -> Result<String, Error> {
+pub fn read_pem(file: &Path, label: &str) -> Result<String, CtlError> {
     let bytes = read_bytes(file)?;
     // DER begins with an ASN.1 sequence, and this one is longer than 127 bytes.
     if !matches!(bytes[..], [0x30, length, ..] if length >= 0x80) {
-        return read_text(file, &bytes);
+        return decode_text(file, &bytes);
     }
     let lines = BASE64_STANDARD.encode(&bytes);
     let lines: Vec<&str> = lines.as_bytes().chunks(64).filter_map(|line| std::str::from_utf8(line).ok()).collect();
@@ -55,31 +55,31 @@ pub fn read_pem(file: &Path, label: &str) -> Result<String, Error> {
 }
 
 /// Asks for a secret at a terminal, or else reads the first line of standard input.
-pub fn secret_line(prompt: &str) -> Result<String, Error> {
+pub fn read_secret(prompt: &str) -> Result<String, CtlError> {
     if !io::stdin().is_terminal() {
-        let text = read(Path::new("-"))?;
+        let text = read_text_file(Path::new("-"))?;
         return Ok(text.lines().next().unwrap_or_default().to_owned());
     }
     eprint!("{prompt}: ");
-    Term::stderr().read_secure_line().map_err(|cause| Error::Input { name: "the terminal".into(), cause })
+    Term::stderr().read_secure_line().map_err(|cause| CtlError::Io { name: "the terminal".into(), cause })
 }
 
-fn read_text(file: &Path, bytes: &[u8]) -> Result<String, Error> {
+fn decode_text(file: &Path, bytes: &[u8]) -> Result<String, CtlError> {
     let failed = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-    decoded(bytes).map_err(|error| Error::Input { name: name(file), cause: failed(error) })
+    decode(bytes).map_err(|error| CtlError::Io { name: display_name(file), cause: failed(error) })
 }
 
 /// Also used for data that is not text, such as the payload of a message.
-pub fn read_bytes(file: &Path) -> Result<Vec<u8>, Error> {
+pub fn read_bytes(file: &Path) -> Result<Vec<u8>, CtlError> {
     let mut bytes = Vec::new();
     let read = if file == Path::new("-") {
         io::stdin().read_to_end(&mut bytes)
     } else {
         File::open(file).and_then(|mut file| file.read_to_end(&mut bytes))
     };
-    read.map(|_| bytes).map_err(|cause| Error::Input { name: name(file), cause })
+    read.map(|_| bytes).map_err(|cause| CtlError::Io { name: display_name(file), cause })
 }
 
-fn name(file: &Path) -> String {
+fn display_name(file: &Path) -> String {
     if file == Path::new("-") { "standard input".into() } else { file.display().to_string() }
 }

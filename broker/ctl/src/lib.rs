@@ -8,9 +8,9 @@ mod devices;
 mod error;
 mod events;
 mod input;
-mod inside;
+mod diagnostics;
 mod messages;
-mod node;
+mod client;
 mod nodes;
 mod ota;
 mod publish;
@@ -26,33 +26,33 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rollcall_terminal::{cell, duration};
+use rollcall_terminal::{format_value, parse_duration_arg};
 use serde_json::Value;
 
-use node::parameters;
+use client::query_suffix;
 
-pub use error::Error;
-pub use node::{Access, Node, url};
+pub use error::CtlError;
+pub use client::{ConnectArgs, AdminClient, parse_url};
 
 #[derive(Debug, Args)]
-pub struct Options {
+pub struct CtlOptions {
     #[command(flatten)]
-    access: Access,
+    access: ConnectArgs,
     /// Print JSON for programs instead of tables for people
     #[arg(long, global = true)]
     json: bool,
     /// Repeat the command every 2 s, or as often as you say (--watch=500ms). Only for commands that change nothing
-    #[arg(long, global = true, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "2s", value_parser = duration)]
+    #[arg(long, global = true, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "2s", value_parser = parse_duration_arg)]
     watch: Option<Duration>,
     /// Change nothing, but tell which clients the change would disconnect. For users, policies, block rules and registered clients
     #[arg(long, global = true)]
     dry_run: bool,
     #[command(subcommand)]
-    command: Command,
+    command: CtlCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum CtlCommand {
     /// Show the cluster: its leader, its Raft groups, and how many clients are connected
     Status,
     /// List the nodes and their states
@@ -95,7 +95,7 @@ enum Command {
     Packets {
         client_id: String,
         /// How long to record, such as 60s
-        #[arg(long = "for", value_name = "DURATION", default_value = "5m", value_parser = duration)]
+        #[arg(long = "for", value_name = "DURATION", default_value = "5m", value_parser = parse_duration_arg)]
         time: Duration,
     },
     /// Stop a node gracefully: its clients move to other nodes, then its process ends
@@ -114,10 +114,10 @@ enum Command {
     /// Show the log or the configuration of a node, or remove it from the cluster
     Node {
         #[command(subcommand)]
-        command: Membership,
+        command: NodeCommand,
     },
     /// List lifecycle events: as a table at a terminal, otherwise as one JSON object per line
-    Events(events::Selection),
+    Events(events::EventsArgs),
     /// List who has changed what, the newest first: on the live page, with this program, or with other programs
     Audit {
         /// Only entries that contain this: a name, an address, a node, or what was done
@@ -147,71 +147,71 @@ enum Command {
     /// Print the OpenAPI document of the HTTP interface
     Openapi,
     /// Publish a message to a topic, or to a single client
-    Publish(publish::Publication),
+    Publish(publish::PublishArgs),
     /// Show messages as they are published, from all nodes
-    Messages(messages::Watched),
+    Messages(messages::MessagesArgs),
     /// List or clear retained messages
     Retained {
         #[command(subcommand)]
-        command: retained::Retained,
+        command: retained::RetainedCommand,
     },
     /// Manage users and their passwords
     Users {
         #[command(subcommand)]
-        command: users::Users,
+        command: users::UserCommand,
     },
     /// Find out what a client may do
     Access {
         #[command(subcommand)]
-        command: access::Rights,
+        command: access::AccessCommand,
     },
     /// Manage policies: who may connect, and who may publish or subscribe to which topics
     Policies {
         #[command(subcommand)]
-        command: access::Policies,
+        command: access::PolicyCommand,
     },
     /// Manage block rules: who may not connect, whatever the policies say
     BlockRules {
         #[command(subcommand)]
-        command: access::BlockRules,
+        command: access::BlockRuleCommand,
     },
     /// Manage registered clients: whether they may connect, their attributes, and what groups of them may do
     Clients {
         #[command(subcommand)]
-        command: access::Clients,
+        command: access::ClientCommand,
     },
     /// Manage sinks: where lifecycle events are sent
     Sinks {
         #[command(subcommand)]
-        command: sinks::Sinks,
+        command: sinks::SinkCommand,
     },
     /// Manage device certificates
     Certs {
         #[command(subcommand)]
-        command: certificates::Certs,
+        command: certificates::CertCommand,
     },
     /// Manage products, whose devices authenticate like those of Alibaba Cloud's IoT platform
     Products {
         #[command(subcommand)]
-        command: devices::Products,
+        command: devices::ProductCommand,
     },
     /// Manage the devices of products
     Devices {
         #[command(subcommand)]
-        command: devices::Devices,
+        command: devices::DeviceCommand,
     },
     /// Manage firmware, and the campaigns that bring it to devices
     Ota {
         #[command(subcommand)]
-        command: ota::Ota,
+        command: ota::OtaCommand,
     },
     /// Manage the authorities that may issue device certificates
     Authorities {
         #[command(subcommand)]
-        command: certificates::Authorities,
+        command: certificates::AuthorityCommand,
     },
     /// Show the limits on connections, or change them
-    Limits(nodes::LimitChange),
+    Limits(nodes::LimitsArgs),
     /// Reload the node's configuration. This applies what may change while the node runs
     Reload,
     /// Wait until the cluster is ready: enough nodes are up, and every Raft group has a leader
@@ -223,15 +223,15 @@ enum Command {
         #[arg(long, default_value_t = 1)]
         replicas: usize,
         /// How long to wait, such as 60s
-        #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
+        #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration_arg)]
         timeout: Duration,
     },
 }
 
 #[derive(Debug, Subcommand)]
-enum Membership {
+enum NodeCommand {
     /// Show the last lines of the node's log
-    Log(inside::LogSelection),
+    Log(diagnostics::LogArgs),
     /// Show the configuration in force on the node, without secrets
     Config {
         name: String,
@@ -256,11 +256,11 @@ enum Membership {
 ///
 /// # Errors
 /// If the node cannot be reached, or refuses.
-pub fn run(options: Options) -> Result<(), Error> {
+pub fn run(options: CtlOptions) -> Result<(), CtlError> {
     let json = options.json;
     let dry_run = options.dry_run;
-    let node = Node { json, dry_run, read_only: options.watch.is_some(), ..Node::new(&options.access) };
-    let Some(every) = options.watch else { return node.carry_out(&options.command) };
+    let node = AdminClient { json, dry_run, read_only: options.watch.is_some(), ..AdminClient::new(&options.access) };
+    let Some(interval) = options.watch else { return node.execute(&options.command) };
     loop {
         if !options.json {
             // Moves the cursor to the top left, and clears the screen.
@@ -268,27 +268,27 @@ pub fn run(options: Options) -> Result<(), Error> {
             // Needed because there is no line break. If this fails, so does printing what follows.
             let _ = std::io::stdout().flush();
         }
-        match node.carry_out(&options.command) {
+        match node.execute(&options.command) {
             // The node may come back.
-            Err(error @ Error::Unreachable { .. }) => println!("{error}"),
+            Err(error @ CtlError::Unreachable { .. }) => println!("{error}"),
             other => other?,
         }
-        std::thread::sleep(every);
+        std::thread::sleep(interval);
     }
 }
 
-impl Node<'_> {
-    fn carry_out(&self, command: &Command) -> Result<(), Error> {
+impl AdminClient<'_> {
+    fn execute(&self, command: &CtlCommand) -> Result<(), CtlError> {
         let node = self;
-        if matches!(command, Command::Nodes | Command::Sessions { .. } | Command::Session { .. } | Command::Activity) {
+        if matches!(command, CtlCommand::Nodes | CtlCommand::Sessions { .. } | CtlCommand::Session { .. } | CtlCommand::Activity) {
             node.warn_without_majority();
         }
         match command {
-            Command::Status => node.status(),
-            Command::Nodes => node.nodes(),
-            Command::Sessions { prefix, search, username, address, node: on, online } => {
+            CtlCommand::Status => node.show_status(),
+            CtlCommand::Nodes => node.list_nodes(),
+            CtlCommand::Sessions { prefix, search, username, address, node: on, online } => {
                 let online = online.map(|online| online.to_string());
-                let query = parameters(&[
+                let query = query_suffix(&[
                     ("prefix", prefix.as_deref()),
                     ("search", search.as_deref()),
                     ("username", username.as_deref()),
@@ -296,55 +296,55 @@ impl Node<'_> {
                     ("node", on.as_deref()),
                     ("online", online.as_deref()),
                 ]);
-                node.pages("sessions", &query, &["clientid", "online", "node", "epoch", "username", "peername"])
+                node.print_list("sessions", &query, &["clientid", "online", "node", "epoch", "username", "peername"])
             }
-            Command::Session { client_id } => node.session(client_id),
-            Command::Kick { client_ids, purge, block } => node.kick(client_ids, *purge, *block),
-            Command::Packets { client_id, time } => node.packets(client_id, *time),
-            Command::Events(which) => node.events(which),
-            Command::Audit { search, last } => node.audit(search.as_deref(), *last),
-            Command::Reasons => node.reasons(),
-            Command::Activity => node.activity(),
-            Command::Health => node.health(),
-            Command::Change { number } => {
-                node.show(&format!("changes/{number}"), |change| println!("{}", cell(&change["detail"])))
+            CtlCommand::Session { client_id } => node.show_session(client_id),
+            CtlCommand::Kick { client_ids, purge, block } => node.kick_clients(client_ids, *purge, *block),
+            CtlCommand::Packets { client_id, time } => node.record_packets(client_id, *time),
+            CtlCommand::Events(args) => node.run_events(args),
+            CtlCommand::Audit { search, last } => node.show_audit(search.as_deref(), *last),
+            CtlCommand::Reasons => node.show_reasons(),
+            CtlCommand::Activity => node.show_activity(),
+            CtlCommand::Health => node.show_health(),
+            CtlCommand::Change { number } => {
+                node.show(&format!("changes/{number}"), |change| println!("{}", format_value(&change["detail"])))
             }
-            Command::Metrics { prefix } => node.metrics(prefix),
-            Command::Openapi => node.show("openapi.json", |document| println!("{document:#}")),
-            Command::Publish(publication) => node.publish(publication),
-            Command::Messages(watched) => node.messages(watched),
-            Command::Retained { command } => node.retained(command),
-            Command::Users { command } => node.users(command),
-            Command::Access { command } => node.rights(command),
-            Command::Policies { command } => node.policies(command),
-            Command::BlockRules { command } => node.block_rules(command),
-            Command::Clients { command } => node.clients(command),
-            Command::Sinks { command } => node.sinks(command),
-            Command::Products { command } => node.products(command),
-            Command::Devices { command } => node.devices(command),
-            Command::Ota { command } => node.ota(command),
-            Command::Certs { command } => node.certs(command),
-            Command::Authorities { command } => node.authorities(command),
-            Command::Limits(change) => node.limits(change),
-            Command::Reload => {
-                node.print(&node.ask("POST", "reload")?, print_changes);
+            CtlCommand::Metrics { prefix } => node.show_metrics(prefix),
+            CtlCommand::Openapi => node.show("openapi.json", |document| println!("{document:#}")),
+            CtlCommand::Publish(publication) => node.publish(publication),
+            CtlCommand::Messages(args) => node.stream_messages(args),
+            CtlCommand::Retained { command } => node.run_retained(command),
+            CtlCommand::Users { command } => node.run_users(command),
+            CtlCommand::Access { command } => node.run_access(command),
+            CtlCommand::Policies { command } => node.run_policies(command),
+            CtlCommand::BlockRules { command } => node.run_block_rules(command),
+            CtlCommand::Clients { command } => node.run_clients(command),
+            CtlCommand::Sinks { command } => node.run_sinks(command),
+            CtlCommand::Products { command } => node.run_products(command),
+            CtlCommand::Devices { command } => node.run_devices(command),
+            CtlCommand::Ota { command } => node.run_ota(command),
+            CtlCommand::Certs { command } => node.run_certs(command),
+            CtlCommand::Authorities { command } => node.run_authorities(command),
+            CtlCommand::Limits(change) => node.run_limits(change),
+            CtlCommand::Reload => {
+                node.print(&node.request_json("POST", "reload")?, print_reload_result);
                 Ok(())
             }
-            Command::Rebalance { no_wait } => node.rebalance(!no_wait),
-            Command::Drain { node: name, no_wait } => node.drain(name, !no_wait),
-            Command::Wait { nodes, replicas, timeout } => node.wait(*nodes, *replicas, *timeout),
-            Command::Node { command: Membership::Log(which) } => node.log(which),
-            Command::Node { command: Membership::Config { name, changed } } => node.configuration(name, *changed),
-            Command::Node { command: Membership::Remove { name, and_above: true, .. } } => node.remove_from(name),
-            Command::Node { command: Membership::Remove { name, no_wait, and_above: false } } => {
-                node.remove(name, !no_wait)
+            CtlCommand::Rebalance { no_wait } => node.rebalance(!no_wait),
+            CtlCommand::Drain { node: name, no_wait } => node.drain_node(name, !no_wait),
+            CtlCommand::Wait { nodes, replicas, timeout } => node.wait_until_ready(*nodes, *replicas, *timeout),
+            CtlCommand::Node { command: NodeCommand::Log(args) } => node.show_log(args),
+            CtlCommand::Node { command: NodeCommand::Config { name, changed } } => node.show_configuration(name, *changed),
+            CtlCommand::Node { command: NodeCommand::Remove { name, and_above: true, .. } } => node.remove_nodes_from(name),
+            CtlCommand::Node { command: NodeCommand::Remove { name, no_wait, and_above: false } } => {
+                node.remove_node(name, !no_wait)
             }
         }
     }
 }
 
 /// Prints the result of a reload.
-fn print_changes(changes: &Value) {
+fn print_reload_result(changes: &Value) {
     let results = [
         ("applied", "in force"),
         ("needs_restart", "in force after the next start"),

@@ -4,15 +4,15 @@ use std::io::{BufRead as _, BufReader, ErrorKind};
 use std::num::NonZeroUsize;
 
 use clap::Args;
-use rollcall_terminal::cell;
+use rollcall_terminal::format_value;
 use serde_json::Value;
 
-use super::error::Error;
-use super::node::{Node, encoded};
-use super::retained::shortened;
+use super::error::CtlError;
+use super::client::{AdminClient, encoded};
+use super::retained::with_payload_preview;
 
 #[derive(Debug, Args)]
-pub(super) struct Watched {
+pub(super) struct MessagesArgs {
     /// Topics, or filters such as 'plant/7/#'
     #[arg(required = true, value_name = "FILTER")]
     filters: Vec<String>,
@@ -24,14 +24,14 @@ pub(super) struct Watched {
     count: Option<NonZeroUsize>,
 }
 
-impl Node<'_> {
-    pub(super) fn messages(&self, watched: &Watched) -> Result<(), Error> {
-        let filters: String = watched.filters.iter().map(|filter| format!("&filter={}", encoded(filter))).collect();
-        let path = format!("messages?retained={}{filters}", watched.retained);
-        let answer = self.send("GET", &path, "text/event-stream")?;
-        let mut left = watched.count.map_or(usize::MAX, NonZeroUsize::get);
-        for line in BufReader::new(answer.into_body().into_reader()).lines() {
-            let line = line.map_err(Error::BrokenOff)?;
+impl AdminClient<'_> {
+    pub(super) fn stream_messages(&self, args: &MessagesArgs) -> Result<(), CtlError> {
+        let filters: String = args.filters.iter().map(|filter| format!("&filter={}", encoded(filter))).collect();
+        let path = format!("messages?retained={}{filters}", args.retained);
+        let response = self.send("GET", &path, "text/event-stream")?;
+        let mut remaining = args.count.map_or(usize::MAX, NonZeroUsize::get);
+        for line in BufReader::new(response.into_body().into_reader()).lines() {
+            let line = line.map_err(CtlError::StreamEnded)?;
             let Some(data) = line.strip_prefix("data:") else { continue };
             let Ok(message) = serde_json::from_str::<Value>(data) else { continue };
             if let Some(dropped) = message["dropped"].as_u64() {
@@ -39,13 +39,13 @@ impl Node<'_> {
                 continue;
             }
             self.print(&message, |message| {
-                println!("{}  {}", cell(&message["topic"]), cell(&shortened(message)["payload"]));
+                println!("{}  {}", format_value(&message["topic"]), format_value(&with_payload_preview(message)["payload"]));
             });
-            left -= 1;
-            if left == 0 {
+            remaining -= 1;
+            if remaining == 0 {
                 return Ok(());
             }
         }
-        Err(Error::BrokenOff(ErrorKind::UnexpectedEof.into()))
+        Err(CtlError::StreamEnded(ErrorKind::UnexpectedEof.into()))
     }
 }

@@ -6,18 +6,18 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rollcall_terminal::{bar, cell, print_all};
+use rollcall_terminal::{progress_bar, format_value, print_all_fields};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::error::Error;
-use super::node::{Node, encoded};
+use super::error::CtlError;
+use super::client::{AdminClient, encoded};
 
 /// Between two requests for the progress of a campaign.
-const POLL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Ota {
+pub(super) enum OtaCommand {
     /// List the firmware of a product, or show one version
     Firmware { product: String, version: Option<String> },
     /// Upload a firmware version to all nodes
@@ -39,7 +39,7 @@ pub(super) enum Ota {
     Start {
         campaign: String,
         #[command(flatten)]
-        settings: Settings,
+        settings: CampaignArgs,
         /// Do not wait until the campaign has finished
         #[arg(long)]
         no_wait: bool,
@@ -64,7 +64,7 @@ pub(super) enum Ota {
 }
 
 #[derive(Debug, Args, Serialize)]
-pub(super) struct Settings {
+pub(super) struct CampaignArgs {
     /// The product whose devices get the firmware
     #[arg(long = "product")]
     product_key: String,
@@ -87,65 +87,65 @@ fn firmware_path(product: &str, version: &str) -> String {
     format!("products/{}/firmware/{}", encoded(product), encoded(version))
 }
 
-impl Node<'_> {
-    pub(super) fn ota(&self, command: &Ota) -> Result<(), Error> {
+impl AdminClient<'_> {
+    pub(super) fn run_ota(&self, command: &OtaCommand) -> Result<(), CtlError> {
         let change = |campaign: &str, change: &str, done: &str| {
             self.send("POST", &format!("campaigns/{}/{change}", encoded(campaign)), "application/json")?;
-            self.tell(campaign, done);
+            self.print_confirmation(campaign, done);
             Ok(())
         };
         match command {
-            Ota::Firmware { product, version: Some(version) } => self.show(&firmware_path(product, version), print_all),
-            Ota::Firmware { product, version: None } => {
+            OtaCommand::Firmware { product, version: Some(version) } => self.show(&firmware_path(product, version), print_all_fields),
+            OtaCommand::Firmware { product, version: None } => {
                 let columns = ["version", "size", "module", "sha256", "safe", "nodes"];
-                self.pages(&format!("products/{}/firmware", encoded(product)), "", &columns)
+                self.print_list(&format!("products/{}/firmware", encoded(product)), "", &columns)
             }
-            Ota::Upload { product, version, file, module } => {
+            OtaCommand::Upload { product, version, file, module } => {
                 self.upload_firmware(product, version, file, module.as_deref())
             }
-            Ota::Remove { product, version } => {
+            OtaCommand::Remove { product, version } => {
                 self.send("DELETE", &firmware_path(product, version), "application/json")?;
-                self.tell(version, "was removed");
+                self.print_confirmation(version, "was removed");
                 Ok(())
             }
-            Ota::List => {
-                self.pages("campaigns", "", &["name", "state", "product_key", "version", "percent", "devices"])
+            OtaCommand::List => {
+                self.print_list("campaigns", "", &["name", "state", "product_key", "version", "percent", "devices"])
             }
-            Ota::Show { campaign } => self.show_entry("campaigns", campaign),
-            Ota::Start { campaign, settings, no_wait } => {
+            OtaCommand::Show { campaign } => self.show_entry("campaigns", campaign),
+            OtaCommand::Start { campaign, settings, no_wait } => {
                 self.set_entry("campaigns", campaign, &json!(settings))?;
                 if *no_wait { Ok(()) } else { self.watch_campaign(campaign) }
             }
-            Ota::Watch { campaign } => self.watch_campaign(campaign),
-            Ota::Pause { campaign } => change(campaign, "pause", "is paused"),
-            Ota::Resume { campaign } => change(campaign, "resume", "continues"),
-            Ota::Cancel { campaign } => change(campaign, "cancel", "is cancelled"),
-            Ota::Forget { campaign } => self.remove_entry("campaigns", campaign),
-            Ota::Devices { campaign, state } => {
+            OtaCommand::Watch { campaign } => self.watch_campaign(campaign),
+            OtaCommand::Pause { campaign } => change(campaign, "pause", "is paused"),
+            OtaCommand::Resume { campaign } => change(campaign, "resume", "continues"),
+            OtaCommand::Cancel { campaign } => change(campaign, "cancel", "is cancelled"),
+            OtaCommand::Forget { campaign } => self.remove_entry("campaigns", campaign),
+            OtaCommand::Devices { campaign, state } => {
                 let query = state.as_ref().map_or_else(String::new, |state| format!("&state={state}"));
                 let columns = ["device_name", "state", "step", "detail"];
-                self.pages(&format!("campaigns/{}/devices", encoded(campaign)), &query, &columns)
+                self.print_list(&format!("campaigns/{}/devices", encoded(campaign)), &query, &columns)
             }
         }
     }
 
-    fn upload_firmware(&self, product: &str, version: &str, file: &Path, module: Option<&str>) -> Result<(), Error> {
-        let failed = |cause| Error::Input { name: file.display().to_string(), cause };
+    fn upload_firmware(&self, product: &str, version: &str, file: &Path, module: Option<&str>) -> Result<(), CtlError> {
+        let failed = |cause| CtlError::Io { name: file.display().to_string(), cause };
         let opened = File::open(file).map_err(failed)?;
         let size = opened.metadata().map_err(failed)?.len();
         let module = module.map_or_else(String::new, |module| format!("&module={}", encoded(module)));
         let path = format!("{}?size={size}{module}", firmware_path(product, version));
-        let progress = bar(size, "{wide_bar} {pos} of {len} bytes, {eta} left");
-        let answer = self.upload(&path, progress.wrap_read(opened));
+        let progress = progress_bar(size, "{wide_bar} {pos} of {len} bytes, {eta} left");
+        let response = self.upload(&path, progress.wrap_read(opened));
         progress.finish_and_clear();
-        let stored = self.read(&path, answer?)?;
-        self.print(&stored, |stored| println!("{version} is there, on {}", cell(&stored["nodes"])));
+        let stored = self.read_json(&path, response?)?;
+        self.print(&stored, |stored| println!("{version} is there, on {}", format_value(&stored["nodes"])));
         Ok(())
     }
 
     /// Shows the progress until the campaign has ended or is paused.
-    fn watch_campaign(&self, campaign: &str) -> Result<(), Error> {
-        let progress = bar(0, "{wide_bar} {pos} of {len} devices, {eta} left {msg}");
+    fn watch_campaign(&self, campaign: &str) -> Result<(), CtlError> {
+        let progress = progress_bar(0, "{wide_bar} {pos} of {len} devices, {eta} left {msg}");
         loop {
             let now = self.get(&format!("campaigns/{}", encoded(campaign)))?;
             let count = |name: &str| now["devices"][name].as_u64().unwrap_or_default();
@@ -158,13 +158,13 @@ impl Node<'_> {
                 self.print(&now, |now| print_campaign(campaign, now));
                 return Ok(());
             }
-            sleep(POLL);
+            sleep(POLL_INTERVAL);
         }
     }
 }
 
 fn print_campaign(name: &str, campaign: &Value) {
-    println!("{name} is {}", cell(&campaign["state"]));
+    println!("{name} is {}", format_value(&campaign["state"]));
     for (state, count) in campaign["devices"].as_object().into_iter().flatten() {
         println!("{state}: {count}");
     }

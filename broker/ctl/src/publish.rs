@@ -7,12 +7,12 @@ use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use serde_json::json;
 
-use super::error::Error;
+use super::error::CtlError;
 use super::input::read_bytes;
-use super::node::Node;
+use super::client::AdminClient;
 
 #[derive(Debug, Args)]
-pub(super) struct Publication {
+pub(super) struct PublishArgs {
     topic: String,
     /// The content of the message. By default it is read from standard input
     payload: Option<String>,
@@ -26,9 +26,9 @@ pub(super) struct Publication {
     retain: bool,
 }
 
-impl Node<'_> {
-    pub(super) fn publish(&self, publication: &Publication) -> Result<(), Error> {
-        let Publication { topic, payload, client_id, qos, retain } = publication;
+impl AdminClient<'_> {
+    pub(super) fn publish(&self, args: &PublishArgs) -> Result<(), CtlError> {
+        let PublishArgs { topic, payload, client_id, qos, retain } = args;
         let payload = match payload {
             Some(payload) => payload.clone().into_bytes(),
             None => read_bytes(Path::new("-"))?,
@@ -42,11 +42,11 @@ impl Node<'_> {
         if let Some(client_id) = client_id {
             body["client_id"] = json!(client_id);
         }
-        let answer = self.read("publish", self.send_json("POST", "publish", &body)?)?;
-        self.print(&answer, |answer| {
+        let response = self.read_json("publish", self.send_json("POST", "publish", &body)?)?;
+        self.print(&response, |response| {
             println!(
                 "{}",
-                if answer["matched"] == true { "published" } else { "published, but there is nobody to receive it" }
+                if response["matched"] == true { "published" } else { "published, but there is nobody to receive it" }
             );
         });
         Ok(())

@@ -1,17 +1,17 @@
 //! Retained messages.
 
 use clap::Subcommand;
-use rollcall_terminal::Table;
+use rollcall_terminal::TextTable;
 use serde_json::{Value, json};
 
-use super::error::Error;
-use super::node::{Node, encoded, parameters};
+use super::error::CtlError;
+use super::client::{AdminClient, encoded, query_suffix};
 
 /// Characters of a message that a table shows.
-const SHOWN: usize = 60;
+const MAX_PREVIEW_CHARS: usize = 60;
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Retained {
+pub(super) enum RetainedCommand {
     /// List retained messages, sorted by topic
     List {
         /// Only topics that match this filter, such as 'plant/7/#'
@@ -24,27 +24,27 @@ pub(super) enum Retained {
     },
 }
 
-impl Node<'_> {
-    pub(super) fn retained(&self, command: &Retained) -> Result<(), Error> {
+impl AdminClient<'_> {
+    pub(super) fn run_retained(&self, command: &RetainedCommand) -> Result<(), CtlError> {
         match command {
-            Retained::List { filter } => {
-                let query = parameters(&[("filter", filter.as_deref())]);
-                let mut table = Table::new(&["topic", "qos", "size", "clientid", "payload"]);
-                self.each("retained", &query, |item| table.add(&shortened(item)))?;
+            RetainedCommand::List { filter } => {
+                let query = query_suffix(&[("filter", filter.as_deref())]);
+                let mut table = TextTable::new(&["topic", "qos", "size", "clientid", "payload"]);
+                self.for_each_item("retained", &query, |item| table.push_json(&with_payload_preview(item)))?;
                 self.print_table(&table);
                 Ok(())
             }
-            Retained::Clear { filter } => self.clear_retained(filter),
+            RetainedCommand::Clear { filter } => self.clear_retained(filter),
         }
     }
 
-    fn clear_retained(&self, filter: &str) -> Result<(), Error> {
+    fn clear_retained(&self, filter: &str) -> Result<(), CtlError> {
         let path = format!("retained?filter={}", encoded(filter));
         let mut cleared = 0;
         loop {
-            let answer = self.ask("DELETE", &path)?;
-            cleared += answer["cleared"].as_u64().unwrap_or_default();
-            if answer["more"] != true {
+            let response = self.request_json("DELETE", &path)?;
+            cleared += response["cleared"].as_u64().unwrap_or_default();
+            if response["more"] != true {
                 break;
             }
         }
@@ -58,15 +58,15 @@ impl Node<'_> {
 }
 
 /// As much of the message as has room in a table.
-pub(super) fn shortened(item: &Value) -> Value {
+pub(super) fn with_payload_preview(item: &Value) -> Value {
     let payload = item["payload"].as_str().unwrap_or_default();
-    let shown = match payload.char_indices().nth(SHOWN) {
+    let preview = match payload.char_indices().nth(MAX_PREVIEW_CHARS) {
         _ if item["encoding"] == "base64" => "(binary)".to_owned(),
         Some((end, _)) => format!("{}…", &payload[..end]),
         None => payload.to_owned(),
     };
     let mut item = item.clone();
-    item["payload"] = shown.into();
+    item["payload"] = preview.into();
     item
 }
 
@@ -75,13 +75,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_message_is_cut_and_a_binary_one_is_not_shown() {
-        let shown = |payload: &str, encoding| {
-            shortened(&json!({ "payload": payload, "encoding": encoding }))["payload"].clone()
+    fn preview_truncates_long_payloads_and_hides_binary_ones() {
+        let preview = |payload: &str, encoding| {
+            with_payload_preview(&json!({ "payload": payload, "encoding": encoding }))["payload"].clone()
         };
-        assert_eq!(shown("on", "plain"), "on");
-        assert_eq!(shown(&"ü".repeat(SHOWN), "plain"), "ü".repeat(SHOWN));
-        assert_eq!(shown(&"ü".repeat(SHOWN + 1), "plain"), format!("{}…", "ü".repeat(SHOWN)));
-        assert_eq!(shown("/w==", "base64"), "(binary)");
+        assert_eq!(preview("on", "plain"), "on");
+        assert_eq!(preview(&"ü".repeat(MAX_PREVIEW_CHARS), "plain"), "ü".repeat(MAX_PREVIEW_CHARS));
+        assert_eq!(preview(&"ü".repeat(MAX_PREVIEW_CHARS + 1), "plain"), format!("{}…", "ü".repeat(MAX_PREVIEW_CHARS)));
+        assert_eq!(preview("/w==", "base64"), "(binary)");
     }
 }

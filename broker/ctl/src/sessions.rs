@@ -3,21 +3,21 @@
 use std::io::{BufRead as _, BufReader};
 use std::time::Duration;
 
-use rollcall_terminal::{print_fields, print_items, print_json};
+use rollcall_terminal::{print_scalar_fields, print_json_table, print_json};
 use serde_json::json;
 
-use super::error::Error;
-use super::events::{HEADER, line};
-use super::node::{Node, encoded};
+use super::error::CtlError;
+use super::events::{EVENT_TABLE_HEADER, format_event_row};
+use super::client::{AdminClient, encoded};
 
 /// How many events are shown with a session.
-const LATEST: usize = 10;
+const RECENT_EVENT_COUNT: usize = 10;
 
-impl Node<'_> {
-    pub(super) fn session(&self, client_id: &str) -> Result<(), Error> {
+impl AdminClient<'_> {
+    pub(super) fn show_session(&self, client_id: &str) -> Result<(), CtlError> {
         let session = match self.get(&format!("sessions/{}", encoded(client_id))) {
             Ok(session) => Some(session),
-            Err(Error::Refused { status: 404, detail }) if !self.json => {
+            Err(CtlError::Refused { status: 404, detail }) if !self.json => {
                 println!("{detail}");
                 None
             }
@@ -33,42 +33,42 @@ impl Node<'_> {
                 session["certificate"] = connection["certificate"]["sn"].clone();
             }
             self.print(&session, |session| {
-                print_fields(session);
-                print_items(&session["subscriptions"], &["filter", "qos"]);
+                print_scalar_fields(session);
+                print_json_table(&session["subscriptions"], &["filter", "qos"]);
             });
         }
         if !self.json {
-            let (latest, _) = self.newest(LATEST, &format!("&clientid={}", encoded(client_id)))?;
-            println!("\n{}", HEADER.join("  "));
-            latest.iter().for_each(|event| println!("{}", line(event)));
+            let (latest, _) = self.newest_events(RECENT_EVENT_COUNT, &format!("&clientid={}", encoded(client_id)))?;
+            println!("\n{}", EVENT_TABLE_HEADER.join("  "));
+            latest.iter().for_each(|event| println!("{}", format_event_row(event)));
         }
         Ok(())
     }
 
-    pub(super) fn kick(&self, client_ids: &[String], purge: bool, block: bool) -> Result<(), Error> {
+    pub(super) fn kick_clients(&self, client_ids: &[String], purge: bool, block: bool) -> Result<(), CtlError> {
         if block {
             self.send_json("POST", "sessions", &json!({ "action": "block", "clientids": client_ids }))?;
         }
         if let [client_id] = client_ids {
             let purge = if purge { "?purge=true" } else { "" };
             self.send("DELETE", &format!("sessions/{}{purge}", encoded(client_id)), "application/json")?;
-            self.tell(client_id, "is disconnected");
+            self.print_confirmation(client_id, "is disconnected");
             return Ok(());
         }
         let action = if purge { "forget" } else { "disconnect" };
-        let answer = self.send_json("POST", "sessions", &json!({ "action": action, "clientids": client_ids }))?;
-        let concerned = self.read("sessions", answer)?;
-        self.print(&concerned, |concerned| println!("{} clients are disconnected", concerned["clients"]));
+        let response = self.send_json("POST", "sessions", &json!({ "action": action, "clientids": client_ids }))?;
+        let result = self.read_json("sessions", response)?;
+        self.print(&result, |result| println!("{} clients are disconnected", result["clients"]));
         Ok(())
     }
 
     /// Until the time is over.
-    pub(super) fn packets(&self, client_id: &str, time: Duration) -> Result<(), Error> {
+    pub(super) fn record_packets(&self, client_id: &str, time: Duration) -> Result<(), CtlError> {
         let path = format!("sessions/{}/packets?seconds={}", encoded(client_id), time.as_secs().max(1));
         // As events, which a silent client does not make too quiet.
-        let answer = self.send("GET", &path, "text/event-stream")?;
-        for line in BufReader::new(answer.into_body().into_reader()).lines() {
-            let line = line.map_err(Error::BrokenOff)?;
+        let response = self.send("GET", &path, "text/event-stream")?;
+        for line in BufReader::new(response.into_body().into_reader()).lines() {
+            let line = line.map_err(CtlError::StreamEnded)?;
             line.strip_prefix("data: ").into_iter().for_each(print_json);
         }
         Ok(())

@@ -7,12 +7,12 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::error::Error;
-use super::input::{read_entry, secret_line};
-use super::node::{Node, encoded};
+use super::error::CtlError;
+use super::input::{read_entry, read_secret};
+use super::client::{AdminClient, encoded};
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Sinks {
+pub(super) enum SinkCommand {
     /// List all sinks by name, with their progress
     List,
     /// Show a sink
@@ -27,7 +27,7 @@ pub(super) enum Sinks {
         #[arg(long, value_name = "FILE", conflicts_with = "Sink")]
         from: Option<PathBuf>,
         #[command(flatten)]
-        sink: Box<Sink>,
+        sink: Box<SinkArgs>,
     },
     /// Remove a sink, with its dead letters
     Remove { name: String },
@@ -52,7 +52,7 @@ pub(super) enum Sinks {
         #[arg(long, required_unless_present = "offset", conflicts_with = "offset")]
         after: Option<u64>,
         /// For a Kafka source: the next offset of a partition
-        #[arg(long, value_name = "TOPIC/PARTITION=OFFSET", value_parser = pair::<u64>)]
+        #[arg(long, value_name = "TOPIC/PARTITION=OFFSET", value_parser = parse_pair::<u64>)]
         offset: Vec<(String, u64)>,
     },
     /// List dead letters: events that were given up because the sink did not accept them
@@ -75,7 +75,7 @@ pub(super) enum Sinks {
 
 /// The body of the HTTP request. One option of the group `kind`, or `--topic` alone, says what kind of sink it is.
 #[derive(Debug, Args, Serialize)]
-pub(super) struct Sink {
+pub(super) struct SinkArgs {
     /// Send events to this URL by HTTP POST
     #[arg(long, value_name = "URL", group = "kind", conflicts_with = "topic", required_unless_present_any = ["from", "topic", "kind"])]
     #[serde(skip)]
@@ -117,7 +117,7 @@ pub(super) struct Sink {
     #[arg(long)]
     table: Option<String>,
     /// What goes into a column, such as 'celsius=${Payload.t}'. May be repeated
-    #[arg(long, value_name = "NAME=TEMPLATE", value_parser = pair::<String>)]
+    #[arg(long, value_name = "NAME=TEMPLATE", value_parser = parse_pair::<String>)]
     #[serde(skip)]
     column: Vec<(String, String)>,
     /// How to sign in to Kafka
@@ -144,13 +144,13 @@ pub(super) struct Sink {
     keep: Option<usize>,
 }
 
-fn pair<T: FromStr>(text: &str) -> Result<(String, T), &'static str> {
-    let pair = text.split_once('=').and_then(|(name, value)| Some((name.to_owned(), value.parse().ok()?)));
-    pair.ok_or("write a name, then =, then its value")
+fn parse_pair<T: FromStr>(text: &str) -> Result<(String, T), &'static str> {
+    let parse_pair = text.split_once('=').and_then(|(name, value)| Some((name.to_owned(), value.parse().ok()?)));
+    parse_pair.ok_or("write a name, then =, then its value")
 }
 
-impl Sink {
-    fn entry(&self, name: &str) -> Result<Value, Error> {
+impl SinkArgs {
+    fn to_entry(&self, name: &str) -> Result<Value, CtlError> {
         let urls = [
             ("webhook", &self.webhook),
             ("kafka", &self.kafka),
@@ -171,9 +171,9 @@ impl Sink {
         entry["url"] = json!(url);
         entry["columns"] = self.column.iter().cloned().collect();
         if self.pull || self.password {
-            let what = if self.pull { "access key" } else { "password" };
-            let secret = secret_line(&format!("{what} of {name} (empty: as it is)"))?;
-            entry["secret"] = json!(if secret.is_empty() { HIDDEN } else { &secret });
+            let secret_name = if self.pull { "access key" } else { "password" };
+            let secret = read_secret(&format!("{secret_name} of {name} (empty: as it is)"))?;
+            entry["secret"] = json!(if secret.is_empty() { REDACTED_SECRET } else { &secret });
         }
         if let Some(fields) = entry.as_object_mut() {
             // An older node refuses fields that it does not know, also empty ones.
@@ -184,12 +184,12 @@ impl Sink {
 }
 
 /// A node shows this in place of a secret, and keeps the secret if it gets this back.
-const HIDDEN: &str = "…";
+const REDACTED_SECRET: &str = "…";
 
-impl Node<'_> {
-    pub(super) fn sinks(&self, command: &Sinks) -> Result<(), Error> {
+impl AdminClient<'_> {
+    pub(super) fn run_sinks(&self, command: &SinkCommand) -> Result<(), CtlError> {
         match command {
-            Sinks::List => {
+            SinkCommand::List => {
                 let progress =
                     ["lag", "lag_seconds", "waiting", "dead_letters", "position.failing_since", "last_error"];
                 let columns = [
@@ -197,40 +197,40 @@ impl Node<'_> {
                     &progress,
                 ]
                 .concat();
-                self.pages("sinks", "", &columns)
+                self.print_list("sinks", "", &columns)
             }
-            Sinks::Show { name } => self.show_entry("sinks", name),
-            Sinks::Set { name, from: Some(file), .. } => self.set_entry("sinks", name, &read_entry(file)?),
-            Sinks::Set { name, from: None, sink } => self.set_entry("sinks", name, &sink.entry(name)?),
-            Sinks::Test { name, topic, payload } => {
+            SinkCommand::Show { name } => self.show_entry("sinks", name),
+            SinkCommand::Set { name, from: Some(file), .. } => self.set_entry("sinks", name, &read_entry(file)?),
+            SinkCommand::Set { name, from: None, sink } => self.set_entry("sinks", name, &sink.to_entry(name)?),
+            SinkCommand::Test { name, topic, payload } => {
                 self.control_sink(name, "test", &json!({ "topic": topic, "payload": payload }), "works")
             }
-            Sinks::Pause { name } => self.control_sink(name, "pause", &json!({}), "is paused"),
-            Sinks::Resume { name } => self.control_sink(name, "resume", &json!({}), "goes on"),
-            Sinks::Replay { name, after, offset } => {
+            SinkCommand::Pause { name } => self.control_sink(name, "pause", &json!({}), "is paused"),
+            SinkCommand::Resume { name } => self.control_sink(name, "resume", &json!({}), "goes on"),
+            SinkCommand::Replay { name, after, offset } => {
                 let offsets: Value = offset.iter().cloned().collect();
                 self.control_sink(name, "replay", &json!({ "after": after, "offsets": offsets }), "goes on from there")
             }
-            Sinks::Remove { name } => self.remove_entry("sinks", name),
-            Sinks::DeadLetters { name } => {
+            SinkCommand::Remove { name } => self.remove_entry("sinks", name),
+            SinkCommand::DeadLetters { name } => {
                 let columns = ["seq", "event", "attempts", "outcome", "given_up_at"];
-                self.pages(&format!("sinks/{}/dead-letters", encoded(name)), "", &columns)
+                self.print_list(&format!("sinks/{}/dead-letters", encoded(name)), "", &columns)
             }
-            Sinks::Retry { name, seq } => self.dead_letters("POST", name, "/retry", *seq, "will be sent again"),
-            Sinks::Discard { name, seq } => self.dead_letters("DELETE", name, "", *seq, "were deleted"),
+            SinkCommand::Retry { name, seq } => self.change_dead_letters("POST", name, "/retry", *seq, "will be sent again"),
+            SinkCommand::Discard { name, seq } => self.change_dead_letters("DELETE", name, "", *seq, "were deleted"),
         }
     }
 
-    fn control_sink(&self, name: &str, action: &str, body: &Value, done: &str) -> Result<(), Error> {
+    fn control_sink(&self, name: &str, action: &str, body: &Value, confirmation: &str) -> Result<(), CtlError> {
         self.send_json("POST", &format!("sinks/{}/{action}", encoded(name)), body)?;
-        self.tell(name, done);
+        self.print_confirmation(name, confirmation);
         Ok(())
     }
 
-    fn dead_letters(&self, method: &str, name: &str, then: &str, seq: Option<u64>, done: &str) -> Result<(), Error> {
+    fn change_dead_letters(&self, method: &str, name: &str, path_suffix: &str, seq: Option<u64>, confirmation: &str) -> Result<(), CtlError> {
         let query = seq.map_or_else(String::new, |seq| format!("?seq={seq}"));
-        let answer = self.ask(method, &format!("sinks/{}/dead-letters{then}{query}", encoded(name)))?;
-        self.print(&answer, |answer| println!("{} events {done}", answer["events"]));
+        let response = self.request_json(method, &format!("sinks/{}/dead-letters{path_suffix}{query}", encoded(name)))?;
+        self.print(&response, |response| println!("{} events {confirmation}", response["events"]));
         Ok(())
     }
 }

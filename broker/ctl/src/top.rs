@@ -12,34 +12,34 @@ use clap::Args;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use serde_json::Value;
 
-use crate::status::{RECENT_ACTIVITY, rate};
-use crate::{Access, Error, Node};
+use crate::status::{RECENT_ACTIVITY_PATH, rate_per_second};
+use crate::{ConnectArgs, CtlError, AdminClient};
 
 #[derive(Debug, Args)]
-pub struct Options {
+pub struct TopOptions {
     #[command(flatten)]
-    access: Access,
+    access: ConnectArgs,
 }
 
 /// Between two requests.
-const EVERY: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Between two checks of the keyboard.
-const TURN: Duration = Duration::from_millis(100);
+const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How many points the curves have at most.
-const KEPT: usize = 300;
+const MAX_CHART_POINTS: usize = 300;
 /// How many of the latest events are shown.
-const EVENTS: usize = 50;
+const MAX_EVENTS_SHOWN: usize = 50;
 
 #[derive(Debug, thiserror::Error)]
 pub enum TopError {
     #[error(transparent)]
-    Node(#[from] Error),
+    Request(#[from] CtlError),
     #[error("cannot draw on this terminal: {0}; `rollcall ctl --watch nodes` works without one")]
     Terminal(#[from] io::Error),
 }
 
 /// The answers of a node at one moment.
-struct Snapshot {
+struct ClusterSnapshot {
     cluster: Value,
     nodes: Value,
     activity: Value,
@@ -48,10 +48,10 @@ struct Snapshot {
 
 /// What is on the screen.
 #[derive(Default)]
-struct View {
-    latest: Option<Snapshot>,
+struct TopScreen {
+    latest: Option<ClusterSnapshot>,
     /// Why there is no newer snapshot.
-    trouble: Option<String>,
+    last_error: Option<String>,
     /// Messages per second from clients, for the whole cluster.
     received: VecDeque<u64>,
     /// The same to clients.
@@ -62,49 +62,49 @@ struct View {
 ///
 /// # Errors
 /// If no node answers at first, or there is no terminal.
-pub fn run(options: &Options) -> Result<(), TopError> {
-    let first = take_snapshot(&Node::new(&options.access))?;
+pub fn run(options: &TopOptions) -> Result<(), TopError> {
+    let first = take_snapshot(&AdminClient::new(&options.access))?;
     let (sender, snapshots) = sync_channel(1);
     thread::scope(|scope| {
-        scope.spawn(|| keep_asking(&options.access, &sender));
+        scope.spawn(|| poll_snapshots(&options.access, &sender));
         // Dropped at the end of this closure, which ends the other thread.
         let snapshots = snapshots;
-        let mut view = View::default();
+        let mut view = TopScreen::default();
         view.update(Ok(first));
         let mut terminal = ratatui::try_init()?;
-        let ended = watch(&mut view, &snapshots, &mut terminal);
+        let ended = run_ui_loop(&mut view, &snapshots, &mut terminal);
         ratatui::restore();
         Ok(ended?)
     })
 }
 
-fn keep_asking(access: &Access, sender: &SyncSender<Result<Snapshot, Error>>) {
-    let node = Node::new(access);
+fn poll_snapshots(access: &ConnectArgs, sender: &SyncSender<Result<ClusterSnapshot, CtlError>>) {
+    let node = AdminClient::new(access);
     loop {
-        thread::sleep(EVERY);
+        thread::sleep(REFRESH_INTERVAL);
         if sender.send(take_snapshot(&node)).is_err() {
             return;
         }
     }
 }
 
-fn take_snapshot(node: &Node<'_>) -> Result<Snapshot, Error> {
-    Ok(Snapshot {
+fn take_snapshot(node: &AdminClient<'_>) -> Result<ClusterSnapshot, CtlError> {
+    Ok(ClusterSnapshot {
         cluster: node.get("cluster?hash=false")?,
         nodes: node.get("nodes")?,
-        activity: node.get(RECENT_ACTIVITY)?,
-        events: node.get(&format!("events?newest_first=true&limit={EVENTS}"))?,
+        activity: node.get(RECENT_ACTIVITY_PATH)?,
+        events: node.get(&format!("events?newest_first=true&limit={MAX_EVENTS_SHOWN}"))?,
     })
 }
 
-fn watch(
-    view: &mut View,
-    snapshots: &Receiver<Result<Snapshot, Error>>,
+fn run_ui_loop(
+    view: &mut TopScreen,
+    snapshots: &Receiver<Result<ClusterSnapshot, CtlError>>,
     terminal: &mut ratatui::DefaultTerminal,
 ) -> io::Result<()> {
     loop {
         terminal.draw(|frame| draw::draw(view, frame))?;
-        if event::poll(TURN)?
+        if event::poll(KEY_POLL_INTERVAL)?
             && let Event::Key(key) = event::read()?
             && key.kind == KeyEventKind::Press
         {
@@ -121,25 +121,25 @@ fn watch(
     }
 }
 
-impl View {
-    fn update(&mut self, snapshot: Result<Snapshot, Error>) {
+impl TopScreen {
+    fn update(&mut self, snapshot: Result<ClusterSnapshot, CtlError>) {
         let snapshot = match snapshot {
             Ok(snapshot) => snapshot,
             Err(error) => {
-                self.trouble = Some(error.to_string());
+                self.last_error = Some(error.to_string());
                 return;
             }
         };
         let total = |counter: &str| {
             let nodes = snapshot.activity["items"].as_array().into_iter().flatten();
-            nodes.filter_map(|node| rate(node, counter)).sum::<f64>().round() as u64
+            nodes.filter_map(|node| rate_per_second(node, counter)).sum::<f64>().round() as u64
         };
         for (rates, counter) in [(&mut self.received, "messages_received"), (&mut self.sent, "messages_sent")] {
             rates.push_back(total(counter));
-            let excess = rates.len().saturating_sub(KEPT);
+            let excess = rates.len().saturating_sub(MAX_CHART_POINTS);
             rates.drain(..excess);
         }
-        self.trouble = None;
+        self.last_error = None;
         self.latest = Some(snapshot);
     }
 }

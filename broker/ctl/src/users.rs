@@ -10,30 +10,30 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
 use rollcall_access::{LineError, hash, mosquitto};
-use rollcall_terminal::bar;
-use rollcall_util::spreadsheet::credentials::{doubtful_line, is_header, name_column, secret_column};
-use rollcall_util::spreadsheet::{Row, Table};
+use rollcall_terminal::progress_bar;
+use rollcall_util::spreadsheet::credentials::{ambiguous_line, is_header, name_column, secret_column};
+use rollcall_util::spreadsheet::{CsvRow, CsvTable};
 use rollcall_util::text::escape_controls;
 use serde_json::{Value, json};
 
-use super::error::Error;
-use super::input::{read, secret_line};
-use super::node::{Node, encoded};
+use super::error::CtlError;
+use super::input::{read_text_file, read_secret};
+use super::client::{AdminClient, encoded};
 
 /// How many users are sent at once. The cluster decides on them together.
-const AT_ONCE: usize = 32;
+const MAX_CONCURRENT_IMPORTS: usize = 32;
 /// The same if the node has to hash passwords, which takes much CPU time.
-const HASHED_AT_ONCE: usize = 4;
+const MAX_CONCURRENT_PASSWORD_IMPORTS: usize = 4;
 
 /// One line of a file.
-struct User {
+struct UserLine {
     line: usize,
     name: String,
     credentials: Value,
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Users {
+pub(super) enum UserCommand {
     /// List all users by name
     List,
     /// Show a user
@@ -59,7 +59,7 @@ pub(super) enum Users {
     Import {
         file: PathBuf,
         #[command(flatten)]
-        salted: Salted,
+        salted: HashFormatArgs,
         /// The first line names the columns, whatever it says
         #[arg(long, conflicts_with = "no_header")]
         header: bool,
@@ -71,14 +71,14 @@ pub(super) enum Users {
 
 /// The content of a file.
 struct UserFile {
-    users: Vec<User>,
+    users: Vec<UserLine>,
     /// The line that was read as the names of the columns.
     header_line: Option<usize>,
 }
 
 /// How the hashes were made in a file that has them in hexadecimal, as EMQX's files do.
 #[derive(Debug, Default, Args)]
-pub(super) struct Salted {
+pub(super) struct HashFormatArgs {
     /// For hexadecimal hashes with a column `salt`, as EMQX has them: the function that made them
     #[arg(long, value_name = "FUNCTION", value_parser = ["md5", "sha1", "sha224", "sha256", "sha384", "sha512"], requires = "mixing")]
     hash: Option<String>,
@@ -90,46 +90,46 @@ pub(super) struct Salted {
     iterations: Option<u32>,
 }
 
-impl Salted {
+impl HashFormatArgs {
     /// A hash and its salt as one text.
-    fn joined(&self, hex: &str, salt: &str) -> Result<String, &'static str> {
-        let begin = match (&self.hash, &self.salt, self.iterations) {
+    fn encode_hash(&self, hex: &str, salt: &str) -> Result<String, &'static str> {
+        let prefix = match (&self.hash, &self.salt, self.iterations) {
             (Some(function), Some(position), _) => format!("$salted-{function}${position}"),
             (Some(function), None, Some(iterations)) => format!("$pbkdf2-{function}${iterations}"),
             _ => return Err("say how this hash was made: give --hash, and --salt or --iterations"),
         };
         let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
         let bytes: Vec<u8> = bytes.collect::<Option<_>>().ok_or("the hash is not hexadecimal")?;
-        Ok(format!("{begin}${}${}", BASE64_STANDARD.encode(salt), BASE64_STANDARD.encode(bytes)))
+        Ok(format!("{prefix}${}${}", BASE64_STANDARD.encode(salt), BASE64_STANDARD.encode(bytes)))
     }
 }
 
-impl Node<'_> {
-    pub(super) fn users(&self, command: &Users) -> Result<(), Error> {
+impl AdminClient<'_> {
+    pub(super) fn run_users(&self, command: &UserCommand) -> Result<(), CtlError> {
         match command {
-            Users::List => self.pages("users", "", &["username"]),
-            Users::Show { username } => self.show_entry("users", username),
-            Users::Set { username, scram, superuser } => {
+            UserCommand::List => self.print_list("users", "", &["username"]),
+            UserCommand::Show { username } => self.show_entry("users", username),
+            UserCommand::Set { username, scram, superuser } => {
                 if self.dry_run {
-                    return self.try_entry("users", username, None);
+                    return self.dry_run_entry("users", username, None);
                 }
-                let mut user = credentials(&password(username)?, *superuser);
+                let mut user = credentials_json(&prompt_password(username)?, *superuser);
                 user["scram"] = json!(scram);
                 self.set_entry("users", username, &user)
             }
-            Users::Remove { username } => self.remove_entry("users", username),
-            Users::Import { file, salted, header, no_header } => {
+            UserCommand::Remove { username } => self.remove_entry("users", username),
+            UserCommand::Import { file, salted, header, no_header } => {
                 self.import_users(file, salted, (header | no_header).then_some(*header))
             }
         }
     }
 
     /// Checks the whole file before it sends the first user.
-    fn import_users(&self, file: &Path, salted: &Salted, has_header: Option<bool>) -> Result<(), Error> {
+    fn import_users(&self, file: &Path, salted: &HashFormatArgs, has_header: Option<bool>) -> Result<(), CtlError> {
         let name = file.display().to_string();
-        let UserFile { users, header_line } = users(&read(file)?, salted, has_header)
-            .map_err(|LineError { line, why }| Error::Line { file: name.clone(), line, why })?;
-        let bar = bar(users.len() as u64, "{wide_bar} {pos} of {len} users, {eta} left");
+        let UserFile { users, header_line } = parse_user_file(&read_text_file(file)?, salted, has_header)
+            .map_err(|LineError { line, reason }| CtlError::InvalidLine { file: name.clone(), line, reason })?;
+        let bar = progress_bar(users.len() as u64, "{wide_bar} {pos} of {len} users, {eta} left");
         let next = AtomicUsize::new(0);
         let work = || {
             while let Some(user) = users.get(next.fetch_add(1, Ordering::Relaxed)) {
@@ -144,9 +144,9 @@ impl Node<'_> {
             Ok(())
         };
         let has_passwords = users.iter().any(|user| user.credentials.get("password").is_some());
-        let at_once = if has_passwords { HASHED_AT_ONCE } else { AT_ONCE };
+        let concurrency = if has_passwords { MAX_CONCURRENT_PASSWORD_IMPORTS } else { MAX_CONCURRENT_IMPORTS };
         let results: Vec<_> = thread::scope(|scope| {
-            let workers: Vec<_> = (0..at_once).map(|_| scope.spawn(work)).collect();
+            let workers: Vec<_> = (0..concurrency).map(|_| scope.spawn(work)).collect();
             workers
                 .into_iter()
                 .map(|worker| worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
@@ -156,7 +156,7 @@ impl Node<'_> {
         let imported = bar.position();
         bar.finish_and_clear();
         let stopped =
-            |(line, cause)| Error::Stopped { file: name, line, cause: Box::new(cause), imported, all: users.len() };
+            |(line, cause)| CtlError::ImportAborted { file: name, line, cause: Box::new(cause), imported, total: users.len() };
         results.into_iter().collect::<Result<(), _>>().map_err(stopped)?;
         let names: Vec<&str> = users.iter().map(|user| user.name.as_str()).collect();
         let summary = json!({ "entered": users.len(), "usernames": names, "header_line": header_line });
@@ -178,9 +178,9 @@ fn print_summary(names: &[&str], header_line: Option<usize>) {
 }
 
 /// A user's password or its hash, as the HTTP interface expects it.
-fn credentials(secret: &str, superuser: bool) -> Value {
+fn credentials_json(secret: &str, superuser: bool) -> Value {
     let mut user =
-        if hash::is_meant(secret) { json!({ "password_hash": secret }) } else { json!({ "password": secret }) };
+        if hash::has_hash_prefix(secret) { json!({ "password_hash": secret }) } else { json!({ "password": secret }) };
     // Only then, as nodes of earlier versions refuse this field.
     if superuser {
         user["superuser"] = json!(true);
@@ -189,86 +189,86 @@ fn credentials(secret: &str, superuser: bool) -> Value {
 }
 
 /// Never from the command line, because other users of the machine can read that.
-fn password(username: &str) -> Result<String, Error> {
-    let password = secret_line(&format!("password of {username}"))?;
-    if !io::stdin().is_terminal() || secret_line("once more")? == password {
+fn prompt_password(username: &str) -> Result<String, CtlError> {
+    let password = read_secret(&format!("password of {username}"))?;
+    if !io::stdin().is_terminal() || read_secret("once more")? == password {
         Ok(password)
     } else {
-        Err(Error::PasswordsDiffer)
+        Err(CtlError::PasswordsDiffer)
     }
 }
 
-const DOUBTFUL: &str = "this line could be a user, or not: add --header if the first line names the columns, or --no-header if \
+const AMBIGUOUS_HEADER_MESSAGE: &str = "this line could be a user, or not: add --header if the first line names the columns, or --no-header if \
                         every line is a user";
-const TWO_COLUMNS: &str = "this is not username,password";
-const WHICH: &str = "there are more than two columns: name them in the first line, such as username,password, or put passwords that \
+const MISSING_COLUMN_MESSAGE: &str = "this is not username,password";
+const TOO_MANY_COLUMNS_MESSAGE: &str = "there are more than two columns: name them in the first line, such as username,password, or put passwords that \
                      contain a comma in double quotes";
 
 /// `has_header`: what the operator has said about the first line, if anything.
-fn users(text: &str, salted: &Salted, has_header: Option<bool>) -> Result<UserFile, LineError> {
-    let first = mosquitto::lines(text).next().and_then(|(_, line)| line.split_once(':'));
-    if !first.is_some_and(|(_, rest)| hash::is_meant(rest.trim())) {
-        return users_of_table(read_table(text, has_header)?, salted);
+fn parse_user_file(text: &str, salted: &HashFormatArgs, has_header: Option<bool>) -> Result<UserFile, LineError> {
+    let first = mosquitto::content_lines(text).next().and_then(|(_, line)| line.split_once(':'));
+    if !first.is_some_and(|(_, rest)| hash::has_hash_prefix(rest.trim())) {
+        return users_from_table(read_table(text, has_header)?, salted);
     }
-    let users = mosquitto::lines(text).zip(mosquitto::users(text)?);
-    let users = users.map(|((line, _), (name, account))| User {
+    let users = mosquitto::content_lines(text).zip(mosquitto::parse_password_file(text)?);
+    let users = users.map(|((line, _), (name, account))| UserLine {
         line,
         name,
-        credentials: credentials(account.password_hash(), false),
+        credentials: credentials_json(account.password_hash(), false),
     });
     Ok(UserFile { users: users.collect(), header_line: None })
 }
 
-fn read_table(text: &str, has_header: Option<bool>) -> Result<Table, LineError> {
+fn read_table(text: &str, has_header: Option<bool>) -> Result<CsvTable, LineError> {
     if has_header == Some(false) {
-        return Ok(Table::read(text, |_| false));
+        return Ok(CsvTable::parse(text, |_| false));
     }
-    let table = Table::read(text, is_header);
-    match (has_header, doubtful_line(&table)) {
-        (None, Some(line)) => Err(LineError { line, why: DOUBTFUL.into() }),
-        (Some(true), _) if table.header_line.is_none() => Ok(Table::read(text, |columns| columns.len() > 1)),
+    let table = CsvTable::parse(text, is_header);
+    match (has_header, ambiguous_line(&table)) {
+        (None, Some(line)) => Err(LineError { line, reason: AMBIGUOUS_HEADER_MESSAGE.into() }),
+        (Some(true), _) if table.header_line.is_none() => Ok(CsvTable::parse(text, |columns| columns.len() > 1)),
         _ => Ok(table),
     }
 }
 
-fn users_of_table(table: Table, salted: &Salted) -> Result<UserFile, LineError> {
-    let place = |columns: &[String], names: &[&str]| columns.iter().position(|column| names.contains(&column.as_str()));
-    let salt_at = place(&table.columns, &["salt"]);
-    let superuser_at = place(&table.columns, &["superuser", "issuperuser"]);
+fn users_from_table(table: CsvTable, salted: &HashFormatArgs) -> Result<UserFile, LineError> {
+    let column_index = |columns: &[String], names: &[&str]| columns.iter().position(|column| names.contains(&column.as_str()));
+    let salt_at = column_index(&table.columns, &["salt"]);
+    let superuser_at = column_index(&table.columns, &["superuser", "issuperuser"]);
     let named_secret = secret_column(&table.columns);
     let name_at = name_column(&table.columns).unwrap_or(usize::from(named_secret == Some(0)));
     let secret_at = named_secret.unwrap_or(usize::from(name_at == 0));
     let width = table.columns.len().max(2);
     let mut known = HashSet::new();
     let mut users = Vec::new();
-    for Row { line, cells } in table.rows {
-        let wrong = |why: &str| LineError { line, why: why.to_owned() };
+    for CsvRow { line, cells } in table.rows {
+        let line_error = |why: &str| LineError { line, reason: why.to_owned() };
         let (Some(name), Some(secret)) = (cells.get(name_at), cells.get(secret_at)) else {
-            return Err(wrong(TWO_COLUMNS));
+            return Err(line_error(MISSING_COLUMN_MESSAGE));
         };
         // Hashes contain commas, and are often written without quotes.
         let more = cells.len().saturating_sub(width);
         if more > 0 && !secret.starts_with('$') {
-            return Err(wrong(WHICH));
+            return Err(line_error(TOO_MANY_COLUMNS_MESSAGE));
         }
         let mut secret = cells[secret_at..=secret_at + more].join(&table.separator.to_string());
         if name.is_empty() || secret.is_empty() {
-            return Err(wrong("neither the username nor the password may be empty"));
+            return Err(line_error("neither the username nor the password may be empty"));
         }
         if !known.insert(name.clone()) {
-            return Err(wrong("this user is in the file twice"));
+            return Err(line_error("this user is in the file twice"));
         }
         let cell = |at: Option<usize>| {
             at.and_then(|at| cells.get(if at > secret_at { at + more } else { at })).map_or("", String::as_str)
         };
-        if !hash::is_meant(&secret) && (salt_at.is_some() || salted.hash.is_some()) {
-            secret = salted.joined(&secret, cell(salt_at)).map_err(wrong)?;
+        if !hash::has_hash_prefix(&secret) && (salt_at.is_some() || salted.hash.is_some()) {
+            secret = salted.encode_hash(&secret, cell(salt_at)).map_err(line_error)?;
         }
-        if hash::is_meant(&secret) {
-            hash::check(&secret).map_err(|why| wrong(&why))?;
+        if hash::has_hash_prefix(&secret) {
+            hash::check(&secret).map_err(|why| line_error(&why))?;
         }
         let superuser = cell(superuser_at).eq_ignore_ascii_case("true") || cell(superuser_at) == "1";
-        users.push(User { line, name: name.clone(), credentials: credentials(&secret, superuser) });
+        users.push(UserLine { line, name: name.clone(), credentials: credentials_json(&secret, superuser) });
     }
     Ok(UserFile { users, header_line: table.header_line })
 }
@@ -277,14 +277,14 @@ fn users_of_table(table: Table, salted: &Salted) -> Result<UserFile, LineError> 
 mod tests {
     use super::*;
 
-    fn told(text: &str) -> Result<Vec<(String, Value)>, (usize, String)> {
-        users(text, &Salted::default(), None)
-            .map_err(|error| (error.line, error.why))
+    fn parse(text: &str) -> Result<Vec<(String, Value)>, (usize, String)> {
+        parse_user_file(text, &HashFormatArgs::default(), None)
+            .map_err(|error| (error.line, error.reason))
             .map(|file| file.users.into_iter().map(|user| (user.name, user.credentials)).collect())
     }
 
     #[test]
-    fn lines_are_taken_as_people_and_spreadsheets_write_them() {
+    fn csv_quoting_blank_lines_and_unquoted_hashes_are_accepted() {
         let hash = "$argon2id$v=19$m=19456,t=2,p=1$c2FsdHNhbHRzYWx0$MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE";
         let text =
             format!("username,password\r\na,b\r\n\r\npump 7,{hash}\n\"x,y\",\"say \"\"hi\"\", then go\"\nz,\"half\n");
@@ -295,11 +295,11 @@ mod tests {
             password("x,y", "say \"hi\", then go"),
             password("z", "\"half"),
         ];
-        assert_eq!(told(&text).expect("users"), expected);
+        assert_eq!(parse(&text).expect("users"), expected);
     }
 
     #[test]
-    fn columns_are_found_by_their_names_and_others_are_no_part_of_a_password() {
+    fn columns_are_matched_by_header_and_extra_ones_ignored() {
         let eve = [("eve".to_owned(), json!({ "password": "s3cret" }))];
         for text in [
             "\"username\",\"password\"\neve,s3cret",
@@ -309,18 +309,18 @@ mod tests {
             "device_id,password\neve,s3cret",
             "Name;Benutzername;Passwort\nEve E.;eve;s3cret",
         ] {
-            assert_eq!(told(text).expect(text), eve, "{text}");
+            assert_eq!(parse(text).expect(text), eve, "{text}");
         }
-        assert_eq!(told("eve,s3cret,false").expect_err("which one?").0, 1);
-        assert!(told("username,password_hash,salt\neve,abc,def").is_err());
+        assert_eq!(parse("eve,s3cret,false").expect_err("which one?").0, 1);
+        assert!(parse("username,password_hash,salt\neve,abc,def").is_err());
     }
 
     #[test]
-    fn a_doubtful_first_line_is_refused_until_a_flag_settles_it() {
+    fn ambiguous_header_is_rejected_unless_a_flag_resolves_it() {
         let text = "meter,password\neve,s3cret";
-        assert_eq!(told(text), Err((1, DOUBTFUL.to_owned())));
+        assert_eq!(parse(text), Err((1, AMBIGUOUS_HEADER_MESSAGE.to_owned())));
         let names = |has_header| {
-            let file = users(text, &Salted::default(), Some(has_header)).expect("users");
+            let file = parse_user_file(text, &HashFormatArgs::default(), Some(has_header)).expect("users");
             file.users.into_iter().map(|user| user.name).collect::<Vec<_>>()
         };
         assert_eq!(names(true), ["eve"]);
@@ -328,9 +328,9 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_line_is_told_by_its_number() {
+    fn invalid_line_is_reported_with_its_number() {
         for (text, line) in [("a,b\nnonsense", 2), ("a,b\n\na,c", 3), (",b", 1), ("a,", 1)] {
-            assert_eq!(told(text).expect_err(text).0, line, "{text}");
+            assert_eq!(parse(text).expect_err(text).0, line, "{text}");
         }
     }
 }

@@ -21,7 +21,7 @@ const MIN_BODY_BYTES_PER_SECOND: f64 = 256.0;
 pub struct RequestBody<B> {
     inner: B,
     tracker: Option<Arc<IdleTracker>>,
-    began: Instant,
+    started_at: Instant,
     /// How long the next part may take.
     allowance: Duration,
     /// Set while the next part is awaited.
@@ -30,7 +30,7 @@ pub struct RequestBody<B> {
 
 impl<B> RequestBody<B> {
     pub fn new(inner: B, tracker: Option<Arc<IdleTracker>>) -> Self {
-        RequestBody { inner, tracker, began: Instant::now(), allowance: BODY_TIMEOUT, deadline: None }
+        RequestBody { inner, tracker, started_at: Instant::now(), allowance: BODY_TIMEOUT, deadline: None }
     }
 
     fn set_idle_since(&self, since: Option<Instant>) {
@@ -48,7 +48,7 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for RequestBody<
         let Poll::Ready(frame) = Pin::new(&mut self.inner).poll_frame(task) else {
             if self.deadline.is_none() {
                 // From the start of the request, so that a trickle of bytes does not make the connection look new.
-                self.set_idle_since(Some(self.began));
+                self.set_idle_since(Some(self.started_at));
             }
             let allowance = self.allowance;
             ready!(self.deadline.get_or_insert_with(|| Box::pin(sleep(allowance))).as_mut().poll(task));
@@ -123,10 +123,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_upload_succeeds_and_a_trickle_times_out() {
+    async fn slow_upload_succeeds_and_trickle_times_out() {
         assert_eq!(read_slow_body(300).await.expect("it is fast enough").len(), 30_000);
-        let began = Instant::now();
+        let started_at = Instant::now();
         assert!(read_slow_body(1).await.is_err());
-        assert!(began.elapsed() < 2 * BODY_TIMEOUT);
+        assert!(started_at.elapsed() < 2 * BODY_TIMEOUT);
     }
 }

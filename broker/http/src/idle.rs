@@ -20,23 +20,23 @@ type IdleKey = (Instant, u64);
 /// The waiting connections of one server, the longest waiting first.
 #[derive(Default)]
 pub struct IdleConnections {
-    waiting: Mutex<BTreeMap<IdleKey, Arc<Notify>>>,
-    next_number: AtomicU64,
+    by_idle_since: Mutex<BTreeMap<IdleKey, Arc<Notify>>>,
+    next_id: AtomicU64,
 }
 
 impl IdleConnections {
     /// Adds a new connection, which waits for its first request.
     pub fn track(self: &Arc<Self>) -> Arc<IdleTracker> {
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let tracker = IdleTracker { all: self.clone(), number, since: Mutex::new(None), evicted: Arc::default() };
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let tracker = IdleTracker { connections: self.clone(), id, since: Mutex::new(None), evicted: Arc::default() };
         tracker.set_idle_since(Some(Instant::now()));
         Arc::new(tracker)
     }
 
     /// Has the connection close that has waited longest, if there is one.
     pub fn evict_oldest(&self) {
-        let mut waiting = self.waiting.lock();
-        if let Some(oldest) = waiting.first_entry().filter(|oldest| oldest.key().0.elapsed() >= MIN_IDLE_TIME) {
+        let mut by_idle_since = self.by_idle_since.lock();
+        if let Some(oldest) = by_idle_since.first_entry().filter(|oldest| oldest.key().0.elapsed() >= MIN_IDLE_TIME) {
             oldest.remove().notify_one();
         }
     }
@@ -44,8 +44,8 @@ impl IdleConnections {
 
 /// One connection's entry in [`IdleConnections`].
 pub struct IdleTracker {
-    all: Arc<IdleConnections>,
-    number: u64,
+    connections: Arc<IdleConnections>,
+    id: u64,
     since: Mutex<Option<Instant>>,
     evicted: Arc<Notify>,
 }
@@ -53,13 +53,13 @@ pub struct IdleTracker {
 impl IdleTracker {
     /// `None` while the server is working for the connection.
     pub fn set_idle_since(&self, since: Option<Instant>) {
-        let mut known = self.since.lock();
-        let mut waiting = self.all.waiting.lock();
-        if let Some(before) = std::mem::replace(&mut *known, since) {
-            waiting.remove(&(before, self.number));
+        let mut current = self.since.lock();
+        let mut by_idle_since = self.connections.by_idle_since.lock();
+        if let Some(before) = std::mem::replace(&mut *current, since) {
+            by_idle_since.remove(&(before, self.id));
         }
         if let Some(since) = since {
-            waiting.insert((since, self.number), self.evicted.clone());
+            by_idle_since.insert((since, self.id), self.evicted.clone());
         }
     }
 

@@ -4,30 +4,30 @@ use std::fmt::Display;
 use std::path::PathBuf;
 
 use rollcall_certs as certs;
-use rollcall_config::Problems;
+use rollcall_config::ConfigErrors;
 use rollcall_core::node::NodeStartError;
 use rollcall_ctl as ctl;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error("{place}: {why}; nothing was imported")]
-    Input { place: String, why: String },
+pub enum ImportError {
+    #[error("{location}: {reason}; nothing was imported")]
+    Input { location: String, reason: String },
     #[error("{} exists and has other content: remove it, or choose another folder; nothing was written", .0.display())]
-    Exists(PathBuf),
+    OutputExists(PathBuf),
     #[error(transparent)]
-    Write(#[from] certs::Error),
+    Write(#[from] certs::CertsError),
     #[error("the configuration was written, but you have to correct it before a node can start\n{0}")]
-    Configuration(#[from] Problems),
+    Configuration(#[from] ConfigErrors),
     #[error("the configuration was written, but you have to correct it before a node can start\n{0}")]
     NodeStart(#[from] NodeStartError),
     #[error("the configuration was written, but you have to correct it before a node can start\n{reason}")]
     Bridge { reason: String },
     #[error("{0}\nThe import is not complete. If you run it again, it continues where it stopped")]
-    Cluster(#[from] ctl::Error),
+    Cluster(#[from] ctl::CtlError),
 }
 
-impl Error {
-    pub(super) fn at(place: impl Display, why: impl Display) -> Self {
-        Error::Input { place: place.to_string(), why: why.to_string() }
+impl ImportError {
+    pub(super) fn input(location: impl Display, reason: impl Display) -> Self {
+        ImportError::Input { location: location.to_string(), reason: reason.to_string() }
     }
 }

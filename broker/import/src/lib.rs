@@ -5,7 +5,7 @@
 
 mod emqx;
 mod error;
-mod folder;
+mod output;
 mod mosquitto;
 mod pem;
 mod plan;
@@ -18,15 +18,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use rollcall_ctl::{self as ctl, Access, Node};
-use rollcall_terminal::duration;
+use rollcall_ctl::{self as ctl, ConnectArgs, AdminClient};
+use rollcall_terminal::parse_duration_arg;
 
-use error::Error;
-use plan::Plan;
-use source::Root;
+use error::ImportError;
+use plan::ImportPlan;
+use source::PathResolver;
 
 #[derive(Debug, Args)]
-pub struct Options {
+pub struct ImportOptions {
     /// Only print the table, even with --write or --url
     #[arg(long, global = true)]
     dry_run: bool,
@@ -34,7 +34,7 @@ pub struct Options {
     #[arg(long, value_name = "DIR", global = true)]
     write: Option<PathBuf>,
     /// Put users, rules, retained messages and sessions into the cluster that has a node at this address
-    #[arg(long, global = true, value_parser = ctl::url)]
+    #[arg(long, global = true, value_parser = ctl::parse_url)]
     url: Option<String>,
     /// The node's `http.token`
     #[arg(long, env = "ROLLCALL_TOKEN", hide_env_values = true, global = true)]
@@ -43,7 +43,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE", env = "ROLLCALL_CA_FILE", global = true)]
     ca_file: Option<PathBuf>,
     /// How long to wait for a cluster that is not ready
-    #[arg(long, value_name = "DURATION", default_value = "60s", global = true, value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", global = true, value_parser = parse_duration_arg)]
     wait: Duration,
     /// Look for the files that the configuration names below this folder: for a copy from a container or another machine
     #[arg(long, value_name = "DIR", default_value = "/", global = true)]
@@ -52,11 +52,11 @@ pub struct Options {
     #[arg(long, global = true)]
     copy_tls_files: bool,
     #[command(subcommand)]
-    broker: Broker,
+    broker: SourceBroker,
 }
 
 #[derive(Debug, Subcommand)]
-enum Broker {
+enum SourceBroker {
     /// From Mosquitto 1.6 or 2: its configuration, the files that it names, and its database
     Mosquitto {
         /// Usually /etc/mosquitto/mosquitto.conf
@@ -74,12 +74,12 @@ enum Broker {
 
 /// # Errors
 /// If a file cannot be read or written, or the cluster refuses something.
-pub fn run(options: Options) -> Result<(), Error> {
-    let Options { dry_run, write, url, token, ca_file, wait, root, copy_tls_files, broker } = options;
-    let mut plan = Plan { copies_tls_files: copy_tls_files, ..Plan::default() };
+pub fn run(options: ImportOptions) -> Result<(), ImportError> {
+    let ImportOptions { dry_run, write, url, token, ca_file, wait, root, copy_tls_files, broker } = options;
+    let mut plan = ImportPlan { copies_tls_files: copy_tls_files, ..ImportPlan::default() };
     match &broker {
-        Broker::Mosquitto { file } => mosquitto::read(file, &Root::new(root, file), &mut plan)?,
-        Broker::Emqx { file, with } => emqx::read(file, with, &Root::new(root, file), &mut plan)?,
+        SourceBroker::Mosquitto { file } => mosquitto::read(file, &PathResolver::new(root, file), &mut plan)?,
+        SourceBroker::Emqx { file, with } => emqx::read(file, with, &PathResolver::new(root, file), &mut plan)?,
     }
     plan.finish();
     print!("{}", plan.report);
@@ -87,12 +87,12 @@ pub fn run(options: Options) -> Result<(), Error> {
         println!("Nothing was changed. --write DIR writes the configuration, and --url URL fills a running cluster.");
         return Ok(());
     }
-    if let Some(folder) = write {
-        folder::write(&plan, &folder)?;
+    if let Some(dir) = write {
+        output::write(&plan, &dir)?;
     }
     let Some(url) = url else {
         println!("Start the nodes with this configuration. Then run the import again with --url, for the rest.");
         return Ok(());
     };
-    upload::upload(&plan, &Node::new(&Access::new(url, token, ca_file)), wait)
+    upload::upload(&plan, &AdminClient::new(&ConnectArgs::new(url, token, ca_file)), wait)
 }

@@ -3,7 +3,7 @@
 mod bridges;
 mod conf;
 mod database;
-mod dynamic;
+mod dynamic_security;
 mod go_auth;
 mod limits;
 mod listeners;
@@ -14,36 +14,36 @@ mod tls;
 
 use std::path::Path;
 
-use super::error::Error;
-use super::plan::Plan;
-use super::report::Verdict::{LeftOut, Same};
-use super::source::Root;
-use conf::{Conf, Line, Lines};
+use super::error::ImportError;
+use super::plan::ImportPlan;
+use super::report::ImportOutcome::{Skipped, Unchanged};
+use super::source::PathResolver;
+use conf::{MosquittoConf, ConfLine, ConfLines};
 use security::ListenerLines;
 
-pub fn read(file: &Path, root: &Root, plan: &mut Plan) -> Result<(), Error> {
-    let mut conf = Conf::read(file, root)?;
+pub fn read(file: &Path, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+    let mut conf = MosquittoConf::read(file, root)?;
     let is_local = conf.listeners.is_empty();
     let mut imported = Vec::new();
     if is_local {
-        let name = plan.listener("tcp");
-        let older = "as in Mosquitto 2; version 1.6 listened on all addresses";
-        plan.set_but("no listener", &format!("listeners.{name}.bind"), "127.0.0.1:1883", older);
-        imported.push(ListenerLines { name, lines: Lines::default() });
+        let name = plan.add_listener("tcp");
+        let difference = "as in Mosquitto 2; version 1.6 listened on all addresses";
+        plan.set_with_difference("no listener", &format!("listeners.{name}.bind"), "127.0.0.1:1883", difference);
+        imported.push(ListenerLines { name, lines: ConfLines::default() });
     }
-    conf.listeners.retain_mut(|(first, lines)| listeners::is_possible(first, lines, plan));
+    conf.listeners.retain_mut(|(first, lines)| listeners::check_supported(first, lines, plan));
     for (first, lines) in &mut conf.listeners {
         let name = listeners::translate(first, lines, root, plan)?;
-        imported.push(ListenerLines { name, lines: lines.split_off(Line::is_about_security) });
+        imported.push(ListenerLines { name, lines: lines.split_off(ConfLine::is_security_setting) });
     }
     if let Some(line) = conf.general.take("per_listener_settings") {
-        plan.note(Same, line, "each listener keeps its users and rules");
+        plan.note(Unchanged, line, "each listener keeps its users and rules");
     }
-    let shared = conf.general.split_off(Line::is_about_security);
+    let shared = conf.general.split_off(ConfLine::is_security_setting);
     security::translate(shared, imported, is_local, root, plan)?;
     limits::translate(&mut conf.general, plan)?;
     let expiry = conf.general.take("persistent_client_expiration");
-    let expiry = expiry.map(|line| limits::expiry(&line, plan)).transpose()?;
+    let expiry = expiry.map(|line| limits::translate_session_expiry(&line, plan)).transpose()?;
     let mut database = database::read(&mut conf.general, root, plan)?;
     for (first, lines) in &mut conf.bridges {
         bridges::remove_session(first, lines, &mut database.sessions, plan);
@@ -51,7 +51,7 @@ pub fn read(file: &Path, root: &Root, plan: &mut Plan) -> Result<(), Error> {
     }
     database.add_to(plan, expiry);
     for line in &conf.without_effect {
-        plan.note(LeftOut, line, "it comes before the first listener, where it has no effect");
+        plan.note(Skipped, line, "it comes before the first listener, where it has no effect");
     }
     remaining::report(&conf.general, plan);
     conf.listeners.iter().chain(&conf.bridges).for_each(|(_, lines)| remaining::report(lines, plan));

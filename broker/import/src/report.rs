@@ -3,30 +3,30 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use rollcall_terminal::cell;
+use rollcall_terminal::format_value;
 
 /// In the order in which they are printed: what matters most comes last, and stays on the screen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
-    Same,
-    Differs,
-    LeftOut,
+pub enum ImportOutcome {
+    Unchanged,
+    Different,
+    Skipped,
     /// Somebody may do what the other broker has refused.
-    Wider,
+    MorePermissive,
 }
 
 /// Characters of the first column. After a longer entry, the second column begins on the next line.
-const WIDEST: usize = 48;
+const MAX_SUBJECT_CHARS: usize = 48;
 /// How many earlier rows a new one is compared with. An import can have millions.
 const MAX_DUPLICATE_DISTANCE: usize = 32;
 
 #[derive(Default)]
-pub struct Report(BTreeMap<Verdict, Vec<[String; 2]>>);
+pub struct ImportReport(BTreeMap<ImportOutcome, Vec<[String; 2]>>);
 
-impl Report {
-    pub fn add(&mut self, verdict: Verdict, what: &str, result: &str) {
-        let rows = self.0.entry(verdict).or_default();
-        let row = [what, result].map(|text| cell(&text.into()));
+impl ImportReport {
+    pub fn add(&mut self, outcome: ImportOutcome, subject: &str, result: &str) {
+        let rows = self.0.entry(outcome).or_default();
+        let row = [subject, result].map(|text| format_value(&text.into()));
         // A line that applies to several listeners adds the same row for each.
         if !rows.iter().rev().take(MAX_DUPLICATE_DISTANCE).any(|earlier| *earlier == row) {
             rows.push(row);
@@ -34,22 +34,22 @@ impl Report {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for ImportReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let widths = self.0.values().flatten().map(|[what, _]| what.chars().count());
-        let width = widths.filter(|width| *width <= WIDEST).max().unwrap_or(0);
-        for (verdict, rows) in &self.0 {
-            f.write_str(match verdict {
-                Verdict::Same => "TAKEN OVER UNCHANGED\n",
-                Verdict::Differs => "DIFFERENT\n",
-                Verdict::LeftOut => "LEFT OUT\n",
-                Verdict::Wider => "ALLOWS MORE THAN BEFORE\n",
+        let widths = self.0.values().flatten().map(|[subject, _]| subject.chars().count());
+        let width = widths.filter(|width| *width <= MAX_SUBJECT_CHARS).max().unwrap_or(0);
+        for (outcome, rows) in &self.0 {
+            f.write_str(match outcome {
+                ImportOutcome::Unchanged => "TAKEN OVER UNCHANGED\n",
+                ImportOutcome::Different => "DIFFERENT\n",
+                ImportOutcome::Skipped => "LEFT OUT\n",
+                ImportOutcome::MorePermissive => "ALLOWS MORE THAN BEFORE\n",
             })?;
-            for [what, result] in rows {
-                if what.chars().count() > width {
-                    writeln!(f, "  {what}\n  {:width$}  {result}", "")?;
+            for [subject, result] in rows {
+                if subject.chars().count() > width {
+                    writeln!(f, "  {subject}\n  {:width$}  {result}", "")?;
                 } else {
-                    writeln!(f, "  {what:width$}  {result}")?;
+                    writeln!(f, "  {subject:width$}  {result}")?;
                 }
             }
             writeln!(f)?;

@@ -9,59 +9,59 @@ use rollcall_proto::topic;
 use serde_json::{Value, json};
 
 /// Bytes of a retained message, or of all messages for one session: they are sent in one request.
-pub const MOST_BYTES: usize = 128 << 20;
+pub const MAX_IMPORT_BYTES: usize = 128 << 20;
 
-pub struct Message {
+pub struct ImportedMessage {
     pub topic: String,
     pub payload: Vec<u8>,
     pub qos: u8,
     pub publisher: String,
     /// Milliseconds since 1970. The cluster decides what has expired, so that each run sends the same.
-    pub expires_at: Option<u64>,
+    pub expires_at_ms: Option<u64>,
     pub properties: PublishProperties,
 }
 
-pub struct Queued {
-    pub message: Rc<Message>,
+pub struct ImportedDelivery {
+    pub message: Rc<ImportedMessage>,
     pub qos: u8,
     pub retain: bool,
     pub subscription_ids: Vec<u32>,
 }
 
 #[derive(Default)]
-pub struct Session {
+pub struct ImportedSession {
     pub username: Option<String>,
     /// Seconds; `None`: never.
-    pub expiry: Option<u32>,
-    pub expires_at: Option<u64>,
+    pub expiry_secs: Option<u32>,
+    pub expires_at_ms: Option<u64>,
     pub subscriptions: Vec<Value>,
-    pub messages: Vec<Queued>,
+    pub messages: Vec<ImportedDelivery>,
 }
 
-impl Message {
+impl ImportedMessage {
     /// At least as many bytes as it takes in an inbox.
-    pub fn size(&self) -> usize {
-        const FRAME: usize = 192;
+    pub fn size_bytes(&self) -> usize {
+        const OVERHEAD_BYTES: usize = 192;
         let PublishProperties { response_topic, correlation_data, user, content_type, .. } = &self.properties;
         let texts = response_topic.iter().chain(content_type).map(|text| text.len());
         let others = user.iter().map(|(name, value)| name.len() + value.len() + 16);
         let properties: usize = texts.chain(others).chain(correlation_data.iter().map(|data| data.len())).sum();
-        FRAME + self.topic.len() + self.payload.len() + self.publisher.len() + properties
+        OVERHEAD_BYTES + self.topic.len() + self.payload.len() + self.publisher.len() + properties
     }
 
     /// Why the cluster would not take it.
-    pub fn flaw(&self) -> Option<String> {
+    pub fn rejection_reason(&self) -> Option<String> {
         let mut topics = self.properties.response_topic.as_deref().into_iter().chain([self.topic.as_str()]);
         let invalid = topics.find_map(|name| topic::validate_name(name).err()).map(|error| error.to_string());
         invalid
-            .or_else(|| topic::is_closed(&self.topic).then(|| "only the broker itself publishes on this topic".into()))
-            .or_else(|| (self.size() > MOST_BYTES).then(|| format!("it is larger than {} MiB", MOST_BYTES >> 20)))
+            .or_else(|| topic::is_reserved(&self.topic).then(|| "only the broker itself publishes on this topic".into()))
+            .or_else(|| (self.size_bytes() > MAX_IMPORT_BYTES).then(|| format!("it is larger than {} MiB", MAX_IMPORT_BYTES >> 20)))
     }
 
     pub fn to_json(&self) -> Value {
         let mut message = json!({
             "topic": self.topic, "payload": BASE64_STANDARD.encode(&self.payload), "qos": self.qos,
-            "publisher": self.publisher, "expires_at": self.expires_at,
+            "publisher": self.publisher, "expires_at": self.expires_at_ms,
         });
         let given = &self.properties;
         if *given != PublishProperties::default() {
@@ -80,9 +80,9 @@ impl Message {
     }
 }
 
-impl Session {
-    pub fn size(&self) -> usize {
-        self.messages.iter().map(|queued| queued.message.size()).sum()
+impl ImportedSession {
+    pub fn size_bytes(&self) -> usize {
+        self.messages.iter().map(|queued| queued.message.size_bytes()).sum()
     }
 
     pub fn to_json(&self, client_id: &str) -> Value {
@@ -94,8 +94,8 @@ impl Session {
             message
         });
         json!({
-            "client_id": client_id, "username": self.username, "session_expiry": self.expiry,
-            "expires_at": self.expires_at, "subscriptions": self.subscriptions, "messages": messages.collect::<Vec<_>>(),
+            "client_id": client_id, "username": self.username, "session_expiry": self.expiry_secs,
+            "expires_at": self.expires_at_ms, "subscriptions": self.subscriptions, "messages": messages.collect::<Vec<_>>(),
         })
     }
 }

@@ -2,31 +2,31 @@
 
 use std::time::{Duration, Instant};
 
-use rollcall_ctl::{self as ctl, Node};
-use rollcall_terminal::{cell, spinner};
+use rollcall_ctl::{self as ctl, AdminClient};
+use rollcall_terminal::{format_value, spinner};
 use serde_json::{Value, json};
 
-use super::error::Error;
-use super::plan::{LAST, Plan};
+use super::error::ImportError;
+use super::plan::{FALLBACK_PRIORITY, ImportPlan};
 
 /// Items and bytes of one request; a larger item is sent alone. The cluster recognises a request that it has had, so
 /// other numbers would make it import again what has been removed since.
-const ITEMS: usize = 500;
-const BYTES: usize = 2 << 20;
+const MAX_BATCH_ITEMS: usize = 500;
+const MAX_BATCH_BYTES: usize = 2 << 20;
 /// Before a cluster that is not ready is asked again.
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-struct Upload<'a> {
-    node: &'a Node<'a>,
-    wait: Duration,
+struct Uploader<'a> {
+    node: &'a AdminClient<'a>,
+    ready_timeout: Duration,
 }
 
 /// Users come late, so that no client connects before its session and its rules are there.
-pub fn upload(plan: &Plan, node: &Node<'_>, wait: Duration) -> Result<(), Error> {
-    let upload = Upload { node, wait };
-    upload.patiently(|| node.post("import", r#"{"items":[]}"#))?;
-    let name = cell(&upload.patiently(|| node.get("cluster"))?["node"]);
-    let settings = upload.patiently(|| node.get(&format!("nodes/{name}/configuration")))?;
+pub fn upload(plan: &ImportPlan, node: &AdminClient<'_>, ready_timeout: Duration) -> Result<(), ImportError> {
+    let uploader = Uploader { node, ready_timeout };
+    uploader.with_retries(|| node.post("import", r#"{"items":[]}"#))?;
+    let name = format_value(&uploader.with_retries(|| node.get("cluster"))?["node"]);
+    let settings = uploader.with_retries(|| node.get(&format!("nodes/{name}/configuration")))?;
     let setting = |key: &str| {
         let found = settings["items"].as_array().into_iter().flatten().find(|setting| setting["key"] == key);
         found.map_or(Value::Null, |setting| setting["value"].clone())
@@ -34,32 +34,32 @@ pub fn upload(plan: &Plan, node: &Node<'_>, wait: Duration) -> Result<(), Error>
     let needs = |kind: &str, key: &str| {
         let file = setting(key);
         if !file.is_null() && plan.files.contains_key(key) {
-            println!("{kind}: the cluster reads {} ({key}), so those of the old file are not sent", cell(&file));
+            println!("{kind}: the cluster reads {} ({key}), so those of the old file are not sent", format_value(&file));
         }
         file.is_null()
     };
     let file_policies = if needs("policies", "access.acl_file") { &plan.file_policies[..] } else { &[] };
     let file_users = if needs("users", "access.users_file") { &plan.file_users[..] } else { &[] };
 
-    upload.all("retained messages", plan.retained.iter().map(|message| json!({ "retained": message.to_json() })))?;
-    upload.all("sessions", plan.sessions.iter().map(|(id, session)| json!({ "session": session.to_json(id) })))?;
+    uploader.send_all("retained messages", plan.retained.iter().map(|message| json!({ "retained": message.to_json() })))?;
+    uploader.send_all("sessions", plan.sessions.iter().map(|(id, session)| json!({ "session": session.to_json(id) })))?;
     let blocks = plan.blocks.iter();
-    let mut kept = upload
-        .all("block rules", blocks.map(|(name, entry)| json!({ "block_rule": { "name": name, "entry": entry } })))?;
+    let mut kept = uploader
+        .send_all("block rules", blocks.map(|(name, entry)| json!({ "block_rule": { "name": name, "entry": entry } })))?;
     let policies = plan.policies.iter().chain(file_policies);
     kept +=
-        upload.all("policies", policies.map(|(name, entry)| json!({ "policy": { "name": name, "entry": entry } })))?;
+        uploader.send_all("policies", policies.map(|(name, entry)| json!({ "policy": { "name": name, "entry": entry } })))?;
     if kept > 0 {
         println!("WARNING: these rules are now mixed with those of another import, which may allow more: check them");
     }
     let users = plan.users.iter().chain(file_users.iter().map(|(name, user)| (name, user))).map(|(name, user)| {
         json!({ "user": { "name": name, "password_hash": user.password_hash(), "superuser": user.superuser } })
     });
-    upload.all("users", users)?;
-    if plan.opens_last {
-        let entry = json!({ "priority": LAST, "effect": "allow", "actions": ["connect"] });
+    uploader.send_all("users", users)?;
+    if plan.allows_connect_last {
+        let entry = json!({ "priority": FALLBACK_PRIORITY, "effect": "allow", "actions": ["connect"] });
         let policy = json!({ "policy": { "name": "imported-connect", "entry": entry } });
-        upload.all("the policy that lets clients connect", [policy].into_iter())?;
+        uploader.send_all("the policy that lets clients connect", [policy].into_iter())?;
     }
     for key in looser_settings(plan, &setting) {
         println!("WARNING: {name} may allow more than the old broker: its {key} is not what --write writes");
@@ -68,7 +68,7 @@ pub fn upload(plan: &Plan, node: &Node<'_>, wait: Duration) -> Result<(), Error>
 }
 
 /// The keys that restrict clients in the written configuration, but not on a node with these settings.
-fn looser_settings<'a>(plan: &'a Plan, setting: &dyn Fn(&str) -> Value) -> Vec<&'a str> {
+fn looser_settings<'a>(plan: &'a ImportPlan, setting: &dyn Fn(&str) -> Value) -> Vec<&'a str> {
     let is_looser = |(key, wanted): &(&String, &toml::Value)| {
         let actual = setting(key);
         let is_lax = match key.rsplit('.').next().unwrap_or_default() {
@@ -84,50 +84,50 @@ fn looser_settings<'a>(plan: &'a Plan, setting: &dyn Fn(&str) -> Value) -> Vec<&
     settings.chain(plan.files.keys().filter(is_missing)).map(String::as_str).collect()
 }
 
-impl Upload<'_> {
+impl Uploader<'_> {
     /// Returns how many items are left out because the cluster has others with their names.
-    fn all(&self, kind: &str, items: impl Iterator<Item = Value>) -> Result<usize, Error> {
+    fn send_all(&self, kind: &str, items: impl Iterator<Item = Value>) -> Result<usize, ImportError> {
         let progress = spinner("{spinner} {msg}: {pos}").with_message(kind.to_owned());
         let mut items = items.map(|item| item.to_string()).peekable();
-        let mut answers = Vec::new();
-        while let Some(mut part) = items.next() {
+        let mut responses = Vec::new();
+        while let Some(mut batch) = items.next() {
             let mut count = 1;
-            while let Some(item) = items.next_if(|item| count < ITEMS && part.len() + item.len() <= BYTES) {
-                part.extend([",", &item]);
+            while let Some(item) = items.next_if(|item| count < MAX_BATCH_ITEMS && batch.len() + item.len() <= MAX_BATCH_BYTES) {
+                batch.extend([",", &item]);
                 count += 1;
             }
-            let body = format!(r#"{{"items":[{part}]}}"#);
-            answers.push(self.patiently(|| self.node.post("import", &body))?);
+            let body = format!(r#"{{"items":[{batch}]}}"#);
+            responses.push(self.with_retries(|| self.node.post("import", &body))?);
             progress.inc(count as u64);
         }
         progress.finish_and_clear();
-        if !answers.is_empty() {
-            let sum = |field: &str| answers.iter().filter_map(|answer| answer[field].as_u64()).sum::<u64>();
+        if !responses.is_empty() {
+            let sum = |field: &str| responses.iter().filter_map(|response| response[field].as_u64()).sum::<u64>();
             let expired = if sum("expired") > 0 { format!(", {} expired", sum("expired")) } else { String::new() };
             println!("{kind}: {} added, {} imported before{expired}", sum("added"), sum("known"));
         }
-        let kept: Vec<_> = answers.iter().filter_map(|answer| answer["kept"].as_array()).flatten().collect();
+        let kept: Vec<_> = responses.iter().filter_map(|response| response["kept"].as_array()).flatten().collect();
         for name in &kept {
-            println!("  {} is left out: the cluster keeps the one that it has", cell(name));
+            println!("  {} is left out: the cluster keeps the one that it has", format_value(name));
         }
         Ok(kept.len())
     }
 
     /// Asks until the cluster is ready, or `--wait` is over.
-    fn patiently(&self, ask: impl Fn() -> Result<Value, ctl::Error>) -> Result<Value, ctl::Error> {
+    fn with_retries(&self, request: impl Fn() -> Result<Value, ctl::CtlError>) -> Result<Value, ctl::CtlError> {
         let mut failing_since = None;
         loop {
-            match ask() {
-                Err(error @ (ctl::Error::Unreachable { .. } | ctl::Error::Refused { status: 502..=504, .. })) => {
-                    if failing_since.is_none() && !self.wait.is_zero() {
+            match request() {
+                Err(error @ (ctl::CtlError::Unreachable { .. } | ctl::CtlError::Refused { status: 502..=504, .. })) => {
+                    if failing_since.is_none() && !self.ready_timeout.is_zero() {
                         eprintln!("waiting for the cluster: {error}");
                     }
-                    if failing_since.get_or_insert_with(Instant::now).elapsed() >= self.wait {
+                    if failing_since.get_or_insert_with(Instant::now).elapsed() >= self.ready_timeout {
                         return Err(error);
                     }
-                    std::thread::sleep(PAUSE);
+                    std::thread::sleep(RETRY_INTERVAL);
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     }

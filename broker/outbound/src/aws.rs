@@ -19,7 +19,7 @@ const AGENT_HOSTS: [&str; 3] = [ECS_HOST, "169.254.170.23", "[fd00:ec2::23]"];
 
 #[derive(Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Credentials {
+pub struct AwsCredentials {
     pub access_key_id: String,
     pub secret_access_key: String,
     /// Only temporary credentials have one.
@@ -28,7 +28,7 @@ pub struct Credentials {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum CredentialsError {
+pub enum AwsCredentialsError {
     #[error(
         "there are no AWS credentials: set AWS_ACCESS_KEY_ID in the environment, or give the pod a role (IRSA or Pod Identity)"
     )]
@@ -47,86 +47,86 @@ pub enum CredentialsError {
     Malformed(SecretUrl),
 }
 
-fn variable(name: &str) -> Option<String> {
+fn env_variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn required(name: &'static str) -> Result<String, CredentialsError> {
-    variable(name).ok_or(CredentialsError::MissingVariable(name))
+fn required_env_variable(name: &'static str) -> Result<String, AwsCredentialsError> {
+    env_variable(name).ok_or(AwsCredentialsError::MissingVariable(name))
 }
 
 pub fn region() -> Option<String> {
-    variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"))
+    env_variable("AWS_REGION").or_else(|| env_variable("AWS_DEFAULT_REGION"))
 }
 
 /// Temporary credentials expire, so call this again every few minutes.
 ///
 /// # Errors
-/// [`CredentialsError`]
-pub fn credentials() -> Result<Credentials, CredentialsError> {
-    if let Some(access_key_id) = variable("AWS_ACCESS_KEY_ID") {
-        let secret_access_key = required("AWS_SECRET_ACCESS_KEY")?;
-        return Ok(Credentials { access_key_id, secret_access_key, session_token: variable("AWS_SESSION_TOKEN") });
+/// [`AwsCredentialsError`]
+pub fn load_credentials() -> Result<AwsCredentials, AwsCredentialsError> {
+    if let Some(access_key_id) = env_variable("AWS_ACCESS_KEY_ID") {
+        let secret_access_key = required_env_variable("AWS_SECRET_ACCESS_KEY")?;
+        return Ok(AwsCredentials { access_key_id, secret_access_key, session_token: env_variable("AWS_SESSION_TOKEN") });
     }
     if let Some(token) = read_token("AWS_WEB_IDENTITY_TOKEN_FILE")? {
         return assume_role(&token);
     }
-    let relative = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI").map(|path| format!("http://{ECS_HOST}{path}"));
-    let url = relative.or_else(|| variable("AWS_CONTAINER_CREDENTIALS_FULL_URI"));
-    ask_container_agent(&url.ok_or(CredentialsError::NotFound)?.into())
+    let relative = env_variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI").map(|path| format!("http://{ECS_HOST}{path}"));
+    let url = relative.or_else(|| env_variable("AWS_CONTAINER_CREDENTIALS_FULL_URI"));
+    fetch_from_container_agent(&url.ok_or(AwsCredentialsError::NotFound)?.into())
 }
 
 /// Kubernetes rotates these files, so they are read each time.
-fn read_token(name: &'static str) -> Result<Option<String>, CredentialsError> {
-    let Some(path) = variable(name) else { return Ok(None) };
+fn read_token(name: &'static str) -> Result<Option<String>, AwsCredentialsError> {
+    let Some(path) = env_variable(name) else { return Ok(None) };
     match std::fs::read_to_string(&path) {
         Ok(token) => Ok(Some(token.trim().to_owned())),
-        Err(source) => Err(CredentialsError::TokenFile { variable: name, path, source }),
+        Err(source) => Err(AwsCredentialsError::TokenFile { variable: name, path, source }),
     }
 }
 
-fn assume_role(token: &str) -> Result<Credentials, CredentialsError> {
+fn assume_role(token: &str) -> Result<AwsCredentials, AwsCredentialsError> {
     let default_url = || match region() {
         Some(region) if region.starts_with("cn-") => format!("https://sts.{region}.amazonaws.com.cn"),
         Some(region) => format!("https://sts.{region}.amazonaws.com"),
         None => "https://sts.amazonaws.com".to_owned(),
     };
-    let url = variable("AWS_ENDPOINT_URL_STS").or_else(|| variable("AWS_ENDPOINT_URL"));
+    let url = env_variable("AWS_ENDPOINT_URL_STS").or_else(|| env_variable("AWS_ENDPOINT_URL"));
     let url = SecretUrl::from(url.unwrap_or_else(default_url));
     let form = [
         ("Action", "AssumeRoleWithWebIdentity"),
         ("Version", "2011-06-15"),
-        ("RoleArn", &required("AWS_ROLE_ARN")?),
-        ("RoleSessionName", &variable("AWS_ROLE_SESSION_NAME").unwrap_or_else(|| "rollcall".into())),
+        ("RoleArn", &required_env_variable("AWS_ROLE_ARN")?),
+        ("RoleSessionName", &env_variable("AWS_ROLE_SESSION_NAME").unwrap_or_else(|| "rollcall".into())),
         ("WebIdentityToken", token),
     ];
-    let answer = web::agent_for(REQUEST_TIMEOUT, None, 0).post(url.expose()).send_form(form);
-    let (status, body) = web::read_any(&url, answer)?;
+    let response = web::custom_agent(REQUEST_TIMEOUT, None, 0).post(url.expose()).send_form(form);
+    let (status, body) = web::read_status_and_body(&url, response)?;
     let body = String::from_utf8_lossy(&body);
     let field = |name| xml_field(&body, name).map(str::to_owned);
     if status != 200 {
         let message = field("Message").unwrap_or_default().replace(token, "…");
-        return Err(CredentialsError::Refused { status, code: field("Code").unwrap_or_default(), message });
+        return Err(AwsCredentialsError::Refused { status, code: field("Code").unwrap_or_default(), message });
     }
     let keys = field("AccessKeyId").zip(field("SecretAccessKey"));
-    let (access_key_id, secret_access_key) = keys.ok_or(CredentialsError::Malformed(url))?;
-    Ok(Credentials { access_key_id, secret_access_key, session_token: field("SessionToken") })
+    let (access_key_id, secret_access_key) = keys.ok_or(AwsCredentialsError::Malformed(url))?;
+    Ok(AwsCredentials { access_key_id, secret_access_key, session_token: field("SessionToken") })
 }
 
-fn ask_container_agent(url: &SecretUrl) -> Result<Credentials, CredentialsError> {
+fn fetch_from_container_agent(url: &SecretUrl) -> Result<AwsCredentials, AwsCredentialsError> {
     let is_agent = url.expose().parse::<Uri>().is_ok_and(|uri| AGENT_HOSTS.contains(&uri.host().unwrap_or_default()));
-    if !is_agent && !web::is_private(url.expose()) {
-        return Err(CredentialsError::InsecureUrl);
+    if !is_agent && !web::is_confidential(url.expose()) {
+        return Err(AwsCredentialsError::InsecureUrl);
     }
     // The agent is on this machine, so no proxy may see its answer.
     let config = Agent::config_builder().proxy(None).timeout_global(Some(REQUEST_TIMEOUT));
-    let agent = config.http_status_as_error(false).max_redirects(0).tls_config(web::tls(None)).build().new_agent();
+    let agent = config.http_status_as_error(false).max_redirects(0).tls_config(web::tls_config(None)).build().new_agent();
     let mut request = agent.get(url.expose());
     let token = read_token("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")?;
-    if let Some(token) = token.or_else(|| variable("AWS_CONTAINER_AUTHORIZATION_TOKEN")) {
+    if let Some(token) = token.or_else(|| env_variable("AWS_CONTAINER_AUTHORIZATION_TOKEN")) {
         request = request.header("authorization", token);
     }
-    serde_json::from_slice(&web::read(url, request.call())?).map_err(|_| CredentialsError::Malformed(url.clone()))
+    serde_json::from_slice(&web::read_ok_body(url, request.call())?).map_err(|_| AwsCredentialsError::Malformed(url.clone()))
 }
 
 /// The text of the first element with this name in an answer of AWS.

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// Shown in place of a secret.
-const REDACTED: &str = "…";
+const REDACTED_PLACEHOLDER: &str = "…";
 
 /// A URL that is shown without its credentials, query and fragment. Only [`Self::expose`] and serialization give the whole text.
 ///
@@ -44,11 +44,11 @@ impl fmt::Display for SecretUrl {
         if let Some(at) = end_of_credentials(rest) {
             // For HTTP, a name without a password is often a token. For a database it is only a name.
             let is_secret = !scheme.starts_with("postgres") || rest[..at].contains(':');
-            write!(f, "{}@", if is_secret { REDACTED } else { &rest[..at] })?;
+            write!(f, "{}@", if is_secret { REDACTED_PLACEHOLDER } else { &rest[..at] })?;
             rest = &rest[at + 1..];
         }
         match rest.find(['?', '#']) {
-            Some(end) => write!(f, "{}{REDACTED}", &rest[..=end]),
+            Some(end) => write!(f, "{}{REDACTED_PLACEHOLDER}", &rest[..=end]),
             None => f.write_str(rest),
         }
     }
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn credentials_query_and_fragment_are_hidden() {
-        for (url, shown) in [
+        for (url, displayed) in [
             ("https://ann:hush@example.org/keys?key=hush", "https://…@example.org/keys?…"),
             ("https://hush@example.org", "https://…@example.org"),
             ("https://ann:hu@sh@example.org:8443/", "https://…@example.org:8443/"),
@@ -104,7 +104,7 @@ mod tests {
             ("postgres://ann:hush@db/mqtt", "postgres://…@db/mqtt"),
         ] {
             let url = SecretUrl::from(url);
-            assert_eq!(url.to_string(), shown);
+            assert_eq!(url.to_string(), displayed);
             assert!(url.has_secrets() && !format!("{url:?}").contains("hush"));
         }
     }

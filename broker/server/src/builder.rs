@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use rollcall_access::{Authenticator, Authorizer};
-use rollcall_config::Effective;
+use rollcall_config::EffectiveConfig;
 use rollcall_http::StaticFile;
 
 use crate::{ClusterHandle, NodeHandle, ServerOptions, StartError};
@@ -60,7 +60,7 @@ impl Builder {
     /// # Errors
     /// [`StartError`], for example if a key is unknown or a port is taken.
     pub async fn start(self) -> Result<NodeHandle, StartError> {
-        NodeHandle::start(Effective::load(&self.options.sources)?, self.options).await
+        NodeHandle::start(EffectiveConfig::load(&self.options.sources)?, self.options).await
     }
 
     /// Starts a new cluster of `count` nodes on free ports of 127.0.0.1, and waits until all are ready. The nodes are named
@@ -96,7 +96,7 @@ impl Builder {
                 reserved.push(socket);
             }
             let node = customize(index, node);
-            peers.push(Effective::load(&node.options.sources)?.config.cluster.advertised_rpc());
+            peers.push(EffectiveConfig::load(&node.options.sources)?.config.cluster.advertised_rpc());
             nodes.push(node);
         }
         drop(reserved);

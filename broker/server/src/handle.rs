@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rollcall_config::Effective;
-use rollcall_core::node::{Node, NodeFailure};
+use rollcall_config::EffectiveConfig;
+use rollcall_core::node::{BrokerNode, NodeFailure};
 use tokio::runtime::{self, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -21,7 +21,7 @@ const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The node's data directory stays locked until the process ends.
 #[must_use = "the node stops when its handle is dropped"]
 pub struct NodeHandle {
-    node: Arc<Node>,
+    node: Arc<BrokerNode>,
     http_address: SocketAddr,
     stop: oneshot::Sender<()>,
     running: JoinHandle<Result<(), NodeFailure>>,
@@ -29,9 +29,9 @@ pub struct NodeHandle {
 }
 
 impl NodeHandle {
-    pub(crate) async fn start(effective: Effective, options: ServerOptions) -> Result<Self, StartError> {
+    pub(crate) async fn start(effective: EffectiveConfig, options: ServerOptions) -> Result<Self, StartError> {
         let runtime = NodeRuntime::new(&effective.config.node.name)?;
-        let server = finished(runtime.handle.spawn(Server::start(effective, options))).await?;
+        let server = join_task(runtime.handle.spawn(Server::start(effective, options))).await?;
         let (stop, stopped) = oneshot::channel();
         Ok(NodeHandle {
             node: server.node.clone(),
@@ -58,7 +58,7 @@ impl NodeHandle {
     /// Waits until the node accepts clients. There is no timeout: without a majority of its cluster, it never does.
     pub async fn ready(&self) {
         let cluster = self.node.cluster.clone();
-        finished(self.runtime.handle.spawn(async move {
+        join_task(self.runtime.handle.spawn(async move {
             while cluster.readiness().is_err() {
                 tokio::time::sleep(READY_POLL_INTERVAL).await;
             }
@@ -68,7 +68,7 @@ impl NodeHandle {
 
     /// Waits until the node fails, for example by an error of its disk. It serves nobody from then on.
     pub async fn failed(&self) -> NodeFailure {
-        self.node.cluster.supervisor().failed().await
+        self.node.cluster.supervisor().wait_for_failure().await
     }
 
     /// Drains the node as SIGTERM does, and stops it.
@@ -76,7 +76,7 @@ impl NodeHandle {
         // An error means that an operator has drained the node already.
         let _ = self.stop.send(());
         // A failure has been logged.
-        let _ = finished(self.running).await;
+        let _ = join_task(self.running).await;
     }
 }
 
@@ -94,7 +94,7 @@ impl ClusterHandle {
 }
 
 /// Waits for a task of a runtime that the caller keeps alive. It cannot be cancelled then, so an error is a panic.
-async fn finished<T>(task: JoinHandle<T>) -> T {
+async fn join_task<T>(task: JoinHandle<T>) -> T {
     task.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
 }
 

@@ -3,21 +3,21 @@
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use rollcall_admin::AdminState;
-use rollcall_alibaba::Alibaba;
-use rollcall_config::{Effective, Sources};
+use rollcall_alibaba::AlibabaPlugin;
+use rollcall_config::{EffectiveConfig, ConfigSources};
 use serde_json::Value;
 use tower::ServiceExt as _;
 
 async fn openapi_document() -> Value {
-    let config = Effective::load(&Sources::default()).unwrap().config;
-    let state = AdminState::new(&config, rollcall_telemetry::start_metrics().unwrap(), &[]).unwrap();
+    let config = EffectiveConfig::load(&ConfigSources::default()).unwrap().config;
+    let state = AdminState::new(&config, rollcall_telemetry::init_metrics().unwrap(), &[]).unwrap();
     let request = Request::get("/api/v1/openapi.json").body(Body::empty()).unwrap();
-    let response = rollcall_admin::router(state, Alibaba::default().api_routes()).oneshot(request).await.unwrap();
+    let response = rollcall_admin::router(state, AlibabaPlugin::default().api_routes()).oneshot(request).await.unwrap();
     serde_json::from_slice(&to_bytes(response.into_body(), usize::MAX).await.unwrap()).unwrap()
 }
 
 /// What programs rely on.
-const ROUTES: [(&str, &[&str]); 10] = [
+const STABLE_ROUTES: [(&str, &[&str]); 10] = [
     ("/healthz", &["get"]),
     ("/readyz", &["get"]),
     ("/metrics", &["get"]),
@@ -31,9 +31,9 @@ const ROUTES: [(&str, &[&str]); 10] = [
 ];
 
 #[tokio::test]
-async fn the_document_tells_every_route_and_its_errors() {
+async fn openapi_document_describes_every_route_and_its_errors() {
     let document = openapi_document().await;
-    for (path, methods) in ROUTES {
+    for (path, methods) in STABLE_ROUTES {
         for method in methods {
             assert!(document["paths"][path][method].is_object(), "{method} {path}: {document}");
         }
@@ -55,7 +55,7 @@ async fn the_document_tells_every_route_and_its_errors() {
 
 /// Schemas with the same name overwrite each other, and these two types are in different crates.
 #[tokio::test]
-async fn the_states_of_a_cluster_and_of_an_upgrade_have_separate_schemas() {
+async fn cluster_state_and_upgrade_state_have_separate_schemas() {
     let schemas = &openapi_document().await["components"]["schemas"];
     assert_eq!(schemas["ConditionState"]["enum"][0], "serving");
     assert_eq!(schemas["State"]["enum"][0], "told");

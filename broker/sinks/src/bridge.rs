@@ -18,7 +18,7 @@ mod outgoing;
 mod receipts;
 mod remote;
 mod retained;
-pub mod trail;
+pub mod path;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,7 +27,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use rollcall_cluster::{Cluster, InboxReader};
 use rollcall_core::router::Router;
-use rollcall_core::router::own_session::OwnSession;
+use rollcall_core::router::internal_session::InternalSession;
 use rollcall_core::system_topics::SystemTopics;
 use rollcall_proto::packet::PacketId;
 use tokio::sync::Notify;
@@ -35,81 +35,81 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::Instrument as _;
 
-use super::outcome::{Outcome, SharedIntake};
-use super::record::Record;
-use crate::destination::{Attempt, Batching, Destination, send_async};
-use crate::journal::Position;
+use super::outcome::{SendOutcome, SharedIngressStatus};
+use super::record::SinkRecord;
+use crate::destination::{SendAttempt, BatchLimits, Destination, send_async};
+use crate::journal::SinkPosition;
 use crate::messages::InboxAddress;
-pub use configured::configured;
-use connector::{Connector, LinkSlot};
-use incoming::Incoming;
-use outgoing::Outgoing;
-use receipts::Receipts;
-pub use remote::Remote;
+pub use configured::sink_from_config;
+use connector::{BridgeConnector, LinkSlot};
+use incoming::InboundForwarder;
+use outgoing::OutboundForwarder;
+use receipts::BridgeQos2Store;
+pub use remote::RemoteBroker;
 use retained::RetainedSync;
 
 /// How long a batch waits for a connection before it counts as failed.
-const LINK_WAIT: Duration = Duration::from_secs(5);
+const CONNECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The end of a bridge in this cluster.
-pub struct LocalEnd<'a> {
+pub struct LocalEndpoint<'a> {
     pub cluster: &'a Cluster,
     pub router: &'a Arc<Router>,
     pub system_topics: &'a Arc<SystemTopics>,
-    pub session: &'a OwnSession,
+    pub session: &'a InternalSession,
     pub reader: &'a InboxReader,
-    pub position: &'a Position,
+    pub position: &'a SinkPosition,
     /// Bytes that an incoming payload may have.
     pub max_payload_bytes: usize,
 }
 
-pub struct Bridge {
-    outgoing: Outgoing,
+pub struct BridgeDestination {
+    outgoing: OutboundForwarder,
     slot: Arc<LinkSlot>,
     retained: Arc<RetainedSync>,
-    intake: SharedIntake,
+    ingress: SharedIngressStatus,
     /// Connects again and again, until this is dropped.
     _task: JoinSet<()>,
 }
 
-impl Bridge {
-    pub fn start(remote: Remote, local: &LocalEnd<'_>, intake: SharedIntake) -> Self {
+impl BridgeDestination {
+    pub fn start(remote: RemoteBroker, local: &LocalEndpoint<'_>, ingress: SharedIngressStatus) -> Self {
         let remote = Arc::new(remote);
         let slot = Arc::<LinkSlot>::default();
         let retained = Arc::<RetainedSync>::default();
-        let receipts = Receipts::new(local.cluster, local.session, local.reader);
-        intake.lock().must_resend_retained = local.position.must_resend_retained;
-        let incoming = Incoming {
+        let receipts = BridgeQos2Store::new(local.cluster, local.session, local.reader);
+        ingress.lock().must_resend_retained = local.position.must_resend_retained;
+        let incoming = InboundForwarder {
             remote: remote.clone(),
             router: local.router.clone(),
             receipts: receipts.clone(),
-            intake: intake.clone(),
+            ingress: ingress.clone(),
             retained: retained.clone(),
-            largest: local.max_payload_bytes,
-            held: local.reader.state().held.iter().copied().filter_map(PacketId::new).collect(),
+            max_payload_bytes: local.max_payload_bytes,
+            unreleased: local.reader.state().inbound_qos2_ids.iter().copied().filter_map(PacketId::new).collect(),
         };
-        let connector = Connector {
+        let connector = BridgeConnector {
             cluster: local.cluster.clone(),
             remote: remote.clone(),
-            intake: intake.clone(),
+            ingress: ingress.clone(),
             retained: retained.clone(),
             slot: slot.clone(),
-            inbox: InboxAddress::of(local.session, local.reader),
+            inbox: InboxAddress::new(local.session, local.reader),
             mailbox: local.session.mailbox.clone(),
             system_topics: local.system_topics.clone(),
             has_connected_before: local.position.delivered + local.position.received > 0,
         };
         let task = JoinSet::from_iter([connector.run(incoming).in_current_span()]);
-        Bridge { outgoing: Outgoing::new(remote, Some(receipts)), slot, retained, intake, _task: task }
+        BridgeDestination { outgoing: OutboundForwarder::new(remote, Some(receipts)), slot, retained, ingress, _task: task }
     }
 
-    async fn send_batch(&self, records: &[Arc<Record>]) -> Result<(), Outcome> {
-        let Ok(mut link) = timeout(LINK_WAIT, self.slot.take()).await else {
-            return Err(Outcome::down(self.intake.lock().error.as_deref().unwrap_or("it is not connected yet")));
+    async fn send_batch(&self, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
+        let Ok(mut link) = timeout(CONNECTION_WAIT_TIMEOUT, self.slot.take()).await else {
+            return Err(SendOutcome::unavailable(self.ingress.lock().error.as_deref().unwrap_or("it is not connected yet")));
         };
         self.slot.is_sending.store(true, Ordering::Relaxed);
         let sent = self.outgoing.send(&mut link, records).await;
-        if link.is_open() && !matches!(sent, Err(Outcome::Down(_))) {
+        if link.is_open() && !matches!(sent, Err(SendOutcome::Unavailable(_))) {
             self.slot.is_sending.store(false, Ordering::Relaxed);
             self.slot.put_back(link);
         }
@@ -117,24 +117,24 @@ impl Bridge {
     }
 
     /// Connects with a clean session of its own, and sends the record if its topic goes out.
-    pub async fn test(remote: Remote, record: Arc<Record>) -> Result<(), Outcome> {
+    pub async fn test(remote: RemoteBroker, record: Arc<SinkRecord>) -> Result<(), SendOutcome> {
         let remote = Arc::new(remote.for_test());
-        let (mut link, running) = link::open(remote.connect().await.map_err(Outcome::Down)?, None);
-        let outgoing = Outgoing::new(remote, None);
+        let (mut link, running) = link::open(remote.connect().await.map_err(SendOutcome::Unavailable)?, None);
+        let outgoing = OutboundForwarder::new(remote, None);
         let records = [record];
         tokio::select! {
             sent = outgoing.send(&mut link, &records) => sent,
-            why = running => Err(Outcome::Down(why)),
+            reason = running => Err(SendOutcome::Unavailable(reason)),
         }
     }
 }
 
-impl Destination for Bridge {
-    fn batching(&self, _config: &rollcall_config::Sinks) -> Batching {
-        Batching::ORDERED
+impl Destination for BridgeDestination {
+    fn batch_limits(&self, _config: &rollcall_config::SinksSection) -> BatchLimits {
+        BatchLimits::ORDERED
     }
 
-    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
+    fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome> {
         send_async(async move { self.send_batch(&attempt.records).await })
     }
 

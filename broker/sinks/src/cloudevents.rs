@@ -4,16 +4,16 @@
 
 use bytes::Bytes;
 use chrono::DateTime;
-use rollcall_config::EventNode;
-use rollcall_core::events::{self, ADDRESS_BLOCKED, Shape, attributes};
-use rollcall_proto::schema::roster::{CertificateStep, ClientChange, Disconnected, Event, Reason, event};
+use rollcall_config::EventNodeFormat;
+use rollcall_core::events::{self, ADDRESS_BLOCKED, EventJson, attributes};
+use rollcall_proto::schema::roster::{CertificateStep, ClientChange, DisconnectedEvent, LifecycleEvent, Reason, lifecycle_event};
 use rollcall_state::roster::SESSION_OVERFLOW;
 use serde::Serialize;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 /// All types of events.
-pub const TYPES: [&str; 10] = [
+pub const EVENT_TYPES: [&str; 10] = [
     "Microsoft.EventGrid.MQTTClientSessionConnected",
     "Microsoft.EventGrid.MQTTClientSessionDisconnected",
     "Microsoft.EventGrid.MQTTClientCreatedOrUpdated",
@@ -27,47 +27,47 @@ pub const TYPES: [&str; 10] = [
 ];
 
 /// `None` for an event that only a newer version of the program knows.
-pub fn type_of(event: &Event) -> Option<&'static str> {
-    let place = match event.body.as_ref()? {
-        event::Body::Connected(_) => 0,
-        event::Body::Disconnected(_) if event.epoch == 0 => 4,
-        event::Body::Disconnected(_) => 1,
-        event::Body::Client(client) if client.deleted => 3,
-        event::Body::Client(_) => 2,
-        event::Body::Subscribed(_) => 5,
-        event::Body::Unsubscribed(_) => 6,
-        event::Body::Certificate(certificate) => match certificate.step() {
+pub fn type_of(event: &LifecycleEvent) -> Option<&'static str> {
+    let index = match event.body.as_ref()? {
+        lifecycle_event::Body::Connected(_) => 0,
+        lifecycle_event::Body::Disconnected(_) if event.epoch == 0 => 4,
+        lifecycle_event::Body::Disconnected(_) => 1,
+        lifecycle_event::Body::Client(client) if client.deleted => 3,
+        lifecycle_event::Body::Client(_) => 2,
+        lifecycle_event::Body::Subscribed(_) => 5,
+        lifecycle_event::Body::Unsubscribed(_) => 6,
+        lifecycle_event::Body::Certificate(certificate) => match certificate.step() {
             CertificateStep::Registered => 7,
             CertificateStep::Changed => 8,
             CertificateStep::Rejected => 9,
             CertificateStep::Unspecified => return None,
         },
     };
-    Some(TYPES[place])
+    Some(EVENT_TYPES[index])
 }
 
-pub fn subject_of(event: &Event) -> String {
+pub fn subject_of(event: &LifecycleEvent) -> String {
     match &event.body {
-        Some(event::Body::Client(client)) => format!("clients/{}", client.name),
-        Some(event::Body::Certificate(certificate)) => format!("certificates/{}", certificate.sn),
+        Some(lifecycle_event::Body::Client(client)) => format!("clients/{}", client.name),
+        Some(lifecycle_event::Body::Certificate(certificate)) => format!("certificates/{}", certificate.sn),
         Some(_) | None => format!("clients/{}/sessions/{}", client_name(event), event.client_id),
     }
 }
 
 /// The name of a client: its username, or its client id if it has none.
-fn client_name(event: &Event) -> &str {
+fn client_name(event: &LifecycleEvent) -> &str {
     event.username.as_deref().filter(|name| !name.is_empty()).unwrap_or(&event.client_id)
 }
 
 /// Where events come from.
 #[derive(Debug, Clone)]
-pub struct Source {
+pub struct CloudEventSource {
     /// `events.source`.
     path: String,
     /// The last part of `path`.
     namespace: String,
-    cluster: u64,
-    pub node: EventNode,
+    cluster_id: u64,
+    pub node: EventNodeFormat,
 }
 
 #[derive(Debug, Serialize)]
@@ -80,16 +80,16 @@ pub struct CloudEvent<'a> {
     pub subject: String,
     /// The CloudEvents extension `sequence`: as texts, the values sort in the order of the events.
     sequence: String,
-    pub data: Data<'a>,
+    pub data: CloudEventData<'a>,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
-pub enum Data<'a> {
+pub enum CloudEventData<'a> {
     Session(SessionData<'a>),
     Client(ClientData<'a>),
     Deleted(DeletedData<'a>),
-    Own(Shape<'a>),
+    Native(EventJson<'a>),
 }
 
 #[derive(Debug, Serialize)]
@@ -139,29 +139,29 @@ impl CloudEvent<'_> {
     }
 }
 
-impl Source {
+impl CloudEventSource {
     /// The default `path` contains the name of the cluster.
-    pub fn new(path: Option<&str>, cluster_name: &str, cluster: u64, node: EventNode) -> Self {
+    pub fn new(path: Option<&str>, cluster_name: &str, cluster_id: u64, node: EventNodeFormat) -> Self {
         let path = path.map_or_else(|| format!("/namespaces/{cluster_name}"), str::to_owned);
         let namespace = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default().to_owned();
-        Source { path, namespace, cluster, node }
+        CloudEventSource { path, namespace, cluster_id, node }
     }
 
-    pub fn event<'a>(&'a self, event: &'a Event) -> CloudEvent<'a> {
+    pub fn to_cloud_event<'a>(&'a self, to_cloud_event: &'a LifecycleEvent) -> CloudEvent<'a> {
         CloudEvent {
             specversion: "1.0",
-            id: self.id(event),
-            time: rfc3339(event.time),
-            r#type: type_of(event).unwrap_or("Rollcall.Unknown"),
+            id: self.id(to_cloud_event),
+            time: format_rfc3339(to_cloud_event.time_ms),
+            r#type: type_of(to_cloud_event).unwrap_or("Rollcall.Unknown"),
             source: &self.path,
-            subject: subject_of(event),
-            sequence: format!("{:020}", event.seq),
-            data: self.data(event),
+            subject: subject_of(to_cloud_event),
+            sequence: format!("{:020}", to_cloud_event.seq),
+            data: self.data(to_cloud_event),
         }
     }
 
     /// Only `data`.
-    pub fn data_json(&self, event: &Event) -> Vec<u8> {
+    pub fn data_json(&self, event: &LifecycleEvent) -> Vec<u8> {
         // Plain strings and numbers: it cannot fail.
         serde_json::to_vec(&self.data(event)).unwrap_or_default()
     }
@@ -171,22 +171,22 @@ impl Source {
     }
 
     /// The event as it is on `$events/…`.
-    pub fn native(&self, event: &Event) -> Bytes {
+    pub fn native_payload(&self, event: &LifecycleEvent) -> Bytes {
         events::render(event, self.node)
     }
 
-    fn data<'a>(&'a self, event: &'a Event) -> Data<'a> {
+    fn data<'a>(&'a self, event: &'a LifecycleEvent) -> CloudEventData<'a> {
         match &event.body {
-            Some(event::Body::Connected(_)) => Data::Session(self.session(event, None)),
-            Some(event::Body::Disconnected(end)) if event.epoch > 0 => {
-                Data::Session(self.session(event, Some(disconnection_reason(end))))
+            Some(lifecycle_event::Body::Connected(_)) => CloudEventData::Session(self.session(event, None)),
+            Some(lifecycle_event::Body::Disconnected(end)) if event.epoch > 0 => {
+                CloudEventData::Session(self.session(event, Some(disconnection_reason(end))))
             }
-            Some(event::Body::Client(client)) => self.client(client),
-            Some(_) | None => Data::Own(Shape::of(event, self.node)),
+            Some(lifecycle_event::Body::Client(client)) => self.client(client),
+            Some(_) | None => CloudEventData::Native(EventJson::new(event, self.node)),
         }
     }
 
-    fn session<'a>(&'a self, event: &'a Event, disconnection_reason: Option<&'static str>) -> SessionData<'a> {
+    fn session<'a>(&'a self, event: &'a LifecycleEvent, disconnection_reason: Option<&'static str>) -> SessionData<'a> {
         SessionData {
             namespace_name: &self.namespace,
             client_authentication_name: client_name(event),
@@ -196,15 +196,15 @@ impl Source {
         }
     }
 
-    fn client<'a>(&'a self, client: &'a ClientChange) -> Data<'a> {
+    fn client<'a>(&'a self, client: &'a ClientChange) -> CloudEventData<'a> {
         let namespace_name = &*self.namespace;
         let name = &*client.name;
         if client.deleted {
-            return Data::Deleted(DeletedData { namespace_name, client_name: name, client_authentication_name: name });
+            return CloudEventData::Deleted(DeletedData { namespace_name, client_name: name, client_authentication_name: name });
         }
-        Data::Client(ClientData {
-            created_on: rfc3339(client.created_at),
-            updated_on: rfc3339(client.updated_at),
+        CloudEventData::Client(ClientData {
+            created_on: format_rfc3339(client.created_at_ms),
+            updated_on: format_rfc3339(client.updated_at_ms),
             namespace_name,
             client_name: name,
             client_authentication_name: name,
@@ -214,8 +214,8 @@ impl Source {
     }
 
     /// Always the same for one event. It is a UUID (version 8), because some consumers expect one.
-    fn id(&self, event: &Event) -> String {
-        let prefix = if event.has_unique_id { self.fingerprint(event) } else { self.cluster };
+    fn id(&self, event: &LifecycleEvent) -> String {
+        let prefix = if event.has_unique_id { self.fingerprint(event) } else { self.cluster_id };
         let seq = event.seq & ((1 << 62) - 1);
         format!(
             "{:08x}-{:04x}-8{:03x}-{:04x}-{:012x}",
@@ -228,9 +228,9 @@ impl Source {
     }
 
     /// Tells apart events with the same `seq`: those of different clusters, and those before and after a restore.
-    fn fingerprint(&self, event: &Event) -> u64 {
+    fn fingerprint(&self, event: &LifecycleEvent) -> u64 {
         let mut hash = Sha256::new();
-        for number in [self.cluster, event.time, event.epoch] {
+        for number in [self.cluster_id, event.time_ms, event.epoch] {
             hash.update(number.to_be_bytes());
         }
         for text in [&event.client_id, &event.node_name, &event.peername] {
@@ -242,7 +242,7 @@ impl Source {
 }
 
 /// One of the eleven reasons that Azure's consumers know.
-fn disconnection_reason(end: &Disconnected) -> &'static str {
+fn disconnection_reason(end: &DisconnectedEvent) -> &'static str {
     match (end.reason(), &*end.detail) {
         (Reason::Normal, _) => "ClientInitiatedDisconnect",
         (Reason::Takeovered, _) => "SessionTakenOver",
@@ -268,7 +268,7 @@ fn disconnection_reason(end: &Disconnected) -> &'static str {
 }
 
 /// Formats milliseconds since 1970 in UTC, without trailing zeros in the fraction.
-pub fn rfc3339(time: u64) -> String {
+pub fn format_rfc3339(time: u64) -> String {
     let Some(time) = i64::try_from(time).ok().and_then(DateTime::from_timestamp_millis) else { return String::new() };
     let text = time.format("%Y-%m-%dT%H:%M:%S%.3f").to_string();
     format!("{}Z", text.trim_end_matches('0').trim_end_matches('.'))
@@ -278,26 +278,26 @@ pub fn rfc3339(time: u64) -> String {
 mod tests {
     use std::collections::BTreeSet;
 
-    use rollcall_proto::schema::roster::Connected;
+    use rollcall_proto::schema::roster::ConnectedEvent;
     use serde_json::json;
 
     use super::*;
 
-    fn told(event: &Event) -> Value {
+    fn to_json(event: &LifecycleEvent) -> Value {
         let source =
-            Source::new(Some("/subscriptions/s/namespaces/myns"), "unused", 0x0123_4567_89ab_cdef, EventNode::Name);
-        serde_json::to_value(source.event(event)).expect("JSON")
+            CloudEventSource::new(Some("/subscriptions/s/namespaces/myns"), "unused", 0x0123_4567_89ab_cdef, EventNodeFormat::Name);
+        serde_json::to_value(source.to_cloud_event(event)).expect("JSON")
     }
 
-    fn of_session(body: event::Body) -> Event {
+    fn session_event(body: lifecycle_event::Body) -> LifecycleEvent {
         let client_id = "session1".into();
         let username = Some("client1".into());
-        Event { seq: 7, time: 1_690_593_829_645, client_id, username, epoch: 3, body: Some(body), ..Event::default() }
+        LifecycleEvent { seq: 7, time_ms: 1_690_593_829_645, client_id, username, epoch: 3, body: Some(body), ..LifecycleEvent::default() }
     }
 
     #[test]
     fn times_have_no_trailing_zeros_in_the_fraction() {
-        let formatted = [0, 10_000, 10_100, 10_120, 10_003].map(rfc3339);
+        let formatted = [0, 10_000, 10_100, 10_120, 10_003].map(format_rfc3339);
         assert_eq!(
             formatted,
             ["00Z", "10Z", "10.1Z", "10.12Z", "10.003Z"].map(|end| format!("1970-01-01T00:00:{end}"))
@@ -305,8 +305,8 @@ mod tests {
     }
 
     #[test]
-    fn a_connected_and_its_disconnected_have_the_shape_that_azure_s_consumers_know() {
-        let connected = told(&of_session(event::Body::Connected(Connected::default())));
+    fn session_events_match_the_azure_schema() {
+        let connected = to_json(&session_event(lifecycle_event::Body::Connected(ConnectedEvent::default())));
         let expected = json!({
             "specversion": "1.0",
             "id": "01234567-89ab-8cde-8000-000000000007",
@@ -323,31 +323,31 @@ mod tests {
             },
         });
         assert_eq!(connected, expected);
-        let end = Disconnected { reason: Reason::Normal.into(), ..Disconnected::default() };
-        let disconnected = told(&of_session(event::Body::Disconnected(end)));
+        let end = DisconnectedEvent { reason: Reason::Normal.into(), ..DisconnectedEvent::default() };
+        let disconnected = to_json(&session_event(lifecycle_event::Body::Disconnected(end)));
         assert_eq!(disconnected["data"]["disconnectionReason"], "ClientInitiatedDisconnect");
         assert_eq!(disconnected["data"]["sequenceNumber"], 3);
     }
 
     #[test]
-    fn what_azure_has_no_type_for_is_told_as_on_events() {
-        let end = Disconnected { reason: Reason::NotAuthenticated.into(), ..Disconnected::default() };
-        let refused = told(&Event { epoch: 0, ..of_session(event::Body::Disconnected(end)) });
-        assert_eq!((&refused["type"], &refused["data"]["event"]), (&json!(TYPES[4]), &json!("client.disconnected")));
+    fn events_without_an_azure_type_carry_the_native_payload() {
+        let end = DisconnectedEvent { reason: Reason::NotAuthenticated.into(), ..DisconnectedEvent::default() };
+        let refused = to_json(&LifecycleEvent { epoch: 0, ..session_event(lifecycle_event::Body::Disconnected(end)) });
+        assert_eq!((&refused["type"], &refused["data"]["event"]), (&json!(EVENT_TYPES[4]), &json!("client.disconnected")));
     }
 
     #[test]
     fn an_event_that_reuses_a_seq_gets_another_id() {
-        let lost = Event { has_unique_id: true, ..of_session(event::Body::Connected(Connected::default())) };
-        let after_restore = Event { time: lost.time + 1, ..lost.clone() };
-        assert_ne!(told(&lost)["id"], told(&after_restore)["id"]);
-        assert_eq!(told(&lost)["id"], told(&lost.clone())["id"]);
+        let lost = LifecycleEvent { has_unique_id: true, ..session_event(lifecycle_event::Body::Connected(ConnectedEvent::default())) };
+        let after_restore = LifecycleEvent { time_ms: lost.time_ms + 1, ..lost.clone() };
+        assert_ne!(to_json(&lost)["id"], to_json(&after_restore)["id"]);
+        assert_eq!(to_json(&lost)["id"], to_json(&lost.clone())["id"]);
     }
 
     #[test]
-    fn there_are_eleven_reasons() {
+    fn all_eleven_azure_disconnection_reasons_are_used() {
         let detailed = ["", "QoS 3", SESSION_OVERFLOW, ADDRESS_BLOCKED].into_iter().flat_map(|detail| {
-            (1..=16).map(move |reason| Disconnected { reason, detail: detail.into(), ..Disconnected::default() })
+            (1..=16).map(move |reason| DisconnectedEvent { reason, detail: detail.into(), ..DisconnectedEvent::default() })
         });
         let reasons: BTreeSet<&str> = detailed.map(|end| disconnection_reason(&end)).collect();
         assert_eq!(reasons.len(), 11, "{reasons:?}");

@@ -5,7 +5,7 @@ mod check;
 use std::collections::BTreeMap;
 
 use rollcall_outbound::SecretUrl;
-use rollcall_proto::schema::roster::Event;
+use rollcall_proto::schema::roster::LifecycleEvent;
 use rollcall_state::roster::level::{BRIDGES, SINK_PLACEMENT};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -15,7 +15,7 @@ use super::cloudevents::{subject_of, type_of};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum Kind {
+#[schema(as = Kind)] pub enum SinkKind {
     /// A server of yours, to which events are posted.
     #[default]
     Webhook,
@@ -35,17 +35,17 @@ pub enum Kind {
     KafkaSource,
 }
 
-impl Kind {
+impl SinkKind {
     /// Whether everything stays in order, and not only what comes from one client.
     pub fn keeps_total_order(self) -> bool {
-        matches!(self, Kind::Kafka | Kind::Postgres | Kind::Bridge | Kind::KafkaSource)
+        matches!(self, SinkKind::Kafka | SinkKind::Postgres | SinkKind::Bridge | SinkKind::KafkaSource)
     }
 }
 
 /// How to sign in to Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Sasl {
+#[schema(as = Sasl)] pub enum SaslMechanism {
     Plain,
     #[serde(rename = "scram-sha-256")]
     ScramSha256,
@@ -60,7 +60,7 @@ pub enum Sasl {
 /// How batches for Kafka are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Compression {
+#[schema(as = Compression)] pub enum KafkaCompression {
     None,
     Gzip,
     Snappy,
@@ -72,7 +72,7 @@ pub enum Compression {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(as = KafkaStart)]
-pub enum Start {
+pub enum KafkaStartOffset {
     Earliest,
     Latest,
 }
@@ -80,7 +80,7 @@ pub enum Start {
 /// The version of MQTT that a bridge speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = BridgeVersion)]
-pub enum Protocol {
+pub enum BridgeProtocolVersion {
     #[serde(rename = "3.1.1")]
     V311,
     #[serde(rename = "5.0", alias = "5")]
@@ -90,7 +90,7 @@ pub enum Protocol {
 /// The format of events and messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Mode {
+#[schema(as = Mode)] pub enum SinkOutputMode {
     /// CloudEvents, each a JSON object.
     #[default]
     Structured,
@@ -114,7 +114,7 @@ pub enum Mode {
 /// `WebHook-Request-Origin`), or in the mode `eventgrid` by a `SubscriptionValidationEvent`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Validation {
+#[schema(as = Validation)] pub enum WebhookValidation {
     /// It is asked. If it does not know the handshake, it gets events all the same.
     #[default]
     Offered,
@@ -124,7 +124,7 @@ pub enum Validation {
 /// Which payloads of messages become `data`. All others become `data_base64`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Payload {
+#[schema(as = Payload)] pub enum PayloadDetection {
     /// Those that are JSON or text, if the publisher does not say what they are.
     #[default]
     Detected,
@@ -136,7 +136,7 @@ pub enum Payload {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Sink {
-    pub r#type: Kind,
+    pub r#type: SinkKind,
     /// `https://…` or `http://…` for a webhook, `kafka://HOST:PORT,…`, `postgres://USER@HOST/DATABASE`, or `mqtt://HOST:PORT`
     /// for a bridge. TLS is `kafkas://`, `?sslmode=require` and `mqtts://`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -150,7 +150,7 @@ pub struct Sink {
     #[serde(default, skip_serializing_if = "is_false")]
     pub retain: bool,
     #[serde(default)]
-    pub mode: Mode,
+    pub mode: SinkOutputMode,
     /// Only events of these CloudEvents types.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub types: Vec<String>,
@@ -181,16 +181,16 @@ pub struct Sink {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub enrichments: BTreeMap<String, String>,
     #[serde(default)]
-    pub validation: Validation,
+    pub validation: WebhookValidation,
     /// Only for webhooks: the name of the sender in `WebHook-Request-Origin`. Left out: `cluster.name`. Functions that
     /// were written for Azure Event Grid may only allow `eventgrid.azure.net`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
     /// Only for messages of clients.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub payload: Payload,
+    pub payload: PayloadDetection,
     /// While it is false, events wait in the log.
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     pub enabled: bool,
     /// Where a new sink begins: with the first event after this `seq`. Left out: with the next event that happens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -209,7 +209,7 @@ pub struct Sink {
     pub cert_key: Option<String>,
     /// Only for Kafka.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub sasl: Option<Sasl>,
+    pub sasl: Option<SaslMechanism>,
     /// For `oauthbearer`: where to get tokens, with `username` and `secret` as client credentials. Left out: `secret` is
     /// the token.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -226,7 +226,7 @@ pub struct Sink {
     pub key: Option<String>,
     /// For type `kafka`. Left out: `lz4`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub compression: Option<Compression>,
+    pub compression: Option<KafkaCompression>,
     /// For type `postgres`, written as in SQL.
     #[serde(default, skip_serializing_if = "is_default")]
     pub table: Option<String>,
@@ -238,17 +238,17 @@ pub struct Sink {
     pub topics: Vec<String>,
     /// For a Kafka source. Left out: `latest`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub start: Option<Start>,
+    pub start: Option<KafkaStartOffset>,
     /// For a Kafka source: the consumer group in which it shows its offsets. Left out: `rollcall-CLUSTER-SINK`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub group: Option<String>,
     /// For a bridge. Left out: `5.0`.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub version: Option<Protocol>,
+    pub version: Option<BridgeProtocolVersion>,
     /// For a bridge: its client id at the other broker. Left out: one that no other cluster has.
     #[serde(default, skip_serializing_if = "is_default")]
     pub client_id: Option<String>,
-    /// For a bridge: what the other broker is called, to find loops. Left out: its `HOST:PORT`.
+    /// For a bridge: what the other broker is called, to find loops. Left out: its `HOST:RPC_PORT`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub remote_name: Option<String>,
     /// For a bridge: the other broker's certificate may be of X.509 version 1, be that of an authority, or have its host
@@ -283,7 +283,7 @@ fn discard<'de, D: Deserializer<'de>>(deserializer: D) -> Result<(), D::Error> {
     IgnoredAny::deserialize(deserializer).map(drop)
 }
 
-fn yes() -> bool {
+fn default_true() -> bool {
     true
 }
 
@@ -297,16 +297,16 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// Shown in place of secrets.
-pub(super) const HIDDEN: &str = "…";
+pub(super) const REDACTED_PLACEHOLDER: &str = "…";
 impl Sink {
-    pub fn gets_events(&self) -> bool {
-        self.messages.is_empty() && !matches!(self.r#type, Kind::Bridge | Kind::KafkaSource)
+    pub fn receives_events(&self) -> bool {
+        self.messages.is_empty() && !matches!(self.r#type, SinkKind::Bridge | SinkKind::KafkaSource)
     }
 
     /// The feature level from which all nodes can read and serve it; `None` if all versions can.
     pub fn required_level(&self) -> Option<u32> {
         let has_newer_kafka_fields =
-            self.sasl == Some(Sasl::AwsMskIam) || !self.sasl_extensions.is_empty() || self.group.is_some();
+            self.sasl == Some(SaslMechanism::AwsMskIam) || !self.sasl_extensions.is_empty() || self.group.is_some();
         let has_newer_bridge_fields = self.outgoing_retain.is_some()
             || self.notifications
             || self.notification_topic.is_some()
@@ -316,11 +316,11 @@ impl Sink {
             return Some(SINK_PLACEMENT);
         }
         let is_old_type = match self.r#type {
-            Kind::Webhook => true,
-            Kind::Topic | Kind::File | Kind::Pull => self.messages.is_empty(),
-            Kind::Kafka | Kind::Postgres | Kind::Bridge | Kind::KafkaSource => false,
+            SinkKind::Webhook => true,
+            SinkKind::Topic | SinkKind::File | SinkKind::Pull => self.messages.is_empty(),
+            SinkKind::Kafka | SinkKind::Postgres | SinkKind::Bridge | SinkKind::KafkaSource => false,
         };
-        let is_old = is_old_type && self.keep == 0 && !matches!(self.mode, Mode::Raw | Mode::Json);
+        let is_old = is_old_type && self.keep == 0 && !matches!(self.mode, SinkOutputMode::Raw | SinkOutputMode::Json);
         (!is_old).then_some(BRIDGES)
     }
 
@@ -329,31 +329,31 @@ impl Sink {
     }
 
     /// The same sink without its secrets.
-    pub fn hidden(&self) -> Self {
-        let mut shown = self.clone();
-        shown.secret = self.secret.as_ref().map(|_| HIDDEN.to_owned());
-        shown.headers.values_mut().chain(&mut shown.cert_key).for_each(|value| HIDDEN.clone_into(value));
-        shown.url.iter_mut().chain(&mut shown.token_url).for_each(|url| *url = url.redacted());
-        shown
+    pub fn redacted(&self) -> Self {
+        let mut redacted = self.clone();
+        redacted.secret = self.secret.as_ref().map(|_| REDACTED_PLACEHOLDER.to_owned());
+        redacted.headers.values_mut().chain(&mut redacted.cert_key).for_each(|value| REDACTED_PLACEHOLDER.clone_into(value));
+        redacted.url.iter_mut().chain(&mut redacted.token_url).for_each(|url| *url = url.redacted());
+        redacted
     }
 
     /// Puts the secrets of `before` back where this has what is shown in their place.
-    pub fn with_hidden_of(mut self, before: &Sink) -> Self {
-        let hidden = Some(HIDDEN.to_owned());
-        let shown = before.hidden();
-        if self.secret == hidden {
+    pub fn with_secrets_from(mut self, before: &Sink) -> Self {
+        let placeholder = Some(REDACTED_PLACEHOLDER.to_owned());
+        let redacted = before.redacted();
+        if self.secret == placeholder {
             self.secret.clone_from(&before.secret);
         }
-        if self.cert_key == hidden {
+        if self.cert_key == placeholder {
             self.cert_key.clone_from(&before.cert_key);
         }
-        if self.url == shown.url {
+        if self.url == redacted.url {
             self.url.clone_from(&before.url);
         }
-        if self.token_url == shown.token_url {
+        if self.token_url == redacted.token_url {
             self.token_url.clone_from(&before.token_url);
         }
-        for (name, value) in self.headers.iter_mut().filter(|(_, value)| *value == HIDDEN) {
+        for (name, value) in self.headers.iter_mut().filter(|(_, value)| *value == REDACTED_PLACEHOLDER) {
             if let Some(before) = before.headers.get(name) {
                 value.clone_from(before);
             }
@@ -362,29 +362,29 @@ impl Sink {
     }
 
     /// Whether the event passes the sink's filters.
-    pub fn wants(&self, event: &Event) -> bool {
+    pub fn matches_filters(&self, event: &LifecycleEvent) -> bool {
         let Some(kind) = type_of(event) else { return false };
-        let fits = |wanted: &Option<String>, fits: &dyn Fn(&str) -> bool| wanted.as_deref().is_none_or(fits);
+        let passes = |wanted: &Option<String>, passes: &dyn Fn(&str) -> bool| wanted.as_deref().is_none_or(passes);
         let of_subject = self.subject_begins_with.is_some() || self.subject_ends_with.is_some();
         let subject = if of_subject { subject_of(event) } else { String::new() };
         (self.types.is_empty() || self.types.iter().any(|wanted| wanted == kind))
-            && fits(&self.client_id_prefix, &|prefix| {
+            && passes(&self.client_id_prefix, &|prefix| {
                 !event.client_id.is_empty() && event.client_id.starts_with(prefix)
             })
-            && fits(&self.subject_begins_with, &|begin| subject.starts_with(begin))
-            && fits(&self.subject_ends_with, &|end| subject.ends_with(end))
+            && passes(&self.subject_begins_with, &|begin| subject.starts_with(begin))
+            && passes(&self.subject_ends_with, &|end| subject.ends_with(end))
     }
 }
 
-const CLIENT_ID: &str = "${ClientId}";
+const CLIENT_ID_VARIABLE: &str = "${ClientId}";
 
 /// The topic for one client. The client id is always one level: characters with a meaning in topics are
 /// percent-encoded.
-pub fn topic_for(template: &str, client_id: &str) -> String {
+pub fn topic_for_client(template: &str, client_id: &str) -> String {
     let plain = |c: char| !c.is_control() && !"/+#%".contains(c);
     let encode = |c: char| c.to_string().bytes().map(|b| format!("%{b:02X}")).collect::<String>();
     let level: String = client_id.chars().map(|c| if plain(c) { c.to_string() } else { encode(c) }).collect();
-    template.replace(CLIENT_ID, &level)
+    template.replace(CLIENT_ID_VARIABLE, &level)
 }
 
 #[cfg(test)]

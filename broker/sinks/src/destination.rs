@@ -8,8 +8,8 @@ use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::outcome::Outcome;
-use super::record::Record;
+use super::outcome::SendOutcome;
+use super::record::SinkRecord;
 
 /// The most records in one batch of a sink that keeps them all in order. After a crash, about so many are sent again.
 const MAX_ORDERED_BATCH: usize = 1_000;
@@ -20,13 +20,13 @@ const MAX_ORDERED_BATCH: usize = 1_000;
 /// time for a batch, and reports how it ended.
 pub trait Destination: Send + Sync + 'static {
     /// How the worker must group records for this destination.
-    fn batching(&self, config: &rollcall_config::Sinks) -> Batching;
+    fn batch_limits(&self, config: &rollcall_config::SinksSection) -> BatchLimits;
 
-    /// Sends a batch, in order. [`Outcome::Arrived`] means that the other side has accepted all of it for good: the worker
+    /// Sends a batch, in order. [`SendOutcome::Delivered`] means that the other side has accepted all of it for good: the worker
     /// then forgets the records. After any other outcome, or when the future is dropped, they may be sent again.
     ///
     /// The future must end even if the other side never answers.
-    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome>;
+    fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome>;
 
     /// For a destination that connects by itself: notified when it has connected, which ends the worker's backoff.
     fn connected(&self) -> Option<&Notify> {
@@ -38,8 +38,8 @@ pub trait Destination: Send + Sync + 'static {
 }
 
 /// One attempt to send a batch.
-pub struct Attempt {
-    pub records: Vec<Arc<Record>>,
+pub struct SendAttempt {
+    pub records: Vec<Arc<SinkRecord>>,
     /// How often the first record was sent before.
     pub earlier_attempts: u32,
     /// `sinks.timeout`
@@ -52,7 +52,7 @@ pub struct Attempt {
 
 /// The limits on a destination's batches.
 #[derive(Clone, Copy, Debug)]
-pub struct Batching {
+pub struct BatchLimits {
     /// Batches that may be under way at once. Records with the same key are never in two of them.
     pub max_concurrent: usize,
     pub max_records: usize,
@@ -60,26 +60,26 @@ pub struct Batching {
     pub linger: Duration,
 }
 
-impl Batching {
+impl BatchLimits {
     /// One large batch at a time, which keeps all records in order.
-    pub const ORDERED: Batching =
-        Batching { max_concurrent: 1, max_records: MAX_ORDERED_BATCH, linger: Duration::ZERO };
+    pub const ORDERED: BatchLimits =
+        BatchLimits { max_concurrent: 1, max_records: MAX_ORDERED_BATCH, linger: Duration::ZERO };
 
     /// As [`Self::ORDERED`], for stores where each request has a high fixed cost.
     #[cfg(any(feature = "kafka", feature = "postgres"))]
-    pub const ORDERED_WITH_LINGER: Batching = Batching { linger: Duration::from_millis(5), ..Self::ORDERED };
+    pub const ORDERED_WITH_LINGER: BatchLimits = BatchLimits { linger: Duration::from_millis(5), ..Self::ORDERED };
 }
 
 /// Runs an attempt that blocks on a thread of its own.
-pub fn send_blocking(send: impl FnOnce() -> Outcome + Send + 'static) -> BoxFuture<'static, Outcome> {
-    Box::pin(async move { spawn_blocking(send).await.unwrap_or_else(Outcome::later) })
+pub fn send_blocking(send: impl FnOnce() -> SendOutcome + Send + 'static) -> BoxFuture<'static, SendOutcome> {
+    Box::pin(async move { spawn_blocking(send).await.unwrap_or_else(SendOutcome::retry_later) })
 }
 
 /// Turns an attempt whose error is its outcome into the future that [`Destination::send`] returns.
-pub fn send_async(sending: impl Future<Output = Result<(), Outcome>> + Send + 'static) -> BoxFuture<'static, Outcome> {
-    Box::pin(async move { sending.await.err().unwrap_or(Outcome::Arrived) })
+pub fn send_async(sending: impl Future<Output = Result<(), SendOutcome>> + Send + 'static) -> BoxFuture<'static, SendOutcome> {
+    Box::pin(async move { sending.await.err().unwrap_or(SendOutcome::Delivered) })
 }
 
-pub async fn within(limit: Duration, sending: impl Future<Output = Result<(), Outcome>>) -> Result<(), Outcome> {
-    timeout(limit, sending).await.unwrap_or_else(|_| Err(Outcome::down("it does not answer in time (sinks.timeout)")))
+pub async fn with_timeout(limit: Duration, sending: impl Future<Output = Result<(), SendOutcome>>) -> Result<(), SendOutcome> {
+    timeout(limit, sending).await.unwrap_or_else(|_| Err(SendOutcome::unavailable("it does not answer in time (sinks.timeout)")))
 }

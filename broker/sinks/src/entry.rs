@@ -1,19 +1,19 @@
 //! Sinks in the registry.
 
 use bytes::Bytes;
-use rollcall_access::registry::parsed;
+use rollcall_access::registry::parse_value;
 use serde::{Deserialize, Serialize};
 
-use super::definition::{Kind, Sink};
-use super::seal::Seal;
+use super::definition::{SinkKind, Sink};
+use super::cipher::SecretCipher;
 
 /// The section with all sinks, by their names.
-pub const SINKS: &str = "sinks";
+pub const SINKS_SECTION: &str = "sinks";
 
 /// A sink in the registry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(from = "Stored", into = "Stored")]
-pub struct Entry {
+#[serde(from = "StoredSinkEntry", into = "StoredSinkEntry")]
+pub struct SinkEntry {
     pub sink: Sink,
     /// Rises when events that were given up are to be sent again.
     pub revision: u64,
@@ -23,7 +23,7 @@ pub struct Entry {
 
 /// How it is stored.
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct StoredSinkEntry {
     sink: Sink,
     #[serde(default)]
     revision: u64,
@@ -35,41 +35,41 @@ struct Stored {
     pull: Option<bool>,
 }
 
-impl From<Entry> for Stored {
-    fn from(Entry { mut sink, revision, paused }: Entry) -> Self {
-        let pull = (sink.r#type == Kind::Pull).then_some(sink.enabled);
+impl From<SinkEntry> for StoredSinkEntry {
+    fn from(SinkEntry { mut sink, revision, paused }: SinkEntry) -> Self {
+        let pull = (sink.r#type == SinkKind::Pull).then_some(sink.enabled);
         if pull.is_some() {
-            sink.r#type = Kind::File;
+            sink.r#type = SinkKind::File;
             sink.enabled = false;
         }
-        Stored { sink, revision, paused, pull }
+        StoredSinkEntry { sink, revision, paused, pull }
     }
 }
 
-impl From<Stored> for Entry {
-    fn from(Stored { mut sink, revision, paused, pull }: Stored) -> Self {
+impl From<StoredSinkEntry> for SinkEntry {
+    fn from(StoredSinkEntry { mut sink, revision, paused, pull }: StoredSinkEntry) -> Self {
         if let Some(enabled) = pull {
-            sink.r#type = Kind::Pull;
+            sink.r#type = SinkKind::Pull;
             sink.enabled = enabled;
         }
-        Entry { sink, revision, paused }
+        SinkEntry { sink, revision, paused }
     }
 }
 
-impl Entry {
+impl SinkEntry {
     /// Whether a node has to serve it. Consumers ask for what is in a pull sink.
     pub fn has_worker(&self) -> bool {
-        self.sink.enabled && !self.paused && self.sink.r#type != Kind::Pull
+        self.sink.enabled && !self.paused && self.sink.r#type != SinkKind::Pull
     }
 
     /// Some types store what no other type knows: which events consumers have received, the state of QoS 2, offsets.
     ///
     /// # Errors
     /// Why `sink` cannot replace the entry `before`.
-    pub fn check_type(before: Option<&Bytes>, sink: &Sink) -> Result<(), String> {
+    pub fn check_type_change(before: Option<&Bytes>, sink: &Sink) -> Result<(), String> {
         let fixed =
-            |sink: &Sink| Some(sink.r#type).filter(|kind| [Kind::Pull, Kind::Bridge, Kind::KafkaSource].contains(kind));
-        match before.and_then(parsed::<Entry>) {
+            |sink: &Sink| Some(sink.r#type).filter(|kind| [SinkKind::Pull, SinkKind::Bridge, SinkKind::KafkaSource].contains(kind));
+        match before.and_then(parse_value::<SinkEntry>) {
             Some(before) if fixed(&before.sink) != fixed(sink) => Err(
                 "type: no sink can become one of the type pull, bridge or kafka_source, or stop being one: remove it \
                      first, or take another name"
@@ -81,25 +81,25 @@ impl Entry {
 
     /// The entry that replaces `before`; `None` if nothing changes. `last` is the last event in the log: a new sink
     /// begins after it.
-    pub fn replacing(before: Option<&Bytes>, mut sink: Sink, last: u64, seal: &Seal) -> Option<Entry> {
-        let before = before.and_then(parsed::<Entry>);
-        let opened = |Entry { sink, revision, paused }| Some(Entry { sink: seal.open(sink).ok()?, revision, paused });
-        let before = before.and_then(opened);
+    pub fn for_update(before: Option<&Bytes>, mut sink: Sink, last_seq: u64, cipher: &SecretCipher) -> Option<SinkEntry> {
+        let before = before.and_then(parse_value::<SinkEntry>);
+        let decrypt = |SinkEntry { sink, revision, paused }| Some(SinkEntry { sink: cipher.decrypt(sink).ok()?, revision, paused });
+        let before = before.and_then(decrypt);
         if sink.after.is_none() {
-            sink.after = Some(before.as_ref().and_then(|before| before.sink.after).unwrap_or(last));
+            sink.after = Some(before.as_ref().and_then(|before| before.sink.after).unwrap_or(last_seq));
         }
         let (revision, paused) = before.as_ref().map_or((0, false), |before| (before.revision, before.paused));
         if before.is_some_and(|before| before.sink == sink) {
             return None;
         }
-        Some(Entry { sink, revision, paused })
+        Some(SinkEntry { sink, revision, paused })
     }
 
     /// The entry with its secrets encrypted. `level` is the cluster's feature level.
-    pub fn to_value(&self, seal: &Seal, level: u32) -> Option<Bytes> {
-        let closed = Entry { sink: seal.close(self.sink.clone(), level), ..*self };
+    pub fn to_value(&self, cipher: &SecretCipher, level: u32) -> Option<Bytes> {
+        let encrypted = SinkEntry { sink: cipher.encrypt(self.sink.clone(), level), ..*self };
         // Plain strings and numbers: it cannot fail.
-        serde_json::to_vec(&closed).ok().map(Into::into)
+        serde_json::to_vec(&encrypted).ok().map(Into::into)
     }
 }
 
@@ -108,26 +108,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn earlier_versions_find_a_pull_sink_switched_off() {
+    fn pull_sink_is_stored_as_a_disabled_file_sink_for_older_versions() {
         let sink: Sink = toml::from_str("type = \"pull\"\nsecret = \"k\"").expect("a sink");
-        let stored = Entry { sink: sink.clone(), revision: 2, paused: false }.to_value(&Seal::none(), 1).expect("JSON");
-        let told: serde_json::Value = serde_json::from_slice(&stored).expect("JSON");
-        assert_eq!((&told["sink"]["type"], &told["sink"]["enabled"]), (&"file".into(), &false.into()));
-        let entry: Entry = parsed(&stored).expect("an entry");
+        let stored = SinkEntry { sink: sink.clone(), revision: 2, paused: false }.to_value(&SecretCipher::without_key(), 1).expect("JSON");
+        let json: serde_json::Value = serde_json::from_slice(&stored).expect("JSON");
+        assert_eq!((&json["sink"]["type"], &json["sink"]["enabled"]), (&"file".into(), &false.into()));
+        let entry: SinkEntry = parse_value(&stored).expect("an entry");
         assert_eq!((&entry.sink, entry.revision), (&sink, 2));
-        let file = Sink { r#type: Kind::File, secret: None, ..sink.clone() };
-        assert!(Entry::check_type(Some(&stored), &sink).is_ok() && Entry::check_type(None, &sink).is_ok());
-        assert!(Entry::check_type(Some(&stored), &file).is_err(), "what consumers have received would be lost");
+        let file = Sink { r#type: SinkKind::File, secret: None, ..sink.clone() };
+        assert!(SinkEntry::check_type_change(Some(&stored), &sink).is_ok() && SinkEntry::check_type_change(None, &sink).is_ok());
+        assert!(SinkEntry::check_type_change(Some(&stored), &file).is_err(), "what consumers have received would be lost");
     }
 
     #[test]
-    fn a_sink_that_is_entered_again_goes_on_where_it_was() {
+    fn updated_sink_keeps_its_start_position() {
         let sink: Sink = toml::from_str("type = \"file\"").expect("a sink");
-        let seal = Seal::none();
-        let first = Entry::replacing(None, sink.clone(), 7, &seal).expect("it is new").to_value(&seal, 1);
-        assert!(Entry::replacing(first.as_ref(), sink.clone(), 99, &seal).is_none());
+        let cipher = SecretCipher::without_key();
+        let first = SinkEntry::for_update(None, sink.clone(), 7, &cipher).expect("it is new").to_value(&cipher, 1);
+        assert!(SinkEntry::for_update(first.as_ref(), sink.clone(), 99, &cipher).is_none());
         let changed = Sink { enabled: false, ..sink };
-        let second = Entry::replacing(first.as_ref(), changed, 99, &seal).expect("it has changed");
+        let second = SinkEntry::for_update(first.as_ref(), changed, 99, &cipher).expect("it has changed");
         assert_eq!(second.sink.after, Some(7));
     }
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::cloudevents::{CloudEvent, Data};
+use super::cloudevents::{CloudEvent, CloudEventData};
 
 /// The version of `data` in all events.
 pub const DATA_VERSION: &str = "1";
@@ -12,7 +12,7 @@ pub const METADATA_VERSION: &str = "1";
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct GridEvent<'a> {
+pub struct EventGridEvent<'a> {
     id: &'a str,
     event_time: &'a str,
     event_type: &'static str,
@@ -20,12 +20,12 @@ pub struct GridEvent<'a> {
     subject: &'a str,
     data_version: &'static str,
     metadata_version: &'static str,
-    data: &'a Data<'a>,
+    data: &'a CloudEventData<'a>,
 }
 
-impl<'a> From<&'a CloudEvent<'a>> for GridEvent<'a> {
+impl<'a> From<&'a CloudEvent<'a>> for EventGridEvent<'a> {
     fn from(event: &'a CloudEvent<'a>) -> Self {
-        GridEvent {
+        EventGridEvent {
             id: &event.id,
             event_time: &event.time,
             event_type: event.r#type,
@@ -39,7 +39,7 @@ impl<'a> From<&'a CloudEvent<'a>> for GridEvent<'a> {
 }
 
 /// The event that asks a webhook for permission. `link`: what can be opened instead of sending `code` back.
-pub fn validation(topic: &str, time: &str, code: &str, link: &str) -> Value {
+pub fn validation_event(topic: &str, time: &str, code: &str, link: &str) -> Value {
     json!([{
         "id": code,
         "topic": topic,
@@ -52,32 +52,32 @@ pub fn validation(topic: &str, time: &str, code: &str, link: &str) -> Value {
     }])
 }
 
-/// Whether the answer to [`validation`] has the code.
-pub fn is_echoed(answer: &[u8], code: &str) -> bool {
+/// Whether the answer to [`validation_event`] has the code.
+pub fn echoes_validation_code(response: &[u8], code: &str) -> bool {
     #[derive(Deserialize)]
-    struct Echo {
+    struct ValidationResponse {
         /// Some of Azure's own examples write it in the second way.
         #[serde(rename = "validationResponse", alias = "ValidationResponse")]
         code: String,
     }
-    serde_json::from_slice::<Echo>(answer).is_ok_and(|echo| echo.code == code)
+    serde_json::from_slice::<ValidationResponse>(response).is_ok_and(|echo| echo.code == code)
 }
 
 #[cfg(test)]
 mod tests {
-    use rollcall_proto::schema::roster::{Connected, Event, event};
+    use rollcall_proto::schema::roster::{ConnectedEvent, LifecycleEvent, lifecycle_event};
 
     use super::*;
-    use crate::cloudevents::Source;
-    use rollcall_config::EventNode;
+    use crate::cloudevents::CloudEventSource;
+    use rollcall_config::EventNodeFormat;
 
     #[test]
-    fn an_event_is_the_one_in_azure_s_documentation() {
+    fn event_matches_the_example_in_azure_documentation() {
         let client_id = "session1".into();
         let username = Some("client1".into());
-        let body = Some(event::Body::Connected(Connected::default()));
-        let event = Event { seq: 7, time: 1_690_593_829_645, client_id, username, epoch: 1, body, ..Event::default() };
-        let source = Source::new(Some("/subscriptions/s/namespaces/myns"), "", 0x0123_4567_89ab_cdef, EventNode::Name);
+        let body = Some(lifecycle_event::Body::Connected(ConnectedEvent::default()));
+        let event = LifecycleEvent { seq: 7, time_ms: 1_690_593_829_645, client_id, username, epoch: 1, body, ..LifecycleEvent::default() };
+        let source = CloudEventSource::new(Some("/subscriptions/s/namespaces/myns"), "", 0x0123_4567_89ab_cdef, EventNodeFormat::Name);
         let expected = json!({
             "id": "01234567-89ab-8cde-8000-000000000007",
             "eventTime": "2023-07-29T01:23:49.645Z",
@@ -93,12 +93,12 @@ mod tests {
                 "sequenceNumber": 1,
             },
         });
-        assert_eq!(json!(GridEvent::from(&source.event(&event))), expected);
+        assert_eq!(json!(EventGridEvent::from(&source.to_cloud_event(&event))), expected);
     }
 
     #[test]
-    fn a_code_is_echoed_in_either_spelling() {
-        assert!(is_echoed(br#"{"validationResponse":"c"}"#, "c") && is_echoed(br#"{"ValidationResponse":"c"}"#, "c"));
-        assert!(!is_echoed(br#"{"validationResponse":"d"}"#, "c") && !is_echoed(b"", "c"));
+    fn validation_code_is_accepted_in_both_spellings() {
+        assert!(echoes_validation_code(br#"{"validationResponse":"c"}"#, "c") && echoes_validation_code(br#"{"ValidationResponse":"c"}"#, "c"));
+        assert!(!echoes_validation_code(br#"{"validationResponse":"d"}"#, "c") && !echoes_validation_code(b"", "c"));
     }
 }

@@ -7,44 +7,44 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use super::format::Format;
-use super::outcome::Outcome;
-use super::record::Record;
-use crate::destination::{Attempt, Batching, Destination, send_blocking};
+use super::format::RecordFormatter;
+use super::outcome::SendOutcome;
+use super::record::SinkRecord;
+use crate::destination::{SendAttempt, BatchLimits, Destination, send_blocking};
 
-pub struct File {
+pub struct FileDestination {
     path: PathBuf,
     /// At how many bytes a new file is begun.
-    size: u64,
+    max_file_bytes: u64,
     /// How many older files are kept. The newest of them is `NAME.ndjson.1`.
-    older: u32,
-    format: Format,
+    max_rotated_files: u32,
+    format: RecordFormatter,
 }
 
-impl File {
-    pub fn new(path: PathBuf, size: u64, older: u32, format: Format) -> Self {
-        File { path, size, older, format }
+impl FileDestination {
+    pub fn new(path: PathBuf, max_file_bytes: u64, max_rotated_files: u32, format: RecordFormatter) -> Self {
+        FileDestination { path, max_file_bytes, max_rotated_files, format }
     }
 
     /// This blocks.
-    fn send_batch(&self, records: &[Arc<Record>]) -> Outcome {
+    fn send_batch(&self, records: &[Arc<SinkRecord>]) -> SendOutcome {
         match self.write(records) {
-            Ok(()) => Outcome::Arrived,
-            Err(error) => Outcome::later(format!("{}: {error}", self.path.display())),
+            Ok(()) => SendOutcome::Delivered,
+            Err(error) => SendOutcome::retry_later(format!("{}: {error}", self.path.display())),
         }
     }
 
-    fn write(&self, records: &[Arc<Record>]) -> io::Result<()> {
+    fn write(&self, records: &[Arc<SinkRecord>]) -> io::Result<()> {
         if let Some(directory) = self.path.parent() {
             fs::create_dir_all(directory)?;
         }
-        if fs::metadata(&self.path).is_ok_and(|file| file.len() >= self.size) {
-            self.begin_anew()?;
+        if fs::metadata(&self.path).is_ok_and(|file| file.len() >= self.max_file_bytes) {
+            self.rotate()?;
         }
         let mut lines = Vec::new();
         for record in records {
             // In JSON, a line break can only be white space.
-            lines.extend(self.format.apply(record).body.into_iter().filter(|byte| !b"\r\n".contains(byte)));
+            lines.extend(self.format.format_record(record).body.into_iter().filter(|byte| !b"\r\n".contains(byte)));
             lines.push(b'\n');
         }
         let mut file = OpenOptions::new().create(true).append(true).open(&self.path)?;
@@ -52,58 +52,58 @@ impl File {
         file.sync_data()
     }
 
-    fn begin_anew(&self) -> io::Result<()> {
-        let older = |number: u32| {
+    fn rotate(&self) -> io::Result<()> {
+        let rotated_path = |number: u32| {
             let mut path = self.path.clone().into_os_string();
             path.push(format!(".{number}"));
             PathBuf::from(path)
         };
-        for number in (1..self.older).rev() {
-            match fs::rename(older(number), older(number + 1)) {
+        for number in (1..self.max_rotated_files).rev() {
+            match fs::rename(rotated_path(number), rotated_path(number + 1)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 Ok(()) | Err(_) => {}
             }
         }
-        if self.older == 0 { fs::remove_file(&self.path) } else { fs::rename(&self.path, older(1)) }
+        if self.max_rotated_files == 0 { fs::remove_file(&self.path) } else { fs::rename(&self.path, rotated_path(1)) }
     }
 }
 
-impl Destination for File {
-    fn batching(&self, config: &rollcall_config::Sinks) -> Batching {
+impl Destination for FileDestination {
+    fn batch_limits(&self, config: &rollcall_config::SinksSection) -> BatchLimits {
         // One at a time, so that the lines of the file are in order.
-        Batching { max_records: config.batch, ..Batching::ORDERED }
+        BatchLimits { max_records: config.max_batch_size, ..BatchLimits::ORDERED }
     }
 
-    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
+    fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome> {
         send_blocking(move || self.send_batch(&attempt.records))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use rollcall_cluster::feed::Recorded;
-    use rollcall_proto::schema::roster::Event;
+    use rollcall_cluster::feed::RecordedEvent;
+    use rollcall_proto::schema::roster::LifecycleEvent;
 
     use super::*;
-    use crate::cloudevents::Source;
-    use crate::definition::{Mode, Sink};
-    use rollcall_config::EventNode;
+    use crate::cloudevents::CloudEventSource;
+    use crate::definition::{SinkOutputMode, Sink};
+    use rollcall_config::EventNodeFormat;
 
     #[test]
-    fn a_large_file_makes_room_and_so_many_are_kept() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let source = Arc::new(Source::new(None, "rollcall", 1, EventNode::Name));
-        let format = Format { sink: Sink { mode: Mode::Native, ..Sink::default() }, source, status: None };
-        let file = File::new(folder.path().join("a.ndjson"), 10, 2, format.clone());
+    fn full_file_is_rotated_and_old_files_are_limited() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let source = Arc::new(CloudEventSource::new(None, "rollcall", 1, EventNodeFormat::Name));
+        let format = RecordFormatter { sink: Sink { mode: SinkOutputMode::Native, ..Sink::default() }, source, status: None };
+        let file = FileDestination::new(dir.path().join("a.ndjson"), 10, 2, format.clone());
         for seq in 1..=5 {
-            let record = format.record_of(&Recorded::new(Event { seq, ..Event::default() }));
-            assert!(matches!(file.send_batch(&[record.into()]), Outcome::Arrived));
+            let record = format.record_of(&RecordedEvent::new(LifecycleEvent { seq, ..LifecycleEvent::default() }));
+            assert!(matches!(file.send_batch(&[record.into()]), SendOutcome::Delivered));
         }
         let seq = |name: &str| {
-            let text = fs::read_to_string(folder.path().join(name)).expect("it is there");
+            let text = fs::read_to_string(dir.path().join(name)).expect("it is there");
             serde_json::from_str::<serde_json::Value>(&text).expect("one line")["seq"].as_u64()
         };
         assert_eq!(["a.ndjson", "a.ndjson.1", "a.ndjson.2"].map(seq), [Some(5), Some(4), Some(3)]);
-        assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 3);
+        assert_eq!(fs::read_dir(dir.path()).expect("a folder").count(), 3);
     }
 }

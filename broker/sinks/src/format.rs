@@ -2,33 +2,33 @@
 
 use std::sync::Arc;
 
-use rollcall_cluster::feed::Recorded;
+use rollcall_cluster::feed::RecordedEvent;
 use rollcall_core::events;
 use rollcall_core::plugin::StatusFormat;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::roster::Event;
+use rollcall_proto::schema::roster::LifecycleEvent;
 use serde::Serialize;
 
-use super::cloudevents::{Source, rfc3339};
-use super::definition::{Mode, Sink};
-use super::eventgrid::GridEvent;
-use super::published::{Data, Published};
-use super::record::Record;
+use super::cloudevents::{CloudEventSource, format_rfc3339};
+use super::definition::{SinkOutputMode, Sink};
+use super::eventgrid::EventGridEvent;
+use super::message_event::{PayloadData, MessageEvent};
+use super::record::SinkRecord;
 
-const STRUCTURED: &str = "application/cloudevents+json; charset=utf-8";
-pub const GRID: &str = "application/json; charset=utf-8";
-const JSON: &str = "application/json";
+const STRUCTURED_CONTENT_TYPE: &str = "application/cloudevents+json; charset=utf-8";
+pub const EVENT_GRID_CONTENT_TYPE: &str = "application/json; charset=utf-8";
+const JSON_CONTENT_TYPE: &str = "application/json";
 
 #[derive(Clone)]
-pub struct Format {
+pub struct RecordFormatter {
     pub sink: Sink,
-    pub source: Arc<Source>,
-    /// For [`Mode::Status`]. Without it, a sink in that mode gets nothing.
+    pub source: Arc<CloudEventSource>,
+    /// For [`SinkOutputMode::Status`]. Without it, a sink in that mode gets nothing.
     pub status: Option<Arc<dyn StatusFormat>>,
 }
 
-pub struct Formatted {
+pub struct FormattedRecord {
     pub body: Vec<u8>,
     pub content_type: Option<String>,
     /// In the mode `binary`: the attributes of the CloudEvent, for headers.
@@ -37,7 +37,7 @@ pub struct Formatted {
 
 /// A message in the mode `json`.
 #[derive(Serialize)]
-struct Envelope<'a> {
+struct JsonEnvelope<'a> {
     id: &'a str,
     time: String,
     topic: &'a str,
@@ -45,77 +45,77 @@ struct Envelope<'a> {
     qos: u8,
     retain: bool,
     #[serde(flatten)]
-    data: Data<'a>,
+    data: PayloadData<'a>,
 }
 
-impl Formatted {
+impl FormattedRecord {
     fn json(value: &impl Serialize, content_type: &str) -> Self {
         // Strings, numbers and JSON that was checked: it cannot fail.
-        Formatted::new(serde_json::to_vec(value).unwrap_or_default(), Some(content_type))
+        FormattedRecord::new(serde_json::to_vec(value).unwrap_or_default(), Some(content_type))
     }
 
     pub fn new(body: Vec<u8>, content_type: Option<&str>) -> Self {
-        Formatted { body, content_type: content_type.map(Into::into), attributes: Vec::new() }
+        FormattedRecord { body, content_type: content_type.map(Into::into), attributes: Vec::new() }
     }
 }
 
-impl Format {
+impl RecordFormatter {
     /// Whether the event passes the sink's filters, and can be written in its mode.
-    pub fn wants(&self, event: &Event) -> bool {
+    pub fn accepts_event(&self, event: &LifecycleEvent) -> bool {
         let has_status = || self.status.as_ref().is_some_and(|status| status.topic(event).is_some());
-        self.sink.wants(event) && (self.sink.mode != Mode::Status || has_status())
+        self.sink.matches_filters(event) && (self.sink.mode != SinkOutputMode::Status || has_status())
     }
 
     /// An event as the message that subscribers of `$events/…` get.
-    pub fn record_of(&self, recorded: &Arc<Recorded>) -> Record {
+    pub fn record_of(&self, recorded: &Arc<RecordedEvent>) -> SinkRecord {
         let event = &recorded.event;
-        let message = Message::from_server(events::topic(event), self.source.native(event), QoS::AtLeastOnce);
-        let message = Arc::new(Message { publisher: events::about(event).into(), ..message });
-        let record = Record::new(self.source.event(event).id, Some(event.seq), event.time, message);
-        Record { event: Some(recorded.clone()), ..record }
+        let message = Message::from_server(events::topic(event), self.source.native_payload(event), QoS::AtLeastOnce);
+        let message = Arc::new(Message { publisher: events::ordering_key(event).into(), ..message });
+        let record = SinkRecord::new(self.source.to_cloud_event(event).id, Some(event.seq), event.time_ms, message);
+        SinkRecord { event: Some(recorded.clone()), ..record }
     }
 
-    pub fn published(&self, record: &Record) -> Published {
-        Published::new(record, &self.sink, &self.source)
+    pub fn to_message_event(&self, record: &SinkRecord) -> MessageEvent {
+        MessageEvent::new(record, &self.sink, &self.source)
     }
 
-    pub fn apply(&self, record: &Record) -> Formatted {
-        let Some(Recorded { event, .. }) = record.event.as_deref() else { return self.message(record) };
+    pub fn format_record(&self, record: &SinkRecord) -> FormattedRecord {
+        let Some(RecordedEvent { event, .. }) = record.event.as_deref() else { return self.format_message(record) };
         match self.sink.mode {
-            Mode::Structured | Mode::Batch => Formatted::json(&self.source.event(event), STRUCTURED),
-            Mode::EventGrid => Formatted::json(&[GridEvent::from(&self.source.event(event))], GRID),
-            Mode::Binary => {
-                let attributes = self.source.event(event).attributes().map(|(name, value)| (name.into(), value.into()));
-                Formatted { attributes: attributes.into(), ..Formatted::new(self.source.data_json(event), Some(JSON)) }
+            SinkOutputMode::Structured | SinkOutputMode::Batch => FormattedRecord::json(&self.source.to_cloud_event(event), STRUCTURED_CONTENT_TYPE),
+            SinkOutputMode::EventGrid => FormattedRecord::json(&[EventGridEvent::from(&self.source.to_cloud_event(event))], EVENT_GRID_CONTENT_TYPE),
+            SinkOutputMode::Binary => {
+                let attributes = self.source.to_cloud_event(event).attributes().map(|(name, value)| (name.into(), value.into()));
+                FormattedRecord { attributes: attributes.into(), ..FormattedRecord::new(self.source.data_json(event), Some(JSON_CONTENT_TYPE)) }
             }
-            Mode::Native | Mode::Raw | Mode::Json => Formatted::new(record.message.payload.to_vec(), Some(JSON)),
-            Mode::Status => {
+            SinkOutputMode::Native | SinkOutputMode::Raw | SinkOutputMode::Json => FormattedRecord::new(record.message.payload.to_vec(), Some(JSON_CONTENT_TYPE)),
+            SinkOutputMode::Status => {
                 let payload = self.status.as_ref().map(|status| status.payload(event)).unwrap_or_default();
-                Formatted::new(payload.into(), Some(JSON))
+                FormattedRecord::new(payload.into(), Some(JSON_CONTENT_TYPE))
             }
         }
     }
 
-    fn message(&self, record: &Record) -> Formatted {
+    fn format_message(&self, record: &SinkRecord) -> FormattedRecord {
         let Message { topic, payload, qos, retain, publisher, properties, .. } = &*record.message;
-        let raw = || Formatted::new(payload.to_vec(), properties.as_ref().and_then(|all| all.content_type.as_deref()));
+        let raw = || FormattedRecord::new(payload.to_vec(), properties.as_ref().and_then(|properties| properties.content_type.as_deref()));
         match self.sink.mode {
-            Mode::Raw => raw(),
-            Mode::Json => {
+            SinkOutputMode::Raw => raw(),
+            SinkOutputMode::Json => {
                 let id = &record.id;
-                let time = rfc3339(record.time);
-                let data = Data::detected(payload);
+                let time = format_rfc3339(record.timestamp_ms);
+                let data = PayloadData::detect(payload);
                 let envelope =
-                    Envelope { id, time, topic, client_id: publisher, qos: *qos as u8, retain: *retain, data };
-                Formatted::json(&envelope, JSON)
+                    JsonEnvelope { id, time, topic, client_id: publisher, qos: *qos as u8, retain: *retain, data };
+                FormattedRecord::json(&envelope, JSON_CONTENT_TYPE)
             }
-            Mode::Binary => {
-                let attributes = self.published(record).attributes.into_iter();
+            SinkOutputMode::Binary => {
+                let attributes = self.to_message_event(record).attributes.into_iter();
                 let attributes = attributes.filter_map(|(name, value)| Some((name, value.as_str()?.into())));
-                Formatted { attributes: attributes.collect(), ..raw() }
+                FormattedRecord { attributes: attributes.collect(), ..raw() }
             }
-            Mode::Structured | Mode::Batch | Mode::Native | Mode::Status | Mode::EventGrid => {
-                Formatted::json(&self.published(record).event(), STRUCTURED)
+            SinkOutputMode::Structured | SinkOutputMode::Batch | SinkOutputMode::Native | SinkOutputMode::Status | SinkOutputMode::EventGrid => {
+                FormattedRecord::json(&self.to_message_event(record).to_structured(), STRUCTURED_CONTENT_TYPE)
             }
         }
     }

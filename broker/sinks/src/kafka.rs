@@ -12,7 +12,7 @@ mod producer;
 mod publisher;
 mod token;
 
-pub use consumer::Consumer;
-pub use fetcher::Topics;
-pub use producer::Producer;
-pub use publisher::Publisher;
+pub use consumer::KafkaBacklog;
+pub use fetcher::SourceTopics;
+pub use producer::KafkaDestination;
+pub use publisher::KafkaSourcePublisher;

@@ -27,7 +27,7 @@ mod inbox;
 pub mod journal;
 #[cfg(feature = "kafka")]
 mod kafka;
-pub mod listed;
+pub mod config_sync;
 mod log;
 pub mod messages;
 mod outcome;
@@ -36,14 +36,14 @@ pub mod placement;
 #[cfg(feature = "postgres")]
 mod postgres;
 pub mod progress;
-mod published;
+mod message_event;
 pub mod pull;
 mod queue;
 mod record;
-pub mod seal;
+pub mod cipher;
 mod secret;
 mod setup;
-mod sinks;
+mod manager;
 #[cfg(any(feature = "kafka", feature = "postgres"))]
 mod template;
 mod tls;
@@ -51,6 +51,6 @@ mod topic;
 mod webhook;
 mod worker;
 
-pub use entry::{Entry, SINKS};
-pub use outcome::{outcome_without_content, without_content};
-pub use sinks::{EnterError, Sinks, url_of};
+pub use entry::{SinkEntry, SINKS_SECTION};
+pub use outcome::{redact_stored_outcome, strip_sensitive_details};
+pub use manager::{PutSinkError, SinkManager, http_base_url};

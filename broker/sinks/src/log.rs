@@ -3,77 +3,77 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_cluster::feed::Recorded;
-use rollcall_cluster::{Cluster, Refused};
+use rollcall_cluster::feed::RecordedEvent;
+use rollcall_cluster::{Cluster, OperationError};
 use rollcall_core::events;
 use rollcall_proto::ids::Seq;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::format::Format;
-use super::journal::{Content, Journal, Kept, name_of};
-use super::queue::{Item, Letter, Queue};
-use super::record::Record;
-use super::worker::Backlog;
+use super::format::RecordFormatter;
+use super::journal::{StoredContent, SinkJournal, StoredItem, event_item_name};
+use super::queue::{BacklogItem, QueuedItem, DeliveryQueue};
+use super::record::SinkRecord;
+use super::worker::SinkBacklog;
 
 /// Events that are read from the log at once.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 /// Before the log is read again, if that has failed.
-const READ_AGAIN: Duration = Duration::from_secs(1);
+const READ_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Item for Arc<Recorded> {
+impl BacklogItem for Arc<RecordedEvent> {
     fn seq(&self) -> Seq {
         self.event.seq()
     }
 
-    fn about(&self) -> &str {
-        events::about(&self.event)
+    fn ordering_key(&self) -> &str {
+        events::ordering_key(&self.event)
     }
 
-    fn time(&self) -> u64 {
-        self.event.time
+    fn timestamp_ms(&self) -> u64 {
+        self.event.time_ms
     }
 
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         0
     }
 }
 
-pub struct Log {
-    format: Format,
+pub struct EventLogBacklog {
+    format: RecordFormatter,
     cluster: Cluster,
     last: watch::Receiver<Seq>,
     /// The last event that was read.
     after: Seq,
 }
 
-impl Log {
+impl EventLogBacklog {
     /// Goes on where the queue begins, and puts the events that wait for another attempt back into it.
-    pub fn open(format: Format, cluster: Cluster, queue: &mut Queue<Arc<Recorded>>, journal: &Journal) -> Self {
-        let waiting = journal.letters().into_iter().filter(|(_, kept)| kept.given_up_at.is_none());
-        for (_, kept) in waiting {
-            if let Some(event) = kept.event() {
-                queue.restore(kept.letter(Recorded::new(event)));
+    pub fn open(format: RecordFormatter, cluster: Cluster, queue: &mut DeliveryQueue<Arc<RecordedEvent>>, journal: &SinkJournal) -> Self {
+        let waiting = journal.stored_items().into_iter().filter(|(_, stored)| stored.given_up_at.is_none());
+        for (_, stored) in waiting {
+            if let Some(event) = stored.event() {
+                queue.restore(stored.into_queued_item(RecordedEvent::new(event)));
             }
         }
-        Log { format, last: cluster.events().watch(), cluster, after: queue.after() }
+        EventLogBacklog { format, last: cluster.events().watch(), cluster, after: queue.after() }
     }
 }
 
-fn kept(letter: &Letter<Arc<Recorded>>) -> (String, Kept) {
-    (name_of(letter.item.seq()), Kept::new(letter, Content::of_event(&letter.item.event)))
+fn to_stored_item(queued: &QueuedItem<Arc<RecordedEvent>>) -> (String, StoredItem) {
+    (event_item_name(queued.item.seq()), StoredItem::new(queued, StoredContent::from_event(&queued.item.event)))
 }
 
-impl Backlog for Log {
-    type Item = Arc<Recorded>;
+impl SinkBacklog for EventLogBacklog {
+    type Item = Arc<RecordedEvent>;
 
-    fn record(&self, item: Arc<Recorded>) -> Arc<Record> {
+    fn to_record(&self, item: Arc<RecordedEvent>) -> Arc<SinkRecord> {
         self.format.record_of(&item).into()
     }
 
-    async fn fill(&mut self, queue: &mut Queue<Arc<Recorded>>, journal: &mut Journal) -> Result<(), Refused> {
+    async fn fill(&mut self, queue: &mut DeliveryQueue<Arc<RecordedEvent>>, journal: &mut SinkJournal) -> Result<(), OperationError> {
         let after = self.after;
-        let room = queue.room().min(PAGE);
+        let room = queue.remaining_capacity().min(PAGE_SIZE);
         if room == 0 || self.cluster.events().last() <= after {
             return Ok(());
         }
@@ -81,7 +81,7 @@ impl Backlog for Log {
             Ok(records) => records,
             Err(error) => {
                 tracing::error!(sink = journal.sink(), %error, "the event log cannot be read");
-                sleep(READ_AGAIN).await;
+                sleep(READ_RETRY_INTERVAL).await;
                 return Ok(());
             }
         };
@@ -96,36 +96,36 @@ impl Backlog for Log {
             journal.position.missed += missed;
         }
         for record in records {
-            let is_wanted = self.format.wants(&record.event);
-            queue.take(record, is_wanted);
+            let is_wanted = self.format.accepts_event(&record.event);
+            queue.push(record, is_wanted);
         }
         self.after = queue.after();
         Ok(())
     }
 
-    async fn more(&mut self) {
+    async fn wait_for_items(&mut self) {
         let after = self.after;
         // The sender lives as long as the program.
         let _ = self.last.wait_for(|last| *last > after).await;
     }
 
-    async fn arrived(&mut self, letters: &[Letter<Arc<Recorded>>], journal: &Journal) -> Result<(), Refused> {
+    async fn mark_delivered(&mut self, queued_items: &[QueuedItem<Arc<RecordedEvent>>], journal: &SinkJournal) -> Result<(), OperationError> {
         journal
-            .remove(
-                letters.iter().filter(|letter| letter.is_stored()).map(|letter| name_of(letter.item.seq())).collect(),
+            .remove_items(
+                queued_items.iter().filter(|queued| queued.is_stored()).map(|queued| event_item_name(queued.item.seq())).collect(),
             )
             .await
     }
 
-    async fn give_up(&mut self, letter: &Letter<Arc<Recorded>>, journal: &Journal) -> Result<(), Refused> {
-        let (name, kept) = kept(letter);
-        journal.give_up(name, kept).await
+    async fn dead_letter(&mut self, queued: &QueuedItem<Arc<RecordedEvent>>, journal: &SinkJournal) -> Result<(), OperationError> {
+        let (name, stored) = to_stored_item(queued);
+        journal.store_dead_letter(name, stored).await
     }
 
-    async fn save(&mut self, queue: &mut Queue<Arc<Recorded>>, journal: &mut Journal) -> Result<(), Refused> {
-        let seqs = queue.to_keep();
-        journal.keep(seqs.iter().filter_map(|seq| queue.letter(*seq).map(kept)).collect()).await?;
-        seqs.iter().for_each(|seq| queue.is_kept(*seq));
+    async fn save(&mut self, queue: &mut DeliveryQueue<Arc<RecordedEvent>>, journal: &mut SinkJournal) -> Result<(), OperationError> {
+        let seqs = queue.items_to_store();
+        journal.store_items(seqs.iter().filter_map(|seq| queue.queued(*seq).map(to_stored_item)).collect()).await?;
+        seqs.iter().for_each(|seq| queue.mark_stored(*seq));
         journal.position.after = queue.position().0;
         journal.save().await
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rollcall_access::registry::parsed;
-use rollcall_cluster::{Cluster, Refused};
+use rollcall_access::registry::parse_value;
+use rollcall_cluster::{Cluster, OperationError};
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::NodeState;
 use rollcall_state::roster::Roster;
@@ -18,30 +18,30 @@ use rollcall_state::roster::level::SINK_PLACEMENT;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::definition::Kind;
-use super::entry::{Entry, SINKS};
+use super::definition::SinkKind;
+use super::entry::{SinkEntry, SINKS_SECTION};
 
 /// The section with the assignments, by the names of sinks.
-const ASSIGNMENTS: &str = "sink-nodes";
+const ASSIGNMENTS_SECTION: &str = "sink-nodes";
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// After this time, the leader completes a handover without the current node.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Assignment {
+struct SinkAssignment {
     node: u64,
     /// During a handover: the node that gets the sink.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     next: Option<u64>,
 }
 
-impl Assignment {
-    fn of(roster: &Roster, sink: &str) -> Option<Self> {
-        parsed(roster.entry(ASSIGNMENTS, sink)?)
+impl SinkAssignment {
+    fn read(roster: &Roster, sink: &str) -> Option<Self> {
+        parse_value(roster.registry_entry(ASSIGNMENTS_SECTION, sink)?)
     }
 
-    fn to(node: NodeId) -> Self {
-        Assignment { node: node.0, next: None }
+    fn settled_on(node: NodeId) -> Self {
+        SinkAssignment { node: node.0, next: None }
     }
 
     fn target(self) -> NodeId {
@@ -55,62 +55,62 @@ impl Assignment {
 
 /// What a node has to do for a sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Duty {
+pub enum SinkDuty {
     Serve,
     /// Stop serving it, and then call [`complete_handover`].
     HandOver,
     None,
 }
 
-pub fn duty(cluster: &Cluster, roster: &Roster, sink: &str, definition: &Bytes) -> Duty {
-    let is_mine = match Assignment::of(roster, sink) {
-        Some(Assignment { node, next: Some(_) }) if node == cluster.me().0 => return Duty::HandOver,
-        Some(assignment) => assignment.node == cluster.me().0,
+pub fn local_duty(cluster: &Cluster, roster: &Roster, sink: &str, definition: &Bytes) -> SinkDuty {
+    let is_mine = match SinkAssignment::read(roster, sink) {
+        Some(SinkAssignment { node, next: Some(_) }) if node == cluster.node_id().0 => return SinkDuty::HandOver,
+        Some(assignment) => assignment.node == cluster.node_id().0,
         // Earlier versions serve all sinks on the leader. It also encrypts the secrets of sinks that have no worker.
-        None => cluster.leading().is_some() && (roster.level() < SINK_PLACEMENT || !has_worker(definition)),
+        None => cluster.leader_term().is_some() && (roster.level() < SINK_PLACEMENT || !has_worker(definition)),
     };
-    if is_mine && cluster.readiness().is_ok() { Duty::Serve } else { Duty::None }
+    if is_mine && cluster.readiness().is_ok() { SinkDuty::Serve } else { SinkDuty::None }
 }
 
 /// The name of the node that a sink is assigned to.
-pub fn node_of(roster: &Roster, sink: &str) -> Option<String> {
-    let id = Assignment::of(roster, sink)?.node;
+pub fn assigned_node_name(roster: &Roster, sink: &str) -> Option<String> {
+    let id = SinkAssignment::read(roster, sink)?.node;
     roster.nodes().find(|node| node.id == id).map(|node| node.name.clone())
 }
 
 /// Passes a sink on, if it is to leave this node.
 ///
 /// # Errors
-/// [`Refused`]
-pub async fn complete_handover(cluster: &Cluster, sink: &str) -> Result<(), Refused> {
-    let before = Assignment::of(&cluster.roster(), sink);
-    let Some(before) = before.filter(|before| before.node == cluster.me().0 && before.next.is_some()) else {
+/// [`OperationError`]
+pub async fn complete_handover(cluster: &Cluster, sink: &str) -> Result<(), OperationError> {
+    let before = SinkAssignment::read(&cluster.roster(), sink);
+    let Some(before) = before.filter(|before| before.node == cluster.node_id().0 && before.next.is_some()) else {
         return Ok(());
     };
-    let after = Assignment::to(before.target());
-    cluster.exchange(ASSIGNMENTS, sink, before.to_value(), after.to_value()).await.map(drop)
+    let after = SinkAssignment::settled_on(before.target());
+    cluster.compare_and_swap(ASSIGNMENTS_SECTION, sink, before.to_value(), after.to_value()).await.map(drop)
 }
 
 fn has_worker(definition: &Bytes) -> bool {
-    parsed::<Entry>(definition).is_some_and(|entry| entry.has_worker())
+    parse_value::<SinkEntry>(definition).is_some_and(|entry| entry.has_worker())
 }
 
 /// Keeps the assignments up to date while this node leads.
 pub async fn run(cluster: Cluster) {
-    let mut pace = cluster.replica().pace(CHECK_INTERVAL);
-    let mut planner = Planner { cluster: cluster.clone(), handovers: BTreeMap::new() };
+    let mut pace = cluster.replica().ticker(CHECK_INTERVAL);
+    let mut planner = SinkPlacementPlanner { cluster: cluster.clone(), handovers: BTreeMap::new() };
     loop {
-        let has_sinks = cluster.roster().entries(SINKS, None).next().is_some();
-        pace.next_look(has_sinks).await;
+        let has_sinks = cluster.roster().registry_entries(SINKS_SECTION, None).next().is_some();
+        pace.tick(has_sinks).await;
         let roster: Roster = cluster.roster().clone();
-        if cluster.leading().is_none() || roster.level() < SINK_PLACEMENT {
+        if cluster.leader_term().is_none() || roster.level() < SINK_PLACEMENT {
             planner.handovers.clear();
             continue;
         }
-        let writes = planner.changes(&roster).into_iter().map(async |(sink, after)| {
-            let before = roster.entry(ASSIGNMENTS, &sink).cloned();
+        let writes = planner.plan_changes(&roster).into_iter().map(async |(sink, after)| {
+            let before = roster.registry_entry(ASSIGNMENTS_SECTION, &sink).cloned();
             // After an error, the next round tries again.
-            if let Err(error) = cluster.exchange(ASSIGNMENTS, &sink, before, after.and_then(Assignment::to_value)).await
+            if let Err(error) = cluster.compare_and_swap(ASSIGNMENTS_SECTION, &sink, before, after.and_then(SinkAssignment::to_value)).await
             {
                 tracing::debug!(sink, %error, "failed to assign a sink to a node");
             }
@@ -119,36 +119,36 @@ pub async fn run(cluster: Cluster) {
     }
 }
 
-struct Planner {
+struct SinkPlacementPlanner {
     cluster: Cluster,
     /// When this node first saw each handover that is under way.
     handovers: BTreeMap<String, Instant>,
 }
 
-impl Planner {
+impl SinkPlacementPlanner {
     /// The assignments to write; `None` removes one.
-    fn changes(&mut self, roster: &Roster) -> Vec<(String, Option<Assignment>)> {
+    fn plan_changes(&mut self, roster: &Roster) -> Vec<(String, Option<SinkAssignment>)> {
         let responsive = roster.nodes().filter(|node| self.is_responsive(node.id()));
         let responsive: Vec<_> = responsive.filter(|node| roster.is_current(node.id(), node.epoch())).collect();
         let healthy = responsive.iter().filter(|node| node.state() == NodeState::Up && !node.leaving);
         let healthy: BTreeSet<NodeId> = healthy.map(|node| node.id()).collect();
 
         // A paused sink keeps its node, but does not count towards that node's load.
-        let active = roster.entries(SINKS, None).filter(|(_, definition)| has_worker(definition));
-        let targets = active.map(|(sink, _)| (sink, Assignment::of(roster, sink).map(Assignment::target))).collect();
+        let active = roster.registry_entries(SINKS_SECTION, None).filter(|(_, definition)| has_worker(definition));
+        let targets = active.map(|(sink, _)| (sink, SinkAssignment::read(roster, sink).map(SinkAssignment::target))).collect();
         let mut changes = Vec::new();
         let mut handovers = BTreeMap::new();
         for (sink, target) in balance(&targets, &healthy) {
-            let before = Assignment::of(roster, sink);
+            let before = SinkAssignment::read(roster, sink);
             let since = self.handovers.get(sink).copied().unwrap_or_else(Instant::now);
             let holder = before.map(|before| before.node).filter(|node| *node != target.0);
             let holder = holder.filter(|id| responsive.iter().any(|node| node.id == *id));
             let after = match holder {
                 Some(node) if since.elapsed() < HANDOVER_TIMEOUT => {
                     handovers.insert(sink.to_owned(), since);
-                    Assignment { node, next: Some(target.0) }
+                    SinkAssignment { node, next: Some(target.0) }
                 }
-                Some(_) | None => Assignment::to(target),
+                Some(_) | None => SinkAssignment::settled_on(target),
             };
             if before != Some(after) {
                 changes.push((sink.to_owned(), Some(after)));
@@ -157,15 +157,15 @@ impl Planner {
         self.handovers = handovers;
 
         let needs_node = |sink: &str| {
-            roster.entry(SINKS, sink).and_then(parsed::<Entry>).is_some_and(|entry| entry.sink.r#type != Kind::Pull)
+            roster.registry_entry(SINKS_SECTION, sink).and_then(parse_value::<SinkEntry>).is_some_and(|entry| entry.sink.r#type != SinkKind::Pull)
         };
-        let obsolete = roster.entries(ASSIGNMENTS, None).filter(|(sink, _)| !needs_node(sink));
+        let obsolete = roster.registry_entries(ASSIGNMENTS_SECTION, None).filter(|(sink, _)| !needs_node(sink));
         changes.extend(obsolete.map(|(sink, _)| (sink.to_owned(), None)));
         changes
     }
 
     fn is_responsive(&self, node: NodeId) -> bool {
-        node == self.cluster.me() || self.cluster.is_responsive(node)
+        node == self.cluster.node_id() || self.cluster.is_responsive(node)
     }
 }
 

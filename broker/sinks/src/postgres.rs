@@ -20,11 +20,11 @@ use tokio_postgres::{Client, Config, Error};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::definition::Sink;
-use super::outcome::Outcome;
-use super::record::Record;
+use super::outcome::SendOutcome;
+use super::record::SinkRecord;
 use super::tls;
-use crate::destination::{Attempt, Batching, Destination, send_async, within};
-use connection::Connection;
+use crate::destination::{SendAttempt, BatchLimits, Destination, send_async, with_timeout};
+use connection::PostgresConnection;
 use statement::TableMapping;
 
 /// Characters of an error that are kept. The server quotes the value, which may be a whole payload.
@@ -32,15 +32,15 @@ const MAX_ERROR_CHARS: usize = 200;
 /// Values of `sslmode` that the library does not know, and what stands for them. With `require`, we verify the certificate.
 const SSL_MODE_ALIASES: [(&str, &str); 3] = [("verify-full", "require"), ("verify-ca", "require"), ("allow", "prefer")];
 
-pub struct Postgres {
+pub struct PostgresDestination {
     config: Config,
     tls: MakeRustlsConnect,
     mapping: TableMapping,
     /// Taken out while it is used. So an attempt that fails or takes too long closes it.
-    connection: Mutex<Option<Connection>>,
+    connection: Mutex<Option<PostgresConnection>>,
 }
 
-impl Postgres {
+impl PostgresDestination {
     /// # Errors
     /// What is wrong with the sink.
     pub fn new(sink: &Sink) -> Result<Self, String> {
@@ -50,7 +50,7 @@ impl Postgres {
         for (alias, mode) in SSL_MODE_ALIASES {
             url = url.replace(&format!("sslmode={alias}"), &format!("sslmode={mode}"));
         }
-        let mut config: Config = url.parse().map_err(|error| format!("url: {}", describe(&error)))?;
+        let mut config: Config = url.parse().map_err(|error| format!("url: {}", describe_error(&error)))?;
         if config.get_password().is_some() {
             return Err("url: give the password as the secret, where nobody sees it again".into());
         }
@@ -64,27 +64,27 @@ impl Postgres {
         if let Some(password) = &sink.secret {
             config.password(password);
         }
-        let mut tls = tls::client(sink)?;
+        let mut tls = tls::client_config(sink)?;
         if config.get_ssl_mode() == SslMode::Prefer {
             // As in libpq. Whoever could forge a certificate could just as well refuse TLS.
             tls::accept_any_certificate(&mut tls);
         }
         let mapping = TableMapping::new(sink)?;
-        Ok(Postgres { config, tls: MakeRustlsConnect::new(tls), mapping, connection: Mutex::default() })
+        Ok(PostgresDestination { config, tls: MakeRustlsConnect::new(tls), mapping, connection: Mutex::default() })
     }
 
     /// All of them or none.
-    async fn send_batch(&self, records: &[Arc<Record>], timeout: Duration) -> Result<(), Outcome> {
-        let open = self.connection.lock().take().filter(Connection::is_open);
+    async fn send_batch(&self, records: &[Arc<SinkRecord>], timeout: Duration) -> Result<(), SendOutcome> {
+        let open = self.connection.lock().take().filter(PostgresConnection::is_open);
         let mut connection = match open {
             Some(connection) => connection,
             None => {
-                let (client, task) = self.connect().await.map_err(|error| Outcome::Down(describe(&error)))?;
-                Connection::new(client, task, &self.mapping, timeout).await?
+                let (client, task) = self.connect().await.map_err(|error| SendOutcome::Unavailable(describe_error(&error)))?;
+                PostgresConnection::new(client, task, &self.mapping, timeout).await?
             }
         };
         let inserted = connection.insert(&self.mapping, records).await;
-        if !matches!(inserted, Err(Outcome::Down(_))) {
+        if !matches!(inserted, Err(SendOutcome::Unavailable(_))) {
             *self.connection.lock() = Some(connection);
         }
         inserted
@@ -103,13 +103,13 @@ impl Postgres {
     }
 }
 
-impl Destination for Postgres {
-    fn batching(&self, _config: &rollcall_config::Sinks) -> Batching {
-        Batching::ORDERED_WITH_LINGER
+impl Destination for PostgresDestination {
+    fn batch_limits(&self, _config: &rollcall_config::SinksSection) -> BatchLimits {
+        BatchLimits::ORDERED_WITH_LINGER
     }
 
-    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
-        send_async(async move { within(attempt.timeout, self.send_batch(&attempt.records, attempt.timeout)).await })
+    fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome> {
+        send_async(async move { with_timeout(attempt.timeout, self.send_batch(&attempt.records, attempt.timeout)).await })
     }
 }
 
@@ -117,7 +117,7 @@ fn may_work_without_tls(error: &Error) -> bool {
     error.code().is_none_or(|code| *code == SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
 }
 
-fn describe(error: &Error) -> String {
+fn describe_error(error: &Error) -> String {
     match (error.as_db_error(), error.source()) {
         (Some(error), _) => error.message().chars().take(MAX_ERROR_CHARS).collect(),
         (None, Some(cause)) => format!("{error}: {cause}"),

@@ -7,10 +7,10 @@ use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::definition::{Kind, Sink};
-use super::journal::{self, Depth, InboxPosition, Journal, Position};
-use super::messages::session_of;
-use super::outcome::{outcome_without_content, without_content};
+use super::definition::{SinkKind, Sink};
+use super::journal::{self, BacklogDepth, InboxPosition, SinkJournal, SinkPosition};
+use super::messages::sink_client_id;
+use super::outcome::{redact_stored_outcome, strip_sensitive_details};
 use super::{placement, pull};
 
 /// Longer than the pause between two requests to a webhook that allows one a minute.
@@ -18,11 +18,11 @@ const STALL_TIMEOUT_MS: u64 = 120_000;
 
 /// How far a sink is.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Progress {
+#[schema(as = Progress)] pub struct SinkProgress {
     /// The node that serves it. Left out for type `pull`, and while a node runs an earlier version: then the leader serves all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    pub position: Position,
+    pub position: SinkPosition,
     /// Events or QoS 1 and 2 messages that the sink has not been sent yet. For a Kafka source: records that are not
     /// published yet.
     pub lag: u64,
@@ -40,26 +40,26 @@ pub struct Progress {
     pub used: f64,
 }
 
-impl Progress {
+impl SinkProgress {
     /// `last` is the last event in the log.
-    pub fn of(roster: &Roster, last: u64, name: &str, sink: &Sink) -> Self {
-        let new = || Position::first(sink.after.unwrap_or(last));
-        let mut position = journal::position(roster, name).unwrap_or_else(new);
-        let count = journal::count(roster, name);
-        let depth = journal::depth(roster, name);
+    pub fn read(roster: &Roster, last_seq: u64, name: &str, sink: &Sink) -> Self {
+        let new = || SinkPosition::starting_after(sink.after.unwrap_or(last_seq));
+        let mut position = journal::read_position(roster, name).unwrap_or_else(new);
+        let count = journal::count_undelivered(roster, name);
+        let depth = journal::read_depth(roster, name);
         position.missed += depth.dropped;
         if position.failing_since.is_none() && depth.stalled_since.is_some() {
             position.failing_since = depth.stalled_since;
             position.error = Some("it makes no progress: see the log of the node that serves it".into());
         }
         let unsent = || depth.messages.saturating_sub(count.waiting as u64);
-        let lag = if sink.gets_events() { last.saturating_sub(position.after) } else { unsent() };
-        let oldest = count.waits_since.into_iter().chain(Some(depth.oldest_at).filter(|at| *at > 0 && lag > 0)).min();
-        Progress {
-            node: placement::node_of(roster, name),
+        let lag = if sink.receives_events() { last_seq.saturating_sub(position.after) } else { unsent() };
+        let oldest = count.waiting_since_ms.into_iter().chain(Some(depth.oldest_at).filter(|at| *at > 0 && lag > 0)).min();
+        SinkProgress {
+            node: placement::assigned_node_name(roster, name),
             lag,
             lag_seconds: oldest.map_or(0, seconds_since),
-            waiting: count.waiting + pull::received(roster, name),
+            waiting: count.waiting + pull::count_unacknowledged(roster, name),
             dead_letters: count.dead,
             last_error: position.error.clone().or(count.outcome),
             used: depth.used,
@@ -68,9 +68,9 @@ impl Progress {
     }
 
     /// Removes what its errors quote from messages.
-    pub fn redact(&mut self, kind: Kind) {
-        let error = self.position.error.as_deref().map(without_content);
-        let last_error = error.or_else(|| Some(outcome_without_content(kind, self.last_error.as_deref()?)));
+    pub fn redact(&mut self, kind: SinkKind) {
+        let error = self.position.error.as_deref().map(strip_sensitive_details);
+        let last_error = error.or_else(|| Some(redact_stored_outcome(kind, self.last_error.as_deref()?)));
         self.last_error = last_error.map(str::to_owned);
         self.position.error = error.map(str::to_owned);
     }
@@ -78,17 +78,17 @@ impl Progress {
 
 /// How much waits for a sink; `None` if another node finds that out. For events it is the leader of the roster, and for
 /// messages the leader of their shard.
-pub(super) async fn measure(cluster: &Cluster, sink: &Sink, journal: &Journal) -> Option<Depth> {
-    if sink.gets_events() {
-        cluster.leading()?;
+pub(super) async fn measure_backlog(cluster: &Cluster, sink: &Sink, journal: &SinkJournal) -> Option<BacklogDepth> {
+    if sink.receives_events() {
+        cluster.leader_term()?;
         let next = events::read(cluster, journal.position.after, 1).await.ok()?;
-        return Some(Depth { oldest_at: next.first().map_or(0, |next| next.event.time), ..Depth::default() });
+        return Some(BacklogDepth { oldest_at: next.first().map_or(0, |next| next.event.time_ms), ..BacklogDepth::default() });
     }
     let InboxPosition { after, kept, .. } = journal.position.inbox.filter(|inbox| inbox.kept > 0).unwrap_or_default();
-    let InboxDepth { messages, bytes, dropped, oldest_at } = cluster.inbox_depth(&session_of(journal.sink()), after)?;
-    let limits = cluster.config().own_inbox_limits;
+    let InboxDepth { messages, bytes, dropped, oldest_queued_at_ms } = cluster.inbox_depth(&sink_client_id(journal.sink()), after)?;
+    let limits = cluster.config().internal_inbox_limits;
     let used = ((messages + kept) as f64 / limits.max_messages as f64).max(bytes as f64 / limits.max_bytes as f64);
-    Some(Depth { messages, oldest_at, dropped, used, stalled_since: None })
+    Some(BacklogDepth { messages, oldest_at: oldest_queued_at_ms, dropped, used, stalled_since: None })
 }
 
 /// Notices a sink that stands still without reporting an error, for example because its worker cannot start.
@@ -100,7 +100,7 @@ pub(super) struct StallDetector {
 
 impl StallDetector {
     /// Returns since when the sink stands still, if that is longer than [`STALL_TIMEOUT_MS`].
-    pub fn observe(&mut self, position: &Position, depth: &Depth, now: u64) -> Option<u64> {
+    pub fn observe(&mut self, position: &SinkPosition, depth: &BacklogDepth, now: u64) -> Option<u64> {
         let counters = [position.after, position.delivered, position.inbox.map_or(0, |inbox| inbox.after)];
         let has_backlog = depth.messages > 0 || depth.oldest_at > 0;
         let unchanged = self.last.filter(|(last, _)| *last == counters);
@@ -118,13 +118,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sink_is_stalled_only_while_something_waits_and_nothing_moves() {
-        let backlog = Depth { messages: 1, ..Depth::default() };
-        let moved = Position { delivered: 1, ..Position::default() };
+    fn sink_is_stalled_only_with_a_backlog_and_no_progress() {
+        let backlog = BacklogDepth { messages: 1, ..BacklogDepth::default() };
+        let moved = SinkPosition { delivered: 1, ..SinkPosition::default() };
         let mut detector = StallDetector::default();
-        assert_eq!(detector.observe(&Position::default(), &Depth::default(), 1), None);
-        assert_eq!(detector.observe(&Position::default(), &backlog, 500_000), None);
-        assert_eq!(detector.observe(&Position::default(), &backlog, 700_000), Some(500_000));
+        assert_eq!(detector.observe(&SinkPosition::default(), &BacklogDepth::default(), 1), None);
+        assert_eq!(detector.observe(&SinkPosition::default(), &backlog, 500_000), None);
+        assert_eq!(detector.observe(&SinkPosition::default(), &backlog, 700_000), Some(500_000));
         assert_eq!(detector.observe(&moved, &backlog, 900_000), None);
     }
 }

@@ -13,54 +13,54 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rollcall_cluster::feed::Recorded;
-use rollcall_cluster::{Refused, Unavailable};
+use rollcall_cluster::feed::RecordedEvent;
+use rollcall_cluster::{OperationError, ClusterError};
 use rollcall_config::Config;
 use rollcall_core::events;
 use rollcall_proto::ids::{LogTime, Seq};
 use rollcall_telemetry::table;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use cursor::Cursor;
-use subscription::Stored;
-pub use subscription::{Subscription, received};
+use cursor::PullCursor;
+use subscription::StoredCursor;
+pub use subscription::{PullSubscription, count_unacknowledged};
 
 /// Events that are read from the log at once.
-const PAGE: usize = 250;
+const PAGE_SIZE: usize = 250;
 /// While nobody receives anything, the position is stored when it has moved on by this many events.
-const SAVE: u64 = 10_000;
+const SAVE_INTERVAL_EVENTS: u64 = 10_000;
 /// How often a node looks for what others have changed while a consumer waits.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a change is tried that comes too late because another node has made one.
-const CONFLICTS: usize = 32;
+const MAX_CONFLICT_RETRIES: usize = 32;
 /// How long a change may wait for others of the same node.
-const TURN: Duration = Duration::from_secs(20);
+const CURSOR_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, thiserror::Error)]
 pub enum PullError {
     #[error(transparent)]
-    Refused(#[from] Refused),
+    Refused(#[from] OperationError),
     #[error("the event log cannot be read: {0}")]
     Log(#[from] io::Error),
 }
 
-impl From<Unavailable> for PullError {
-    fn from(cause: Unavailable) -> Self {
+impl From<ClusterError> for PullError {
+    fn from(cause: ClusterError) -> Self {
         PullError::Refused(cause.into())
     }
 }
 
 /// An event for a consumer.
-pub struct Received {
-    pub token: String,
+pub struct ReceivedEvent {
+    pub lock_token: String,
     /// How often the event was received, including this time.
-    pub count: u32,
-    pub record: Arc<Recorded>,
+    pub delivery_count: u32,
+    pub record: Arc<RecordedEvent>,
 }
 
 /// What a consumer wants to be done with events that it has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum SettleAction {
     Acknowledge,
     /// The event can be received again after so many milliseconds.
     Release(u64),
@@ -71,23 +71,23 @@ pub enum Step {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum SettleFailure {
     /// The token is unknown, or its lock has expired.
-    Lost,
+    LockLost,
     /// There are as many dead letters as there may be.
-    NoRoom,
+    DeadLettersFull,
 }
 
 /// What has become of tokens.
 #[derive(Debug, Default)]
-pub struct Settled {
+pub struct SettleResult {
     pub succeeded: Vec<String>,
-    pub failed: Vec<(String, Failure)>,
+    pub failed: Vec<(String, SettleFailure)>,
 }
 
 /// The order in which this node serves the consumers of one sink.
 #[derive(Default)]
-struct Turn {
+struct SinkLocks {
     /// Held by the consumer that gets the next events. The others wait behind it.
     receiving: tokio::sync::Mutex<()>,
     /// Held while the cursor is changed.
@@ -95,39 +95,39 @@ struct Turn {
 }
 
 /// Serves the consumers that ask this node.
-pub struct Pull {
+pub struct PullService {
     /// In milliseconds, like `expiry`.
-    lock: u64,
-    attempts: u32,
-    expiry: u64,
+    visibility_timeout_ms: u64,
+    max_attempts: u32,
+    expiry_ms: u64,
     /// How many dead letters are kept.
-    most_dead: usize,
-    turns: Mutex<HashMap<String, Arc<Turn>>>,
+    max_dead_letters: usize,
+    locks_by_sink: Mutex<HashMap<String, Arc<SinkLocks>>>,
 }
 
 /// The result of one look for events.
-struct Look {
-    received: Vec<Received>,
+struct PollResult {
+    received: Vec<ReceivedEvent>,
     /// The last event that was looked at. `None` if no new ones can be received now.
     after: Option<Seq>,
     /// How long it takes until an event can be received again.
     wait: Duration,
 }
 
-impl Pull {
+impl PullService {
     pub fn new(config: &Config) -> Self {
         let sinks = &config.sinks;
-        Pull {
-            lock: sinks.lock.as_millis() as u64,
-            attempts: sinks.attempts,
-            expiry: sinks.expiry.as_millis() as u64,
-            most_dead: sinks.dead_letters,
-            turns: Mutex::default(),
+        PullService {
+            visibility_timeout_ms: sinks.visibility_timeout.as_millis() as u64,
+            max_attempts: sinks.max_attempts,
+            expiry_ms: sinks.max_retry_duration.as_millis() as u64,
+            max_dead_letters: sinks.max_dead_letters,
+            locks_by_sink: Mutex::default(),
         }
     }
 
-    fn turn(&self, subscription: &Subscription) -> Arc<Turn> {
-        self.turns.lock().entry(subscription.name.clone()).or_default().clone()
+    fn locks_for(&self, subscription: &PullSubscription) -> Arc<SinkLocks> {
+        self.locks_by_sink.lock().entry(subscription.name.clone()).or_default().clone()
     }
 
     /// Waits until there are events, or until `wait` has passed. At most `most` of them are locked for this consumer.
@@ -136,28 +136,28 @@ impl Pull {
     /// [`PullError`]: events that were locked all the same can be received again when their lock has expired.
     pub async fn receive(
         &self,
-        subscription: &Subscription,
-        most: usize,
+        subscription: &PullSubscription,
+        max_events: usize,
         wait: Duration,
-    ) -> Result<Vec<Received>, PullError> {
-        let until = Instant::now() + wait;
-        let turn = self.turn(subscription);
-        let Ok(_first) = timeout_at(until, turn.receiving.lock()).await else { return Ok(Vec::new()) };
+    ) -> Result<Vec<ReceivedEvent>, PullError> {
+        let deadline = Instant::now() + wait;
+        let locks = self.locks_for(subscription);
+        let Ok(_first) = timeout_at(deadline, locks.receiving.lock()).await else { return Ok(Vec::new()) };
         let mut last = subscription.cluster.events().watch();
         let mut seen = Seq(0);
         // If somebody changes the sink, the consumer has to ask again.
         while subscription.is_current() {
-            let is_over = Instant::now() >= until;
-            let look = self.look(subscription, &turn, most, seen, is_over).await?;
-            if is_over || !look.received.is_empty() {
-                return Ok(look.received);
+            let is_over = Instant::now() >= deadline;
+            let polled = self.poll(subscription, &locks, max_events, seen, is_over).await?;
+            if is_over || !polled.received.is_empty() {
+                return Ok(polled.received);
             }
-            seen = look.after.unwrap_or(seen);
+            seen = polled.after.unwrap_or(seen);
             // The sender lives as long as the program.
             let more = async { drop(last.wait_for(|last| *last > seen).await) };
-            let wake = until.min(Instant::now() + look.wait.min(LOOK));
+            let wake = deadline.min(Instant::now() + polled.wait.min(POLL_INTERVAL));
             tokio::select! {
-                () = more, if look.after.is_some() => {}
+                () = more, if polled.after.is_some() => {}
                 () = sleep_until(wake) => {}
             }
         }
@@ -165,106 +165,106 @@ impl Pull {
     }
 
     /// Looks for events once. Up to `seen`, there are no new ones. `is_last`: the consumer does not wait any longer.
-    async fn look(
+    async fn poll(
         &self,
-        subscription: &Subscription,
-        turn: &Turn,
-        most: usize,
+        subscription: &PullSubscription,
+        locks: &SinkLocks,
+        max_events: usize,
         seen: Seq,
         is_last: bool,
-    ) -> Result<Look, PullError> {
+    ) -> Result<PollResult, PullError> {
         if !subscription.sink.enabled {
-            return Ok(Look { received: Vec::new(), after: None, wait: LOOK });
+            return Ok(PollResult { received: Vec::new(), after: None, wait: POLL_INTERVAL });
         }
-        let _changing = timeout(TURN, turn.changing.lock()).await.map_err(|_| Unavailable::Timeout)?;
-        for _ in 0..CONFLICTS {
-            let Stored { entry, mut cursor } = subscription.stored();
+        let _changing = timeout(CURSOR_LOCK_TIMEOUT, locks.changing.lock()).await.map_err(|_| ClusterError::Timeout)?;
+        for _ in 0..MAX_CONFLICT_RETRIES {
+            let StoredCursor { entry, mut cursor } = subscription.load_cursor();
             let now = subscription.now();
             let before = cursor.clone();
             cursor.position.after = cursor.position.after.max(seen.0);
-            let mut received = self.again(subscription, &mut cursor, most, now).await?;
-            self.add_new(subscription, &mut cursor, &mut received, most, now).await?;
+            let mut received = self.redeliver_due(subscription, &mut cursor, max_events, now).await?;
+            self.deliver_new(subscription, &mut cursor, &mut received, max_events, now).await?;
             let moved = cursor.position.after - before.position.after;
             let is_changed = cursor.deliveries != before.deliveries;
-            if (is_changed || moved >= SAVE || is_last && moved > 0) && !subscription.store(entry, &cursor).await? {
+            if (is_changed || moved >= SAVE_INTERVAL_EVENTS || is_last && moved > 0) && !subscription.store_cursor(entry, &cursor).await? {
                 continue;
             }
             let after = cursor.has_room().then_some(Seq(cursor.position.after));
-            let wait = cursor.next_due().map_or(LOOK, |due| Duration::from_millis(due.since(now)));
-            return Ok(Look { received, after, wait });
+            let wait = cursor.next_due().map_or(POLL_INTERVAL, |due| Duration::from_millis(due.since(now)));
+            return Ok(PollResult { received, after, wait });
         }
-        Err(Unavailable::Timeout.into())
+        Err(ClusterError::Timeout.into())
     }
 
     /// Events whose lock has expired, or that were released, are received again. Those that nobody acknowledges are given
     /// up at some time.
-    async fn again(
+    async fn redeliver_due(
         &self,
-        subscription: &Subscription,
-        cursor: &mut Cursor,
-        most: usize,
+        subscription: &PullSubscription,
+        cursor: &mut PullCursor,
+        max_events: usize,
         now: LogTime,
-    ) -> Result<Vec<Received>, PullError> {
-        let mut old = Vec::new();
+    ) -> Result<Vec<ReceivedEvent>, PullError> {
+        let mut exhausted = Vec::new();
         let mut due = Vec::new();
-        for delivery in cursor.due(now) {
+        for delivery in cursor.due_deliveries(now) {
             let seq = Seq(delivery.seq);
-            let is_old = delivery.count > 0 && now.since(delivery.first()) >= self.expiry;
-            if subscription.is_dead(seq) {
+            let is_expired = delivery.count > 0 && now.since(delivery.first_received_at()) >= self.expiry_ms;
+            if subscription.is_dead_letter(seq) {
                 // It was given up, but the node died before it had stored the cursor.
                 cursor.settle(seq);
-            } else if is_old || delivery.count >= self.attempts {
-                old.push(delivery);
+            } else if is_expired || delivery.count >= self.max_attempts {
+                exhausted.push(delivery);
             } else {
                 due.push(seq);
             }
         }
-        let given_up = subscription.give_up(&old, "nobody has acknowledged it", self.most_dead).await?;
-        given_up.iter().for_each(|seq| cursor.settle(*seq));
+        let dead_lettered = subscription.dead_letter(&exhausted, "nobody has acknowledged it", self.max_dead_letters).await?;
+        dead_lettered.iter().for_each(|seq| cursor.settle(*seq));
         // There is no room for more dead letters, so the others are received again.
-        due.extend(old.iter().map(|delivery| Seq(delivery.seq)).filter(|seq| !given_up.contains(seq)));
+        due.extend(exhausted.iter().map(|delivery| Seq(delivery.seq)).filter(|seq| !dead_lettered.contains(seq)));
         due.sort_unstable();
         let mut received = Vec::new();
-        for seq in due.into_iter().take(most) {
-            if let Some(record) = subscription.event(seq).await? {
-                received.push(self.lock(cursor, record, now));
+        for seq in due.into_iter().take(max_events) {
+            if let Some(record) = subscription.read_event(seq).await? {
+                received.push(self.lock_event(cursor, record, now));
             } else {
-                subscription.misses(cursor, 1);
+                subscription.record_missed(cursor, 1);
                 cursor.settle(seq);
             }
         }
         Ok(received)
     }
 
-    fn lock(&self, cursor: &mut Cursor, record: Arc<Recorded>, now: LogTime) -> Received {
-        let delivery = cursor.receive(record.event.seq(), now, self.lock);
-        Received { token: delivery.token(), count: delivery.count, record }
+    fn lock_event(&self, cursor: &mut PullCursor, record: Arc<RecordedEvent>, now: LogTime) -> ReceivedEvent {
+        let delivery = cursor.receive(record.event.seq(), now, self.visibility_timeout_ms);
+        ReceivedEvent { lock_token: delivery.lock_token(), delivery_count: delivery.count, record }
     }
 
     /// New events are received from the log.
-    async fn add_new(
+    async fn deliver_new(
         &self,
-        subscription: &Subscription,
-        cursor: &mut Cursor,
-        received: &mut Vec<Received>,
-        most: usize,
+        subscription: &PullSubscription,
+        cursor: &mut PullCursor,
+        received: &mut Vec<ReceivedEvent>,
+        max_events: usize,
         now: LogTime,
     ) -> Result<(), PullError> {
         let after = Seq(cursor.position.after);
-        let has_room = |cursor: &Cursor, received: &Vec<Received>| received.len() < most && cursor.has_room();
+        let has_room = |cursor: &PullCursor, received: &Vec<ReceivedEvent>| received.len() < max_events && cursor.has_room();
         if !has_room(cursor, received) || subscription.cluster.events().last() <= after {
             return Ok(());
         }
-        let records = events::read(&subscription.cluster, after.0, PAGE).await?;
+        let records = events::read(&subscription.cluster, after.0, PAGE_SIZE).await?;
         let first = records.first().map_or(after.next(), |record| record.event.seq());
-        subscription.misses(cursor, first.0.saturating_sub(after.next().0));
+        subscription.record_missed(cursor, first.0.saturating_sub(after.next().0));
         for record in records {
             if !has_room(cursor, received) {
                 break;
             }
             cursor.position.after = record.event.seq;
-            if subscription.sink.wants(&record.event) {
-                received.push(self.lock(cursor, record, now));
+            if subscription.sink.matches_filters(&record.event) {
+                received.push(self.lock_event(cursor, record, now));
             }
         }
         Ok(())
@@ -276,62 +276,62 @@ impl Pull {
     /// [`PullError`]: the consumer can try again.
     pub async fn settle(
         &self,
-        subscription: &Subscription,
+        subscription: &PullSubscription,
         tokens: &[String],
-        step: Step,
-    ) -> Result<Settled, PullError> {
-        let turn = self.turn(subscription);
-        let _changing = timeout(TURN, turn.changing.lock()).await.map_err(|_| Unavailable::Timeout)?;
-        for _ in 0..CONFLICTS {
-            let Stored { entry, mut cursor } = subscription.stored();
-            let settled = self.apply(subscription, &mut cursor, tokens, step).await?;
-            if step == Step::Acknowledge {
+        action: SettleAction,
+    ) -> Result<SettleResult, PullError> {
+        let locks = self.locks_for(subscription);
+        let _changing = timeout(CURSOR_LOCK_TIMEOUT, locks.changing.lock()).await.map_err(|_| ClusterError::Timeout)?;
+        for _ in 0..MAX_CONFLICT_RETRIES {
+            let StoredCursor { entry, mut cursor } = subscription.load_cursor();
+            let settled = self.apply_action(subscription, &mut cursor, tokens, action).await?;
+            if action == SettleAction::Acknowledge {
                 cursor.position.delivered += settled.succeeded.len() as u64;
             }
-            if settled.succeeded.is_empty() || subscription.store(entry, &cursor).await? {
-                if step == Step::Acknowledge {
+            if settled.succeeded.is_empty() || subscription.store_cursor(entry, &cursor).await? {
+                if action == SettleAction::Acknowledge {
                     table::SINK_EVENTS.counter(&[&subscription.name]).increment(settled.succeeded.len() as u64);
                 }
                 return Ok(settled);
             }
         }
-        Err(Unavailable::Timeout.into())
+        Err(ClusterError::Timeout.into())
     }
 
-    async fn apply(
+    async fn apply_action(
         &self,
-        subscription: &Subscription,
-        cursor: &mut Cursor,
+        subscription: &PullSubscription,
+        cursor: &mut PullCursor,
         tokens: &[String],
-        step: Step,
-    ) -> Result<Settled, PullError> {
+        action: SettleAction,
+    ) -> Result<SettleResult, PullError> {
         let now = subscription.now();
-        let mut settled = Settled::default();
+        let mut settled = SettleResult::default();
         let mut done = Vec::new();
         for token in tokens {
-            let Some(delivery) = cursor.locked(token, now) else {
-                settled.failed.push((token.clone(), Failure::Lost));
+            let Some(delivery) = cursor.find_locked(token, now) else {
+                settled.failed.push((token.clone(), SettleFailure::LockLost));
                 continue;
             };
-            match step {
-                Step::Renew => delivery.until = now.after(self.lock).0,
-                Step::Release(delay) => (delivery.released, delivery.until) = (true, now.after(delay).0),
-                Step::Acknowledge | Step::Reject => done.push(delivery.clone()),
+            match action {
+                SettleAction::Renew => delivery.until = now.after(self.visibility_timeout_ms).0,
+                SettleAction::Release(delay) => (delivery.released, delivery.until) = (true, now.after(delay).0),
+                SettleAction::Acknowledge | SettleAction::Reject => done.push(delivery.clone()),
             }
             settled.succeeded.push(token.clone());
         }
         // What is stored of an event changes before the cursor does: if this node dies in between, the event is not
         // received again.
-        if step == Step::Reject {
-            let given_up = subscription.give_up(&done, "the consumer has rejected it", self.most_dead).await?;
-            let (dead, kept) = done.into_iter().partition(|delivery| given_up.contains(&Seq(delivery.seq)));
+        if action == SettleAction::Reject {
+            let dead_lettered = subscription.dead_letter(&done, "the consumer has rejected it", self.max_dead_letters).await?;
+            let (dead, still_locked) = done.into_iter().partition(|delivery| dead_lettered.contains(&Seq(delivery.seq)));
             done = dead;
-            for token in kept.iter().map(cursor::Delivery::token) {
+            for token in still_locked.iter().map(cursor::PullDelivery::lock_token) {
                 settled.succeeded.retain(|other| *other != token);
-                settled.failed.push((token, Failure::NoRoom));
+                settled.failed.push((token, SettleFailure::DeadLettersFull));
             }
         } else {
-            subscription.remove_letters(&done).await?;
+            subscription.remove_stored_items(&done).await?;
         }
         done.iter().for_each(|delivery| cursor.settle(Seq(delivery.seq)));
         Ok(settled)

@@ -4,20 +4,20 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use ring::hmac;
 
-const PREFIX: &str = "whsec_";
+const SECRET_PREFIX: &str = "whsec_";
 /// How many bytes a key has [Standard Webhooks, signature scheme]. Other text that happens to be base64 is none.
-const KEY: std::ops::RangeInclusive<usize> = 24..=64;
+const KEY_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
 
 /// The keys that sign each request. A secret without the prefix that could be base64 has two, as it may also be plain
 /// text: receivers accept a request if one of its signatures is right. The text comes first, for those that only look at
 /// the first signature.
-pub(super) fn keys(secret: &str) -> Vec<hmac::Key> {
+pub(super) fn signing_keys(secret: &str) -> Vec<hmac::Key> {
     let decoded = |text: &str| BASE64_STANDARD.decode(text).ok();
     let key = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
-    if let Some(bytes) = secret.strip_prefix(PREFIX).and_then(decoded) {
+    if let Some(bytes) = secret.strip_prefix(SECRET_PREFIX).and_then(decoded) {
         return vec![key(&bytes)];
     }
-    let encoded = decoded(secret).filter(|bytes| KEY.contains(&bytes.len()));
+    let encoded = decoded(secret).filter(|bytes| KEY_BYTES.contains(&bytes.len()));
     [key(secret.as_bytes())].into_iter().chain(encoded.map(|bytes| key(&bytes))).collect()
 }
 
@@ -26,9 +26,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_signs_the_same_with_its_prefix_and_without() {
+    fn secret_signs_the_same_with_and_without_prefix() {
         let signatures = |secret: &str| {
-            let signed = keys(secret).into_iter().map(|key| hmac::sign(&key, b"text").as_ref().to_vec());
+            let signed = signing_keys(secret).into_iter().map(|key| hmac::sign(&key, b"text").as_ref().to_vec());
             signed.collect::<Vec<_>>()
         };
         let by = |key: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), b"text").as_ref().to_vec();

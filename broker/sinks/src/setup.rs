@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rollcall_cluster::{Cluster, Refused, Unavailable};
+use rollcall_cluster::{Cluster, OperationError, ClusterError};
 use rollcall_config::{self as config, Config};
 use rollcall_core::node::JoinedNode;
 use rollcall_core::plugin::StatusFormat;
@@ -13,134 +13,134 @@ use rollcall_core::system_topics::SystemTopics;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::Message;
 
-use super::bridge::{Bridge, LocalEnd, Remote};
-use super::cloudevents::Source;
-use super::definition::{Kind, Sink};
-use super::destination::{Attempt, Batching, Destination, within};
-use super::file::File;
-use super::format::Format;
-use super::inbox::Inbox;
-use super::journal::Journal;
+use super::bridge::{BridgeDestination, LocalEndpoint, RemoteBroker};
+use super::cloudevents::CloudEventSource;
+use super::definition::{SinkKind, Sink};
+use super::destination::{SendAttempt, BatchLimits, Destination, with_timeout};
+use super::file::FileDestination;
+use super::format::RecordFormatter;
+use super::inbox::InboxBacklog;
+use super::journal::SinkJournal;
 #[cfg(feature = "kafka")]
-use super::kafka::{Consumer, Producer, Publisher, Topics};
-use super::log::Log;
+use super::kafka::{KafkaBacklog, KafkaDestination, KafkaSourcePublisher, SourceTopics};
+use super::log::EventLogBacklog;
 use super::messages;
-use super::outcome::{Outcome, SharedIntake};
-use super::permission::Asker;
+use super::outcome::{SendOutcome, SharedIngressStatus};
+use super::permission::WebhookValidator;
 #[cfg(feature = "postgres")]
-use super::postgres::Postgres;
-use super::queue::{Item, Queue, RetryPolicy};
-use super::record::Record;
-use super::topic::Topic;
-use super::webhook::Webhook;
-use super::worker::{Backlog, Parts, Stop, Worker};
+use super::postgres::PostgresDestination;
+use super::queue::{BacklogItem, DeliveryQueue, SinkRetryPolicy};
+use super::record::SinkRecord;
+use super::topic::TopicDestination;
+use super::webhook::WebhookDestination;
+use super::worker::{SinkBacklog, WorkerParts, StopSignal, SinkWorker};
 
 /// By how many percent a retry may be later than `sinks.retry` says.
-const JITTER: u64 = 10;
+const RETRY_JITTER_PERCENT: u64 = 10;
 
 /// What all sinks of a node share.
-pub struct Setup {
+pub struct SinkFactory {
     pub cluster: Cluster,
     router: Arc<Router>,
     system_topics: Arc<SystemTopics>,
-    config: config::Sinks,
+    config: config::SinksSection,
     directory: PathBuf,
     /// The name under which this cluster asks webhooks for permission.
     origin: String,
     /// The URL of this node's HTTP interface.
-    url: String,
-    events: config::Events,
+    base_url: String,
+    events: config::EventsSection,
     status: Option<Arc<dyn StatusFormat>>,
     /// For messages that wait in memory.
     limits: MailboxLimits,
     /// Bytes that a message from outside may have: as many as some listener accepts.
-    largest: usize,
+    max_payload_bytes: usize,
 }
 
 /// A sink whose definition is good. Nothing is connected yet.
-pub enum Plan {
+pub enum SinkPlan {
     /// It gets events or messages.
-    Send(Target),
-    Bridge(Box<Remote>),
+    Send(SendTarget),
+    Bridge(Box<RemoteBroker>),
     #[cfg(feature = "kafka")]
-    KafkaSource(Box<Topics>, Target),
+    KafkaSource(Box<SourceTopics>, SendTarget),
     /// Consumers ask for what is in it.
     Pull,
 }
 
 /// A destination, and what must agree before anything is sent to it.
-pub struct Target {
+pub struct SendTarget {
     destination: Arc<dyn Destination>,
     /// Only webhooks are asked for permission.
-    asker: Option<Asker>,
+    validator: Option<WebhookValidator>,
 }
 
-impl Target {
+impl SendTarget {
     fn new(destination: impl Destination) -> Self {
-        Target { destination: Arc::new(destination), asker: None }
+        SendTarget { destination: Arc::new(destination), validator: None }
     }
 }
 
-impl Setup {
-    pub fn new(config: &Config, node: &JoinedNode<'_>, url: String, status: Option<Arc<dyn StatusFormat>>) -> Self {
-        Setup {
+impl SinkFactory {
+    pub fn new(config: &Config, node: &JoinedNode<'_>, base_url: String, status: Option<Arc<dyn StatusFormat>>) -> Self {
+        SinkFactory {
             cluster: node.cluster.clone(),
             router: node.router.clone(),
             system_topics: node.system_topics.clone(),
             config: config.sinks.clone(),
             directory: config.sinks.directory.clone().unwrap_or_else(|| config.node.data_dir.join("sinks")),
             origin: config.cluster.name.clone(),
-            url,
+            base_url,
             status,
             events: config.events.clone(),
-            limits: MailboxLimits { messages: config.inbox.max_messages, bytes: config.inbox.max_bytes as usize },
-            largest: config.listeners.values().map(|listener| listener.max_packet as usize).max().unwrap_or_default(),
+            limits: MailboxLimits { max_messages: config.inbox.max_messages, max_bytes: config.inbox.max_bytes as usize },
+            max_payload_bytes: config.listeners.values().map(|listener| listener.max_packet_size as usize).max().unwrap_or_default(),
         }
     }
 
     /// # Errors
     /// What is wrong with the sink's addresses, certificates or templates.
-    pub fn plan(&self, name: &str, sink: &Sink) -> Result<Plan, String> {
-        let format = self.format(sink);
+    pub fn plan(&self, name: &str, sink: &Sink) -> Result<SinkPlan, String> {
+        let format = self.formatter(sink);
         let router = self.router.clone();
         let config = &self.config;
         Ok(match sink.r#type {
-            Kind::Webhook => {
-                let webhook = Arc::new(Webhook::new(name, format, &self.origin, config.timeout));
-                let asker = Asker::new(&self.cluster, name, &webhook, &self.url);
-                Plan::Send(Target { destination: webhook, asker: Some(asker) })
+            SinkKind::Webhook => {
+                let webhook = Arc::new(WebhookDestination::new(name, format, &self.origin, config.timeout));
+                let validator = WebhookValidator::new(&self.cluster, name, &webhook, &self.base_url);
+                SinkPlan::Send(SendTarget { destination: webhook, validator: Some(validator) })
             }
-            Kind::Topic => Plan::Send(Target::new(Topic { format, router })),
-            Kind::File => {
+            SinkKind::Topic => SinkPlan::Send(SendTarget::new(TopicDestination { format, router })),
+            SinkKind::File => {
                 let path = self.directory.join(format!("{name}.ndjson"));
-                Plan::Send(Target::new(File::new(path, config.file_size, config.files, format)))
+                SinkPlan::Send(SendTarget::new(FileDestination::new(path, config.max_file_size, config.max_files, format)))
             }
-            Kind::Bridge => Plan::Bridge(Remote::new(name, sink, self.cluster_id())?.into()),
-            Kind::Pull => Plan::Pull,
+            SinkKind::Bridge => SinkPlan::Bridge(RemoteBroker::new(name, sink, self.cluster_id())?.into()),
+            SinkKind::Pull => SinkPlan::Pull,
             #[cfg(feature = "kafka")]
-            Kind::Kafka => Plan::Send(Target::new(Producer::new(format)?)),
+            SinkKind::Kafka => SinkPlan::Send(SendTarget::new(KafkaDestination::new(format)?)),
             #[cfg(feature = "kafka")]
-            Kind::KafkaSource => {
-                let publisher = Publisher::new(messages::session_of(name), sink, router, self.largest)?;
+            SinkKind::KafkaSource => {
+                let publisher = KafkaSourcePublisher::new(messages::sink_client_id(name), sink, router, self.max_payload_bytes)?;
                 let default_group = format!("rollcall-{}-{name}", self.origin);
-                Plan::KafkaSource(Topics::new(sink, default_group)?.into(), Target::new(publisher))
+                SinkPlan::KafkaSource(SourceTopics::new(sink, default_group)?.into(), SendTarget::new(publisher))
             }
             #[cfg(not(feature = "kafka"))]
-            Kind::Kafka | Kind::KafkaSource => return Err("this program was built without the feature kafka".into()),
+            SinkKind::Kafka | SinkKind::KafkaSource => return Err("this program was built without the feature kafka".into()),
             #[cfg(feature = "postgres")]
-            Kind::Postgres => Plan::Send(Target::new(Postgres::new(sink)?)),
+            SinkKind::Postgres => SinkPlan::Send(SendTarget::new(PostgresDestination::new(sink)?)),
             #[cfg(not(feature = "postgres"))]
-            Kind::Postgres => return Err("this program was built without the feature postgres".into()),
+            SinkKind::Postgres => return Err("this program was built without the feature postgres".into()),
         })
     }
 
     /// From now on, the messages for this sink wait for it, whether it runs or not.
     ///
     /// # Errors
-    /// [`Unavailable`]
-    pub async fn subscribe(&self, name: &str, sink: &Sink) -> Result<(), Unavailable> {
+    /// [`ClusterError`]
+    pub async fn subscribe(&self, name: &str, sink: &Sink) -> Result<(), ClusterError> {
         if !messages::is_subscribed(&self.cluster, name, sink) {
-            messages::open(&self.cluster, &self.router, self.limits, name, sink).await?;
+            messages::open_session(&self.cluster, &self.router, self.limits, name, sink).await?;
         }
         Ok(())
     }
@@ -151,49 +151,49 @@ impl Setup {
         &self,
         name: &str,
         sink: &Sink,
-        plan: Plan,
-        journal: Journal,
-        stop: Stop,
-    ) -> Result<(), Refused> {
-        let format = self.format(sink);
-        let intake = SharedIntake::default();
-        let open = || messages::open(&self.cluster, &self.router, self.limits, name, sink);
-        let (session, reader, destination, intake) = match plan {
-            Plan::Pull => return Ok(()),
+        plan: SinkPlan,
+        journal: SinkJournal,
+        stop: StopSignal,
+    ) -> Result<(), OperationError> {
+        let format = self.formatter(sink);
+        let ingress = SharedIngressStatus::default();
+        let open = || messages::open_session(&self.cluster, &self.router, self.limits, name, sink);
+        let (session, reader, destination, ingress) = match plan {
+            SinkPlan::Pull => return Ok(()),
             #[cfg(feature = "kafka")]
-            Plan::KafkaSource(topics, destination) => {
-                let mut queue = self.queue(sink, Seq(0));
-                let consumer = Consumer::start(*topics, format, intake.clone(), &mut queue, &journal);
-                return self.worker(consumer, queue, journal, destination, Some(intake)).run(stop).await;
+            SinkPlan::KafkaSource(topics, destination) => {
+                let mut queue = self.new_queue(sink, Seq(0));
+                let consumer = KafkaBacklog::start(*topics, format, ingress.clone(), &mut queue, &journal);
+                return self.new_worker(consumer, queue, journal, destination, Some(ingress)).run(stop).await;
             }
-            Plan::Send(destination) if sink.gets_events() => {
-                let mut queue = self.queue(sink, Seq(journal.position.after));
-                let log = Log::open(format, self.cluster.clone(), &mut queue, &journal);
-                return self.worker(log, queue, journal, destination, None).run(stop).await;
+            SinkPlan::Send(destination) if sink.receives_events() => {
+                let mut queue = self.new_queue(sink, Seq(journal.position.after));
+                let log = EventLogBacklog::open(format, self.cluster.clone(), &mut queue, &journal);
+                return self.new_worker(log, queue, journal, destination, None).run(stop).await;
             }
-            Plan::Send(destination) => {
+            SinkPlan::Send(destination) => {
                 let (session, reader) = open().await?;
                 (session, reader, destination, None)
             }
-            Plan::Bridge(remote) => {
+            SinkPlan::Bridge(remote) => {
                 let (session, reader) = open().await?;
-                let local = LocalEnd {
+                let local = LocalEndpoint {
                     cluster: &self.cluster,
                     router: &self.router,
                     system_topics: &self.system_topics,
                     session: &session,
                     reader: &reader,
                     position: &journal.position,
-                    max_payload_bytes: self.largest,
+                    max_payload_bytes: self.max_payload_bytes,
                 };
-                let bridge = Bridge::start(*remote, &local, intake.clone());
-                (session, reader, Target::new(bridge), Some(intake))
+                let bridge = BridgeDestination::start(*remote, &local, ingress.clone());
+                (session, reader, SendTarget::new(bridge), Some(ingress))
             }
         };
-        let mut inbox = Inbox::new(self.cluster.clone(), format, session, reader);
-        let mut queue = self.queue(sink, Seq(0));
+        let mut inbox = InboxBacklog::new(self.cluster.clone(), format, session, reader);
+        let mut queue = self.new_queue(sink, Seq(0));
         inbox.restore(&mut queue, &journal).await?;
-        self.worker(inbox, queue, journal, destination, intake).run(stop).await
+        self.new_worker(inbox, queue, journal, destination, ingress).run(stop).await
     }
 
     /// Sends one message from this node, past all that waits. A Kafka source only looks whether it can reach its topics.
@@ -201,69 +201,69 @@ impl Setup {
     /// # Errors
     /// Why it did not arrive.
     pub async fn test(&self, name: &str, sink: &Sink, message: Message) -> Result<(), String> {
-        let record = Arc::new(Record::live(message.into()));
+        let record = Arc::new(SinkRecord::without_position(message.into()));
         let limit = self.config.timeout;
         let failure = match self.plan(name, sink)? {
-            Plan::Pull => return Err("nothing is sent to a sink of type pull: its consumers ask".into()),
+            SinkPlan::Pull => return Err("nothing is sent to a sink of type pull: its consumers ask".into()),
             #[cfg(feature = "kafka")]
-            Plan::KafkaSource(topics, _) => within(limit, topics.test()).await.err(),
-            Plan::Bridge(remote) => within(limit, Bridge::test(*remote, record)).await.err(),
-            Plan::Send(Target { destination, asker }) => {
-                if let Some(asker) = asker {
-                    asker.ask().await.map_err(|error| error.to_string())?.map_err(|refusal| refusal.why)?;
+            SinkPlan::KafkaSource(topics, _) => with_timeout(limit, topics.test()).await.err(),
+            SinkPlan::Bridge(remote) => with_timeout(limit, BridgeDestination::test(*remote, record)).await.err(),
+            SinkPlan::Send(SendTarget { destination, validator }) => {
+                if let Some(validator) = validator {
+                    validator.request_permission().await.map_err(|error| error.to_string())?.map_err(|refusal| refusal.reason)?;
                 }
-                Some(destination.send(Attempt { records: vec![record], earlier_attempts: 0, timeout: limit }).await)
+                Some(destination.send(SendAttempt { records: vec![record], earlier_attempts: 0, timeout: limit }).await)
             }
         };
-        failure.as_ref().and_then(Outcome::error).map_or(Ok(()), |why| Err(why.to_owned()))
+        failure.as_ref().and_then(SendOutcome::error).map_or(Ok(()), |reason| Err(reason.to_owned()))
     }
 
     fn cluster_id(&self) -> u64 {
         self.cluster.roster().cluster_id()
     }
 
-    fn format(&self, sink: &Sink) -> Format {
-        let source = Source::new(self.events.source.as_deref(), &self.origin, self.cluster_id(), self.events.node);
-        Format { sink: sink.clone(), source: source.into(), status: self.status.clone() }
+    fn formatter(&self, sink: &Sink) -> RecordFormatter {
+        let source = CloudEventSource::new(self.events.source.as_deref(), &self.origin, self.cluster_id(), self.events.node_format);
+        RecordFormatter { sink: sink.clone(), source: source.into(), status: self.status.clone() }
     }
 
-    fn queue<T: Item>(&self, sink: &Sink, after: Seq) -> Queue<T> {
-        let policy = RetryPolicy {
-            retry: self.config.retry.iter().map(|wait| wait.as_millis() as u64).collect(),
-            jitter: JITTER,
-            attempts: self.config.attempts,
-            expiry: self.config.expiry.as_millis() as u64,
-            window: self.config.window,
-            bytes: self.limits.bytes,
+    fn new_queue<T: BacklogItem>(&self, sink: &Sink, after: Seq) -> DeliveryQueue<T> {
+        let policy = SinkRetryPolicy {
+            delays_ms: self.config.retry_delays.iter().map(|wait| wait.as_millis() as u64).collect(),
+            jitter_percent: RETRY_JITTER_PERCENT,
+            max_attempts: self.config.max_attempts,
+            expiry_ms: self.config.max_retry_duration.as_millis() as u64,
+            max_items: self.config.max_inflight,
+            max_bytes: self.limits.max_bytes,
             keeps_total_order: false,
         };
-        Queue::new(if sink.r#type.keeps_total_order() { policy.with_total_order() } else { policy }, after)
+        DeliveryQueue::new(if sink.r#type.keeps_total_order() { policy.with_total_order() } else { policy }, after)
     }
 
-    fn worker<B: Backlog>(
+    fn new_worker<B: SinkBacklog>(
         &self,
         backlog: B,
-        queue: Queue<B::Item>,
-        journal: Journal,
-        target: Target,
-        intake: Option<SharedIntake>,
-    ) -> Worker<B> {
-        let config::Sinks { timeout, dead_letters: most_dead, .. } = self.config;
-        let Target { destination, asker } = target;
-        let Batching { max_concurrent: at_once, max_records: together, linger: pace } =
-            destination.batching(&self.config);
-        Worker::new(Parts {
+        queue: DeliveryQueue<B::Item>,
+        journal: SinkJournal,
+        target: SendTarget,
+        ingress: Option<SharedIngressStatus>,
+    ) -> SinkWorker<B> {
+        let config::SinksSection { timeout, max_dead_letters, .. } = self.config;
+        let SendTarget { destination, validator } = target;
+        let BatchLimits { max_concurrent: max_concurrent_requests, max_records: max_batch_size, linger: min_request_interval } =
+            destination.batch_limits(&self.config);
+        SinkWorker::new(WorkerParts {
             backlog,
             queue,
             journal,
             destination,
-            asker,
-            intake,
-            at_once,
-            together,
-            pace,
+            validator,
+            ingress,
+            max_concurrent_requests,
+            max_batch_size,
+            min_request_interval,
             timeout,
-            most_dead,
+            max_dead_letters,
         })
     }
 }

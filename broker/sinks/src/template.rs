@@ -6,17 +6,17 @@ use std::num::NonZeroUsize;
 
 use serde_json::value::RawValue;
 
-use super::cloudevents::rfc3339;
-use super::record::Record;
+use super::cloudevents::format_rfc3339;
+use super::record::SinkRecord;
 
-const VARIABLES: &str = "${Id}, ${Position}, ${Time}, ${ClientId}, ${Key}, ${QoS}, ${Retain}, ${Topic}, ${Topic.1}, \
+const KNOWN_VARIABLES: &str = "${Id}, ${Position}, ${Time}, ${ClientId}, ${Key}, ${QoS}, ${Retain}, ${Topic}, ${Topic.1}, \
                          ${Payload}, ${Payload.FIELD} and ${Property.NAME}";
 
 #[derive(Clone, Debug)]
-pub struct Template(Vec<Part>);
+pub struct RecordTemplate(Vec<TemplatePart>);
 
 #[derive(Clone, Debug)]
-enum Part {
+enum TemplatePart {
     Text(String),
     Id,
     Position,
@@ -26,14 +26,14 @@ enum Part {
     Retain,
     Topic,
     /// Counted from 0.
-    Level(usize),
+    TopicLevel(usize),
     Payload,
     /// A path into a JSON payload, with dots between its steps.
-    Field(String),
+    PayloadField(String),
     Property(String),
 }
 
-impl Template {
+impl RecordTemplate {
     /// # Errors
     /// What is wrong with it.
     pub fn new(text: &str) -> Result<Self, String> {
@@ -41,26 +41,26 @@ impl Template {
         let mut rest = text;
         while let Some((before, variable)) = rest.split_once("${") {
             let (name, after) = variable.split_once('}').ok_or_else(|| format!("{text:?} lacks a closing brace"))?;
-            let part = Part::named(name).ok_or_else(|| format!("${{{name}}} is none of {VARIABLES}"))?;
-            parts.extend([Part::Text(before.into()), part]);
+            let part = TemplatePart::from_variable(name).ok_or_else(|| format!("${{{name}}} is none of {KNOWN_VARIABLES}"))?;
+            parts.extend([TemplatePart::Text(before.into()), part]);
             rest = after;
         }
-        parts.push(Part::Text(rest.into()));
-        parts.retain(|part| !matches!(part, Part::Text(text) if text.is_empty()));
-        Ok(Template(parts))
+        parts.push(TemplatePart::Text(rest.into()));
+        parts.retain(|part| !matches!(part, TemplatePart::Text(text) if text.is_empty()));
+        Ok(RecordTemplate(parts))
     }
 
     pub fn has_variables(&self) -> bool {
-        self.0.iter().any(|part| !matches!(part, Part::Text(_)))
+        self.0.iter().any(|part| !matches!(part, TemplatePart::Text(_)))
     }
 
     /// The text with an `x` for each variable.
     pub fn example(&self) -> String {
-        self.0.iter().map(|part| if let Part::Text(text) = part { text } else { "x" }).collect()
+        self.0.iter().map(|part| if let TemplatePart::Text(text) = part { text } else { "x" }).collect()
     }
 
     /// `None` if the record has no value for one of the variables.
-    pub fn fill<'a>(&'a self, record: &'a Record) -> Option<Cow<'a, [u8]>> {
+    pub fn render<'a>(&'a self, record: &'a SinkRecord) -> Option<Cow<'a, [u8]>> {
         if let [only] = &self.0[..] {
             return only.value(record);
         }
@@ -69,42 +69,42 @@ impl Template {
     }
 }
 
-impl Part {
-    fn named(name: &str) -> Option<Part> {
+impl TemplatePart {
+    fn from_variable(name: &str) -> Option<TemplatePart> {
         let (name, detail) = name.split_once('.').map_or((name, None), |(name, detail)| (name, Some(detail)));
         Some(match (name, detail) {
             (_, Some("")) => return None,
-            ("Id", None) => Part::Id,
-            ("Position", None) => Part::Position,
-            ("Time", None) => Part::Time,
+            ("Id", None) => TemplatePart::Id,
+            ("Position", None) => TemplatePart::Position,
+            ("Time", None) => TemplatePart::Time,
             // A record from Kafka has its key where others have their publisher.
-            ("ClientId" | "Key", None) => Part::ClientId,
-            ("QoS", None) => Part::QoS,
-            ("Retain", None) => Part::Retain,
-            ("Topic", None) => Part::Topic,
-            ("Topic", Some(level)) => Part::Level(level.parse::<NonZeroUsize>().ok()?.get() - 1),
-            ("Payload", None) => Part::Payload,
-            ("Payload", Some(path)) => Part::Field(path.into()),
-            ("Property", Some(name)) => Part::Property(name.into()),
+            ("ClientId" | "Key", None) => TemplatePart::ClientId,
+            ("QoS", None) => TemplatePart::QoS,
+            ("Retain", None) => TemplatePart::Retain,
+            ("Topic", None) => TemplatePart::Topic,
+            ("Topic", Some(level)) => TemplatePart::TopicLevel(level.parse::<NonZeroUsize>().ok()?.get() - 1),
+            ("Payload", None) => TemplatePart::Payload,
+            ("Payload", Some(path)) => TemplatePart::PayloadField(path.into()),
+            ("Property", Some(name)) => TemplatePart::Property(name.into()),
             _ => return None,
         })
     }
 
-    fn value<'a>(&'a self, record: &'a Record) -> Option<Cow<'a, [u8]>> {
+    fn value<'a>(&'a self, record: &'a SinkRecord) -> Option<Cow<'a, [u8]>> {
         let message = &*record.message;
         let text: Cow<'a, str> = match self {
-            Part::Text(text) => text.into(),
-            Part::Id => record.id.as_str().into(),
-            Part::Position => record.position?.to_string().into(),
-            Part::Time => rfc3339(record.time).into(),
-            Part::ClientId => (&*message.publisher).into(),
-            Part::QoS => (message.qos as u8).to_string().into(),
-            Part::Retain => message.retain.to_string().into(),
-            Part::Topic => (&*message.topic).into(),
-            Part::Level(level) => message.topic.split('/').nth(*level)?.into(),
-            Part::Payload => return Some(Cow::Borrowed(&message.payload)),
-            Part::Field(path) => field(&message.payload, path)?,
-            Part::Property(name) => record.property(name)?.into(),
+            TemplatePart::Text(text) => text.into(),
+            TemplatePart::Id => record.id.as_str().into(),
+            TemplatePart::Position => record.position?.to_string().into(),
+            TemplatePart::Time => format_rfc3339(record.timestamp_ms).into(),
+            TemplatePart::ClientId => (&*message.publisher).into(),
+            TemplatePart::QoS => (message.qos as u8).to_string().into(),
+            TemplatePart::Retain => message.retain.to_string().into(),
+            TemplatePart::Topic => (&*message.topic).into(),
+            TemplatePart::TopicLevel(level) => message.topic.split('/').nth(*level)?.into(),
+            TemplatePart::Payload => return Some(Cow::Borrowed(&message.payload)),
+            TemplatePart::PayloadField(path) => json_field(&message.payload, path)?,
+            TemplatePart::Property(name) => record.property(name)?.into(),
         };
         Some(match text {
             Cow::Borrowed(text) => text.as_bytes().into(),
@@ -114,7 +114,7 @@ impl Part {
 }
 
 /// A string without its quotes, and any other value as it is written, so that no number loses a digit.
-fn field<'a>(payload: &'a [u8], path: &str) -> Option<Cow<'a, str>> {
+fn json_field<'a>(payload: &'a [u8], path: &str) -> Option<Cow<'a, str>> {
     let mut json = std::str::from_utf8(payload).ok()?.trim_start();
     for step in path.split('.') {
         let inner: &RawValue = if json.starts_with('[') {
@@ -139,10 +139,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_stand_for_the_parts_of_a_message() {
+    fn variables_expand_to_parts_of_the_record() {
         let payload = r#" {"n": 9007199254740993.10, "a": {"b": ["x\"y", null]}}"#;
         let message = Message::from_server("plant/${Id}/state", payload, QoS::AtLeastOnce);
-        let record = Record::new("one".into(), Some(7), 1_500, Message { publisher: "pump".into(), ..message }.into());
+        let record = SinkRecord::new("one".into(), Some(7), 1_500, Message { publisher: "pump".into(), ..message }.into());
         for (template, expected) in [
             ("${Topic.1}.${Topic.2}-${ClientId}", Some("plant.${Id}-pump")),
             ("${Id} ${Position} ${QoS} ${Retain} ${Time}", Some("one 7 1 false 1970-01-01T00:00:01.5Z")),
@@ -153,11 +153,11 @@ mod tests {
             ("a${Topic.4}", None),
             ("${Property.unit}", None),
         ] {
-            let parsed = Template::new(template).expect("a template");
-            assert_eq!(parsed.fill(&record).as_deref(), expected.map(str::as_bytes), "{template}");
+            let parsed = RecordTemplate::new(template).expect("a template");
+            assert_eq!(parsed.render(&record).as_deref(), expected.map(str::as_bytes), "{template}");
         }
         for bad in ["${topic}", "${Topic.0}", "${Payload.}", "${Topic"] {
-            assert!(Template::new(bad).is_err(), "{bad}");
+            assert!(RecordTemplate::new(bad).is_err(), "{bad}");
         }
     }
 }

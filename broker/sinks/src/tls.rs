@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use rollcall_outbound::SecretUrl;
 use rollcall_outbound::web::SYSTEM_AUTHORITIES;
-use rollcall_util::pem::Contents;
-use rollcall_x509::{ChainVerifier, Profile, RevocationLists, ServerVerifier};
+use rollcall_util::pem::PemFile;
+use rollcall_x509::{ChainVerifier, CertificateProfile, RevocationLists, ServerVerifier};
 use rustls::crypto::ring;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore};
@@ -20,9 +20,9 @@ const MAX_ALPN_BYTES: usize = 255;
 
 /// # Errors
 /// What is wrong with the sink's `ca`, `cert` or `cert_key`.
-pub fn client(sink: &Sink) -> Result<ClientConfig, String> {
+pub fn client_config(sink: &Sink) -> Result<ClientConfig, String> {
     let authorities = if let Some(ca) = sink.ca.as_deref() {
-        Contents::new("ca", ca).authorities().map_err(|error| error.to_string())?
+        PemFile::new("ca", ca).root_store().map_err(|error| error.to_string())?
     } else {
         let mut authorities = RootCertStore::empty();
         authorities.add_parsable_certificates(SYSTEM_AUTHORITIES.iter().cloned());
@@ -30,7 +30,7 @@ pub fn client(sink: &Sink) -> Result<ClientConfig, String> {
     };
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-    let profile = Profile::from_setting(sink.legacy_certificates);
+    let profile = CertificateProfile::from_setting(sink.legacy_certificates);
     let verifier = ServerVerifier {
         chain: ChainVerifier::new(authorities, RevocationLists::default(), profile),
         verify_hostname: sink.verify_hostname != Some(false),
@@ -39,7 +39,7 @@ pub fn client(sink: &Sink) -> Result<ClientConfig, String> {
     let mut config = match (sink.cert.as_deref(), sink.cert_key.as_deref()) {
         (None, None) => builder.with_no_client_auth(),
         (Some(cert), Some(key)) => {
-            let pair = Contents::new("cert", cert).with_key(&Contents::new("cert_key", key));
+            let pair = PemFile::new("cert", cert).certified_key(&PemFile::new("cert_key", key));
             let pair = SingleCertAndKey::from(pair.map_err(|error| error.to_string())?);
             builder.with_client_cert_resolver(Arc::new(pair))
         }
@@ -57,7 +57,7 @@ pub fn client(sink: &Sink) -> Result<ClientConfig, String> {
 /// Encrypts without finding out who the server is.
 #[cfg(feature = "postgres")]
 pub fn accept_any_certificate(config: &mut ClientConfig) {
-    config.dangerous().set_certificate_verifier(Arc::new(unverified::AnyServer));
+    config.dangerous().set_certificate_verifier(Arc::new(unverified::AcceptAnyCertificate));
 }
 
 /// The `host:port` addresses in a URL such as `kafka://a,b:9093`, and TLS if the scheme ends with a further `s`. `ports`
@@ -65,13 +65,13 @@ pub fn accept_any_certificate(config: &mut ClientConfig) {
 ///
 /// # Errors
 /// What is wrong with the URL or the certificates.
-pub fn servers(sink: &Sink, scheme: &str, ports: [u16; 2]) -> Result<(Vec<String>, Option<Arc<ClientConfig>>), String> {
-    let wrong = || format!("url: write it as {scheme}://HOST:PORT, or {scheme}s://HOST:PORT for TLS, without a user");
+pub fn parse_server_url(sink: &Sink, scheme: &str, ports: [u16; 2]) -> Result<(Vec<String>, Option<Arc<ClientConfig>>), String> {
+    let invalid_url = || format!("url: write it as {scheme}://HOST:PORT, or {scheme}s://HOST:PORT for TLS, without a user");
     let (is_tls, hosts) =
         match sink.url.as_ref().map(SecretUrl::expose).and_then(|url| url.strip_prefix(scheme)?.split_once("://")) {
             Some(("", hosts)) => (false, hosts),
             Some(("s", hosts)) => (true, hosts),
-            _ => return Err(wrong()),
+            _ => return Err(invalid_url()),
         };
     if !is_tls && (sink.ca.is_some() || sink.cert.is_some() || sink.cert_key.is_some() || sink.has_tls_options()) {
         return Err(format!("url: certificates are only used with {scheme}s://"));
@@ -85,5 +85,5 @@ pub fn servers(sink: &Sink, scheme: &str, ports: [u16; 2]) -> Result<(Vec<String
         is_host.then(|| format!("{host}:{port}"))
     };
     let addresses: Option<_> = hosts.trim_end_matches('/').split(',').map(str::trim).map(address).collect();
-    Ok((addresses.ok_or_else(wrong)?, is_tls.then(|| client(sink).map(Arc::new)).transpose()?))
+    Ok((addresses.ok_or_else(invalid_url)?, is_tls.then(|| client_config(sink).map(Arc::new)).transpose()?))
 }

@@ -9,46 +9,46 @@ use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::properties::PublishProperties;
 
-use super::definition::topic_for;
-use super::format::{Format, Formatted};
-use super::outcome::Outcome;
-use super::record::Record;
-use crate::destination::{Attempt, Batching, Destination, send_async};
+use super::definition::topic_for_client;
+use super::format::{RecordFormatter, FormattedRecord};
+use super::outcome::SendOutcome;
+use super::record::SinkRecord;
+use crate::destination::{SendAttempt, BatchLimits, Destination, send_async};
 
 /// The most events that are published at once.
 const MAX_TOPIC_BATCH: usize = 64;
 
-pub struct Topic {
-    pub format: Format,
+pub struct TopicDestination {
+    pub format: RecordFormatter,
     pub router: Arc<Router>,
 }
 
-impl Topic {
-    async fn send_batch(&self, records: &[Arc<Record>]) -> Result<(), Outcome> {
-        let messages = records.iter().map(|record| (self.message(record), None)).collect();
-        self.router.publish_all(messages).await.map_err(Outcome::later)
+impl TopicDestination {
+    async fn send_batch(&self, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
+        let messages = records.iter().map(|record| (self.to_message(record), None)).collect();
+        self.router.publish_all(messages).await.map_err(SendOutcome::retry_later)
     }
 
-    fn message(&self, record: &Record) -> Message {
-        let Formatted { body, content_type, attributes } = self.format.apply(record);
+    fn to_message(&self, record: &SinkRecord) -> Message {
+        let FormattedRecord { body, content_type, attributes } = self.format.format_record(record);
         let properties = (!attributes.is_empty()).then(|| {
             let user = attributes.into_iter().collect();
             Box::new(PublishProperties { user, content_type: content_type.map(Into::into), ..Default::default() })
         });
         let sink = &self.format.sink;
-        let topic = topic_for(sink.topic.as_deref().unwrap_or_default(), &record.message.publisher);
+        let topic = topic_for_client(sink.topic.as_deref().unwrap_or_default(), &record.message.publisher);
         // A test delivery must not stay there.
         let retain = sink.retain && record.event.is_some();
         Message { retain, properties, ..Message::from_server(topic, body, QoS::AtLeastOnce) }
     }
 }
 
-impl Destination for Topic {
-    fn batching(&self, config: &rollcall_config::Sinks) -> Batching {
-        Batching { max_concurrent: config.at_once, max_records: MAX_TOPIC_BATCH, linger: Duration::ZERO }
+impl Destination for TopicDestination {
+    fn batch_limits(&self, config: &rollcall_config::SinksSection) -> BatchLimits {
+        BatchLimits { max_concurrent: config.max_concurrent_requests, max_records: MAX_TOPIC_BATCH, linger: Duration::ZERO }
     }
 
-    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
+    fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome> {
         send_async(async move { self.send_batch(&attempt.records).await })
     }
 }

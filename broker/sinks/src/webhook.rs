@@ -16,33 +16,33 @@ use ureq::http::{Response, StatusCode};
 use ureq::typestate::WithBody;
 use ureq::{Agent, RequestBuilder};
 
-use super::cloudevents::rfc3339;
-use super::definition::{Mode, Validation};
+use super::cloudevents::format_rfc3339;
+use super::definition::{SinkOutputMode, WebhookValidation};
 use super::eventgrid::{self, DATA_VERSION, METADATA_VERSION};
-use super::format::{Format, Formatted, GRID};
-use super::outcome::Outcome;
-use super::record::Record;
+use super::format::{RecordFormatter, FormattedRecord, EVENT_GRID_CONTENT_TYPE};
+use super::outcome::SendOutcome;
+use super::record::SinkRecord;
 use super::secret;
-use crate::destination::{Attempt, Batching, Destination, send_blocking};
+use crate::destination::{SendAttempt, BatchLimits, Destination, send_blocking};
 
 /// Why a webhook may not be called yet.
 #[derive(Debug)]
-pub struct NotAllowed {
-    pub why: String,
+pub struct ValidationFailure {
+    pub reason: String,
     /// It has accepted the question. So somebody may still open the link in it.
-    pub is_asked: bool,
+    pub awaits_manual_validation: bool,
 }
 
-impl NotAllowed {
-    pub fn new(why: impl ToString) -> Self {
-        NotAllowed { why: why.to_string(), is_asked: false }
+impl ValidationFailure {
+    pub fn new(reason: impl ToString) -> Self {
+        ValidationFailure { reason: reason.to_string(), awaits_manual_validation: false }
     }
 }
 
-pub struct Webhook {
+pub struct WebhookDestination {
     /// The name of the sink.
     name: String,
-    format: Format,
+    format: RecordFormatter,
     url: SecretUrl,
     agent: Agent,
     /// Each signs every request.
@@ -51,24 +51,24 @@ pub struct Webhook {
     origin: String,
 }
 
-const BATCH: &str = "application/cloudevents-batch+json; charset=utf-8";
-const BYTES: &str = "application/octet-stream";
-const ORIGIN: &str = "webhook-request-origin";
+const BATCH_CONTENT_TYPE: &str = "application/cloudevents-batch+json; charset=utf-8";
+const BINARY_CONTENT_TYPE: &str = "application/octet-stream";
+const ORIGIN_HEADER: &str = "webhook-request-origin";
 /// The longest `Retry-After` that is respected, in milliseconds: an hour.
-const LONGEST_WAIT: u64 = 3_600_000;
+const MAX_RETRY_AFTER_MS: u64 = 3_600_000;
 /// Bytes of a response that are read, so that the connection can be used again.
-const ANSWER: u64 = 64 << 10;
+const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
-impl Webhook {
+impl WebhookDestination {
     /// `origin` is used if the sink has none of its own.
-    pub fn new(name: &str, format: Format, origin: &str, timeout: Duration) -> Self {
+    pub fn new(name: &str, format: RecordFormatter, origin: &str, timeout: Duration) -> Self {
         let sink = &format.sink;
-        let keys = sink.secret.as_deref().map(secret::keys).unwrap_or_default();
-        let agent = web::agent_for(timeout, sink.ca.as_deref(), 0);
+        let keys = sink.secret.as_deref().map(secret::signing_keys).unwrap_or_default();
+        let agent = web::custom_agent(timeout, sink.ca.as_deref(), 0);
         let name = name.to_owned();
         let url = sink.url.clone().unwrap_or_default();
         let origin = sink.origin.clone().unwrap_or_else(|| origin.to_owned());
-        Webhook { name, format, url, agent, keys, origin }
+        WebhookDestination { name, format, url, agent, keys, origin }
     }
 
     pub fn url(&self) -> &str {
@@ -80,31 +80,31 @@ impl Webhook {
     ///
     /// # Errors
     /// Why events may not be sent.
-    pub fn ask(&self, code: &str, link: &str) -> Result<Option<u32>, NotAllowed> {
-        if self.format.sink.mode != Mode::EventGrid {
-            return self.ask_by_options(link);
+    pub fn validate(&self, code: &str, link: &str) -> Result<Option<u32>, ValidationFailure> {
+        if self.format.sink.mode != SinkOutputMode::EventGrid {
+            return self.validate_by_options(link);
         }
-        match self.ask_by_event(code, link) {
-            Err(_) if self.format.sink.validation == Validation::Offered => Ok(None),
-            answer => answer.map(|()| None),
+        match self.validate_by_event(code, link) {
+            Err(_) if self.format.sink.validation == WebhookValidation::Offered => Ok(None),
+            response => response.map(|()| None),
         }
     }
 
     /// The handshake of CloudEvents.
-    fn ask_by_options(&self, link: &str) -> Result<Option<u32>, NotAllowed> {
-        let is_required = self.format.sink.validation == Validation::Required;
-        let request = self.agent.options(self.url.expose()).header(ORIGIN, &self.origin);
-        let answer = match request.header("webhook-request-callback", link).call() {
-            Ok(answer) => answer,
-            Err(error) if is_required => return Err(NotAllowed::new(web::without_url(error))),
+    fn validate_by_options(&self, link: &str) -> Result<Option<u32>, ValidationFailure> {
+        let is_required = self.format.sink.validation == WebhookValidation::Required;
+        let request = self.agent.options(self.url.expose()).header(ORIGIN_HEADER, &self.origin);
+        let response = match request.header("webhook-request-callback", link).call() {
+            Ok(response) => response,
+            Err(error) if is_required => return Err(ValidationFailure::new(web::redact_url(error))),
             Err(_) => return Ok(None),
         };
-        let header = |name: &str| answer.headers().get(name).and_then(|value| value.to_str().ok()).map(str::trim);
+        let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::trim);
         match header("webhook-allowed-origin") {
             Some(allowed) if allowed == "*" || allowed.eq_ignore_ascii_case(&self.origin) => {}
-            Some(_) => return Err(NotAllowed::new(format!("it allows others, and not {}, to call it", self.origin))),
+            Some(_) => return Err(ValidationFailure::new(format!("it allows others, and not {}, to call it", self.origin))),
             None if is_required => {
-                return Err(NotAllowed::new("it does not say that it may be called (WebHook-Allowed-Origin)"));
+                return Err(ValidationFailure::new("it does not say that it may be called (WebHook-Allowed-Origin)"));
             }
             None => return Ok(None),
         }
@@ -112,38 +112,38 @@ impl Webhook {
     }
 
     /// The handshake of Event Grid.
-    fn ask_by_event(&self, code: &str, link: &str) -> Result<(), NotAllowed> {
-        let event = eventgrid::validation(self.format.source.path(), &rfc3339(wall_ms()), code, link).to_string();
-        let mut answer = self
-            .begin(GRID, "SubscriptionValidation", 0)
+    fn validate_by_event(&self, code: &str, link: &str) -> Result<(), ValidationFailure> {
+        let event = eventgrid::validation_event(self.format.source.path(), &format_rfc3339(wall_ms()), code, link).to_string();
+        let mut response = self
+            .new_request(EVENT_GRID_CONTENT_TYPE, "SubscriptionValidation", 0)
             .send(event.as_bytes())
-            .map_err(web::without_url)
-            .map_err(NotAllowed::new)?;
-        let status = answer.status();
-        let body = answer.body_mut().with_config().limit(ANSWER).read_to_vec();
+            .map_err(web::redact_url)
+            .map_err(ValidationFailure::new)?;
+        let status = response.status();
+        let body = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES).read_to_vec();
         if status != StatusCode::OK {
-            return Err(NotAllowed::new(format!("it answered {status} to the validation event")));
+            return Err(ValidationFailure::new(format!("it answered {status} to the validation event")));
         }
-        if eventgrid::is_echoed(&body.unwrap_or_default(), code) {
+        if eventgrid::echoes_validation_code(&body.unwrap_or_default(), code) {
             return Ok(());
         }
-        let why = "it did not send back the validation code, and nobody has opened the validation URL".into();
-        Err(NotAllowed { why, is_asked: true })
+        let reason = "it did not send back the validation code, and nobody has opened the validation URL".into();
+        Err(ValidationFailure { reason, awaits_manual_validation: true })
     }
 
     /// Sends records, of which the first was sent `attempts` times before. This blocks.
-    fn send_batch(&self, records: &[Arc<Record>], attempts: u32) -> Outcome {
-        let Some(first) = records.first() else { return Outcome::Arrived };
-        let Formatted { body, content_type, attributes } = if self.format.sink.mode == Mode::Batch {
-            let each: Vec<_> = records.iter().map(|record| self.format.apply(record).body).collect();
-            Formatted::new([b"[", &each.join(&b',')[..], b"]"].concat(), Some(BATCH))
+    fn send_batch(&self, records: &[Arc<SinkRecord>], attempts: u32) -> SendOutcome {
+        let Some(first) = records.first() else { return SendOutcome::Delivered };
+        let FormattedRecord { body, content_type, attributes } = if self.format.sink.mode == SinkOutputMode::Batch {
+            let each: Vec<_> = records.iter().map(|record| self.format.format_record(record).body).collect();
+            FormattedRecord::new([b"[", &each.join(&b',')[..], b"]"].concat(), Some(BATCH_CONTENT_TYPE))
         } else {
-            self.format.apply(first)
+            self.format.format_record(first)
         };
         let attributes = attributes.iter().map(|(name, value)| (&**name, &**value));
         self.post(
-            &id_of(&first.id, records.len()),
-            header_or_bytes(content_type.as_deref()),
+            &request_id(&first.id, records.len()),
+            content_type_or_default(content_type.as_deref()),
             attributes,
             &body,
             attempts,
@@ -151,107 +151,107 @@ impl Webhook {
     }
 
     /// A request with the headers of Event Grid, and with those of the operator, which replace them.
-    fn begin(&self, kind: &str, event_type: &str, attempts: u32) -> RequestBuilder<WithBody> {
+    fn new_request(&self, content_type: &str, event_type: &str, attempts: u32) -> RequestBuilder<WithBody> {
         let attempts = attempts.to_string();
         let own = [
-            (ORIGIN, &*self.origin),
+            (ORIGIN_HEADER, &*self.origin),
             ("aeg-event-type", event_type),
             ("aeg-subscription-name", &*self.name),
             ("aeg-delivery-count", &*attempts),
-            ("aeg-data-version", if self.format.sink.mode == Mode::EventGrid { DATA_VERSION } else { "" }),
+            ("aeg-data-version", if self.format.sink.mode == SinkOutputMode::EventGrid { DATA_VERSION } else { "" }),
             ("aeg-metadata-version", METADATA_VERSION),
         ];
         let is_replaced = |name: &str| self.format.sink.headers.keys().any(|given| given.eq_ignore_ascii_case(name));
         let own = own.into_iter().filter(|(name, _)| !is_replaced(name));
         let given = self.format.sink.headers.iter().map(|(name, value)| (&**name, &**value));
-        let request = self.agent.post(self.url.expose()).header(CONTENT_TYPE, kind);
+        let request = self.agent.post(self.url.expose()).header(CONTENT_TYPE, content_type);
         own.chain(given).fold(request, |request, (name, value)| request.header(name, value))
     }
 
     fn post<'a>(
         &self,
         id: &str,
-        kind: &str,
+        content_type: &str,
         attributes: impl Iterator<Item = (&'a str, &'a str)>,
         body: &[u8],
         attempts: u32,
-    ) -> Outcome {
+    ) -> SendOutcome {
         let timestamp = wall_ms() / 1_000;
-        let mut request = self.begin(kind, "Notification", attempts);
+        let mut request = self.new_request(content_type, "Notification", attempts);
         for (name, value) in attributes {
-            request = request.header(format!("ce-{name}"), for_header(value));
+            request = request.header(format!("ce-{name}"), encode_header_value(value));
         }
-        let signatures: Vec<_> = self.keys.iter().map(|key| signature(key, id, timestamp, body)).collect();
+        let signatures: Vec<_> = self.keys.iter().map(|key| sign_request(key, id, timestamp, body)).collect();
         if !signatures.is_empty() {
             request = request.header("webhook-signature", signatures.join(" "));
         }
-        request = request.header("webhook-id", for_header(id)).header("webhook-timestamp", timestamp.to_string());
+        request = request.header("webhook-id", encode_header_value(id)).header("webhook-timestamp", timestamp.to_string());
         match request.send(body) {
-            Ok(answer) => judge(answer),
-            Err(error) => Outcome::later(web::without_url(error)),
+            Ok(response) => classify_response(response),
+            Err(error) => SendOutcome::retry_later(web::redact_url(error)),
         }
     }
 }
 
-impl Destination for Webhook {
-    fn batching(&self, config: &rollcall_config::Sinks) -> Batching {
-        let max_records = if self.format.sink.mode == Mode::Batch { config.batch } else { 1 };
-        Batching { max_concurrent: config.at_once, max_records, linger: Duration::ZERO }
+impl Destination for WebhookDestination {
+    fn batch_limits(&self, config: &rollcall_config::SinksSection) -> BatchLimits {
+        let max_records = if self.format.sink.mode == SinkOutputMode::Batch { config.max_batch_size } else { 1 };
+        BatchLimits { max_concurrent: config.max_concurrent_requests, max_records, linger: Duration::ZERO }
     }
 
-    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
+    fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome> {
         send_blocking(move || self.send_batch(&attempt.records, attempt.earlier_attempts))
     }
 }
 
 /// A client may choose any text as content type, also one that a header cannot have.
-fn header_or_bytes(content_type: Option<&str>) -> &str {
-    content_type.filter(|kind| HeaderValue::from_str(kind).is_ok()).unwrap_or(BYTES)
+fn content_type_or_default(content_type: Option<&str>) -> &str {
+    content_type.filter(|kind| HeaderValue::from_str(kind).is_ok()).unwrap_or(BINARY_CONTENT_TYPE)
 }
 
 /// The id of a request, which is the same when it is repeated.
-fn id_of(first: &str, count: usize) -> String {
+fn request_id(first: &str, count: usize) -> String {
     if count > 1 { format!("{first}-{count}") } else { first.to_owned() }
 }
 
-fn judge(mut answer: Response<ureq::Body>) -> Outcome {
-    let status = answer.status();
-    let wait = answer.headers().get(RETRY_AFTER).and_then(|wait| wait.to_str().ok());
-    let wait = wait.and_then(|wait| wait_of(wait, wall_ms())).unwrap_or_default();
+fn classify_response(mut response: Response<ureq::Body>) -> SendOutcome {
+    let status = response.status();
+    let retry_after_ms = response.headers().get(RETRY_AFTER).and_then(|retry_after_ms| retry_after_ms.to_str().ok());
+    let retry_after_ms = retry_after_ms.and_then(|retry_after_ms| parse_retry_after_ms(retry_after_ms, wall_ms())).unwrap_or_default();
     // Only the status matters.
-    let _ = answer.body_mut().with_config().limit(ANSWER).read_to_vec();
+    let _ = response.body_mut().with_config().limit(MAX_RESPONSE_BYTES).read_to_vec();
     match status {
-        StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE => Outcome::Refused(format!("it answered {status}")),
-        _ if (200..=204).contains(&status.as_u16()) => Outcome::Arrived,
+        StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE => SendOutcome::Rejected(format!("it answered {status}")),
+        _ if (200..=204).contains(&status.as_u16()) => SendOutcome::Delivered,
         _ => {
-            let why = format!("it answered {status}");
+            let reason = format!("it answered {status}");
             let is_busy = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-            if is_busy || wait > 0 { Outcome::Later { why, wait, is_busy } } else { Outcome::Unknown(why) }
+            if is_busy || retry_after_ms > 0 { SendOutcome::RetryLater { reason, retry_after_ms, is_busy } } else { SendOutcome::Unclassified(reason) }
         }
     }
 }
 
 /// How long a `Retry-After` asks to wait, in milliseconds: it has seconds, or a date [RFC 9110 §10.2.3].
-fn wait_of(value: &str, now: u64) -> Option<u64> {
-    let wait = match value.trim().parse::<u64>() {
+fn parse_retry_after_ms(value: &str, now_ms: u64) -> Option<u64> {
+    let retry_after_ms = match value.trim().parse::<u64>() {
         Ok(seconds) => seconds.saturating_mul(1_000),
         Err(_) => {
             let date = DateTime::parse_from_rfc2822(value.trim()).ok()?;
-            u64::try_from(date.timestamp()).ok()?.saturating_mul(1_000).saturating_sub(now)
+            u64::try_from(date.timestamp()).ok()?.saturating_mul(1_000).saturating_sub(now_ms)
         }
     };
-    Some(wait.min(LONGEST_WAIT))
+    Some(retry_after_ms.min(MAX_RETRY_AFTER_MS))
 }
 
 /// [Standard Webhooks]: a signature over id, time and body.
-fn signature(key: &hmac::Key, id: &str, timestamp: u64, body: &[u8]) -> String {
+fn sign_request(key: &hmac::Key, id: &str, timestamp: u64, body: &[u8]) -> String {
     let mut signed = format!("{id}.{timestamp}.").into_bytes();
     signed.extend_from_slice(body);
     format!("v1,{}", BASE64_STANDARD.encode(hmac::sign(key, &signed)))
 }
 
 /// [CloudEvents HTTP binding 3.1.3.2]: characters that a header cannot have are percent-encoded.
-fn for_header(value: &str) -> String {
+fn encode_header_value(value: &str) -> String {
     let plain = |byte: u8| (b'!'..=b'~').contains(&byte) && !b"\"%".contains(&byte);
     value.bytes().map(|b| if plain(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
 }
@@ -261,32 +261,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signature_is_that_of_standard_webhooks() {
+    fn signature_matches_the_standard_webhooks_example() {
         // The example of its specification.
         let key = BASE64_STANDARD.decode("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").expect("a key");
         let key = hmac::Key::new(hmac::HMAC_SHA256, &key);
-        let signed = signature(&key, "msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, br#"{"test": 2432232314}"#);
+        let signed = sign_request(&key, "msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, br#"{"test": 2432232314}"#);
         assert_eq!(signed, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
     }
 
     #[test]
-    fn a_retry_after_has_seconds_or_a_date_and_at_most_an_hour_counts() {
-        let now = 784_111_777_000;
-        assert_eq!(wait_of("120", now), Some(120_000));
-        assert_eq!(wait_of("Sun, 06 Nov 1994 08:50:37 GMT", now), Some(60_000));
-        assert_eq!(wait_of("Sun, 06 Nov 1994 08:48:37 GMT", now), Some(0), "it is past");
-        assert_eq!([wait_of("86400", now), wait_of("Mon, 07 Nov 1994 08:49:37 GMT", now)], [Some(LONGEST_WAIT); 2]);
-        assert_eq!(wait_of("soon", now), None);
+    fn retry_after_accepts_seconds_or_a_date_and_is_capped() {
+        let now_ms = 784_111_777_000;
+        assert_eq!(parse_retry_after_ms("120", now_ms), Some(120_000));
+        assert_eq!(parse_retry_after_ms("Sun, 06 Nov 1994 08:50:37 GMT", now_ms), Some(60_000));
+        assert_eq!(parse_retry_after_ms("Sun, 06 Nov 1994 08:48:37 GMT", now_ms), Some(0), "it is past");
+        assert_eq!([parse_retry_after_ms("86400", now_ms), parse_retry_after_ms("Mon, 07 Nov 1994 08:49:37 GMT", now_ms)], [Some(MAX_RETRY_AFTER_MS); 2]);
+        assert_eq!(parse_retry_after_ms("soon", now_ms), None);
     }
 
     #[test]
-    fn a_content_type_that_no_header_can_have_is_left_out() {
-        assert_eq!(header_or_bytes(Some("text/plain; charset=utf-8")), "text/plain; charset=utf-8");
-        assert_eq!([header_or_bytes(Some("text/plain\r\nx: y")), header_or_bytes(None)], [BYTES; 2]);
+    fn invalid_content_type_falls_back_to_octet_stream() {
+        assert_eq!(content_type_or_default(Some("text/plain; charset=utf-8")), "text/plain; charset=utf-8");
+        assert_eq!([content_type_or_default(Some("text/plain\r\nx: y")), content_type_or_default(None)], [BINARY_CONTENT_TYPE; 2]);
     }
 
     #[test]
-    fn what_a_header_cannot_have_is_encoded() {
-        assert_eq!(for_header("clients/a b/\u{e9}\"%"), "clients/a%20b/%C3%A9%22%25");
+    fn invalid_header_characters_are_percent_encoded() {
+        assert_eq!(encode_header_value("clients/a b/\u{e9}\"%"), "clients/a%20b/%C3%A9%22%25");
     }
 }

@@ -9,7 +9,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
 use metrics::Counter;
-use rollcall_cluster::{Cluster, Refused};
+use rollcall_cluster::{Cluster, OperationError};
 use rollcall_proto::ids::Seq;
 use rollcall_telemetry::table;
 use rollcall_util::clock::wall_ms;
@@ -17,120 +17,120 @@ use tokio::sync::Notify;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use super::destination::{Attempt, Destination};
-use super::entry::SINKS;
-use super::journal::Journal;
-use super::outcome::{Backoff, Outcome, SharedIntake};
-use super::permission::Asker;
-use super::queue::{Item, Letter, Queue};
-use super::record::Record;
+use super::destination::{SendAttempt, Destination};
+use super::entry::SINKS_SECTION;
+use super::journal::SinkJournal;
+use super::outcome::{Backoff, SendOutcome, SharedIngressStatus};
+use super::permission::WebhookValidator;
+use super::queue::{BacklogItem, QueuedItem, DeliveryQueue};
+use super::record::SinkRecord;
 
 /// How often the progress of a sink is stored. After a crash, what has arrived since then is sent again.
-const SAVE: Duration = Duration::from_secs(1);
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the log says that a sink accepts nothing.
-const LOG_AGAIN: Duration = Duration::from_secs(60);
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 const DEAD_LETTERS_FULL: &str = "no more dead letters are kept (sinks.dead_letters, or 32 MiB): retry or discard them";
 
 /// Where the events or messages of a sink come from, and where they stay until they have arrived.
-pub trait Backlog {
-    type Item: Item;
+pub trait SinkBacklog {
+    type Item: BacklogItem;
 
     /// An item as it is sent.
-    fn record(&self, item: Self::Item) -> Arc<Record>;
+    fn to_record(&self, item: Self::Item) -> Arc<SinkRecord>;
 
     /// Reads what comes next, if there is room in the queue.
     fn fill(
         &mut self,
-        queue: &mut Queue<Self::Item>,
-        journal: &mut Journal,
-    ) -> impl Future<Output = Result<(), Refused>> + Send;
+        queue: &mut DeliveryQueue<Self::Item>,
+        journal: &mut SinkJournal,
+    ) -> impl Future<Output = Result<(), OperationError>> + Send;
 
     /// Waits until there may be more to read.
-    fn more(&mut self) -> impl Future<Output = ()> + Send;
+    fn wait_for_items(&mut self) -> impl Future<Output = ()> + Send;
 
     /// Notes that these have arrived.
-    fn arrived(
+    fn mark_delivered(
         &mut self,
-        letters: &[Letter<Self::Item>],
-        journal: &Journal,
-    ) -> impl Future<Output = Result<(), Refused>> + Send;
+        queued_items: &[QueuedItem<Self::Item>],
+        journal: &SinkJournal,
+    ) -> impl Future<Output = Result<(), OperationError>> + Send;
 
     /// Stores a dead letter.
-    fn give_up(
+    fn dead_letter(
         &mut self,
-        letter: &Letter<Self::Item>,
-        journal: &Journal,
-    ) -> impl Future<Output = Result<(), Refused>> + Send;
+        queued: &QueuedItem<Self::Item>,
+        journal: &SinkJournal,
+    ) -> impl Future<Output = Result<(), OperationError>> + Send;
 
     /// Stores how far the sink is, and what waits for another attempt.
     fn save(
         &mut self,
-        queue: &mut Queue<Self::Item>,
-        journal: &mut Journal,
-    ) -> impl Future<Output = Result<(), Refused>> + Send;
+        queue: &mut DeliveryQueue<Self::Item>,
+        journal: &mut SinkJournal,
+    ) -> impl Future<Output = Result<(), OperationError>> + Send;
 }
 
-type Sent = (Vec<Seq>, Outcome);
+type CompletedAttempt = (Vec<Seq>, SendOutcome);
 
 /// Says when a sink was changed, paused or removed.
 #[derive(Clone)]
-pub struct Stop {
+pub struct StopSignal {
     pub cluster: Cluster,
     pub sink: String,
     /// The entry with which the sink was started.
     pub definition: Bytes,
     /// Becomes true a moment after the change.
-    pub is_asked: watch::Receiver<bool>,
+    pub is_requested: watch::Receiver<bool>,
 }
 
-impl Stop {
-    pub async fn asked(&mut self) {
+impl StopSignal {
+    pub async fn requested(&mut self) {
         // Without a sender, nobody wants the sink served either.
-        let _ = self.is_asked.wait_for(|is_asked| *is_asked).await;
+        let _ = self.is_requested.wait_for(|is_requested| *is_requested).await;
     }
 
-    fn is_due(&self) -> bool {
-        self.cluster.roster().entry(SINKS, &self.sink) != Some(&self.definition)
+    fn has_definition_changed(&self) -> bool {
+        self.cluster.roster().registry_entry(SINKS_SECTION, &self.sink) != Some(&self.definition)
     }
 }
 
-struct Meters {
-    arrived: Counter,
+struct WorkerMetrics {
+    delivered: Counter,
     failed: Counter,
     received: Counter,
 }
 
-/// What a [`Worker`] needs.
-pub struct Parts<B: Backlog> {
+/// What a [`SinkWorker`] needs.
+pub struct WorkerParts<B: SinkBacklog> {
     pub backlog: B,
     pub destination: Arc<dyn Destination>,
     /// If it also brings messages in.
-    pub intake: Option<SharedIntake>,
+    pub ingress: Option<SharedIngressStatus>,
     /// If the sink has to be asked first.
-    pub asker: Option<Asker>,
-    pub queue: Queue<B::Item>,
-    pub journal: Journal,
+    pub validator: Option<WebhookValidator>,
+    pub queue: DeliveryQueue<B::Item>,
+    pub journal: SinkJournal,
     /// How many requests may be on their way at the same time.
-    pub at_once: usize,
+    pub max_concurrent_requests: usize,
     /// How many items one request may contain.
-    pub together: usize,
+    pub max_batch_size: usize,
     /// How many dead letters are kept.
-    pub most_dead: usize,
+    pub max_dead_letters: usize,
     /// The shortest time between two requests. A webhook may ask for its own.
-    pub pace: Duration,
+    pub min_request_interval: Duration,
     /// How long a request may take.
     pub timeout: Duration,
 }
 
-pub struct Worker<B: Backlog> {
-    parts: Parts<B>,
-    sending: FuturesUnordered<Pin<Box<dyn Future<Output = Sent> + Send>>>,
-    meters: Meters,
+pub struct SinkWorker<B: SinkBacklog> {
+    parts: WorkerParts<B>,
+    sending: FuturesUnordered<Pin<Box<dyn Future<Output = CompletedAttempt> + Send>>>,
+    metrics: WorkerMetrics,
     /// While the sink is down.
     backoff: Backoff,
     /// When the next request may be sent.
-    next_at: Instant,
+    next_request_at: Instant,
     /// When the log said last that the sink accepts nothing.
     logged_at: Option<Instant>,
     /// Why the last attempt has failed, until one succeeds.
@@ -139,20 +139,20 @@ pub struct Worker<B: Backlog> {
     active_at: Instant,
 }
 
-impl<B: Backlog> Worker<B> {
-    pub fn new(parts: Parts<B>) -> Self {
+impl<B: SinkBacklog> SinkWorker<B> {
+    pub fn new(parts: WorkerParts<B>) -> Self {
         let name = [parts.journal.sink()];
-        let meters = Meters {
-            arrived: table::SINK_EVENTS.counter(&name),
+        let metrics = WorkerMetrics {
+            delivered: table::SINK_EVENTS.counter(&name),
             failed: table::SINK_FAILURES.counter(&name),
             received: table::SINK_RECEIVED.counter(&name),
         };
-        Worker {
+        SinkWorker {
             parts,
             sending: FuturesUnordered::new(),
-            meters,
+            metrics,
             backoff: Backoff::default(),
-            next_at: Instant::now(),
+            next_request_at: Instant::now(),
             logged_at: None,
             send_error: None,
             active_at: Instant::now(),
@@ -163,85 +163,85 @@ impl<B: Backlog> Worker<B> {
     ///
     /// # Errors
     /// Another node has taken over, or the cluster does not answer.
-    pub async fn run(mut self, mut stop: Stop) -> Result<(), Refused> {
-        self.ask_permission().await?;
+    pub async fn run(mut self, mut stop: StopSignal) -> Result<(), OperationError> {
+        self.wait_for_permission().await?;
         let destination = self.parts.destination.clone();
-        let mut saving = interval(SAVE);
+        let mut saving = interval(SAVE_INTERVAL);
         saving.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let Parts { backlog, queue, journal, .. } = &mut self.parts;
+            let WorkerParts { backlog, queue, journal, .. } = &mut self.parts;
             backlog.fill(queue, journal).await?;
-            destination.observe_queue(&mut queue.items().map(Item::time));
+            destination.observe_queue(&mut queue.items().map(BacklogItem::timestamp_ms));
             // What was published after a change must not go to the old address.
-            let wakes_at = if stop.is_due() {
+            let next_wakeup = if stop.has_definition_changed() {
                 None
             } else {
-                self.send();
-                self.wakes_at()
+                self.start_requests();
+                self.next_wakeup()
             };
-            let Worker { sending, parts, .. } = &mut self;
+            let SinkWorker { sending, parts, .. } = &mut self;
             let is_sending = !sending.is_empty();
-            let has_room = parts.queue.room() > 0;
+            let has_room = parts.queue.remaining_capacity() > 0;
             let wake = async {
-                match wakes_at {
+                match next_wakeup {
                     Some(at) => sleep_until(at).await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
-                Some((seqs, outcome)) = sending.next(), if is_sending => self.take(&seqs, outcome).await?,
-                () = parts.backlog.more(), if has_room => {}
+                Some((seqs, outcome)) = sending.next(), if is_sending => self.handle_outcome(&seqs, outcome).await?,
+                () = parts.backlog.wait_for_items(), if has_room => {}
                 () = wake => {}
                 Some(()) = OptionFuture::from(destination.connected().map(Notify::notified)) => {
-                    self.next_at = Instant::now();
+                    self.next_request_at = Instant::now();
                 }
                 _ = saving.tick() => self.save().await?,
-                () = stop.asked() => break,
+                () = stop.requested() => break,
             }
         }
         // First, in case the open requests take too long.
         self.save().await?;
         while let Some((seqs, outcome)) = self.sending.next().await {
-            self.take(&seqs, outcome).await?;
+            self.handle_outcome(&seqs, outcome).await?;
         }
         self.save().await
     }
 
-    async fn save(&mut self) -> Result<(), Refused> {
-        self.count_intake();
-        self.update_state();
-        let Parts { backlog, queue, journal, .. } = &mut self.parts;
+    async fn save(&mut self) -> Result<(), OperationError> {
+        self.collect_ingress_counts();
+        self.update_failure_state();
+        let WorkerParts { backlog, queue, journal, .. } = &mut self.parts;
         backlog.save(queue, journal).await
     }
 
     /// Asks a webhook for permission, until it is given.
-    async fn ask_permission(&mut self) -> Result<(), Refused> {
-        let Some(asker) = self.parts.asker.take() else { return Ok(()) };
+    async fn wait_for_permission(&mut self) -> Result<(), OperationError> {
+        let Some(validator) = self.parts.validator.take() else { return Ok(()) };
         loop {
-            match asker.ask().await? {
-                Ok(pace) => {
-                    self.parts.pace = pace;
+            match validator.request_permission().await? {
+                Ok(min_request_interval) => {
+                    self.parts.min_request_interval = min_request_interval;
                     return Ok(());
                 }
                 Err(refusal) => {
-                    self.fails(&format!("it does not want to be called: {}", refusal.why));
+                    self.record_failure(&format!("it does not want to be called: {}", refusal.reason));
                     self.parts.journal.save().await?;
-                    asker.wait(refusal.is_asked).await;
+                    validator.wait_before_retry(refusal.awaits_manual_validation).await;
                 }
             }
         }
     }
 
-    fn send(&mut self) {
-        while self.sending.len() < self.parts.at_once && Instant::now() >= self.next_at {
-            let Parts { backlog, queue, destination, together, timeout, .. } = &mut self.parts;
-            let items = queue.next(wall_ms(), *together);
+    fn start_requests(&mut self) {
+        while self.sending.len() < self.parts.max_concurrent_requests && Instant::now() >= self.next_request_at {
+            let WorkerParts { backlog, queue, destination, max_batch_size, timeout, .. } = &mut self.parts;
+            let items = queue.next_batch(wall_ms(), *max_batch_size);
             let Some(first) = items.first() else { return };
-            let attempts = queue.letter(first.seq()).map_or(0, |letter| letter.attempts);
-            let seqs = items.iter().map(Item::seq).collect();
-            let records = items.into_iter().map(|item| backlog.record(item)).collect();
-            let sending = destination.clone().send(Attempt { records, earlier_attempts: attempts, timeout: *timeout });
-            self.next_at = Instant::now() + self.parts.pace;
+            let attempts = queue.queued(first.seq()).map_or(0, |queued| queued.attempts);
+            let seqs = items.iter().map(BacklogItem::seq).collect();
+            let records = items.into_iter().map(|item| backlog.to_record(item)).collect();
+            let sending = destination.clone().send(SendAttempt { records, earlier_attempts: attempts, timeout: *timeout });
+            self.next_request_at = Instant::now() + self.parts.min_request_interval;
             if self.sending.is_empty() {
                 self.active_at = Instant::now();
             }
@@ -250,95 +250,95 @@ impl<B: Backlog> Worker<B> {
     }
 
     /// When the next request can be sent.
-    fn wakes_at(&self) -> Option<Instant> {
-        let at = self.parts.queue.wakes_at().filter(|_| self.sending.len() < self.parts.at_once)?;
-        Some(self.next_at.max(Instant::now() + Duration::from_millis(at.saturating_sub(wall_ms()))))
+    fn next_wakeup(&self) -> Option<Instant> {
+        let at = self.parts.queue.next_wakeup_ms().filter(|_| self.sending.len() < self.parts.max_concurrent_requests)?;
+        Some(self.next_request_at.max(Instant::now() + Duration::from_millis(at.saturating_sub(wall_ms()))))
     }
 
     /// Notes that the sink accepts nothing. The log says so once a minute, not for each attempt.
-    fn fails(&mut self, why: &str) {
-        self.parts.journal.position.fails(why);
-        if self.logged_at.is_none_or(|at| at.elapsed() >= LOG_AGAIN) {
-            tracing::warn!(sink = self.parts.journal.sink(), why, "a sink takes nothing: what it should get waits");
+    fn record_failure(&mut self, reason: &str) {
+        self.parts.journal.position.record_failure(reason);
+        if self.logged_at.is_none_or(|at| at.elapsed() >= FAILURE_LOG_INTERVAL) {
+            tracing::warn!(sink = self.parts.journal.sink(), reason, "a sink takes nothing: what it should get waits");
             self.logged_at = Some(Instant::now());
         }
     }
 
-    fn count_intake(&mut self) {
-        let Some(intake) = &self.parts.intake else { return };
-        let mut intake = intake.lock();
+    fn collect_ingress_counts(&mut self) {
+        let Some(ingress) = &self.parts.ingress else { return };
+        let mut ingress = ingress.lock();
         let position = &mut self.parts.journal.position;
-        self.meters.received.increment(intake.received);
-        position.received += std::mem::take(&mut intake.received);
-        position.missed += std::mem::take(&mut intake.missed);
-        position.must_resend_retained = intake.must_resend_retained;
+        self.metrics.received.increment(ingress.received);
+        position.received += std::mem::take(&mut ingress.received);
+        position.missed += std::mem::take(&mut ingress.missed);
+        position.must_resend_retained = ingress.must_resend_retained;
     }
 
     /// Sets the sink to failing if anything keeps it from making progress.
-    fn update_state(&mut self) {
-        let Parts { intake, queue, timeout, .. } = &self.parts;
+    fn update_failure_state(&mut self) {
+        let WorkerParts { ingress, queue, timeout, .. } = &self.parts;
         let is_stalled = !self.sending.is_empty() && self.active_at.elapsed() > *timeout;
-        let intake_error = intake.as_ref().and_then(|intake| intake.lock().error.clone());
+        let ingress_error = ingress.as_ref().and_then(|ingress| ingress.lock().error.clone());
         let stall = is_stalled.then(|| "it does not answer in time (sinks.timeout)".to_owned());
-        match intake_error.or_else(|| self.send_error.clone()).or(stall) {
-            Some(why) => self.fails(&why),
+        match ingress_error.or_else(|| self.send_error.clone()).or(stall) {
+            Some(reason) => self.record_failure(&reason),
             // An error that an earlier worker has stored stands while items still wait for an attempt.
-            None if queue.items().len() > 0 && intake.is_none() => {}
-            None => self.parts.journal.position.works(),
+            None if queue.items().len() > 0 && ingress.is_none() => {}
+            None => self.parts.journal.position.clear_failure(),
         }
     }
 
-    async fn take(&mut self, seqs: &[Seq], outcome: Outcome) -> Result<(), Refused> {
+    async fn handle_outcome(&mut self, seqs: &[Seq], outcome: SendOutcome) -> Result<(), OperationError> {
         self.active_at = Instant::now();
         self.delay_next_request(&outcome);
-        let Parts { backlog, queue, journal, .. } = &mut self.parts;
-        let Some(why) = outcome.error() else {
+        let WorkerParts { backlog, queue, journal, .. } = &mut self.parts;
+        let Some(reason) = outcome.error() else {
             self.send_error = None;
-            self.meters.arrived.increment(seqs.len() as u64);
+            self.metrics.delivered.increment(seqs.len() as u64);
             journal.position.delivered += seqs.len() as u64;
-            journal.position.works();
-            return backlog.arrived(&queue.arrived(seqs, wall_ms()), journal).await;
+            journal.position.clear_failure();
+            return backlog.mark_delivered(&queue.mark_delivered(seqs, wall_ms()), journal).await;
         };
-        self.meters.failed.increment(1);
-        let is_sink_working = matches!(outcome, Outcome::Refused(_)) || queue.is_at_fault(seqs, why);
-        let given_up = queue.failed(seqs, &outcome, wall_ms());
+        self.metrics.failed.increment(1);
+        let is_sink_working = matches!(outcome, SendOutcome::Rejected(_)) || queue.is_at_fault(seqs, reason);
+        let exhausted = queue.handle_failure(seqs, &outcome, wall_ms());
         if is_sink_working {
             self.send_error = None;
         } else {
-            self.send_error = Some(why.to_owned());
-            self.fails(why);
+            self.send_error = Some(reason.to_owned());
+            self.record_failure(reason);
         }
-        for seq in given_up {
-            self.give_up(seq).await?;
+        for seq in exhausted {
+            self.dead_letter(seq).await?;
         }
         Ok(())
     }
 
-    fn delay_next_request(&mut self, outcome: &Outcome) {
-        if let Outcome::Down(_) = outcome {
-            self.next_at = Instant::now() + self.backoff.fail();
+    fn delay_next_request(&mut self, outcome: &SendOutcome) {
+        if let SendOutcome::Unavailable(_) = outcome {
+            self.next_request_at = Instant::now() + self.backoff.fail();
             return;
         }
         self.backoff = Backoff::default();
-        if let Outcome::Later { wait, is_busy: true, .. } = outcome {
-            self.next_at = self.next_at.max(Instant::now() + Duration::from_millis(*wait));
+        if let SendOutcome::RetryLater { retry_after_ms, is_busy: true, .. } = outcome {
+            self.next_request_at = self.next_request_at.max(Instant::now() + Duration::from_millis(*retry_after_ms));
         }
     }
 
-    async fn give_up(&mut self, seq: Seq) -> Result<(), Refused> {
-        let Parts { backlog, queue, journal, most_dead, .. } = &mut self.parts;
-        let Some(letter) = queue.letter(seq) else { return Ok(()) };
-        if !journal.has_room(*most_dead) {
-            queue.spare(seq, wall_ms());
+    async fn dead_letter(&mut self, seq: Seq) -> Result<(), OperationError> {
+        let WorkerParts { backlog, queue, journal, max_dead_letters, .. } = &mut self.parts;
+        let Some(queued) = queue.queued(seq) else { return Ok(()) };
+        if !journal.has_room_for_dead_letter(*max_dead_letters) {
+            queue.postpone(seq, wall_ms());
             self.send_error = Some(DEAD_LETTERS_FULL.to_owned());
-            self.fails(DEAD_LETTERS_FULL);
+            self.record_failure(DEAD_LETTERS_FULL);
             return Ok(());
         }
-        let attempts = letter.attempts;
-        let outcome = &letter.outcome;
+        let attempts = queued.attempts;
+        let outcome = &queued.last_error;
         tracing::warn!(sink = journal.sink(), seq = seq.0, attempts, outcome, "an event or a message is given up");
-        backlog.give_up(letter, journal).await?;
-        queue.settle(&[seq]);
+        backlog.dead_letter(queued, journal).await?;
+        queue.remove(&[seq]);
         Ok(())
     }
 }

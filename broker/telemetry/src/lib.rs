@@ -13,7 +13,7 @@ mod log_format;
 pub mod log_tail;
 pub mod meters;
 mod metric;
-pub mod page;
+pub mod exposition;
 pub mod probe;
 pub mod process;
 mod reference;
@@ -35,9 +35,9 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
 
 use log_format::JsonLineWriter;
-pub use metric::{Kind, Metric, Values};
+pub use metric::{MetricKind, MetricSpec, LabelValues};
 pub use metrics_exporter_prometheus::BuildError as MetricsError;
-pub use reference::reference;
+pub use reference::markdown_reference;
 
 /// The format of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -50,7 +50,7 @@ pub enum LogFormat {
 
 /// Logs go to stderr, and the last lines stay in memory. The default format is for people if that is a terminal, and JSON otherwise. `RUST_LOG` sets the
 /// level.
-pub fn start_logging(format: Option<LogFormat>) {
+pub fn init_logging(format: Option<LogFormat>) {
     // openraft reports errors whenever a group stops, also at a shutdown. Why a group has failed, we log ourselves.
     // The same goes for the Kafka client, which reports each retry.
     let filter = EnvFilter::try_from_default_env()
@@ -74,33 +74,33 @@ pub fn start_logging(format: Option<LogFormat>) {
 ///
 /// # Errors
 /// If a histogram in the table has no buckets.
-pub fn start_metrics() -> Result<PrometheusHandle, MetricsError> {
+pub fn init_metrics() -> Result<PrometheusHandle, MetricsError> {
     static INSTALLED: Mutex<Option<PrometheusHandle>> = Mutex::new(None);
     let mut installed = INSTALLED.lock();
     if let Some(handle) = &*installed {
         return Ok(handle.clone());
     }
-    LazyLock::force(&process::STARTED);
-    let recorder = recorder()?.build_recorder();
+    LazyLock::force(&process::START_TIME_SECS);
+    let recorder = recorder_builder()?.build_recorder();
     let handle = installed.insert(recorder.handle()).clone();
     if metrics::set_global_recorder(recorder).is_err() {
         tracing::info!("another metrics recorder is installed: /metrics will lack counters and histograms");
     }
-    totals::begin(handle.clone());
+    totals::init(handle.clone());
     for metric in table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics) {
         match metric.kind {
-            Kind::Counter => describe_counter!(metric.name, metric.about),
-            Kind::Gauge => describe_gauge!(metric.name, metric.about),
-            Kind::Histogram(_) => describe_histogram!(metric.name, metric.about),
+            MetricKind::Counter => describe_counter!(metric.name, metric.description),
+            MetricKind::Gauge => describe_gauge!(metric.name, metric.description),
+            MetricKind::Histogram(_) => describe_histogram!(metric.name, metric.description),
         }
     }
     Ok(handle)
 }
 
-fn recorder() -> Result<PrometheusBuilder, MetricsError> {
+fn recorder_builder() -> Result<PrometheusBuilder, MetricsError> {
     let mut builder = PrometheusBuilder::new();
     for metric in table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics) {
-        if let Kind::Histogram(buckets) = metric.kind {
+        if let MetricKind::Histogram(buckets) = metric.kind {
             builder = builder.set_buckets_for_metric(Matcher::Full(metric.name.into()), buckets)?;
         }
     }

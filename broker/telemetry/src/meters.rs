@@ -2,14 +2,14 @@
 //! the value 0. What clients send and receive is counted in `traffic`.
 
 use metrics::{Counter, Gauge, Histogram};
-use rollcall_cluster::meters::GroupMeters;
+use rollcall_cluster::meters::GroupMetrics;
 use rollcall_proto::reason::DisconnectReason;
 
-use crate::probe::Probe;
-use crate::{Metric, table};
+use crate::probe::LatencyProbe;
+use crate::{MetricSpec, table};
 
-pub struct Meters {
-    pub dropped: Dropped,
+pub struct BrokerMeters {
+    pub dropped: DropCounters,
     pub held_lease: Counter,
     pub held_link: Counter,
     pub held_shard: Counter,
@@ -17,10 +17,10 @@ pub struct Meters {
     pub queued: Gauge,
     pub forwarded: Counter,
     pub passed_on: Counter,
-    pub delivery: Probe,
+    pub delivery: LatencyProbe,
     pub connected: Counter,
-    pub refused: Reasons,
-    pub disconnected: Reasons,
+    pub refused: ReasonCounters,
+    pub disconnected: ReasonCounters,
     pub session_created: Counter,
     pub session_resumed: Counter,
     pub session_takenover: Counter,
@@ -30,7 +30,7 @@ pub struct Meters {
 }
 
 /// Messages that a subscriber will not get.
-pub struct Dropped {
+pub struct DropCounters {
     pub link_full: Counter,
     pub mailbox_full: Counter,
     pub client_slow: Counter,
@@ -46,23 +46,23 @@ pub struct Dropped {
 }
 
 /// One counter for each reason.
-pub struct Reasons(Vec<(DisconnectReason, Counter)>);
+pub struct ReasonCounters(Vec<(DisconnectReason, Counter)>);
 
-impl Reasons {
-    fn of(metric: &Metric) -> Self {
-        Reasons(DisconnectReason::ALL.iter().map(|reason| (*reason, metric.counter(&[reason.as_str()]))).collect())
+impl ReasonCounters {
+    fn new(metric: &MetricSpec) -> Self {
+        ReasonCounters(DisconnectReason::ALL.iter().map(|reason| (*reason, metric.counter(&[reason.as_str()]))).collect())
     }
 
-    pub fn count(&self, reason: DisconnectReason) {
-        self.0.iter().filter(|(of, _)| *of == reason).for_each(|(_, counter)| counter.increment(1));
+    pub fn increment(&self, reason: DisconnectReason) {
+        self.0.iter().filter(|(counted, _)| *counted == reason).for_each(|(_, counter)| counter.increment(1));
     }
 }
 
-impl Meters {
+impl BrokerMeters {
     /// Call this after the recorder is installed: handles that were created before do not count.
     pub fn new() -> Self {
-        Meters {
-            dropped: Dropped::new(),
+        BrokerMeters {
+            dropped: DropCounters::new(),
             held_lease: table::PUBLISHES_HELD.counter(&["lease"]),
             held_link: table::PUBLISHES_HELD.counter(&["link_full"]),
             held_shard: table::PUBLISHES_HELD.counter(&["shard_busy"]),
@@ -70,10 +70,10 @@ impl Meters {
             queued: table::QUEUED_MESSAGES.gauge(&[]),
             forwarded: table::MESSAGES_FORWARDED.counter(&[]),
             passed_on: table::MESSAGES_PASSED_ON.counter(&[]),
-            delivery: Probe::new(["client", "node"].map(|source| table::DELIVER_SECONDS.histogram(&[source]))),
+            delivery: LatencyProbe::new(["client", "node"].map(|source| table::DELIVER_SECONDS.histogram(&[source]))),
             connected: table::CLIENT_CONNECTED.counter(&[]),
-            refused: Reasons::of(&table::CLIENT_REFUSED),
-            disconnected: Reasons::of(&table::CLIENT_DISCONNECTED),
+            refused: ReasonCounters::new(&table::CLIENT_REFUSED),
+            disconnected: ReasonCounters::new(&table::CLIENT_DISCONNECTED),
             session_created: table::SESSION_CREATED.counter(&[]),
             session_resumed: table::SESSION_RESUMED.counter(&[]),
             session_takenover: table::SESSION_TAKENOVER.counter(&[]),
@@ -84,10 +84,10 @@ impl Meters {
     }
 }
 
-impl Dropped {
+impl DropCounters {
     fn new() -> Self {
         let dropped = |reason| table::MESSAGES_DROPPED.counter(&[reason]);
-        Dropped {
+        DropCounters {
             link_full: dropped("link_full"),
             mailbox_full: dropped("mailbox_full"),
             client_slow: dropped("client_slow"),
@@ -104,26 +104,26 @@ impl Dropped {
     }
 }
 
-impl Default for Meters {
+impl Default for BrokerMeters {
     fn default() -> Self {
-        Meters::new()
+        BrokerMeters::new()
     }
 }
 
 /// The handles for the cluster crate. Without `cluster.tls` there is no certificate that could expire.
-pub fn of_cluster(has_certificate: bool) -> rollcall_cluster::meters::Meters {
-    let of_groups = |log: &str| GroupMeters {
-        commit: table::RAFT_COMMIT_SECONDS.histogram(&[log]),
-        batch: table::RAFT_BATCH_COMMANDS.histogram(&[log]),
+pub fn cluster_meters(has_certificate: bool) -> rollcall_cluster::meters::ClusterMetrics {
+    let group_meters = |log: &str| GroupMetrics {
+        commit_latency: table::RAFT_COMMIT_SECONDS.histogram(&[log]),
+        batch_size: table::RAFT_BATCH_COMMANDS.histogram(&[log]),
     };
-    rollcall_cluster::meters::Meters {
+    rollcall_cluster::meters::ClusterMetrics {
         fences: table::FENCES.counter(&[]),
         certificate_expiry: if has_certificate { table::CERT_EXPIRY.gauge(&["cluster"]) } else { Gauge::noop() },
         inbox_dropped: table::MESSAGES_DROPPED.counter(&["inbox_full"]),
         spilled: table::INBOX_SPILLED.counter(&[]),
         log_sync: table::LOG_SYNC_SECONDS.histogram(&[]),
         link_ack: table::LINK_SECONDS.histogram(&[]),
-        roster: of_groups("roster"),
-        shards: of_groups("shard"),
+        roster: group_meters("roster"),
+        shards: group_meters("shard"),
     }
 }

@@ -11,76 +11,76 @@ use parking_lot::Mutex;
 use rollcall_proto::message::Message;
 
 /// In each thread, one message in 64 is followed.
-const ONE_IN: u32 = 64;
+const SAMPLING_PERIOD: u32 = 64;
 /// After this time, another message may be followed: the first one was dropped, or its client does not read.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TRACKING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where a message came to this node from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub enum ArrivalPath {
     Client,
     Node,
 }
 
-pub struct Probe {
+pub struct LatencyProbe {
     /// The memory address of the message that is followed, or 0. No other message can have it, because this one is
     /// kept.
     address: AtomicUsize,
-    followed: Mutex<Option<Followed>>,
-    /// One for each [`Source`].
-    seconds: [Histogram; 2],
+    tracked: Mutex<Option<TrackedMessage>>,
+    /// One for each [`ArrivalPath`].
+    histograms: [Histogram; 2],
 }
 
-struct Followed {
+struct TrackedMessage {
     message: Arc<Message>,
-    source: Source,
-    since: Instant,
+    source: ArrivalPath,
+    arrived_at: Instant,
 }
 
 thread_local! {
     /// How many messages come before the next one that is followed.
-    static LEFT: Cell<u32> = const { Cell::new(0) };
+    static MESSAGES_UNTIL_SAMPLE: Cell<u32> = const { Cell::new(0) };
 }
 
-impl Probe {
-    pub fn new(seconds: [Histogram; 2]) -> Self {
-        Probe { address: AtomicUsize::new(0), followed: Mutex::default(), seconds }
+impl LatencyProbe {
+    pub fn new(histograms: [Histogram; 2]) -> Self {
+        LatencyProbe { address: AtomicUsize::new(0), tracked: Mutex::default(), histograms }
     }
 
     /// A message has arrived for a client of this node.
-    pub fn came(&self, message: &Arc<Message>, source: Source) {
-        let left = LEFT.get();
-        if left > 0 {
-            LEFT.set(left - 1);
+    pub fn on_arrival(&self, message: &Arc<Message>, source: ArrivalPath) {
+        let remaining = MESSAGES_UNTIL_SAMPLE.get();
+        if remaining > 0 {
+            MESSAGES_UNTIL_SAMPLE.set(remaining - 1);
         } else {
-            LEFT.set(ONE_IN - 1);
-            self.follow(message, source);
+            MESSAGES_UNTIL_SAMPLE.set(SAMPLING_PERIOD - 1);
+            self.start_tracking(message, source);
         }
     }
 
     #[cold]
-    fn follow(&self, message: &Arc<Message>, source: Source) {
-        let Some(mut followed) = self.followed.try_lock() else { return };
-        let since = Instant::now();
-        if followed.as_ref().is_none_or(|earlier| since - earlier.since > PATIENCE) {
+    fn start_tracking(&self, message: &Arc<Message>, source: ArrivalPath) {
+        let Some(mut tracked) = self.tracked.try_lock() else { return };
+        let arrived_at = Instant::now();
+        if tracked.as_ref().is_none_or(|earlier| arrived_at - earlier.arrived_at > TRACKING_TIMEOUT) {
             self.address.store(address(message), Ordering::Relaxed);
-            *followed = Some(Followed { message: message.clone(), source, since });
+            *tracked = Some(TrackedMessage { message: message.clone(), source, arrived_at });
         }
     }
 
     /// A message has been written to a client.
-    pub fn left(&self, message: &Arc<Message>) {
+    pub fn on_delivery(&self, message: &Arc<Message>) {
         if self.address.load(Ordering::Relaxed) == address(message) {
-            self.arrived(message);
+            self.record_latency(message);
         }
     }
 
     #[cold]
-    fn arrived(&self, message: &Arc<Message>) {
-        let mut followed = self.followed.lock();
-        if let Some(Followed { source, since, .. }) = followed.take_if(|one| Arc::ptr_eq(&one.message, message)) {
+    fn record_latency(&self, message: &Arc<Message>) {
+        let mut tracked = self.tracked.lock();
+        if let Some(TrackedMessage { source, arrived_at, .. }) = tracked.take_if(|one| Arc::ptr_eq(&one.message, message)) {
             self.address.store(0, Ordering::Relaxed);
-            self.seconds[source as usize].record(since.elapsed());
+            self.histograms[source as usize].record(arrived_at.elapsed());
         }
     }
 }
@@ -108,41 +108,41 @@ mod tests {
             properties: None,
             publisher,
             expires_at: None,
-            retained_at: 0,
+            retained_index: 0,
             recipient: None,
         })
     }
 
     #[test]
-    fn one_message_in_so_many_is_timed_once_however_many_clients_get_it() {
+    fn sampled_message_is_timed_once_for_several_subscribers() {
         let recorder = PrometheusBuilder::new().build_recorder();
         let histograms = ["client", "node"]
             .map(|source| metrics::with_local_recorder(&recorder, || DELIVER_SECONDS.histogram(&[source])));
-        let probe = Probe::new(histograms);
-        LEFT.set(0);
-        for _ in 0..2 * ONE_IN {
+        let probe = LatencyProbe::new(histograms);
+        MESSAGES_UNTIL_SAMPLE.set(0);
+        for _ in 0..2 * SAMPLING_PERIOD {
             let message = message();
-            probe.came(&message, Source::Node);
-            probe.left(&message);
-            probe.left(&message);
+            probe.on_arrival(&message, ArrivalPath::Node);
+            probe.on_delivery(&message);
+            probe.on_delivery(&message);
         }
-        let told = recorder.handle().render();
-        assert!(told.contains("rollcall_publish_deliver_seconds_count{source=\"node\"} 2"), "{told}");
-        assert!(told.contains("rollcall_publish_deliver_seconds_count{source=\"client\"} 0"), "{told}");
+        let rendered = recorder.handle().render();
+        assert!(rendered.contains("rollcall_publish_deliver_seconds_count{source=\"node\"} 2"), "{rendered}");
+        assert!(rendered.contains("rollcall_publish_deliver_seconds_count{source=\"client\"} 0"), "{rendered}");
     }
 
     #[test]
-    fn a_message_that_never_leaves_is_let_go_for_another_in_time() {
-        let probe = Probe::new([Histogram::noop(), Histogram::noop()]);
+    fn undelivered_message_is_replaced_after_timeout() {
+        let probe = LatencyProbe::new([Histogram::noop(), Histogram::noop()]);
         let lost = message();
         let next = message();
-        probe.follow(&lost, Source::Client);
-        probe.follow(&next, Source::Client);
+        probe.start_tracking(&lost, ArrivalPath::Client);
+        probe.start_tracking(&next, ArrivalPath::Client);
         assert_eq!(probe.address.load(Ordering::Relaxed), address(&lost));
-        if let Some(followed) = &mut *probe.followed.lock() {
-            followed.since -= PATIENCE + Duration::from_secs(1);
+        if let Some(tracked) = &mut *probe.tracked.lock() {
+            tracked.arrived_at -= TRACKING_TIMEOUT + Duration::from_secs(1);
         }
-        probe.follow(&next, Source::Client);
+        probe.start_tracking(&next, ArrivalPath::Client);
         assert_eq!(probe.address.load(Ordering::Relaxed), address(&next));
         assert_eq!(Arc::strong_count(&lost), 1, "it is not kept");
     }

@@ -8,13 +8,13 @@ use mimalloc::MiMalloc;
 use rollcall_platform::{open_descriptors, process_cpu_time, process_status};
 use serde_json::Value;
 
-use super::page::Page;
+use super::exposition::MetricsText;
 use super::table;
 
 /// Adds these metrics to the page. Those that cannot be read are left out.
-pub fn look(page: &mut Page) {
-    page.one(&table::PROCESS_CPU, process_cpu_time().as_secs_f64());
-    page.one(&table::PROCESS_START, *STARTED);
+pub fn collect(page: &mut MetricsText) {
+    page.add(&table::PROCESS_CPU, process_cpu_time().as_secs_f64());
+    page.add(&table::PROCESS_START, *START_TIME_SECS);
     let status = process_status();
     let reported = [
         (&table::PROCESS_RESIDENT, status.resident_bytes),
@@ -23,26 +23,26 @@ pub fn look(page: &mut Page) {
     ];
     for (metric, value) in reported {
         if let Some(value) = value {
-            page.one(metric, value as f64);
+            page.add(metric, value as f64);
         }
     }
     if let Some(open) = open_descriptors() {
-        page.one(&table::PROCESS_FDS, open as f64);
+        page.add(&table::PROCESS_FDS, open as f64);
     }
-    let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    page.one(&table::PROCESS_MAX_FDS, most.map_or(f64::INFINITY, |most| most as f64));
-    if let Some((committed, peak)) = allocator() {
-        page.one(&table::ALLOCATOR_COMMITTED, committed as f64);
-        page.one(&table::ALLOCATOR_PEAK, peak as f64);
+    let max_fds = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    page.add(&table::PROCESS_MAX_FDS, max_fds.map_or(f64::INFINITY, |max_fds| max_fds as f64));
+    if let Some((committed, peak)) = allocator_stats() {
+        page.add(&table::ALLOCATOR_COMMITTED, committed as f64);
+        page.add(&table::ALLOCATOR_PEAK, peak as f64);
     }
 }
 
 /// When this was read for the first time, in seconds since 1970. The program does that when it starts.
-pub static STARTED: LazyLock<f64> =
+pub static START_TIME_SECS: LazyLock<f64> =
     LazyLock::new(|| SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64());
 
 /// The bytes that the allocator holds now, and the most that it has ever held.
-fn allocator() -> Option<(u64, u64)> {
+fn allocator_stats() -> Option<(u64, u64)> {
     let stats = MiMalloc::stats_json().ok()?;
     let stats: Value = serde_json::from_slice(stats.to_bytes()).ok()?;
     let process = &stats["process"];

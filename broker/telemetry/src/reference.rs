@@ -2,20 +2,20 @@
 
 use std::fmt::Write;
 
-use super::metric::{Kind, Label, Metric, Values};
+use super::metric::{MetricKind, LabelSpec, MetricSpec, LabelValues};
 use super::table::SECTIONS;
 
 /// `docs/metrics.md`.
-pub fn reference() -> String {
+pub fn markdown_reference() -> String {
     let mut out = String::from(INTRODUCTION);
     for (section, metrics) in SECTIONS {
         // Writing to a String cannot fail.
         let _ = write!(out, "\n## {section}\n\n| metric | type | unit | labels | |\n|---|---|---|---|---|\n");
         for metric in *metrics {
-            let kind = metric.kind.word();
+            let kind = metric.kind.as_str();
             let labels = labels(metric);
-            let Metric { name, unit, about, .. } = metric;
-            let _ = writeln!(out, "| `{name}` | {kind} | {unit} | {labels} | {about} |");
+            let MetricSpec { name, unit, description, .. } = metric;
+            let _ = writeln!(out, "| `{name}` | {kind} | {unit} | {labels} | {description} |");
         }
     }
     let _ = write!(out, "\n## Labels\n\n| label | values |\n|---|---|\n");
@@ -30,7 +30,7 @@ pub fn reference() -> String {
 fn all_buckets() -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for metric in SECTIONS.iter().flat_map(|(_, metrics)| *metrics) {
-        if let Kind::Histogram(buckets) = metric.kind {
+        if let MetricKind::Histogram(buckets) = metric.kind {
             let bounds: Vec<String> = buckets.iter().map(f64::to_string).collect();
             let set = format!("{} {}", bounds.join(", "), metric.unit);
             if !found.contains(&set) {
@@ -41,13 +41,13 @@ fn all_buckets() -> Vec<String> {
     found
 }
 
-fn labels(metric: &Metric) -> String {
+fn labels(metric: &MetricSpec) -> String {
     metric.labels.iter().map(|label| format!("`{}`", label.name)).collect::<Vec<_>>().join(", ")
 }
 
 /// All labels with their values. A label that has different values in different metrics is listed for each of them.
 fn all_labels() -> Vec<(String, String)> {
-    let mut found: Vec<(&Label, Vec<&str>)> = Vec::new();
+    let mut found: Vec<(&LabelSpec, Vec<&str>)> = Vec::new();
     for metric in SECTIONS.iter().flat_map(|(_, metrics)| *metrics) {
         for label in metric.labels {
             match found.iter_mut().find(|(known, _)| *known == label) {
@@ -57,12 +57,12 @@ fn all_labels() -> Vec<(String, String)> {
         }
     }
     let quoted = |words: &[&str]| words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", ");
-    let is_alone = |label: &Label| found.iter().filter(|(other, _)| other.name == label.name).count() == 1;
-    let row = |(label, metrics): &(&Label, Vec<&str>)| {
+    let is_alone = |label: &LabelSpec| found.iter().filter(|(other, _)| other.name == label.name).count() == 1;
+    let row = |(label, metrics): &(&LabelSpec, Vec<&str>)| {
         let of = if is_alone(label) { String::new() } else { format!(" of {}", quoted(metrics)) };
         let values = match label.values {
-            Values::Of(what) => format!("the {what}"),
-            Values::Words(_) | Values::Reasons => quoted(&label.values.known().unwrap_or_default()),
+            LabelValues::Dynamic(what) => format!("the {what}"),
+            LabelValues::Fixed(_) | LabelValues::DisconnectReasons => quoted(&label.values.known().unwrap_or_default()),
         };
         (format!("`{}`{of}", label.name), values)
     };

@@ -1,27 +1,27 @@
 //! All metrics. What is not in this table is not exported; descriptions, buckets and `docs/metrics.md` come from here.
 //! Names are similar to those of EMQX, with the suffixes and base units of Prometheus.
 
-use super::metric::{Kind, Label, Metric, Values};
+use super::metric::{MetricKind, LabelSpec, MetricSpec, LabelValues};
 
-const fn label(name: &'static str, values: Values) -> Label {
-    Label { name, values }
+const fn label(name: &'static str, values: LabelValues) -> LabelSpec {
+    LabelSpec { name, values }
 }
 
-const CERT: Label = label("cert", Values::Of("listeners with TLS, and `cluster` for the links between nodes"));
-const GROUP: Label = label("group", Values::Of("Raft groups: `roster` and `shard-…`"));
-const LEASE: Label = label("lease", Values::Words(&["route", "node"]));
-const LISTENER: Label = label("listener", Values::Of("listeners"));
-const LOG: Label = label("log", Values::Words(&["roster", "shard"]));
-const NODE: Label = label("node", Values::Of("other nodes"));
-const QOS: Label = label("qos", Values::Words(&["0", "1", "2"]));
-const REASON: Label = label("reason", Values::Reasons);
-const SINK: Label = label("sink", Values::Of("sinks"));
-const SOURCE: Label = label("source", Values::Words(&["client", "node"]));
-const STATE: Label = label("state", Values::Words(&["up", "draining", "stopped", "down", "unknown"]));
-const VERSION: Label = label("version", Values::Of("program's version"));
-const DROP: Label = label(
+const CERT: LabelSpec = label("cert", LabelValues::Dynamic("listeners with TLS, and `cluster` for the links between nodes"));
+const GROUP: LabelSpec = label("group", LabelValues::Dynamic("Raft groups: `roster` and `shard-…`"));
+const LEASE: LabelSpec = label("lease", LabelValues::Fixed(&["route", "node"]));
+const LISTENER: LabelSpec = label("listener", LabelValues::Dynamic("listeners"));
+const LOG: LabelSpec = label("log", LabelValues::Fixed(&["roster", "shard"]));
+const NODE: LabelSpec = label("node", LabelValues::Dynamic("other nodes"));
+const QOS: LabelSpec = label("qos", LabelValues::Fixed(&["0", "1", "2"]));
+const REASON: LabelSpec = label("reason", LabelValues::DisconnectReasons);
+const SINK: LabelSpec = label("sink", LabelValues::Dynamic("sinks"));
+const SOURCE: LabelSpec = label("source", LabelValues::Fixed(&["client", "node"]));
+const STATE: LabelSpec = label("state", LabelValues::Fixed(&["up", "draining", "stopped", "down", "unknown"]));
+const VERSION: LabelSpec = label("version", LabelValues::Dynamic("program's version"));
+const DROP: LabelSpec = label(
     "reason",
-    Values::Words(&[
+    LabelValues::Fixed(&[
         "link_full",
         "mailbox_full",
         "client_slow",
@@ -37,27 +37,27 @@ const DROP: Label = label(
         "retained_full",
     ]),
 );
-const HOLD: Label = label("reason", Values::Words(&["lease", "link_full", "shard_busy", "disk_low"]));
+const HOLD: LabelSpec = label("reason", LabelValues::Fixed(&["lease", "link_full", "shard_busy", "disk_low"]));
 
 /// For durations from a fraction of a millisecond up to the longest that anybody waits.
-const SECONDS: Kind = Kind::Histogram(&[
+const SECONDS: MetricKind = MetricKind::Histogram(&[
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ]);
-const COMMANDS: Kind =
-    Kind::Histogram(&[1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 250.0, 500.0, 1_000.0, 2_500.0, 5_000.0]);
+const COMMANDS: MetricKind =
+    MetricKind::Histogram(&[1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 250.0, 500.0, 1_000.0, 2_500.0, 5_000.0]);
 
 /// Sections of rows: `CONSTANT: name, kind, unit, [labels], meaning;`
 macro_rules! table {
-    ($($section:literal { $($row:ident: $name:literal, $kind:expr, $unit:literal, [$($label:expr),*], $about:literal;)* })*) => {
-        $($(pub const $row: Metric =
-            Metric { name: $name, kind: $kind, unit: $unit, labels: &[$($label),*], about: $about };)*)*
+    ($($section:literal { $($row:ident: $name:literal, $kind:expr, $unit:literal, [$($label:expr),*], $description:literal;)* })*) => {
+        $($(pub const $row: MetricSpec =
+            MetricSpec { name: $name, kind: $kind, unit: $unit, labels: &[$($label),*], description: $description };)*)*
 
         /// The table, section by section.
-        pub const SECTIONS: &[(&str, &[Metric])] = &[$(($section, &[$($row),*])),*];
+        pub const SECTIONS: &[(&str, &[MetricSpec])] = &[$(($section, &[$($row),*])),*];
     };
 }
 
-use Kind::{Counter, Gauge};
+use MetricKind::{Counter, Gauge};
 
 table! {
 "This node" {

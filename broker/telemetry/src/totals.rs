@@ -5,20 +5,20 @@ use std::time::{Duration, Instant};
 
 use metrics_exporter_prometheus::PrometheusHandle;
 
-use super::metric::Metric;
+use super::metric::MetricSpec;
 
 static RECORDER: OnceLock<(PrometheusHandle, Instant)> = OnceLock::new();
 
-pub(super) fn begin(recorder: PrometheusHandle) {
+pub(super) fn init(recorder: PrometheusHandle) {
     RECORDER.get_or_init(|| (recorder, Instant::now()));
 }
 
 pub fn uptime() -> Duration {
-    RECORDER.get().map(|(_, began)| began.elapsed()).unwrap_or_default()
+    RECORDER.get().map(|(_, started_at)| started_at.elapsed()).unwrap_or_default()
 }
 
 /// Each counter, summed over its labels. The recorder only gives its values away as text.
-pub fn of<const N: usize>(counters: [&Metric; N]) -> [u64; N] {
+pub fn read_counters<const N: usize>(counters: [&MetricSpec; N]) -> [u64; N] {
     let page = RECORDER.get().map(|(recorder, _)| recorder.render()).unwrap_or_default();
     counters.map(|counter| {
         let series = page.lines().filter_map(|line| line.strip_prefix(counter.name));

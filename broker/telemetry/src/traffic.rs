@@ -3,62 +3,62 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use super::metric::Metric;
-use super::page::Page;
+use super::metric::MetricSpec;
+use super::exposition::MetricsText;
 use super::table;
 
-pub static RECEIVED: Traffic = Traffic::new();
-pub static SENT: Traffic = Traffic::new();
+pub static TRAFFIC_RECEIVED: TrafficCounters = TrafficCounters::new();
+pub static TRAFFIC_SENT: TrafficCounters = TrafficCounters::new();
 
 /// One direction. Aligned, so that the two do not share a cache line.
 #[repr(align(128))]
-pub struct Traffic {
+pub struct TrafficCounters {
     bytes: AtomicU64,
     packets: AtomicU64,
     /// By QoS.
     messages: [AtomicU64; 3],
-    payload: [AtomicU64; 3],
+    payload_bytes: [AtomicU64; 3],
 }
 
 /// Totals since the start of the node.
-pub struct Total {
+pub struct TrafficTotals {
     pub bytes: u64,
     pub messages: u64,
 }
 
 /// What one connection has received and sent.
 #[derive(Debug, Default)]
-pub struct OwnTraffic {
-    pub received: Counted,
-    pub sent: Counted,
+pub struct ConnectionTraffic {
+    pub received: ConnectionCounters,
+    pub sent: ConnectionCounters,
 }
 
 /// One direction of a connection, which alone adds to it.
 #[derive(Debug, Default)]
-pub struct Counted {
+pub struct ConnectionCounters {
     messages: AtomicU64,
     bytes: AtomicU64,
 }
 
-impl Counted {
+impl ConnectionCounters {
     pub fn add(&self, messages: u32, bytes: u64) {
         // There is one writer, so nothing has to be locked.
         self.messages.store(self.messages.load(Relaxed) + u64::from(messages), Relaxed);
         self.bytes.store(self.bytes.load(Relaxed) + bytes, Relaxed);
     }
 
-    pub fn total(&self) -> Total {
-        Total { bytes: self.bytes.load(Relaxed), messages: self.messages.load(Relaxed) }
+    pub fn total(&self) -> TrafficTotals {
+        TrafficTotals { bytes: self.bytes.load(Relaxed), messages: self.messages.load(Relaxed) }
     }
 }
 
-impl Traffic {
+impl TrafficCounters {
     const fn new() -> Self {
-        Traffic {
+        TrafficCounters {
             bytes: AtomicU64::new(0),
             packets: AtomicU64::new(0),
             messages: [const { AtomicU64::new(0) }; 3],
-            payload: [const { AtomicU64::new(0) }; 3],
+            payload_bytes: [const { AtomicU64::new(0) }; 3],
         }
     }
 
@@ -71,15 +71,15 @@ impl Traffic {
     }
 
     /// `payload`: the bytes of all of them together.
-    pub fn add_messages(&self, qos: usize, messages: u64, payload: u64) {
+    pub fn add_messages(&self, qos: usize, messages: u64, payload_bytes: u64) {
         self.messages[qos].fetch_add(messages, Relaxed);
-        self.payload[qos].fetch_add(payload, Relaxed);
+        self.payload_bytes[qos].fetch_add(payload_bytes, Relaxed);
     }
 
     /// The sum over all QoS.
-    pub fn total(&self) -> Total {
+    pub fn total(&self) -> TrafficTotals {
         let messages = self.messages.iter().map(|counter| counter.load(Relaxed)).sum();
-        Total { bytes: self.bytes.load(Relaxed), messages }
+        TrafficTotals { bytes: self.bytes.load(Relaxed), messages }
     }
 
     pub fn packets(&self) -> u64 {
@@ -87,24 +87,24 @@ impl Traffic {
     }
 
     /// The bytes of all payloads.
-    pub fn payload(&self) -> u64 {
-        self.payload.iter().map(|counter| counter.load(Relaxed)).sum()
+    pub fn payload_bytes(&self) -> u64 {
+        self.payload_bytes.iter().map(|counter| counter.load(Relaxed)).sum()
     }
 
-    fn look(&self, page: &mut Page, [bytes, packets, messages, payload]: [&Metric; 4]) {
+    fn collect(&self, page: &mut MetricsText, [bytes, packets, messages, payload_bytes]: [&MetricSpec; 4]) {
         let by_qos = |counters: &[AtomicU64; 3]| {
             [0, 1, 2].map(|qos| ([["0", "1", "2"][qos]], counters[qos].load(Relaxed) as f64))
         };
-        page.one(bytes, self.bytes.load(Relaxed) as f64);
-        page.one(packets, self.packets.load(Relaxed) as f64);
-        page.all(messages, by_qos(&self.messages));
-        page.all(payload, by_qos(&self.payload));
+        page.add(bytes, self.bytes.load(Relaxed) as f64);
+        page.add(packets, self.packets.load(Relaxed) as f64);
+        page.add_labeled(messages, by_qos(&self.messages));
+        page.add_labeled(payload_bytes, by_qos(&self.payload_bytes));
     }
 }
 
-pub fn look(page: &mut Page) {
+pub fn collect(page: &mut MetricsText) {
     let received =
         [&table::BYTES_RECEIVED, &table::PACKETS_RECEIVED, &table::MESSAGES_RECEIVED, &table::PAYLOAD_RECEIVED];
-    RECEIVED.look(page, received);
-    SENT.look(page, [&table::BYTES_SENT, &table::PACKETS_SENT, &table::MESSAGES_SENT, &table::PAYLOAD_SENT]);
+    TRAFFIC_RECEIVED.collect(page, received);
+    TRAFFIC_SENT.collect(page, [&table::BYTES_SENT, &table::PACKETS_SENT, &table::MESSAGES_SENT, &table::PAYLOAD_SENT]);
 }

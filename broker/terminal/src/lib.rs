@@ -10,22 +10,22 @@ use rollcall_util::text::{escape_controls, escape_controls_in_json};
 use serde_json::{Map, Value};
 
 /// A duration as an argument, such as `30s`.
-pub fn duration(text: &str) -> Result<Duration, &'static str> {
+pub fn parse_duration_arg(text: &str) -> Result<Duration, &'static str> {
     parse_duration(text).ok_or("a whole number and a unit: ms, s, m, h or d")
 }
 
 /// A progress bar. `template` is one of indicatif's.
-pub fn bar(length: u64, template: &str) -> ProgressBar {
+pub fn progress_bar(length: u64, template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::new(length).with_style(style)
 }
 
 /// For work of unknown length. `template` is one of indicatif's.
 pub fn spinner(template: &str) -> ProgressBar {
-    const TICK: Duration = Duration::from_millis(200);
+    const TICK_INTERVAL: Duration = Duration::from_millis(200);
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_spinner());
     let spinner = ProgressBar::new_spinner().with_style(style);
-    spinner.enable_steady_tick(TICK);
+    spinner.enable_steady_tick(TICK_INTERVAL);
     spinner
 }
 
@@ -33,56 +33,56 @@ pub fn spinner(template: &str) -> ProgressBar {
 const MAX_COLUMN_WIDTH: usize = 200;
 
 /// Rows in columns that are as wide as they need to be.
-pub struct Table {
+pub struct TextTable {
     /// The first row is the header.
     rows: Vec<Vec<String>>,
     columns: Vec<String>,
 }
 
-impl Table {
+impl TextTable {
     /// The columns are named like the fields of the objects to come; `position.error` is a field of a nested object.
     pub fn new(columns: &[&str]) -> Self {
         let columns: Vec<String> = columns.iter().map(ToString::to_string).collect();
-        let header = columns.iter().map(|column| own_name(column).to_uppercase()).collect();
+        let header = columns.iter().map(|column| leaf_name(column).to_uppercase()).collect();
         Self { rows: vec![header], columns }
     }
 
-    pub fn row(&mut self, cells: Vec<String>) {
+    pub fn push_row(&mut self, cells: Vec<String>) {
         self.rows.push(cells);
     }
 
-    pub fn add(&mut self, item: &Value) {
+    pub fn push_json(&mut self, item: &Value) {
         let value = |column: &str| column.split('.').fold(item, |value, name| &value[name]);
-        let cells = self.columns.iter().map(|column| field(own_name(column), value(column))).collect();
-        self.row(cells);
+        let cells = self.columns.iter().map(|column| format_field(leaf_name(column), value(column))).collect();
+        self.push_row(cells);
     }
 }
 
-fn own_name(column: &str) -> &str {
+fn leaf_name(column: &str) -> &str {
     column.rsplit('.').next().unwrap_or(column)
 }
 
 /// A field of an object for people to read. Times are in the local time zone.
-pub fn field(name: &str, value: &Value) -> String {
+pub fn format_field(name: &str, value: &Value) -> String {
     let is_time = name.ends_with("_at") || name.ends_with("since") || matches!(name, "time" | "timestamp");
     match value.as_i64().filter(|_| is_time).and_then(DateTime::from_timestamp_millis) {
         Some(time) => time.with_timezone(&Local).format("%Y-%m-%d %H:%M:%S").to_string(),
-        None => cell(value),
+        None => format_value(value),
     }
 }
 
 /// Whether the object consists of numbers, perhaps with some words.
-fn has_counts(object: &Map<String, Value>) -> bool {
+fn is_counter_object(object: &Map<String, Value>) -> bool {
     object.values().any(Value::is_number) && object.values().all(|value| value.is_number() || value.is_string())
 }
 
 /// A value for people to read. Control characters are escaped: clients must not be able to move the cursor.
-pub fn cell(value: &Value) -> String {
+pub fn format_value(value: &Value) -> String {
     let text = match value {
         Value::Null => "-".to_owned(),
         Value::String(text) => text.clone(),
-        Value::Array(items) => items.iter().map(cell).collect::<Vec<_>>().join(", "),
-        Value::Object(counts) if has_counts(counts) => {
+        Value::Array(items) => items.iter().map(format_value).collect::<Vec<_>>().join(", "),
+        Value::Object(counts) if is_counter_object(counts) => {
             let words = counts.iter().map(|(name, count)| match count {
                 Value::String(text) => format!("{name} {text}"),
                 _ => format!("{count} {name}"),
@@ -94,7 +94,7 @@ pub fn cell(value: &Value) -> String {
     escape_controls(&text)
 }
 
-impl fmt::Display for Table {
+impl fmt::Display for TextTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width = |column: usize| {
             let lengths = self.rows.iter().map(|row| row[column].chars().count());
@@ -110,20 +110,20 @@ impl fmt::Display for Table {
 }
 
 /// Prints the fields of an object, except lists.
-pub fn print_fields(value: &Value) {
+pub fn print_scalar_fields(value: &Value) {
     let fields = value.as_object().into_iter().flatten().filter(|(_, value)| !value.is_array());
-    fields.for_each(|(name, value)| println!("{name}: {}", field(name, value)));
+    fields.for_each(|(name, value)| println!("{name}: {}", format_field(name, value)));
 }
 
 /// Prints the fields of an object, including lists and texts of several lines.
-pub fn print_all(value: &Value) {
+pub fn print_all_fields(value: &Value) {
     for (name, value) in value.as_object().into_iter().flatten() {
         match value.as_str().filter(|text| text.contains('\n')) {
             // Such as a certificate, which people copy.
             Some(text) => {
-                println!("{name}:\n{}", text.lines().map(|line| cell(&line.into())).collect::<Vec<_>>().join("\n"))
+                println!("{name}:\n{}", text.lines().map(|line| format_value(&line.into())).collect::<Vec<_>>().join("\n"))
             }
-            None => println!("{name}: {}", field(name, value)),
+            None => println!("{name}: {}", format_field(name, value)),
         }
     }
 }
@@ -134,9 +134,9 @@ pub fn print_json(json: impl fmt::Display) {
 }
 
 /// Prints a list as a table.
-pub fn print_items(items: &Value, columns: &[&str]) {
-    let mut table = Table::new(columns);
-    items.as_array().into_iter().flatten().for_each(|item| table.add(item));
+pub fn print_json_table(items: &Value, columns: &[&str]) {
+    let mut table = TextTable::new(columns);
+    items.as_array().into_iter().flatten().for_each(|item| table.push_json(item));
     print!("\n{table}");
 }
 
@@ -148,21 +148,21 @@ mod tests {
 
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {
-        let mut table = Table::new(&["clientid", "online"]);
-        table.add(&json!({"clientid": "a long client id", "online": true}));
-        table.add(&json!({"clientid": "b"}));
+        let mut table = TextTable::new(&["clientid", "online"]);
+        table.push_json(&json!({"clientid": "a long client id", "online": true}));
+        table.push_json(&json!({"clientid": "b"}));
         assert_eq!(table.to_string(), "CLIENTID          ONLINE\na long client id  true\nb                 -\n");
     }
 
     #[test]
-    fn a_very_long_cell_does_not_widen_its_column() {
-        let mut table = Table::new(&["username", "online"]);
-        table.add(&json!({"username": "\u{1}".repeat(14_000), "online": true}));
+    fn very_long_cell_does_not_widen_its_column() {
+        let mut table = TextTable::new(&["username", "online"]);
+        table.push_json(&json!({"username": "\u{1}".repeat(14_000), "online": true}));
         assert!(table.to_string().starts_with("USERNAME  ONLINE\n"));
     }
 
     #[test]
-    fn control_characters_are_shown_and_not_obeyed() {
-        assert_eq!(cell(&json!("a\u{1b}[2Jb")), "a\\u{1b}[2Jb");
+    fn control_characters_are_escaped() {
+        assert_eq!(format_value(&json!("a\u{1b}[2Jb")), "a\\u{1b}[2Jb");
     }
 }

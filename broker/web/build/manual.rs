@@ -6,26 +6,26 @@ use std::{fs, io};
 
 use pulldown_cmark::{CowStr, Event, Options, Parser, Tag, TagEnd, html};
 
-const DOCUMENTS: &str = "../../docs";
-const RUNBOOKS: &str = "runbooks";
+const DOCS_DIR: &str = "../../docs";
+const RUNBOOKS_NAME: &str = "runbooks";
 
 /// Writes the pages into a folder as `NAME.html`, and returns their names.
-pub fn make(folder: &Path) -> io::Result<BTreeSet<String>> {
-    fs::create_dir_all(folder)?;
-    let runbooks = read(RUNBOOKS)?;
+pub fn build(dir: &Path) -> io::Result<BTreeSet<String>> {
+    fs::create_dir_all(dir)?;
+    let runbooks = read_document(RUNBOOKS_NAME)?;
     let linked = events(&runbooks).filter_map(|event| match event {
-        Event::Start(Tag::Link { dest_url, .. }) => document(&dest_url).map(|(name, _)| name.to_owned()),
+        Event::Start(Tag::Link { dest_url, .. }) => parse_document_link(&dest_url).map(|(name, _)| name.to_owned()),
         _ => None,
     });
-    let names: BTreeSet<String> = linked.chain([RUNBOOKS.to_owned()]).collect();
+    let names: BTreeSet<String> = linked.chain([RUNBOOKS_NAME.to_owned()]).collect();
     for name in &names {
-        fs::write(folder.join(format!("{name}.html")), page(&read(name)?, &names))?;
+        fs::write(dir.join(format!("{name}.html")), render_page(&read_document(name)?, &names))?;
     }
     Ok(names)
 }
 
-fn read(name: &str) -> io::Result<String> {
-    let path = format!("{DOCUMENTS}/{name}.md");
+fn read_document(name: &str) -> io::Result<String> {
+    let path = format!("{DOCS_DIR}/{name}.md");
     println!("cargo::rerun-if-changed={path}");
     fs::read_to_string(&path).map_err(|cause| io::Error::other(format!("{path}: {cause}")))
 }
@@ -35,41 +35,41 @@ fn events(text: &str) -> impl Iterator<Item = Event<'_>> {
 }
 
 /// The name and the anchor, with its `#`, if a link leads to a document in the same folder.
-fn document(link: &str) -> Option<(&str, &str)> {
+fn parse_document_link(link: &str) -> Option<(&str, &str)> {
     let (path, anchor) = link.split_at(link.find('#').unwrap_or(link.len()));
     path.strip_suffix(".md").filter(|name| !name.contains('/')).map(|name| (name, anchor))
 }
 
 /// Where a link leads on a node; `None`: to something that only the repository has.
-fn target(link: &str, names: &BTreeSet<String>) -> Option<String> {
+fn rewrite_link(link: &str, names: &BTreeSet<String>) -> Option<String> {
     if link.starts_with('#') || link.contains("://") {
         return Some(link.to_owned());
     }
-    let (name, anchor) = document(link).filter(|(name, _)| names.contains(*name))?;
+    let (name, anchor) = parse_document_link(link).filter(|(name, _)| names.contains(*name))?;
     Some(format!("{name}{anchor}"))
 }
 
-fn page(text: &str, names: &BTreeSet<String>) -> String {
+fn render_page(text: &str, names: &BTreeSet<String>) -> String {
     let mut events: Vec<Event<'_>> = events(text).collect();
     let mut is_kept = true;
-    for place in 0..events.len() {
-        let title = match events[place] {
-            Event::Start(Tag::Heading { .. }) => anchor(&events[place + 1..]),
+    for index in 0..events.len() {
+        let title = match events[index] {
+            Event::Start(Tag::Heading { .. }) => heading_anchor(&events[index + 1..]),
             _ => String::new(),
         };
-        match &mut events[place] {
+        match &mut events[index] {
             Event::Start(Tag::Heading { id, .. }) => *id = Some(title.into()),
             Event::Start(Tag::Link { dest_url, .. }) => {
-                let target = target(dest_url, names);
+                let target = rewrite_link(dest_url, names);
                 is_kept = target.is_some();
                 *dest_url = target.unwrap_or_default().into();
             }
             _ => {}
         }
-        let is_link = matches!(events[place], Event::Start(Tag::Link { .. }) | Event::End(TagEnd::Link));
-        let is_image = matches!(events[place], Event::Start(Tag::Image { .. }) | Event::End(TagEnd::Image));
+        let is_link = matches!(events[index], Event::Start(Tag::Link { .. }) | Event::End(TagEnd::Link));
+        let is_image = matches!(events[index], Event::Start(Tag::Image { .. }) | Event::End(TagEnd::Image));
         if is_image || (is_link && !is_kept) {
-            events[place] = Event::Text(CowStr::Borrowed(""));
+            events[index] = Event::Text(CowStr::Borrowed(""));
         }
     }
     let title = text.lines().next().unwrap_or_default().trim_start_matches("# ");
@@ -84,7 +84,7 @@ fn page(text: &str, names: &BTreeSet<String>) -> String {
 }
 
 /// A heading's anchor, as code hosts make it, from what follows its beginning.
-fn anchor(events: &[Event<'_>]) -> String {
+fn heading_anchor(events: &[Event<'_>]) -> String {
     let inside = events.iter().take_while(|event| !matches!(event, Event::End(TagEnd::Heading(_))));
     let text: String = inside
         .filter_map(|event| match event {

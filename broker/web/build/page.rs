@@ -6,15 +6,15 @@ use std::{fs, io};
 
 const SOURCE_DIR: &str = "page";
 const LOCK_FILE: &str = "package-lock.json";
-const INPUTS: [&str; 5] = ["src", "build.js", "package.json", LOCK_FILE, "tsconfig.json"];
+const BUILD_INPUTS: [&str; 5] = ["src", "build.js", "package.json", LOCK_FILE, "tsconfig.json"];
 
-const PLACEHOLDER: &str = "<!doctype html><html lang=\"en\"><title>Rollcall</title><h1>Rollcall</h1>
+const PLACEHOLDER_HTML: &str = "<!doctype html><html lang=\"en\"><title>Rollcall</title><h1>Rollcall</h1>
 <p>This program was built without its live page, for which Node.js and npm have to be there. Everything it shows is at hand by
 <code>rollcall top</code>, <code>rollcall ctl</code> and <a href=\"/api/v1/openapi.json\">/api/v1</a>.</p></html>";
 
 /// Writes the page's files, or placeholders for them, to `out_dir/page`.
 pub fn build(out_dir: &Path) -> io::Result<()> {
-    for input in INPUTS {
+    for input in BUILD_INPUTS {
         println!("cargo::rerun-if-changed={SOURCE_DIR}/{input}");
     }
     let page_dir = out_dir.join("page");
@@ -24,13 +24,13 @@ pub fn build(out_dir: &Path) -> io::Result<()> {
         "cargo::warning=to add it, install Node.js and npm, run `cargo clean -p rollcall-web` with the same profile, and build again"
     );
     fs::create_dir_all(&page_dir)?;
-    fs::write(page_dir.join("index.html"), PLACEHOLDER)?;
+    fs::write(page_dir.join("index.html"), PLACEHOLDER_HTML)?;
     ["page.js", "page.css", "icon.svg"].iter().try_for_each(|name| fs::write(page_dir.join(name), ""))
 }
 
 fn bundle(work_dir: &Path, page_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(work_dir)?;
-    for input in INPUTS {
+    for input in BUILD_INPUTS {
         copy(&Path::new(SOURCE_DIR).join(input), &work_dir.join(input))?;
     }
     let lock = fs::read(work_dir.join(LOCK_FILE))?;

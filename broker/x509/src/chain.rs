@@ -7,12 +7,12 @@ use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime
 use rustls::{CertificateError, Error, OtherError, RootCertStore};
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::legacy::Normalized;
+use crate::legacy::NormalizedCertificate;
 use crate::revocation::RevocationLists;
 
 /// Which forms of end-entity certificates are accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Profile {
+pub enum CertificateProfile {
     /// X.509 version 3, not an authority, and a server's names in `subjectAltName`.
     #[default]
     Strict,
@@ -21,10 +21,10 @@ pub enum Profile {
     Legacy,
 }
 
-impl Profile {
+impl CertificateProfile {
     /// The profile for the setting `legacy_certificates`.
     pub fn from_setting(legacy_certificates: bool) -> Self {
-        if legacy_certificates { Profile::Legacy } else { Profile::Strict }
+        if legacy_certificates { CertificateProfile::Legacy } else { CertificateProfile::Strict }
     }
 
     pub(crate) fn algorithms() -> WebPkiSupportedAlgorithms {
@@ -41,11 +41,11 @@ struct LegacyCertificateError(&'static str);
 pub struct ChainVerifier {
     roots: RootCertStore,
     revoked: RevocationLists,
-    pub(crate) profile: Profile,
+    pub(crate) profile: CertificateProfile,
 }
 
 impl ChainVerifier {
-    pub fn new(roots: RootCertStore, revoked: RevocationLists, profile: Profile) -> Self {
+    pub fn new(roots: RootCertStore, revoked: RevocationLists, profile: CertificateProfile) -> Self {
         ChainVerifier { roots, revoked, profile }
     }
 
@@ -60,9 +60,9 @@ impl ChainVerifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         match self.profile {
-            Profile::Strict => self.verify_strict(certificate, intermediates, now, KeyUsage::client_auth()),
-            Profile::Legacy => {
-                self.verify_normalized(&Normalized::new(certificate)?, intermediates, now, KeyUsage::client_auth())
+            CertificateProfile::Strict => self.verify_strict(certificate, intermediates, now, KeyUsage::client_auth()),
+            CertificateProfile::Legacy => {
+                self.verify_normalized(&NormalizedCertificate::new(certificate)?, intermediates, now, KeyUsage::client_auth())
             }
         }
     }
@@ -74,18 +74,18 @@ impl ChainVerifier {
         now: UnixTime,
         usage: KeyUsage,
     ) -> Result<(), Error> {
-        self.verify(certificate, intermediates, now, usage, Profile::algorithms().all)
+        self.verify(certificate, intermediates, now, usage, CertificateProfile::algorithms().all)
     }
 
     pub(crate) fn verify_normalized(
         &self,
-        certificate: &Normalized<'_>,
+        certificate: &NormalizedCertificate<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
         usage: KeyUsage,
     ) -> Result<(), Error> {
-        let wrapped: Vec<_> = Profile::algorithms().all.iter().map(|inner| certificate.wrap(*inner)).collect();
-        let algorithms: Vec<_> = wrapped.iter().map(|one| one as &dyn SignatureVerificationAlgorithm).collect();
+        let wrapped: Vec<_> = CertificateProfile::algorithms().all.iter().map(|inner| certificate.wrap(*inner)).collect();
+        let algorithms: Vec<_> = wrapped.iter().map(|algorithm| algorithm as &dyn SignatureVerificationAlgorithm).collect();
         self.verify(&certificate.der, intermediates, now, usage, &algorithms)
     }
 
@@ -112,7 +112,7 @@ impl ChainVerifier {
 
 /// The error decides which alert the peer gets.
 fn to_tls_error(error: webpki::Error) -> Error {
-    let legacy = |what| Error::Other(OtherError(Arc::new(LegacyCertificateError(what))));
+    let legacy = |form| Error::Other(OtherError(Arc::new(LegacyCertificateError(form))));
     let reason = match error {
         webpki::Error::UnsupportedCertVersion => return legacy("of X.509 version 1"),
         webpki::Error::CaUsedAsEndEntity => return legacy("that of an authority"),

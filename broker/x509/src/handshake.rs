@@ -5,10 +5,10 @@ use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::CertificateDer;
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
-use crate::Profile;
-use crate::legacy::Normalized;
+use crate::CertificateProfile;
+use crate::legacy::NormalizedCertificate;
 
-impl Profile {
+impl CertificateProfile {
     /// # Errors
     /// If the signature is not that of the certificate's key.
     pub fn verify_tls12_signature(
@@ -17,7 +17,7 @@ impl Profile {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, &self.parsable(certificate)?, signature, &Self::algorithms())
+        verify_tls12_signature(message, &self.to_parsable(certificate)?, signature, &Self::algorithms())
     }
 
     /// # Errors
@@ -28,7 +28,7 @@ impl Profile {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, &self.parsable(certificate)?, signature, &Self::algorithms())
+        verify_tls13_signature(message, &self.to_parsable(certificate)?, signature, &Self::algorithms())
     }
 
     pub fn signature_schemes() -> Vec<SignatureScheme> {
@@ -36,10 +36,10 @@ impl Profile {
     }
 
     /// A certificate with the same key that rustls can parse.
-    fn parsable(self, certificate: &[u8]) -> Result<CertificateDer<'_>, Error> {
+    fn to_parsable(self, certificate: &[u8]) -> Result<CertificateDer<'_>, Error> {
         match self {
-            Profile::Strict => Ok(certificate.into()),
-            Profile::Legacy => Ok(Normalized::new(certificate)?.der),
+            CertificateProfile::Strict => Ok(certificate.into()),
+            CertificateProfile::Legacy => Ok(NormalizedCertificate::new(certificate)?.der),
         }
     }
 }

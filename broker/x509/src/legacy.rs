@@ -21,7 +21,7 @@ const EXTENSIONS_TAG: Tag = Tag::ContextSpecific { constructed: true, number: Ta
 const VERSION_3: u8 = 2;
 
 /// A certificate in the form that webpki accepts.
-pub(crate) struct Normalized<'a> {
+pub(crate) struct NormalizedCertificate<'a> {
     pub der: CertificateDer<'static>,
     /// The `TBSCertificate` in `der`.
     rewritten_body: Vec<u8>,
@@ -29,7 +29,7 @@ pub(crate) struct Normalized<'a> {
     signed_body: &'a [u8],
 }
 
-impl<'a> Normalized<'a> {
+impl<'a> NormalizedCertificate<'a> {
     pub fn new(certificate: &'a [u8]) -> Result<Self, Error> {
         let bad_encoding = || Error::from(CertificateError::BadEncoding);
         let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| bad_encoding())?;
@@ -58,7 +58,7 @@ impl<'a> Normalized<'a> {
 
         let rewritten_body = fields.to_der()?;
         let der = [AnyRef::from_der(&rewritten_body)?, algorithm, signature].to_der()?.into();
-        Ok(Normalized { der, rewritten_body, signed_body })
+        Ok(NormalizedCertificate { der, rewritten_body, signed_body })
     }
 
     pub fn wrap(&self, inner: &'static dyn SignatureVerificationAlgorithm) -> OriginalSignature<'_> {
@@ -95,7 +95,7 @@ fn add_fallback_name(extensions: &mut Vec<Extension>, name: GeneralName) -> der:
     Ok(())
 }
 
-/// A signature algorithm that verifies the signature of a [`Normalized`] certificate over its original bytes.
+/// A signature algorithm that verifies the signature of a [`NormalizedCertificate`] certificate over its original bytes.
 #[derive(Debug)]
 pub(crate) struct OriginalSignature<'a> {
     inner: &'static dyn SignatureVerificationAlgorithm,

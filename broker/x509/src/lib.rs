@@ -1,7 +1,7 @@
 //! Verification of X.509 certificates against authorities from files.
 //!
 //! webpki builds and verifies every chain. This crate adds what installations from OpenSSL-based brokers need: legacy
-//! certificates ([`Profile::Legacy`]), revocation lists of version 1, and subjects as text.
+//! certificates ([`CertificateProfile::Legacy`]), revocation lists of version 1, and subjects as text.
 
 mod chain;
 mod handshake;
@@ -10,7 +10,7 @@ mod names;
 mod revocation;
 mod server;
 
-pub use chain::{ChainVerifier, Profile};
+pub use chain::{ChainVerifier, CertificateProfile};
 pub use names::distinguished_name;
 pub use revocation::{RevocationError, RevocationLists};
 pub use server::ServerVerifier;

@@ -38,7 +38,7 @@ impl RevocationLists {
             let der = der.map_err(|_| RevocationError::Malformed)?;
             let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| RevocationError::Malformed)?;
             let issuer = list.issuer();
-            let candidates: Vec<_> = authorities.iter().filter(|it| it.subject().as_raw() == issuer.as_raw()).collect();
+            let candidates: Vec<_> = authorities.iter().filter(|authority| authority.subject().as_raw() == issuer.as_raw()).collect();
             let is_signed = candidates.iter().any(|authority| list.verify_signature(authority.public_key()).is_ok());
             if !candidates.is_empty() && !is_signed {
                 return Err(RevocationError::BadSignature { issuer: issuer.to_string() });

@@ -7,8 +7,8 @@ use rustls::server::ParsedCertificate;
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use webpki::KeyUsage;
 
-use crate::legacy::Normalized;
-use crate::{ChainVerifier, Profile};
+use crate::legacy::NormalizedCertificate;
+use crate::{ChainVerifier, CertificateProfile};
 
 #[derive(Debug)]
 pub struct ServerVerifier {
@@ -37,12 +37,12 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let usage = KeyUsage::server_auth();
         match self.chain.profile {
-            Profile::Strict => {
+            CertificateProfile::Strict => {
                 self.chain.verify_strict(certificate, intermediates, now, usage)?;
                 self.verify_name(certificate, name)?;
             }
-            Profile::Legacy => {
-                let normalized = Normalized::new(certificate)?;
+            CertificateProfile::Legacy => {
+                let normalized = NormalizedCertificate::new(certificate)?;
                 self.chain.verify_normalized(&normalized, intermediates, now, usage)?;
                 self.verify_name(&normalized.der, name)?;
             }
@@ -69,6 +69,6 @@ impl ServerCertVerifier for ServerVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        Profile::signature_schemes()
+        CertificateProfile::signature_schemes()
     }
 }

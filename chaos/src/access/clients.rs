@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use tokio::task::JoinSet;
 
-use crate::access::registry::{client, topic};
-use crate::cluster::Cluster;
-use crate::mqtt::link::{Link, Lost};
-use crate::mqtt::wire::{self, Packet, Publish, Version};
+use crate::access::registry::{connect_packet, topic};
+use crate::cluster::ChaosCluster;
+use crate::mqtt::link::{MqttConnection, ConnectionError};
+use crate::mqtt::wire::{self, InboundPacket, PublishPacket, MqttVersion};
 use crate::run::percentile;
 
 /// What is measured in one round; CPU time is that of all nodes together.
-pub const FIGURES: [&str; 6] = [
+pub const METRIC_NAMES: [&str; 6] = [
     "connect, anonymous: CPU, µs",
     "connect, anonymous: p99, ms",
     "publish, anonymous: CPU, µs",
@@ -20,17 +20,17 @@ pub const FIGURES: [&str; 6] = [
     "connect, logged in: p99, ms",
     "publish, logged in: CPU, µs",
 ];
-pub type Figures = [f64; FIGURES.len()];
+pub type RoundMetrics = [f64; METRIC_NAMES.len()];
 
 /// Clients at once of each kind.
-const CLIENTS: u32 = 24;
+const CONCURRENT_CLIENTS: u32 = 24;
 /// The first of them: those before are named by policies with wildcards.
-const FIRST: u32 = 100;
+const FIRST_CLIENT_NUMBER: u32 = 100;
 /// Messages that a client sends before it waits for them to come back.
-const BATCH: u32 = 50;
+const PUBLISH_BATCH_SIZE: u32 = 50;
 
 #[derive(Debug, Clone, Copy, Args)]
-pub struct Load {
+pub struct AccessLoad {
     /// Connects of each kind in a round.
     #[arg(long, default_value_t = 9_000)]
     connects: u32,
@@ -39,103 +39,103 @@ pub struct Load {
     publishes: u32,
 }
 
-impl Load {
+impl AccessLoad {
     /// # Errors
     /// A client was refused or lost.
-    pub async fn measure(&self, cluster: &Cluster) -> Result<Figures, String> {
-        let mut figures = Vec::new();
+    pub async fn measure(&self, cluster: &ChaosCluster) -> Result<RoundMetrics, String> {
+        let mut metrics = Vec::new();
         for logged_in in [false, true] {
-            let (cpu, took) = self.connects(cluster, logged_in).await?;
-            figures.extend([cpu, percentile(&took, 0.99).unwrap_or_default().as_secs_f64() * 1e3]);
-            figures.push(self.publishes(cluster, logged_in).await?);
+            let (cpu, latencies) = self.measure_connects(cluster, logged_in).await?;
+            metrics.extend([cpu, percentile(&latencies, 0.99).unwrap_or_default().as_secs_f64() * 1e3]);
+            metrics.push(self.measure_publishes(cluster, logged_in).await?);
         }
-        figures.try_into().map_err(|figures| format!("{figures:?} are not {} figures", FIGURES.len()))
+        metrics.try_into().map_err(|metrics| format!("{metrics:?} are not {} figures", METRIC_NAMES.len()))
     }
 
-    async fn connects(&self, cluster: &Cluster, logged_in: bool) -> Result<(f64, Vec<Duration>), String> {
-        let each = self.connects / CLIENTS;
-        let before = cluster.cpu()?;
-        let took = together(cluster, logged_in, move |number, ports| come_and_go(number, ports, each)).await?;
-        let took = took.concat();
-        Ok((per_operation(cluster.cpu()? - before, took.len() as u32), took))
+    async fn measure_connects(&self, cluster: &ChaosCluster, logged_in: bool) -> Result<(f64, Vec<Duration>), String> {
+        let connects_per_client = self.connects / CONCURRENT_CLIENTS;
+        let before = cluster.cpu_time()?;
+        let latencies = run_clients(cluster, logged_in, move |number, ports| connect_repeatedly(number, ports, connects_per_client)).await?;
+        let latencies = latencies.concat();
+        Ok((cpu_us_per_operation(cluster.cpu_time()? - before, latencies.len() as u32), latencies))
     }
 
-    async fn publishes(&self, cluster: &Cluster, logged_in: bool) -> Result<f64, String> {
-        let batches = self.publishes / CLIENTS / BATCH;
-        let links = together(cluster, logged_in, subscriber).await?;
-        let before = cluster.cpu()?;
-        let mut talking = JoinSet::new();
+    async fn measure_publishes(&self, cluster: &ChaosCluster, logged_in: bool) -> Result<f64, String> {
+        let batches = self.publishes / CONCURRENT_CLIENTS / PUBLISH_BATCH_SIZE;
+        let links = run_clients(cluster, logged_in, connect_and_subscribe).await?;
+        let before = cluster.cpu_time()?;
+        let mut publishers = JoinSet::new();
         for (number, link) in links {
-            talking.spawn(talk(number, link, batches));
+            publishers.spawn(publish_to_self(number, link, batches));
         }
-        while let Some(talked) = talking.join_next().await {
-            talked.map_err(|error| error.to_string())?.map_err(|lost| format!("a publisher: {lost:?}"))?;
+        while let Some(result) = publishers.join_next().await {
+            result.map_err(|error| error.to_string())?.map_err(|error| format!("a publisher: {error:?}"))?;
         }
-        Ok(per_operation(cluster.cpu()? - before, batches * BATCH * CLIENTS))
+        Ok(cpu_us_per_operation(cluster.cpu_time()? - before, batches * PUBLISH_BATCH_SIZE * CONCURRENT_CLIENTS))
     }
 }
 
-fn per_operation(cpu: Duration, operations: u32) -> f64 {
+fn cpu_us_per_operation(cpu: Duration, operations: u32) -> f64 {
     cpu.as_secs_f64() * 1e6 / f64::from(operations)
 }
 
 /// What all clients of a kind come to.
-async fn together<T: Send + 'static, F: Future<Output = Result<T, Lost>> + Send + 'static>(
-    cluster: &Cluster,
+async fn run_clients<T: Send + 'static, F: Future<Output = Result<T, ConnectionError>> + Send + 'static>(
+    cluster: &ChaosCluster,
     logged_in: bool,
-    each: impl Fn(u32, Vec<u16>) -> F,
+    run_client: impl Fn(u32, Vec<u16>) -> F,
 ) -> Result<Vec<T>, String> {
     let ports = cluster.mqtt_ports();
-    let mut working = JoinSet::new();
-    for place in 0..CLIENTS {
-        working.spawn(each(FIRST + 2 * place + u32::from(!logged_in), ports.to_vec()));
+    let mut tasks = JoinSet::new();
+    for index in 0..CONCURRENT_CLIENTS {
+        tasks.spawn(run_client(FIRST_CLIENT_NUMBER + 2 * index + u32::from(!logged_in), ports.to_vec()));
     }
-    let mut all = Vec::new();
-    while let Some(done) = working.join_next().await {
-        all.push(done.map_err(|error| error.to_string())?.map_err(|lost| format!("a client: {lost:?}"))?);
+    let mut results = Vec::new();
+    while let Some(result) = tasks.join_next().await {
+        results.push(result.map_err(|error| error.to_string())?.map_err(|error| format!("a client: {error:?}"))?);
     }
-    Ok(all)
+    Ok(results)
 }
 
 /// Node after node; how long each connect took.
-async fn come_and_go(number: u32, ports: Vec<u16>, times: u32) -> Result<Vec<Duration>, Lost> {
-    let connect = client(number);
-    let mut took = Vec::new();
+async fn connect_repeatedly(number: u32, ports: Vec<u16>, times: u32) -> Result<Vec<Duration>, ConnectionError> {
+    let connect = connect_packet(number);
+    let mut latencies = Vec::new();
     for port in ports.iter().cycle().take(times as usize) {
-        let asked = Instant::now();
-        let (stream, _) = Link::dial(*port).await?;
-        let (mut link, _) = Link::open(stream, &connect).await?;
-        took.push(asked.elapsed());
+        let started = Instant::now();
+        let (stream, _) = MqttConnection::dial(*port).await?;
+        let (mut link, _) = MqttConnection::open(stream, &connect).await?;
+        latencies.push(started.elapsed());
         wire::disconnect(link.output());
         link.flush().await?;
         // Closing first could overtake the DISCONNECT.
         while link.receive().await.is_ok() {}
     }
-    Ok(took)
+    Ok(latencies)
 }
 
-async fn subscriber(number: u32, ports: Vec<u16>) -> Result<(u32, Link), Lost> {
-    let (stream, _) = Link::dial(ports[number as usize / 2 % ports.len()]).await?;
-    let (mut link, _) = Link::open(stream, &client(number)).await?;
-    wire::subscribe(link.output(), Version::V5, 1, &topic(number), 0);
+async fn connect_and_subscribe(number: u32, ports: Vec<u16>) -> Result<(u32, MqttConnection), ConnectionError> {
+    let (stream, _) = MqttConnection::dial(ports[number as usize / 2 % ports.len()]).await?;
+    let (mut link, _) = MqttConnection::open(stream, &connect_packet(number)).await?;
+    wire::subscribe(link.output(), MqttVersion::V5, 1, &topic(number), 0);
     link.flush().await?;
     match link.receive().await? {
-        Packet::SubAck { codes } if codes == [0] => Ok((number, link)),
-        other => Err(Lost::Malformed(format!("{other:?} instead of the SUBACK"))),
+        InboundPacket::SubAck { codes } if codes == [0] => Ok((number, link)),
+        other => Err(ConnectionError::Malformed(format!("{other:?} instead of the SUBACK"))),
     }
 }
 
 /// Publishes to itself.
-async fn talk(number: u32, mut link: Link, batches: u32) -> Result<(), Lost> {
+async fn publish_to_self(number: u32, mut link: MqttConnection, batches: u32) -> Result<(), ConnectionError> {
     let payload = vec![b'x'; 64];
-    let message = Publish { qos: 0, duplicate: false, retain: false, packet_id: 0, topic: topic(number), payload };
+    let message = PublishPacket { qos: 0, duplicate: false, retain: false, packet_id: 0, topic: topic(number), payload };
     for _ in 0..batches {
-        (0..BATCH).for_each(|_| wire::publish(link.output(), Version::V5, &message));
+        (0..PUBLISH_BATCH_SIZE).for_each(|_| wire::publish(link.output(), MqttVersion::V5, &message));
         link.flush().await?;
-        for _ in 0..BATCH {
+        for _ in 0..PUBLISH_BATCH_SIZE {
             link.receive().await?;
         }
     }
-    link.leave().await;
+    link.disconnect().await;
     Ok(())
 }

@@ -7,24 +7,24 @@ use reqwest::Client;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::cluster::Cluster;
-use crate::load::visit::clean;
-use crate::mqtt::wire::{Connect, Login, Version};
+use crate::cluster::ChaosCluster;
+use crate::load::recorded::clean_connect;
+use crate::mqtt::wire::{ConnectPacket, Login, MqttVersion};
 
 /// Policies with wildcards; each client is named by one of them and by one that names it alone.
-const WILDCARDS: u32 = 50;
+const WILDCARD_POLICY_COUNT: u32 = 50;
 const PASSWORD: &str = "password";
 /// The password's hash, by argon2id with the least memory and time that there can be: hashing is not what is measured.
-const HASH: &str = "$argon2id$v=19$m=8,t=1,p=1$cm9sbGNhbGw$iv20eeHj4edF4eY4I01uOLPEVdV97qHMjp7oKfr9THg";
+const PASSWORD_HASH: &str = "$argon2id$v=19$m=8,t=1,p=1$cm9sbGNhbGw$iv20eeHj4edF4eY4I01uOLPEVdV97qHMjp7oKfr9THg";
 /// Requests under way.
-const AT_ONCE: usize = 64;
-const TELL: u32 = 10_000;
+const MAX_CONCURRENT_REQUESTS: usize = 64;
+const PROGRESS_EVERY_ENTRIES: u32 = 10_000;
 
 /// Number `number` of all clients; those with an even one log in.
-pub fn client(number: u32) -> Connect {
+pub fn connect_packet(number: u32) -> ConnectPacket {
     let login = Login { username: username(number), password: PASSWORD.into() };
     let login = number.is_multiple_of(2).then_some(login);
-    Connect { login, ..clean(client_id(number), Version::V5) }
+    ConnectPacket { login, ..clean_connect(client_id(number), MqttVersion::V5) }
 }
 
 pub fn topic(number: u32) -> String {
@@ -36,57 +36,57 @@ fn username(number: u32) -> String {
 }
 
 fn client_id(number: u32) -> String {
-    format!("device-{number}-{}", number % WILDCARDS)
+    format!("device-{number}-{}", number % WILDCARD_POLICY_COUNT)
 }
 
 fn policy(number: u32) -> Value {
-    let own =
+    let allow_own_topics =
         json!({ "priority": 20, "effect": "allow", "actions": ["pub", "sub"], "resources": ["plant/${ClientId}/#"] });
-    let (mut policy, about, name) = match number {
-        ..WILDCARDS => {
-            let closed = json!({ "priority": 10, "effect": "deny", "actions": ["pub"], "resources": ["closed/#"] });
-            (closed, "client_id", format!("device-*-{number}"))
+    let (mut policy, field, name) = match number {
+        ..WILDCARD_POLICY_COUNT => {
+            let deny_closed_topics = json!({ "priority": 10, "effect": "deny", "actions": ["pub"], "resources": ["closed/#"] });
+            (deny_closed_topics, "client_id", format!("device-*-{number}"))
         }
-        _ if number.is_multiple_of(2) => (own, "username", username(number)),
-        _ => (own, "client_id", client_id(number)),
+        _ if number.is_multiple_of(2) => (allow_own_topics, "username", username(number)),
+        _ => (allow_own_topics, "client_id", client_id(number)),
     };
-    policy[about] = name.into();
+    policy[field] = name.into();
     policy
 }
 
 /// # Errors
 /// Something was refused.
-pub async fn fill(cluster: &Cluster, users: u32, policies: u32) -> Result<(), String> {
+pub async fn populate(cluster: &ChaosCluster, users: u32, policies: u32) -> Result<(), String> {
     let next = Arc::new(AtomicU32::new(0));
     let ports = cluster.http_ports();
     let http = Client::new();
-    let mut entering = JoinSet::new();
-    for _ in 0..AT_ONCE {
+    let mut tasks = JoinSet::new();
+    for _ in 0..MAX_CONCURRENT_REQUESTS {
         let next = Arc::clone(&next);
         let ports = Arc::clone(&ports);
         let http = http.clone();
-        entering.spawn(async move {
+        tasks.spawn(async move {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 let (path, body) = match number.checked_sub(users) {
-                    None => (format!("users/{}", username(number)), json!({ "password_hash": HASH })),
+                    None => (format!("users/{}", username(number)), json!({ "password_hash": PASSWORD_HASH })),
                     Some(number) if number < policies => (format!("policies/{number}"), policy(number)),
                     Some(_) => return Ok(()),
                 };
                 let port = ports[number as usize % ports.len()];
-                let answer = http.put(format!("http://127.0.0.1:{port}/api/v1/{path}")).json(&body).send().await;
-                let answer = answer.map_err(|error| error.to_string())?;
-                if !answer.status().is_success() {
-                    return Err(format!("{path}: {}", answer.text().await.unwrap_or_default()));
+                let response = http.put(format!("http://127.0.0.1:{port}/api/v1/{path}")).json(&body).send().await;
+                let response = response.map_err(|error| error.to_string())?;
+                if !response.status().is_success() {
+                    return Err(format!("{path}: {}", response.text().await.unwrap_or_default()));
                 }
-                if number % TELL == 0 {
+                if number % PROGRESS_EVERY_ENTRIES == 0 {
                     eprintln!("access: {number} of {} entries are made", users + policies);
                 }
             }
         });
     }
-    while let Some(entered) = entering.join_next().await {
-        entered.map_err(|error| error.to_string())??;
+    while let Some(result) = tasks.join_next().await {
+        result.map_err(|error| error.to_string())??;
     }
     Ok(())
 }

@@ -4,22 +4,22 @@
 use std::time::Duration;
 
 use crate::check::verdict::Verdict;
-use crate::history::{History, Lifetime};
+use crate::history::{RunHistory, ExpiryProbe};
 
 /// Time that the cluster counts may run this much faster.
-const EARLY: Duration = Duration::from_millis(300);
+const EARLY_EXPIRY_TOLERANCE: Duration = Duration::from_millis(300);
 /// A busy machine may notice so late that a connection has ended.
-const LATE: Duration = Duration::from_secs(2);
+const LATE_EXPIRY_TOLERANCE: Duration = Duration::from_secs(2);
 
-pub fn check(history: &History) -> Verdict {
+pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P12 no clock is trusted");
-    for it in &history.lifetimes {
-        let Lifetime { what, lives, began, asked, answered, present } = it;
-        let words = |wrong: &str| format!("{what}, {lives:?} from {:.2?} on, was {wrong} at {answered:.2?}", began.0);
-        if *answered + EARLY < began.0 + *lives {
-            verdict.expect(*present, || words("gone"));
-        } else if *asked > history.calm(began.1, *lives + LATE) {
-            verdict.expect(!present, || words("still there"));
+    for probe in &history.expiry_probes {
+        let ExpiryProbe { description, ttl, started_between, requested_at, responded_at, present } = probe;
+        let describe = |state: &str| format!("{description}, {ttl:?} from {:.2?} on, was {state} at {responded_at:.2?}", started_between.0);
+        if *responded_at + EARLY_EXPIRY_TOLERANCE < started_between.0 + *ttl {
+            verdict.expect(*present, || describe("gone"));
+        } else if *requested_at > history.deadline_excluding_faults(started_between.1, *ttl + LATE_EXPIRY_TOLERANCE) {
+            verdict.expect(!present, || describe("still there"));
         }
     }
     verdict
@@ -28,29 +28,29 @@ pub fn check(history: &History) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::sample::{s, span};
-    use crate::run::schedule::Fault;
+    use crate::check::fixtures::{secs, span};
+    use crate::run::schedule::FaultKind;
 
     /// Something that lives for 5 s from 10 s on.
-    fn judge(asked: u64, present: bool, fault: Option<Fault>) -> (u64, u64) {
-        let (began, asked, answered) = ((s(10), s(10)), s(asked), s(asked));
-        let lifetimes = vec![Lifetime { what: "it".into(), lives: s(5), began, asked, answered, present }];
+    fn check_counts(requested_at: u64, present: bool, fault: Option<FaultKind>) -> (u64, u64) {
+        let (started_between, requested_at, responded_at) = ((secs(10), secs(10)), secs(requested_at), secs(requested_at));
+        let expiry_probes = vec![ExpiryProbe { description: "it".into(), ttl: secs(5), started_between, requested_at, responded_at, present }];
         let spans = fault.map(|fault| span(fault, &[0], 11, 14)).into_iter().collect();
-        let verdict = check(&History { lifetimes, spans, ..History::default() });
-        (verdict.checked, verdict.broken)
+        let verdict = check(&RunHistory { expiry_probes, spans, ..RunHistory::default() });
+        (verdict.checked, verdict.violations)
     }
 
     #[test]
-    fn what_ends_early_or_stays_is_found() {
-        assert_eq!((judge(12, true, None), judge(12, false, None)), ((1, 0), (1, 1)));
-        assert_eq!((judge(18, false, None), judge(18, true, None)), ((1, 0), (1, 1)));
-        assert_eq!((judge(15, false, None), judge(15, true, None)), ((0, 0), (0, 0)), "about when it ends");
+    fn early_or_missing_expiry_is_a_violation() {
+        assert_eq!((check_counts(12, true, None), check_counts(12, false, None)), ((1, 0), (1, 1)));
+        assert_eq!((check_counts(18, false, None), check_counts(18, true, None)), ((1, 0), (1, 1)));
+        assert_eq!((check_counts(15, false, None), check_counts(15, true, None)), ((0, 0), (0, 0)), "about when it ends");
     }
 
     #[test]
-    fn no_fault_excuses_an_early_end_and_a_wrong_clock_nothing_at_all() {
-        assert_eq!(judge(12, false, Some(Fault::Kill)), (1, 1));
-        assert_eq!(judge(18, true, Some(Fault::Kill)), (0, 0), "the end may be noticed late");
-        assert_eq!(judge(18, true, Some(Fault::ClockJump)), (1, 1));
+    fn faults_excuse_only_late_expiry_and_clock_jumps_excuse_nothing() {
+        assert_eq!(check_counts(12, false, Some(FaultKind::Kill)), (1, 1));
+        assert_eq!(check_counts(18, true, Some(FaultKind::Kill)), (0, 0), "the end may be noticed late");
+        assert_eq!(check_counts(18, true, Some(FaultKind::ClockJump)), (1, 1));
     }
 }

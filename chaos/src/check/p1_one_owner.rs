@@ -5,31 +5,31 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::check::verdict::Verdict;
-use crate::history::{Event, History, Kind};
+use crate::history::{LoggedEvent, RunHistory, LoggedEventKind};
 
 /// How long a connection that was taken over may stay open, time under faults not counted.
-const CLOSED: Duration = Duration::from_secs(5);
+const MAX_CLOSE_DELAY: Duration = Duration::from_secs(5);
 
-pub fn check(history: &History) -> Verdict {
+pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P1 one owner");
-    in_the_log(&history.events, &mut verdict);
+    check_event_log(&history.events, &mut verdict);
     for old in &history.connections {
-        let Some(superseded) = old.superseded else { continue };
+        let Some(superseded_at) = old.superseded_at else { continue };
         let client = &old.client_id;
         let peer = &old.peer;
         let node = old.node;
-        if let Some((sent, granted)) = old.late {
+        if let Some((sent, granted)) = old.late_subscribe {
             verdict.expect(!granted, || {
                 format!(
-                    "{client} from {peer} at node-{node} was superseded at {superseded:.1?}, subscribed at {sent:.1?} and \
+                    "{client} from {peer} at node-{node} was superseded at {superseded_at:.1?}, subscribed at {sent:.1?} and \
                      was granted it"
                 )
             });
         }
-        verdict.expect(old.ended <= history.calm(superseded, CLOSED), || {
+        verdict.expect(old.ended_at <= history.deadline_excluding_faults(superseded_at, MAX_CLOSE_DELAY), || {
             format!(
-                "{client} from {peer} at node-{node} was superseded at {superseded:.1?} and open until {:.1?}",
-                old.ended
+                "{client} from {peer} at node-{node} was superseded at {superseded_at:.1?} and open until {:.1?}",
+                old.ended_at
             )
         });
     }
@@ -38,51 +38,51 @@ pub fn check(history: &History) -> Verdict {
 
 /// Connected and disconnected of each client id alternate, both with one epoch, each next one higher, at a takeover by
 /// one; in the end nobody is left connected.
-fn in_the_log(events: &[Event], verdict: &mut Verdict) {
+fn check_event_log(events: &[LoggedEvent], verdict: &mut Verdict) {
     let mut open: BTreeMap<&str, u64> = BTreeMap::new();
     // The epoch of the last connection, and whether it was taken over.
     let mut last: BTreeMap<&str, (u64, bool)> = BTreeMap::new();
     for event in events {
         let client = event.client.as_str();
         match event.kind {
-            Kind::Connected => {
-                let twice = open.insert(client, event.epoch).is_some();
-                verdict.expect(!twice, || format!("two owners at once: {event:?}"));
-                let (before, taken_over) = last.insert(client, (event.epoch, false)).unwrap_or_default();
-                let follows = event.epoch > before && (!taken_over || event.epoch == before + 1);
-                verdict.expect(follows, || format!("the epoch does not follow {before}: {event:?}"));
+            LoggedEventKind::Connected => {
+                let has_two_owners = open.insert(client, event.epoch).is_some();
+                verdict.expect(!has_two_owners, || format!("two owners at once: {event:?}"));
+                let (previous_epoch, taken_over) = last.insert(client, (event.epoch, false)).unwrap_or_default();
+                let follows = event.epoch > previous_epoch && (!taken_over || event.epoch == previous_epoch + 1);
+                verdict.expect(follows, || format!("the epoch does not follow {previous_epoch}: {event:?}"));
             }
             // A refused connection never was one.
-            Kind::Disconnected if event.epoch == 0 => {}
-            Kind::Disconnected => {
+            LoggedEventKind::Disconnected if event.epoch == 0 => {}
+            LoggedEventKind::Disconnected => {
                 let ended = open.remove(client);
                 verdict.expect(ended == Some(event.epoch), || format!("the end of what was not there: {event:?}"));
                 if let Some((_, taken_over)) = last.get_mut(client) {
                     *taken_over = event.reason == "takeovered";
                 }
             }
-            Kind::Subscribed | Kind::Unsubscribed => {
+            LoggedEventKind::Subscribed | LoggedEventKind::Unsubscribed => {
                 let owned = open.get(client) == Some(&event.epoch);
                 verdict.expect(owned, || format!("a change by a connection that does not own the session: {event:?}"));
             }
         }
     }
-    verdict.violation(open.len() as u64, || format!("connected without an end: {open:?}"));
+    verdict.add_violations(open.len() as u64, || format!("connected without an end: {open:?}"));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::sample::{connection, event, s, span};
-    use crate::history::Kind::{Connected, Disconnected, Subscribed};
-    use crate::run::schedule::Fault;
+    use crate::check::fixtures::{connection, event, secs, span};
+    use crate::history::LoggedEventKind::{Connected, Disconnected, Subscribed};
+    use crate::run::schedule::FaultKind;
 
-    fn broken(events: Vec<Event>) -> u64 {
-        check(&History { events, ..History::default() }).broken
+    fn violations(events: Vec<LoggedEvent>) -> u64 {
+        check(&RunHistory { events, ..RunHistory::default() }).violations
     }
 
     #[test]
-    fn an_orderly_history_passes() {
+    fn valid_history_passes() {
         let events = vec![
             event(1, Connected, "a", 5),
             event(2, Subscribed, "a", 5),
@@ -91,27 +91,27 @@ mod tests {
             event(5, Connected, "a", 6),
             event(6, Disconnected, "a", 6),
         ];
-        let verdict = check(&History { events, ..History::default() });
-        assert_eq!((verdict.broken, verdict.checked), (0, 7));
+        let verdict = check(&RunHistory { events, ..RunHistory::default() });
+        assert_eq!((verdict.violations, verdict.checked), (0, 7));
     }
 
     #[test]
-    fn two_owners_a_skipped_epoch_a_ghost_and_one_without_an_end_are_found() {
+    fn two_owners_bad_epochs_and_unpaired_events_are_violations() {
         let on = Connected;
         let off = Disconnected;
-        assert_eq!(broken(vec![event(1, on, "a", 5), event(2, on, "a", 6), event(3, off, "a", 6)]), 1);
+        assert_eq!(violations(vec![event(1, on, "a", 5), event(2, on, "a", 6), event(3, off, "a", 6)]), 1);
         let [first, second] = [event(1, on, "a", 5), event(2, off, "a", 5)];
         let again = vec![first.clone(), second.clone(), event(3, on, "a", 5), event(4, off, "a", 5)];
-        assert_eq!(broken(again), 1);
-        let taken = Event { reason: "takeovered".into(), ..second };
-        assert_eq!(broken(vec![first.clone(), taken, event(3, on, "a", 7), event(4, off, "a", 7)]), 1);
-        assert_eq!(broken(vec![event(1, off, "a", 5)]), 1);
-        assert_eq!(broken(vec![first]), 1, "without an end");
+        assert_eq!(violations(again), 1);
+        let taken = LoggedEvent { reason: "takeovered".into(), ..second };
+        assert_eq!(violations(vec![first.clone(), taken, event(3, on, "a", 7), event(4, off, "a", 7)]), 1);
+        assert_eq!(violations(vec![event(1, off, "a", 5)]), 1);
+        assert_eq!(violations(vec![first]), 1, "without an end");
     }
 
     #[test]
-    fn a_subscription_by_an_older_connection_is_found_in_the_log() {
-        let taken = Event { reason: "takeovered".into(), ..event(2, Disconnected, "a", 5) };
+    fn subscribe_event_of_superseded_connection_is_a_violation() {
+        let taken = LoggedEvent { reason: "takeovered".into(), ..event(2, Disconnected, "a", 5) };
         let events = vec![
             event(1, Connected, "a", 5),
             taken,
@@ -119,33 +119,33 @@ mod tests {
             event(4, Subscribed, "a", 5),
             event(5, Disconnected, "a", 6),
         ];
-        assert_eq!(broken(events), 1);
+        assert_eq!(violations(events), 1);
     }
 
     #[test]
-    fn an_old_owner_that_acts_after_the_new_connack_is_found() {
-        let refused = History {
-            connections: vec![crate::history::Connection {
-                superseded: Some(s(10)),
-                late: Some((s(10), false)),
+    fn subscribe_granted_after_takeover_is_a_violation() {
+        let refused = RunHistory {
+            connections: vec![crate::history::ConnectionRecord {
+                superseded_at: Some(secs(10)),
+                late_subscribe: Some((secs(10), false)),
                 ..connection("a", 5, 11)
             }],
-            ..History::default()
+            ..RunHistory::default()
         };
-        assert_eq!(check(&refused).broken, 0);
+        assert_eq!(check(&refused).violations, 0);
         let mut granted = refused;
-        granted.connections[0].late = Some((s(10), true));
-        assert_eq!(check(&granted).broken, 1);
+        granted.connections[0].late_subscribe = Some((secs(10), true));
+        assert_eq!(check(&granted).violations, 1);
     }
 
     #[test]
-    fn an_old_connection_that_stays_open_is_found_unless_its_node_was_cut_off() {
-        let mut history = History {
-            connections: vec![crate::history::Connection { superseded: Some(s(10)), ..connection("a", 5, 17) }],
-            ..History::default()
+    fn superseded_connection_left_open_is_a_violation_unless_partitioned() {
+        let mut history = RunHistory {
+            connections: vec![crate::history::ConnectionRecord { superseded_at: Some(secs(10)), ..connection("a", 5, 17) }],
+            ..RunHistory::default()
         };
-        assert_eq!(check(&history).broken, 1);
-        history.spans = vec![span(Fault::Partition, &[0], 8, 14)];
-        assert_eq!(check(&history).broken, 0);
+        assert_eq!(check(&history).violations, 1);
+        history.spans = vec![span(FaultKind::Partition, &[0], 8, 14)];
+        assert_eq!(check(&history).violations, 0);
     }
 }

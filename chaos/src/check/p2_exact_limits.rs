@@ -4,64 +4,64 @@
 use std::collections::BTreeSet;
 
 use crate::check::verdict::Verdict;
-use crate::history::{At, Connection, History, Kind};
-use crate::run::schedule::Fault;
+use crate::history::{RunTime, ConnectionRecord, RunHistory, LoggedEventKind};
+use crate::run::schedule::FaultKind;
 
-pub fn check(history: &History) -> Verdict {
+pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P2 exact limits");
     let mut online = BTreeSet::new();
     for event in &history.events {
         match event.kind {
-            Kind::Connected => {
+            LoggedEventKind::Connected => {
                 online.insert((&event.client, event.epoch));
-                let held = online.len() as u64;
-                verdict.expect(held <= history.limit, || {
-                    format!("{held} connections where {} are allowed: {event:?}", history.limit)
+                let connected = online.len() as u64;
+                verdict.expect(connected <= history.connection_limit, || {
+                    format!("{connected} connections where {} are allowed: {event:?}", history.connection_limit)
                 });
             }
-            Kind::Disconnected => {
+            LoggedEventKind::Disconnected => {
                 online.remove(&(&event.client, event.epoch));
             }
-            Kind::Subscribed | Kind::Unsubscribed => {}
+            LoggedEventKind::Subscribed | LoggedEventKind::Unsubscribed => {}
         }
     }
-    as_clients_saw(history, &mut verdict);
+    check_client_view(history, &mut verdict);
     verdict
 }
 
 /// Each connection was there from its CONNACK to the last ping that was answered. One that was taken over holds no slot;
 /// one whose node stood still longer than its lease may answer before it closes.
-fn as_clients_saw(history: &History, verdict: &mut Verdict) {
-    let counts = |it: &&Connection| {
-        it.superseded.is_none() && !history.hurt(it.node, it.asked, it.ended, |fault| fault == Fault::LongPause)
+fn check_client_view(history: &RunHistory, verdict: &mut Verdict) {
+    let holds_slot = |connection: &&ConnectionRecord| {
+        connection.superseded_at.is_none() && !history.had_fault(connection.node, connection.requested_at, connection.ended_at, |fault| fault == FaultKind::LongPause)
     };
-    let mut changes: Vec<(At, i64)> = Vec::new();
-    for connection in history.connections.iter().filter(counts) {
-        if let Some(granted) = connection.granted.filter(|granted| *granted < connection.alive) {
-            changes.extend([(granted, 1), (connection.alive, -1)]);
+    let mut changes: Vec<(RunTime, i64)> = Vec::new();
+    for connection in history.connections.iter().filter(holds_slot) {
+        if let Some(granted) = connection.granted_at.filter(|granted| *granted < connection.last_alive_at) {
+            changes.extend([(granted, 1), (connection.last_alive_at, -1)]);
         }
     }
     // At the same moment the ends come first.
     changes.sort_unstable();
-    let mut held = 0;
-    let mut most = (0, At::ZERO);
+    let mut connected = 0;
+    let mut peak = (0, RunTime::ZERO);
     for (at, change) in changes {
-        held += change;
-        most = most.max((held, at));
+        connected += change;
+        peak = peak.max((connected, at));
     }
-    verdict.expect(most.0 <= history.limit as i64, || {
-        format!("{} connections were answered at {:.3?}, {} are allowed", most.0, most.1, history.limit)
+    verdict.expect(peak.0 <= history.connection_limit as i64, || {
+        format!("{} connections were answered at {:.3?}, {} are allowed", peak.0, peak.1, history.connection_limit)
     });
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::sample::{connection, event, s, span};
-    use crate::history::Kind::{Connected, Disconnected};
+    use crate::check::fixtures::{connection, event, secs, span};
+    use crate::history::LoggedEventKind::{Connected, Disconnected};
 
     #[test]
-    fn as_many_as_allowed_pass_and_one_too_many_is_found() {
+    fn one_connection_over_the_limit_is_a_violation() {
         let mut events = vec![
             event(1, Connected, "a", 1),
             event(2, Connected, "b", 1),
@@ -69,25 +69,25 @@ mod tests {
             event(4, Disconnected, "a", 1),
             event(5, Connected, "c", 1),
         ];
-        let history = |events: &[_]| History { limit: 2, events: events.to_vec(), ..History::default() };
-        assert_eq!(check(&history(&events)).broken, 0);
+        let history = |events: &[_]| RunHistory { connection_limit: 2, events: events.to_vec(), ..RunHistory::default() };
+        assert_eq!(check(&history(&events)).violations, 0);
         events.remove(3);
-        assert_eq!(check(&history(&events)).broken, 1);
+        assert_eq!(check(&history(&events)).violations, 1);
     }
 
-    fn answered(client: &str, from: u64, to: u64) -> Connection {
-        Connection { alive: s(to), ..connection(client, from, to + 1) }
+    fn alive_between(client: &str, from: u64, to: u64) -> ConnectionRecord {
+        ConnectionRecord { last_alive_at: secs(to), ..connection(client, from, to + 1) }
     }
 
     #[test]
-    fn more_than_allowed_at_one_moment_are_found_by_what_clients_saw() {
-        let connections = vec![answered("a", 1, 5), answered("b", 4, 8)];
-        let mut history = History { limit: 1, connections, ..History::default() };
-        assert_eq!(check(&history).broken, 1);
-        history.spans = vec![span(Fault::LongPause, &[0], 2, 3)];
-        assert_eq!(check(&history).broken, 0);
+    fn limit_violation_is_detected_from_client_records() {
+        let connections = vec![alive_between("a", 1, 5), alive_between("b", 4, 8)];
+        let mut history = RunHistory { connection_limit: 1, connections, ..RunHistory::default() };
+        assert_eq!(check(&history).violations, 1);
+        history.spans = vec![span(FaultKind::LongPause, &[0], 2, 3)];
+        assert_eq!(check(&history).violations, 0);
         history.spans.clear();
-        history.connections[1] = answered("b", 5, 8);
-        assert_eq!(check(&history).broken, 0);
+        history.connections[1] = alive_between("b", 5, 8);
+        assert_eq!(check(&history).violations, 0);
     }
 }

@@ -2,98 +2,98 @@
 //! retained message is there for everybody after its PUBACK.
 
 use crate::check::verdict::Verdict;
-use crate::history::{History, Round, Wanted};
-use crate::run::schedule::Fault;
+use crate::history::{RunHistory, DeliveryRound, DeliveryExpectation};
+use crate::run::schedule::FaultKind;
 
-pub fn check(history: &History) -> Verdict {
+pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P3 SUBACK means everywhere");
     for round in &history.rounds {
         let topic = &round.topic;
-        let here = round.here;
-        let there = round.there;
-        let published = round.published;
-        match round.wanted {
-            Wanted::Nothing => verdict.expect(!round.arrived, || {
+        let subscriber_node = round.subscriber_node;
+        let publisher_node = round.publisher_node;
+        let published_at = round.published_at;
+        match round.expectation {
+            DeliveryExpectation::AfterUnsubscribe => verdict.expect(!round.arrived, || {
                 format!(
-                    "{topic} from node-{there} came to node-{here}, published at {published:.1?} after the UNSUBACK"
+                    "{topic} from node-{publisher_node} came to node-{subscriber_node}, published at {published_at:.1?} after the UNSUBACK"
                 )
             }),
             // What a node had taken for clean sessions dies with it; what was retained is kept by a majority.
-            Wanted::Live if !round.arrived && history.hurt(there, published, round.ended, Fault::ends_processes) => {}
-            Wanted::Live | Wanted::Retained | Wanted::Parting | Wanted::Shared if round.broke => {}
+            DeliveryExpectation::Live if !round.arrived && history.had_fault(publisher_node, published_at, round.ended_at, FaultKind::ends_processes) => {}
+            DeliveryExpectation::Live | DeliveryExpectation::Retained | DeliveryExpectation::BeforeDisconnect | DeliveryExpectation::SharedSubscription if round.interrupted => {}
             // At QoS 0 a fault anywhere may lose it; the DISCONNECT behind it may not.
-            Wanted::Parting if !round.arrived && disturbed(history, round) => {}
+            DeliveryExpectation::BeforeDisconnect if !round.arrived && overlaps_fault(history, round) => {}
             // What waits for a member at a node that is hurt may come to another one later, or die with the node.
-            Wanted::Shared if !round.arrived && disturbed(history, round) => {}
-            Wanted::Shared => verdict.expect(round.arrived, || {
-                format!("{topic} from node-{there}, published from {published:.1?} on, did not come to the member at node-{here} that is not stuck")
+            DeliveryExpectation::SharedSubscription if !round.arrived && overlaps_fault(history, round) => {}
+            DeliveryExpectation::SharedSubscription => verdict.expect(round.arrived, || {
+                format!("{topic} from node-{publisher_node}, published from {published_at:.1?} on, did not come to the member at node-{subscriber_node} that is not stuck")
             }),
-            Wanted::Parting => verdict.expect(round.arrived, || {
-                format!("{topic}, said at QoS 0 before a DISCONNECT to node-{there} at {published:.1?}, never came to node-{here}")
+            DeliveryExpectation::BeforeDisconnect => verdict.expect(round.arrived, || {
+                format!("{topic}, said at QoS 0 before a DISCONNECT to node-{publisher_node} at {published_at:.1?}, never came to node-{subscriber_node}")
             }),
-            Wanted::Live => verdict.expect(round.arrived, || {
-                format!("{topic} from node-{there}, published at {published:.1?}, did not come to node-{here}")
+            DeliveryExpectation::Live => verdict.expect(round.arrived, || {
+                format!("{topic} from node-{publisher_node}, published at {published_at:.1?}, did not come to node-{subscriber_node}")
             }),
-            Wanted::Retained => verdict.expect(round.arrived, || {
-                format!("{topic}, retained by node-{there} at {published:.1?}, was not there at node-{here}")
+            DeliveryExpectation::Retained => verdict.expect(round.arrived, || {
+                format!("{topic}, retained by node-{publisher_node} at {published_at:.1?}, was not there at node-{subscriber_node}")
             }),
         }
     }
     verdict
 }
 
-fn disturbed(history: &History, round: &Round) -> bool {
-    let mut hurt = history.spans.iter().filter(|span| !span.fault.spares_nodes());
-    hurt.any(|span| span.from <= round.ended && span.over >= round.published)
+fn overlaps_fault(history: &RunHistory, round: &DeliveryRound) -> bool {
+    let mut faults = history.spans.iter().filter(|span| !span.fault.is_harmless_to_nodes());
+    faults.any(|span| span.started_at <= round.ended_at && span.recovered_at >= round.published_at)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::sample::{s, span};
+    use crate::check::fixtures::{secs, span};
 
-    fn judge(wanted: Wanted, arrived: bool, broke: bool, fault: Option<(Fault, usize)>) -> (u64, u64) {
-        let published = s(10);
-        let ended = s(40);
-        let round = Round { wanted, topic: "t".into(), here: 0, there: 1, published, ended, arrived, broke };
+    fn check_counts(expectation: DeliveryExpectation, arrived: bool, interrupted: bool, fault: Option<(FaultKind, usize)>) -> (u64, u64) {
+        let published_at = secs(10);
+        let ended_at = secs(40);
+        let round = DeliveryRound { expectation, topic: "t".into(), subscriber_node: 0, publisher_node: 1, published_at, ended_at, arrived, interrupted };
         let spans = fault.map(|(fault, node)| span(fault, &[node], 20, 22)).into_iter().collect();
-        let verdict = check(&History { rounds: vec![round], spans, ..History::default() });
-        (verdict.checked, verdict.broken)
+        let verdict = check(&RunHistory { rounds: vec![round], spans, ..RunHistory::default() });
+        (verdict.checked, verdict.violations)
     }
 
     #[test]
-    fn what_arrives_passes_and_a_subscriber_that_misses_a_publish_is_found() {
-        assert_eq!(judge(Wanted::Live, true, false, None), (1, 0));
-        assert_eq!(judge(Wanted::Live, false, false, None), (1, 1));
-        assert_eq!(judge(Wanted::Live, false, true, None), (0, 0), "the subscriber had lost its connection");
+    fn missed_publish_after_suback_is_a_violation() {
+        assert_eq!(check_counts(DeliveryExpectation::Live, true, false, None), (1, 0));
+        assert_eq!(check_counts(DeliveryExpectation::Live, false, false, None), (1, 1));
+        assert_eq!(check_counts(DeliveryExpectation::Live, false, true, None), (0, 0), "the subscriber had lost its connection");
     }
 
     #[test]
-    fn only_the_death_of_the_publishers_node_excuses_a_loss() {
-        assert_eq!(judge(Wanted::Live, false, false, Some((Fault::Kill, 1))), (0, 0));
-        assert_eq!(judge(Wanted::Live, false, false, Some((Fault::Kill, 2))), (1, 1));
-        assert_eq!(judge(Wanted::Live, false, false, Some((Fault::Partition, 1))), (1, 1));
-        assert_eq!(judge(Wanted::Retained, false, false, Some((Fault::Kill, 1))), (1, 1));
+    fn only_crash_of_publisher_node_excuses_a_loss() {
+        assert_eq!(check_counts(DeliveryExpectation::Live, false, false, Some((FaultKind::Kill, 1))), (0, 0));
+        assert_eq!(check_counts(DeliveryExpectation::Live, false, false, Some((FaultKind::Kill, 2))), (1, 1));
+        assert_eq!(check_counts(DeliveryExpectation::Live, false, false, Some((FaultKind::Partition, 1))), (1, 1));
+        assert_eq!(check_counts(DeliveryExpectation::Retained, false, false, Some((FaultKind::Kill, 1))), (1, 1));
     }
 
     #[test]
-    fn what_a_publisher_said_before_its_disconnect_comes_unless_there_is_a_fault() {
-        assert_eq!(judge(Wanted::Parting, true, false, None), (1, 0));
-        assert_eq!(judge(Wanted::Parting, false, false, None), (1, 1));
-        assert_eq!(judge(Wanted::Parting, false, false, Some((Fault::ClockJump, 1))), (1, 1));
-        assert_eq!(judge(Wanted::Parting, false, false, Some((Fault::Partition, 2))), (0, 0));
+    fn publish_before_disconnect_must_arrive_without_faults() {
+        assert_eq!(check_counts(DeliveryExpectation::BeforeDisconnect, true, false, None), (1, 0));
+        assert_eq!(check_counts(DeliveryExpectation::BeforeDisconnect, false, false, None), (1, 1));
+        assert_eq!(check_counts(DeliveryExpectation::BeforeDisconnect, false, false, Some((FaultKind::ClockJump, 1))), (1, 1));
+        assert_eq!(check_counts(DeliveryExpectation::BeforeDisconnect, false, false, Some((FaultKind::Partition, 2))), (0, 0));
     }
 
     #[test]
-    fn a_job_that_only_a_stuck_member_could_have_is_found_unless_there_is_a_fault() {
-        assert_eq!(judge(Wanted::Shared, true, false, None), (1, 0));
-        assert_eq!(judge(Wanted::Shared, false, false, None), (1, 1));
-        assert_eq!(judge(Wanted::Shared, false, false, Some((Fault::LongPause, 2))), (0, 0));
+    fn shared_message_lost_to_stuck_member_is_a_violation_without_faults() {
+        assert_eq!(check_counts(DeliveryExpectation::SharedSubscription, true, false, None), (1, 0));
+        assert_eq!(check_counts(DeliveryExpectation::SharedSubscription, false, false, None), (1, 1));
+        assert_eq!(check_counts(DeliveryExpectation::SharedSubscription, false, false, Some((FaultKind::LongPause, 2))), (0, 0));
     }
 
     #[test]
-    fn what_comes_after_an_unsuback_is_found() {
-        assert_eq!(judge(Wanted::Nothing, false, false, None), (1, 0));
-        assert_eq!(judge(Wanted::Nothing, true, true, None), (1, 1));
+    fn delivery_after_unsuback_is_a_violation() {
+        assert_eq!(check_counts(DeliveryExpectation::AfterUnsubscribe, false, false, None), (1, 0));
+        assert_eq!(check_counts(DeliveryExpectation::AfterUnsubscribe, true, true, None), (1, 1));
     }
 }

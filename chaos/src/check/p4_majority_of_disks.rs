@@ -2,66 +2,66 @@
 //! exactly once, in its publisher's order per topic and QoS.
 
 use crate::check::verdict::Verdict;
-use crate::durable::check::Judgement;
-use crate::history::{History, Queues};
+use crate::durable::check::DeliveryAudit;
+use crate::history::{RunHistory, DurableHistory};
 
-pub fn check(history: &History) -> Verdict {
+pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P4 PUBACK means disks");
-    if let Some(queues) = &history.queues {
-        let judgement = judge(queues);
-        verdict.checked = judgement.owed;
-        for (broken, what) in judgement.broken() {
-            verdict.violation(broken.count, || format!("{} {what}: {}", broken.count, broken.examples().join("; ")));
+    if let Some(durable) = &history.durable {
+        let audit = audit_deliveries(durable);
+        verdict.checked = audit.expected;
+        for (violations, label) in audit.violations() {
+            verdict.add_violations(violations.count, || format!("{} {label}: {}", violations.count, violations.examples().join("; ")));
         }
-        verdict.violation(queues.open as u64, || format!("{} messages were never answered", queues.open));
+        verdict.add_violations(durable.unacknowledged as u64, || format!("{} messages were never answered", durable.unacknowledged));
     }
     for finding in
         history.findings.iter().filter(|finding| !["P6", "P8"].iter().any(|other| finding.starts_with(other)))
     {
-        verdict.violation(1, || finding.clone());
+        verdict.add_violations(1, || finding.clone());
     }
     verdict
 }
 
-pub fn judge(queues: &Queues) -> Judgement {
-    Judgement::of(&queues.plan, &queues.sent, queues.received.iter())
+pub fn audit_deliveries(durable: &DurableHistory) -> DeliveryAudit {
+    DeliveryAudit::compute(&durable.plan, &durable.sent, durable.received.iter())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::sample::s;
-    use crate::durable::check::{Received, Sent};
-    use crate::durable::plan::{Plan, Stream};
+    use crate::check::fixtures::secs;
+    use crate::durable::check::{ReceivedMessages, SentMessages};
+    use crate::durable::plan::{StreamPlan, StreamId};
 
-    const STREAM: Stream = Stream { publisher: 0, topic: 0, qos: 2 };
+    const STREAM: StreamId = StreamId { publisher: 0, topic: 0, qos: 2 };
 
-    fn judged(arrived: &[u32]) -> (u64, u64) {
-        let plan = Plan { root: "d".into(), publishers: 1, topics: 1, subscribers: 1 };
-        let sent = Sent([(STREAM, vec![Some(s(1)); 3])].into());
-        let received = vec![Received([(STREAM, arrived.to_vec())].into())];
-        let verdict = check(&History {
-            queues: Some(Queues { started: s(0), plan, sent, received, open: 0 }),
-            ..History::default()
+    fn check_counts(arrived: &[u32]) -> (u64, u64) {
+        let plan = StreamPlan { root: "d".into(), publishers: 1, topics: 1, subscribers: 1 };
+        let sent = SentMessages([(STREAM, vec![Some(secs(1)); 3])].into());
+        let received = vec![ReceivedMessages([(STREAM, arrived.to_vec())].into())];
+        let verdict = check(&RunHistory {
+            durable: Some(DurableHistory { started_at: secs(0), plan, sent, received, unacknowledged: 0 }),
+            ..RunHistory::default()
         });
-        (verdict.checked, verdict.broken)
+        (verdict.checked, verdict.violations)
     }
 
     #[test]
-    fn all_in_order_and_once_passes() {
-        assert_eq!(judged(&[0, 1, 2]), (3, 0));
+    fn ordered_exactly_once_delivery_passes() {
+        assert_eq!(check_counts(&[0, 1, 2]), (3, 0));
     }
 
     #[test]
-    fn an_acknowledged_message_that_was_dropped_one_twice_and_one_out_of_order_are_found() {
-        assert_eq!(judged(&[0, 2]), (3, 1));
-        assert_eq!(judged(&[0, 1, 1, 2]), (3, 1));
-        assert_eq!(judged(&[0, 2, 1]), (3, 1));
+    fn lost_duplicate_and_reordered_messages_are_violations() {
+        assert_eq!(check_counts(&[0, 2]), (3, 1));
+        assert_eq!(check_counts(&[0, 1, 1, 2]), (3, 1));
+        assert_eq!(check_counts(&[0, 2, 1]), (3, 1));
     }
 
     #[test]
-    fn what_a_broker_must_not_send_and_what_it_never_answers_count() {
+    fn findings_without_another_promise_are_violations() {
         let findings = vec!["a received nonsense".into(), "P8: a session is gone".into()];
-        assert_eq!(check(&History { findings, ..History::default() }).broken, 1);
+        assert_eq!(check(&RunHistory { findings, ..RunHistory::default() }).violations, 1);
     }
 }

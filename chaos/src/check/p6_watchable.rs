@@ -4,66 +4,66 @@
 use std::collections::HashMap;
 
 use crate::check::verdict::Verdict;
-use crate::history::{History, Kind, Listing, Watch};
+use crate::history::{RunHistory, LoggedEventKind, SessionListing, EventWatch};
 
-pub fn check(history: &History) -> Verdict {
+pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P6 watchable");
     for watch in &history.watches {
-        follows(watch, &mut verdict);
+        check_watch(watch, &mut verdict);
     }
     for finding in history.findings.iter().filter(|finding| finding.starts_with("P6")) {
-        verdict.violation(1, || finding.clone());
+        verdict.add_violations(1, || finding.clone());
     }
-    let presences = presences(history);
+    let intervals = online_intervals(history);
     for listing in &history.listings {
-        true_at_its_place(listing, &presences, &mut verdict);
+        check_listing(listing, &intervals, &mut verdict);
     }
     verdict
 }
 
-fn follows(watch: &Watch, verdict: &mut Verdict) {
+fn check_watch(watch: &EventWatch, verdict: &mut Verdict) {
     let mut last = watch.after;
     for &(seq, _) in &watch.seen {
-        let again = watch.repeats && seq <= last;
-        verdict.expect(seq == last + 1 || again, || format!("{} saw event {seq} after event {last}", watch.name));
+        let is_redelivery = watch.allows_duplicates && seq <= last;
+        verdict.expect(seq == last + 1 || is_redelivery, || format!("{} saw event {seq} after event {last}", watch.name));
         last = last.max(seq);
     }
 }
 
 /// By client id: from which event up to before which one it was connected, and by which epoch.
-type Presences<'a> = HashMap<&'a str, Vec<(u64, u64, u64)>>;
+type OnlineIntervals<'a> = HashMap<&'a str, Vec<(u64, u64, u64)>>;
 
-fn presences(history: &History) -> Presences<'_> {
-    let mut presences = Presences::new();
+fn online_intervals(history: &RunHistory) -> OnlineIntervals<'_> {
+    let mut intervals = OnlineIntervals::new();
     for event in &history.events {
-        let of_this = presences.entry(&event.client).or_default();
+        let of_client = intervals.entry(&event.client).or_default();
         match event.kind {
-            Kind::Connected => of_this.push((event.seq, u64::MAX, event.epoch)),
-            Kind::Disconnected => {
-                if let Some(open) = of_this.last_mut().filter(|(_, _, epoch)| *epoch == event.epoch) {
+            LoggedEventKind::Connected => of_client.push((event.seq, u64::MAX, event.epoch)),
+            LoggedEventKind::Disconnected => {
+                if let Some(open) = of_client.last_mut().filter(|(_, _, epoch)| *epoch == event.epoch) {
                     open.1 = event.seq;
                 }
             }
-            Kind::Subscribed | Kind::Unsubscribed => {}
+            LoggedEventKind::Subscribed | LoggedEventKind::Unsubscribed => {}
         }
     }
-    presences
+    intervals
 }
 
-fn true_at_its_place(listing: &Listing, presences: &Presences<'_>, verdict: &mut Verdict) {
+fn check_listing(listing: &SessionListing, intervals: &OnlineIntervals<'_>, verdict: &mut Verdict) {
     let mut listed: HashMap<&str, u64> = HashMap::new();
     for page in listing {
         for (client, epoch) in &page.items {
             *listed.entry(client).or_default() += 1;
-            let there = |(from, to, of): &(u64, u64, u64)| *from <= page.seq && page.seq < *to && of == epoch;
-            let right = presences.get(client.as_str()).is_some_and(|all| all.iter().any(there));
-            verdict.expect(right, || format!("the page at {} lists {client} with epoch {epoch}", page.seq));
+            let covers_page = |(from, to, interval_epoch): &(u64, u64, u64)| *from <= page.seq && page.seq < *to && interval_epoch == epoch;
+            let was_online = intervals.get(client.as_str()).is_some_and(|client_intervals| client_intervals.iter().any(covers_page));
+            verdict.expect(was_online, || format!("the page at {} lists {client} with epoch {epoch}", page.seq));
         }
     }
     let seqs = || listing.iter().map(|page| page.seq);
     let (Some(first), Some(last)) = (seqs().min(), seqs().max()) else { return };
-    for (client, all) in presences {
-        let throughout = all.iter().any(|(from, to, _)| *from <= first && last < *to);
+    for (client, client_intervals) in intervals {
+        let throughout = client_intervals.iter().any(|(from, to, _)| *from <= first && last < *to);
         let times = listed.get(client).copied().unwrap_or_default();
         if throughout {
             verdict.expect(times == 1, || format!("{client} is {times} times on the pages at {first} to {last}"));
@@ -76,57 +76,57 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_program_found_that_follows_events_is_a_violation() {
+    fn p6_finding_is_a_violation() {
         let findings = vec!["P6: a position was left out".into(), "nonsense".into()];
-        assert_eq!(check(&History { findings, ..History::default() }).broken, 1);
+        assert_eq!(check(&RunHistory { findings, ..RunHistory::default() }).violations, 1);
     }
-    use crate::check::sample::event;
-    use crate::history::Kind::{Connected, Disconnected};
-    use crate::history::Page;
+    use crate::check::fixtures::event;
+    use crate::history::LoggedEventKind::{Connected, Disconnected};
+    use crate::history::SessionPage;
 
-    fn watched(seen: &[u64], repeats: bool) -> u64 {
+    fn watch_violations(seen: &[u64], allows_duplicates: bool) -> u64 {
         let seen = seen.iter().map(|&seq| (seq, 0)).collect();
-        let watches = vec![Watch { name: "w".into(), after: 4, repeats, seen }];
-        check(&History { watches, ..History::default() }).broken
+        let watches = vec![EventWatch { name: "w".into(), after: 4, allows_duplicates, seen }];
+        check(&RunHistory { watches, ..RunHistory::default() }).violations
     }
 
     #[test]
-    fn a_watch_without_a_gap_passes_and_a_gap_or_a_repetition_is_found() {
-        assert_eq!(watched(&[5, 6, 7], false), 0);
-        assert_eq!(watched(&[5, 7], false), 1);
-        assert_eq!(watched(&[6], false), 1, "the first is missing");
-        assert_eq!(watched(&[5, 6, 6], false), 1);
-        assert_eq!(watched(&[5, 6, 5, 6, 7], true), 0);
-        assert_eq!(watched(&[5, 6, 5, 7, 9], true), 1);
+    fn gap_or_duplicate_in_watch_is_a_violation() {
+        assert_eq!(watch_violations(&[5, 6, 7], false), 0);
+        assert_eq!(watch_violations(&[5, 7], false), 1);
+        assert_eq!(watch_violations(&[6], false), 1, "the first is missing");
+        assert_eq!(watch_violations(&[5, 6, 6], false), 1);
+        assert_eq!(watch_violations(&[5, 6, 5, 6, 7], true), 0);
+        assert_eq!(watch_violations(&[5, 6, 5, 7, 9], true), 1);
     }
 
-    fn listed(pages: &[(u64, &[(&str, u64)])]) -> u64 {
+    fn listing_violations(pages: &[(u64, &[(&str, u64)])]) -> u64 {
         let events = vec![
             event(1, Connected, "a", 1),
             event(2, Connected, "b", 1),
             event(3, Disconnected, "a", 1),
             event(4, Connected, "a", 2),
         ];
-        let page = |(seq, items): &(u64, &[(&str, u64)])| Page {
+        let page = |(seq, items): &(u64, &[(&str, u64)])| SessionPage {
             seq: *seq,
             items: items.iter().map(|(client, epoch)| ((*client).to_owned(), *epoch)).collect(),
         };
         let listings = vec![pages.iter().map(page).collect()];
-        check(&History { events, listings, ..History::default() }).broken
+        check(&RunHistory { events, listings, ..RunHistory::default() }).violations
     }
 
     #[test]
-    fn pages_that_are_true_at_their_place_pass() {
-        assert_eq!(listed(&[(2, &[("a", 1), ("b", 1)])]), 0);
-        assert_eq!(listed(&[(2, &[("b", 1)]), (4, &[("a", 2)])]), 0);
-        assert_eq!(listed(&[(2, &[("b", 1)]), (4, &[])]), 0, "a was not there all the time");
+    fn pages_consistent_with_their_seq_pass() {
+        assert_eq!(listing_violations(&[(2, &[("a", 1), ("b", 1)])]), 0);
+        assert_eq!(listing_violations(&[(2, &[("b", 1)]), (4, &[("a", 2)])]), 0);
+        assert_eq!(listing_violations(&[(2, &[("b", 1)]), (4, &[])]), 0, "a was not there all the time");
     }
 
     #[test]
-    fn a_page_that_contradicts_the_events_is_found() {
-        assert_eq!(listed(&[(3, &[("a", 1), ("b", 1)])]), 1, "a had left");
-        assert_eq!(listed(&[(4, &[("a", 1), ("b", 1)])]), 1, "an older epoch");
-        assert_eq!(listed(&[(2, &[("a", 1)])]), 1, "b is missing");
-        assert_eq!(listed(&[(2, &[("b", 1)]), (4, &[("b", 1), ("a", 2)])]), 1, "b twice");
+    fn page_that_contradicts_the_events_is_a_violation() {
+        assert_eq!(listing_violations(&[(3, &[("a", 1), ("b", 1)])]), 1, "a had left");
+        assert_eq!(listing_violations(&[(4, &[("a", 1), ("b", 1)])]), 1, "an older epoch");
+        assert_eq!(listing_violations(&[(2, &[("a", 1)])]), 1, "b is missing");
+        assert_eq!(listing_violations(&[(2, &[("b", 1)]), (4, &[("b", 1), ("a", 2)])]), 1, "b twice");
     }
 }

@@ -2,19 +2,19 @@
 //! events once anybody has seen them.
 
 use crate::check::verdict::Verdict;
-use crate::history::History;
+use crate::history::RunHistory;
 
-pub fn check(history: &History) -> Verdict {
+pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P8 nothing acknowledged lost");
-    for it in &history.remembered {
+    for setting in &history.persisted_settings {
         verdict
-            .expect(it.promised == it.told, || format!("{}: {} was promised, now {}", it.what, it.promised, it.told));
+            .expect(setting.expected == setting.actual, || format!("{}: {} was promised, now {}", setting.description, setting.expected, setting.actual));
     }
-    for it in &history.resumptions {
-        verdict.expect(it.present, || format!("the session of {} was gone at {:.1?}", it.client_id, it.to));
+    for resumption in &history.resumptions {
+        verdict.expect(resumption.session_present, || format!("the session of {} was gone at {:.1?}", resumption.client_id, resumption.resumed_at));
     }
     for finding in history.findings.iter().filter(|finding| finding.starts_with("P8")) {
-        verdict.violation(1, || finding.clone());
+        verdict.add_violations(1, || finding.clone());
     }
     let Some(log) = history.logs.first() else { return verdict };
     for watch in &history.watches {
@@ -30,35 +30,35 @@ pub fn check(history: &History) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::sample::{s, span};
-    use crate::history::{Remembered, Resumption, Watch};
-    use crate::run::schedule::Fault;
+    use crate::check::fixtures::{secs, span};
+    use crate::history::{PersistedSetting, SessionResumption, EventWatch};
+    use crate::run::schedule::FaultKind;
 
-    fn watched(seen: &[(u64, u64)]) -> u64 {
-        let watches = vec![Watch { name: "w".into(), seen: seen.to_vec(), ..Watch::default() }];
-        check(&History { watches, logs: vec![vec![(1, 7), (2, 8)]], ..History::default() }).broken
+    fn watch_violations(seen: &[(u64, u64)]) -> u64 {
+        let watches = vec![EventWatch { name: "w".into(), seen: seen.to_vec(), ..EventWatch::default() }];
+        check(&RunHistory { watches, logs: vec![vec![(1, 7), (2, 8)]], ..RunHistory::default() }).violations
     }
 
     #[test]
-    fn an_event_that_was_seen_and_is_gone_or_another_one_is_found() {
-        assert_eq!(watched(&[(1, 7), (2, 8)]), 0);
-        assert_eq!(watched(&[(3, 9)]), 1);
-        assert_eq!(watched(&[(2, 9)]), 1);
+    fn observed_event_missing_from_the_log_is_a_violation() {
+        assert_eq!(watch_violations(&[(1, 7), (2, 8)]), 0);
+        assert_eq!(watch_violations(&[(3, 9)]), 1);
+        assert_eq!(watch_violations(&[(2, 9)]), 1);
     }
 
     #[test]
-    fn a_limit_or_a_session_that_is_forgotten_is_found() {
-        let told = |told: &str| {
-            let remembered = vec![Remembered { what: "limit".into(), promised: "7".into(), told: told.into() }];
-            check(&History { remembered, ..History::default() }).broken
+    fn lost_limit_or_session_is_a_violation() {
+        let actual = |actual: &str| {
+            let persisted_settings = vec![PersistedSetting { description: "limit".into(), expected: "7".into(), actual: actual.into() }];
+            check(&RunHistory { persisted_settings, ..RunHistory::default() }).violations
         };
-        assert_eq!((told("7"), told("none")), (0, 1));
-        let resumptions = vec![Resumption { client_id: "a".into(), from: s(1), to: s(2), present: false }];
-        let mut gone = History { resumptions, ..History::default() };
-        assert_eq!(check(&gone).broken, 1);
-        gone.spans = vec![span(Fault::ClockJump, &[0], 1, 3)];
-        assert_eq!(check(&gone).broken, 1, "a wrong clock excuses nothing");
+        assert_eq!((actual("7"), actual("none")), (0, 1));
+        let resumptions = vec![SessionResumption { client_id: "a".into(), disconnected_at: secs(1), resumed_at: secs(2), session_present: false }];
+        let mut gone = RunHistory { resumptions, ..RunHistory::default() };
+        assert_eq!(check(&gone).violations, 1);
+        gone.spans = vec![span(FaultKind::ClockJump, &[0], 1, 3)];
+        assert_eq!(check(&gone).violations, 1, "a wrong clock excuses nothing");
         let findings = vec!["P8: the session of a is gone".into(), "nonsense".into()];
-        assert_eq!(check(&History { findings, ..History::default() }).broken, 1);
+        assert_eq!(check(&RunHistory { findings, ..RunHistory::default() }).violations, 1);
     }
 }

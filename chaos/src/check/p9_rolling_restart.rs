@@ -5,81 +5,81 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use crate::check::verdict::Verdict;
-use crate::history::{At, Connection, Drained, End, Event, History, Kind, Queues};
+use crate::history::{RunTime, ConnectionRecord, DrainRecord, ObservedEnd, LoggedEvent, RunHistory, LoggedEventKind, DurableHistory};
 
 /// Server shutting down, use another server.
-pub const GO_AWAY: [u8; 2] = [0x8B, 0x9C];
+pub const GO_AWAY_CODES: [u8; 2] = [0x8B, 0x9C];
 /// What a client may be told instead, if it was taken over or lost its rights just then.
-const INSTEAD: [u8; 2] = [0x8E, 0x87];
+const OTHER_ALLOWED_CODES: [u8; 2] = [0x8E, 0x87];
 /// The node's process may have ended before a client notices.
-pub const NOTICED: Duration = Duration::from_secs(1);
+pub const CLOSE_DETECTION_DELAY: Duration = Duration::from_secs(1);
 /// How long after a drain its sessions and leaderships are still being taken up by other nodes.
-const TAKEN_UP: Duration = Duration::from_secs(3);
+const HANDOFF_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
-pub fn check(history: &History) -> Verdict {
+pub fn check(history: &RunHistory) -> Verdict {
     let mut verdict = Verdict::new("P9 rolling restart");
-    let reasons = reasons(history);
+    let reasons = disconnect_reasons(history);
     for drain in &history.drains {
-        for it in history.connections.iter().filter(|it| ended_by(drain, it)) {
-            let client = &it.client_id;
-            let peer = &it.peer;
+        for connection in history.connections.iter().filter(|connection| was_closed_by(drain, connection)) {
+            let client = &connection.client_id;
+            let peer = &connection.peer;
             let node = drain.node;
-            let in_words = match it.end {
-                End::Disconnected(code) => GO_AWAY.contains(&code) || INSTEAD.contains(&code),
-                End::Closed => !it.five,
-                End::Left | End::Vanished => continue,
+            let was_notified = match connection.end {
+                ObservedEnd::BrokerDisconnect(code) => GO_AWAY_CODES.contains(&code) || OTHER_ALLOWED_CODES.contains(&code),
+                ObservedEnd::BrokerClosed => !connection.is_v5,
+                ObservedEnd::ClientDisconnect | ObservedEnd::ClientClosed => continue,
             };
-            verdict.expect(in_words, || {
+            verdict.expect(was_notified, || {
                 format!(
                     "{client} from {peer} at node-{node} was not told go_away at {:.1?}, but {:?}",
-                    it.ended, it.end
+                    connection.ended_at, connection.end
                 )
             });
-            if it.superseded.is_none() && matches!(it.end, End::Disconnected(code) if GO_AWAY.contains(&code)) {
+            if connection.superseded_at.is_none() && matches!(connection.end, ObservedEnd::BrokerDisconnect(code) if GO_AWAY_CODES.contains(&code)) {
                 let logged = reasons.get(&(client.as_str(), peer.as_str()));
                 let drained = logged.is_some_and(|reasons| reasons.contains(&"go_away"));
-                verdict.expect(drained || taken_by_a_late_claim(history, it), || {
-                    format!("{client} from {peer} was told go_away at {:.1?}, its events say {logged:?}", it.ended)
+                verdict.expect(drained || was_taken_over_by_abandoned_attempt(history, connection), || {
+                    format!("{client} from {peer} was told go_away at {:.1?}, its events say {logged:?}", connection.ended_at)
                 });
             }
         }
     }
-    if let Some(queues) = &history.queues {
-        nothing_lost(queues, &history.drains, &mut verdict);
+    if let Some(durable) = &history.durable {
+        check_no_messages_lost(durable, &history.drains, &mut verdict);
     }
     verdict
 }
 
 /// A client may have given up an attempt whose claim is carried out later, and then takes over from its own next one.
-fn taken_by_a_late_claim(history: &History, it: &Connection) -> bool {
-    let of_client = || history.events.iter().filter(|event| event.client == it.client_id);
-    let taken = |event: &&Event| event.peer == it.peer && event.reason == "takeovered";
+fn was_taken_over_by_abandoned_attempt(history: &RunHistory, connection: &ConnectionRecord) -> bool {
+    let of_client = || history.events.iter().filter(|event| event.client == connection.client_id);
+    let taken = |event: &&LoggedEvent| event.peer == connection.peer && event.reason == "takeovered";
     let Some(taken) = of_client().find(taken) else { return false };
-    let taker = of_client().find(|event| event.kind == Kind::Connected && event.epoch == taken.epoch + 1);
-    let given_up = |peer: &str| history.connections.iter().any(|other| other.peer == peer && other.granted.is_none());
-    taker.is_some_and(|taker| given_up(&taker.peer))
+    let taker = of_client().find(|event| event.kind == LoggedEventKind::Connected && event.epoch == taken.epoch + 1);
+    let was_abandoned = |peer: &str| history.connections.iter().any(|other| other.peer == peer && other.granted_at.is_none());
+    taker.is_some_and(|taker| was_abandoned(&taker.peer))
 }
 
 /// Why connections ended as the log has it, by client id and address.
-pub type Reasons<'a> = HashMap<(&'a str, &'a str), Vec<&'a str>>;
+pub type LoggedReasons<'a> = HashMap<(&'a str, &'a str), Vec<&'a str>>;
 
-pub fn reasons(history: &History) -> Reasons<'_> {
-    let mut reasons = Reasons::new();
-    for end in history.events.iter().filter(|event| event.kind == Kind::Disconnected) {
+pub fn disconnect_reasons(history: &RunHistory) -> LoggedReasons<'_> {
+    let mut reasons = LoggedReasons::new();
+    for end in history.events.iter().filter(|event| event.kind == LoggedEventKind::Disconnected) {
         reasons.entry((&end.client, &end.peer)).or_default().push(&end.reason);
     }
     reasons
 }
 
-fn nothing_lost(queues: &Queues, drains: &[Drained], verdict: &mut Verdict) {
-    let meanwhile = |at: At| drains.iter().any(|drain| (drain.from..=drain.exited + TAKEN_UP).contains(&at));
-    for (subscriber, received) in queues.received.iter().enumerate() {
-        let filter = queues.plan.filter(subscriber);
-        for (stream, published) in queues.sent.0.iter().filter(|(stream, _)| filter.matches(**stream)) {
-            let came: HashSet<u32> = received.0.get(stream).into_iter().flatten().copied().collect();
+fn check_no_messages_lost(durable: &DurableHistory, drains: &[DrainRecord], verdict: &mut Verdict) {
+    let is_during_drain = |at: RunTime| drains.iter().any(|drain| (drain.started_at..=drain.exited_at + HANDOFF_GRACE_PERIOD).contains(&at));
+    for (subscriber, received) in durable.received.iter().enumerate() {
+        let filter = durable.plan.filter(subscriber);
+        for (stream, published) in durable.sent.0.iter().filter(|(stream, _)| filter.matches(**stream)) {
+            let arrived: HashSet<u32> = received.0.get(stream).into_iter().flatten().copied().collect();
             for (number, at) in (0..).zip(published) {
-                let Some(at) = at.map(|at| queues.started + at).filter(|at| meanwhile(*at)) else { continue };
-                verdict.expect(came.contains(&number), || {
+                let Some(at) = at.map(|at| durable.started_at + at).filter(|at| is_during_drain(*at)) else { continue };
+                verdict.expect(arrived.contains(&number), || {
                     format!(
                         "{stream}: number {number}, acknowledged at {at:.1?}, did not come to subscriber {subscriber}"
                     )
@@ -89,69 +89,69 @@ fn nothing_lost(queues: &Queues, drains: &[Drained], verdict: &mut Verdict) {
     }
 }
 
-fn ended_by(drain: &Drained, it: &Connection) -> bool {
-    let there = it.granted.is_some_and(|granted| granted < drain.from);
-    it.node == drain.node && there && it.ended >= drain.from && it.ended <= drain.exited + NOTICED
+fn was_closed_by(drain: &DrainRecord, connection: &ConnectionRecord) -> bool {
+    let was_connected = connection.granted_at.is_some_and(|granted| granted < drain.started_at);
+    connection.node == drain.node && was_connected && connection.ended_at >= drain.started_at && connection.ended_at <= drain.exited_at + CLOSE_DETECTION_DELAY
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::sample::{connection, event, s};
-    use crate::durable::check::{Received, Sent};
-    use crate::durable::plan::{Plan, Stream};
+    use crate::check::fixtures::{connection, event, secs};
+    use crate::durable::check::{ReceivedMessages, SentMessages};
+    use crate::durable::plan::{StreamPlan, StreamId};
 
-    fn judge(five: bool, end: End, reason: &str) -> u64 {
-        let connections = vec![Connection { five, end, ..connection("a", 5, 11) }];
-        let drains = vec![Drained { node: 0, from: s(10), exited: s(12) }];
-        let events = vec![Event { reason: reason.into(), ..event(1, Kind::Disconnected, "a", 1) }];
-        check(&History { connections, drains, events, ..History::default() }).broken
+    fn violations(is_v5: bool, end: ObservedEnd, reason: &str) -> u64 {
+        let connections = vec![ConnectionRecord { is_v5, end, ..connection("a", 5, 11) }];
+        let drains = vec![DrainRecord { node: 0, started_at: secs(10), exited_at: secs(12) }];
+        let events = vec![LoggedEvent { reason: reason.into(), ..event(1, LoggedEventKind::Disconnected, "a", 1) }];
+        check(&RunHistory { connections, drains, events, ..RunHistory::default() }).violations
     }
 
     #[test]
-    fn clients_that_are_told_or_leave_by_themselves_pass() {
-        assert_eq!(judge(true, End::Disconnected(0x9C), "go_away"), 0);
-        assert_eq!(judge(true, End::Left, "normal"), 0);
-        assert_eq!(judge(true, End::Disconnected(0x8E), "takeovered"), 0);
-        assert_eq!(judge(false, End::Closed, "go_away"), 0, "3.1.1 has no words for it");
+    fn notified_or_departed_clients_pass() {
+        assert_eq!(violations(true, ObservedEnd::BrokerDisconnect(0x9C), "go_away"), 0);
+        assert_eq!(violations(true, ObservedEnd::ClientDisconnect, "normal"), 0);
+        assert_eq!(violations(true, ObservedEnd::BrokerDisconnect(0x8E), "takeovered"), 0);
+        assert_eq!(violations(false, ObservedEnd::BrokerClosed, "go_away"), 0, "3.1.1 has no words for it");
     }
 
     #[test]
-    fn only_a_client_that_took_over_from_itself_without_knowing_may_be_told_to_go_and_taken_over() {
-        for (granted, broken) in [(None, 0), (Some(s(11)), 1)] {
-            let gone = Connection { node: 0, ended: s(11), end: End::Disconnected(0x9C), ..connection("a", 1, 10) };
-            let taker = Connection { peer: "b".into(), granted, end: End::Left, ..connection("a", 1, 10) };
+    fn takeover_event_after_go_away_is_allowed_only_for_abandoned_attempt() {
+        for (granted_at, expected_violations) in [(None, 0), (Some(secs(11)), 1)] {
+            let gone = ConnectionRecord { node: 0, ended_at: secs(11), end: ObservedEnd::BrokerDisconnect(0x9C), ..connection("a", 1, 10) };
+            let taker = ConnectionRecord { peer: "b".into(), granted_at, end: ObservedEnd::ClientDisconnect, ..connection("a", 1, 10) };
             let events = vec![
-                Event { reason: "takeovered".into(), ..event(1, Kind::Disconnected, "a", 1) },
-                Event { peer: "b".into(), ..event(2, Kind::Connected, "a", 2) },
+                LoggedEvent { reason: "takeovered".into(), ..event(1, LoggedEventKind::Disconnected, "a", 1) },
+                LoggedEvent { peer: "b".into(), ..event(2, LoggedEventKind::Connected, "a", 2) },
             ];
-            let drains = vec![Drained { node: 0, from: s(10), exited: s(12) }];
-            let history = History { connections: vec![gone, taker], drains, events, ..History::default() };
-            assert_eq!(check(&history).broken, broken);
+            let drains = vec![DrainRecord { node: 0, started_at: secs(10), exited_at: secs(12) }];
+            let history = RunHistory { connections: vec![gone, taker], drains, events, ..RunHistory::default() };
+            assert_eq!(check(&history).violations, expected_violations);
         }
     }
 
-    fn drained_and_received(acknowledged: u64, arrived: &[u32]) -> u64 {
-        let plan = Plan { root: "d".into(), publishers: 1, topics: 1, subscribers: 1 };
-        let stream = Stream { publisher: 0, topic: 0, qos: 1 };
-        let sent = Sent([(stream, vec![Some(s(acknowledged))])].into());
-        let received = vec![Received([(stream, arrived.to_vec())].into())];
-        let drains = vec![Drained { node: 0, from: s(10), exited: s(12) }];
-        let queues = Some(Queues { started: s(2), plan, sent, received, open: 0 });
-        check(&History { queues, drains, ..History::default() }).broken
+    fn loss_violations(acknowledged: u64, arrived: &[u32]) -> u64 {
+        let plan = StreamPlan { root: "d".into(), publishers: 1, topics: 1, subscribers: 1 };
+        let stream = StreamId { publisher: 0, topic: 0, qos: 1 };
+        let sent = SentMessages([(stream, vec![Some(secs(acknowledged))])].into());
+        let received = vec![ReceivedMessages([(stream, arrived.to_vec())].into())];
+        let drains = vec![DrainRecord { node: 0, started_at: secs(10), exited_at: secs(12) }];
+        let durable = Some(DurableHistory { started_at: secs(2), plan, sent, received, unacknowledged: 0 });
+        check(&RunHistory { durable, drains, ..RunHistory::default() }).violations
     }
 
     #[test]
-    fn a_message_that_is_lost_while_nodes_restart_is_found() {
-        assert_eq!(drained_and_received(9, &[0]), 0);
-        assert_eq!(drained_and_received(9, &[]), 1);
-        assert_eq!(drained_and_received(3, &[]), 0, "lost before: for P4 to say");
+    fn message_lost_during_restart_is_a_violation() {
+        assert_eq!(loss_violations(9, &[0]), 0);
+        assert_eq!(loss_violations(9, &[]), 1);
+        assert_eq!(loss_violations(3, &[]), 0, "lost before: for P4 to say");
     }
 
     #[test]
-    fn a_client_that_is_not_told_and_an_event_that_is_missing_are_found() {
-        assert_eq!(judge(true, End::Closed, "go_away"), 1);
-        assert_eq!(judge(true, End::Disconnected(0x80), "go_away"), 1);
-        assert_eq!(judge(true, End::Disconnected(0x9C), "server_internal_error"), 1);
+    fn missing_go_away_code_or_event_is_a_violation() {
+        assert_eq!(violations(true, ObservedEnd::BrokerClosed, "go_away"), 1);
+        assert_eq!(violations(true, ObservedEnd::BrokerDisconnect(0x80), "go_away"), 1);
+        assert_eq!(violations(true, ObservedEnd::BrokerDisconnect(0x9C), "server_internal_error"), 1);
     }
 }

@@ -1,7 +1,7 @@
 //! What a checker has to say.
 
 /// How many violations of one promise are told in words; all are counted.
-const EXAMPLES: usize = 10;
+const MAX_EXAMPLES: usize = 10;
 
 /// What one checker found.
 #[derive(Debug)]
@@ -9,27 +9,27 @@ pub struct Verdict {
     pub promise: &'static str,
     /// How often the promise could have been broken.
     pub checked: u64,
-    pub broken: u64,
+    pub violations: u64,
     pub examples: Vec<String>,
 }
 
 impl Verdict {
     pub fn new(promise: &'static str) -> Self {
-        Self { promise, checked: 0, broken: 0, examples: Vec::new() }
+        Self { promise, checked: 0, violations: 0, examples: Vec::new() }
     }
 
     /// One occasion on which the promise was to hold.
-    pub fn expect(&mut self, holds: bool, otherwise: impl FnOnce() -> String) {
+    pub fn expect(&mut self, holds: bool, describe: impl FnOnce() -> String) {
         self.checked += 1;
         if !holds {
-            self.violation(1, otherwise);
+            self.add_violations(1, describe);
         }
     }
 
-    pub fn violation(&mut self, count: u64, what: impl FnOnce() -> String) {
-        self.broken += count;
-        if count > 0 && self.examples.len() < EXAMPLES {
-            self.examples.push(what());
+    pub fn add_violations(&mut self, count: u64, describe: impl FnOnce() -> String) {
+        self.violations += count;
+        if count > 0 && self.examples.len() < MAX_EXAMPLES {
+            self.examples.push(describe());
         }
     }
 }

@@ -6,11 +6,11 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 /// The folders of a data directory whose content the other nodes have too.
-pub const REPLICATED: [&str; 3] = ["raft-log", "snapshots", "events"];
+pub const REPLICATED_DIRS: [&str; 3] = ["raft-log", "snapshots", "events"];
 
 /// Flips a bit in the middle of the largest file in the folder. Returns whether there is a file.
-pub fn flip_bit(folder: &Path) -> io::Result<bool> {
-    let Some((length, path)) = used_lengths(folder)?.into_iter().max() else { return Ok(false) };
+pub fn flip_bit(dir: &Path) -> io::Result<bool> {
+    let Some((length, path)) = used_lengths(dir)?.into_iter().max() else { return Ok(false) };
     let file = File::options().read(true).write(true).open(path)?;
     let mut byte = [0];
     file.read_exact_at(&mut byte, length / 2)?;
@@ -26,7 +26,7 @@ pub fn truncate_log(data_dir: &Path) -> io::Result<()> {
 
 /// Replaces the replicated data in `to` by that in `from`, as taking or restoring a volume snapshot does. No node may run on either.
 pub fn copy_replicated(from: &Path, to: &Path) -> io::Result<()> {
-    for name in REPLICATED {
+    for name in REPLICATED_DIRS {
         let target = to.join(name);
         if target.exists() {
             fs::remove_dir_all(&target)?;
@@ -41,9 +41,9 @@ pub fn copy_replicated(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// The data files of a folder, each with its length without the zeros that are reserved at its end.
-fn used_lengths(folder: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+fn used_lengths(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.extension().is_some_and(|extension| extension != "tmp") {
             let last = fs::read(&path)?.iter().rposition(|byte| *byte != 0);

@@ -6,99 +6,99 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::durable::tally::Tally;
-use crate::mqtt::link::{KEEP_ALIVE, Link, Lost};
-use crate::mqtt::wire::{ConnAck, Connect, NEVER, Version};
+use crate::durable::stats::WorkloadStats;
+use crate::mqtt::link::{KEEP_ALIVE_SECS, MqttConnection, ConnectionError};
+use crate::mqtt::wire::{ConnAckPacket, ConnectPacket, NEVER_EXPIRES, MqttVersion};
 
 /// Milliseconds before the next attempt.
-const BACK_OFF_MS: std::ops::Range<u64> = 50..250;
+const RECONNECT_DELAY_MS: std::ops::Range<u64> = 50..250;
 /// What 5.0 clients announce: small enough that the broker meets the bound, large enough for the drain.
 const RECEIVE_MAXIMUM: std::ops::Range<u16> = 8..64;
 
 /// What the broker said of the session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Session {
+pub enum SessionStatus {
     New,
     Resumed,
     /// There must be one, and there is not (P8).
     Lost,
 }
 
-pub struct Dialed {
-    pub link: Link,
-    pub session: Session,
+pub struct DialedConnection {
+    pub link: MqttConnection,
+    pub session: SessionStatus,
     pub receive_maximum: u16,
 }
 
-pub struct Dialer {
+pub struct SessionDialer {
     client_id: String,
-    version: Version,
+    version: MqttVersion,
     /// How many QoS 1 and 2 messages the broker may have in flight to this client, if it speaks 5.0.
     receive_maximum: u16,
     ports: Arc<[u16]>,
     rng: SmallRng,
-    tally: Arc<Tally>,
+    stats: Arc<WorkloadStats>,
     /// A CONNACK has said yes: from then on the session exists, as it never expires and nobody ends it.
-    known: bool,
+    session_exists: bool,
 }
 
-impl Dialer {
-    pub fn new(client_id: String, version: Version, ports: &Arc<[u16]>, tally: &Arc<Tally>, mut rng: SmallRng) -> Self {
+impl SessionDialer {
+    pub fn new(client_id: String, version: MqttVersion, ports: &Arc<[u16]>, stats: &Arc<WorkloadStats>, mut rng: SmallRng) -> Self {
         let receive_maximum = rng.random_range(RECEIVE_MAXIMUM);
         let ports = Arc::clone(ports);
-        let tally = Arc::clone(tally);
-        Self { client_id, version, receive_maximum, ports, rng, tally, known: false }
+        let stats = Arc::clone(stats);
+        Self { client_id, version, receive_maximum, ports, rng, stats, session_exists: false }
     }
 
     /// Tries random nodes until one says yes; who calls sets the bound.
-    pub async fn dial(&mut self) -> Dialed {
+    pub async fn dial(&mut self) -> DialedConnection {
         loop {
             let port = self.ports[self.rng.random_range(0..self.ports.len())];
             match self.open(port).await {
-                Ok((link, told)) => {
-                    let session = self.judge(told.session_present);
-                    return Dialed { link, session, receive_maximum: told.receive_maximum };
+                Ok((link, connack)) => {
+                    let session = self.classify_session(connack.session_present);
+                    return DialedConnection { link, session, receive_maximum: connack.receive_maximum };
                 }
-                Err(lost) => self.report(&lost),
+                Err(error) => self.report_protocol_error(&error),
             }
-            let pause = self.rng.random_range(BACK_OFF_MS);
+            let pause = self.rng.random_range(RECONNECT_DELAY_MS);
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
     }
 
     /// Connects to the session, which is begun if there is none.
-    async fn open(&self, port: u16) -> Result<(Link, ConnAck), Lost> {
-        let (stream, _) = Link::dial(port).await?;
-        let connect = Connect {
+    async fn open(&self, port: u16) -> Result<(MqttConnection, ConnAckPacket), ConnectionError> {
+        let (stream, _) = MqttConnection::dial(port).await?;
+        let connect = ConnectPacket {
             version: self.version,
             client_id: self.client_id.clone(),
-            clean: false,
-            expiry: NEVER,
-            keep_alive: KEEP_ALIVE,
+            clean_start: false,
+            session_expiry_secs: NEVER_EXPIRES,
+            keep_alive_secs: KEEP_ALIVE_SECS,
             receive_maximum: self.receive_maximum,
             will: None,
             login: None,
         };
-        Link::open(stream, &connect).await
+        MqttConnection::open(stream, &connect).await
     }
 
     /// A session may also be there unexpectedly: the CONNACK of an earlier attempt got lost.
-    fn judge(&mut self, present: bool) -> Session {
-        match (std::mem::replace(&mut self.known, true), present) {
-            (_, true) => Session::Resumed,
-            (false, false) => Session::New,
+    fn classify_session(&mut self, present: bool) -> SessionStatus {
+        match (std::mem::replace(&mut self.session_exists, true), present) {
+            (_, true) => SessionStatus::Resumed,
+            (false, false) => SessionStatus::New,
             (true, false) => {
-                self.tally.broken(&format!("P8: the session of {} is gone", self.client_id));
-                Session::Lost
+                self.stats.record_finding(&format!("P8: the session of {} is gone", self.client_id));
+                SessionStatus::Lost
             }
         }
     }
 
     /// The end of a connection is nothing unusual here, unless the broker sent nonsense.
-    pub fn report(&self, lost: &Lost) {
-        match lost {
-            Lost::Gone(_) | Lost::Refused(_) | Lost::Disconnected(_) => {}
-            Lost::Malformed(what) => self.tally.broken(&format!("{} received {what}", self.client_id)),
+    pub fn report_protocol_error(&self, error: &ConnectionError) {
+        match error {
+            ConnectionError::Closed(_) | ConnectionError::Refused(_) | ConnectionError::Disconnected(_) => {}
+            ConnectionError::Malformed(violation) => self.stats.record_finding(&format!("{} received {violation}", self.client_id)),
         }
     }
 
@@ -114,14 +114,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_that_was_there_and_is_not_is_a_broken_promise() {
-        let tally = Arc::default();
+    fn lost_session_is_reported_as_a_finding() {
+        let stats = Arc::default();
         let rng = SmallRng::seed_from_u64(1);
-        let mut dialer = Dialer::new("a".into(), Version::V5, &Arc::from([1]), &tally, rng);
-        assert_eq!(dialer.judge(false), Session::New);
-        assert_eq!(dialer.judge(true), Session::Resumed);
-        assert!(tally.findings().is_empty());
-        assert_eq!(dialer.judge(false), Session::Lost);
-        assert_eq!(tally.findings(), ["P8: the session of a is gone"]);
+        let mut dialer = SessionDialer::new("a".into(), MqttVersion::V5, &Arc::from([1]), &stats, rng);
+        assert_eq!(dialer.classify_session(false), SessionStatus::New);
+        assert_eq!(dialer.classify_session(true), SessionStatus::Resumed);
+        assert!(stats.findings().is_empty());
+        assert_eq!(dialer.classify_session(false), SessionStatus::Lost);
+        assert_eq!(stats.findings(), ["P8: the session of a is gone"]);
     }
 }

@@ -2,12 +2,12 @@
 
 /// What clients do at one time of the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
+pub enum WorkloadPhase {
     /// Publishers publish; subscribers come and go.
-    Work,
+    Publishing,
     /// Publishers wait for their last acknowledgements.
-    Finish,
+    AwaitingAcks,
     /// All subscribers are there and receive what is left.
-    Drain,
-    Over,
+    Draining,
+    Done,
 }

@@ -8,150 +8,150 @@ use rand::rngs::SmallRng;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
 
-use crate::durable::dial::{Dialed, Dialer, Session};
-use crate::durable::outbox::{Answered, Flight, Outbox};
-use crate::durable::phase::Phase;
-use crate::durable::plan::{Plan, Stream, payload};
-use crate::durable::tally::Tally;
-use crate::mqtt::link::{Link, Lost, TEND};
-use crate::mqtt::wire::{self, Packet, Publish, Reply};
+use crate::durable::dial::{DialedConnection, SessionDialer, SessionStatus};
+use crate::durable::publisher_session::{AckOutcome, InFlightMessage, PublisherSession};
+use crate::durable::phase::WorkloadPhase;
+use crate::durable::plan::{StreamPlan, StreamId, encode_payload};
+use crate::durable::stats::WorkloadStats;
+use crate::mqtt::link::{MqttConnection, ConnectionError, PING_INTERVAL};
+use crate::mqtt::wire::{self, InboundPacket, PublishPacket, AckReply};
 
 /// Messages that are sent at once: order matters among those that are on their way together.
-const BURST: std::ops::RangeInclusive<usize> = 1..=7;
-const MEAN_BURST: f64 = 4.0;
+const BURST_SIZE: std::ops::RangeInclusive<usize> = 1..=7;
+const MEAN_BURST_SIZE: f64 = 4.0;
 /// Milliseconds until a publisher breaks its own connection.
-const STAY_MS: std::ops::Range<u64> = 500..12_000;
+const CONNECTION_LIFETIME_MS: std::ops::Range<u64> = 500..12_000;
 /// For the last acknowledgements, once all nodes are there again.
-const FINISH: Duration = Duration::from_secs(60);
+const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub struct Publisher {
+pub struct StreamPublisher {
     pub number: u16,
-    pub plan: Arc<Plan>,
-    pub dialer: Dialer,
-    pub outbox: Outbox,
-    pub phase: watch::Receiver<Phase>,
-    pub tally: Arc<Tally>,
+    pub plan: Arc<StreamPlan>,
+    pub dialer: SessionDialer,
+    pub state: PublisherSession,
+    pub phase: watch::Receiver<WorkloadPhase>,
+    pub stats: Arc<WorkloadStats>,
     pub rng: SmallRng,
     /// Messages per second.
     pub rate: f64,
     /// Messages in flight, at most.
-    pub window: usize,
+    pub max_in_flight: usize,
 }
 
-impl Publisher {
+impl StreamPublisher {
     /// Publishes until told to finish, then waits for what is still open; what is left in the outbox was not answered.
-    pub async fn run(mut self) -> Outbox {
+    pub async fn run(mut self) -> PublisherSession {
         let mut finish = self.phase.clone();
         let deadline = async move {
             // The sender outlives all publishers.
-            let _ = finish.wait_for(|phase| *phase != Phase::Work).await;
-            tokio::time::sleep(FINISH).await;
+            let _ = finish.wait_for(|phase| *phase != WorkloadPhase::Publishing).await;
+            tokio::time::sleep(FINAL_ACK_TIMEOUT).await;
         };
         tokio::select! {
-            () = self.work() => {}
+            () = self.publish_and_reconnect() => {}
             () = deadline => {}
         }
-        self.outbox
+        self.state
     }
 
-    fn working(&self) -> bool {
-        *self.phase.borrow() == Phase::Work
+    fn is_publishing(&self) -> bool {
+        *self.phase.borrow() == WorkloadPhase::Publishing
     }
 
-    async fn work(&mut self) {
-        while self.working() || !self.outbox.is_empty() {
-            let Dialed { mut link, session, receive_maximum } = self.dialer.dial().await;
-            if session == Session::Lost {
-                self.outbox.session_lost();
+    async fn publish_and_reconnect(&mut self) {
+        while self.is_publishing() || !self.state.is_empty() {
+            let DialedConnection { mut link, session, receive_maximum } = self.dialer.dial().await;
+            if session == SessionStatus::Lost {
+                self.state.discard_released();
             }
-            self.window = self.window.min(receive_maximum.into());
-            let served = match self.resume(&mut link, session).await {
+            self.max_in_flight = self.max_in_flight.min(receive_maximum.into());
+            let served = match self.resend_in_flight(&mut link, session).await {
                 Ok(()) => self.serve(&mut link).await,
-                Err(lost) => Err(lost),
+                Err(error) => Err(error),
             };
             match served {
-                Err(lost) => self.dialer.report(&lost),
-                Ok(()) if self.working() => {}
-                Ok(()) => link.leave().await,
+                Err(error) => self.dialer.report_protocol_error(&error),
+                Ok(()) if self.is_publishing() => {}
+                Ok(()) => link.disconnect().await,
             }
         }
     }
 
     /// Sends again what the last connection left open, in its order.
-    async fn resume(&mut self, link: &mut Link, session: Session) -> Result<(), Lost> {
-        for flight in self.outbox.flights() {
-            if flight.released {
-                wire::reply(link.output(), Reply::Release(flight.packet_id));
+    async fn resend_in_flight(&mut self, link: &mut MqttConnection, session: SessionStatus) -> Result<(), ConnectionError> {
+        for in_flight in self.state.in_flight() {
+            if in_flight.released {
+                wire::reply(link.output(), AckReply::PubRel(in_flight.packet_id));
             } else {
-                publish(link, &self.plan, flight, session == Session::Resumed);
+                write_publish(link, &self.plan, in_flight, session == SessionStatus::Resumed);
             }
         }
         link.flush().await
     }
 
     /// Works on one connection until it is over; `Ok` when it was ended from here.
-    async fn serve(&mut self, link: &mut Link) -> Result<(), Lost> {
-        let period = Duration::from_secs_f64(MEAN_BURST / self.rate);
+    async fn serve(&mut self, link: &mut MqttConnection) -> Result<(), ConnectionError> {
+        let period = Duration::from_secs_f64(MEAN_BURST_SIZE / self.rate);
         let mut bursts = interval_at(Instant::now() + period, period);
         bursts.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut tend = interval(TEND);
-        let due = Instant::now() + Duration::from_millis(self.rng.random_range(STAY_MS));
+        let mut keep_alive = interval(PING_INTERVAL);
+        let drop_at = Instant::now() + Duration::from_millis(self.rng.random_range(CONNECTION_LIFETIME_MS));
         loop {
-            if !self.working() && self.outbox.is_empty() {
+            if !self.is_publishing() && self.state.is_empty() {
                 return Ok(());
             }
             tokio::select! {
                 packet = link.receive() => {
                     let mut next = Some(packet?);
                     while let Some(packet) = next {
-                        self.take(link, &packet)?;
-                        next = link.arrived()?;
+                        self.handle_packet(link, &packet)?;
+                        next = link.try_receive()?;
                     }
                     link.flush().await?;
                 }
-                _ = bursts.tick(), if self.working() => {
-                    self.burst(link);
+                _ = bursts.tick(), if self.is_publishing() => {
+                    self.publish_burst(link);
                     link.flush().await?;
-                    if Instant::now() > due {
+                    if Instant::now() > drop_at {
                         // It vanishes with messages on their way, whose answers it will not see.
                         return Ok(());
                     }
                 }
-                _ = tend.tick() => link.tend().await?,
+                _ = keep_alive.tick() => link.keep_alive().await?,
                 _ = self.phase.changed() => {}
             }
         }
     }
 
     /// Mostly on one topic, at either QoS, as far as the window allows.
-    fn burst(&mut self, link: &mut Link) {
+    fn publish_burst(&mut self, link: &mut MqttConnection) {
         let favourite = self.rng.random_range(0..self.plan.topics);
-        for _ in 0..self.rng.random_range(BURST) {
-            if self.outbox.len() >= self.window {
+        for _ in 0..self.rng.random_range(BURST_SIZE) {
+            if self.state.len() >= self.max_in_flight {
                 return;
             }
             let other = self.rng.random_bool(0.3);
             let topic = if other { self.rng.random_range(0..self.plan.topics) } else { favourite };
-            let stream = Stream { publisher: self.number, topic, qos: self.rng.random_range(1..=2) };
-            let flight = self.outbox.compose(stream, std::time::Instant::now());
-            publish(link, &self.plan, &flight, false);
+            let stream = StreamId { publisher: self.number, topic, qos: self.rng.random_range(1..=2) };
+            let in_flight = self.state.start_message(stream, std::time::Instant::now());
+            write_publish(link, &self.plan, &in_flight, false);
         }
     }
 
-    fn take(&mut self, link: &mut Link, packet: &Packet) -> Result<(), Lost> {
+    fn handle_packet(&mut self, link: &mut MqttConnection, packet: &InboundPacket) -> Result<(), ConnectionError> {
         match packet {
-            Packet::PingResp => return Ok(()),
-            Packet::Disconnect { code, .. } => return Err(Lost::Disconnected(*code)),
+            InboundPacket::PingResp => return Ok(()),
+            InboundPacket::Disconnect { code, .. } => return Err(ConnectionError::Disconnected(*code)),
             _ => {}
         }
-        let answered = self.outbox.answered(packet, std::time::Instant::now()).map_err(Lost::Malformed)?;
-        match answered {
-            Answered::Acknowledged => Tally::count(&self.tally.acknowledged),
-            Answered::Refused | Answered::Completed => {}
-            Answered::Received => {
-                Tally::count(&self.tally.acknowledged);
-                if let Packet::PubRec(ack) = packet {
-                    wire::reply(link.output(), Reply::Release(ack.packet_id));
+        let outcome = self.state.handle_ack(packet, std::time::Instant::now()).map_err(ConnectionError::Malformed)?;
+        match outcome {
+            AckOutcome::Acknowledged => WorkloadStats::increment(&self.stats.acknowledged),
+            AckOutcome::Rejected | AckOutcome::Completed => {}
+            AckOutcome::Received => {
+                WorkloadStats::increment(&self.stats.acknowledged);
+                if let InboundPacket::PubRec(ack) = packet {
+                    wire::reply(link.output(), AckReply::PubRel(ack.packet_id));
                 }
             }
         }
@@ -159,11 +159,11 @@ impl Publisher {
     }
 }
 
-fn publish(link: &mut Link, plan: &Plan, flight: &Flight, duplicate: bool) {
-    let Flight { packet_id, stream, number, .. } = *flight;
+fn write_publish(link: &mut MqttConnection, plan: &StreamPlan, in_flight: &InFlightMessage, duplicate: bool) {
+    let InFlightMessage { packet_id, stream, number, .. } = *in_flight;
     let topic = plan.topic(stream.publisher, stream.topic);
-    let payload = payload(stream, number);
+    let payload = encode_payload(stream, number);
     let version = link.version();
-    let message = Publish { qos: stream.qos, duplicate, retain: false, packet_id, topic, payload };
+    let message = PublishPacket { qos: stream.qos, duplicate, retain: false, packet_id, topic, payload };
     wire::publish(link.output(), version, &message);
 }

@@ -2,41 +2,41 @@
 
 use std::time::Duration;
 
-pub type At = Duration;
+pub type RunTime = Duration;
 
 /// How a connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
+pub enum ObservedEnd {
     /// By the client's DISCONNECT.
-    Left,
+    ClientDisconnect,
     /// By the client, without a word.
-    Vanished,
+    ClientClosed,
     /// By the broker or its death, without a word.
-    Closed,
+    BrokerClosed,
     /// By the broker's DISCONNECT.
-    Disconnected(u8),
+    BrokerDisconnect(u8),
 }
 
 /// One attempt to connect, and what came of it.
 #[derive(Debug, Clone)]
-pub struct Connection {
+pub struct ConnectionRecord {
     pub client_id: String,
     /// The client's own address: an event's `peername`.
     pub peer: String,
     pub node: usize,
     /// Whether it speaks 5.0, and can be told why it ends.
-    pub five: bool,
-    pub asked: At,
+    pub is_v5: bool,
+    pub requested_at: RunTime,
     /// When the CONNACK that said yes had come.
-    pub granted: Option<At>,
+    pub granted_at: Option<RunTime>,
     /// When the last ping that was answered had been sent: so long it was there for certain.
-    pub alive: At,
-    pub ended: At,
-    pub end: End,
+    pub last_alive_at: RunTime,
+    pub ended_at: RunTime,
+    pub end: ObservedEnd,
     /// When a later connection of the same client id had its CONNACK.
-    pub superseded: Option<At>,
+    pub superseded_at: Option<RunTime>,
     /// A SUBSCRIBE that this connection sent after it was superseded, and whether that was granted.
-    pub late: Option<(At, bool)>,
+    pub late_subscribe: Option<(RunTime, bool)>,
     /// Filters that it asked for, and whether they were granted.
     pub subscribed: Vec<(String, bool)>,
 }

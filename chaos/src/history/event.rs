@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use serde_json::Value;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum LoggedEventKind {
     Connected,
     Disconnected,
     Subscribed,
@@ -13,9 +13,9 @@ pub enum Kind {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Event {
+pub struct LoggedEvent {
     pub seq: u64,
-    pub kind: Kind,
+    pub kind: LoggedEventKind,
     pub client: String,
     /// 0 for a connection that was refused.
     pub epoch: u64,
@@ -27,17 +27,17 @@ pub struct Event {
     pub topic: String,
 }
 
-impl Event {
+impl LoggedEvent {
     /// # Errors
     /// It lacks what every event of its kind has.
-    pub fn read(value: &Value) -> Result<Self, String> {
+    pub fn from_json(value: &Value) -> Result<Self, String> {
         let text = |field: &str| value[field].as_str().unwrap_or_default().to_owned();
         let number = |field: &str| value[field].as_u64().ok_or_else(|| format!("{field} is no number in {value}"));
         let kind = match value["event"].as_str() {
-            Some("client.connected") => Kind::Connected,
-            Some("client.disconnected") => Kind::Disconnected,
-            Some("client.subscribed") => Kind::Subscribed,
-            Some("client.unsubscribed") => Kind::Unsubscribed,
+            Some("client.connected") => LoggedEventKind::Connected,
+            Some("client.disconnected") => LoggedEventKind::Disconnected,
+            Some("client.subscribed") => LoggedEventKind::Subscribed,
+            Some("client.unsubscribed") => LoggedEventKind::Unsubscribed,
             _ => return Err(format!("an event of no known kind: {value}")),
         };
         let peer = if value["peername"].is_string() { text("peername") } else { text("peerhost") };
@@ -54,7 +54,7 @@ impl Event {
 }
 
 /// The same for the same event, whoever tells it.
-pub fn digest(value: &Value) -> u64 {
+pub fn event_digest(value: &Value) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.to_string().hash(&mut hasher);
     hasher.finish()

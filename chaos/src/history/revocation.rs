@@ -1,10 +1,10 @@
 //! What operators entered against clients, and whom that concerned.
 
-use crate::history::connection::{At, Connection};
+use crate::history::connection::{RunTime, ConnectionRecord};
 
 /// What one client showed of itself. It connects once, so its client id names the connection.
 #[derive(Debug, Clone)]
-pub struct Member {
+pub struct ClientCredentials {
     pub client_id: String,
     pub username: String,
     pub password: String,
@@ -12,67 +12,67 @@ pub struct Member {
 
 /// Whom a change sends away, among those who name its user.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Revoked {
+pub enum RevokedAccess {
     /// Who was there before it, and from then on who shows another password than this one; without one, any will do.
     Login { password: Option<String> },
     /// Everybody.
-    Presence,
+    Connect,
     /// Who has subscribed to something.
     Subscriptions,
 }
 
-impl Revoked {
+impl RevokedAccess {
     /// The reason that the disconnected event gives.
     pub fn reason(&self) -> &'static str {
         match self {
             Self::Login { .. } => "not_authenticated",
-            Self::Presence | Self::Subscriptions => "not_authorized",
+            Self::Connect | Self::Subscriptions => "not_authorized",
         }
     }
 }
 
 /// The change that took another one back.
 #[derive(Debug, Clone, Copy)]
-pub struct Lifted {
-    pub asked: At,
+pub struct RevocationLift {
+    pub requested_at: RunTime,
     /// As in [`Revocation`].
-    pub answered: Option<At>,
+    pub acknowledged_at: Option<RunTime>,
 }
 
 #[derive(Debug, Clone)]
 pub struct Revocation {
     pub username: String,
-    pub revoked: Revoked,
-    pub asked: At,
+    pub revoked: RevokedAccess,
+    pub requested_at: RunTime,
     /// `None` where the answer was an error, or did not come: it may be carried out at any time, or never.
-    pub answered: Option<At>,
-    pub lifted: Option<Lifted>,
+    pub acknowledged_at: Option<RunTime>,
+    pub lifted: Option<RevocationLift>,
 }
 
 impl Revocation {
     /// Whether this connection has to end.
-    pub fn ends(&self, it: &Connection, member: &Member) -> bool {
+    pub fn must_disconnect(&self, connection: &ConnectionRecord, credentials: &ClientCredentials) -> bool {
         match &self.revoked {
-            Revoked::Login { password } => {
-                it.granted.is_some_and(|granted| granted < self.asked) || shows_another(password.as_ref(), member)
+            RevokedAccess::Login { password } => {
+                connection.granted_at.is_some_and(|granted_at| granted_at < self.requested_at) || uses_other_password(password.as_ref(), credentials)
             }
-            Revoked::Presence => true,
-            Revoked::Subscriptions => it.subscribed.iter().any(|(_, granted)| *granted),
+            RevokedAccess::Connect => true,
+            RevokedAccess::Subscriptions => connection.subscribed.iter().any(|(_, granted)| *granted),
         }
     }
 
     /// Whether this connection may end, or be refused.
-    pub fn may_end(&self, it: &Connection, member: &Member) -> bool {
+    pub fn may_disconnect(&self, connection: &ConnectionRecord, credentials: &ClientCredentials) -> bool {
         match &self.revoked {
-            Revoked::Login { password } => {
-                self.answered.is_none_or(|answered| it.asked <= answered) || shows_another(password.as_ref(), member)
+            RevokedAccess::Login { password } => {
+                self.acknowledged_at.is_none_or(|acknowledged_at| connection.requested_at <= acknowledged_at) || uses_other_password(password.as_ref(), credentials)
             }
-            Revoked::Presence => true,
-            Revoked::Subscriptions => !it.subscribed.is_empty(),
+            RevokedAccess::Connect => true,
+            RevokedAccess::Subscriptions => !connection.subscribed.is_empty(),
         }
     }
 }
 
-fn shows_another(password: Option<&String>, member: &Member) -> bool {
-    password.is_some_and(|right| *right != member.password)
+fn uses_other_password(password: Option<&String>, credentials: &ClientCredentials) -> bool {
+    password.is_some_and(|current| *current != credentials.password)
 }

@@ -7,185 +7,185 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
 
-use crate::history::{At, Goodbye, Lifetime};
-use crate::load::Scene;
-use crate::load::author::Author;
-use crate::load::comparison::compare;
-use crate::load::follower::VALUES;
-use crate::load::visit::{Visit, clean};
-use crate::mqtt::link::Lost;
-use crate::mqtt::wire::{Connect, Version, Will};
+use crate::history::{RunTime, GracefulDisconnect, ExpiryProbe};
+use crate::load::LoadContext;
+use crate::load::value_writer::ValueWriter;
+use crate::load::comparison::compare_nodes;
+use crate::load::value_observer::VALUE_TOPIC_PREFIX;
+use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::mqtt::link::ConnectionError;
+use crate::mqtt::wire::{ConnectPacket, MqttVersion, WillMessage};
 
 /// Seconds that a session outlives its connection.
-const EXPIRY: std::ops::Range<u32> = 3..8;
+const SESSION_EXPIRY_SECS: std::ops::Range<u32> = 3..8;
 /// Seconds; the next connection comes sooner, or the will does.
-const LONGEST_DELAY: u32 = 2;
+const MAX_WILL_DELAY_SECS: u32 = 2;
 /// How long an older connection is watched: longer than a fence and a fault.
-const WATCHED: Duration = Duration::from_secs(60);
-const STAYS_MS: std::ops::Range<u64> = 0..500;
+const SUPERSEDED_WATCH_TIMEOUT: Duration = Duration::from_secs(60);
+const CONNECTION_LIFETIME_MS: std::ops::Range<u64> = 0..500;
 /// A node that stood still may answer once before it closes its connections.
-const SURE: Duration = Duration::from_millis(500);
+const LIVENESS_RECHECK_DELAY: Duration = Duration::from_millis(500);
 /// To be there in the end: the crowd may have taken all connections for a moment.
-const LAST_TRIES: usize = 20;
-const AGAIN: Duration = Duration::from_millis(200);
+const MAX_FINAL_ATTEMPTS: usize = 20;
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-pub async fn work(scene: Scene, number: usize, mut rng: SmallRng) {
+pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
     let mut appliance = Appliance {
-        author: Author::new(&scene, format!("{VALUES}appliance-{number}")),
+        writer: ValueWriter::new(&context, format!("{VALUE_TOPIC_PREFIX}appliance-{number}")),
         client_id: format!("appliance-{number}"),
-        scene,
+        context,
         connections: 0,
-        goodbye: None,
+        disconnect: None,
         session: None,
-        open: None,
-        older: JoinSet::new(),
+        to_supersede: None,
+        superseded_tasks: JoinSet::new(),
     };
-    while appliance.scene.working() {
-        appliance.connect_and_leave(&mut rng).await;
+    while appliance.context.is_running() {
+        appliance.run_connection(&mut rng).await;
     }
-    appliance.stay(&mut rng).await;
+    appliance.run_final_comparison(&mut rng).await;
 }
 
 struct Appliance {
-    scene: Scene,
+    context: LoadContext,
     client_id: String,
-    author: Author,
+    writer: ValueWriter,
     connections: u64,
     /// A proper end of the last connection; the next CONNACK completes it.
-    goodbye: Option<Goodbye>,
+    disconnect: Option<GracefulDisconnect>,
     /// When the last connection ended, and for how many seconds its session lives on.
-    session: Option<(At, u32)>,
+    session: Option<(RunTime, u32)>,
     /// A connection that the next one takes over from.
-    open: Option<Visit>,
-    older: JoinSet<()>,
+    to_supersede: Option<RecordedConnection>,
+    superseded_tasks: JoinSet<()>,
 }
 
 impl Appliance {
-    async fn connect_and_leave(&mut self, rng: &mut SmallRng) {
-        let Ok((mut visit, expiry)) = self.connect(rng).await else {
-            return self.scene.pause(rng, 20..150).await;
+    async fn run_connection(&mut self, rng: &mut SmallRng) {
+        let Ok((mut connection, expiry)) = self.connect(rng).await else {
+            return self.context.sleep_random(rng, 20..150).await;
         };
-        let stayed = self.be_there(&mut visit, rng).await;
-        self.author.leaves(&self.offline(), visit.alive());
-        let peer = visit.peer().to_owned();
-        let node = visit.node();
+        let result = self.stay_online(&mut connection, rng).await;
+        self.writer.record_will(&self.will_text(), connection.last_alive_at());
+        let peer = connection.peer().to_owned();
+        let node = connection.node();
         let changed = match rng.random_range(0..10) {
             0..3 => None,
             3 if expiry > 0 => Some(0),
-            4 if expiry > 0 => Some(rng.random_range(EXPIRY)),
+            4 if expiry > 0 => Some(rng.random_range(SESSION_EXPIRY_SECS)),
             5..8 => {
-                self.session = Some((visit.vanish(), expiry));
+                self.session = Some((connection.abort(), expiry));
                 return;
             }
             _ => {
                 // If it is gone already, the next connection takes over from nobody.
-                self.open = stayed.is_ok().then_some(visit);
+                self.to_supersede = result.is_ok().then_some(connection);
                 return;
             }
         };
         // Nobody may have heard of the change if the node dies.
         let expiry = changed.map_or(expiry, |changed| changed.min(expiry));
-        let said = visit.hang_up(changed).await;
+        let disconnected_at = connection.disconnect_and_close(changed).await;
         // What is said on a broken connection may be lost.
-        if stayed.is_ok() {
-            self.session = Some((said, expiry));
+        if result.is_ok() {
+            self.session = Some((disconnected_at, expiry));
             let client_id = self.client_id.clone();
-            let topic = self.author.topic().to_owned();
-            let will = self.offline();
+            let topic = self.writer.topic().to_owned();
+            let will = self.will_text();
             let next_node = node;
-            let next = said;
-            self.goodbye = Some(Goodbye { client_id, peer, node, said, next_node, next, topic, will, outlived: false });
+            let reconnected_at = disconnected_at;
+            self.disconnect = Some(GracefulDisconnect { client_id, peer, node, disconnected_at, next_node, reconnected_at, topic, will, session_survived: false });
         }
     }
 
-    fn offline(&self) -> String {
+    fn will_text(&self) -> String {
         format!("offline {}", self.connections)
     }
 
-    async fn connect(&mut self, rng: &mut SmallRng) -> Result<(Visit, u32), Lost> {
+    async fn connect(&mut self, rng: &mut SmallRng) -> Result<(RecordedConnection, u32), ConnectionError> {
         self.connections += 1;
-        let expiry = if rng.random_bool(0.3) { 0 } else { rng.random_range(EXPIRY) };
-        let delay = if rng.random_bool(0.6) { 0 } else { rng.random_range(1..=LONGEST_DELAY) };
-        let topic = self.author.topic().to_owned();
-        let payload = self.offline().into_bytes();
-        let will = Some(Will { qos: 1, retain: true, topic, payload, delay });
+        let session_expiry_secs = if rng.random_bool(0.3) { 0 } else { rng.random_range(SESSION_EXPIRY_SECS) };
+        let delay_secs = if rng.random_bool(0.6) { 0 } else { rng.random_range(1..=MAX_WILL_DELAY_SECS) };
+        let topic = self.writer.topic().to_owned();
+        let payload = self.will_text().into_bytes();
+        let will = Some(WillMessage { qos: 1, retain: true, topic, payload, delay_secs });
         let clean_start = rng.random_bool(0.2);
-        let connect = Connect { clean: clean_start, expiry, will, ..clean(self.client_id.clone(), Version::V5) };
+        let connect = ConnectPacket { clean_start, session_expiry_secs, will, ..clean_connect(self.client_id.clone(), MqttVersion::V5) };
         let session = self.session.take();
-        let asked = self.scene.recorder.now();
-        let visit = match Visit::open(&self.scene, self.scene.any_node(rng), &connect).await {
-            Ok(visit) => visit,
-            Err(lost) => {
+        let requested_at = self.context.recorder.now();
+        let connection = match RecordedConnection::open(&self.context, self.context.random_node(rng), &connect).await {
+            Ok(connection) => connection,
+            Err(error) => {
                 // Its claim may have been granted all the same, until the next one is.
-                self.author.leaves(&self.offline(), asked);
-                return Err(lost);
+                self.writer.record_will(&self.will_text(), requested_at);
+                return Err(error);
             }
         };
-        let granted = visit.granted();
-        self.author.connected(granted);
-        if let Some(old) = self.open.take() {
-            self.older.spawn(old.superseded(granted, WATCHED));
+        let granted_at = connection.granted_at();
+        self.writer.settle_on_connack(granted_at);
+        if let Some(old) = self.to_supersede.take() {
+            self.superseded_tasks.spawn(old.watch_after_takeover(granted_at, SUPERSEDED_WATCH_TIMEOUT));
         }
-        while self.older.try_join_next().is_some() {}
+        while self.superseded_tasks.try_join_next().is_some() {}
         let ended = session.is_some_and(|(_, expiry)| expiry == 0);
-        if let Some(goodbye) = self.goodbye.take() {
-            let goodbye =
-                Goodbye { next_node: visit.node(), next: granted, outlived: ended && visit.resumed, ..goodbye };
-            self.scene.recorder.add(|history| history.goodbyes.push(goodbye));
+        if let Some(disconnect) = self.disconnect.take() {
+            let disconnect =
+                GracefulDisconnect { next_node: connection.node(), reconnected_at: granted_at, session_survived: ended && connection.session_present, ..disconnect };
+            self.context.recorder.update(|history| history.graceful_disconnects.push(disconnect));
         }
-        if let Some((left, expiry)) = session.filter(|_| !clean_start && !ended) {
-            let what = format!("the session of {}", self.client_id);
-            let lives = Duration::from_secs(expiry.into());
-            let present = visit.resumed;
-            let lifetime = Lifetime { what, lives, began: (left, left), asked, answered: granted, present };
-            self.scene.recorder.add(|history| history.lifetimes.push(lifetime));
+        if let Some((disconnected_at, expiry)) = session.filter(|_| !clean_start && !ended) {
+            let description = format!("the session of {}", self.client_id);
+            let ttl = Duration::from_secs(expiry.into());
+            let present = connection.session_present;
+            let probe = ExpiryProbe { description, ttl, started_between: (disconnected_at, disconnected_at), requested_at, responded_at: granted_at, present };
+            self.context.recorder.update(|history| history.expiry_probes.push(probe));
         }
-        Ok((visit, expiry))
+        Ok((connection, session_expiry_secs))
     }
 
-    async fn be_there(&mut self, visit: &mut Visit, rng: &mut SmallRng) -> Result<(), Lost> {
+    async fn stay_online(&mut self, connection: &mut RecordedConnection, rng: &mut SmallRng) -> Result<(), ConnectionError> {
         let online = format!("online {}", self.connections);
-        self.author.publish(visit, &online).await?;
+        self.writer.publish(connection, &online).await?;
         if rng.random_bool(0.2) {
-            self.compare(visit, &online, rng).await?;
+            self.compare_while_connected(connection, &online, rng).await?;
         } else {
-            visit.stay(Duration::from_millis(rng.random_range(STAYS_MS))).await?;
+            connection.stay(Duration::from_millis(rng.random_range(CONNECTION_LIFETIME_MS))).await?;
         }
-        visit.ping().await
+        connection.ping().await
     }
 
     /// Says nothing if the connection is lost meanwhile, for then the will is due.
-    async fn compare(&self, visit: &mut Visit, online: &str, rng: &mut SmallRng) -> Result<(), Lost> {
+    async fn compare_while_connected(&self, connection: &mut RecordedConnection, online: &str, rng: &mut SmallRng) -> Result<(), ConnectionError> {
         let comparison = tokio::select! {
-            comparison = compare(&self.scene, self.author.topic(), Some(online), rng) => comparison,
-            lost = visit.stay_on() => return Err(lost),
+            comparison = compare_nodes(&self.context, self.writer.topic(), Some(online), rng) => comparison,
+            error = connection.stay_until_closed() => return Err(error),
         };
-        visit.ping().await?;
-        visit.stay(SURE).await?;
-        visit.ping().await?;
-        self.scene.recorder.add(|history| history.comparisons.push(comparison));
+        connection.ping().await?;
+        connection.stay(LIVENESS_RECHECK_DELAY).await?;
+        connection.ping().await?;
+        self.context.recorder.update(|history| history.comparisons.push(comparison));
         Ok(())
     }
 
     /// Once more when all is healed.
-    async fn stay(mut self, rng: &mut SmallRng) {
-        for _ in 0..LAST_TRIES {
-            let Ok((mut visit, _)) = self.connect(rng).await else {
-                tokio::time::sleep(AGAIN).await;
+    async fn run_final_comparison(mut self, rng: &mut SmallRng) {
+        for _ in 0..MAX_FINAL_ATTEMPTS {
+            let Ok((mut connection, _)) = self.connect(rng).await else {
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             };
             let online = format!("online {}", self.connections);
-            let stayed = async {
-                self.author.publish(&mut visit, &online).await?;
-                self.compare(&mut visit, &online, rng).await
+            let result = async {
+                self.writer.publish(&mut connection, &online).await?;
+                self.compare_while_connected(&mut connection, &online, rng).await
             };
-            let stayed: Result<(), Lost> = stayed.await;
-            self.author.leaves(&self.offline(), visit.alive());
-            visit.leave().await;
-            if stayed.is_ok() {
+            let result: Result<(), ConnectionError> = result.await;
+            self.writer.record_will(&self.will_text(), connection.last_alive_at());
+            connection.disconnect().await;
+            if result.is_ok() {
                 break;
             }
         }
-        self.older.join_all().await;
+        self.superseded_tasks.join_all().await;
     }
 }

@@ -6,85 +6,85 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::client::{Client, Lost};
-use crate::history::{Action, Round, Wanted};
-use crate::load::{DELIVERY, Scene};
+use crate::client::{RumqttClient, RumqttError};
+use crate::history::{OperationKind, DeliveryRound, DeliveryExpectation};
+use crate::load::{DELIVERY_TIMEOUT, LoadContext};
 
 /// How long a message that must not come is waited for.
-const NOTHING: Duration = Duration::from_millis(150);
+const NO_DELIVERY_WAIT: Duration = Duration::from_millis(150);
 
-pub async fn work(scene: Scene, worker: usize, mut rng: SmallRng) {
+pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     let mut number = 0u64;
-    while scene.working() {
+    while context.is_running() {
         number += 1;
-        let (here, there) = scene.two_nodes(&mut rng);
+        let (subscriber_node, publisher_node) = context.random_node_pair(&mut rng);
         let topic = format!("barrier/{worker}/{number}");
-        let turn = Turn { scene: &scene, worker, topic, here, there };
-        if turn.round(rng.random_bool(0.25)).await.is_err() {
-            scene.pause(&mut rng, 50..200).await;
+        let round = BarrierRound { context: &context, worker, topic, subscriber_node, publisher_node };
+        if round.run(rng.random_bool(0.25)).await.is_err() {
+            context.sleep_random(&mut rng, 50..200).await;
         }
     }
 }
 
-struct Turn<'a> {
-    scene: &'a Scene,
+struct BarrierRound<'a> {
+    context: &'a LoadContext,
     worker: usize,
     topic: String,
-    here: usize,
-    there: usize,
+    subscriber_node: usize,
+    publisher_node: usize,
 }
 
-impl Turn<'_> {
-    async fn round(&self, and_nothing: bool) -> Result<(), Lost> {
-        let ports = &self.scene.ports;
+impl BarrierRound<'_> {
+    async fn run(&self, check_unsubscribe: bool) -> Result<(), RumqttError> {
+        let ports = &self.context.mqtt_ports;
         let worker = self.worker;
         let mut publisher =
-            self.timed(Action::Connect, Client::connect(&format!("publisher-{worker}"), ports[self.there])).await?;
+            self.timed(OperationKind::Connect, RumqttClient::connect(&format!("publisher-{worker}"), ports[self.publisher_node])).await?;
         let mut subscriber =
-            self.timed(Action::Connect, Client::connect(&format!("subscriber-{worker}"), ports[self.here])).await?;
-        self.timed(Action::Subscribe, subscriber.subscribe(&self.topic)).await?;
-        self.message(Wanted::Live, &mut publisher, &mut subscriber, DELIVERY).await?;
-        if and_nothing {
+            self.timed(OperationKind::Connect, RumqttClient::connect(&format!("subscriber-{worker}"), ports[self.subscriber_node])).await?;
+        self.timed(OperationKind::Subscribe, subscriber.subscribe(&self.topic)).await?;
+        self.publish_and_record(DeliveryExpectation::Live, &mut publisher, &mut subscriber, DELIVERY_TIMEOUT).await?;
+        if check_unsubscribe {
             subscriber.unsubscribe(&self.topic).await?;
-            self.message(Wanted::Nothing, &mut publisher, &mut subscriber, NOTHING).await?;
+            self.publish_and_record(DeliveryExpectation::AfterUnsubscribe, &mut publisher, &mut subscriber, NO_DELIVERY_WAIT).await?;
         }
-        subscriber.leave().await;
-        publisher.leave().await;
+        subscriber.disconnect().await;
+        publisher.disconnect().await;
         Ok(())
     }
 
-    async fn timed<T>(&self, action: Action, operation: impl Future<Output = Result<T, Lost>>) -> Result<T, Lost> {
-        let begun = self.scene.recorder.now();
-        let outcome = operation.await;
-        self.scene.recorder.operation(action, begun, outcome.is_ok());
-        outcome
+    async fn timed<T>(&self, kind: OperationKind, operation: impl Future<Output = Result<T, RumqttError>>) -> Result<T, RumqttError> {
+        let started_at = self.context.recorder.now();
+        let result = operation.await;
+        self.context.recorder.record_operation(kind, started_at, result.is_ok());
+        result
     }
 
-    async fn message(
+    async fn publish_and_record(
         &self,
-        wanted: Wanted,
-        publisher: &mut Client,
-        subscriber: &mut Client,
-        limit: Duration,
-    ) -> Result<(), Lost> {
-        let published = self.scene.recorder.now();
-        let payload = format!("{} {wanted:?}", self.topic);
-        self.timed(Action::Publish, publisher.publish(&self.topic, &payload)).await?;
-        let came = subscriber.message(&payload, limit).await;
-        let round = Round {
-            wanted,
+        expectation: DeliveryExpectation,
+        publisher: &mut RumqttClient,
+        subscriber: &mut RumqttClient,
+        timeout: Duration,
+    ) -> Result<(), RumqttError> {
+        let published_at = self.context.recorder.now();
+        let payload = format!("{} {expectation:?}", self.topic);
+        self.timed(OperationKind::Publish, publisher.publish(&self.topic, &payload)).await?;
+        let received = subscriber.wait_for_message(&payload, timeout).await;
+        let round = DeliveryRound {
+            expectation,
             topic: self.topic.clone(),
-            here: self.here,
-            there: self.there,
-            published,
-            ended: self.scene.recorder.now(),
-            arrived: came.is_ok(),
-            broke: matches!(came, Err(Lost::Connection(_))),
+            subscriber_node: self.subscriber_node,
+            publisher_node: self.publisher_node,
+            published_at,
+            ended_at: self.context.recorder.now(),
+            arrived: received.is_ok(),
+            interrupted: matches!(received, Err(RumqttError::Connection(_))),
         };
-        self.scene.recorder.add(|history| history.rounds.push(round));
-        match came {
-            Err(Lost::Connection(why)) => Err(Lost::Connection(why)),
-            Ok(()) | Err(Lost::Silence) => Ok(()),
+        self.context.recorder.update(|history| history.rounds.push(round));
+        match received {
+            Err(RumqttError::Connection(reason)) => Err(RumqttError::Connection(reason)),
+            Ok(()) | Err(RumqttError::Timeout) => Ok(()),
         }
     }
 }

@@ -8,91 +8,91 @@ use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::history::{Round, Wanted};
-use crate::load::visit::{Visit, clean};
-use crate::load::{DELIVERY, Scene};
-use crate::mqtt::link::Lost;
-use crate::mqtt::wire::{Connect, Version};
+use crate::history::{DeliveryRound, DeliveryExpectation};
+use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::load::{DELIVERY_TIMEOUT, LoadContext};
+use crate::mqtt::link::ConnectionError;
+use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 
 /// More than one session's inbox holds, if nothing else is set and the broker is small.
-const MESSAGES: usize = 3_000;
+const RETAINED_MESSAGE_COUNT: usize = 3_000;
 /// So many are sent before an answer is waited for.
-const AT_ONCE: usize = 50;
+const PUBLISH_BATCH_SIZE: usize = 50;
 /// Seconds for which a session that outlives its connection does so.
-const EXPIRY: u32 = 60;
+const SESSION_EXPIRY_SECS: u32 = 60;
 /// Between two looks, in milliseconds: other clients need the machine, too.
-const REST_MS: std::ops::Range<u64> = 1_000..8_000;
+const ROUND_PAUSE_MS: std::ops::Range<u64> = 1_000..8_000;
 /// What a client waits for in one go; then it may go away and come back.
-const PATIENCE: Duration = Duration::from_millis(700);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(700);
 
-pub async fn work(scene: Scene, worker: usize, mut rng: SmallRng) {
-    let texts = |place| (format!("collection/{worker}/{place}"), format!("{place}"));
-    let all: Vec<(String, String)> = (0..MESSAGES).map(texts).collect();
-    while scene.working() && retain(&scene, worker, &all, &mut rng).await.is_err() {
-        scene.pause(&mut rng, 50..200).await;
+pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
+    let topic_and_payload = |index| (format!("collection/{worker}/{index}"), format!("{index}"));
+    let messages: Vec<(String, String)> = (0..RETAINED_MESSAGE_COUNT).map(topic_and_payload).collect();
+    while context.is_running() && publish_retained(&context, worker, &messages, &mut rng).await.is_err() {
+        context.sleep_random(&mut rng, 50..200).await;
     }
     let mut number = 0u64;
-    while scene.working() {
+    while context.is_running() {
         number += 1;
-        if look(&scene, worker, number, &all, &mut rng).await.is_err() {
-            scene.pause(&mut rng, 50..200).await;
+        if collect_retained(&context, worker, number, &messages, &mut rng).await.is_err() {
+            context.sleep_random(&mut rng, 50..200).await;
         }
-        scene.pause(&mut rng, REST_MS).await;
+        context.sleep_random(&mut rng, ROUND_PAUSE_MS).await;
     }
 }
 
-async fn retain(scene: &Scene, worker: usize, all: &[(String, String)], rng: &mut SmallRng) -> Result<(), Lost> {
-    let client = clean(format!("curator-{worker}"), Version::V5);
-    let mut visit = Visit::open(scene, scene.any_node(rng), &client).await?;
-    for messages in all.chunks(AT_ONCE) {
-        visit.publish_all(messages, true).await?;
+async fn publish_retained(context: &LoadContext, worker: usize, messages: &[(String, String)], rng: &mut SmallRng) -> Result<(), ConnectionError> {
+    let client = clean_connect(format!("curator-{worker}"), MqttVersion::V5);
+    let mut connection = RecordedConnection::open(context, context.random_node(rng), &client).await?;
+    for batch in messages.chunks(PUBLISH_BATCH_SIZE) {
+        connection.publish_all(batch, true).await?;
     }
-    visit.leave().await;
+    connection.disconnect().await;
     Ok(())
 }
 
-async fn look(
-    scene: &Scene,
+async fn collect_retained(
+    context: &LoadContext,
     worker: usize,
     number: u64,
-    all: &[(String, String)],
+    messages: &[(String, String)],
     rng: &mut SmallRng,
-) -> Result<(), Lost> {
-    let here = scene.any_node(rng);
-    let outlives = rng.random_bool(0.5);
+) -> Result<(), ConnectionError> {
+    let node = context.random_node(rng);
+    let is_persistent = rng.random_bool(0.5);
     let client_id = format!("collector-{worker}.{number}");
-    let first = Connect { expiry: if outlives { EXPIRY } else { 0 }, ..clean(client_id, Version::V5) };
-    let mut visit = Visit::open(scene, here, &first).await?;
-    let published = scene.recorder.now();
-    visit.subscribe(&format!("collection/{worker}/#"), 1).await?;
-    let missing: Mutex<BTreeSet<&str>> = Mutex::new(all.iter().map(|(topic, _)| topic.as_str()).collect());
+    let first = ConnectPacket { session_expiry_secs: if is_persistent { SESSION_EXPIRY_SECS } else { 0 }, ..clean_connect(client_id, MqttVersion::V5) };
+    let mut connection = RecordedConnection::open(context, node, &first).await?;
+    let published_at = context.recorder.now();
+    connection.subscribe(&format!("collection/{worker}/#"), 1).await?;
+    let missing: Mutex<BTreeSet<&str>> = Mutex::new(messages.iter().map(|(topic, _)| topic.as_str()).collect());
     let is_last = |topic: &str| {
         let mut missing = missing.lock();
         missing.remove(topic) && missing.is_empty()
     };
-    let came = loop {
-        let patience = if outlives { PATIENCE } else { DELIVERY };
-        let came = visit.message(patience, |message| is_last(&message.topic)).await;
-        let in_time = scene.recorder.now() < published + DELIVERY;
-        if came == Ok(Some(())) || !outlives || !in_time {
-            break came;
+    let received = loop {
+        let timeout = if is_persistent { RECONNECT_INTERVAL } else { DELIVERY_TIMEOUT };
+        let received = connection.wait_for_message(timeout, |message| is_last(&message.topic)).await;
+        let in_time = context.recorder.now() < published_at + DELIVERY_TIMEOUT;
+        if received == Ok(Some(())) || !is_persistent || !in_time {
+            break received;
         }
         // The rest is waited for by the next connection.
-        visit.vanish();
-        visit = Visit::open(scene, scene.any_node(rng), &Connect { clean: false, ..first.clone() }).await?;
+        connection.abort();
+        connection = RecordedConnection::open(context, context.random_node(rng), &ConnectPacket { clean_start: false, ..first.clone() }).await?;
     };
-    let round = Round {
-        wanted: Wanted::Retained,
-        topic: format!("{} of {MESSAGES} messages of collection/{worker}", missing.lock().len()),
-        here,
-        there: here,
-        published,
-        ended: scene.recorder.now(),
-        arrived: came == Ok(Some(())),
-        broke: came.is_err(),
+    let round = DeliveryRound {
+        expectation: DeliveryExpectation::Retained,
+        topic: format!("{} of {RETAINED_MESSAGE_COUNT} messages of collection/{worker}", missing.lock().len()),
+        subscriber_node: node,
+        publisher_node: node,
+        published_at,
+        ended_at: context.recorder.now(),
+        arrived: received == Ok(Some(())),
+        interrupted: received.is_err(),
     };
-    scene.recorder.add(|history| history.rounds.push(round));
-    came?;
-    visit.leave().await;
+    context.recorder.update(|history| history.rounds.push(round));
+    received?;
+    connection.disconnect().await;
     Ok(())
 }

@@ -6,79 +6,79 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::history::{Comparison, History};
-use crate::load::visit::{Visit, clean};
-use crate::load::{DELIVERY, Scene};
-use crate::mqtt::link::Lost;
-use crate::mqtt::wire::Version;
+use crate::history::{ValueComparison, RunHistory};
+use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::load::{DELIVERY_TIMEOUT, LoadContext};
+use crate::mqtt::link::ConnectionError;
+use crate::mqtt::wire::MqttVersion;
 
 /// Until the last value has come to everybody; the checker counts no time under faults.
-const LIMIT: Duration = Duration::from_secs(12);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long a value that comes too late is waited for, in milliseconds.
-const LATE_MS: std::ops::Range<u64> = 50..400;
-const LOOK: Duration = Duration::from_millis(20);
+const LATE_VALUE_WAIT_MS: std::ops::Range<u64> = 50..400;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Quota exceeded: the crowd is there, which goes again soon.
-const REFUSED: u8 = 0x97;
-const TRIES: usize = 30;
-const AGAIN: Duration = Duration::from_millis(100);
+const QUOTA_EXCEEDED: u8 = 0x97;
+const MAX_CONNECT_RETRIES: usize = 30;
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// All that was published on the topic has been acknowledged; `promised` is the last value where that is known.
-pub async fn compare(scene: &Scene, topic: &str, promised: Option<&str>, rng: &mut SmallRng) -> Comparison {
-    let from = scene.recorder.now();
+pub async fn compare_nodes(context: &LoadContext, topic: &str, expected: Option<&str>, rng: &mut SmallRng) -> ValueComparison {
+    let from = context.recorder.now();
     loop {
-        let in_time = scene.recorder.now() < from + LIMIT;
-        if in_time && !agree(&received(scene, topic), promised) {
-            tokio::time::sleep(LOOK).await;
+        let in_time = context.recorder.now() < from + CONVERGENCE_TIMEOUT;
+        if in_time && !all_agree(&last_received(context, topic), expected) {
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
-        tokio::time::sleep(Duration::from_millis(rng.random_range(LATE_MS))).await;
+        tokio::time::sleep(Duration::from_millis(rng.random_range(LATE_VALUE_WAIT_MS))).await;
         let mut retained = Vec::new();
-        for node in 0..scene.size {
-            let Ok(value) = retained_at(scene, topic, node).await else { continue };
+        for node in 0..context.permanent_nodes {
+            let Ok(value) = fetch_retained(context, topic, node).await else { continue };
             retained.push((node, value));
             if retained.last().is_some_and(|(_, value)| value.is_none()) {
                 // One such node says enough, and has taken long enough.
                 break;
             }
         }
-        let received = received(scene, topic);
+        let received = last_received(context, topic);
         // What is retained was decided before the question; who stays at a node may still have to hear of it.
-        let wrong = promised.is_some() && !agree(&retained, promised);
-        if !in_time || wrong || agree(&[retained.as_slice(), &received].concat(), promised) {
+        let is_mismatch = expected.is_some() && !all_agree(&retained, expected);
+        if !in_time || is_mismatch || all_agree(&[retained.as_slice(), &received].concat(), expected) {
             let topic = topic.to_owned();
-            let promised = promised.map(str::to_owned);
-            return Comparison { topic, promised, from, to: scene.recorder.now(), retained, received };
+            let expected = expected.map(str::to_owned);
+            return ValueComparison { topic, expected, from, to: context.recorder.now(), retained, received };
         }
     }
 }
 
-fn agree(values: &[(usize, Option<String>)], promised: Option<&str>) -> bool {
+fn all_agree(values: &[(usize, Option<String>)], expected: Option<&str>) -> bool {
     let Some((_, first)) = values.first() else { return true };
-    let wanted = promised.or(first.as_deref());
+    let wanted = expected.or(first.as_deref());
     wanted.is_some() && values.iter().all(|(_, value)| value.as_deref() == wanted)
 }
 
-fn received(scene: &Scene, topic: &str) -> Vec<(usize, Option<String>)> {
-    let last = |history: &History, node: usize| {
+fn last_received(context: &LoadContext, topic: &str) -> Vec<(usize, Option<String>)> {
+    let last = |history: &RunHistory, node: usize| {
         let mut arrivals = history.arrivals.iter().rev();
-        arrivals.find(|it| it.node == node && it.topic == topic).map(|it| it.text.clone())
+        arrivals.find(|arrival| arrival.node == node && arrival.topic == topic).map(|arrival| arrival.text.clone())
     };
-    scene.recorder.look(|history| (0..scene.size).map(|node| (node, last(history, node))).collect())
+    context.recorder.read(|history| (0..context.permanent_nodes).map(|node| (node, last(history, node))).collect())
 }
 
-async fn retained_at(scene: &Scene, topic: &str, node: usize) -> Result<Option<String>, Lost> {
-    let connect = clean(format!("new-subscriber-{}", topic.replace('/', "-")), Version::V5);
-    let mut opened = Visit::open(scene, node, &connect).await;
-    for _ in 0..TRIES {
-        if !matches!(opened, Err(Lost::Refused(REFUSED))) {
+async fn fetch_retained(context: &LoadContext, topic: &str, node: usize) -> Result<Option<String>, ConnectionError> {
+    let connect = clean_connect(format!("new-subscriber-{}", topic.replace('/', "-")), MqttVersion::V5);
+    let mut opened = RecordedConnection::open(context, node, &connect).await;
+    for _ in 0..MAX_CONNECT_RETRIES {
+        if !matches!(opened, Err(ConnectionError::Refused(QUOTA_EXCEEDED))) {
             break;
         }
-        tokio::time::sleep(AGAIN).await;
-        opened = Visit::open(scene, node, &connect).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        opened = RecordedConnection::open(context, node, &connect).await;
     }
-    let mut visit = opened?;
-    visit.subscribe(topic, 1).await?;
-    let found = visit.find(DELIVERY, |message| Some(String::from_utf8_lossy(&message.payload).into_owned())).await?;
-    visit.leave().await;
+    let mut connection = opened?;
+    connection.subscribe(topic, 1).await?;
+    let found = connection.find_message(DELIVERY_TIMEOUT, |message| Some(String::from_utf8_lossy(&message.payload).into_owned())).await?;
+    connection.disconnect().await;
     Ok(found)
 }

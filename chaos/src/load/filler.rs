@@ -5,78 +5,78 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 
-use crate::load::Scene;
-use crate::load::visit::{Visit, clean};
-use crate::mqtt::link::Lost;
-use crate::mqtt::wire::Version;
+use crate::load::LoadContext;
+use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::mqtt::link::ConnectionError;
+use crate::mqtt::wire::MqttVersion;
 
 /// Bytes of one message.
-const PAYLOAD: usize = 200_000;
+const PAYLOAD_BYTES: usize = 200_000;
 /// How long the disks stay full, and then empty, in milliseconds.
-const FULL_MS: std::ops::Range<u64> = 1_000..8_000;
-const EMPTY_MS: std::ops::Range<u64> = 2_000..20_000;
+const DISK_FULL_MS: std::ops::Range<u64> = 1_000..8_000;
+const DISK_EMPTY_MS: std::ops::Range<u64> = 2_000..20_000;
 /// Until there is room for one message again: snapshots have to take the place of what was deleted.
-const ROOM_AGAIN: Duration = Duration::from_secs(60);
+const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub async fn work(scene: Scene, number: usize, mut rng: SmallRng) {
-    let mut filler = Filler { scene: &scene, number, visit: None, kept: 0 };
-    let payload = "z".repeat(PAYLOAD);
-    while scene.working() {
-        match filler.retain(filler.kept, &payload, &mut rng).await {
-            Ok(true) => filler.kept += 1,
+pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
+    let mut filler = RetainedFiller { context: &context, number, connection: None, retained_count: 0 };
+    let payload = "z".repeat(PAYLOAD_BYTES);
+    while context.is_running() {
+        match filler.retain(filler.retained_count, &payload, &mut rng).await {
+            Ok(true) => filler.retained_count += 1,
             Ok(false) => {
-                scene.recorder.add(|history| history.full_disks += 1);
-                scene.pause(&mut rng, FULL_MS).await;
+                context.recorder.update(|history| history.disk_full_count += 1);
+                context.sleep_random(&mut rng, DISK_FULL_MS).await;
                 filler.delete_all(&mut rng).await;
-                scene.pause(&mut rng, EMPTY_MS).await;
+                context.sleep_random(&mut rng, DISK_EMPTY_MS).await;
             }
             Err(_) => {}
         }
     }
     filler.delete_all(&mut rng).await;
-    let again = async { while !matches!(filler.retain(0, &payload, &mut rng).await, Ok(true)) {} };
-    if tokio::time::timeout(ROOM_AGAIN, again).await.is_err() {
-        scene.recorder.finding(format!("there is no room {ROOM_AGAIN:?} after everything was deleted"));
+    let retry = async { while !matches!(filler.retain(0, &payload, &mut rng).await, Ok(true)) {} };
+    if tokio::time::timeout(SPACE_RECLAIM_TIMEOUT, retry).await.is_err() {
+        context.recorder.record_finding(format!("there is no room {SPACE_RECLAIM_TIMEOUT:?} after everything was deleted"));
     }
-    filler.kept = 1;
+    filler.retained_count = 1;
     filler.delete_all(&mut rng).await;
 }
 
-struct Filler<'a> {
-    scene: &'a Scene,
+struct RetainedFiller<'a> {
+    context: &'a LoadContext,
     number: usize,
-    visit: Option<Visit>,
+    connection: Option<RecordedConnection>,
     /// On so many topics there may be a message.
-    kept: usize,
+    retained_count: usize,
 }
 
-impl Filler<'_> {
+impl RetainedFiller<'_> {
     /// Whether it was taken.
-    async fn retain(&mut self, place: usize, payload: &str, rng: &mut SmallRng) -> Result<bool, Lost> {
-        let mut visit = match self.visit.take() {
-            Some(visit) => visit,
+    async fn retain(&mut self, index: usize, payload: &str, rng: &mut SmallRng) -> Result<bool, ConnectionError> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
             None => {
-                let client = clean(format!("filler-{}", self.number), Version::V5);
-                let opened = Visit::open(self.scene, self.scene.any_node(rng), &client).await;
+                let client = clean_connect(format!("filler-{}", self.number), MqttVersion::V5);
+                let opened = RecordedConnection::open(self.context, self.context.random_node(rng), &client).await;
                 if opened.is_err() {
-                    self.scene.pause(rng, 50..200).await;
+                    self.context.sleep_random(rng, 50..200).await;
                 }
                 opened?
             }
         };
-        let taken = visit.retain(&format!("fillers/{}/{place}", self.number), payload).await?;
-        self.visit = Some(visit);
-        Ok(taken)
+        let accepted = connection.try_retain(&format!("fillers/{}/{index}", self.number), payload).await?;
+        self.connection = Some(connection);
+        Ok(accepted)
     }
 
     async fn delete_all(&mut self, rng: &mut SmallRng) {
         // One that was not acknowledged may have been kept.
-        let mut left = self.kept + 1;
-        while left > 0 {
-            if matches!(self.retain(left - 1, "", rng).await, Ok(true)) {
-                left -= 1;
+        let mut remaining = self.retained_count + 1;
+        while remaining > 0 {
+            if matches!(self.retain(remaining - 1, "", rng).await, Ok(true)) {
+                remaining -= 1;
             }
         }
-        self.kept = 0;
+        self.retained_count = 0;
     }
 }

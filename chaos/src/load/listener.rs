@@ -8,114 +8,114 @@ use rand::rngs::SmallRng;
 use tokio::sync::watch;
 use tokio::time::interval;
 
-use crate::load::Scene;
-use crate::mqtt::link::{KEEP_ALIVE, Link, Lost, TEND};
-use crate::mqtt::wire::{self, Connect, NEVER, Packet, Publish, Reply, Version};
+use crate::load::LoadContext;
+use crate::mqtt::link::{KEEP_ALIVE_SECS, MqttConnection, ConnectionError, PING_INTERVAL};
+use crate::mqtt::wire::{self, ConnectPacket, NEVER_EXPIRES, InboundPacket, PublishPacket, AckReply, MqttVersion};
 
-const INTRODUCTION: Duration = Duration::from_secs(30);
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub struct Listener {
-    scene: Scene,
-    connect: Connect,
+pub struct PersistentSubscriber {
+    context: LoadContext,
+    connect: ConnectPacket,
     filter: &'static str,
-    link: Link,
+    link: MqttConnection,
     /// QoS 2 messages that were taken and not yet released.
-    held: BTreeSet<u16>,
+    awaiting_pubrel: BTreeSet<u16>,
     rng: SmallRng,
 }
 
-impl Listener {
+impl PersistentSubscriber {
     /// Begins the session and subscribes.
     ///
     /// # Errors
     /// It could not.
     pub async fn start(
-        scene: &Scene,
+        context: &LoadContext,
         name: &str,
         filter: &'static str,
         qos: u8,
         mut rng: SmallRng,
     ) -> Result<Self, String> {
-        let connect = Connect {
-            version: Version::V5,
+        let connect = ConnectPacket {
+            version: MqttVersion::V5,
             client_id: name.to_owned(),
-            clean: false,
-            expiry: NEVER,
-            keep_alive: KEEP_ALIVE,
+            clean_start: false,
+            session_expiry_secs: NEVER_EXPIRES,
+            keep_alive_secs: KEEP_ALIVE_SECS,
             receive_maximum: 100,
             will: None,
             login: None,
         };
-        let introduced = async {
-            let mut link = dial(scene, &connect, &mut rng).await.0;
-            wire::subscribe(link.output(), Version::V5, 1, filter, qos);
+        let subscribed = async {
+            let mut link = dial(context, &connect, &mut rng).await.0;
+            wire::subscribe(link.output(), MqttVersion::V5, 1, filter, qos);
             link.flush().await?;
             match link.receive().await? {
-                Packet::SubAck { codes } if codes == [qos] => Ok(link),
-                other => Err(Lost::Malformed(format!("{other:?} instead of the SUBACK"))),
+                InboundPacket::SubAck { codes } if codes == [qos] => Ok(link),
+                other => Err(ConnectionError::Malformed(format!("{other:?} instead of the SUBACK"))),
             }
         };
-        let link = tokio::time::timeout(INTRODUCTION, introduced).await;
+        let link = tokio::time::timeout(SUBSCRIBE_TIMEOUT, subscribed).await;
         let link =
-            link.map_err(|_| format!("{name} could not subscribe"))?.map_err(|lost| format!("{name}: {lost:?}"))?;
-        Ok(Self { scene: scene.clone(), connect, filter, link, held: BTreeSet::new(), rng })
+            link.map_err(|_| format!("{name} could not subscribe"))?.map_err(|error| format!("{name}: {error:?}"))?;
+        Ok(Self { context: context.clone(), connect, filter, link, awaiting_pubrel: BTreeSet::new(), rng })
     }
 
     /// Until told that it is over.
-    pub async fn run(mut self, mut over: watch::Receiver<bool>, mut take: impl FnMut(&Publish)) {
+    pub async fn run(mut self, mut stop: watch::Receiver<bool>, mut on_message: impl FnMut(&PublishPacket)) {
         loop {
-            let lost = tokio::select! {
-                lost = self.serve(&mut take) => lost,
-                _ = over.wait_for(|over| *over) => break,
+            let result = tokio::select! {
+                result = self.serve(&mut on_message) => result,
+                _ = stop.wait_for(|stop| *stop) => break,
             };
-            if let Err(Lost::Malformed(what)) = lost {
-                self.scene.recorder.finding(format!("{} received {what}", self.connect.client_id));
+            if let Err(ConnectionError::Malformed(violation)) = result {
+                self.context.recorder.record_finding(format!("{} received {violation}", self.connect.client_id));
             }
             tokio::select! {
-                (link, present) = dial(&self.scene, &self.connect, &mut self.rng) => {
+                (link, session_present) = dial(&self.context, &self.connect, &mut self.rng) => {
                     self.link = link;
-                    if !present {
-                        self.scene.recorder.finding(format!("P8: the session of {} is gone", self.connect.client_id));
-                        wire::subscribe(self.link.output(), Version::V5, 1, self.filter, 2);
+                    if !session_present {
+                        self.context.recorder.record_finding(format!("P8: the session of {} is gone", self.connect.client_id));
+                        wire::subscribe(self.link.output(), MqttVersion::V5, 1, self.filter, 2);
                     }
                 }
-                _ = over.wait_for(|over| *over) => return,
+                _ = stop.wait_for(|stop| *stop) => return,
             }
         }
-        self.link.leave().await;
+        self.link.disconnect().await;
     }
 
-    async fn serve(&mut self, take: &mut impl FnMut(&Publish)) -> Result<(), Lost> {
-        let mut tend = interval(TEND);
+    async fn serve(&mut self, on_message: &mut impl FnMut(&PublishPacket)) -> Result<(), ConnectionError> {
+        let mut keep_alive = interval(PING_INTERVAL);
         loop {
             self.link.flush().await?;
             tokio::select! {
-                packet = self.link.receive() => self.answer(&packet?, take)?,
-                _ = tend.tick() => self.link.tend().await?,
+                packet = self.link.receive() => self.handle_packet(&packet?, on_message)?,
+                _ = keep_alive.tick() => self.link.keep_alive().await?,
             }
         }
     }
 
-    fn answer(&mut self, packet: &Packet, take: &mut impl FnMut(&Publish)) -> Result<(), Lost> {
+    fn handle_packet(&mut self, packet: &InboundPacket, on_message: &mut impl FnMut(&PublishPacket)) -> Result<(), ConnectionError> {
         let reply = match packet {
-            Packet::Publish(message) => {
-                let again = message.qos == 2 && !self.held.insert(message.packet_id);
-                if !again {
-                    take(message);
+            InboundPacket::Publish(message) => {
+                let is_duplicate = message.qos == 2 && !self.awaiting_pubrel.insert(message.packet_id);
+                if !is_duplicate {
+                    on_message(message);
                 }
                 match message.qos {
                     0 => return Ok(()),
-                    1 => Reply::Ack(message.packet_id),
-                    _ => Reply::Received(message.packet_id),
+                    1 => AckReply::PubAck(message.packet_id),
+                    _ => AckReply::PubRec(message.packet_id),
                 }
             }
-            Packet::PubRel(ack) => {
-                self.held.remove(&ack.packet_id);
-                Reply::Complete(ack.packet_id)
+            InboundPacket::PubRel(ack) => {
+                self.awaiting_pubrel.remove(&ack.packet_id);
+                AckReply::PubComp(ack.packet_id)
             }
-            Packet::PingResp | Packet::SubAck { .. } => return Ok(()),
-            Packet::Disconnect { code, .. } => return Err(Lost::Disconnected(*code)),
-            other => return Err(Lost::Malformed(format!("{other:?}, which a subscriber did not ask for"))),
+            InboundPacket::PingResp | InboundPacket::SubAck { .. } => return Ok(()),
+            InboundPacket::Disconnect { code, .. } => return Err(ConnectionError::Disconnected(*code)),
+            other => return Err(ConnectionError::Malformed(format!("{other:?}, which a subscriber did not ask for"))),
         };
         wire::reply(self.link.output(), reply);
         Ok(())
@@ -123,13 +123,13 @@ impl Listener {
 }
 
 /// Tries random nodes until one says yes; tells whether the session was there.
-async fn dial(scene: &Scene, connect: &Connect, rng: &mut SmallRng) -> (Link, bool) {
+async fn dial(context: &LoadContext, connect: &ConnectPacket, rng: &mut SmallRng) -> (MqttConnection, bool) {
     loop {
-        let node = scene.any_node(rng);
-        if let Ok((stream, _)) = Link::dial(scene.ports[node]).await
-            && let Ok((link, told)) = Link::open(stream, connect).await
+        let node = context.random_node(rng);
+        if let Ok((stream, _)) = MqttConnection::dial(context.mqtt_ports[node]).await
+            && let Ok((link, connack)) = MqttConnection::open(stream, connect).await
         {
-            return (link, told.session_present);
+            return (link, connack.session_present);
         }
         tokio::time::sleep(Duration::from_millis(rng.random_range(50..250))).await;
     }

@@ -6,65 +6,65 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::load::Scene;
-use crate::load::author::Author;
-use crate::load::comparison::compare;
-use crate::load::follower::VALUES;
-use crate::load::visit::{Visit, clean};
-use crate::mqtt::link::Lost;
-use crate::mqtt::wire::{Connect, Version};
+use crate::load::LoadContext;
+use crate::load::value_writer::ValueWriter;
+use crate::load::comparison::compare_nodes;
+use crate::load::value_observer::VALUE_TOPIC_PREFIX;
+use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::mqtt::link::ConnectionError;
+use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 
 /// Between two readings.
-const PAUSE_MS: std::ops::Range<u64> = 50..250;
+const READING_INTERVAL_MS: std::ops::Range<u64> = 50..250;
 /// How long it is silent after it has moved, so that what comes back stays to be seen: longer than most cuts.
-const SILENT_MS: std::ops::Range<u64> = 500..9_000;
+const PAUSE_AFTER_MOVE_MS: std::ops::Range<u64> = 500..9_000;
 /// Seconds; some sessions end with their connection.
-const EXPIRY: [u32; 2] = [0, 3_600];
+const SESSION_EXPIRY_SECS: [u32; 2] = [0, 3_600];
 
-pub async fn work(scene: Scene, number: usize, mut rng: SmallRng) {
-    let mut author = Author::new(&scene, format!("{VALUES}meter-{number}"));
+pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
+    let mut writer = ValueWriter::new(&context, format!("{VALUE_TOPIC_PREFIX}meter-{number}"));
     let mut reading = 0u64;
-    let mut node = scene.any_node(&mut rng);
-    while scene.working() {
-        let expiry = EXPIRY[usize::from(rng.random_bool(0.5))];
-        let connect = Connect { clean: false, expiry, ..clean(format!("meter-{number}"), Version::V5) };
-        if let Ok(mut visit) = Visit::open(&scene, node, &connect).await {
-            author.connected(visit.granted());
+    let mut node = context.random_node(&mut rng);
+    while context.is_running() {
+        let session_expiry_secs = SESSION_EXPIRY_SECS[usize::from(rng.random_bool(0.5))];
+        let connect = ConnectPacket { clean_start: false, session_expiry_secs, ..clean_connect(format!("meter-{number}"), MqttVersion::V5) };
+        if let Ok(mut connection) = RecordedConnection::open(&context, node, &connect).await {
+            writer.settle_on_connack(connection.granted_at());
             // It ends by a loss, or by the end of all work.
-            let _ = read(&scene, &mut author, &mut visit, &mut reading, &mut rng).await;
-            visit.vanish();
+            let _ = publish_readings(&context, &mut writer, &mut connection, &mut reading, &mut rng).await;
+            connection.abort();
         } else {
-            scene.pause(&mut rng, 20..100).await;
+            context.sleep_random(&mut rng, 20..100).await;
         }
-        node = (node + rng.random_range(1..scene.size)) % scene.size;
+        node = (node + rng.random_range(1..context.permanent_nodes)) % context.permanent_nodes;
     }
 }
 
-async fn read(
-    scene: &Scene,
-    author: &mut Author,
-    visit: &mut Visit,
+async fn publish_readings(
+    context: &LoadContext,
+    writer: &mut ValueWriter,
+    connection: &mut RecordedConnection,
     reading: &mut u64,
     rng: &mut SmallRng,
-) -> Result<(), Lost> {
+) -> Result<(), ConnectionError> {
     let mut moved = *reading > 0;
     loop {
         *reading += 1;
         let text = reading.to_string();
-        author.publish(visit, &text).await?;
-        let over = !scene.working();
-        if over || moved && rng.random_bool(0.5) {
-            if !over {
-                scene.pause(rng, SILENT_MS).await;
+        writer.publish(connection, &text).await?;
+        let is_stopping = !context.is_running();
+        if is_stopping || moved && rng.random_bool(0.5) {
+            if !is_stopping {
+                context.sleep_random(rng, PAUSE_AFTER_MOVE_MS).await;
             }
             // Nobody else writes there, whatever becomes of this connection.
-            let comparison = compare(scene, author.topic(), Some(&text), rng).await;
-            scene.recorder.add(|history| history.comparisons.push(comparison));
+            let comparison = compare_nodes(context, writer.topic(), Some(&text), rng).await;
+            context.recorder.update(|history| history.comparisons.push(comparison));
         }
-        if over {
+        if is_stopping {
             return Ok(());
         }
         moved = false;
-        visit.stay(Duration::from_millis(rng.random_range(PAUSE_MS))).await?;
+        connection.stay(Duration::from_millis(rng.random_range(READING_INTERVAL_MS))).await?;
     }
 }

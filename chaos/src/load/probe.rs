@@ -5,36 +5,36 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 
-use crate::history::Probe;
-use crate::load::Scene;
-use crate::load::visit::{Visit, clean};
-use crate::mqtt::link::Lost;
-use crate::mqtt::wire::Version;
+use crate::history::ProbeRecord;
+use crate::load::LoadContext;
+use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::mqtt::link::ConnectionError;
+use crate::mqtt::wire::MqttVersion;
 
 /// For a whole round.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Quota exceeded: the crowd was there first, and that is no failure.
-const REFUSED: u8 = 0x97;
+const QUOTA_EXCEEDED: u8 = 0x97;
 
-pub async fn work(scene: Scene, node: usize, mut rng: SmallRng) {
-    while scene.working() {
-        let from = scene.recorder.now();
-        let outcome = tokio::time::timeout(PATIENCE, round(&scene, node)).await;
-        let ended = scene.recorder.now();
-        if !matches!(outcome, Ok(Err(Lost::Refused(REFUSED)))) {
-            let succeeded = matches!(outcome, Ok(Ok(true)));
-            scene.recorder.add(|history| history.probes.push(Probe { node, from, ended, succeeded }));
+pub async fn run(context: LoadContext, node: usize, mut rng: SmallRng) {
+    while context.is_running() {
+        let started_at = context.recorder.now();
+        let result = tokio::time::timeout(PROBE_TIMEOUT, probe_once(&context, node)).await;
+        let ended_at = context.recorder.now();
+        if !matches!(result, Ok(Err(ConnectionError::Refused(QUOTA_EXCEEDED)))) {
+            let succeeded = matches!(result, Ok(Ok(true)));
+            context.recorder.update(|history| history.probes.push(ProbeRecord { node, started_at, ended_at, succeeded }));
         }
-        scene.pause(&mut rng, 50..150).await;
+        context.sleep_random(&mut rng, 50..150).await;
     }
 }
 
-async fn round(scene: &Scene, node: usize) -> Result<bool, Lost> {
-    let mut visit = Visit::open(scene, node, &clean(format!("probe-{node}"), Version::V5)).await?;
+async fn probe_once(context: &LoadContext, node: usize) -> Result<bool, ConnectionError> {
+    let mut connection = RecordedConnection::open(context, node, &clean_connect(format!("probe-{node}"), MqttVersion::V5)).await?;
     let topic = format!("probe/{node}");
-    visit.subscribe(&topic, 1).await?;
-    visit.publish(&topic, "x", false).await?;
-    let came = visit.message(PATIENCE, |message| message.topic == topic).await?.is_some();
-    visit.leave().await;
-    Ok(came)
+    connection.subscribe(&topic, 1).await?;
+    connection.publish(&topic, "x", false).await?;
+    let arrived = connection.wait_for_message(PROBE_TIMEOUT, |message| message.topic == topic).await?.is_some();
+    connection.disconnect().await;
+    Ok(arrived)
 }

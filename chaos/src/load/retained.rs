@@ -3,65 +3,65 @@
 
 use rand::rngs::SmallRng;
 
-use crate::history::{At, Round, Wanted};
-use crate::load::visit::{Visit, clean};
-use crate::load::{DELIVERY, Scene};
-use crate::mqtt::link::Lost;
-use crate::mqtt::wire::{Publish, Version};
+use crate::history::{RunTime, DeliveryRound, DeliveryExpectation};
+use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::load::{DELIVERY_TIMEOUT, LoadContext};
+use crate::mqtt::link::ConnectionError;
+use crate::mqtt::wire::{PublishPacket, MqttVersion};
 
-pub async fn work(scene: Scene, worker: usize, mut rng: SmallRng) {
+pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     let topic = format!("retained/{worker}");
     let mut number = 0u64;
     // The last one that was acknowledged, when it was sent and where.
-    let mut kept: Option<(u64, At, usize)> = None;
-    while scene.working() {
+    let mut last_acknowledged: Option<(u64, RunTime, usize)> = None;
+    while context.is_running() {
         number += 1;
-        let (here, there) = scene.two_nodes(&mut rng);
-        let sent = scene.recorder.now();
-        if retain(&scene, there, &topic, worker, number).await.is_ok() {
-            kept = Some((number, sent, there));
+        let (subscriber_node, publisher_node) = context.random_node_pair(&mut rng);
+        let sent_at = context.recorder.now();
+        if publish_retained(&context, publisher_node, &topic, worker, number).await.is_ok() {
+            last_acknowledged = Some((number, sent_at, publisher_node));
         }
-        match kept {
-            Some(kept) => look(&scene, here, &topic, worker, kept).await,
-            None => scene.pause(&mut rng, 50..250).await,
+        match last_acknowledged {
+            Some(last_acknowledged) => check_retained(&context, subscriber_node, &topic, worker, last_acknowledged).await,
+            None => context.sleep_random(&mut rng, 50..250).await,
         }
-        scene.pause(&mut rng, 20..300).await;
+        context.sleep_random(&mut rng, 20..300).await;
     }
     // Once more when all is healed.
-    if let Some(kept) = kept {
-        let here = scene.any_node(&mut rng);
-        look(&scene, here, &topic, worker, kept).await;
+    if let Some(last_acknowledged) = last_acknowledged {
+        let subscriber_node = context.random_node(&mut rng);
+        check_retained(&context, subscriber_node, &topic, worker, last_acknowledged).await;
     }
 }
 
-async fn retain(scene: &Scene, there: usize, topic: &str, worker: usize, number: u64) -> Result<(), Lost> {
-    let mut visit = Visit::open(scene, there, &clean(format!("retainer-{worker}"), Version::V5)).await?;
-    visit.publish(topic, &number.to_string(), true).await?;
-    visit.leave().await;
+async fn publish_retained(context: &LoadContext, publisher_node: usize, topic: &str, worker: usize, number: u64) -> Result<(), ConnectionError> {
+    let mut connection = RecordedConnection::open(context, publisher_node, &clean_connect(format!("retainer-{worker}"), MqttVersion::V5)).await?;
+    connection.publish(topic, &number.to_string(), true).await?;
+    connection.disconnect().await;
     Ok(())
 }
 
-async fn look(scene: &Scene, here: usize, topic: &str, worker: usize, (least, published, there): (u64, At, usize)) {
-    let number = |message: &Publish| std::str::from_utf8(&message.payload).ok()?.parse::<u64>().ok();
+async fn check_retained(context: &LoadContext, subscriber_node: usize, topic: &str, worker: usize, (min_number, published_at, publisher_node): (u64, RunTime, usize)) {
+    let number = |message: &PublishPacket| std::str::from_utf8(&message.payload).ok()?.parse::<u64>().ok();
     // One that was not acknowledged may have come into force, but not in the place of a later one.
-    let is_later = |number: u64| number >= least;
-    let looked = async {
-        let mut visit = Visit::open(scene, here, &clean(format!("looker-{worker}"), Version::V5)).await?;
-        visit.subscribe(topic, 1).await?;
-        let found = visit.message(DELIVERY, |message| number(message).is_some_and(is_later)).await;
-        visit.leave().await;
+    let is_later = |number: u64| number >= min_number;
+    let received = async {
+        let mut connection = RecordedConnection::open(context, subscriber_node, &clean_connect(format!("looker-{worker}"), MqttVersion::V5)).await?;
+        connection.subscribe(topic, 1).await?;
+        let found = connection.wait_for_message(DELIVERY_TIMEOUT, |message| number(message).is_some_and(is_later)).await;
+        connection.disconnect().await;
         found
     };
-    let looked: Result<Option<()>, Lost> = looked.await;
-    let round = Round {
-        wanted: Wanted::Retained,
-        topic: format!("{topic} number {least}"),
-        here,
-        there,
-        published,
-        ended: scene.recorder.now(),
-        arrived: looked == Ok(Some(())),
-        broke: looked.is_err(),
+    let received: Result<Option<()>, ConnectionError> = received.await;
+    let round = DeliveryRound {
+        expectation: DeliveryExpectation::Retained,
+        topic: format!("{topic} number {min_number}"),
+        subscriber_node,
+        publisher_node,
+        published_at,
+        ended_at: context.recorder.now(),
+        arrived: received == Ok(Some(())),
+        interrupted: received.is_err(),
     };
-    scene.recorder.add(|history| history.rounds.push(round));
+    context.recorder.update(|history| history.rounds.push(round));
 }

@@ -4,76 +4,76 @@
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::load::Scene;
-use crate::load::author::Author;
-use crate::load::comparison::compare;
-use crate::load::follower::VALUES;
-use crate::load::visit::{Visit, clean};
-use crate::mqtt::link::Lost;
-use crate::mqtt::wire::Version;
+use crate::load::LoadContext;
+use crate::load::value_writer::ValueWriter;
+use crate::load::comparison::compare_nodes;
+use crate::load::value_observer::VALUE_TOPIC_PREFIX;
+use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::mqtt::link::ConnectionError;
+use crate::mqtt::wire::MqttVersion;
 
 /// What each of them writes before both are silent.
-const AT_ONCE: std::ops::Range<u64> = 1..4;
+const WRITES_PER_ROUND: std::ops::Range<u64> = 1..4;
 /// How often they do so before they go to other nodes.
-const ROUNDS: std::ops::Range<usize> = 1..8;
+const ROUNDS_PER_NODE_PAIR: std::ops::Range<usize> = 1..8;
 
-pub async fn work(scene: Scene, number: usize, mut rng: SmallRng) {
-    let topic = format!("{VALUES}rivals-{number}");
-    let mut rivals = ["a", "b"].map(|name| Rival {
+pub async fn run(context: LoadContext, number: usize, mut rng: SmallRng) {
+    let topic = format!("{VALUE_TOPIC_PREFIX}rivals-{number}");
+    let mut rivals = ["a", "b"].map(|name| ConcurrentWriter {
         name,
         client_id: format!("rival-{number}-{name}"),
-        author: Author::new(&scene, topic.clone()),
-        visit: None,
+        writer: ValueWriter::new(&context, topic.clone()),
+        connection: None,
         written: 0,
     });
     loop {
         // Once more when all is healed.
-        let over = !scene.working();
-        let nodes = scene.two_nodes(&mut rng);
-        for _ in 0..if over { 1 } else { rng.random_range(ROUNDS) } {
+        let is_stopping = !context.is_running();
+        let nodes = context.random_node_pair(&mut rng);
+        for _ in 0..if is_stopping { 1 } else { rng.random_range(ROUNDS_PER_NODE_PAIR) } {
             let [one, other] = &mut rivals;
             // As many of each, so that their last ones meet.
-            let count = rng.random_range(AT_ONCE);
-            let written = tokio::join!(one.write(&scene, nodes.0, count), other.write(&scene, nodes.1, count));
+            let count = rng.random_range(WRITES_PER_ROUND);
+            let written = tokio::join!(one.write(&context, nodes.0, count), other.write(&context, nodes.1, count));
             if written.0.is_err() || written.1.is_err() {
-                scene.pause(&mut rng, 20..150).await;
+                context.sleep_random(&mut rng, 20..150).await;
                 break;
             }
-            let comparison = compare(&scene, &topic, None, &mut rng).await;
-            scene.recorder.add(|history| history.comparisons.push(comparison));
+            let comparison = compare_nodes(&context, &topic, None, &mut rng).await;
+            context.recorder.update(|history| history.comparisons.push(comparison));
         }
-        for visit in rivals.iter_mut().filter_map(|rival| rival.visit.take()) {
-            visit.leave().await;
+        for connection in rivals.iter_mut().filter_map(|rival| rival.connection.take()) {
+            connection.disconnect().await;
         }
-        if over {
+        if is_stopping {
             return;
         }
     }
 }
 
-struct Rival {
+struct ConcurrentWriter {
     name: &'static str,
     client_id: String,
-    author: Author,
-    visit: Option<Visit>,
+    writer: ValueWriter,
+    connection: Option<RecordedConnection>,
     written: u64,
 }
 
-impl Rival {
-    async fn write(&mut self, scene: &Scene, node: usize, count: u64) -> Result<(), Lost> {
-        let mut visit = match self.visit.take() {
-            Some(visit) => visit,
+impl ConcurrentWriter {
+    async fn write(&mut self, context: &LoadContext, node: usize, count: u64) -> Result<(), ConnectionError> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
             None => {
-                let visit = Visit::open(scene, node, &clean(self.client_id.clone(), Version::V5)).await?;
-                self.author.connected(visit.granted());
-                visit
+                let connection = RecordedConnection::open(context, node, &clean_connect(self.client_id.clone(), MqttVersion::V5)).await?;
+                self.writer.settle_on_connack(connection.granted_at());
+                connection
             }
         };
         for _ in 0..count {
             self.written += 1;
-            self.author.publish(&mut visit, &format!("{}{}", self.name, self.written)).await?;
+            self.writer.publish(&mut connection, &format!("{}{}", self.name, self.written)).await?;
         }
-        self.visit = Some(visit);
+        self.connection = Some(connection);
         Ok(())
     }
 }

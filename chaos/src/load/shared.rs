@@ -6,82 +6,82 @@ use std::collections::BTreeSet;
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 
-use crate::history::{Round, Wanted};
-use crate::load::visit::{Visit, clean};
-use crate::load::{DELIVERY, Scene};
-use crate::mqtt::link::{Link, Lost};
-use crate::mqtt::wire::{self, Connect, Packet, Version};
+use crate::history::{DeliveryRound, DeliveryExpectation};
+use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::load::{DELIVERY_TIMEOUT, LoadContext};
+use crate::mqtt::link::{MqttConnection, ConnectionError};
+use crate::mqtt::wire::{self, ConnectPacket, InboundPacket, MqttVersion};
 
 /// More than may wait for one member, if nothing else is set.
-const JOBS: usize = 4_000;
+const JOBS_PER_ROUND: usize = 4_000;
 /// So many are sent before an answer is waited for.
-const AT_ONCE: usize = 50;
+const PUBLISH_BATCH_SIZE: usize = 50;
 /// In flight to the stuck one.
-const TAKES: u16 = 10;
+const STUCK_RECEIVE_MAXIMUM: u16 = 10;
 /// Between two rounds, in milliseconds: other clients need the machine, too.
-const REST_MS: std::ops::Range<u64> = 1_000..10_000;
+const ROUND_PAUSE_MS: std::ops::Range<u64> = 1_000..10_000;
 
-pub async fn work(scene: Scene, worker: usize, mut rng: SmallRng) {
+pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     let mut number = 0u64;
-    while scene.working() {
+    while context.is_running() {
         number += 1;
-        if round(&scene, worker, number, &mut rng).await.is_err() {
-            scene.pause(&mut rng, 50..200).await;
+        if run_round(&context, worker, number, &mut rng).await.is_err() {
+            context.sleep_random(&mut rng, 50..200).await;
         }
-        scene.pause(&mut rng, REST_MS).await;
+        context.sleep_random(&mut rng, ROUND_PAUSE_MS).await;
     }
 }
 
-async fn round(scene: &Scene, worker: usize, number: u64, rng: &mut SmallRng) -> Result<(), Lost> {
-    let (here, there) = scene.two_nodes(rng);
+async fn run_round(context: &LoadContext, worker: usize, number: u64, rng: &mut SmallRng) -> Result<(), ConnectionError> {
+    let (subscriber_node, publisher_node) = context.random_node_pair(rng);
     let filter = format!("$share/crew/jobs/{worker}");
-    let stuck = stuck(scene, worker, scene.any_node(rng), &filter).await?;
-    let mut member = Visit::open(scene, here, &clean(format!("member-{worker}"), Version::V5)).await?;
+    let stuck = connect_stuck_member(context, worker, context.random_node(rng), &filter).await?;
+    let mut member = RecordedConnection::open(context, subscriber_node, &clean_connect(format!("member-{worker}"), MqttVersion::V5)).await?;
     member.subscribe(&filter, 1).await?;
-    let mut publisher = Visit::open(scene, there, &clean(format!("foreman-{worker}"), Version::V5)).await?;
+    let mut publisher = RecordedConnection::open(context, publisher_node, &clean_connect(format!("foreman-{worker}"), MqttVersion::V5)).await?;
     let topic = format!("jobs/{worker}");
-    let jobs: Vec<(String, String)> = (0..JOBS).map(|job| (topic.clone(), format!("{number}.{job}"))).collect();
-    let published = scene.recorder.now();
+    let jobs: Vec<(String, String)> = (0..JOBS_PER_ROUND).map(|job| (topic.clone(), format!("{number}.{job}"))).collect();
+    let published_at = context.recorder.now();
     let publishing = async {
-        for jobs in jobs.chunks(AT_ONCE) {
+        for jobs in jobs.chunks(PUBLISH_BATCH_SIZE) {
             publisher.publish_all(jobs, false).await?;
         }
         drop(stuck);
-        Ok::<_, Lost>(())
+        Ok::<_, ConnectionError>(())
     };
     let missing: Mutex<BTreeSet<&str>> = Mutex::new(jobs.iter().map(|(_, job)| job.as_str()).collect());
-    let taking = member.message(DELIVERY, |message| {
+    let receiving = member.wait_for_message(DELIVERY_TIMEOUT, |message| {
         let mut missing = missing.lock();
         std::str::from_utf8(&message.payload).is_ok_and(|job| missing.remove(job)) && missing.is_empty()
     });
-    let (said, came) = tokio::join!(publishing, taking);
+    let (publish_result, received) = tokio::join!(publishing, receiving);
     let missing = missing.into_inner().len();
-    let round = Round {
-        wanted: Wanted::Shared,
-        topic: format!("{missing} of {JOBS} jobs in round {number} of {topic}"),
-        here,
-        there,
-        published,
-        ended: scene.recorder.now(),
-        arrived: came == Ok(Some(())),
-        broke: came.is_err() || said.is_err(),
+    let round = DeliveryRound {
+        expectation: DeliveryExpectation::SharedSubscription,
+        topic: format!("{missing} of {JOBS_PER_ROUND} jobs in round {number} of {topic}"),
+        subscriber_node,
+        publisher_node,
+        published_at,
+        ended_at: context.recorder.now(),
+        arrived: received == Ok(Some(())),
+        interrupted: received.is_err() || publish_result.is_err(),
     };
-    scene.recorder.add(|history| history.rounds.push(round));
-    said?;
-    came?;
-    publisher.leave().await;
-    member.leave().await;
+    context.recorder.update(|history| history.rounds.push(round));
+    publish_result?;
+    received?;
+    publisher.disconnect().await;
+    member.disconnect().await;
     Ok(())
 }
 
 /// A member whose connection is there, and who acknowledges nothing.
-async fn stuck(scene: &Scene, worker: usize, node: usize, filter: &str) -> Result<Link, Lost> {
-    let client = Connect { receive_maximum: TAKES, ..clean(format!("stuck-{worker}"), Version::V5) };
-    let (mut link, _) = Link::open(Link::dial(scene.ports[node]).await?.0, &client).await?;
-    wire::subscribe(link.output(), Version::V5, 1, filter, 1);
+async fn connect_stuck_member(context: &LoadContext, worker: usize, node: usize, filter: &str) -> Result<MqttConnection, ConnectionError> {
+    let client = ConnectPacket { receive_maximum: STUCK_RECEIVE_MAXIMUM, ..clean_connect(format!("stuck-{worker}"), MqttVersion::V5) };
+    let (mut link, _) = MqttConnection::open(MqttConnection::dial(context.mqtt_ports[node]).await?.0, &client).await?;
+    wire::subscribe(link.output(), MqttVersion::V5, 1, filter, 1);
     link.flush().await?;
     match link.receive().await? {
-        Packet::SubAck { codes } if codes == [1] => Ok(link),
-        other => Err(Lost::Gone(format!("{other:?} instead of the SUBACK"))),
+        InboundPacket::SubAck { codes } if codes == [1] => Ok(link),
+        other => Err(ConnectionError::Closed(format!("{other:?} instead of the SUBACK"))),
     }
 }

@@ -5,74 +5,74 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::history::{At, Lifetime};
-use crate::load::visit::{Visit, clean};
-use crate::load::{DELIVERY, Scene};
-use crate::mqtt::link::Lost;
-use crate::mqtt::wire::{Connect, Version};
+use crate::history::{RunTime, ExpiryProbe};
+use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::load::{DELIVERY_TIMEOUT, LoadContext};
+use crate::mqtt::link::ConnectionError;
+use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 
 /// Seconds that a session lives, or a message.
-const LIVES: std::ops::Range<u32> = 3..7;
+const TTL_SECS: std::ops::Range<u32> = 3..7;
 /// Seconds of a session whose message is what matters.
-const LONGER: u32 = 600;
+const LONG_SESSION_EXPIRY_SECS: u32 = 600;
 /// A message that ends, and the one behind it, which does not: when that one comes, the other one is there or gone.
-const MESSAGES: [&str; 2] = ["ends soon", "does not end"];
+const PROBE_PAYLOADS: [&str; 2] = ["ends soon", "does not end"];
 
-pub async fn work(scene: Scene, worker: usize, mut rng: SmallRng) {
+pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     let mut number = 0u64;
-    while scene.working() {
+    while context.is_running() {
         number += 1;
-        let sleeper = Sleeper { scene: &scene, worker, client_id: format!("sleeper-{worker}.{number}") };
-        let lives = rng.random_range(LIVES);
-        let slept = if rng.random_bool(0.5) {
-            sleeper.session(lives, &mut rng).await
+        let prober = ExpiryProber { context: &context, worker, client_id: format!("sleeper-{worker}.{number}") };
+        let ttl_secs = rng.random_range(TTL_SECS);
+        let result = if rng.random_bool(0.5) {
+            prober.probe_session_expiry(ttl_secs, &mut rng).await
         } else {
-            sleeper.message(lives, &mut rng).await
+            prober.probe_message_expiry(ttl_secs, &mut rng).await
         };
-        if slept.is_err() {
-            scene.pause(&mut rng, 50..250).await;
+        if result.is_err() {
+            context.sleep_random(&mut rng, 50..250).await;
         }
     }
 }
 
-struct Sleeper<'a> {
-    scene: &'a Scene,
+struct ExpiryProber<'a> {
+    context: &'a LoadContext,
     worker: usize,
     client_id: String,
 }
 
-impl Sleeper<'_> {
-    async fn session(&self, lives: u32, rng: &mut SmallRng) -> Result<(), Lost> {
-        let visit = self.subscribe(lives, rng).await?;
-        let (left, closed) = if rng.random_bool(0.5) {
-            (visit.leave().await, self.scene.recorder.now())
+impl ExpiryProber<'_> {
+    async fn probe_session_expiry(&self, ttl_secs: u32, rng: &mut SmallRng) -> Result<(), ConnectionError> {
+        let connection = self.subscribe(ttl_secs, rng).await?;
+        let (left_at, closed_at) = if rng.random_bool(0.5) {
+            (connection.disconnect().await, self.context.recorder.now())
         } else {
-            let left = visit.vanish();
-            (left, left)
+            let left_at = connection.abort();
+            (left_at, left_at)
         };
-        self.sleep(lives, rng).await;
-        let (asked, visit) = self.wake(rng).await?;
-        self.note("the session", lives, (left, closed), (asked, visit.granted()), visit.resumed);
-        visit.leave().await;
+        self.stay_offline(ttl_secs, rng).await;
+        let (requested_at, connection) = self.resume_session(rng).await?;
+        self.record_probe("the session", ttl_secs, (left_at, closed_at), (requested_at, connection.granted_at()), connection.session_present);
+        connection.disconnect().await;
         Ok(())
     }
 
-    async fn message(&self, lives: u32, rng: &mut SmallRng) -> Result<(), Lost> {
-        self.subscribe(LONGER, rng).await?.leave().await;
-        let caller = clean(format!("caller-{}", self.worker), Version::V5);
-        let mut caller = Visit::open(self.scene, self.scene.any_node(rng), &caller).await?;
-        let sent = self.scene.recorder.now();
-        caller.publish_for(lives, &self.topic(), MESSAGES[0]).await?;
-        let began = (sent, self.scene.recorder.now());
-        caller.publish(&self.topic(), MESSAGES[1], false).await?;
-        caller.leave().await;
-        self.sleep(lives, rng).await;
-        let (asked, mut visit) = self.wake(rng).await?;
-        let first = visit.find(DELIVERY, |message| Some(message.payload == MESSAGES[0].as_bytes())).await?;
+    async fn probe_message_expiry(&self, ttl_secs: u32, rng: &mut SmallRng) -> Result<(), ConnectionError> {
+        self.subscribe(LONG_SESSION_EXPIRY_SECS, rng).await?.disconnect().await;
+        let publisher = clean_connect(format!("caller-{}", self.worker), MqttVersion::V5);
+        let mut publisher = RecordedConnection::open(self.context, self.context.random_node(rng), &publisher).await?;
+        let sent_at = self.context.recorder.now();
+        publisher.publish_with_expiry(ttl_secs, &self.topic(), PROBE_PAYLOADS[0]).await?;
+        let started_between = (sent_at, self.context.recorder.now());
+        publisher.publish(&self.topic(), PROBE_PAYLOADS[1], false).await?;
+        publisher.disconnect().await;
+        self.stay_offline(ttl_secs, rng).await;
+        let (requested_at, mut connection) = self.resume_session(rng).await?;
+        let first = connection.find_message(DELIVERY_TIMEOUT, |message| Some(message.payload == PROBE_PAYLOADS[0].as_bytes())).await?;
         if let Some(present) = first {
-            self.note("the message", lives, began, (asked, self.scene.recorder.now()), present);
+            self.record_probe("the message", ttl_secs, started_between, (requested_at, self.context.recorder.now()), present);
         }
-        visit.leave().await;
+        connection.disconnect().await;
         Ok(())
     }
 
@@ -80,30 +80,30 @@ impl Sleeper<'_> {
         format!("sleepers/{}", self.client_id)
     }
 
-    async fn subscribe(&self, expiry: u32, rng: &mut SmallRng) -> Result<Visit, Lost> {
-        let connect = Connect { expiry, ..clean(self.client_id.clone(), Version::V5) };
-        let mut visit = Visit::open(self.scene, self.scene.any_node(rng), &connect).await?;
-        visit.subscribe(&self.topic(), 1).await?;
-        Ok(visit)
+    async fn subscribe(&self, session_expiry_secs: u32, rng: &mut SmallRng) -> Result<RecordedConnection, ConnectionError> {
+        let connect = ConnectPacket { session_expiry_secs, ..clean_connect(self.client_id.clone(), MqttVersion::V5) };
+        let mut connection = RecordedConnection::open(self.context, self.context.random_node(rng), &connect).await?;
+        connection.subscribe(&self.topic(), 1).await?;
+        Ok(connection)
     }
 
-    async fn sleep(&self, lives: u32, rng: &mut SmallRng) {
-        let lives = u64::from(lives) * 1_000;
-        let away = if rng.random_bool(0.6) { 100..lives - 1_000 } else { lives + 2_500..lives + 5_000 };
-        self.scene.pause(rng, away).await;
+    async fn stay_offline(&self, ttl_secs: u32, rng: &mut SmallRng) {
+        let ttl_secs = u64::from(ttl_secs) * 1_000;
+        let offline_ms = if rng.random_bool(0.6) { 100..ttl_secs - 1_000 } else { ttl_secs + 2_500..ttl_secs + 5_000 };
+        self.context.sleep_random(rng, offline_ms).await;
     }
 
     /// Takes the session up again, for the last time.
-    async fn wake(&self, rng: &mut SmallRng) -> Result<(At, Visit), Lost> {
-        let connect = Connect { clean: false, ..clean(self.client_id.clone(), Version::V5) };
-        let asked = self.scene.recorder.now();
-        Ok((asked, Visit::open(self.scene, self.scene.any_node(rng), &connect).await?))
+    async fn resume_session(&self, rng: &mut SmallRng) -> Result<(RunTime, RecordedConnection), ConnectionError> {
+        let connect = ConnectPacket { clean_start: false, ..clean_connect(self.client_id.clone(), MqttVersion::V5) };
+        let requested_at = self.context.recorder.now();
+        Ok((requested_at, RecordedConnection::open(self.context, self.context.random_node(rng), &connect).await?))
     }
 
-    fn note(&self, what: &str, lives: u32, began: (At, At), (asked, answered): (At, At), present: bool) {
-        let what = format!("{what} of {}", self.client_id);
-        let lives = Duration::from_secs(lives.into());
-        let lifetime = Lifetime { what, lives, began, asked, answered, present };
-        self.scene.recorder.add(|history| history.lifetimes.push(lifetime));
+    fn record_probe(&self, description: &str, ttl_secs: u32, started_between: (RunTime, RunTime), (requested_at, responded_at): (RunTime, RunTime), present: bool) {
+        let description = format!("{description} of {}", self.client_id);
+        let ttl_secs = Duration::from_secs(ttl_secs.into());
+        let probe = ExpiryProbe { description, ttl: ttl_secs, started_between, requested_at, responded_at, present };
+        self.context.recorder.update(|history| history.expiry_probes.push(probe));
     }
 }

@@ -7,39 +7,39 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
 
-use crate::load::Scene;
-use crate::load::visit::{Visit, clean};
-use crate::mqtt::wire::Version;
+use crate::load::LoadContext;
+use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::mqtt::wire::MqttVersion;
 
 /// How long an older connection is watched: longer than a fence and a fault.
-const WATCHED: Duration = Duration::from_secs(60);
+const SUPERSEDED_WATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub async fn work(scene: Scene, id: usize, mut rng: SmallRng) {
-    let mut older = JoinSet::new();
-    let mut current: Option<Visit> = None;
-    while scene.working() {
-        let node = scene.any_node(&mut rng);
-        let version = if rng.random_bool(0.7) { Version::V5 } else { Version::V311 };
-        let Ok(mut newer) = Visit::open(&scene, node, &clean(format!("taken-{id}"), version)).await else {
-            scene.pause(&mut rng, 50..250).await;
+pub async fn run(context: LoadContext, id: usize, mut rng: SmallRng) {
+    let mut superseded_tasks = JoinSet::new();
+    let mut current: Option<RecordedConnection> = None;
+    while context.is_running() {
+        let node = context.random_node(&mut rng);
+        let version = if rng.random_bool(0.7) { MqttVersion::V5 } else { MqttVersion::V311 };
+        let Ok(mut newer) = RecordedConnection::open(&context, node, &clean_connect(format!("taken-{id}"), version)).await else {
+            context.sleep_random(&mut rng, 50..250).await;
             continue;
         };
         if let Some(old) = current.take() {
-            older.spawn(old.superseded(newer.granted(), WATCHED));
+            superseded_tasks.spawn(old.watch_after_takeover(newer.granted_at(), SUPERSEDED_WATCH_TIMEOUT));
         }
         let filter = format!("taken/{id}");
-        let stays = Duration::from_millis(rng.random_range(20..600));
-        let alive = newer.subscribe(&filter, 1).await.is_ok() && newer.stay(stays).await.is_ok();
+        let lifetime = Duration::from_millis(rng.random_range(20..600));
+        let alive = newer.subscribe(&filter, 1).await.is_ok() && newer.stay(lifetime).await.is_ok();
         match rng.random_range(0..10) {
             _ if !alive => {}
-            0 => drop(newer.vanish()),
-            1 => drop(newer.leave().await),
+            0 => drop(newer.abort()),
+            1 => drop(newer.disconnect().await),
             _ => current = Some(newer),
         }
-        while older.try_join_next().is_some() {}
+        while superseded_tasks.try_join_next().is_some() {}
     }
     if let Some(last) = current {
-        last.leave().await;
+        last.disconnect().await;
     }
-    older.join_all().await;
+    superseded_tasks.join_all().await;
 }

@@ -5,98 +5,98 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use crate::history::{At, Leaving, Resumption, Will};
-use crate::load::Scene;
-use crate::load::visit::{Visit, clean};
-use crate::mqtt::wire::{self, Connect, Version};
+use crate::history::{RunTime, WillDisposition, SessionResumption, WillRecord};
+use crate::load::LoadContext;
+use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::mqtt::wire::{self, ConnectPacket, MqttVersion};
 
 /// Seconds that a session outlives its connection where the will has a delay, which is shorter.
-const EXPIRY: u32 = 30;
+const SESSION_EXPIRY_SECS: u32 = 30;
 /// Seconds; the broker counts from when it noticed the end.
-pub const LONGEST_DELAY: u32 = 3;
+pub const MAX_WILL_DELAY_SECS: u32 = 3;
 
-pub async fn work(scene: Scene, worker: usize, mut rng: SmallRng) {
+pub async fn run(context: LoadContext, worker: usize, mut rng: SmallRng) {
     let mut number = 0u64;
-    while scene.working() {
+    while context.is_running() {
         number += 1;
-        let delay = if rng.random_bool(0.5) { 0 } else { rng.random_range(1..=LONGEST_DELAY) };
-        let one = One { scene: &scene, token: format!("{worker}.{number}"), delay };
-        one.live(&mut rng).await;
-        scene.pause(&mut rng, 20..300).await;
+        let delay_secs = if rng.random_bool(0.5) { 0 } else { rng.random_range(1..=MAX_WILL_DELAY_SECS) };
+        let client = WillClient { context: &context, token: format!("{worker}.{number}"), delay_secs };
+        client.run(&mut rng).await;
+        context.sleep_random(&mut rng, 20..300).await;
     }
 }
 
 /// One client, which has one will.
-struct One<'a> {
-    scene: &'a Scene,
+struct WillClient<'a> {
+    context: &'a LoadContext,
     token: String,
-    delay: u32,
+    delay_secs: u32,
 }
 
-impl One<'_> {
-    fn connect(&self) -> Connect {
-        let expiry = if self.delay > 0 { EXPIRY } else { 0 };
-        Connect { expiry, ..clean(format!("mortal-{}", self.token), Version::V5) }
+impl WillClient<'_> {
+    fn connect_packet(&self) -> ConnectPacket {
+        let session_expiry_secs = if self.delay_secs > 0 { SESSION_EXPIRY_SECS } else { 0 };
+        ConnectPacket { session_expiry_secs, ..clean_connect(format!("mortal-{}", self.token), MqttVersion::V5) }
     }
 
-    async fn live(&self, rng: &mut SmallRng) {
+    async fn run(&self, rng: &mut SmallRng) {
         let payload = self.token.as_bytes().to_vec();
         let topic = format!("wills/{}", self.token);
-        let will = wire::Will { qos: 2, retain: false, topic, payload, delay: self.delay };
-        let connect = Connect { will: Some(will), ..self.connect() };
-        let mut visit = match Visit::open(self.scene, self.scene.any_node(rng), &connect).await {
-            Ok(visit) => visit,
-            Err(_) => return self.record(String::new(), Leaving::Unknown, self.scene.recorder.now()),
+        let will = wire::WillMessage { qos: 2, retain: false, topic, payload, delay_secs: self.delay_secs };
+        let connect = ConnectPacket { will: Some(will), ..self.connect_packet() };
+        let mut connection = match RecordedConnection::open(self.context, self.context.random_node(rng), &connect).await {
+            Ok(connection) => connection,
+            Err(_) => return self.record(String::new(), WillDisposition::Unknown, self.context.recorder.now()),
         };
-        let peer = visit.peer().to_owned();
-        if visit.stay(Duration::from_millis(rng.random_range(10..1_500))).await.is_err() {
-            let ended = visit.ended();
-            return self.record(peer, Leaving::Ungraceful, ended);
+        let peer = connection.peer().to_owned();
+        if connection.stay(Duration::from_millis(rng.random_range(10..1_500))).await.is_err() {
+            let ended_at = connection.ended_at();
+            return self.record(peer, WillDisposition::Ungraceful, ended_at);
         }
-        let (leaving, ended) = match rng.random_range(0..5) {
-            0 => (Leaving::TakenBack, visit.leave().await),
-            1 => (Leaving::Ungraceful, visit.leave_with_will().await),
-            2 if self.delay > 1 => self.come_back(visit, rng).await,
-            3 => self.be_replaced(visit, rng).await,
-            _ => (Leaving::Ungraceful, visit.vanish()),
+        let (disposition, ended_at) = match rng.random_range(0..5) {
+            0 => (WillDisposition::Withdrawn, connection.disconnect().await),
+            1 => (WillDisposition::Ungraceful, connection.disconnect_with_will().await),
+            2 if self.delay_secs > 1 => self.resume_within_delay(connection, rng).await,
+            3 => self.take_over(connection, rng).await,
+            _ => (WillDisposition::Ungraceful, connection.abort()),
         };
-        self.record(peer, leaving, ended);
+        self.record(peer, disposition, ended_at);
     }
 
     /// Takes the session up again before the delay has run out.
-    async fn come_back(&self, visit: Visit, rng: &mut SmallRng) -> (Leaving, At) {
-        let ended = visit.vanish();
+    async fn resume_within_delay(&self, connection: RecordedConnection, rng: &mut SmallRng) -> (WillDisposition, RunTime) {
+        let ended_at = connection.abort();
         tokio::time::sleep(Duration::from_millis(rng.random_range(10..400))).await;
-        let node = self.scene.any_node(rng);
-        let again = Visit::open(self.scene, node, &Connect { clean: false, ..self.connect() }).await;
-        let Ok(again) = again else { return (Leaving::Unknown, ended) };
-        let soon = again.granted() - ended < Duration::from_secs(self.delay.into()) * 6 / 10;
-        if soon {
-            let client_id = self.connect().client_id;
-            let present = again.resumed;
-            let resumption = Resumption { client_id, from: ended, to: again.granted(), present };
-            self.scene.recorder.add(|history| history.resumptions.push(resumption));
+        let node = self.context.random_node(rng);
+        let resumed = RecordedConnection::open(self.context, node, &ConnectPacket { clean_start: false, ..self.connect_packet() }).await;
+        let Ok(resumed) = resumed else { return (WillDisposition::Unknown, ended_at) };
+        let within_delay = resumed.granted_at() - ended_at < Duration::from_secs(self.delay_secs.into()) * 6 / 10;
+        if within_delay {
+            let client_id = self.connect_packet().client_id;
+            let session_present = resumed.session_present;
+            let resumption = SessionResumption { client_id, disconnected_at: ended_at, resumed_at: resumed.granted_at(), session_present };
+            self.context.recorder.update(|history| history.resumptions.push(resumption));
         }
-        again.leave().await;
-        (if soon { Leaving::Resumed } else { Leaving::Unknown }, ended)
+        resumed.disconnect().await;
+        (if within_delay { WillDisposition::Resumed } else { WillDisposition::Unknown }, ended_at)
     }
 
     /// A new connection ends the session of the older one, and so its wait for the delay.
-    async fn be_replaced(&self, visit: Visit, rng: &mut SmallRng) -> (Leaving, At) {
-        let node = self.scene.any_node(rng);
-        let opened = Visit::open(self.scene, node, &Connect { expiry: 0, ..self.connect() }).await;
+    async fn take_over(&self, connection: RecordedConnection, rng: &mut SmallRng) -> (WillDisposition, RunTime) {
+        let node = self.context.random_node(rng);
+        let opened = RecordedConnection::open(self.context, node, &ConnectPacket { session_expiry_secs: 0, ..self.connect_packet() }).await;
         if let Ok(newer) = opened {
-            let granted = newer.granted();
-            visit.superseded(granted, Duration::from_secs(60)).await;
-            newer.leave().await;
-            return (Leaving::Ungraceful, granted);
+            let granted_at = newer.granted_at();
+            connection.watch_after_takeover(granted_at, Duration::from_secs(60)).await;
+            newer.disconnect().await;
+            return (WillDisposition::Ungraceful, granted_at);
         }
-        (Leaving::Ungraceful, visit.vanish())
+        (WillDisposition::Ungraceful, connection.abort())
     }
 
-    fn record(&self, peer: String, leaving: Leaving, ended: At) {
+    fn record(&self, peer: String, disposition: WillDisposition, ended_at: RunTime) {
         let token = self.token.clone();
-        let client_id = self.connect().client_id;
-        self.scene.recorder.add(|history| history.wills.push(Will { token, client_id, peer, leaving, ended }));
+        let client_id = self.connect_packet().client_id;
+        self.context.recorder.update(|history| history.wills.push(WillRecord { token, client_id, peer, disposition, ended_at }));
     }
 }

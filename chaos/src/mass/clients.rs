@@ -13,24 +13,24 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::load::visit::clean;
-use crate::mqtt::link::{Link, Lost};
-use crate::mqtt::wire::{Connect, Version};
+use crate::load::recorded::clean_connect;
+use crate::mqtt::link::{MqttConnection, ConnectionError};
+use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 use crate::sockets;
 
 /// Connects that a process has under way.
-const AT_ONCE: usize = 64;
+const MAX_CONCURRENT_CONNECTS: usize = 64;
 /// Seconds: nobody pings.
-const KEEP_ALIVE: u16 = 3_600;
+const KEEP_ALIVE_SECS: u16 = 3_600;
 /// Until all are connected.
-const CONNECTED: Duration = Duration::from_secs(180);
-const OTHER_FILES: u64 = 100;
+const CONNECT_ALL_TIMEOUT: Duration = Duration::from_secs(180);
+const EXTRA_OPEN_FILES: u64 = 100;
 /// A connect that failed is tried again, so often.
-const ATTEMPTS: usize = 5;
-const READY: &str = "ready";
+const MAX_CONNECT_ATTEMPTS: usize = 5;
+const READY_LINE: &str = "ready";
 
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub struct MassClientsArgs {
     /// Where they connect to.
     #[arg(long)]
     port: u16,
@@ -48,59 +48,59 @@ pub struct Arguments {
 ///
 /// # Errors
 /// One could not connect.
-pub async fn run(arguments: &Arguments) -> Result<(), String> {
-    sockets::make_room(u64::from(arguments.count) + OTHER_FILES)?;
-    let turns = Arc::new(Semaphore::new(AT_ONCE));
+pub async fn run(arguments: &MassClientsArgs) -> Result<(), String> {
+    sockets::raise_open_file_limit(u64::from(arguments.count) + EXTRA_OPEN_FILES)?;
+    let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_CONNECTS));
     let mut connecting = JoinSet::new();
     for number in 0..arguments.count {
-        let turns = Arc::clone(&turns);
+        let permits = Arc::clone(&permits);
         let source = arguments.source;
         let port = arguments.port;
-        let connect = Connect { keep_alive: KEEP_ALIVE, ..clean(format!("{}{number}", arguments.prefix), Version::V5) };
+        let connect = ConnectPacket { keep_alive_secs: KEEP_ALIVE_SECS, ..clean_connect(format!("{}{number}", arguments.prefix), MqttVersion::V5) };
         connecting.spawn(async move {
-            let _turn = turns.acquire().await;
-            let mut last = Lost::Gone("never tried".into());
-            for _ in 0..ATTEMPTS {
+            let _permit = permits.acquire().await;
+            let mut last_error = ConnectionError::Closed("never tried".into());
+            for _ in 0..MAX_CONNECT_ATTEMPTS {
                 match open(source, port, &connect).await {
                     Ok(link) => return Ok(link),
-                    Err(lost) => last = lost,
+                    Err(error) => last_error = error,
                 }
             }
-            Err(format!("{}: {last:?}", connect.client_id))
+            Err(format!("{}: {last_error:?}", connect.client_id))
         });
     }
     let mut links = Vec::new();
     while let Some(link) = connecting.join_next().await {
         links.push(link.map_err(|error| error.to_string())??);
     }
-    println!("{READY}");
+    println!("{READY_LINE}");
     // Whoever started it holds the other end: if that one dies, this ends too.
     let _ = tokio::task::spawn_blocking(|| std::io::stdin().read(&mut [0])).await;
     drop(links);
     Ok(())
 }
 
-async fn open(source: Ipv4Addr, port: u16, connect: &Connect) -> Result<Link, Lost> {
-    let stream = sockets::from(source)?.connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await?;
+async fn open(source: Ipv4Addr, port: u16, connect: &ConnectPacket) -> Result<MqttConnection, ConnectionError> {
+    let stream = sockets::bind_to(source)?.connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await?;
     stream.set_nodelay(true)?;
-    Ok(Link::open(stream, connect).await?.0)
+    Ok(MqttConnection::open(stream, connect).await?.0)
 }
 
 /// The processes, as their parent has them.
-pub struct Clients {
+pub struct ClientProcesses {
     processes: Vec<Child>,
 }
 
-impl Clients {
+impl ClientProcesses {
     /// # Errors
     /// Not all of them could connect.
     pub async fn start(port: u16, count: u32, processes: u8, prefix: &str) -> Result<Self, String> {
         let program = std::env::current_exe().map_err(|error| error.to_string())?;
         let mut clients = Self { processes: Vec::new() };
-        let each = count / u32::from(processes);
-        let rest = count % u32::from(processes);
+        let per_process = count / u32::from(processes);
+        let remainder = count % u32::from(processes);
         for number in 0..processes {
-            let count = each + u32::from(u32::from(number) < rest);
+            let count = per_process + u32::from(u32::from(number) < remainder);
             let mut command = Command::new(&program);
             command
                 .arg("mass-clients")
@@ -113,11 +113,11 @@ impl Clients {
         }
         for process in &mut clients.processes {
             let output = process.stdout.take().ok_or("a process without an output")?;
-            let line = timeout(CONNECTED, BufReader::new(output).lines().next_line()).await;
+            let line = timeout(CONNECT_ALL_TIMEOUT, BufReader::new(output).lines().next_line()).await;
             match line {
-                Ok(Ok(Some(line))) if line == READY => {}
+                Ok(Ok(Some(line))) if line == READY_LINE => {}
                 Ok(Ok(_) | Err(_)) => return Err("a process of clients has failed".into()),
-                Err(_) => return Err(format!("not all clients are connected within {CONNECTED:?}")),
+                Err(_) => return Err(format!("not all clients are connected within {CONNECT_ALL_TIMEOUT:?}")),
             }
         }
         Ok(clients)

@@ -5,61 +5,61 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::load::visit::clean;
-use crate::mqtt::link::{Link, Lost};
-use crate::mqtt::wire::{self, Version};
+use crate::load::recorded::clean_connect;
+use crate::mqtt::link::{MqttConnection, ConnectionError};
+use crate::mqtt::wire::{self, MqttVersion};
 
 /// Between two connects: one after the other, as close as leaves the machine to the cluster.
-const PAUSE: Duration = Duration::from_millis(5);
+const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 
-pub struct Probes {
-    over: watch::Sender<bool>,
-    probing: JoinSet<(usize, Took)>,
+pub struct ConnectProbes {
+    stop: watch::Sender<bool>,
+    probing: JoinSet<(usize, ConnectLatencies)>,
 }
 
 /// How long each connect took, if it was granted.
-pub type Took = Vec<Option<Duration>>;
+pub type ConnectLatencies = Vec<Option<Duration>>;
 
-impl Probes {
+impl ConnectProbes {
     /// One at each of these nodes.
     pub fn start(nodes: impl Iterator<Item = (usize, u16)>) -> Self {
-        let over = watch::channel(false).0;
+        let stop = watch::channel(false).0;
         let mut probing = JoinSet::new();
         for (node, port) in nodes {
-            probing.spawn(probe(node, port, over.subscribe()));
+            probing.spawn(probe(node, port, stop.subscribe()));
         }
-        Self { over, probing }
+        Self { stop, probing }
     }
 
-    pub async fn finish(mut self) -> Result<Vec<(usize, Took)>, String> {
-        self.over.send_replace(true);
+    pub async fn finish(mut self) -> Result<Vec<(usize, ConnectLatencies)>, String> {
+        self.stop.send_replace(true);
         let mut all = Vec::new();
-        while let Some(took) = self.probing.join_next().await {
-            all.push(took.map_err(|error| error.to_string())?);
+        while let Some(latencies) = self.probing.join_next().await {
+            all.push(latencies.map_err(|error| error.to_string())?);
         }
         all.sort_by_key(|(node, _)| *node);
         Ok(all)
     }
 }
 
-async fn probe(node: usize, port: u16, over: watch::Receiver<bool>) -> (usize, Took) {
-    let mut took = Vec::new();
-    while !*over.borrow() {
-        let asked = Instant::now();
+async fn probe(node: usize, port: u16, stop: watch::Receiver<bool>) -> (usize, ConnectLatencies) {
+    let mut latencies = Vec::new();
+    while !*stop.borrow() {
+        let started = Instant::now();
         let link = connect(node, port).await;
-        took.push(link.is_ok().then(|| asked.elapsed()));
+        latencies.push(link.is_ok().then(|| started.elapsed()));
         if let Ok(mut link) = link {
             wire::disconnect(link.output());
             // Closing before the broker has could overtake the DISCONNECT.
             let _ = link.flush().await;
             while link.receive().await.is_ok() {}
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
     }
-    (node, took)
+    (node, latencies)
 }
 
-async fn connect(node: usize, port: u16) -> Result<Link, Lost> {
-    let (stream, _) = Link::dial(port).await?;
-    Ok(Link::open(stream, &clean(format!("probe-{node}"), Version::V5)).await?.0)
+async fn connect(node: usize, port: u16) -> Result<MqttConnection, ConnectionError> {
+    let (stream, _) = MqttConnection::dial(port).await?;
+    Ok(MqttConnection::open(stream, &clean_connect(format!("probe-{node}"), MqttVersion::V5)).await?.0)
 }

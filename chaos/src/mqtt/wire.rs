@@ -2,29 +2,29 @@
 //! its session state to itself, and here that state is what is checked.
 
 /// The session of a 5.0 client never expires.
-pub const NEVER: u32 = u32::MAX;
+pub const NEVER_EXPIRES: u32 = u32::MAX;
 /// Refused, wherever a reason code is [MQTT-4.13]: from here on a code is a failure.
-pub const FAILURE: u8 = 0x80;
+pub const MIN_FAILURE_CODE: u8 = 0x80;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Version {
+pub enum MqttVersion {
     V311,
     V5,
 }
 
 /// What a client asks for when it connects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Connect {
-    pub version: Version,
+pub struct ConnectPacket {
+    pub version: MqttVersion,
     pub client_id: String,
     /// Clean Start; in 3.1.1 Clean Session.
-    pub clean: bool,
+    pub clean_start: bool,
     /// Seconds that the session outlives the connection, if the client speaks 5.0.
-    pub expiry: u32,
-    pub keep_alive: u16,
+    pub session_expiry_secs: u32,
+    pub keep_alive_secs: u16,
     /// How many QoS 1 and 2 messages the broker may have in flight, if the client speaks 5.0.
     pub receive_maximum: u16,
-    pub will: Option<Will>,
+    pub will: Option<WillMessage>,
     pub login: Option<Login>,
 }
 
@@ -35,17 +35,17 @@ pub struct Login {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Will {
+pub struct WillMessage {
     pub qos: u8,
     pub retain: bool,
     pub topic: String,
     pub payload: Vec<u8>,
     /// Seconds, if the client speaks 5.0.
-    pub delay: u32,
+    pub delay_secs: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConnAck {
+pub struct ConnAckPacket {
     pub session_present: bool,
     pub code: u8,
     /// How many QoS 1 and 2 messages the broker takes in flight.
@@ -53,7 +53,7 @@ pub struct ConnAck {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Publish {
+pub struct PublishPacket {
     pub qos: u8,
     pub duplicate: bool,
     pub retain: bool,
@@ -63,7 +63,7 @@ pub struct Publish {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ack {
+pub struct AckPacket {
     pub packet_id: u16,
     /// 0 for a 3.1.1 broker, whose acknowledgements cannot refuse.
     pub code: u8,
@@ -71,13 +71,13 @@ pub struct Ack {
 
 /// What a broker sends.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Packet {
-    ConnAck(ConnAck),
-    Publish(Publish),
-    PubAck(Ack),
-    PubRec(Ack),
-    PubRel(Ack),
-    PubComp(Ack),
+pub enum InboundPacket {
+    ConnAck(ConnAckPacket),
+    Publish(PublishPacket),
+    PubAck(AckPacket),
+    PubRec(AckPacket),
+    PubRel(AckPacket),
+    PubComp(AckPacket),
     SubAck {
         codes: Vec<u8>,
     },
@@ -85,125 +85,125 @@ pub enum Packet {
     /// With the server that the client is to use instead, if it is told one.
     Disconnect {
         code: u8,
-        elsewhere: Option<String>,
+        server_reference: Option<String>,
     },
 }
 
 /// PUBACK, PUBREC, PUBREL, PUBCOMP: a packet id and no more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reply {
-    Ack(u16),
-    Received(u16),
-    Release(u16),
-    Complete(u16),
+pub enum AckReply {
+    PubAck(u16),
+    PubRec(u16),
+    PubRel(u16),
+    PubComp(u16),
 }
 
-pub fn connect(output: &mut Vec<u8>, connect: &Connect) {
+pub fn connect(output: &mut Vec<u8>, connect: &ConnectPacket) {
     let mut body = Vec::with_capacity(64);
-    let five = connect.version == Version::V5;
-    string(&mut body, "MQTT");
-    body.push(if five { 5 } else { 4 });
-    let flags = |will: &Will| u8::from(will.retain) << 5 | will.qos << 3 | 1 << 2;
+    let is_v5 = connect.version == MqttVersion::V5;
+    write_string(&mut body, "MQTT");
+    body.push(if is_v5 { 5 } else { 4 });
+    let flags = |will: &WillMessage| u8::from(will.retain) << 5 | will.qos << 3 | 1 << 2;
     let will = connect.will.as_ref().map_or(0, flags);
     let login = if connect.login.is_some() { 1 << 7 | 1 << 6 } else { 0 };
-    body.push(u8::from(connect.clean) << 1 | will | login);
-    body.extend(connect.keep_alive.to_be_bytes());
-    if five {
+    body.push(u8::from(connect.clean_start) << 1 | will | login);
+    body.extend(connect.keep_alive_secs.to_be_bytes());
+    if is_v5 {
         body.extend([8, 0x11]);
-        body.extend(connect.expiry.to_be_bytes());
+        body.extend(connect.session_expiry_secs.to_be_bytes());
         body.push(0x21);
         body.extend(connect.receive_maximum.to_be_bytes());
     }
-    string(&mut body, &connect.client_id);
+    write_string(&mut body, &connect.client_id);
     if let Some(will) = &connect.will {
-        if five {
+        if is_v5 {
             body.extend([5, 0x18]);
-            body.extend(will.delay.to_be_bytes());
+            body.extend(will.delay_secs.to_be_bytes());
         }
-        string(&mut body, &will.topic);
+        write_string(&mut body, &will.topic);
         body.extend((will.payload.len() as u16).to_be_bytes());
         body.extend(&will.payload);
     }
     if let Some(login) = &connect.login {
-        string(&mut body, &login.username);
-        string(&mut body, &login.password);
+        write_string(&mut body, &login.username);
+        write_string(&mut body, &login.password);
     }
-    packet(output, 0x10, &body);
+    write_packet(output, 0x10, &body);
 }
 
-pub fn publish(output: &mut Vec<u8>, version: Version, message: &Publish) {
-    publish_with(output, message, if version == Version::V5 { &[0] } else { &[] });
+pub fn publish(output: &mut Vec<u8>, version: MqttVersion, message: &PublishPacket) {
+    write_publish(output, message, if version == MqttVersion::V5 { &[0] } else { &[] });
 }
 
 /// A message of a 5.0 client that nobody wants any more after so many seconds.
-pub fn publish_for(output: &mut Vec<u8>, seconds: u32, message: &Publish) {
+pub fn publish_with_expiry(output: &mut Vec<u8>, seconds: u32, message: &PublishPacket) {
     let [a, b, c, d] = seconds.to_be_bytes();
-    publish_with(output, message, &[5, 0x02, a, b, c, d]);
+    write_publish(output, message, &[5, 0x02, a, b, c, d]);
 }
 
-fn publish_with(output: &mut Vec<u8>, message: &Publish, properties: &[u8]) {
+fn write_publish(output: &mut Vec<u8>, message: &PublishPacket, properties: &[u8]) {
     let mut body = Vec::with_capacity(64);
-    string(&mut body, &message.topic);
+    write_string(&mut body, &message.topic);
     if message.qos > 0 {
         body.extend(message.packet_id.to_be_bytes());
     }
     body.extend(properties);
     body.extend(&message.payload);
-    packet(output, 0x30 | u8::from(message.duplicate) << 3 | message.qos << 1 | u8::from(message.retain), &body);
+    write_packet(output, 0x30 | u8::from(message.duplicate) << 3 | message.qos << 1 | u8::from(message.retain), &body);
 }
 
 /// A SUBSCRIBE to one filter. At QoS 2 every message comes at the QoS of its publish.
-pub fn subscribe(output: &mut Vec<u8>, version: Version, packet_id: u16, filter: &str, qos: u8) {
+pub fn subscribe(output: &mut Vec<u8>, version: MqttVersion, packet_id: u16, filter: &str, qos: u8) {
     subscribe_all(output, version, packet_id, &[filter], qos);
 }
 
-pub fn subscribe_all(output: &mut Vec<u8>, version: Version, packet_id: u16, filters: &[impl AsRef<str>], qos: u8) {
+pub fn subscribe_all(output: &mut Vec<u8>, version: MqttVersion, packet_id: u16, filters: &[impl AsRef<str>], qos: u8) {
     let mut body = Vec::with_capacity(64);
     body.extend(packet_id.to_be_bytes());
-    no_properties(&mut body, version);
+    write_empty_properties(&mut body, version);
     for filter in filters {
-        string(&mut body, filter.as_ref());
+        write_string(&mut body, filter.as_ref());
         body.push(qos);
     }
-    packet(output, 0x82, &body);
+    write_packet(output, 0x82, &body);
 }
 
-pub fn reply(output: &mut Vec<u8>, reply: Reply) {
-    let (first, packet_id) = match reply {
-        Reply::Ack(id) => (0x40, id),
-        Reply::Received(id) => (0x50, id),
-        Reply::Release(id) => (0x62, id),
-        Reply::Complete(id) => (0x70, id),
+pub fn reply(output: &mut Vec<u8>, reply: AckReply) {
+    let (first_byte, packet_id) = match reply {
+        AckReply::PubAck(id) => (0x40, id),
+        AckReply::PubRec(id) => (0x50, id),
+        AckReply::PubRel(id) => (0x62, id),
+        AckReply::PubComp(id) => (0x70, id),
     };
-    packet(output, first, &packet_id.to_be_bytes());
+    write_packet(output, first_byte, &packet_id.to_be_bytes());
 }
 
 pub fn ping(output: &mut Vec<u8>) {
-    packet(output, 0xC0, &[]);
+    write_packet(output, 0xC0, &[]);
 }
 
 pub fn disconnect(output: &mut Vec<u8>) {
-    packet(output, 0xE0, &[]);
+    write_packet(output, 0xE0, &[]);
 }
 
 /// The DISCONNECT of a 5.0 client that wants its will published (code 0x04).
 pub fn disconnect_with_will(output: &mut Vec<u8>) {
-    packet(output, 0xE0, &[4]);
+    write_packet(output, 0xE0, &[4]);
 }
 
 /// The DISCONNECT of a 5.0 client that changes how many seconds its session outlives the connection.
-pub fn disconnect_for(output: &mut Vec<u8>, expiry: u32) {
-    let [a, b, c, d] = expiry.to_be_bytes();
-    packet(output, 0xE0, &[0, 5, 0x11, a, b, c, d]);
+pub fn disconnect_with_expiry(output: &mut Vec<u8>, session_expiry_secs: u32) {
+    let [a, b, c, d] = session_expiry_secs.to_be_bytes();
+    write_packet(output, 0xE0, &[0, 5, 0x11, a, b, c, d]);
 }
 
-fn packet(output: &mut Vec<u8>, first: u8, body: &[u8]) {
-    output.push(first);
-    let mut left = body.len();
+fn write_packet(output: &mut Vec<u8>, first_byte: u8, body: &[u8]) {
+    output.push(first_byte);
+    let mut remaining = body.len();
     loop {
-        let more = left > 0x7F;
-        output.push((left & 0x7F) as u8 | if more { 0x80 } else { 0 });
-        left >>= 7;
+        let more = remaining > 0x7F;
+        output.push((remaining & 0x7F) as u8 | if more { 0x80 } else { 0 });
+        remaining >>= 7;
         if !more {
             break;
         }
@@ -211,13 +211,13 @@ fn packet(output: &mut Vec<u8>, first: u8, body: &[u8]) {
     output.extend(body);
 }
 
-fn string(output: &mut Vec<u8>, text: &str) {
+fn write_string(output: &mut Vec<u8>, text: &str) {
     output.extend((text.len() as u16).to_be_bytes());
     output.extend(text.as_bytes());
 }
 
-fn no_properties(output: &mut Vec<u8>, version: Version) {
-    if version == Version::V5 {
+fn write_empty_properties(output: &mut Vec<u8>, version: MqttVersion) {
+    if version == MqttVersion::V5 {
         output.push(0);
     }
 }
@@ -226,57 +226,57 @@ fn no_properties(output: &mut Vec<u8>, version: Version) {
 ///
 /// # Errors
 /// What is wrong with it. A broker must not send such bytes, so this is a finding.
-pub fn take(version: Version, input: &[u8]) -> Result<Option<(Packet, usize)>, String> {
-    let Some((&first, after)) = input.split_first() else { return Ok(None) };
-    let Some((length, used)) = variable(after)? else { return Ok(None) };
+pub fn decode(version: MqttVersion, input: &[u8]) -> Result<Option<(InboundPacket, usize)>, String> {
+    let Some((&first_byte, after)) = input.split_first() else { return Ok(None) };
+    let Some((length, used)) = decode_varint(after)? else { return Ok(None) };
     let Some(body) = after.get(used..used + length) else { return Ok(None) };
     let packet =
-        parse(version, first, &mut Reader(body)).map_err(|wrong| format!("{wrong} in {first:02x} {body:02x?}"))?;
+        parse_packet(version, first_byte, &mut BodyReader(body)).map_err(|error| format!("{error} in {first_byte:02x} {body:02x?}"))?;
     Ok(Some((packet, 1 + used + length)))
 }
 
 /// A variable byte integer and its length.
-fn variable(input: &[u8]) -> Result<Option<(usize, usize)>, String> {
+fn decode_varint(input: &[u8]) -> Result<Option<(usize, usize)>, String> {
     let mut value = 0;
-    for (place, byte) in input.iter().take(4).enumerate() {
-        value |= usize::from(byte & 0x7F) << (7 * place);
+    for (index, byte) in input.iter().take(4).enumerate() {
+        value |= usize::from(byte & 0x7F) << (7 * index);
         if byte & 0x80 == 0 {
-            return Ok(Some((value, place + 1)));
+            return Ok(Some((value, index + 1)));
         }
     }
     if input.len() < 4 { Ok(None) } else { Err("a variable byte integer of more than four bytes".into()) }
 }
 
-fn parse(version: Version, first: u8, body: &mut Reader<'_>) -> Result<Packet, String> {
-    match first {
-        0x20 => conn_ack(version, body).map(Packet::ConnAck),
-        0x30..=0x3F => publication(version, first, body).map(Packet::Publish),
-        0x40 => ack(version, body).map(Packet::PubAck),
-        0x50 => ack(version, body).map(Packet::PubRec),
-        0x62 => ack(version, body).map(Packet::PubRel),
-        0x70 => ack(version, body).map(Packet::PubComp),
+fn parse_packet(version: MqttVersion, first_byte: u8, body: &mut BodyReader<'_>) -> Result<InboundPacket, String> {
+    match first_byte {
+        0x20 => parse_connack(version, body).map(InboundPacket::ConnAck),
+        0x30..=0x3F => parse_publish(version, first_byte, body).map(InboundPacket::Publish),
+        0x40 => parse_ack(version, body).map(InboundPacket::PubAck),
+        0x50 => parse_ack(version, body).map(InboundPacket::PubRec),
+        0x62 => parse_ack(version, body).map(InboundPacket::PubRel),
+        0x70 => parse_ack(version, body).map(InboundPacket::PubComp),
         0x90 => {
             body.u16()?;
-            if version == Version::V5 {
+            if version == MqttVersion::V5 {
                 body.properties()?;
             }
-            Ok(Packet::SubAck { codes: body.0.to_vec() })
+            Ok(InboundPacket::SubAck { codes: body.0.to_vec() })
         }
-        0xD0 => Ok(Packet::PingResp),
-        0xE0 if version == Version::V5 => disconnected(body),
+        0xD0 => Ok(InboundPacket::PingResp),
+        0xE0 if version == MqttVersion::V5 => parse_disconnect(body),
         _ => Err("a packet that a broker does not send".into()),
     }
 }
 
-fn conn_ack(version: Version, body: &mut Reader<'_>) -> Result<ConnAck, String> {
+fn parse_connack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<ConnAckPacket, String> {
     let session_present = body.u8()? & 1 == 1;
     let code = body.u8()?;
-    let mut told = ConnAck { session_present, code, receive_maximum: u16::MAX };
-    if version == Version::V5 {
-        let mut properties = Reader(body.properties()?);
+    let mut connack = ConnAckPacket { session_present, code, receive_maximum: u16::MAX };
+    if version == MqttVersion::V5 {
+        let mut properties = BodyReader(body.properties()?);
         while !properties.0.is_empty() {
             match properties.u8()? {
-                0x21 => told.receive_maximum = properties.u16()?,
+                0x21 => connack.receive_maximum = properties.u16()?,
                 0x24 | 0x25 | 0x28 | 0x29 | 0x2A => drop(properties.u8()?),
                 0x13 | 0x22 => drop(properties.u16()?),
                 0x11 | 0x27 => drop(properties.bytes(4)?),
@@ -289,17 +289,17 @@ fn conn_ack(version: Version, body: &mut Reader<'_>) -> Result<ConnAck, String> 
             }
         }
     }
-    Ok(told)
+    Ok(connack)
 }
 
-fn disconnected(body: &mut Reader<'_>) -> Result<Packet, String> {
-    let code = body.code()?;
-    let mut elsewhere = None;
+fn parse_disconnect(body: &mut BodyReader<'_>) -> Result<InboundPacket, String> {
+    let code = body.reason_code()?;
+    let mut server_reference = None;
     // The length may be left out where there are no properties [MQTT-3.14.2.2.1].
-    let mut properties = Reader(if body.0.is_empty() { &[] } else { body.properties()? });
+    let mut properties = BodyReader(if body.0.is_empty() { &[] } else { body.properties()? });
     while !properties.0.is_empty() {
         match properties.u8()? {
-            0x1C => elsewhere = Some(String::from_utf8_lossy(properties.prefixed()?).into_owned()),
+            0x1C => server_reference = Some(String::from_utf8_lossy(properties.prefixed()?).into_owned()),
             0x1F => drop(properties.prefixed()?),
             0x26 => {
                 properties.prefixed()?;
@@ -308,11 +308,11 @@ fn disconnected(body: &mut Reader<'_>) -> Result<Packet, String> {
             other => return Err(format!("property {other:#04x}, which a broker's DISCONNECT does not have,")),
         }
     }
-    Ok(Packet::Disconnect { code, elsewhere })
+    Ok(InboundPacket::Disconnect { code, server_reference })
 }
 
-fn publication(version: Version, first: u8, body: &mut Reader<'_>) -> Result<Publish, String> {
-    let qos = first >> 1 & 3;
+fn parse_publish(version: MqttVersion, first_byte: u8, body: &mut BodyReader<'_>) -> Result<PublishPacket, String> {
+    let qos = first_byte >> 1 & 3;
     let topic = std::str::from_utf8(body.prefixed()?).map_err(|error| error.to_string())?.to_owned();
     let packet_id = match qos {
         0 => 0,
@@ -322,27 +322,27 @@ fn publication(version: Version, first: u8, body: &mut Reader<'_>) -> Result<Pub
     if qos > 0 && packet_id == 0 {
         return Err("packet id 0".into());
     }
-    if version == Version::V5 {
+    if version == MqttVersion::V5 {
         body.properties()?;
     }
-    let duplicate = first & 8 != 0;
-    let retain = first & 1 != 0;
-    Ok(Publish { qos, duplicate, retain, packet_id, topic, payload: body.0.to_vec() })
+    let duplicate = first_byte & 8 != 0;
+    let retain = first_byte & 1 != 0;
+    Ok(PublishPacket { qos, duplicate, retain, packet_id, topic, payload: body.0.to_vec() })
 }
 
-fn ack(version: Version, body: &mut Reader<'_>) -> Result<Ack, String> {
+fn parse_ack(version: MqttVersion, body: &mut BodyReader<'_>) -> Result<AckPacket, String> {
     let packet_id = body.u16()?;
-    let code = if version == Version::V5 { body.code()? } else { 0 };
-    Ok(Ack { packet_id, code })
+    let code = if version == MqttVersion::V5 { body.reason_code()? } else { 0 };
+    Ok(AckPacket { packet_id, code })
 }
 
 /// What is left of a packet's body.
-struct Reader<'a>(&'a [u8]);
+struct BodyReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> BodyReader<'a> {
     fn bytes(&mut self, count: usize) -> Result<&'a [u8], String> {
-        let (taken, left) = self.0.split_at_checked(count).ok_or("an end too early")?;
-        self.0 = left;
+        let (taken, remaining) = self.0.split_at_checked(count).ok_or("an end too early")?;
+        self.0 = remaining;
         Ok(taken)
     }
 
@@ -361,13 +361,13 @@ impl<'a> Reader<'a> {
     }
 
     fn properties(&mut self) -> Result<&'a [u8], String> {
-        let (length, used) = variable(self.0)?.ok_or("an end too early")?;
+        let (length, used) = decode_varint(self.0)?.ok_or("an end too early")?;
         self.bytes(used)?;
         self.bytes(length)
     }
 
     /// A reason code, which may be left out when it is success.
-    fn code(&mut self) -> Result<u8, String> {
+    fn reason_code(&mut self) -> Result<u8, String> {
         if self.0.is_empty() { Ok(0) } else { self.u8() }
     }
 }

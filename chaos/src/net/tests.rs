@@ -7,7 +7,7 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A network of three nodes. Node 0 is this process, and nodes 1 and 2 echo what they receive.
 struct EchoNet {
-    net: Net,
+    net: FaultyNetwork,
     relay_ports: [u16; 3],
     _ports: PortBlock,
 }
@@ -18,8 +18,8 @@ impl EchoNet {
         let echo_port = echo.local_addr().expect("bound").port();
         let mut ports = PortBlock::reserve();
         let relay_ports = std::array::from_fn(|_| ports.take(1));
-        let net = Net::start(&relay_ports, &[echo_port; 3]).await.expect("free ports");
-        net.born(0, std::process::id());
+        let net = FaultyNetwork::start(&relay_ports, &[echo_port; 3]).await.expect("free ports");
+        net.register_process(0, std::process::id());
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = echo.accept().await {
                 tokio::spawn(async move {
@@ -65,7 +65,7 @@ async fn bytes_are_held_while_one_direction_is_cut_and_arrive_after_healing() {
     let mut stream = echo.connect(1).await;
     assert_echoes(&mut stream).await;
     for (from, to) in [(0, 1), (1, 0)] {
-        echo.net.set(from, to, Condition::CUT);
+        echo.net.set(from, to, LinkCondition::CUT);
         send(&mut stream).await;
         echo.assert_silent(&stream).await;
         echo.net.heal();
@@ -78,10 +78,10 @@ async fn connection_opened_during_a_cut_is_silent_and_closed_after_healing() {
     let echo = EchoNet::start().await;
     let mut older = echo.connect(1).await;
     assert_echoes(&mut older).await;
-    echo.net.set_around(1, Condition::CUT);
+    echo.net.set_all_links_of(1, LinkCondition::CUT);
 
     // The relay subscribes to the link's condition when it has identified the new connection.
-    let link = &echo.net.ways[1];
+    let link = &echo.net.links[1];
     let subscribers_before = link.receiver_count();
     let mut newer = echo.connect(1).await;
     send(&mut newer).await;
@@ -101,7 +101,7 @@ async fn slow_link_delays_bytes() {
     let delay = Duration::from_millis(100);
     let echo = EchoNet::start().await;
     let mut stream = echo.connect(1).await;
-    echo.net.set(0, 1, Condition { delay, ..Condition::GOOD });
+    echo.net.set(0, 1, LinkCondition { delay, ..LinkCondition::GOOD });
     let started = Instant::now();
     assert_echoes(&mut stream).await;
     assert!(started.elapsed() >= delay);
@@ -109,6 +109,6 @@ async fn slow_link_delays_bytes() {
 
 #[test]
 fn loss_costs_retransmissions() {
-    assert_eq!(resent(0.0), Duration::ZERO);
-    assert_eq!(resent(1.0), RETRANSMISSION * 7);
+    assert_eq!(retransmission_delay(0.0), Duration::ZERO);
+    assert_eq!(retransmission_delay(1.0), RETRANSMISSION_TIMEOUT * 7);
 }

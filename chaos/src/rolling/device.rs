@@ -8,108 +8,108 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::history::{At, Resumption};
-use crate::load::Scene;
-use crate::load::visit::{Visit, clean};
-use crate::mqtt::wire::{Connect, Version};
+use crate::history::{RunTime, SessionResumption};
+use crate::load::LoadContext;
+use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::mqtt::wire::{ConnectPacket, MqttVersion};
 
 /// Shorter than the keep alive.
-const PING: Duration = Duration::from_secs(40);
+const PING_INTERVAL: Duration = Duration::from_secs(40);
 /// A client that was refused goes on to the next node after this.
-const AGAIN: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Seconds that a persistent session outlives its connection: longer than the run.
-const EXPIRY: u32 = 24 * 3_600;
+const SESSION_EXPIRY_SECS: u32 = 24 * 3_600;
 
 /// Who is there, and how long everybody who was not took to come back.
-pub struct Presence {
-    pub there: AtomicUsize,
-    backs: Mutex<Vec<Duration>>,
+pub struct DeviceStats {
+    pub connected: AtomicUsize,
+    reconnect_times: Mutex<Vec<Duration>>,
     /// In the beginning not all connect at the same moment.
-    first: Semaphore,
+    first_connect_permits: Semaphore,
 }
 
-impl Presence {
-    pub fn new(at_once: usize) -> Self {
-        Self { there: AtomicUsize::new(0), backs: Mutex::default(), first: Semaphore::new(at_once) }
+impl DeviceStats {
+    pub fn new(max_concurrent_connects: usize) -> Self {
+        Self { connected: AtomicUsize::new(0), reconnect_times: Mutex::default(), first_connect_permits: Semaphore::new(max_concurrent_connects) }
     }
 
-    pub fn backs(&self) -> Vec<Duration> {
-        self.backs.lock().clone()
+    pub fn reconnect_times(&self) -> Vec<Duration> {
+        self.reconnect_times.lock().clone()
     }
 }
 
-pub struct Device {
-    connect: Connect,
-    scene: Scene,
-    presence: Arc<Presence>,
+pub struct ReconnectingDevice {
+    connect: ConnectPacket,
+    context: LoadContext,
+    stats: Arc<DeviceStats>,
     node: usize,
-    lost: Option<At>,
+    disconnected_at: Option<RunTime>,
 }
 
-impl Device {
-    pub fn new(number: usize, scene: &Scene, presence: &Arc<Presence>) -> Self {
+impl ReconnectingDevice {
+    pub fn new(number: usize, context: &LoadContext, stats: &Arc<DeviceStats>) -> Self {
         // Two of five are persistent; of both kinds some speak 3.1.1.
         let persistent = number % 5 < 2;
-        let old = matches!(number % 10, 0 | 3);
-        let version = if old { Version::V311 } else { Version::V5 };
-        let expiry = if persistent { EXPIRY } else { 0 };
-        let connect = Connect { clean: !persistent, expiry, ..clean(format!("device-{number}"), version) };
-        let (scene, presence, node) = (scene.clone(), Arc::clone(presence), number % scene.nodes());
-        Self { connect, scene, presence, node, lost: None }
+        let is_v311 = matches!(number % 10, 0 | 3);
+        let version = if is_v311 { MqttVersion::V311 } else { MqttVersion::V5 };
+        let session_expiry_secs = if persistent { SESSION_EXPIRY_SECS } else { 0 };
+        let connect = ConnectPacket { clean_start: !persistent, session_expiry_secs, ..clean_connect(format!("device-{number}"), version) };
+        let (context, stats, node) = (context.clone(), Arc::clone(stats), number % context.active_node_count());
+        Self { connect, context, stats, node, disconnected_at: None }
     }
 
-    pub async fn live(mut self) {
-        while self.scene.working() {
-            match self.come().await {
+    pub async fn run(mut self) {
+        while self.context.is_running() {
+            match self.try_connect().await {
                 None => {
-                    self.node = (self.node + 1) % self.scene.nodes();
-                    tokio::time::sleep(AGAIN).await;
+                    self.node = (self.node + 1) % self.context.active_node_count();
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
-                Some(visit) => {
-                    self.presence.there.fetch_add(1, Ordering::Relaxed);
-                    self.be_there(visit).await;
-                    self.presence.there.fetch_sub(1, Ordering::Relaxed);
+                Some(connection) => {
+                    self.stats.connected.fetch_add(1, Ordering::Relaxed);
+                    self.stay_online(connection).await;
+                    self.stats.connected.fetch_sub(1, Ordering::Relaxed);
                 }
             }
         }
     }
 
-    async fn come(&self) -> Option<Visit> {
-        let presence = Arc::clone(&self.presence);
-        let _turn = if self.lost.is_none() { presence.first.acquire().await.ok() } else { None };
-        let mut visit = Visit::open(&self.scene, self.node, &self.connect).await.ok()?;
-        match self.lost {
-            Some(lost) => {
-                presence.backs.lock().push(visit.granted() - lost);
-                if !self.connect.clean {
+    async fn try_connect(&self) -> Option<RecordedConnection> {
+        let stats = Arc::clone(&self.stats);
+        let _permit = if self.disconnected_at.is_none() { stats.first_connect_permits.acquire().await.ok() } else { None };
+        let mut connection = RecordedConnection::open(&self.context, self.node, &self.connect).await.ok()?;
+        match self.disconnected_at {
+            Some(disconnected_at) => {
+                stats.reconnect_times.lock().push(connection.granted_at() - disconnected_at);
+                if !self.connect.clean_start {
                     let client_id = self.connect.client_id.clone();
-                    let resumption = Resumption { client_id, from: lost, to: visit.granted(), present: visit.resumed };
-                    self.scene.recorder.add(|history| history.resumptions.push(resumption));
+                    let resumption = SessionResumption { client_id, disconnected_at, resumed_at: connection.granted_at(), session_present: connection.session_present };
+                    self.context.recorder.update(|history| history.resumptions.push(resumption));
                 }
             }
-            None if !self.connect.clean => visit.subscribe(&self.connect.client_id, 1).await.ok()?,
+            None if !self.connect.clean_start => connection.subscribe(&self.connect.client_id, 1).await.ok()?,
             None => {}
         }
-        Some(visit)
+        Some(connection)
     }
 
-    async fn be_there(&mut self, mut visit: Visit) {
-        let mut over = self.scene.over.clone();
-        let stayed = tokio::select! {
-            lost = stay(&mut visit) => Some(lost),
-            _ = over.wait_for(|over| *over) => None,
+    async fn stay_online(&mut self, mut connection: RecordedConnection) {
+        let mut stop = self.context.stop.clone();
+        let result = tokio::select! {
+            closed = ping_until_closed(&mut connection) => Some(closed),
+            _ = stop.wait_for(|stop| *stop) => None,
         };
-        if stayed.is_none() {
-            visit.leave().await;
+        if result.is_none() {
+            connection.disconnect().await;
             return;
         }
-        self.lost = Some(visit.ended());
-        let told = visit.elsewhere.as_deref().and_then(|address| address.rsplit(':').next()?.parse::<u16>().ok());
-        let told = told.and_then(|port| self.scene.ports.iter().position(|known| *known == port));
-        self.node = told.unwrap_or((self.node + 1) % self.scene.nodes());
+        self.disconnected_at = Some(connection.ended_at());
+        let redirect = connection.server_reference.as_deref().and_then(|address| address.rsplit(':').next()?.parse::<u16>().ok());
+        let redirect = redirect.and_then(|port| self.context.mqtt_ports.iter().position(|known| *known == port));
+        self.node = redirect.unwrap_or((self.node + 1) % self.context.active_node_count());
     }
 }
 
-async fn stay(visit: &mut Visit) {
-    while visit.stay(PING).await.is_ok() && visit.ping().await.is_ok() {}
+async fn ping_until_closed(connection: &mut RecordedConnection) {
+    while connection.stay(PING_INTERVAL).await.is_ok() && connection.ping().await.is_ok() {}
 }

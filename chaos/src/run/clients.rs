@@ -6,12 +6,12 @@ use rand::rngs::SmallRng;
 use tokio::task::JoinSet;
 
 use crate::load::{
-    Scene, appliance, barrier, collector, crowd, devices, filler, limits, list, meter, one_shot, operator, probe,
+    LoadContext, appliance, barrier, collector, crowd, devices, filler, limits, list, meter, one_shot, operator, probe,
     retained, rivals, shared, sleeper, takeover, wills,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Clients {
+pub enum ClientKind {
     /// Connect, say a little and leave in every way.
     Devices,
     /// Take over from themselves.
@@ -48,7 +48,7 @@ pub enum Clients {
     Streams,
 }
 
-impl Clients {
+impl ClientKind {
     /// How many there are; for operators of limits each node has its own.
     fn count(self, nodes: usize) -> usize {
         match self {
@@ -72,7 +72,7 @@ impl Clients {
             Self::Collectors | Self::Fillers => 1,
             Self::Shared => 3,
             Self::Barriers | Self::Retained | Self::Wills | Self::Rivals | Self::OneShots => 2,
-            Self::Operators => operator::MEMBERS,
+            Self::Operators => operator::CLIENTS_PER_OPERATOR,
             Self::Sleepers | Self::Limits | Self::Crowd => 0,
             // They are counted by `StreamLoad`.
             Self::Streams => 0,
@@ -81,46 +81,46 @@ impl Clients {
 }
 
 /// Returns how many connections these clients need, not counting the streams.
-pub fn connections(kinds: &[Clients], nodes: usize) -> usize {
+pub fn connections(kinds: &[ClientKind], nodes: usize) -> usize {
     kinds.iter().map(|kind| kind.count(nodes) * kind.connections()).sum()
 }
 
-pub fn start(kinds: &[Clients], scene: &Scene, rng: &mut SmallRng) -> JoinSet<()> {
+pub fn start(kinds: &[ClientKind], context: &LoadContext, rng: &mut SmallRng) -> JoinSet<()> {
     let mut workers = JoinSet::new();
     macro_rules! start {
         ($count:expr, $work:path) => {
             for number in 0..$count {
-                workers.spawn($work(scene.clone(), number, SmallRng::from_rng(rng)));
+                workers.spawn($work(context.clone(), number, SmallRng::from_rng(rng)));
             }
         };
     }
     for kind in kinds {
-        let count = kind.count(scene.size);
+        let count = kind.count(context.permanent_nodes);
         match kind {
-            Clients::Devices => start!(count, devices::work),
-            Clients::Takeovers => start!(count, takeover::work),
-            Clients::Barriers => start!(count, barrier::work),
-            Clients::Retained => start!(count, retained::work),
-            Clients::Wills => start!(count, wills::work),
-            Clients::Appliances => start!(count, appliance::work),
-            Clients::Meters => start!(count, meter::work),
-            Clients::Rivals => start!(count, rivals::work),
-            Clients::OneShots => start!(count, one_shot::work),
-            Clients::Shared => start!(count, shared::work),
-            Clients::Collectors => start!(count, collector::work),
-            Clients::Fillers => start!(count, filler::work),
-            Clients::Sleepers => start!(count, sleeper::work),
-            Clients::Operators => start!(count, operator::work),
-            Clients::Crowd => start!(count, crowd::work),
+            ClientKind::Devices => start!(count, devices::run),
+            ClientKind::Takeovers => start!(count, takeover::run),
+            ClientKind::Barriers => start!(count, barrier::run),
+            ClientKind::Retained => start!(count, retained::run),
+            ClientKind::Wills => start!(count, wills::run),
+            ClientKind::Appliances => start!(count, appliance::run),
+            ClientKind::Meters => start!(count, meter::run),
+            ClientKind::Rivals => start!(count, rivals::run),
+            ClientKind::OneShots => start!(count, one_shot::run),
+            ClientKind::Shared => start!(count, shared::run),
+            ClientKind::Collectors => start!(count, collector::run),
+            ClientKind::Fillers => start!(count, filler::run),
+            ClientKind::Sleepers => start!(count, sleeper::run),
+            ClientKind::Operators => start!(count, operator::run),
+            ClientKind::Crowd => start!(count, crowd::run),
             // They are a crew of their own.
-            Clients::Streams => {}
-            Clients::Limits => {
-                start!(count, limits::change);
-                start!(count, limits::watch);
+            ClientKind::Streams => {}
+            ClientKind::Limits => {
+                start!(count, limits::run_writer);
+                start!(count, limits::run_observer);
             }
         }
     }
-    start!(scene.size, probe::work);
-    workers.spawn(list::work(scene.clone(), SmallRng::from_rng(rng)));
+    start!(context.permanent_nodes, probe::run);
+    workers.spawn(list::run(context.clone(), SmallRng::from_rng(rng)));
     workers
 }

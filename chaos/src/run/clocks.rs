@@ -2,56 +2,56 @@
 
 use std::time::Duration;
 
-use crate::cluster::Cluster;
-use crate::history::Span;
-use crate::net::Condition;
-use crate::run::inject::{Injector, leader};
-use crate::run::schedule::{Fault, Planned};
+use crate::cluster::ChaosCluster;
+use crate::history::FaultSpan;
+use crate::net::LinkCondition;
+use crate::run::inject::{ChaosInjector, leader_or_first_node};
+use crate::run::schedule::{FaultKind, PlannedFault};
 
 /// Longer than an election takes.
-const ELECTION: Duration = Duration::from_millis(1_500);
+const ELECTION_WAIT: Duration = Duration::from_millis(1_500);
 /// Elections until the node leads; each may go to another one.
-const ELECTIONS: usize = 4;
+const MAX_ELECTIONS: usize = 4;
 
-impl Injector {
+impl ChaosInjector {
     /// In the end the clock is right, as after a late answer from a time server.
-    pub(super) async fn set_clock(&self, cluster: &mut Cluster, planned: &Planned, node: usize) -> Result<(), String> {
-        let [before, leading, last] = planned.clocks;
-        self.set(cluster, node, before)?;
-        tokio::time::sleep(planned.lasts / 4).await;
+    pub(super) async fn inject_clock_jumps(&self, cluster: &mut ChaosCluster, planned: &PlannedFault, node: usize) -> Result<(), String> {
+        let [before, leading, last] = planned.clock_offsets_secs;
+        self.set_clock_offset(cluster, node, before)?;
+        tokio::time::sleep(planned.duration / 4).await;
         self.make_leader(cluster, node).await?;
-        self.set(cluster, node, leading)?;
-        tokio::time::sleep(planned.lasts / 4).await;
-        self.set(cluster, node, last)?;
-        tokio::time::sleep(planned.lasts / 4).await;
-        self.set(cluster, node, 0)?;
-        tokio::time::sleep(planned.lasts / 4).await;
+        self.set_clock_offset(cluster, node, leading)?;
+        tokio::time::sleep(planned.duration / 4).await;
+        self.set_clock_offset(cluster, node, last)?;
+        tokio::time::sleep(planned.duration / 4).await;
+        self.set_clock_offset(cluster, node, 0)?;
+        tokio::time::sleep(planned.duration / 4).await;
         Ok(())
     }
 
-    fn set(&self, cluster: &Cluster, node: usize, seconds: i64) -> Result<(), String> {
-        self.say(format!("the clock of node-{node} is wrong by {seconds} s"));
-        cluster.clock(node).map(|clock| clock.set(seconds)).ok_or_else(|| "the clocks cannot be made to jump".into())
+    fn set_clock_offset(&self, cluster: &ChaosCluster, node: usize, seconds: i64) -> Result<(), String> {
+        self.set_status(format!("the clock of node-{node} is wrong by {seconds} s"));
+        cluster.clock(node).map(|clock| clock.set_offset(seconds)).ok_or_else(|| "the clocks cannot be made to jump".into())
     }
 
     /// A cut is a fault of its own in the history: a wrong clock is no excuse for anything.
-    async fn make_leader(&self, cluster: &mut Cluster, node: usize) -> Result<(), String> {
-        for _ in 0..ELECTIONS {
-            let leads = leader(cluster).await?;
-            if leads == node {
-                self.say(format!("node-{node} leads"));
+    async fn make_leader(&self, cluster: &mut ChaosCluster, node: usize) -> Result<(), String> {
+        for _ in 0..MAX_ELECTIONS {
+            let current_leader = leader_or_first_node(cluster).await?;
+            if current_leader == node {
+                self.set_status(format!("node-{node} leads"));
                 return Ok(());
             }
-            let from = self.recorder.now();
+            let started_at = self.recorder.now();
             let net = cluster.net().ok_or("there is no network to break")?;
-            net.set_around(leads, Condition::CUT);
-            tokio::time::sleep(ELECTION).await;
+            net.set_all_links_of(current_leader, LinkCondition::CUT);
+            tokio::time::sleep(ELECTION_WAIT).await;
             net.heal();
-            let healed = self.recorder.now();
-            self.recovered(cluster, healed).await?;
+            let healed_at = self.recorder.now();
+            self.wait_for_recovery(cluster, healed_at).await?;
             let span =
-                Span { fault: Fault::PartitionLeader, nodes: vec![leads], from, healed, over: self.recorder.now() };
-            self.recorder.add(|history| history.spans.push(span));
+                FaultSpan { fault: FaultKind::PartitionLeader, nodes: vec![current_leader], started_at, healed_at, recovered_at: self.recorder.now() };
+            self.recorder.update(|history| history.spans.push(span));
         }
         Ok(())
     }

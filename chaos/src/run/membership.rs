@@ -6,98 +6,98 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::client::Client;
-use crate::cluster::Cluster;
+use crate::client::RumqttClient;
+use crate::cluster::ChaosCluster;
 use crate::gather;
-use crate::history::{Drained, Watch};
-use crate::run::inject::Injector;
-use crate::run::schedule::Planned;
+use crate::history::{DrainRecord, EventWatch};
+use crate::run::inject::ChaosInjector;
+use crate::run::schedule::PlannedFault;
 
 /// Until every replica has moved, one at a time, on a busy machine.
-const MOVED: Duration = Duration::from_secs(120);
+const REBALANCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Until a client succeeds at the new node: the crowd may take all connections for a while.
-const SERVED: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(100);
+const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How many voters and learners each group has.
-type Members = BTreeMap<String, (usize, usize)>;
+type GroupSizes = BTreeMap<String, (usize, usize)>;
 
-impl Injector {
+impl ChaosInjector {
     /// Clients go to the new node as to the others while it is there.
-    pub(super) async fn join_and_remove(&self, cluster: &mut Cluster, planned: &Planned) -> Result<(), String> {
-        let guest = cluster.guest();
-        let asked = planned.order[0];
-        let before = members(&cluster.get(asked, "cluster").await?)?;
-        cluster.wipe(guest)?;
-        cluster.spawn(guest)?;
-        cluster.ready(guest).await?;
-        serves(cluster.mqtt_ports()[guest]).await.map_err(|lost| format!("node-{guest}, which has joined: {lost}"))?;
-        self.say(format!("node-{guest} has joined, for {:.1} s", planned.lasts.as_secs_f32()));
-        self.nodes.store(guest + 1, Ordering::Relaxed);
-        tokio::time::sleep(planned.lasts).await;
+    pub(super) async fn join_and_remove(&self, cluster: &mut ChaosCluster, planned: &PlannedFault) -> Result<(), String> {
+        let spare = cluster.spare_node_index();
+        let api_node = planned.node_order[0];
+        let before = group_sizes(&cluster.get(api_node, "cluster").await?)?;
+        cluster.wipe(spare)?;
+        cluster.spawn(spare)?;
+        cluster.wait_until_ready(spare).await?;
+        wait_until_serving(cluster.mqtt_ports()[spare]).await.map_err(|error| format!("node-{spare}, which has joined: {error}"))?;
+        self.set_status(format!("node-{spare} has joined, for {:.1} s", planned.duration.as_secs_f32()));
+        self.nodes.store(spare + 1, Ordering::Relaxed);
+        tokio::time::sleep(planned.duration).await;
         // It must have all that was before it came, as the others do.
-        let seen = gather::log(cluster, guest).await?;
-        let watch = Watch { name: format!("node-{guest}"), after: 0, repeats: false, seen };
-        self.recorder.add(|history| history.watches.push(watch));
-        self.nodes.store(guest, Ordering::Relaxed);
-        let from = self.recorder.now();
-        self.say(format!("node-{guest} is removed"));
-        cluster.delete(asked, &format!("nodes/node-{guest}")).await?;
-        cluster.ended(guest, MOVED).await?;
-        let drained = Drained { node: guest, from, exited: self.recorder.now() };
-        self.recorder.add(|history| history.drains.push(drained));
-        is_as_before(cluster, asked, &before).await
+        let seen = gather::fetch_event_digests(cluster, spare).await?;
+        let watch = EventWatch { name: format!("node-{spare}"), after: 0, allows_duplicates: false, seen };
+        self.recorder.update(|history| history.watches.push(watch));
+        self.nodes.store(spare, Ordering::Relaxed);
+        let started_at = self.recorder.now();
+        self.set_status(format!("node-{spare} is removed"));
+        cluster.delete(api_node, &format!("nodes/node-{spare}")).await?;
+        cluster.wait_for_clean_exit(spare, REBALANCE_TIMEOUT).await?;
+        let drained = DrainRecord { node: spare, started_at, exited_at: self.recorder.now() };
+        self.recorder.update(|history| history.drains.push(drained));
+        wait_for_original_membership(cluster, api_node, &before).await
     }
 
-    pub(super) async fn replace(&self, cluster: &mut Cluster, node: usize, dead: Duration) -> Result<(), String> {
-        let before = members(&cluster.get(node, "cluster").await?)?;
+    pub(super) async fn replace(&self, cluster: &mut ChaosCluster, node: usize, downtime: Duration) -> Result<(), String> {
+        let before = group_sizes(&cluster.get(node, "cluster").await?)?;
         cluster.kill(node)?;
         cluster.wipe(node)?;
-        tokio::time::sleep(dead).await;
+        tokio::time::sleep(downtime).await;
         cluster.spawn(node)?;
-        cluster.all_ready().await?;
+        cluster.wait_until_all_ready().await?;
         // Until then the cluster may be one death away from losing its majority.
-        is_as_before(cluster, node, &before).await
+        wait_for_original_membership(cluster, node, &before).await
     }
 }
 
-async fn serves(port: u16) -> Result<(), String> {
+async fn wait_until_serving(port: u16) -> Result<(), String> {
     let started = Instant::now();
     loop {
         let served = async {
-            let mut client = Client::connect("guest-probe", port).await?;
+            let mut client = RumqttClient::connect("guest-probe", port).await?;
             client.subscribe("guest").await?;
             client.publish("guest", "x").await?;
-            client.leave().await;
+            client.disconnect().await;
             Ok(())
         };
-        let served: Result<(), crate::client::Lost> = served.await;
+        let served: Result<(), crate::client::RumqttError> = served.await;
         match served {
             Ok(()) => return Ok(()),
-            Err(lost) if started.elapsed() > SERVED => return Err(format!("no client succeeds there: {lost:?}")),
-            Err(_) => tokio::time::sleep(LOOK).await,
+            Err(error) if started.elapsed() > SERVE_TIMEOUT => return Err(format!("no client succeeds there: {error:?}")),
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
 /// The same nodes by name, and as many replicas of everything.
-async fn is_as_before(cluster: &Cluster, asked: usize, before: &Members) -> Result<(), String> {
+async fn wait_for_original_membership(cluster: &ChaosCluster, api_node: usize, before: &GroupSizes) -> Result<(), String> {
     let started = Instant::now();
-    let wanted: Vec<String> = (0..cluster.size()).map(|node| format!("node-{node}")).collect();
+    let expected: Vec<String> = (0..cluster.size()).map(|node| format!("node-{node}")).collect();
     loop {
-        let nodes = names(&cluster.get(asked, "nodes").await?);
-        let view = cluster.get(asked, "cluster").await?;
-        if nodes == wanted && members(&view)? == *before {
+        let nodes = sorted_node_names(&cluster.get(api_node, "nodes").await?);
+        let view = cluster.get(api_node, "cluster").await?;
+        if nodes == expected && group_sizes(&view)? == *before {
             return Ok(());
         }
-        if started.elapsed() > MOVED {
-            return Err(format!("the cluster is not as it was within {MOVED:?}: {nodes:?}, {view}"));
+        if started.elapsed() > REBALANCE_TIMEOUT {
+            return Err(format!("the cluster is not as it was within {REBALANCE_TIMEOUT:?}: {nodes:?}, {view}"));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn names(nodes: &Value) -> Vec<String> {
+fn sorted_node_names(nodes: &Value) -> Vec<String> {
     let mut names: Vec<String> = nodes["items"]
         .as_array()
         .into_iter()
@@ -109,13 +109,13 @@ fn names(nodes: &Value) -> Vec<String> {
     names
 }
 
-fn members(view: &Value) -> Result<Members, String> {
+fn group_sizes(view: &Value) -> Result<GroupSizes, String> {
     let groups = view["groups"].as_array().ok_or_else(|| format!("no groups in {view}"))?;
     let count = |group: &Value, role: &str| group[role].as_array().map_or(0, Vec::len);
-    let of = |group: &Value| {
+    let size_of_group = |group: &Value| {
         (group["group"].as_str().unwrap_or_default().to_owned(), (count(group, "voters"), count(group, "learners")))
     };
-    Ok(groups.iter().map(of).collect())
+    Ok(groups.iter().map(size_of_group).collect())
 }
 
 #[cfg(test)]
@@ -125,18 +125,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_that_lacks_a_voter_or_has_a_learner_more_is_not_as_before() {
+    fn missing_voter_or_extra_learner_changes_group_sizes() {
         let view = |voters: &[&str], learners: &[&str]| json!({ "groups": [{ "group": "roster", "voters": voters, "learners": learners }] });
-        let before = members(&view(&["a", "b", "c"], &[])).expect("groups");
-        assert_eq!(members(&view(&["a", "b", "d"], &[])).expect("groups"), before);
-        assert_ne!(members(&view(&["a", "b"], &[])).expect("groups"), before);
-        assert_ne!(members(&view(&["a", "b", "c"], &["d"])).expect("groups"), before);
-        assert!(members(&json!({})).is_err());
+        let before = group_sizes(&view(&["a", "b", "c"], &[])).expect("groups");
+        assert_eq!(group_sizes(&view(&["a", "b", "d"], &[])).expect("groups"), before);
+        assert_ne!(group_sizes(&view(&["a", "b"], &[])).expect("groups"), before);
+        assert_ne!(group_sizes(&view(&["a", "b", "c"], &["d"])).expect("groups"), before);
+        assert!(group_sizes(&json!({})).is_err());
     }
 
     #[test]
-    fn what_a_node_was_is_listed_beside_what_it_is_until_it_has_left() {
+    fn duplicate_node_names_are_kept() {
         let nodes = json!({ "items": [{ "name": "node-1" }, { "name": "node-0" }, { "name": "node-1" }] });
-        assert_eq!(names(&nodes), ["node-0", "node-1", "node-1"]);
+        assert_eq!(sorted_node_names(&nodes), ["node-0", "node-1", "node-1"]);
     }
 }

@@ -5,19 +5,19 @@ use std::time::{Duration, TryFromFloatSecsError};
 
 use clap::{Args, ValueEnum, value_parser};
 
-use crate::cluster::{Disks, ZONES};
+use crate::cluster::{DiskMode, ZONE_COUNT};
 use crate::disk::SmallDisk;
-use crate::durable::plan::Plan;
-use crate::run::Arguments;
-use crate::run::clients::Clients;
-use crate::run::schedule::Fault;
+use crate::durable::plan::StreamPlan;
+use crate::run::RunArgs;
+use crate::run::clients::ClientKind;
+use crate::run::schedule::FaultKind;
 
 /// The smallest cluster that survives the loss of a node.
 const MIN_REDUNDANT_NODES: usize = 3;
 
 /// A set of defaults for a run. All profiles are checked against all promises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Profile {
+pub enum RunProfile {
     /// All kinds of clients and faults.
     Full,
     /// Many persistent sessions while nodes are killed: every acknowledged message must arrive, in order, and at QoS 2
@@ -33,13 +33,13 @@ struct ProfileDefaults {
     rate: u32,
 }
 
-impl Profile {
+impl RunProfile {
     /// Returns the faults that are injected unless `--faults` is given.
-    pub(super) fn faults(self) -> Vec<Fault> {
+    pub(super) fn faults(self) -> Vec<FaultKind> {
         match self {
             // The rolling restart already drains every node.
-            Self::Full => Fault::value_variants().iter().copied().filter(|fault| *fault != Fault::Drain).collect(),
-            Self::Durable => vec![Fault::Kill],
+            Self::Full => FaultKind::value_variants().iter().copied().filter(|fault| *fault != FaultKind::Drain).collect(),
+            Self::Durable => vec![FaultKind::Kill],
         }
     }
 
@@ -88,7 +88,7 @@ pub enum ScenarioError {
 /// The size of the workload between persistent sessions.
 #[derive(Debug)]
 pub struct StreamLoad {
-    pub plan: Plan,
+    pub plan: StreamPlan,
     /// Messages per second of all publishers together.
     pub rate: u32,
     pub max_in_flight: u16,
@@ -99,9 +99,9 @@ pub struct StreamLoad {
 pub struct Scenario {
     pub duration: Duration,
     pub nodes: usize,
-    pub faults: Vec<Fault>,
-    pub clients: Vec<Clients>,
-    pub disks: Disks,
+    pub faults: Vec<FaultKind>,
+    pub clients: Vec<ClientKind>,
+    pub disks: DiskMode,
     pub streams: StreamLoad,
     /// The run fails if fewer messages of the streams are acknowledged.
     pub min_acknowledged: u64,
@@ -110,7 +110,7 @@ pub struct Scenario {
 impl Scenario {
     /// # Errors
     /// The flags contradict each other.
-    pub fn new(arguments: &Arguments) -> Result<Self, ScenarioError> {
+    pub fn new(arguments: &RunArgs) -> Result<Self, ScenarioError> {
         let defaults = arguments.profile.defaults();
         let duration = Duration::try_from_secs_f64(arguments.minutes.unwrap_or(defaults.minutes) * 60.0)?;
         let nodes = usize::from(arguments.options.nodes);
@@ -119,36 +119,36 @@ impl Scenario {
         let clients = select_clients(arguments, loses_power);
         let has_failing_disks = faults.iter().any(|fault| fault.needs_failing_disks());
 
-        if faults.contains(&Fault::ZoneLoss) && !has_full_zones(nodes) {
+        if faults.contains(&FaultKind::ZoneLoss) && !has_full_zones(nodes) {
             return Err(ScenarioError::UnevenZones);
         }
-        if loses_power && (has_failing_disks || clients.contains(&Clients::Fillers)) {
+        if loses_power && (has_failing_disks || clients.contains(&ClientKind::Fillers)) {
             return Err(ScenarioError::PowerCutsWithFullDisks);
         }
-        let works_without_peers = clients == [Clients::Streams] && faults.iter().all(|it| it.works_without_peers());
+        let works_without_peers = clients == [ClientKind::Streams] && faults.iter().all(|fault| fault.works_without_peers());
         if nodes < MIN_REDUNDANT_NODES && !works_without_peers {
             return Err(ScenarioError::TooFewNodes);
         }
 
         let disks = if arguments.ignore_syncs {
-            Disks::NeverSync
+            DiskMode::NeverSync
         } else if arguments.power_cuts {
-            Disks::LosePower
+            DiskMode::LosePower
         } else if has_failing_disks {
-            Disks::MayFail
+            DiskMode::MayFail
         } else {
-            Disks::Kept
+            DiskMode::Reliable
         };
-        let streams = stream_load(&arguments.streams, &defaults, clients.contains(&Clients::Streams));
+        let streams = stream_load(&arguments.streams, &defaults, clients.contains(&ClientKind::Streams));
         // A tenth of the planned messages get through even if faults take half of the time. Other clients may starve
         // the streams, so the minimum only applies without them.
         let planned_messages = u64::from(streams.rate).saturating_mul(duration.as_secs());
-        let min_acknowledged = if clients == [Clients::Streams] { planned_messages / 10 } else { 0 };
+        let min_acknowledged = if clients == [ClientKind::Streams] { planned_messages / 10 } else { 0 };
         Ok(Self { duration, nodes, faults, clients, disks, streams, min_acknowledged })
     }
 }
 
-fn select_faults(arguments: &Arguments, loses_power: bool) -> Vec<Fault> {
+fn select_faults(arguments: &RunArgs, loses_power: bool) -> Vec<FaultKind> {
     if !arguments.faults.is_empty() {
         return arguments.faults.clone();
     }
@@ -156,33 +156,33 @@ fn select_faults(arguments: &Arguments, loses_power: bool) -> Vec<Fault> {
     let mut faults = arguments.profile.faults();
     faults.retain(|fault| has_compiler || !fault.needs_compiler());
     faults.retain(|fault| !loses_power || !fault.needs_failing_disks());
-    faults.retain(|fault| *fault != Fault::ZoneLoss || has_full_zones(arguments.options.nodes.into()));
+    faults.retain(|fault| *fault != FaultKind::ZoneLoss || has_full_zones(arguments.options.nodes.into()));
     faults
 }
 
 /// Whether each zone has the same number of nodes, and more than one.
 fn has_full_zones(nodes: usize) -> bool {
-    nodes > ZONES && nodes.is_multiple_of(ZONES)
+    nodes > ZONE_COUNT && nodes.is_multiple_of(ZONE_COUNT)
 }
 
-fn select_clients(arguments: &Arguments, loses_power: bool) -> Vec<Clients> {
+fn select_clients(arguments: &RunArgs, loses_power: bool) -> Vec<ClientKind> {
     if !arguments.clients.is_empty() {
         return arguments.clients.clone();
     }
-    if arguments.profile == Profile::Durable || !arguments.ports.is_empty() {
-        return vec![Clients::Streams];
+    if arguments.profile == RunProfile::Durable || !arguments.ports.is_empty() {
+        return vec![ClientKind::Streams];
     }
-    let mut clients = Clients::value_variants().to_vec();
-    if loses_power || !SmallDisk::can_be_made() {
+    let mut clients = ClientKind::value_variants().to_vec();
+    if loses_power || !SmallDisk::is_supported() {
         println!("chaos: no client fills the disks: small disks need root, and do not support power cuts");
-        clients.retain(|kind| *kind != Clients::Fillers);
+        clients.retain(|kind| *kind != ClientKind::Fillers);
     }
     clients
 }
 
 fn stream_load(arguments: &StreamArguments, defaults: &ProfileDefaults, enabled: bool) -> StreamLoad {
     let count = |flag: Option<u16>, default| if enabled { flag.unwrap_or(default) } else { 0 };
-    let plan = Plan {
+    let plan = StreamPlan {
         root: "queues".into(),
         publishers: count(arguments.publishers, defaults.publishers),
         topics: arguments.topics.unwrap_or(defaults.topics),
@@ -196,12 +196,12 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::run::stage::Stage;
+    use crate::run::client_pool::ClientPool;
 
     #[derive(Parser)]
     struct Cli {
         #[command(flatten)]
-        arguments: Arguments,
+        arguments: RunArgs,
     }
 
     fn scenario(flags: &str) -> Result<Scenario, ScenarioError> {
@@ -212,24 +212,24 @@ mod tests {
     #[test]
     fn durable_profile_kills_nodes_under_streams_alone() {
         let scenario = scenario("--profile durable").unwrap();
-        assert_eq!(scenario.faults, [Fault::Kill]);
-        assert_eq!(scenario.clients, [Clients::Streams]);
+        assert_eq!(scenario.faults, [FaultKind::Kill]);
+        assert_eq!(scenario.clients, [ClientKind::Streams]);
         assert_eq!(scenario.min_acknowledged, 300 * 45 / 10);
-        assert!(Stage::limit(&scenario) > 200 + 8, "all subscribers and publishers fit at once");
+        assert!(ClientPool::connection_limit(&scenario) > 200 + 8, "all subscribers and publishers fit at once");
     }
 
     #[test]
     fn flags_override_the_profile() {
         let scenario = scenario("--profile durable --minutes 2 --faults drain --power-cuts --subscribers 10").unwrap();
         assert_eq!(scenario.duration, Duration::from_secs(120));
-        assert_eq!(scenario.faults, [Fault::Drain]);
-        assert_eq!(scenario.disks, Disks::LosePower);
+        assert_eq!(scenario.faults, [FaultKind::Drain]);
+        assert_eq!(scenario.disks, DiskMode::LosePower);
         assert_eq!(scenario.streams.plan.subscribers, 10);
     }
 
     #[test]
     fn power_cuts_exclude_full_disks() {
-        assert!(!scenario("--power-cuts").unwrap().faults.contains(&Fault::DiskFull));
+        assert!(!scenario("--power-cuts").unwrap().faults.contains(&FaultKind::DiskFull));
         assert_eq!(scenario("--power-cuts --faults disk-full").unwrap_err(), ScenarioError::PowerCutsWithFullDisks);
     }
 

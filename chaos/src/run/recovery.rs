@@ -3,67 +3,67 @@
 
 use std::time::Duration;
 
-use crate::history::{At, History, Span};
-use crate::run::schedule::Fault;
+use crate::history::{RunTime, RunHistory, FaultSpan};
+use crate::run::schedule::FaultKind;
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Recovery {
+pub struct RecoveryTimes {
     /// From the beginning of a fault to the first success at every node that it was not done to.
-    pub others: Vec<Duration>,
+    pub unaffected_nodes: Vec<Duration>,
     /// From its end to the first success at every node.
-    pub all: Vec<Duration>,
+    pub all_nodes: Vec<Duration>,
 }
 
-pub fn measure<'a>(history: &History, spans: impl Iterator<Item = &'a Span>, nodes: usize) -> Recovery {
-    let mut recovery = Recovery::default();
+pub fn measure_recovery<'a>(history: &RunHistory, spans: impl Iterator<Item = &'a FaultSpan>, nodes: usize) -> RecoveryTimes {
+    let mut recovery = RecoveryTimes::default();
     for span in spans {
-        let spared: Vec<usize> = (0..nodes).filter(|node| !span.nodes.contains(node)).collect();
-        if span.fault != Fault::Storm && !spared.is_empty() {
-            recovery.others.extend(succeeded(history, &spared, span.from));
+        let unaffected: Vec<usize> = (0..nodes).filter(|node| !span.nodes.contains(node)).collect();
+        if span.fault != FaultKind::Storm && !unaffected.is_empty() {
+            recovery.unaffected_nodes.extend(time_to_first_success(history, &unaffected, span.started_at));
         }
-        if goes_on_after(span) {
-            recovery.all.extend(succeeded(history, &(0..nodes).collect::<Vec<_>>(), span.healed));
+        if needs_recovery(span) {
+            recovery.all_nodes.extend(time_to_first_success(history, &(0..nodes).collect::<Vec<_>>(), span.healed_at));
         }
     }
     recovery
 }
 
 /// Slow networks, storms and clocks leave nothing to recover from.
-fn goes_on_after(span: &Span) -> bool {
-    !matches!(span.fault, Fault::Slow | Fault::Lossy | Fault::Distance | Fault::Storm | Fault::ClockJump)
+fn needs_recovery(span: &FaultSpan) -> bool {
+    !matches!(span.fault, FaultKind::Slow | FaultKind::Lossy | FaultKind::Distance | FaultKind::Storm | FaultKind::ClockJump)
 }
 
 /// Until the last of these nodes has served a client that began after that moment.
-fn succeeded(history: &History, nodes: &[usize], from: At) -> Option<Duration> {
+fn time_to_first_success(history: &RunHistory, nodes: &[usize], from: RunTime) -> Option<Duration> {
     let first = |node: &usize| {
-        let served = history.probes.iter().filter(|it| it.node == *node && it.succeeded && it.from >= from);
-        served.map(|it| it.ended - from).min()
+        let served = history.probes.iter().filter(|probe| probe.node == *node && probe.succeeded && probe.started_at >= from);
+        served.map(|probe| probe.ended_at - from).min()
     };
     nodes.iter().map(first).collect::<Option<Vec<_>>>()?.into_iter().max()
 }
 
 /// The value that this part of the values does not exceed.
-pub fn percentile(values: &[Duration], part: f64) -> Option<Duration> {
+pub fn percentile(values: &[Duration], quantile: f64) -> Option<Duration> {
     let mut sorted = values.to_vec();
     sorted.sort_unstable();
-    let place = (sorted.len() as f64 * part).ceil() as usize;
-    sorted.get(place.clamp(1, sorted.len().max(1)) - 1).copied()
+    let rank = (sorted.len() as f64 * quantile).ceil() as usize;
+    sorted.get(rank.clamp(1, sorted.len().max(1)) - 1).copied()
 }
 
 /// p50, p99 and the longest, in words.
-pub fn shown(values: &[Duration]) -> [String; 3] {
-    [0.5, 0.99, 1.0].map(|part| percentile(values, part).map_or("-".to_owned(), |value| format!("{value:.2?}")))
+pub fn format_percentiles(values: &[Duration]) -> [String; 3] {
+    [0.5, 0.99, 1.0].map(|quantile| percentile(values, quantile).map_or("-".to_owned(), |value| format!("{value:.2?}")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::sample::{s, span};
-    use crate::history::Probe;
+    use crate::check::fixtures::{secs, span};
+    use crate::history::ProbeRecord;
 
     #[test]
-    fn recovery_counts_from_the_beginning_for_the_others_and_from_the_end_for_all() {
-        let probe = |node, from, ended, succeeded| Probe { node, from: s(from), ended: s(ended), succeeded };
+    fn recovery_is_measured_from_fault_start_for_unaffected_nodes_and_from_healing_for_all() {
+        let probe = |node, from, ended, succeeded| ProbeRecord { node, started_at: secs(from), ended_at: secs(ended), succeeded };
         let probes = vec![
             probe(0, 9, 11, true),
             probe(1, 11, 12, false),
@@ -73,16 +73,16 @@ mod tests {
             probe(1, 21, 24, true),
             probe(2, 20, 27, true),
         ];
-        let history = History { probes, spans: vec![span(Fault::Kill, &[2], 10, 20)], ..History::default() };
-        assert_eq!(measure(&history, history.spans.iter(), 3), Recovery { others: vec![s(3)], all: vec![s(7)] });
+        let history = RunHistory { probes, spans: vec![span(FaultKind::Kill, &[2], 10, 20)], ..RunHistory::default() };
+        assert_eq!(measure_recovery(&history, history.spans.iter(), 3), RecoveryTimes { unaffected_nodes: vec![secs(3)], all_nodes: vec![secs(7)] });
     }
 
     #[test]
-    fn percentiles_are_values_that_occurred() {
-        let values: Vec<Duration> = (1..=100).map(s).collect();
-        assert_eq!(percentile(&values, 0.5), Some(s(50)));
-        assert_eq!(percentile(&values, 0.99), Some(s(99)));
-        assert_eq!(percentile(&values[..1], 0.5), Some(s(1)));
+    fn percentiles_use_the_nearest_rank() {
+        let values: Vec<Duration> = (1..=100).map(secs).collect();
+        assert_eq!(percentile(&values, 0.5), Some(secs(50)));
+        assert_eq!(percentile(&values, 0.99), Some(secs(99)));
+        assert_eq!(percentile(&values[..1], 0.5), Some(secs(1)));
         assert_eq!(percentile(&[], 0.5), None);
     }
 }

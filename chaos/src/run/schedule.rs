@@ -11,12 +11,12 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 
 /// Milliseconds between the healing of one fault and the next.
-const QUIET_MS: std::ops::Range<u64> = 500..2_500;
+const PAUSE_BETWEEN_FAULTS_MS: std::ops::Range<u64> = 500..2_500;
 /// Where a minority is more than one node, how often more than one is hurt at once.
-const SEVERAL: f64 = 0.3;
+const MULTI_NODE_PROBABILITY: f64 = 0.3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Fault {
+pub enum FaultKind {
     /// SIGKILL, and a new start after a while.
     Kill,
     /// SIGKILL for all nodes at once.
@@ -72,7 +72,7 @@ pub enum Fault {
     ZoneLoss,
 }
 
-impl Fault {
+impl FaultKind {
     /// For the library that does it.
     pub fn needs_compiler(self) -> bool {
         self.needs_failing_disks() || self == Self::ClockJump
@@ -113,13 +113,13 @@ impl Fault {
     }
 
     /// Whether every node can do all that it promises meanwhile: the clients are hurt, or nothing but a clock.
-    pub fn spares_nodes(self) -> bool {
+    pub fn is_harmless_to_nodes(self) -> bool {
         matches!(self, Self::Storm | Self::ClockJump)
     }
 
     /// Whether what a client says to a node may be lost there, or may not get through to the others.
-    pub fn silences_nodes(self) -> bool {
-        !self.spares_nodes() && !matches!(self, Self::Slow | Self::Lossy | Self::Distance)
+    pub fn may_lose_client_packets(self) -> bool {
+        !self.is_harmless_to_nodes() && !matches!(self, Self::Slow | Self::Lossy | Self::Distance)
     }
 
     pub fn ends_processes(self) -> bool {
@@ -185,7 +185,7 @@ impl Fault {
     }
 
     /// Milliseconds that it lasts.
-    fn lasts(self) -> std::ops::Range<u64> {
+    fn duration_range_ms(self) -> std::ops::Range<u64> {
         match self {
             Self::Kill | Self::FlippedBit | Self::TruncatedLog | Self::SyncError => 200..4_000,
             Self::RolledBack => 1_000..5_000,
@@ -193,7 +193,7 @@ impl Fault {
             Self::Drain => 200..6_000,
             Self::KillAll => 100..2_000,
             Self::Pause => 300..5_000,
-            Self::LongPause => LONG_PAUSE_MS..15_000,
+            Self::LongPause => MIN_LONG_PAUSE_MS..15_000,
             Self::Partition | Self::PartitionLeader => 1_000..14_000,
             Self::OneWay => 1_000..9_000,
             Self::CutPair => 2_000..14_000,
@@ -201,62 +201,62 @@ impl Fault {
             Self::RollingRestart => 100..1_000,
             Self::Storm => 1_000..2_000,
             Self::DiskFull => 500..4_000,
-            Self::Join => MEMBERSHIP_MS..15_000,
+            Self::Join => MIN_MEMBERSHIP_FAULT_MS..15_000,
             // Its death may be known before it comes back, or it has to wait for that.
-            Self::Replace => MEMBERSHIP_MS..14_000,
+            Self::Replace => MIN_MEMBERSHIP_FAULT_MS..14_000,
         }
     }
 }
 
 /// Longer than `cluster.node_timeout`.
-const LONG_PAUSE_MS: u64 = 11_000;
+const MIN_LONG_PAUSE_MS: u64 = 11_000;
 /// Short runs have no time for moving replicas.
-const MEMBERSHIP_MS: u64 = 6_000;
+const MIN_MEMBERSHIP_FAULT_MS: u64 = 6_000;
 
 /// One fault to come.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Planned {
-    pub fault: Fault,
+pub struct PlannedFault {
+    pub fault: FaultKind,
     /// How long the cluster is left alone before it.
-    pub quiet: Duration,
-    pub lasts: Duration,
+    pub pause_before: Duration,
+    pub duration: Duration,
     /// All nodes; it is done to the first `count` of them.
-    pub order: Vec<usize>,
-    pub count: usize,
+    pub node_order: Vec<usize>,
+    pub target_count: usize,
     /// Which of two ways it is done in.
-    pub turned: bool,
+    pub alternate: bool,
     /// Seconds by which a clock is wrong, one after the other.
-    pub clocks: [i64; CLOCKS],
+    pub clock_offsets_secs: [i64; CLOCK_JUMPS_PER_FAULT],
 }
 
 /// How often a clock is set during one fault.
-const CLOCKS: usize = 3;
+const CLOCK_JUMPS_PER_FAULT: usize = 3;
 /// Powers of two: from two seconds to twelve days.
-const CLOCK_SECONDS: std::ops::Range<f64> = 1.0..20.0;
+const CLOCK_OFFSET_LOG2_SECS: std::ops::Range<f64> = 1.0..20.0;
 
 /// Without an end.
-pub struct Schedule {
+pub struct FaultSchedule {
     rng: SmallRng,
-    kinds: Vec<Fault>,
+    kinds: Vec<FaultKind>,
     /// Every kind comes once before any comes again.
-    deck: Vec<Fault>,
+    remaining_kinds: Vec<FaultKind>,
     nodes: usize,
-    most: Duration,
+    max_duration: Duration,
     /// The times at which all nodes are still to be killed, in addition to the faults of `kinds`.
     kill_all_times: VecDeque<Duration>,
 }
 
-impl Schedule {
+impl FaultSchedule {
     /// No fault of these kinds lasts longer than `most`; those that have to are left out.
-    pub fn new(seed: u64, kinds: &[Fault], nodes: usize, most: Duration) -> Self {
-        let fits = |kind: &&Fault| Duration::from_millis(kind.lasts().start) <= most;
+    pub fn new(seed: u64, kinds: &[FaultKind], nodes: usize, max_duration: Duration) -> Self {
+        let fits = |kind: &&FaultKind| Duration::from_millis(kind.duration_range_ms().start) <= max_duration;
         let kinds = kinds.iter().filter(fits).copied().collect();
         Self {
             rng: SmallRng::seed_from_u64(seed),
             kinds,
-            deck: Vec::new(),
+            remaining_kinds: Vec::new(),
             nodes,
-            most,
+            max_duration,
             kill_all_times: VecDeque::new(),
         }
     }
@@ -268,41 +268,41 @@ impl Schedule {
     }
 
     /// Returns the next kill of all nodes if it is due `elapsed` after the start of the run.
-    pub fn due_kill_of_all(&mut self, elapsed: Duration) -> Option<Planned> {
+    pub fn due_kill_of_all(&mut self, elapsed: Duration) -> Option<PlannedFault> {
         self.kill_all_times.pop_front_if(|due| *due <= elapsed)?;
-        Some(self.plan(Fault::KillAll))
+        Some(self.plan(FaultKind::KillAll))
     }
 
-    pub fn kinds(&self) -> &[Fault] {
+    pub fn kinds(&self) -> &[FaultKind] {
         &self.kinds
     }
 
-    fn plan(&mut self, fault: Fault) -> Planned {
-        let mut order: Vec<usize> = (0..self.nodes).collect();
-        order.shuffle(&mut self.rng);
+    fn plan(&mut self, fault: FaultKind) -> PlannedFault {
+        let mut node_order: Vec<usize> = (0..self.nodes).collect();
+        node_order.shuffle(&mut self.rng);
         let minority = self.nodes.saturating_sub(1) / 2;
-        let several = minority > 1 && self.rng.random_bool(SEVERAL);
-        let count = if several { self.rng.random_range(2..=minority) } else { 1 };
-        let quiet = Duration::from_millis(self.rng.random_range(QUIET_MS));
-        let lasts = Duration::from_millis(self.rng.random_range(fault.lasts())).min(self.most);
-        let turned = self.rng.random_bool(0.5);
-        let clocks = std::array::from_fn(|_| {
-            let seconds = self.rng.random_range(CLOCK_SECONDS).exp2() as i64;
+        let several = minority > 1 && self.rng.random_bool(MULTI_NODE_PROBABILITY);
+        let target_count = if several { self.rng.random_range(2..=minority) } else { 1 };
+        let pause_before = Duration::from_millis(self.rng.random_range(PAUSE_BETWEEN_FAULTS_MS));
+        let duration = Duration::from_millis(self.rng.random_range(fault.duration_range_ms())).min(self.max_duration);
+        let alternate = self.rng.random_bool(0.5);
+        let clock_offsets_secs = std::array::from_fn(|_| {
+            let seconds = self.rng.random_range(CLOCK_OFFSET_LOG2_SECS).exp2() as i64;
             if self.rng.random_bool(0.5) { seconds } else { -seconds }
         });
-        Planned { fault, quiet, lasts, order, count, turned, clocks }
+        PlannedFault { fault, pause_before, duration, node_order, target_count, alternate, clock_offsets_secs }
     }
 }
 
-impl Iterator for Schedule {
-    type Item = Planned;
+impl Iterator for FaultSchedule {
+    type Item = PlannedFault;
 
-    fn next(&mut self) -> Option<Planned> {
-        if self.deck.is_empty() {
-            self.deck.clone_from(&self.kinds);
-            self.deck.shuffle(&mut self.rng);
+    fn next(&mut self) -> Option<PlannedFault> {
+        if self.remaining_kinds.is_empty() {
+            self.remaining_kinds.clone_from(&self.kinds);
+            self.remaining_kinds.shuffle(&mut self.rng);
         }
-        let fault = self.deck.pop()?;
+        let fault = self.remaining_kinds.pop()?;
         Some(self.plan(fault))
     }
 }
@@ -311,45 +311,45 @@ impl Iterator for Schedule {
 mod tests {
     use super::*;
 
-    const MOST: Duration = Duration::from_secs(20);
+    const MAX_DURATION: Duration = Duration::from_secs(20);
 
-    fn first(seed: u64, count: usize) -> Vec<Planned> {
-        Schedule::new(seed, Fault::value_variants(), 5, MOST).take(count).collect()
+    fn first(seed: u64, count: usize) -> Vec<PlannedFault> {
+        FaultSchedule::new(seed, FaultKind::value_variants(), 5, MAX_DURATION).take(count).collect()
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_faults_and_another_one_others() {
+    fn seed_determines_the_schedule() {
         assert_eq!(first(7, 50), first(7, 50));
         assert_ne!(first(7, 50), first(8, 50));
     }
 
     #[test]
-    fn every_kind_comes_before_any_comes_again() {
-        let kinds = Fault::value_variants();
+    fn every_kind_occurs_before_any_repeats() {
+        let kinds = FaultKind::value_variants();
         let planned = first(3, kinds.len());
-        assert!(kinds.iter().all(|kind| planned.iter().any(|it| it.fault == *kind)));
+        assert!(kinds.iter().all(|kind| planned.iter().any(|planned| planned.fault == *kind)));
     }
 
     #[test]
     fn kills_of_all_are_spread_over_the_run_and_none_is_skipped() {
         let at = Duration::from_secs;
-        let mut schedule = Schedule::new(1, &[Fault::Kill], 3, MOST).with_kills_of_all(3, at(40));
+        let mut schedule = FaultSchedule::new(1, &[FaultKind::Kill], 3, MAX_DURATION).with_kills_of_all(3, at(40));
         assert_eq!(schedule.due_kill_of_all(at(9)), None);
         let first = schedule.due_kill_of_all(at(10)).unwrap();
-        assert_eq!((first.fault, first.order.len()), (Fault::KillAll, 3));
+        assert_eq!((first.fault, first.node_order.len()), (FaultKind::KillAll, 3));
         assert_eq!(schedule.due_kill_of_all(at(19)), None);
         assert_eq!(std::iter::from_fn(|| schedule.due_kill_of_all(at(40))).count(), 2);
     }
 
     #[test]
-    fn a_majority_is_never_hurt_and_nothing_lasts_too_long() {
-        for it in first(11, 200) {
-            assert!((1..=2).contains(&it.count) && it.order.len() == 5);
-            assert!(it.lasts <= MOST);
+    fn faults_target_a_minority_and_respect_the_max_duration() {
+        for planned in first(11, 200) {
+            assert!((1..=2).contains(&planned.target_count) && planned.node_order.len() == 5);
+            assert!(planned.duration <= MAX_DURATION);
         }
-        let short = Schedule::new(1, Fault::value_variants(), 3, Duration::from_secs(5));
-        let too_long = [Fault::LongPause, Fault::Join, Fault::Replace];
+        let short = FaultSchedule::new(1, FaultKind::value_variants(), 3, Duration::from_secs(5));
+        let too_long = [FaultKind::LongPause, FaultKind::Join, FaultKind::Replace];
         assert!(too_long.iter().all(|kind| !short.kinds().contains(kind)));
-        assert!(short.take(100).all(|it| it.lasts <= Duration::from_secs(5) && it.count == 1));
+        assert!(short.take(100).all(|planned| planned.duration <= Duration::from_secs(5) && planned.target_count == 1));
     }
 }

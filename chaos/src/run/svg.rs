@@ -2,26 +2,26 @@
 
 use std::fmt::Write;
 
-pub struct Svg {
+pub struct SvgWriter {
     width: f64,
     height: f64,
     body: String,
 }
 
-impl Svg {
+impl SvgWriter {
     pub fn new(width: f64, height: f64) -> Self {
         Self { width, height, body: String::new() }
     }
 
     pub fn rect(&mut self, [x, y, width, height]: [f64; 4], style: &str, title: &str) {
-        let title = escaped(title);
-        self.put(format_args!(
+        let title = escape_xml(title);
+        self.write_element(format_args!(
             r#"<rect x="{x:.1}" y="{y:.1}" width="{width:.1}" height="{height:.1}" {style}><title>{title}</title></rect>"#
         ));
     }
 
     pub fn line(&mut self, [x1, y1, x2, y2]: [f64; 4], style: &str) {
-        self.put(format_args!(r#"<line x1="{x1:.1}" y1="{y1:.1}" x2="{x2:.1}" y2="{y2:.1}" {style}/>"#));
+        self.write_element(format_args!(r#"<line x1="{x1:.1}" y1="{y1:.1}" x2="{x2:.1}" y2="{y2:.1}" {style}/>"#));
     }
 
     pub fn polyline(&mut self, points: &[(f64, f64)], style: &str) {
@@ -30,14 +30,14 @@ impl Svg {
             // Writing into memory cannot fail.
             let _ = write!(path, "{x:.1},{y:.1} ");
         }
-        self.put(format_args!(r#"<polyline points="{}" fill="none" {style}/>"#, path.trim_end()));
+        self.write_element(format_args!(r#"<polyline points="{}" fill="none" {style}/>"#, path.trim_end()));
     }
 
     pub fn text(&mut self, x: f64, y: f64, style: &str, text: &str) {
-        self.put(format_args!(r#"<text x="{x:.1}" y="{y:.1}" {style}>{}</text>"#, escaped(text)));
+        self.write_element(format_args!(r#"<text x="{x:.1}" y="{y:.1}" {style}>{}</text>"#, escape_xml(text)));
     }
 
-    fn put(&mut self, element: std::fmt::Arguments<'_>) {
+    fn write_element(&mut self, element: std::fmt::Arguments<'_>) {
         let _ = writeln!(self.body, "{element}");
     }
 
@@ -50,7 +50,7 @@ impl Svg {
     }
 }
 
-fn escaped(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
@@ -59,8 +59,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_drawn_is_in_the_file_and_text_is_escaped() {
-        let mut svg = Svg::new(100.0, 50.0);
+    fn elements_are_written_and_text_is_escaped() {
+        let mut svg = SvgWriter::new(100.0, 50.0);
         svg.rect([1.0, 2.0, 3.0, 4.0], "fill=\"red\"", "a<b");
         svg.line([0.0, 0.0, 1.0, 1.0], "");
         svg.polyline(&[(0.0, 1.0), (2.0, 3.25)], "stroke=\"blue\"");

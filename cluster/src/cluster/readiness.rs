@@ -13,11 +13,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why this node may not serve.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NotReady {
+pub enum NotReadyReason {
     #[error("this node is not up in the cluster yet: it waits for its peers, or for a leader")]
     Joining,
     #[error("this node is catching up with what was acknowledged while it was away")]
-    Behind,
+    CatchingUp,
     #[error("this node has no lease: it cannot reach a majority of the cluster")]
     Fenced,
     #[error("this node is draining")]
@@ -31,32 +31,32 @@ pub enum NotReady {
 impl Cluster {
     /// # Errors
     /// Why this node may not take connections.
-    pub fn readiness(&self) -> Result<(), NotReady> {
+    pub fn readiness(&self) -> Result<(), NotReadyReason> {
         if let Some(failure) = self.supervisor().failure() {
-            Err(NotReady::Failed(failure))
+            Err(NotReadyReason::Failed(failure))
         } else if self.inner.draining.load(Ordering::Acquire) {
-            Err(NotReady::Draining)
+            Err(NotReadyReason::Draining)
         } else if self.disk_health().is_stalled {
-            Err(NotReady::DiskStalled)
+            Err(NotReadyReason::DiskStalled)
         } else if *self.inner.replica.epoch().borrow() == NodeEpoch(0)
             || !self.roster().placements().iter().all(|placement| placement.formed)
         {
-            Err(NotReady::Joining)
+            Err(NotReadyReason::Joining)
         } else if !*self.inner.caught_up.borrow() || self.inner.groups.vote_guard().is_repairing() {
-            Err(NotReady::Behind)
+            Err(NotReadyReason::CatchingUp)
         } else if !self.inner.leases.may_keep_connections() {
-            Err(NotReady::Fenced)
+            Err(NotReadyReason::Fenced)
         } else {
             Ok(())
         }
     }
 
     /// Whether a new client should wait for this node, although it is not ready: it is starting, or the disks of all nodes hang.
-    pub fn is_worth_waiting_for(&self, why: &NotReady) -> bool {
-        match why {
-            NotReady::Draining | NotReady::Failed(_) => false,
-            NotReady::DiskStalled => !self.disk_health().is_sick,
-            NotReady::Joining | NotReady::Behind | NotReady::Fenced => self.is_starting(),
+    pub fn should_client_wait(&self, reason: &NotReadyReason) -> bool {
+        match reason {
+            NotReadyReason::Draining | NotReadyReason::Failed(_) => false,
+            NotReadyReason::DiskStalled => !self.disk_health().is_unhealthy,
+            NotReadyReason::Joining | NotReadyReason::CatchingUp | NotReadyReason::Fenced => self.is_starting(),
         }
     }
 
@@ -65,13 +65,13 @@ impl Cluster {
         is_forming || !*self.inner.caught_up.borrow() || !self.inner.leases.was_granted()
     }
 
-    /// Waits until this node is ready or no longer [worth waiting for](Self::is_worth_waiting_for), at most for
+    /// Waits until this node is ready or no longer [worth waiting for](Self::should_client_wait), at most for
     /// `cluster.node_timeout`.
     pub async fn wait_until_ready(&self) {
         let waiting = async {
             // A whole fleet may be waiting. Only the first in line polls.
             let _first = self.inner.readiness_poll.lock().await;
-            while self.readiness().is_err_and(|why| self.is_worth_waiting_for(&why)) {
+            while self.readiness().is_err_and(|reason| self.should_client_wait(&reason)) {
                 sleep(POLL_INTERVAL).await;
             }
         };

@@ -10,95 +10,95 @@ use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogIndex, NodeId, Seq};
 use rollcall_proto::schema::node::{self as wire, confirm_reply, propose_reply};
 use rollcall_rpc::node_server::Node;
-use rollcall_state::roster::level::LEVEL;
-use rollcall_storage::Snapshots;
+use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
+use rollcall_storage::SnapshotStore;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster::files;
 use crate::consensus::context::NodeContext;
-use crate::consensus::groups::{Groups, RaftGroup};
-use crate::consensus::leader_service::{LeaderService, Logged};
-use crate::consensus::lease::Leases;
+use crate::consensus::groups::{RaftGroups, RaftGroup};
+use crate::consensus::leader_service::{LeaderService, CommittedBatch};
+use crate::consensus::lease::NodeLeases;
 use crate::consensus::log_writer::NotLeader;
 use crate::consensus::raft::machine::SnapshotFile;
-use crate::consensus::raft::receive::Receiver;
-use crate::consensus::raft::wire::{from_log_id, from_vote, to_log_id, to_snapshot_meta, to_vote};
-use crate::consensus::raft::{LogId, Snapshot, TypeConfig};
-use crate::membership::join::Admission;
-use crate::node::away::Away;
-use crate::node::blocking::blocking;
+use crate::consensus::raft::receive::AppendReceiver;
+use crate::consensus::raft::wire::{encode_log_id, encode_vote, decode_log_id, decode_snapshot_meta, decode_vote};
+use crate::consensus::raft::{LogId, RaftSnapshot, TypeConfig};
+use crate::membership::join::JoinHandler;
+use crate::node::downtime::DowntimeClock;
+use crate::node::blocking::run_blocking;
 use crate::node::clock::wall_ms;
-use crate::node::config::Config;
-use crate::node::space::Space;
-use crate::recovery::backup::part::take_part;
+use crate::node::config::ClusterNodeConfig;
+use crate::node::disk_space::DiskSpaceMonitor;
+use crate::recovery::backup::part::serve_backup;
 use crate::recovery::survey;
-use crate::replica::Replica;
+use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
 use crate::shard::serve::{serve_inbox, serve_retained};
-use crate::shard::{ShardReplica, Shards};
-use crate::transport::forward::Received;
+use crate::shard::{ShardReplica, ShardRouter};
+use crate::transport::forward::InboundLinks;
 use crate::transport::log_once::LogOnce;
-use crate::transport::peers::Peers;
-use crate::transport::protocol::PROTOCOL;
+use crate::transport::peers::PeerConnections;
+use crate::transport::protocol::PROTOCOL_VERSION;
 
 /// Messages that may wait in a stream of answers.
-const AHEAD: usize = 64;
+const RESPONSE_BUFFER_SIZE: usize = 64;
 /// Events in one piece.
-const EVENTS_CHUNK: usize = 1_000;
+const MAX_EVENTS_PER_CHUNK: usize = 1_000;
 
-type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send + 'static>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send + 'static>>;
 
-pub(crate) struct Server {
-    pub config: Arc<Config>,
+pub(crate) struct NodeService {
+    pub config: Arc<ClusterNodeConfig>,
     pub peers_hash: u64,
-    pub groups: Arc<Groups>,
-    pub replica: Arc<Replica>,
+    pub groups: Arc<RaftGroups>,
+    pub replica: Arc<RosterReplica>,
     pub leader_service: Arc<LeaderService>,
-    pub admission: Admission,
-    pub received: Arc<Received>,
-    pub leases: Arc<Leases>,
-    pub peers: Peers,
-    pub drain_asked: watch::Sender<bool>,
+    pub admission: JoinHandler,
+    pub inbound_links: Arc<InboundLinks>,
+    pub leases: Arc<NodeLeases>,
+    pub peers: PeerConnections,
+    pub drain_requested: watch::Sender<bool>,
     pub context: Arc<NodeContext>,
-    pub told: LogOnce,
-    pub away: Arc<Away>,
-    pub shards: Arc<Shards>,
-    pub space: Arc<Space>,
+    pub log_once: LogOnce,
+    pub downtime_clock: Arc<DowntimeClock>,
+    pub shards: Arc<ShardRouter>,
+    pub disk_space: Arc<DiskSpaceMonitor>,
 }
 
 #[tonic::async_trait]
-impl Node for Server {
+impl Node for NodeService {
     async fn hello(&self, request: Request<wire::HelloRequest>) -> Result<Response<wire::HelloReply>, Status> {
         let asked = request.into_inner();
-        if let Err(why) = self.is_of_us(&asked) {
-            if self.told.is_new(&asked.name, &why) {
-                tracing::warn!(node = asked.name, why, "another node was refused");
+        if let Err(reason) = self.check_caller(&asked) {
+            if self.log_once.is_new(&asked.name, &reason) {
+                tracing::warn!(node = asked.name, reason, "another node was refused");
             }
-            return Err(Status::failed_precondition(why));
+            return Err(Status::failed_precondition(reason));
         }
         let roster = self.group(GroupId::ROSTER)?;
-        let formed = roster.raft.is_initialized().await.map_err(internal)?;
+        let formed = roster.raft.is_initialized().await.map_err(internal_error)?;
         Ok(Response::new(wire::HelloReply {
             cluster: self.config.cluster_name.clone(),
-            node: self.replica.me().0,
+            node: self.replica.node_id().0,
             name: self.config.node_name.clone(),
-            protocol: PROTOCOL,
+            protocol_version: PROTOCOL_VERSION,
             formed,
             peers_hash: self.peers_hash,
             rpc_address: self.config.rpc_advertise.clone(),
-            member: roster.member(asked.node()).is_some(),
-            removed: self.replica.roster().was_removed(asked.node()),
+            is_member: roster.member(asked.node()).is_some(),
+            was_removed: self.replica.roster().was_removed(asked.node()),
         }))
     }
 
     async fn survey(&self, request: Request<wire::SurveyRequest>) -> Result<Response<wire::SurveyReply>, Status> {
         let asked = request.into_inner();
-        if asked.cluster != self.config.cluster_name || asked.node() == self.replica.me() {
+        if asked.cluster != self.config.cluster_name || asked.node() == self.replica.node_id() {
             return Err(Status::failed_precondition("the caller is no other node of this cluster"));
         }
-        Ok(Response::new(survey::answer(&self.context, asked).await))
+        Ok(Response::new(survey::handle_survey(&self.context, asked).await))
     }
 
     async fn join(&self, request: Request<wire::JoinRequest>) -> Result<Response<wire::JoinReply>, Status> {
@@ -107,18 +107,18 @@ impl Node for Server {
 
     async fn ping(&self, request: Request<wire::PingRequest>) -> Result<Response<wire::PingReply>, Status> {
         let asked = request.into_inner();
-        self.is_for_me(asked.to())?;
+        self.check_recipient(asked.to())?;
         if asked.probe_disk {
-            self.groups.store(GroupId::ROSTER).probe().await.map_err(internal)?;
+            self.groups.log_store(GroupId::ROSTER).probe_disk().await.map_err(internal_error)?;
         }
         Ok(Response::new(wire::PingReply {
-            level: LEVEL,
+            max_feature_level: MAX_SUPPORTED_LEVEL,
             fenced: !self.may_lead(),
-            instance: self.context.instance,
-            sick_disk: self.context.disk_health.borrow().is_sick,
-            log_time: self.replica.clock().now().max(self.away.now()).0,
-            wall: wall_ms(),
-            short_of_disk: self.space.is_short(),
+            instance_id: self.context.instance_id,
+            unhealthy_disk: self.context.disk_health.borrow().is_unhealthy,
+            log_time_ms: self.replica.clock().now().max(self.downtime_clock.now()).0,
+            wall_clock_ms: wall_ms(),
+            low_disk_space: self.disk_space.is_low(),
         }))
     }
 
@@ -126,16 +126,16 @@ impl Node for Server {
         &self,
         request: Request<wire::SendAwayRequest>,
     ) -> Result<Response<wire::SendAwayReply>, Status> {
-        let wire::SendAwayRequest { node, destinations } = request.into_inner();
-        self.is_for_me(NodeId(node))?;
-        let destinations = destinations.into_iter().map(|to| (to.address, to.count)).collect();
+        let wire::SendAwayRequest { node, targets } = request.into_inner();
+        self.check_recipient(NodeId(node))?;
+        let destinations = targets.into_iter().map(|to| (to.address, to.count)).collect();
         self.replica.observer().send_away(destinations);
         Ok(Response::new(wire::SendAwayReply {}))
     }
 
     async fn drain(&self, request: Request<wire::DrainRequest>) -> Result<Response<wire::DrainReply>, Status> {
-        self.is_for_me(request.into_inner().node())?;
-        self.drain_asked.send_replace(true);
+        self.check_recipient(request.into_inner().node())?;
+        self.drain_requested.send_replace(true);
         Ok(Response::new(wire::DrainReply {}))
     }
 
@@ -144,49 +144,49 @@ impl Node for Server {
         request: Request<wire::TakeOverRequest>,
     ) -> Result<Response<wire::TakeOverReply>, Status> {
         let asked = request.into_inner();
-        self.is_for_me(asked.node())?;
-        let ended = match self.replica.observer().take_over(asked.connection) {
+        self.check_recipient(asked.node())?;
+        let release = match self.replica.observer().take_over(asked.connection) {
             Some(ending) => ending.await.ok(),
             None => None,
         };
-        Ok(Response::new(wire::TakeOverReply { ended }))
+        Ok(Response::new(wire::TakeOverReply { release }))
     }
 
-    type AppendStream = Replies<wire::AppendReply>;
+    type AppendStream = ResponseStream<wire::AppendReply>;
 
     async fn append(
         &self,
         request: Request<Streaming<wire::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         // Until then, the leaders must not find out what this node lacks: they would forget what it had acknowledged.
-        self.groups.vote_guard().surveyed().await;
-        let (answers, replies) = mpsc::channel(AHEAD);
-        tokio::spawn(Receiver::new(self.groups.clone(), answers).run(request.into_inner()));
+        self.groups.vote_guard().wait_for_first_survey().await;
+        let (sender, replies) = mpsc::channel(RESPONSE_BUFFER_SIZE);
+        tokio::spawn(AppendReceiver::new(self.groups.clone(), sender).run(request.into_inner()));
         Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
     }
 
     async fn vote(&self, request: Request<wire::VoteRequest>) -> Result<Response<wire::VoteReply>, Status> {
         let asked = request.into_inner();
-        self.is_for_me(asked.to())?;
+        self.check_recipient(asked.to())?;
         let group = self.group(asked.group())?;
-        self.refuse_empty_vote(&group)?;
-        self.groups.vote_guard().surveyed().await;
-        if !group.may_vote_for(asked.last.as_ref().map(to_log_id)) {
+        self.reject_vote_without_log(&group)?;
+        self.groups.vote_guard().wait_for_first_survey().await;
+        if !group.may_vote_for(asked.last_log_id.as_ref().map(decode_log_id)) {
             return Err(Status::failed_precondition("the candidate may lack entries that this replica has lost"));
         }
         if asked.pre_vote && group.has_live_leader() {
-            let vote = Some(from_vote(&group.metrics().vote));
-            return Ok(Response::new(wire::VoteReply { vote, granted: false, last: None }));
+            let vote = Some(encode_vote(&group.metrics().vote));
+            return Ok(Response::new(wire::VoteReply { vote, granted: false, last_log_id: None }));
         }
         let mut rpc: VoteRequest<TypeConfig> =
-            VoteRequest::new(to_vote(asked.vote).map_err(invalid)?, asked.last.as_ref().map(to_log_id));
+            VoteRequest::new(decode_vote(asked.vote).map_err(invalid_argument)?, asked.last_log_id.as_ref().map(decode_log_id));
         rpc.leadership_transfer = asked.leadership_transfer;
-        let voted = if asked.pre_vote { group.raft.pre_vote(rpc).await } else { group.raft.vote(rpc).await };
-        let voted = voted.map_err(internal)?;
+        let response = if asked.pre_vote { group.raft.pre_vote(rpc).await } else { group.raft.vote(rpc).await };
+        let response = response.map_err(internal_error)?;
         Ok(Response::new(wire::VoteReply {
-            vote: Some(from_vote(&voted.vote)),
-            granted: voted.vote_granted,
-            last: voted.last_log_id.as_ref().map(from_log_id),
+            vote: Some(encode_vote(&response.vote)),
+            granted: response.vote_granted,
+            last_log_id: response.last_log_id.as_ref().map(encode_log_id),
         }))
     }
 
@@ -195,14 +195,14 @@ impl Node for Server {
         request: Request<wire::TransferLeaderRequest>,
     ) -> Result<Response<wire::TransferLeaderReply>, Status> {
         let asked = request.into_inner();
-        self.is_for_me(asked.to())?;
+        self.check_recipient(asked.to())?;
         if !self.may_lead() {
             return Ok(Response::new(wire::TransferLeaderReply { accepted: false }));
         }
-        let from = to_vote(asked.from).map_err(invalid)?;
-        let rpc = TransferLeaderRequest::new(from, asked.to(), asked.last.as_ref().map(to_log_id));
+        let from = decode_vote(asked.from).map_err(invalid_argument)?;
+        let rpc = TransferLeaderRequest::new(from, asked.to(), asked.last_log_id.as_ref().map(decode_log_id));
         let raft = &self.group(asked.group())?.raft;
-        let accepted = raft.handle_transfer_leader(rpc).await.map_err(internal)?.is_ok();
+        let accepted = raft.handle_transfer_leader(rpc).await.map_err(internal_error)?.is_ok();
         Ok(Response::new(wire::TransferLeaderReply { accepted }))
     }
 
@@ -212,75 +212,75 @@ impl Node for Server {
     ) -> Result<Response<wire::SnapshotReply>, Status> {
         let mut chunks = request.into_inner();
         let mut first = chunks.message().await?.ok_or_else(|| Status::invalid_argument("an empty snapshot"))?;
-        let head = first.head.take().ok_or_else(|| Status::invalid_argument("a snapshot without a head"))?;
-        let described =
+        let head = first.header.take().ok_or_else(|| Status::invalid_argument("a snapshot without a head"))?;
+        let description =
             head.meta.clone().ok_or_else(|| Status::invalid_argument("a snapshot without a description"))?;
-        self.is_for_me(head.to())?;
-        self.groups.vote_guard().surveyed().await;
-        let vote = to_vote(head.vote).map_err(invalid)?;
-        let meta = to_snapshot_meta(&described).map_err(invalid)?;
+        self.check_recipient(head.to())?;
+        self.groups.vote_guard().wait_for_first_survey().await;
+        let vote = decode_vote(head.vote).map_err(invalid_argument)?;
+        let meta = decode_snapshot_meta(&description).map_err(invalid_argument)?;
         let group = self.group(head.group())?;
-        refuse_forged(&group, meta.last_log_id.as_ref())?;
-        if group.number == GroupId::ROSTER {
+        reject_conflicting_snapshot(&group, meta.last_log_id.as_ref())?;
+        if group.group_id == GroupId::ROSTER {
             // First: a snapshot on this disk means that every event before it is here too.
-            self.fetch_events(&head.events_from, described.seq()).await?;
+            self.fetch_events(&head.event_source_address, description.seq()).await?;
         }
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        let seq = described.seq;
-        let length = head.length;
-        let file = receive(&group.snapshots, first, chunks, LogIndex(index), length, described.encode_to_vec()).await?;
+        let seq = description.seq;
+        let length = head.size_bytes;
+        let file = receive_snapshot(&group.snapshots, first, chunks, LogIndex(index), length, description.encode_to_vec()).await?;
         let Some(file) = file else {
             // This node has made a newer one meanwhile, so it has all that this one holds.
-            return Ok(Response::new(wire::SnapshotReply { vote: Some(from_vote(&group.metrics().vote)) }));
+            return Ok(Response::new(wire::SnapshotReply { vote: Some(encode_vote(&group.metrics().vote)) }));
         };
-        let installed = group.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: file }).await;
-        tracing::info!(group = group.number.0, index, seq, "took over a snapshot of another node");
-        Ok(Response::new(wire::SnapshotReply { vote: Some(from_vote(&installed.map_err(internal)?.vote)) }))
+        let installed = group.raft.install_full_snapshot(vote, RaftSnapshot { meta, snapshot: file }).await;
+        tracing::info!(group = group.group_id.0, index, seq, "took over a snapshot of another node");
+        Ok(Response::new(wire::SnapshotReply { vote: Some(encode_vote(&installed.map_err(internal_error)?.vote)) }))
     }
 
     async fn propose(&self, request: Request<wire::ProposeRequest>) -> Result<Response<wire::ProposeReply>, Status> {
         let asked = request.into_inner();
-        let reply = match self.leader_service.log(asked.group(), asked.batch).await {
-            Ok(Logged { index, outcomes, time, behind }) => wire::ProposeReply {
+        let reply = match self.leader_service.commit_batch(asked.group(), asked.batch).await {
+            Ok(CommittedBatch { index, outcomes, time, predecessors }) => wire::ProposeReply {
                 result: Some(propose_reply::Result::Applied(index.0)),
                 outcomes,
-                time: time.0,
-                behind,
+                log_time_ms: time.0,
+                predecessors,
             },
             Err(NotLeader(leader)) => {
-                let result = Some(propose_reply::Result::NotLeader(wire::NotLeader::but(leader)));
+                let result = Some(propose_reply::Result::NotLeader(wire::NotLeader::with_leader(leader)));
                 wire::ProposeReply { result, ..wire::ProposeReply::default() }
             }
         };
         Ok(Response::new(reply))
     }
 
-    async fn turn(&self, request: Request<wire::TurnRequest>) -> Result<Response<wire::TurnReply>, Status> {
+    async fn turn(&self, request: Request<wire::OrderingPermitRequest>) -> Result<Response<wire::OrderingPermitReply>, Status> {
         let asked = request.into_inner();
-        let turn = asked.turn.ok_or_else(|| Status::invalid_argument("a turn that is nobody's"))?;
-        self.is_for_me(turn.node())?;
-        self.shards.over(asked.shard(), &turn, None).await;
-        Ok(Response::new(wire::TurnReply {}))
+        let turn = asked.permit.ok_or_else(|| Status::invalid_argument("a turn that is nobody's"))?;
+        self.check_recipient(turn.node())?;
+        self.shards.wait_for_permit_release(asked.shard(), &turn, None).await;
+        Ok(Response::new(wire::OrderingPermitReply {}))
     }
 
-    type FollowStream = Replies<wire::LeaderSays>;
+    type FollowStream = ResponseStream<wire::LeaderUpdate>;
 
     async fn follow(
         &self,
-        request: Request<Streaming<wire::FollowUp>>,
+        request: Request<Streaming<wire::FollowerReport>>,
     ) -> Result<Response<Self::FollowStream>, Status> {
-        if self.leader_service.leading().is_none() {
+        if self.leader_service.leader_term().is_none() {
             return Err(Status::failed_precondition("this node does not lead"));
         }
-        let (says, replies) = mpsc::channel(AHEAD);
-        tokio::spawn(serve_follower(self.leader_service.clone(), request.into_inner(), says));
+        let (sender, replies) = mpsc::channel(RESPONSE_BUFFER_SIZE);
+        tokio::spawn(serve_follower(self.leader_service.clone(), request.into_inner(), sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
     }
 
     async fn confirm(&self, request: Request<wire::ConfirmRequest>) -> Result<Response<wire::ConfirmReply>, Status> {
-        let (result, members) = match self.leader_service.confirm(request.into_inner().group()).await {
+        let (result, members) = match self.leader_service.read_index(request.into_inner().group()).await {
             Ok((index, members)) => (confirm_reply::Result::Index(index.0), members),
-            Err(NotLeader(leader)) => (confirm_reply::Result::NotLeader(wire::NotLeader::but(leader)), Vec::new()),
+            Err(NotLeader(leader)) => (confirm_reply::Result::NotLeader(wire::NotLeader::with_leader(leader)), Vec::new()),
         };
         Ok(Response::new(wire::ConfirmReply {
             result: Some(result),
@@ -288,50 +288,50 @@ impl Node for Server {
         }))
     }
 
-    type InboxStream = Replies<wire::InboxChunk>;
+    type InboxStream = ResponseStream<wire::InboxChunk>;
 
-    async fn inbox(&self, request: Request<Streaming<wire::ReadInbox>>) -> Result<Response<Self::InboxStream>, Status> {
-        let mut asks = request.into_inner();
-        let first = asks.message().await?.ok_or_else(|| Status::invalid_argument("a reader that asks for nothing"))?;
+    async fn inbox(&self, request: Request<Streaming<wire::ReadInboxRequest>>) -> Result<Response<Self::InboxStream>, Status> {
+        let mut requests = request.into_inner();
+        let first = requests.message().await?.ok_or_else(|| Status::invalid_argument("a reader that asks for nothing"))?;
         let open = first.open.ok_or_else(|| Status::invalid_argument("a reader that does not say of which inbox"))?;
         let replica = self.shard(open.shard())?;
-        let outdated = self.when_outdated(open.shard());
-        let (chunks, replies) = mpsc::channel(AHEAD);
+        let outdated = self.wait_until_disk_unhealthy(open.shard());
+        let (chunks, replies) = mpsc::channel(RESPONSE_BUFFER_SIZE);
         tokio::spawn(async move {
             tokio::select! {
                 biased;
                 () = outdated => {}
-                () = serve_inbox(replica, open, asks, first.credit, chunks) => {}
+                () = serve_inbox(replica, open, requests, first.credit, chunks) => {}
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
     }
 
-    async fn retained(&self, request: Request<wire::ReadRetained>) -> Result<Response<wire::RetainedChunk>, Status> {
+    async fn retained(&self, request: Request<wire::ReadRetainedRequest>) -> Result<Response<wire::RetainedChunk>, Status> {
         let asked = request.into_inner();
         let replica = self.shard(asked.shard())?;
         tokio::select! {
             biased;
-            () = self.when_outdated(asked.shard()) => Err(Status::unavailable("the disk of this node is slow")),
+            () = self.wait_until_disk_unhealthy(asked.shard()) => Err(Status::unavailable("the disk of this node is slow")),
             page = serve_retained(replica, asked.clone()) => page.map(Response::new),
         }
     }
 
-    type EventsStream = Replies<wire::EventsChunk>;
+    type EventsStream = ResponseStream<wire::EventsChunk>;
 
     async fn events(&self, request: Request<wire::EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
-        let wire::EventsRequest { after, until } = request.into_inner();
+        let wire::EventsRequest { after_seq, until_seq } = request.into_inner();
         let context = self.context.clone();
-        let chunks = futures_util::stream::try_unfold(after, move |after| {
+        let chunks = futures_util::stream::try_unfold(after_seq, move |after| {
             let replica = context.replica.clone();
             let groups = context.groups.clone();
             async move {
-                if after >= until {
+                if after >= until_seq {
                     return Ok(None);
                 }
-                let read = blocking(move || replica.feed().read_raw(Seq(after), EVENTS_CHUNK)).await;
+                let read = run_blocking(move || replica.feed().read_raw(Seq(after), MAX_EVENTS_PER_CHUNK)).await;
                 let records =
-                    read.flatten().inspect_err(|_| groups.damage().suspected.notify_one()).map_err(internal)?;
+                    read.flatten().inspect_err(|_| groups.damage().suspected.notify_one()).map_err(internal_error)?;
                 let Some((last, _)) = records.last() else { return Ok(None) };
                 let last = *last;
                 let (seqs, records) = records.into_iter().unzip();
@@ -341,7 +341,7 @@ impl Node for Server {
         Ok(Response::new(Box::pin(chunks)))
     }
 
-    type BackupStream = Replies<wire::BackupPart>;
+    type BackupStream = ResponseStream<wire::BackupPart>;
 
     async fn backup(
         &self,
@@ -349,30 +349,30 @@ impl Node for Server {
     ) -> Result<Response<Self::BackupStream>, Status> {
         let mut steps = request.into_inner();
         let first = steps.message().await?.ok_or_else(|| Status::invalid_argument("a backup without a first step"))?;
-        Ok(Response::new(Box::pin(take_part(self.group(first.group())?, steps))))
+        Ok(Response::new(Box::pin(serve_backup(self.group(first.group())?, steps))))
     }
 
-    type FileStream = Replies<wire::FileChunk>;
+    type FileStream = ResponseStream<wire::FileChunk>;
 
     async fn file(&self, request: Request<wire::FileRequest>) -> Result<Response<Self::FileStream>, Status> {
-        Ok(Response::new(Box::pin(files::serve(&self.context.files, &request.into_inner())?)))
+        Ok(Response::new(Box::pin(files::serve_file(&self.context.files, &request.into_inner())?)))
     }
 
     async fn activity(&self, request: Request<wire::ActivityRequest>) -> Result<Response<wire::ActivityReply>, Status> {
-        let wire::ActivityRequest { node, after, step } = request.into_inner();
-        self.is_for_me(NodeId(node))?;
-        Ok(Response::new(wire::ActivityReply { samples: self.replica.observer().activity(after, step) }))
+        let wire::ActivityRequest { node, after_ms, step_ms } = request.into_inner();
+        self.check_recipient(NodeId(node))?;
+        Ok(Response::new(wire::ActivityReply { samples: self.replica.observer().activity(after_ms, step_ms) }))
     }
 
-    type RelayStream = Replies<wire::RelayChunk>;
+    type RelayStream = ResponseStream<wire::RelayChunk>;
 
     async fn relay(&self, request: Request<wire::RelayRequest>) -> Result<Response<Self::RelayStream>, Status> {
         let wire::RelayRequest { node, path_and_query } = request.into_inner();
-        self.is_for_me(NodeId(node))?;
-        Ok(Response::new(Box::pin(self.context.relay.answer(path_and_query).await?)))
+        self.check_recipient(NodeId(node))?;
+        Ok(Response::new(Box::pin(self.context.relay.handle(path_and_query).await?)))
     }
 
-    type ForwardStream = Replies<wire::ForwardAck>;
+    type ForwardStream = ResponseStream<wire::ForwardAck>;
 
     async fn forward(
         &self,
@@ -381,10 +381,10 @@ impl Node for Server {
         let mut frames = request.into_inner();
         let first = frames.message().await?.ok_or_else(|| Status::invalid_argument("a link without a beginning"))?;
         let open = first.open.ok_or_else(|| Status::invalid_argument("a link that does not say whose it is"))?;
-        let (inbound, stream) = self.received.open(open);
+        let (inbound, stream) = self.inbound_links.open(open);
         let replica = self.replica.clone();
         let acks = frames.map(move |frame| {
-            let ack = inbound.lock().take(stream, frame?.messages, &replica);
+            let ack = inbound.lock().receive(stream, frame?.messages, &replica);
             // Whoever still sends on this one must notice, and open another.
             ack.ok_or_else(|| Status::aborted("a later stream of this node has taken over"))
         });
@@ -392,19 +392,19 @@ impl Node for Server {
     }
 }
 
-impl Server {
-    fn is_of_us(&self, asked: &wire::HelloRequest) -> Result<(), String> {
-        let ours = &self.config.cluster_name;
-        if asked.cluster != *ours {
+impl NodeService {
+    fn check_caller(&self, request: &wire::HelloRequest) -> Result<(), String> {
+        let cluster_name = &self.config.cluster_name;
+        if request.cluster != *cluster_name {
             return Err(format!(
-                "this node belongs to cluster {ours:?}, the caller ({}) to {:?}: correct cluster.name or cluster.peers",
-                asked.name, asked.cluster
+                "this node belongs to cluster {cluster_name:?}, the caller ({}) to {:?}: correct cluster.name or cluster.peers",
+                request.name, request.cluster
             ));
         }
-        if asked.protocol != PROTOCOL {
+        if request.protocol_version != PROTOCOL_VERSION {
             return Err(format!(
-                "this node speaks node protocol {PROTOCOL}, the caller ({}) {}: run compatible versions",
-                asked.name, asked.protocol
+                "this node speaks node protocol {PROTOCOL_VERSION}, the caller ({}) {}: run compatible versions",
+                request.name, request.protocol_version
             ));
         }
         Ok(())
@@ -415,19 +415,19 @@ impl Server {
     }
 
     /// Completes when readers should turn to another replica, because this one falls behind with its disk.
-    fn when_outdated(&self, shard: GroupId) -> impl Future<Output = ()> + use<> {
+    fn wait_until_disk_unhealthy(&self, shard: GroupId) -> impl Future<Output = ()> + use<> {
         let has_others = self.replica.roster().placement(shard).is_some_and(|placement| placement.members.len() > 1);
         let mut health = self.context.disk_health.subscribe();
         async move {
             // An error means that the node has stopped.
-            let _ = health.wait_for(|health| health.is_sick && has_others).await;
+            let _ = health.wait_for(|health| health.is_unhealthy && has_others).await;
         }
     }
 
     /// Whoever has lost its disk comes back as another at the same address, and must not speak for what it was.
-    fn is_for_me(&self, node: NodeId) -> Result<(), Status> {
+    fn check_recipient(&self, node: NodeId) -> Result<(), Status> {
         let other = "this is another node than the one that is meant";
-        if node == self.replica.me() { Ok(()) } else { Err(Status::failed_precondition(other)) }
+        if node == self.replica.node_id() { Ok(()) } else { Err(Status::failed_precondition(other)) }
     }
 
     fn group(&self, number: GroupId) -> Result<Arc<RaftGroup>, Status> {
@@ -440,8 +440,8 @@ impl Server {
 
     /// A replica that is new to a formed shard has forgotten what it may have acknowledged when it was one before: until
     /// its leader has reached it, it elects nobody.
-    fn refuse_empty_vote(&self, group: &RaftGroup) -> Result<(), Status> {
-        let formed = self.replica.roster().placement(group.number).is_some_and(|placement| placement.formed);
+    fn reject_vote_without_log(&self, group: &RaftGroup) -> Result<(), Status> {
+        let formed = self.replica.roster().placement(group.group_id).is_some_and(|placement| placement.formed);
         if formed && !group.has_log() {
             return Err(Status::failed_precondition("this replica is new and has nothing to vote by"));
         }
@@ -453,54 +453,54 @@ impl Server {
     async fn fetch_events(&self, from: &str, until: Seq) -> Result<(), Status> {
         let after = self.replica.feed().last();
         if after < until {
-            let mut client = self.peers.own_client(from).map_err(internal)?;
-            let mut chunks = client.events(wire::EventsRequest { after: after.0, until: until.0 }).await?.into_inner();
+            let mut client = self.peers.dedicated_client(from).map_err(internal_error)?;
+            let mut chunks = client.events(wire::EventsRequest { after_seq: after.0, until_seq: until.0 }).await?.into_inner();
             while let Some(chunk) = chunks.message().await? {
                 let records: Vec<_> = chunk.seqs.into_iter().zip(chunk.records).collect();
-                self.on_feed(move |feed| feed.adopt(&records)).await?;
+                self.with_feed_blocking(move |feed| feed.import(&records)).await?;
             }
             if self.replica.feed().last() < until {
                 return Err(Status::unavailable("the events before the snapshot did not all come"));
             }
         }
-        self.on_feed(EventFeed::sync).await
+        self.with_feed_blocking(EventFeed::sync).await
     }
 
-    async fn on_feed(&self, change: impl FnOnce(&EventFeed) -> io::Result<()> + Send + 'static) -> Result<(), Status> {
+    async fn with_feed_blocking(&self, change: impl FnOnce(&EventFeed) -> io::Result<()> + Send + 'static) -> Result<(), Status> {
         let replica = self.replica.clone();
-        blocking(move || change(replica.feed())).await.map_err(internal)?.map_err(internal)
+        run_blocking(move || change(replica.feed())).await.map_err(internal_error)?.map_err(internal_error)
     }
 }
 
 /// Into a file of our own, finished only when every byte has come; `None` if a newer one is there by then.
-async fn receive(
-    snapshots: &Snapshots,
+async fn receive_snapshot(
+    snapshots: &SnapshotStore,
     first: wire::SnapshotChunk,
     mut chunks: Streaming<wire::SnapshotChunk>,
     index: LogIndex,
-    expected: u64,
-    described: Vec<u8>,
+    expected_bytes: u64,
+    description: Vec<u8>,
 ) -> Result<Option<SnapshotFile>, Status> {
     let snapshots = snapshots.clone();
-    let mut writer = blocking(move || snapshots.begin()).await.flatten().map_err(internal)?;
+    let mut writer = run_blocking(move || snapshots.begin()).await.flatten().map_err(internal_error)?;
     let mut length = 0;
     let mut next = Some(first);
     while let Some(chunk) = next {
         length += chunk.data.len() as u64;
-        let writing = blocking(move || io::Write::write_all(&mut writer, &chunk.data).map(|()| writer));
-        writer = writing.await.flatten().map_err(internal)?;
+        let writing = run_blocking(move || io::Write::write_all(&mut writer, &chunk.data).map(|()| writer));
+        writer = writing.await.flatten().map_err(internal_error)?;
         next = chunks.message().await?;
     }
-    if length != expected {
-        return Err(Status::data_loss(format!("{length} of {expected} bytes of a snapshot came")));
+    if length != expected_bytes {
+        return Err(Status::data_loss(format!("{length} of {expected_bytes} bytes of a snapshot came")));
     }
-    let finished = blocking(move || writer.finish(index.0, &described)).await;
-    let newest = finished.map_err(internal)?.map_err(internal)?;
+    let finished = run_blocking(move || writer.finish(index.0, &description)).await;
+    let newest = finished.map_err(internal_error)?.map_err(internal_error)?;
     Ok((LogIndex(newest.index) == index).then(|| SnapshotFile::new(newest)))
 }
 
 /// openraft takes such a snapshot for a broken invariant and panics.
-fn refuse_forged(group: &RaftGroup, last: Option<&LogId>) -> Result<(), Status> {
+fn reject_conflicting_snapshot(group: &RaftGroup, last: Option<&LogId>) -> Result<(), Status> {
     match (group.metrics().last_applied, last) {
         (Some(applied), Some(last)) if last.index <= applied.index && *last > applied => {
             Err(Status::invalid_argument("a snapshot that contradicts what is committed here"))
@@ -512,21 +512,21 @@ fn refuse_forged(group: &RaftGroup, last: Option<&LogId>) -> Result<(), Status> 
 /// Until the follower goes or this node no longer leads.
 async fn serve_follower(
     leader_service: Arc<LeaderService>,
-    mut ups: Streaming<wire::FollowUp>,
-    says: mpsc::Sender<Result<wire::LeaderSays, Status>>,
+    mut requests: Streaming<wire::FollowerReport>,
+    sender: mpsc::Sender<Result<wire::LeaderUpdate, Status>>,
 ) {
     let mut barrier = leader_service.barrier();
     loop {
         let grant = tokio::select! {
-            up = ups.message() => match up {
-                Ok(Some(up)) => match up.ask {
-                    Some(ask) => match leader_service.ask(&up).await {
-                        Ok(index) => Some(wire::LeaseGrant { ask, index: index.0 }),
-                        Err(_) if leader_service.leading().is_none() => return,
+            request = requests.message() => match request {
+                Ok(Some(request)) => match request.lease_request_id {
+                    Some(requested_at) => match leader_service.grant_lease(&request).await {
+                        Ok(index) => Some(wire::LeaseGrant { lease_request_id: requested_at, index: index.0 }),
+                        Err(_) if leader_service.leader_term().is_none() => return,
                         Err(_) => continue,
                     },
                     None => {
-                        leader_service.report(up.node(), LogIndex(up.applied));
+                        leader_service.report_applied(request.node(), LogIndex(request.applied_index));
                         continue;
                     }
                 },
@@ -537,17 +537,17 @@ async fn serve_follower(
                 None
             }
         };
-        let said = wire::LeaderSays { barrier: barrier.borrow_and_update().0, grant };
-        if says.send(Ok(said)).await.is_err() {
+        let response = wire::LeaderUpdate { barrier: barrier.borrow_and_update().0, grant };
+        if sender.send(Ok(response)).await.is_err() {
             return;
         }
     }
 }
 
-fn internal(error: impl std::fmt::Display) -> Status {
+fn internal_error(error: impl std::fmt::Display) -> Status {
     Status::internal(error.to_string())
 }
 
-fn invalid(error: impl std::fmt::Display) -> Status {
+fn invalid_argument(error: impl std::fmt::Display) -> Status {
     Status::invalid_argument(error.to_string())
 }

@@ -14,123 +14,123 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::interceptor::InterceptedService;
 
-use super::{Cluster, Inner, StartError};
-use crate::cluster::server::Server;
+use super::{Cluster, ClusterInner, ClusterStartError};
+use crate::cluster::server::NodeService;
 use crate::consensus::context::NodeContext;
-use crate::consensus::follow::Follower;
-use crate::consensus::groups::{Ground, Groups, RaftGroup};
-use crate::consensus::heartbeat::Heartbeats;
+use crate::consensus::lease_renewer::LeaseRenewer;
+use crate::consensus::groups::{GroupEnvironment, RaftGroups, RaftGroup};
+use crate::consensus::heartbeat::HeartbeatSender;
 use crate::consensus::leader_service::LeaderService;
-use crate::consensus::lease::Leases;
-use crate::consensus::propose::{Proposals, Proposer, RosterQueue};
-use crate::consensus::reach::Reach;
-use crate::consensus::snapshotter::Snapshotter;
+use crate::consensus::lease::NodeLeases;
+use crate::consensus::propose::{RosterClient, BatchProposer, RosterQueue};
+use crate::consensus::peer_monitor::PeerMonitor;
+use crate::consensus::snapshotter::SnapshotScheduler;
 use crate::consensus::vote_guard::VoteGuard;
-use crate::membership::housekeeper::{Housekeeper, watch_fence};
-use crate::membership::join::Admission;
-use crate::membership::member::{Formation, peers_hash};
-use crate::membership::placement::{Planner, ShardManager};
-use crate::membership::timekeeper::{Timekeeper, wait_for_downtime};
-use crate::membership::upgrade::Upgrade;
-use crate::membership::watchdog::Watchdog;
-use crate::node::away::Away;
-use crate::node::config::Config;
-use crate::node::damage::DamageReport;
-use crate::node::disk::Disk;
-use crate::node::tls::Tls;
-use crate::recovery::repair::{LOST_DATA, Repairer, discard_if_replicated};
-use crate::recovery::scrub::Scrubber;
-use crate::recovery::survey::Surveyor;
+use crate::membership::maintenance::{MaintenanceTask, fence_on_lease_expiry};
+use crate::membership::join::JoinHandler;
+use crate::membership::bootstrap::{ClusterBootstrap, peers_hash};
+use crate::membership::placement::{PlacementController, ShardManager};
+use crate::membership::time_sync::{TimeSync, wait_for_downtime};
+use crate::membership::upgrade::FeatureLevelUpgrader;
+use crate::membership::watchdog::DiskWatchdog;
+use crate::node::downtime::DowntimeClock;
+use crate::node::config::ClusterNodeConfig;
+use crate::node::damage::DamageTracker;
+use crate::node::disk::NodeStorage;
+use crate::node::tls::NodeTlsContext;
+use crate::recovery::repair::{REPLICATED_DATA_LABEL, RepairTask, discard_if_replicated};
+use crate::recovery::scrub::DiskScrubber;
+use crate::recovery::survey::SurveyTask;
 use crate::replica::feed::EventFeed;
-use crate::replica::newest::Newest;
-use crate::replica::spill::Spill;
-use crate::replica::{Observer, Replica};
-use crate::shard::Shards;
-use crate::shard::wills::Executor;
-use crate::transport::addresses::Addresses;
-use crate::transport::forward::{Links, Received};
+use crate::replica::retained_watermarks::RetainedWatermarks;
+use crate::replica::spill::SpillManager;
+use crate::replica::{ClusterObserver, RosterReplica};
+use crate::shard::ShardRouter;
+use crate::shard::wills::WillPublisher;
+use crate::transport::addresses::AddressBook;
+use crate::transport::forward::{OutboundLinks, InboundLinks};
 use crate::transport::log_once::LogOnce;
-use crate::transport::peers::{MAX_MESSAGE, Peers};
+use crate::transport::peers::{MAX_RPC_MESSAGE_BYTES, PeerConnections};
 use crate::transport::protocol;
-use crate::transport::relay::Relay;
-use crate::transport::wiring::{Wire, accept};
+use crate::transport::relay::RelayService;
+use crate::transport::socket::{NodeSocket, accept};
 
 /// Questions of one node that it may have taken back before this one looks at them, so many that a node that stood still keeps its
 /// connections to others.
-const TAKEN_BACK: usize = 65_536;
+const MAX_PENDING_RESET_STREAMS: usize = 65_536;
 
 impl Cluster {
     /// Opens the disk, binds the port and starts this node's part; it joins in the background, see
     /// [`Self::readiness`].
     ///
     /// # Errors
-    /// [`StartError`]; nothing on disk was changed then.
-    pub fn start(config: Config, observer: Arc<dyn Observer>) -> BoxFuture<'static, Result<Cluster, StartError>> {
+    /// [`ClusterStartError`]; nothing on disk was changed then.
+    pub fn start(config: ClusterNodeConfig, observer: Arc<dyn ClusterObserver>) -> BoxFuture<'static, Result<Cluster, ClusterStartError>> {
         // An `async fn` is compiled in each crate that awaits it. Boxed, openraft is compiled here, and only once.
         Box::pin(Self::open_and_join(config, observer))
     }
 
-    async fn open_and_join(config: Config, observer: Arc<dyn Observer>) -> Result<Cluster, StartError> {
+    async fn open_and_join(config: ClusterNodeConfig, observer: Arc<dyn ClusterObserver>) -> Result<Cluster, ClusterStartError> {
         let listener = bind(&config).await?;
-        let tls = config.tls.as_ref().map(Tls::load).transpose()?;
-        let (listener, disk) = match Disk::open(&config) {
+        let tls = config.tls.as_ref().map(NodeTlsContext::load).transpose()?;
+        let (listener, disk) = match NodeStorage::open(&config) {
             Ok(disk) => (listener, disk),
             Err(error) => {
                 // With a closed port, the others know at once that this node is not there.
                 drop(listener);
-                discard_if_replicated(&config, &Peers::new(config.rpc_timeout, tls.clone()), error).await?;
-                (bind(&config).await?, Disk::open(&config)?)
+                discard_if_replicated(&config, &PeerConnections::new(config.rpc_timeout, tls.clone()), error).await?;
+                (bind(&config).await?, NodeStorage::open(&config)?)
             }
         };
         if let Some(tls) = tls.clone() {
-            config.supervisor.spawn("node certificate", tls.keep_fresh(config.meters.certificate_expiry.clone()));
+            config.supervisor.spawn("node certificate", tls.reload_periodically(config.meters.certificate_expiry.clone()));
         }
-        let wires = accept(listener, tls.clone(), config.rpc_timeout, &config.supervisor);
-        Self::start_on(config, disk, tls, wires, observer).await
+        let connections = accept(listener, tls.clone(), config.rpc_timeout, &config.supervisor);
+        Self::start_on(config, disk, tls, connections, observer).await
     }
 
     /// On a disk that is open, with the connections that other nodes make.
     pub(crate) async fn start_on(
-        config: Config,
-        disk: Disk,
-        tls: Option<Arc<Tls>>,
-        wires: ReceiverStream<io::Result<Wire>>,
-        observer: Arc<dyn Observer>,
-    ) -> Result<Cluster, StartError> {
+        config: ClusterNodeConfig,
+        disk: NodeStorage,
+        tls: Option<Arc<NodeTlsContext>>,
+        connections: ReceiverStream<io::Result<NodeSocket>>,
+        observer: Arc<dyn ClusterObserver>,
+    ) -> Result<Cluster, ClusterStartError> {
         let config = Arc::new(config);
-        let Disk { data_dir, log, snapshots, events, bodies, files, space } = disk;
-        let space = Arc::new(space);
-        let budget = config.inbox_memory / u64::from(config.shards.max(1));
-        let spill = Spill::new(bodies, budget, log.clone(), config.meters.spilled.clone(), space.clone());
+        let NodeStorage { data_dir, log, snapshot_indexes, events, bodies, files, disk_space } = disk;
+        let disk_space = Arc::new(disk_space);
+        let budget = config.inbox_memory_bytes / u64::from(config.shards.max(1));
+        let spill = SpillManager::new(bodies, budget, log.clone(), config.meters.spilled.clone(), disk_space.clone());
         let log_sync = config.meters.log_sync.clone();
         log.on_sync(move |took| log_sync.record(took));
         let feed = EventFeed::new(events, config.event_memory, config.event_retention);
-        let replica = Arc::new(Replica::new(NodeId(data_dir.node_id()), feed, observer));
-        let peers = Peers::new(config.rpc_timeout, tls);
-        let raft_config = crate::consensus::raft::config(&config.cluster_name, config.heartbeat, config.election)
-            .map_err(|error| StartError::Timing(error.to_string()))?;
-        let groups = Groups::new(Ground {
-            me: replica.me(),
+        let replica = Arc::new(RosterReplica::new(NodeId(data_dir.node_id()), feed, observer));
+        let peers = PeerConnections::new(config.rpc_timeout, tls);
+        let raft_config = crate::consensus::raft::build_config(&config.cluster_name, config.heartbeat_interval, config.election_timeout)
+            .map_err(|error| ClusterStartError::InvalidTiming(error.to_string()))?;
+        let groups = RaftGroups::new(GroupEnvironment {
+            me: replica.node_id(),
             log,
-            snapshots: data_dir.snapshots(),
+            snapshot_dir: data_dir.snapshots(),
             peers: peers.clone(),
             rpc_address: config.rpc_advertise.clone(),
             raft_config,
             clock: replica.clock().clone(),
-            addresses: Addresses::new(replica.clone(), config.node_timeout),
+            addresses: AddressBook::new(replica.clone(), config.node_timeout),
             vote_guard: VoteGuard::default(),
-            damage: DamageReport::default(),
+            damage: DamageTracker::default(),
             supervisor: config.supervisor.clone(),
         });
         if data_dir.repair_marker().is_set() {
-            groups.damage().found(LOST_DATA, "it was discarded or rolled back, and is not complete yet");
+            groups.damage().record_damage(REPLICATED_DATA_LABEL, "it was discarded or rolled back, and is not complete yet");
             groups.vote_guard().begin_repair();
         }
-        let away = Arc::new(Away::look(data_dir.path(), !groups.has_files(GroupId::ROSTER)));
+        let downtime_clock = Arc::new(DowntimeClock::load(data_dir.path(), !groups.has_files(GroupId::ROSTER)));
         let roster = groups.start_roster(replica.clone()).await?;
         let leader_service =
             Arc::new(LeaderService::new(groups.clone(), roster.clone(), replica.clone(), config.route_lease));
-        let leases = Arc::new(Leases::new(config.route_lease, config.lease));
+        let leases = Arc::new(NodeLeases::new(config.route_lease, config.node_lease));
         let context = Arc::new(NodeContext {
             config,
             replica,
@@ -139,35 +139,35 @@ impl Cluster {
             peers,
             leases,
             files: Arc::new(files),
-            relay: Relay::default(),
-            space,
+            relay: RelayService::default(),
+            disk_space,
             disk_health: watch::Sender::default(),
-            instance: rand::random::<u64>() | 1,
+            instance_id: rand::random::<u64>() | 1,
         });
-        let (may_come_up, surveyed) = watch::channel(false);
-        context.config.supervisor.spawn("survey", Surveyor { context: context.clone(), snapshots, may_come_up }.run());
-        Ok(Self::assemble(context, &roster, data_dir, spill, wires, away, surveyed))
+        let (may_register, surveyed) = watch::channel(false);
+        context.config.supervisor.spawn("survey", SurveyTask { context: context.clone(), snapshot_indexes, may_register }.run());
+        Ok(Self::assemble(context, &roster, data_dir, spill, connections, downtime_clock, surveyed))
     }
 
     fn assemble(
         context: Arc<NodeContext>,
         roster: &Arc<RaftGroup>,
         data_dir: DataDir,
-        spill: Arc<Spill>,
-        wires: ReceiverStream<io::Result<Wire>>,
-        away: Arc<Away>,
-        may_come_up: watch::Receiver<bool>,
+        spill: Arc<SpillManager>,
+        connections: ReceiverStream<io::Result<NodeSocket>>,
+        downtime_clock: Arc<DowntimeClock>,
+        may_register: watch::Receiver<bool>,
     ) -> Cluster {
-        let NodeContext { config, replica, groups, leader_service, peers, leases, space, .. } = &*context;
-        let links = Links::new(config.clone(), replica.clone(), peers.clone());
-        let (waiting, proposals) = RosterQueue::open(config.clone(), replica.clone());
-        let proposer = Proposer::new(&context, GroupId::ROSTER, waiting);
-        let shards = Shards::new(context.clone());
+        let NodeContext { config, replica, groups, leader_service, peers, leases, disk_space, .. } = &*context;
+        let links = OutboundLinks::new(config.clone(), replica.clone(), peers.clone());
+        let (queue, proposals) = RosterQueue::open(config.clone(), replica.clone());
+        let proposer = BatchProposer::new(&context, GroupId::ROSTER, queue);
+        let shards = ShardRouter::new(context.clone());
         let barrier = watch::Sender::new(LogIndex(0));
-        let drain_asked = watch::Sender::new(false);
-        watch_disk(&context, &shards, &data_dir);
-        let reach = Reach::default();
-        let inner = Inner {
+        let drain_requested = watch::Sender::new(false);
+        spawn_disk_tasks(&context, &shards, &data_dir);
+        let peer_monitor = PeerMonitor::default();
+        let inner = ClusterInner {
             config: config.clone(),
             replica: replica.clone(),
             leases: leases.clone(),
@@ -179,38 +179,38 @@ impl Cluster {
             shards: shards.clone(),
             readiness_poll: tokio::sync::Mutex::default(),
             draining: AtomicBool::new(false),
-            caught_up: watch_catching_up(&context, shards.clone(), &away),
-            drain_asked: drain_asked.clone(),
+            caught_up: spawn_catch_up(&context, shards.clone(), &downtime_clock),
+            drain_requested: drain_requested.clone(),
             context: context.clone(),
-            reach: reach.clone(),
-            newest: Newest::new(config.node_timeout),
+            peer_monitor: peer_monitor.clone(),
+            retained_watermarks: RetainedWatermarks::new(config.node_timeout),
             _data_dir: data_dir,
         };
-        let server = Server {
+        let server = NodeService {
             config: config.clone(),
             peers_hash: peers_hash(&config.peers),
             groups: groups.clone(),
             replica: replica.clone(),
             leader_service: leader_service.clone(),
-            admission: Admission { context: context.clone(), group: roster.clone(), proposals: proposals.clone() },
-            drain_asked: drain_asked.clone(),
+            admission: JoinHandler { context: context.clone(), group: roster.clone(), proposals: proposals.clone() },
+            drain_requested: drain_requested.clone(),
             context: context.clone(),
-            told: LogOnce::default(),
-            received: Arc::new(Received::default()),
+            log_once: LogOnce::default(),
+            inbound_links: Arc::new(InboundLinks::default()),
             leases: leases.clone(),
             peers: peers.clone(),
-            away: away.clone(),
+            downtime_clock: downtime_clock.clone(),
             shards: shards.clone(),
-            space: space.clone(),
+            disk_space: disk_space.clone(),
         };
         let supervisor = config.supervisor.clone();
-        supervisor.spawn("node server", serve(server, wires));
-        supervisor.spawn("clock note", away.clone().keep_noting(replica.clock().clone()));
-        arrive(&context, roster, proposer, drain_asked, may_come_up);
-        keep_in_touch(&context, reach.clone(), barrier.clone());
-        let housekeeper = housekeeper(&context, roster, &proposals, &reach, away);
-        supervisor.spawn("housekeeper", housekeeper.run());
-        let executor = Executor {
+        supervisor.spawn("node server", serve(server, connections));
+        supervisor.spawn("clock note", downtime_clock.clone().write_checkpoints(replica.clock().clone()));
+        spawn_join_tasks(&context, roster, proposer, drain_requested, may_register);
+        spawn_liveness_tasks(&context, peer_monitor.clone(), barrier.clone());
+        let maintenance = build_maintenance_task(&context, roster, &proposals, &peer_monitor, downtime_clock);
+        supervisor.spawn("housekeeper", maintenance.run());
+        let executor = WillPublisher {
             config: config.clone(),
             replica: replica.clone(),
             leader_service: leader_service.clone(),
@@ -225,140 +225,140 @@ impl Cluster {
 }
 
 /// Starts the tasks for heartbeats, pings and leases.
-fn keep_in_touch(context: &Arc<NodeContext>, reach: Reach, barrier: watch::Sender<LogIndex>) {
+fn spawn_liveness_tasks(context: &Arc<NodeContext>, peer_monitor: PeerMonitor, barrier: watch::Sender<LogIndex>) {
     let NodeContext { config, replica, groups, leader_service, peers, leases, .. } = &**context;
     let supervisor = &config.supervisor;
-    let heartbeats = Heartbeats::new(groups.clone(), peers.clone(), config.heartbeat, config.election);
+    let heartbeats = HeartbeatSender::new(groups.clone(), peers.clone(), config.heartbeat_interval, config.election_timeout);
     supervisor.spawn("heartbeats", heartbeats.run());
-    supervisor.spawn("pings", reach.clone().keep(context.clone()));
+    supervisor.spawn("pings", peer_monitor.clone().run(context.clone()));
     let announcing = leader_service.clone();
     supervisor.spawn("barrier", async move { announcing.run().await });
-    supervisor.spawn("fence", watch_fence(leases.clone(), replica.clone(), config.meters.fences.clone()));
+    supervisor.spawn("fence", fence_on_lease_expiry(leases.clone(), replica.clone(), config.meters.fences.clone()));
     supervisor.spawn("stop on failure", stop_on_failure(context.clone()));
-    let follower = Follower {
+    let lease_renewer = LeaseRenewer {
         config: config.clone(),
         replica: replica.clone(),
         leader_service: leader_service.clone(),
         peers: peers.clone(),
         leases: leases.clone(),
-        reach,
+        peer_monitor,
         disk_health: context.disk_health.subscribe(),
         barrier,
     };
-    supervisor.spawn("leases", follower.run());
+    supervisor.spawn("leases", lease_renewer.run());
 }
 
-fn housekeeper(
+fn build_maintenance_task(
     context: &Arc<NodeContext>,
     roster: &Arc<RaftGroup>,
-    proposals: &Proposals,
-    reach: &Reach,
-    away: Arc<Away>,
-) -> Housekeeper {
-    let NodeContext { config, replica, groups, leader_service, space, .. } = &**context;
-    Housekeeper {
+    proposals: &RosterClient,
+    peer_monitor: &PeerMonitor,
+    downtime_clock: Arc<DowntimeClock>,
+) -> MaintenanceTask {
+    let NodeContext { config, replica, groups, leader_service, disk_space, .. } = &**context;
+    MaintenanceTask {
         config: config.clone(),
         replica: replica.clone(),
         leader_service: leader_service.clone(),
         proposals: proposals.clone(),
-        snapshotter: Snapshotter::new(groups.clone(), space.clone(), config.snapshot_after),
-        planner: Planner::new(context.clone(), roster.clone(), proposals.clone()),
-        upgrade: Upgrade::new(context.clone(), roster.clone(), proposals.clone()),
-        timekeeper: Timekeeper {
+        snapshotter: SnapshotScheduler::new(groups.clone(), disk_space.clone(), config.snapshot_after_bytes),
+        planner: PlacementController::new(context.clone(), roster.clone(), proposals.clone()),
+        upgrade: FeatureLevelUpgrader::new(context.clone(), roster.clone(), proposals.clone()),
+        time_sync: TimeSync {
             replica: replica.clone(),
             group: roster.clone(),
             proposals: proposals.clone(),
-            reach: reach.clone(),
-            away,
-            calendar: leader_service.calendar().clone(),
+            peer_monitor: peer_monitor.clone(),
+            downtime_clock,
+            cluster_clock: leader_service.cluster_clock().clone(),
         },
     }
 }
 
 /// Turns true when this node has come up, its replicas have what it missed, and what has expired meanwhile counts as expired.
-fn watch_catching_up(context: &NodeContext, shards: Arc<Shards>, away: &Away) -> watch::Receiver<bool> {
-    let (told, caught_up) = watch::channel(false);
+fn spawn_catch_up(context: &NodeContext, shards: Arc<ShardRouter>, downtime_clock: &DowntimeClock) -> watch::Receiver<bool> {
+    let (sender, caught_up) = watch::channel(false);
     let replica = context.replica.clone();
-    let started_at = away.now();
+    let started_at = downtime_clock.now();
     let max_wait = context.config.route_lease;
     context.config.supervisor.spawn("catching up", async move {
         if replica.epoch().wait_for(|epoch| *epoch != NodeEpoch(0)).await.is_ok() {
             tokio::join!(shards.catch_up(), wait_for_downtime(&replica, started_at, max_wait));
-            told.send_replace(true);
+            sender.send_replace(true);
         }
     });
     caught_up
 }
 
 /// Brings this node into its cluster; from then on its commands leave.
-fn arrive(
+fn spawn_join_tasks(
     context: &NodeContext,
     roster: &RaftGroup,
-    proposer: Proposer<RosterQueue>,
-    drain_asked: watch::Sender<bool>,
-    mut may_come_up: watch::Receiver<bool>,
+    proposer: BatchProposer<RosterQueue>,
+    drain_requested: watch::Sender<bool>,
+    mut may_register: watch::Receiver<bool>,
 ) {
-    let formation = Formation {
+    let formation = ClusterBootstrap {
         config: context.config.clone(),
         raft: roster.raft.clone(),
         replica: context.replica.clone(),
         peers: context.peers.clone(),
-        told: LogOnce::default(),
-        drain_asked,
+        log_once: LogOnce::default(),
+        drain_requested,
     };
     let supervisor = &context.config.supervisor;
     supervisor.spawn("removal", formation.clone().watch_removal());
     supervisor.spawn("roster proposer", async move {
         formation.run().await;
         // A copy of a running node must not come up: that would end the epoch of the real one.
-        if may_come_up.wait_for(|may| *may).await.is_ok() {
+        if may_register.wait_for(|may| *may).await.is_ok() {
             proposer.run().await;
         }
     });
 }
 
-async fn bind(config: &Config) -> Result<TcpListener, StartError> {
-    TcpListener::bind(config.rpc_bind).await.map_err(|source| StartError::Bind {
+async fn bind(config: &ClusterNodeConfig) -> Result<TcpListener, ClusterStartError> {
+    TcpListener::bind(config.rpc_bind).await.map_err(|source| ClusterStartError::Bind {
         key: "cluster.rpc_bind",
         address: config.rpc_bind.to_string(),
         source,
     })
 }
 
-async fn serve(server: Server, wires: ReceiverStream<io::Result<Wire>>) {
-    let service = NodeServer::new(server).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE);
-    let service = InterceptedService::new(service, protocol::check);
+async fn serve(server: NodeService, connections: ReceiverStream<io::Result<NodeSocket>>) {
+    let service = NodeServer::new(server).max_decoding_message_size(MAX_RPC_MESSAGE_BYTES).max_encoding_message_size(MAX_RPC_MESSAGE_BYTES);
+    let service = InterceptedService::new(service, protocol::check_protocol_version);
     let serving = tonic::transport::Server::builder()
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20)
-        .http2_max_pending_accept_reset_streams(Some(TAKEN_BACK))
-        .serve_with_incoming(service, wires);
+        .http2_max_pending_accept_reset_streams(Some(MAX_PENDING_RESET_STREAMS))
+        .serve_with_incoming(service, connections);
     if let Err(error) = serving.await {
         tracing::error!(%error, "the node-to-node listener has failed");
     }
 }
 
 /// Starts the tasks that look after the disk.
-fn watch_disk(context: &Arc<NodeContext>, shards: &Arc<Shards>, data_dir: &DataDir) {
+fn spawn_disk_tasks(context: &Arc<NodeContext>, shards: &Arc<ShardRouter>, data_dir: &DataDir) {
     let supervisor = &context.config.supervisor;
     let log = context.groups.log().clone();
     let on_failure = supervisor.clone();
-    log.on_failure(move |why| on_failure.fail(NodeFailure::Disk(why)));
-    let writing_events = EventFeed::keep_writing(context.replica.clone());
-    supervisor.spawn("event writer", async move { log.condemn("writing events", &writing_events.await) });
-    let space = context.space.clone();
-    supervisor.spawn("disk space", async move { space.keep().await });
-    supervisor.spawn("disk watchdog", Watchdog(context.clone()).run());
-    supervisor.spawn("scrubber", Scrubber::run(context.clone()));
-    let repairer = Repairer { context: context.clone(), shards: shards.clone(), marker: data_dir.repair_marker() };
+    log.on_failure(move |reason| on_failure.fail(NodeFailure::Disk(reason)));
+    let writing_events = EventFeed::run_backlog_writer(context.replica.clone());
+    supervisor.spawn("event writer", async move { log.mark_failed("writing events", &writing_events.await) });
+    let space = context.disk_space.clone();
+    supervisor.spawn("disk space", async move { space.run().await });
+    supervisor.spawn("disk watchdog", DiskWatchdog(context.clone()).run());
+    supervisor.spawn("scrubber", DiskScrubber::run(context.clone()));
+    let repairer = RepairTask { context: context.clone(), shards: shards.clone(), marker: data_dir.repair_marker() };
     supervisor.spawn("repair", repairer.run());
 }
 
 /// A node that has failed can no longer promise anything: it gives up its leases for good, closes its connections and leaves the
 /// deciding to the others.
 async fn stop_on_failure(context: Arc<NodeContext>) {
-    context.config.supervisor.failed().await;
-    context.leases.give_up_for_good();
-    context.replica.observer().fenced();
+    context.config.supervisor.wait_for_failure().await;
+    context.leases.revoke_permanently();
+    context.replica.observer().on_fenced();
     context.groups.shutdown().await;
 }

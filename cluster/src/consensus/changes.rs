@@ -4,62 +4,62 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rollcall_proto::schema::roster::outcome;
+use rollcall_proto::schema::roster::roster_outcome;
 
-use crate::consensus::unavailable::Unavailable;
-use crate::replica::pending::Answer;
+use crate::consensus::error::ClusterError;
+use crate::replica::pending::RosterResponse;
 
 /// Changes whose outcome is kept; the oldest are forgotten.
-const KEPT: usize = 256;
+const MAX_TRACKED_CHANGES: usize = 256;
 
 /// What is known of one of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Decision {
+pub enum ChangeStatus {
     /// There is none yet.
-    Open,
-    Made,
+    Pending,
+    Applied,
     /// It will never be made: it came too late, or something else had changed meanwhile.
-    NotMade(String),
+    Rejected(String),
     /// This node was declared down before it heard of it.
     Unknown,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Changes(Arc<Mutex<VecDeque<(u32, Decision)>>>);
+pub(crate) struct ChangeTracker(Arc<Mutex<VecDeque<(u32, ChangeStatus)>>>);
 
-impl Changes {
+impl ChangeTracker {
     /// Waits for the answer of a change in its caller's place; by this number it is asked for.
-    pub(crate) fn wait_for(&self, answer: impl Future<Output = Result<Answer, Unavailable>> + Send + 'static) -> u32 {
+    pub(crate) fn track(&self, response: impl Future<Output = Result<RosterResponse, ClusterError>> + Send + 'static) -> u32 {
         // Random, so that a number from before a restart is not taken for another change.
-        let number = rand::random();
+        let change_id = rand::random();
         let mut changes = self.0.lock();
-        changes.push_back((number, Decision::Open));
-        let excess = changes.len().saturating_sub(KEPT);
+        changes.push_back((change_id, ChangeStatus::Pending));
+        let excess = changes.len().saturating_sub(MAX_TRACKED_CHANGES);
         changes.drain(..excess);
         drop(changes);
         let changes = self.clone();
-        tokio::spawn(async move { changes.decide(number, Decision::of(answer.await)) });
-        number
+        tokio::spawn(async move { changes.set_status(change_id, ChangeStatus::from_response(response.await)) });
+        change_id
     }
 
-    fn decide(&self, number: u32, decision: Decision) {
-        if let Some(change) = self.0.lock().iter_mut().find(|(known, _)| *known == number) {
-            change.1 = decision;
+    fn set_status(&self, change_id: u32, status: ChangeStatus) {
+        if let Some(change) = self.0.lock().iter_mut().find(|(known, _)| *known == change_id) {
+            change.1 = status;
         }
     }
 
-    pub(crate) fn get(&self, number: u32) -> Option<Decision> {
-        self.0.lock().iter().find(|(known, _)| *known == number).map(|(_, decision)| decision.clone())
+    pub(crate) fn get(&self, change_id: u32) -> Option<ChangeStatus> {
+        self.0.lock().iter().find(|(known, _)| *known == change_id).map(|(_, status)| status.clone())
     }
 }
 
-impl Decision {
-    fn of(answer: Result<Answer, Unavailable>) -> Self {
-        match answer.map(|answer| answer.outcome) {
-            Ok(outcome::Kind::Conflict(conflict)) => Decision::NotMade(conflict.why),
-            Ok(_) => Decision::Made,
-            Err(Unavailable::Timeout) => Decision::NotMade("the cluster could decide only when it was too late".into()),
-            Err(_) => Decision::Unknown,
+impl ChangeStatus {
+    fn from_response(response: Result<RosterResponse, ClusterError>) -> Self {
+        match response.map(|response| response.outcome) {
+            Ok(roster_outcome::Kind::Conflict(conflict)) => ChangeStatus::Rejected(conflict.reason),
+            Ok(_) => ChangeStatus::Applied,
+            Err(ClusterError::Timeout) => ChangeStatus::Rejected("the cluster could decide only when it was too late".into()),
+            Err(_) => ChangeStatus::Unknown,
         }
     }
 }

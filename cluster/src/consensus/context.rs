@@ -2,30 +2,30 @@
 
 use std::sync::Arc;
 
-use rollcall_storage::Files;
+use rollcall_storage::FileStore;
 use tokio::sync::watch;
 
-use crate::consensus::groups::Groups;
+use crate::consensus::groups::RaftGroups;
 use crate::consensus::leader_service::LeaderService;
-use crate::consensus::lease::Leases;
-use crate::node::config::Config;
+use crate::consensus::lease::NodeLeases;
+use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_health::DiskHealth;
-use crate::node::space::Space;
-use crate::replica::Replica;
-use crate::transport::peers::Peers;
-use crate::transport::relay::Relay;
+use crate::node::disk_space::DiskSpaceMonitor;
+use crate::replica::RosterReplica;
+use crate::transport::peers::PeerConnections;
+use crate::transport::relay::RelayService;
 
 pub(crate) struct NodeContext {
-    pub config: Arc<Config>,
-    pub replica: Arc<Replica>,
-    pub groups: Arc<Groups>,
+    pub config: Arc<ClusterNodeConfig>,
+    pub replica: Arc<RosterReplica>,
+    pub groups: Arc<RaftGroups>,
     pub leader_service: Arc<LeaderService>,
-    pub peers: Peers,
-    pub leases: Arc<Leases>,
-    pub files: Arc<Files>,
-    pub relay: Relay,
-    pub space: Arc<Space>,
+    pub peers: PeerConnections,
+    pub leases: Arc<NodeLeases>,
+    pub files: Arc<FileStore>,
+    pub relay: RelayService,
+    pub disk_space: Arc<DiskSpaceMonitor>,
     pub disk_health: watch::Sender<DiskHealth>,
     /// A random number for this start, which tells this process from a copy with the same identity.
-    pub instance: u64,
+    pub instance_id: u64,
 }

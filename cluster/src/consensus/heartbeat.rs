@@ -15,139 +15,139 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::node::{AppendRequest, Heartbeat, Led, append_reply};
+use rollcall_proto::schema::node::{AppendRequest, Heartbeat, GroupTerm, append_reply};
 use rollcall_proto::time::BootTime;
 use tokio::time::timeout;
 
-use super::groups::{Groups, RaftGroup};
-use super::liveness::Members;
+use super::groups::{RaftGroups, RaftGroup};
+use super::liveness::GroupMembers;
 use crate::node::clock::{boottime, next_tick};
-use crate::transport::peers::Peers;
+use crate::transport::peers::PeerConnections;
 
 /// Between two looks while this node is the only member of all its groups.
-const ALONE: Duration = Duration::from_secs(1);
+const SINGLE_NODE_TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Groups by number, each with the term that its leader leads in.
-type Terms = BTreeSet<(GroupId, u64)>;
+type GroupTerms = BTreeSet<(GroupId, u64)>;
 
 /// What is to be sent now.
 #[derive(Default)]
-struct Round {
+struct HeartbeatRound {
     /// The groups that this node leads, by the other nodes that are in them, with their addresses.
-    led: BTreeMap<NodeId, (String, Terms)>,
+    led_by_peer: BTreeMap<NodeId, (String, GroupTerms)>,
     /// Those that need Raft's own heartbeat.
-    awake: Vec<Arc<RaftGroup>>,
+    active_groups: Vec<Arc<RaftGroup>>,
     /// Whether another node leads a group, or nobody does.
-    waits: bool,
+    is_follower_anywhere: bool,
 }
 
-pub(crate) struct Heartbeats {
-    groups: Arc<Groups>,
-    peers: Peers,
-    every: Duration,
+pub(crate) struct HeartbeatSender {
+    groups: Arc<RaftGroups>,
+    peers: PeerConnections,
+    interval: Duration,
     /// For as long as `cluster.election`, at least, an answer counts.
-    patience: Duration,
+    election_timeout: Duration,
     /// What each node has answered last, and when that answer arrived.
-    answers: Mutex<BTreeMap<NodeId, (BootTime, Terms)>>,
+    responses: Mutex<BTreeMap<NodeId, (BootTime, GroupTerms)>>,
 }
 
-impl Heartbeats {
-    pub(crate) fn new(groups: Arc<Groups>, peers: Peers, every: Duration, patience: Duration) -> Arc<Self> {
-        Arc::new(Heartbeats { groups, peers, every, patience, answers: Mutex::default() })
+impl HeartbeatSender {
+    pub(crate) fn new(groups: Arc<RaftGroups>, peers: PeerConnections, interval: Duration, election_timeout: Duration) -> Arc<Self> {
+        Arc::new(HeartbeatSender { groups, peers, interval, election_timeout, responses: Mutex::default() })
     }
 
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             let now = boottime();
-            let mut round = Round::default();
+            let mut round = HeartbeatRound::default();
             for group in self.groups.all() {
-                self.look(group, now, &mut round);
+                self.tick_group(group, now, &mut round);
             }
-            self.answers.lock().retain(|node, _| round.led.contains_key(node));
-            let is_alone = round.led.is_empty() && !round.waits;
-            for (node, (address, terms)) in round.led {
+            self.responses.lock().retain(|node, _| round.led_by_peer.contains_key(node));
+            let is_alone = round.led_by_peer.is_empty() && !round.is_follower_anywhere;
+            for (node, (address, terms)) in round.led_by_peer {
                 tokio::spawn(self.clone().send(node, address, terms));
             }
-            let beats = round.awake.iter().map(async |group| group.raft.trigger().heartbeat().await);
+            let beats = round.active_groups.iter().map(async |group| group.raft.trigger().heartbeat().await);
             // Where Raft is too busy to take one, the next will do.
-            let _ = timeout(self.every, join_all(beats)).await;
-            next_tick(if is_alone { ALONE } else { self.every }).await;
+            let _ = timeout(self.interval, join_all(beats)).await;
+            next_tick(if is_alone { SINGLE_NODE_TICK_INTERVAL } else { self.interval }).await;
         }
     }
 
-    fn look(&self, group: Arc<RaftGroup>, now: BootTime, round: &mut Round) {
+    fn tick_group(&self, group: Arc<RaftGroup>, now: BootTime, round: &mut HeartbeatRound) {
         group.update_candidacy();
         let metrics = group.raft.metrics();
         let metrics = metrics.borrow_watched();
         let term = metrics.current_term;
-        let leads = metrics.state == ServerState::Leader;
-        group.raft.runtime_config().tick(!leads && !group.liveness.is_led(term, now));
-        if !leads {
-            round.waits = true;
+        let is_leader = metrics.state == ServerState::Leader;
+        group.raft.runtime_config().tick(!is_leader && !group.liveness.is_leader_alive(term, now));
+        if !is_leader {
+            round.is_follower_anywhere = true;
             return;
         }
-        let me = self.groups.me();
+        let me = self.groups.node_id();
         let membership = metrics.membership_config.membership();
         let others: BTreeMap<_, _> = membership.nodes().filter(|(node, _)| **node != me).collect();
         if others.is_empty() {
             return;
         }
-        if group.liveness.is_handed_over(term) || !membership.voter_ids().any(|voter| voter == me) {
+        if group.liveness.is_transferring(term) || !membership.voter_ids().any(|voter| voter == me) {
             // Somebody else has to be elected: nobody is told that this leader is alive.
-            round.awake.push(group.clone());
+            round.active_groups.push(group.clone());
             return;
         }
-        let answers = self.answers.lock();
+        let responses = self.responses.lock();
         let mut followers = BTreeSet::new();
         for (node, member) in others {
-            let (_, terms) = round.led.entry(*node).or_insert_with(|| (member.rpc_address.clone(), Terms::new()));
-            terms.insert((group.number, term));
+            let (_, terms) = round.led_by_peer.entry(*node).or_insert_with(|| (member.rpc_address.clone(), GroupTerms::new()));
+            terms.insert((group.group_id, term));
             let follows =
-                |(at, terms): &(BootTime, Terms)| now < *at + self.patience && terms.contains(&(group.number, term));
-            if answers.get(node).is_some_and(follows) {
+                |(at, terms): &(BootTime, GroupTerms)| now < *at + self.election_timeout && terms.contains(&(group.group_id, term));
+            if responses.get(node).is_some_and(follows) {
                 followers.insert(*node);
             }
         }
         let all = membership.nodes().map(|(node, _)| *node).collect();
-        let members = Members { all, voters: membership.get_joint_config() };
-        let is_followed = group.liveness.count(me, &members, &followers, now);
-        if !(is_followed && group.liveness.is_idle(self.patience, now)) {
-            round.awake.push(group.clone());
+        let members = GroupMembers { all, voters: membership.get_joint_config() };
+        let all_follow = group.liveness.record_followers(me, &members, &followers, now);
+        if !(all_follow && group.liveness.is_idle(self.election_timeout, now)) {
+            round.active_groups.push(group.clone());
         }
     }
 
-    async fn send(self: Arc<Self>, node: NodeId, address: String, terms: Terms) {
-        let Ok(trunk) = self.peers.trunk(&self.groups.addresses().of_member(node, &address)) else { return };
-        let led = terms.iter().map(|(group, term)| Led { group: group.0, term: *term }).collect();
-        let heartbeat = Some(Heartbeat { from: self.groups.me().0, led });
+    async fn send(self: Arc<Self>, node: NodeId, address: String, terms: GroupTerms) {
+        let Ok(stream) = self.peers.append_stream(&self.groups.addresses().lookup_or(node, &address)) else { return };
+        let led_groups = terms.iter().map(|(group, term)| GroupTerm { group: group.0, term: *term }).collect();
+        let heartbeat = Some(Heartbeat { from: self.groups.node_id().0, led_groups });
         let request = AppendRequest { to: node.0, heartbeat, ..AppendRequest::default() };
-        let Ok(Ok(reply)) = timeout(2 * self.patience, trunk.ask(request)).await else { return };
-        if let Some(append_reply::Result::Follows(follows)) = reply.result {
-            let followed: Terms = follows.led.iter().map(|led| (led.group(), led.term)).collect();
+        let Ok(Ok(reply)) = timeout(2 * self.election_timeout, stream.send_single(request)).await else { return };
+        if let Some(append_reply::Result::Heartbeat(follows)) = reply.result {
+            let followed: GroupTerms = follows.followed_groups.iter().map(|led| (led.group(), led.term)).collect();
             for (group, term) in &followed {
-                self.groups.get(*group).inspect(|group| group.answered.note_arrival(node, *term));
+                self.groups.get(*group).inspect(|group| group.heartbeat_acks.record_arrival(node, *term));
             }
-            self.answers.lock().insert(node, (boottime(), followed));
+            self.responses.lock().insert(node, (boottime(), followed));
         }
     }
 }
 
 /// Another node's heartbeat has come: returns those of the groups that follow it here.
-pub(crate) fn follow(groups: &Groups, heartbeat: &Heartbeat) -> Vec<Led> {
+pub(crate) fn handle_heartbeat(groups: &RaftGroups, heartbeat: &Heartbeat) -> Vec<GroupTerm> {
     let from = heartbeat.from();
     let now = boottime();
-    let follows = |led: &&Led| {
+    let follows = |led: &&GroupTerm| {
         let Some(group) = groups.get(led.group()) else { return false };
         let metrics = group.raft.metrics();
         let is_leader = {
             let metrics = metrics.borrow_watched();
             metrics.current_leader == Some(from) && metrics.current_term == led.term && metrics.running_state.is_ok()
         };
-        let relies = is_leader && group.liveness.rely(led.term, now);
+        let relies = is_leader && group.liveness.record_node_heartbeat(led.term, now);
         if relies {
             group.raft.runtime_config().tick(false);
         }
         relies
     };
-    heartbeat.led.iter().filter(follows).copied().collect()
+    heartbeat.led_groups.iter().filter(follows).copied().collect()
 }

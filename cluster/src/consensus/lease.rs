@@ -15,46 +15,46 @@ use crate::node::clock::boottime;
 
 /// What this node was granted.
 #[derive(Debug)]
-pub struct Leases {
+pub struct NodeLeases {
     route_lease: Duration,
     node_lease: Duration,
-    /// Boot time in nanoseconds until which publishes may be matched without asking; or [`NEVER`].
-    route_until: AtomicU64,
-    /// Boot time in nanoseconds until which connections may be kept; or [`NEVER`].
-    node_until: watch::Sender<u64>,
+    /// Boot time in nanoseconds until which publishes may be matched without asking; or [`REVOKED`].
+    route_expiry_ns: AtomicU64,
+    /// Boot time in nanoseconds until which connections may be kept; or [`REVOKED`].
+    node_expiry_ns: watch::Sender<u64>,
     /// How often a route lease was granted when there was none, as the one before had run out or was given up.
-    lapses: AtomicU64,
+    lapse_count: AtomicU64,
     was_granted: AtomicBool,
     /// Boot time in nanoseconds at which the last question was asked that a majority has answered; at first the start.
-    heard: AtomicU64,
+    last_quorum_contact_ns: AtomicU64,
 }
 
 /// No lease counts any more.
-const NEVER: u64 = 0;
+const REVOKED: u64 = 0;
 /// No lease counts until the next is granted.
-const NOT_NOW: u64 = 1;
+const NO_LEASE: u64 = 1;
 
-impl Leases {
+impl NodeLeases {
     pub(crate) fn new(route_lease: Duration, node_lease: Duration) -> Self {
-        Leases {
+        NodeLeases {
             route_lease,
             node_lease,
-            route_until: AtomicU64::new(NOT_NOW),
-            node_until: watch::Sender::new(NOT_NOW),
-            lapses: AtomicU64::new(0),
+            route_expiry_ns: AtomicU64::new(NO_LEASE),
+            node_expiry_ns: watch::Sender::new(NO_LEASE),
+            lapse_count: AtomicU64::new(0),
             was_granted: AtomicBool::new(false),
-            heard: AtomicU64::new(boottime().as_nanos()),
+            last_quorum_contact_ns: AtomicU64::new(boottime().as_nanos()),
         }
     }
 
     /// Checked after a PUBLISH is read and before it is matched.
     pub fn may_route(&self) -> bool {
-        boottime().as_nanos() < self.route_until.load(Ordering::Acquire)
+        boottime().as_nanos() < self.route_expiry_ns.load(Ordering::Acquire)
     }
 
     /// Waits until publishes may be matched.
-    pub async fn route(&self) {
-        let mut granted = self.node_until.subscribe();
+    pub async fn wait_for_route_lease(&self) {
+        let mut granted = self.node_expiry_ns.subscribe();
         while !self.may_route() {
             // Never closed: this very struct holds the sender.
             if granted.changed().await.is_err() {
@@ -64,28 +64,28 @@ impl Leases {
     }
 
     pub fn may_keep_connections(&self) -> bool {
-        boottime().as_nanos() < *self.node_until.borrow()
+        boottime().as_nanos() < *self.node_expiry_ns.borrow()
     }
 
     /// Whether a majority answered less than a route lease ago, also where nothing is routed any more.
-    pub fn is_in_touch(&self) -> bool {
-        self.node_left() + self.route_lease > self.node_lease
+    pub fn has_recent_quorum_contact(&self) -> bool {
+        self.node_lease_remaining() + self.route_lease > self.node_lease
     }
 
     /// How long no majority has answered, once that is longer than a route lease.
-    pub fn silence(&self) -> Option<Duration> {
-        let silence = boottime().since(BootTime::from_nanos(self.heard.load(Ordering::Acquire)));
+    pub fn time_without_quorum(&self) -> Option<Duration> {
+        let silence = boottime().since(BootTime::from_nanos(self.last_quorum_contact_ns.load(Ordering::Acquire)));
         Some(silence).filter(|silence| *silence > self.route_lease)
     }
 
     /// How long publishes may still be matched.
-    pub fn route_left(&self) -> Duration {
-        Duration::from_nanos(self.route_until.load(Ordering::Acquire).saturating_sub(boottime().as_nanos()))
+    pub fn route_lease_remaining(&self) -> Duration {
+        Duration::from_nanos(self.route_expiry_ns.load(Ordering::Acquire).saturating_sub(boottime().as_nanos()))
     }
 
     /// How long connections may still be kept.
-    pub fn node_left(&self) -> Duration {
-        Duration::from_nanos(self.node_until.borrow().saturating_sub(boottime().as_nanos()))
+    pub fn node_lease_remaining(&self) -> Duration {
+        Duration::from_nanos(self.node_expiry_ns.borrow().saturating_sub(boottime().as_nanos()))
     }
 
     /// Whether this node has had a lease since it started.
@@ -94,65 +94,65 @@ impl Leases {
     }
 
     /// Changes whenever this node is back in touch: what it had left from before may have been overtaken.
-    pub(crate) fn lapses(&self) -> u64 {
-        self.lapses.load(Ordering::Acquire)
+    pub(crate) fn lapse_count(&self) -> u64 {
+        self.lapse_count.load(Ordering::Acquire)
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<u64> {
-        self.node_until.subscribe()
+        self.node_expiry_ns.subscribe()
     }
 
     /// The answer to a question sent at `asked`, its index applied.
-    pub(crate) fn granted(&self, asked: BootTime) {
+    pub(crate) fn renew(&self, requested_at: BootTime) {
         // Before the first one there was nothing that others could have overtaken.
         if self.was_granted.swap(true, Ordering::AcqRel) && !self.may_route() {
-            self.lapses.fetch_add(1, Ordering::AcqRel);
+            self.lapse_count.fetch_add(1, Ordering::AcqRel);
         }
-        self.heard.fetch_max(asked.as_nanos(), Ordering::AcqRel);
-        self.change_route(|last| later(last, asked + self.route_lease));
-        self.node_until.send_modify(|last| *last = later(*last, asked + self.node_lease));
+        self.last_quorum_contact_ns.fetch_max(requested_at.as_nanos(), Ordering::AcqRel);
+        self.update_route_expiry(|last| extend_expiry(last, requested_at + self.route_lease));
+        self.node_expiry_ns.send_modify(|last| *last = extend_expiry(*last, requested_at + self.node_lease));
     }
 
     /// Nothing may be done any more, whatever leases come.
-    pub(crate) fn give_up_for_good(&self) {
-        self.give_up_routes_for_good();
-        self.node_until.send_replace(NEVER);
+    pub(crate) fn revoke_permanently(&self) {
+        self.revoke_route_lease_permanently();
+        self.node_expiry_ns.send_replace(REVOKED);
     }
 
     /// Nothing may be matched any more, whatever leases come: nobody needs to wait for this node.
-    pub(crate) fn give_up_routes_for_good(&self) {
-        self.route_until.store(NEVER, Ordering::Release);
+    pub(crate) fn revoke_route_lease_permanently(&self) {
+        self.route_expiry_ns.store(REVOKED, Ordering::Release);
     }
 
     /// Nothing may be done any more until a new lease.
-    pub(crate) fn give_up(&self) {
-        let not_now = |last| if last == NEVER { NEVER } else { NOT_NOW };
-        self.change_route(not_now);
-        self.node_until.send_modify(|last| *last = not_now(*last));
+    pub(crate) fn invalidate(&self) {
+        let invalidated = |last| if last == REVOKED { REVOKED } else { NO_LEASE };
+        self.update_route_expiry(invalidated);
+        self.node_expiry_ns.send_modify(|last| *last = invalidated(*last));
     }
 
-    fn change_route(&self, change: impl Fn(u64) -> u64) {
+    fn update_route_expiry(&self, change: impl Fn(u64) -> u64) {
         // Always something: it cannot be refused.
-        let _ = self.route_until.fetch_update(Ordering::AcqRel, Ordering::Acquire, |last| Some(change(last)));
+        let _ = self.route_expiry_ns.fetch_update(Ordering::AcqRel, Ordering::Acquire, |last| Some(change(last)));
     }
 }
 
 /// Whether what is watched is a lease at all.
-pub(crate) fn is_lease(until: u64) -> bool {
-    until > NOT_NOW
+pub(crate) fn is_granted(until: u64) -> bool {
+    until > NO_LEASE
 }
 
-fn later(last: u64, until: BootTime) -> u64 {
-    if last == NEVER { NEVER } else { last.max(until.as_nanos()) }
+fn extend_expiry(last: u64, until: BootTime) -> u64 {
+    if last == REVOKED { REVOKED } else { last.max(until.as_nanos()) }
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Holder {
+struct LeaseHolder {
     epoch: NodeEpoch,
     /// When its route lease ends at the latest.
     until: BootTime,
     /// When it was last granted one, or first missed.
-    last: BootTime,
+    last_granted_at: BootTime,
     applied: LogIndex,
 }
 
@@ -164,10 +164,10 @@ const PROGRESS_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct LeaseTable {
     route_lease: Duration,
     term: u64,
-    since: BootTime,
-    holders: BTreeMap<NodeId, Holder>,
+    observing_since: BootTime,
+    holders: BTreeMap<NodeId, LeaseHolder>,
     blocked: BTreeSet<(NodeId, NodeEpoch)>,
-    announced: LogIndex,
+    announced_barrier: LogIndex,
     /// When the leader had applied which index, the oldest first. Only the first may be older than the allowed lag.
     progress: VecDeque<(BootTime, LogIndex)>,
     /// The nodes whose leases are not renewed, because they do not keep up.
@@ -179,10 +179,10 @@ impl LeaseTable {
         LeaseTable {
             route_lease,
             term: 0,
-            since: BootTime::default(),
+            observing_since: BootTime::default(),
             holders: BTreeMap::new(),
             blocked: BTreeSet::new(),
-            announced: LogIndex(0),
+            announced_barrier: LogIndex(0),
             progress: VecDeque::new(),
             lagging: BTreeSet::new(),
         }
@@ -193,18 +193,18 @@ impl LeaseTable {
     }
 
     /// A leader of a new term knows nothing of the leases before: it takes every member's to run for one route lease.
-    pub(crate) fn elected(&mut self, term: u64, members: impl IntoIterator<Item = NodeId>, now: BootTime) {
+    pub(crate) fn start_term(&mut self, term: u64, members: impl IntoIterator<Item = NodeId>, now: BootTime) {
         if term <= self.term {
             return;
         }
         self.term = term;
-        self.since = now;
+        self.observing_since = now;
         self.blocked.clear();
         self.progress.clear();
         let until = now + self.route_lease;
         self.holders = members
             .into_iter()
-            .map(|node| (node, Holder { epoch: NodeEpoch(0), until, last: now, applied: LogIndex(0) }))
+            .map(|node| (node, LeaseHolder { epoch: NodeEpoch(0), until, last_granted_at: now, applied: LogIndex(0) }))
             .collect();
     }
 
@@ -222,15 +222,15 @@ impl LeaseTable {
         }
         let until = now + self.route_lease;
         let holder = self.holders.entry(node).or_default();
-        *holder = Holder { epoch, until, last: now, applied: holder.applied };
-        Some(read_index.max(self.announced))
+        *holder = LeaseHolder { epoch, until, last_granted_at: now, applied: holder.applied };
+        Some(read_index.max(self.announced_barrier))
     }
 
     /// Whether a node that had applied so much when it asked may have its lease renewed. Everybody's SUBACKs wait for each holder,
     /// so it may be at most half a route lease behind. One that has fallen behind stays out for as long as its disk is slow.
-    pub(crate) fn keeps_up(&mut self, node: NodeId, applied: LogIndex, has_slow_disk: bool, asked: BootTime) -> bool {
+    pub(crate) fn keeps_up(&mut self, node: NodeId, applied: LogIndex, has_slow_disk: bool, requested_at: BootTime) -> bool {
         let max_lag = self.route_lease / 2;
-        let due = self.progress.front().filter(|(at, _)| *at + max_lag <= asked);
+        let due = self.progress.front().filter(|(at, _)| *at + max_lag <= requested_at);
         let is_behind = due.is_some_and(|(_, index)| applied < *index);
         if is_behind {
             self.lagging.insert(node);
@@ -245,7 +245,7 @@ impl LeaseTable {
     }
 
     /// Notes how far the leader has applied the log, for [`Self::keeps_up`].
-    pub(crate) fn note_progress(&mut self, applied: LogIndex, now: BootTime) {
+    pub(crate) fn record_progress(&mut self, applied: LogIndex, now: BootTime) {
         if self.progress.back().is_none_or(|(at, index)| applied > *index && *at + PROGRESS_SAMPLE_INTERVAL <= now) {
             self.progress.push_back((now, applied));
         }
@@ -254,7 +254,7 @@ impl LeaseTable {
         }
     }
 
-    pub(crate) fn report(&mut self, node: NodeId, applied: LogIndex) {
+    pub(crate) fn report_applied(&mut self, node: NodeId, applied: LogIndex) {
         if let Some(holder) = self.holders.get_mut(&node) {
             holder.applied = holder.applied.max(applied);
         }
@@ -262,7 +262,7 @@ impl LeaseTable {
 
     /// The index that every node that may still match publishes has applied; never beyond our own. A node `has_stopped` that
     /// gave up its route lease before it said so.
-    pub(crate) fn barrier(
+    pub(crate) fn advance_barrier(
         &mut self,
         own_applied: LogIndex,
         has_stopped: impl Fn(NodeId) -> bool,
@@ -271,33 +271,33 @@ impl LeaseTable {
         let holders = self.holders.iter().filter(|(node, holder)| holder.until > now && !has_stopped(**node));
         let held_back = holders.map(|(_, holder)| holder.applied).min();
         let index = held_back.map_or(own_applied, |applied| applied.min(own_applied));
-        self.announced = self.announced.max(index);
-        self.announced
+        self.announced_barrier = self.announced_barrier.max(index);
+        self.announced_barrier
     }
 
     /// When the barrier may rise without anyone's doing.
-    pub(crate) fn next_end(&self, now: BootTime) -> Option<BootTime> {
+    pub(crate) fn next_expiry(&self, now: BootTime) -> Option<BootTime> {
         self.holders.values().map(|holder| holder.until).filter(|until| *until > now).min()
     }
 
     /// A leader that has itself had no quorum for a while cannot tell who is gone: it counts from now.
-    pub(crate) fn may_judge(&mut self, me: NodeId, now: BootTime) -> bool {
+    pub(crate) fn may_detect_failures(&mut self, me: NodeId, now: BootTime) -> bool {
         let confirmed = self.holders.get(&me).is_some_and(|holder| holder.until > now);
         if !confirmed {
-            self.since = now;
+            self.observing_since = now;
         }
         confirmed
     }
 
     /// Whether a node that is up has had no lease for so long that it must have fenced itself.
     pub(crate) fn is_overdue(&mut self, node: NodeId, epoch: NodeEpoch, node_timeout: Duration, now: BootTime) -> bool {
-        let holder = self.holders.entry(node).or_insert(Holder { epoch, until: now, last: now, applied: LogIndex(0) });
+        let holder = self.holders.entry(node).or_insert(LeaseHolder { epoch, until: now, last_granted_at: now, applied: LogIndex(0) });
         // Seen for the first time since it came up, or since the election.
         if holder.epoch != epoch {
             holder.epoch = epoch;
-            holder.last = now;
+            holder.last_granted_at = now;
         }
-        now >= holder.last.max(self.since) + node_timeout
+        now >= holder.last_granted_at.max(self.observing_since) + node_timeout
     }
 
     /// The other voter that has a lease and has applied the most: the best to lead next.
@@ -307,7 +307,7 @@ impl LeaseTable {
         others.max_by_key(|(_, holder)| holder.applied).map(|(node, _)| *node)
     }
 
-    pub(crate) fn is_in_touch(&self, node: NodeId, now: BootTime) -> bool {
+    pub(crate) fn has_route_lease(&self, node: NodeId, now: BootTime) -> bool {
         self.holders.get(&node).is_some_and(|holder| holder.until > now)
     }
 
@@ -325,53 +325,53 @@ impl LeaseTable {
 mod tests {
     use super::*;
 
-    const LEASE: Duration = Duration::from_secs(2);
+    const ROUTE_LEASE: Duration = Duration::from_secs(2);
 
-    const NOBODY: fn(NodeId) -> bool = |_| false;
+    const NONE_STOPPED: fn(NodeId) -> bool = |_| false;
 
     fn at(millis: u64) -> BootTime {
         BootTime::from_millis(1_000_000 + millis)
     }
 
-    fn elected() -> LeaseTable {
-        let mut table = LeaseTable::new(LEASE);
-        table.elected(5, [1, 2, 3].map(NodeId), at(0));
+    fn table_after_election() -> LeaseTable {
+        let mut table = LeaseTable::new(ROUTE_LEASE);
+        table.start_term(5, [1, 2, 3].map(NodeId), at(0));
         table
     }
 
     #[test]
-    fn a_new_leader_waits_for_every_member_or_one_route_lease() {
-        let mut table = elected();
-        assert_eq!(table.barrier(LogIndex(100), NOBODY, at(1999)), LogIndex(0));
-        assert_eq!(table.barrier(LogIndex(100), NOBODY, at(2000)), LogIndex(100));
-        let mut table = elected();
+    fn new_leader_holds_barrier_until_all_report_or_leases_expire() {
+        let mut table = table_after_election();
+        assert_eq!(table.advance_barrier(LogIndex(100), NONE_STOPPED, at(1999)), LogIndex(0));
+        assert_eq!(table.advance_barrier(LogIndex(100), NONE_STOPPED, at(2000)), LogIndex(100));
+        let mut table = table_after_election();
         for node in [1, 2] {
-            table.report(NodeId(node), LogIndex(90));
+            table.report_applied(NodeId(node), LogIndex(90));
         }
-        assert_eq!(table.barrier(LogIndex(100), NOBODY, at(10)), LogIndex(0));
-        table.report(NodeId(3), LogIndex(80));
-        assert_eq!(table.barrier(LogIndex(100), NOBODY, at(10)), LogIndex(80));
+        assert_eq!(table.advance_barrier(LogIndex(100), NONE_STOPPED, at(10)), LogIndex(0));
+        table.report_applied(NodeId(3), LogIndex(80));
+        assert_eq!(table.advance_barrier(LogIndex(100), NONE_STOPPED, at(10)), LogIndex(80));
     }
 
     #[test]
-    fn a_silent_holder_holds_the_barrier_until_its_lease_has_run_out() {
-        let mut table = elected();
+    fn unresponsive_holder_delays_barrier_until_its_lease_expires() {
+        let mut table = table_after_election();
         for node in [1, 2, 3] {
-            table.report(NodeId(node), LogIndex(10));
+            table.report_applied(NodeId(node), LogIndex(10));
             assert_eq!(table.grant(NodeId(node), NodeEpoch(1), LogIndex(10), at(2500)), Some(LogIndex(10)));
         }
-        table.report(NodeId(1), LogIndex(20));
-        table.report(NodeId(2), LogIndex(20));
-        assert_eq!(table.barrier(LogIndex(20), NOBODY, at(4499)), LogIndex(10));
-        assert_eq!(table.next_end(at(4499)), Some(at(4500)));
-        assert_eq!(table.barrier(LogIndex(20), NOBODY, at(4500)), LogIndex(20));
+        table.report_applied(NodeId(1), LogIndex(20));
+        table.report_applied(NodeId(2), LogIndex(20));
+        assert_eq!(table.advance_barrier(LogIndex(20), NONE_STOPPED, at(4499)), LogIndex(10));
+        assert_eq!(table.next_expiry(at(4499)), Some(at(4500)));
+        assert_eq!(table.advance_barrier(LogIndex(20), NONE_STOPPED, at(4500)), LogIndex(20));
     }
 
     #[test]
-    fn a_node_that_falls_behind_gets_no_lease_until_it_keeps_up_and_its_disk_is_fast() {
-        let mut table = elected();
+    fn lagging_node_gets_no_lease_until_caught_up_with_fast_disk() {
+        let mut table = table_after_election();
         let mut keeps_up = |millis: u64, leader: u64, follower: u64, has_slow_disk: bool| {
-            table.note_progress(LogIndex(leader), at(millis));
+            table.record_progress(LogIndex(leader), at(millis));
             table.keeps_up(NodeId(2), LogIndex(follower), has_slow_disk, at(millis))
         };
         assert!(keeps_up(0, 10, 10, false));
@@ -384,26 +384,26 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_has_stopped_holds_up_nobody() {
-        let mut table = elected();
+    fn stopped_node_does_not_delay_barrier() {
+        let mut table = table_after_election();
         for node in [1, 2] {
-            table.report(NodeId(node), LogIndex(20));
+            table.report_applied(NodeId(node), LogIndex(20));
         }
-        assert_eq!(table.barrier(LogIndex(20), NOBODY, at(10)), LogIndex(0));
-        assert_eq!(table.barrier(LogIndex(20), |node| node == NodeId(3), at(10)), LogIndex(20));
+        assert_eq!(table.advance_barrier(LogIndex(20), NONE_STOPPED, at(10)), LogIndex(0));
+        assert_eq!(table.advance_barrier(LogIndex(20), |node| node == NodeId(3), at(10)), LogIndex(20));
     }
 
     #[test]
-    fn who_comes_back_must_first_apply_what_was_announced_without_it() {
-        let mut table = elected();
-        assert_eq!(table.barrier(LogIndex(50), NOBODY, at(3000)), LogIndex(50));
+    fn returning_node_must_apply_announced_barrier_first() {
+        let mut table = table_after_election();
+        assert_eq!(table.advance_barrier(LogIndex(50), NONE_STOPPED, at(3000)), LogIndex(50));
         assert_eq!(table.grant(NodeId(3), NodeEpoch(1), LogIndex(40), at(3001)), Some(LogIndex(50)));
-        assert_eq!(table.barrier(LogIndex(60), NOBODY, at(3002)), LogIndex(50), "it has reported nothing yet");
+        assert_eq!(table.advance_barrier(LogIndex(60), NONE_STOPPED, at(3002)), LogIndex(50), "it has reported nothing yet");
     }
 
     #[test]
-    fn a_node_that_is_to_be_declared_down_gets_no_lease_until_it_is_up_anew() {
-        let mut table = elected();
+    fn blocked_node_gets_no_lease_until_its_next_epoch() {
+        let mut table = table_after_election();
         assert!(!table.is_overdue(NodeId(2), NodeEpoch(4), Duration::from_secs(10), at(0)));
         assert!(!table.is_overdue(NodeId(2), NodeEpoch(4), Duration::from_secs(10), at(9_999)));
         assert!(table.is_overdue(NodeId(2), NodeEpoch(4), Duration::from_secs(10), at(10_000)));
@@ -414,45 +414,45 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_down_at_the_election_and_comes_up_long_after_it_is_not_overdue_at_once() {
-        let mut table = elected();
+    fn node_timeout_restarts_with_new_epoch() {
+        let mut table = table_after_election();
         assert!(!table.is_overdue(NodeId(2), NodeEpoch(5), Duration::from_secs(10), at(20_000)));
         assert!(table.is_overdue(NodeId(2), NodeEpoch(5), Duration::from_secs(10), at(30_000)));
     }
 
     #[test]
-    fn a_lease_runs_from_when_the_question_was_sent() {
-        let leases = Leases::new(Duration::from_millis(200), Duration::from_millis(700));
+    fn lease_starts_when_request_was_sent() {
+        let leases = NodeLeases::new(Duration::from_millis(200), Duration::from_millis(700));
         assert!(!leases.may_route());
-        leases.granted(boottime());
+        leases.renew(boottime());
         assert!(leases.may_route() && leases.may_keep_connections());
-        leases.give_up();
-        let lapses = leases.lapses();
-        leases.granted(boottime());
-        assert_eq!(leases.lapses(), lapses + 1, "others may have moved on meanwhile");
-        leases.granted(boottime());
-        assert_eq!(leases.lapses(), lapses + 1);
-        leases.give_up();
-        leases.granted(boottime() - Duration::from_millis(300));
+        leases.invalidate();
+        let lapses = leases.lapse_count();
+        leases.renew(boottime());
+        assert_eq!(leases.lapse_count(), lapses + 1, "others may have moved on meanwhile");
+        leases.renew(boottime());
+        assert_eq!(leases.lapse_count(), lapses + 1);
+        leases.invalidate();
+        leases.renew(boottime() - Duration::from_millis(300));
         assert!(!leases.may_route());
         assert!(leases.may_keep_connections());
-        assert!(leases.node_left() <= Duration::from_millis(400));
+        assert!(leases.node_lease_remaining() <= Duration::from_millis(400));
     }
 
     #[test]
-    fn what_was_given_up_for_good_is_not_granted_again() {
-        let leases = Leases::new(Duration::from_secs(200), Duration::from_secs(700));
-        leases.granted(boottime());
-        leases.give_up();
-        assert!(!leases.is_in_touch());
-        leases.granted(boottime());
-        assert!(leases.may_route() && leases.is_in_touch());
-        leases.give_up_routes_for_good();
-        leases.give_up();
-        leases.granted(boottime());
-        assert!(!leases.may_route() && leases.is_in_touch() && leases.may_keep_connections());
-        leases.give_up_for_good();
-        leases.granted(boottime());
-        assert!(!leases.may_route() && !leases.is_in_touch() && !leases.may_keep_connections());
+    fn permanently_revoked_lease_is_not_renewed() {
+        let leases = NodeLeases::new(Duration::from_secs(200), Duration::from_secs(700));
+        leases.renew(boottime());
+        leases.invalidate();
+        assert!(!leases.has_recent_quorum_contact());
+        leases.renew(boottime());
+        assert!(leases.may_route() && leases.has_recent_quorum_contact());
+        leases.revoke_route_lease_permanently();
+        leases.invalidate();
+        leases.renew(boottime());
+        assert!(!leases.may_route() && leases.has_recent_quorum_contact() && leases.may_keep_connections());
+        leases.revoke_permanently();
+        leases.renew(boottime());
+        assert!(!leases.may_route() && !leases.has_recent_quorum_contact() && !leases.may_keep_connections());
     }
 }

@@ -8,288 +8,288 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use prost::Message as _;
 use rollcall_proto::ids::{GroupId, NodeEpoch};
-use rollcall_proto::schema::roster::{Batch, Command, command, outcome};
+use rollcall_proto::schema::roster::{RosterBatch, RosterCommand, roster_command, roster_outcome};
 use rollcall_proto::time::BootTime;
-use rollcall_state::roster::level::LAST_WORD;
+use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use crate::consensus::changes::{Changes, Decision};
+use crate::consensus::changes::{ChangeTracker, ChangeStatus};
 use crate::consensus::context::NodeContext;
-use crate::consensus::leader_client::{LeaderClient, Pace};
-use crate::consensus::unavailable::Unavailable;
+use crate::consensus::leader_client::{LeaderClient, BatchPacer};
+use crate::consensus::error::ClusterError;
 use crate::node::clock::boottime;
-use crate::node::config::Config;
-use crate::replica::Replica;
-use crate::replica::pending::{Answer, Asked};
-use crate::transport::peers::PART;
+use crate::node::config::ClusterNodeConfig;
+use crate::replica::RosterReplica;
+use crate::replica::pending::{RosterResponse, RosterProposal};
+use crate::transport::peers::MAX_BATCH_BYTES;
 
 /// The commands that wait for one group, and how they are carried there.
-pub(crate) trait Waiting: Send + 'static {
-    type Asked: Send;
+pub(crate) trait ProposalSource: Send + 'static {
+    type Item: Send;
 
     /// Waits until there is something to propose; false once nobody is left who could ask for anything.
-    fn filled(&mut self) -> impl Future<Output = bool> + Send;
+    fn wait_until_non_empty(&mut self) -> impl Future<Output = bool> + Send;
 
     /// Waits until there are so many commands, or nobody is left who could ask for more.
-    fn gathered(&mut self, commands: usize) -> impl Future<Output = ()> + Send;
+    fn wait_for_commands(&mut self, commands: usize) -> impl Future<Output = ()> + Send;
 
     /// In order, so many commands and so many bytes at most; `None` where nothing is worth a batch.
-    fn take(&mut self, commands: usize, bytes: usize) -> Option<Vec<Self::Asked>>;
+    fn take_batch(&mut self, max_commands: usize, max_bytes: usize) -> Option<Vec<Self::Item>>;
 
     /// What waits is of an epoch that has ended: the callers learn it by their reply's end.
     fn clear(&mut self);
 
     /// This node is not up. Returns when it may be; false once the node stops.
-    fn come_up(&mut self, numbering: &mut Numbering) -> impl Future<Output = bool> + Send;
+    fn wait_until_node_up(&mut self, sequencer: &mut BatchSequencer) -> impl Future<Output = bool> + Send;
 
     /// Until all of it is carried out, or refused.
-    fn carry(&mut self, asked: Vec<Self::Asked>, numbering: &mut Numbering) -> impl Future<Output = ()> + Send;
+    fn propose_batch(&mut self, proposals: Vec<Self::Item>, sequencer: &mut BatchSequencer) -> impl Future<Output = ()> + Send;
 }
 
 /// Batches are numbered within this node's epoch: one that is offered again is known by its number.
-pub(crate) struct Numbering {
+pub(crate) struct BatchSequencer {
     pub leader_client: LeaderClient,
-    pub watched: watch::Receiver<NodeEpoch>,
+    pub node_epoch: watch::Receiver<NodeEpoch>,
     /// The epoch that is numbered.
     pub epoch: NodeEpoch,
-    last: u64,
+    last_number: u64,
 }
 
-impl Numbering {
-    pub(crate) fn next(&mut self) -> u64 {
-        self.last += 1;
-        self.last
+impl BatchSequencer {
+    pub(crate) fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
     }
 
     /// Waits until the epoch has ended.
-    pub(crate) async fn ended(&mut self) {
+    pub(crate) async fn wait_for_epoch_end(&mut self) {
         let epoch = self.epoch;
         // A node that stops ends it too.
-        drop(self.watched.wait_for(|now| *now != epoch).await);
+        drop(self.node_epoch.wait_for(|now| *now != epoch).await);
     }
 }
 
 /// The task that empties the queue.
-pub(crate) struct Proposer<W> {
-    config: Arc<Config>,
-    waiting: W,
-    numbering: Numbering,
-    pace: Pace,
+pub(crate) struct BatchProposer<W> {
+    config: Arc<ClusterNodeConfig>,
+    source: W,
+    sequencer: BatchSequencer,
+    pacer: BatchPacer,
 }
 
-impl<W: Waiting> Proposer<W> {
-    pub(crate) fn new(context: &Arc<NodeContext>, group: GroupId, waiting: W) -> Self {
+impl<W: ProposalSource> BatchProposer<W> {
+    pub(crate) fn new(context: &Arc<NodeContext>, group: GroupId, source: W) -> Self {
         let leader_client = LeaderClient::new(context.clone(), group);
-        let numbering = Numbering { leader_client, watched: context.replica.epoch(), epoch: NodeEpoch(0), last: 0 };
-        Proposer { config: context.config.clone(), waiting, numbering, pace: Pace::default() }
+        let sequencer = BatchSequencer { leader_client, node_epoch: context.replica.epoch(), epoch: NodeEpoch(0), last_number: 0 };
+        BatchProposer { config: context.config.clone(), source, sequencer, pacer: BatchPacer::default() }
     }
 
     pub(crate) async fn run(mut self) {
         loop {
-            self.follow_epoch();
-            if self.numbering.epoch == NodeEpoch(0) {
-                if !self.waiting.come_up(&mut self.numbering).await {
+            self.sync_epoch();
+            if self.sequencer.epoch == NodeEpoch(0) {
+                if !self.source.wait_until_node_up(&mut self.sequencer).await {
                     return;
                 }
                 continue;
             }
             tokio::select! {
-                is_open = self.waiting.filled() => if !is_open { return },
-                changed = self.numbering.watched.changed() => {
+                is_open = self.source.wait_until_non_empty() => if !is_open { return },
+                changed = self.sequencer.node_epoch.changed() => {
                     if changed.is_err() { return }
                     continue;
                 }
             }
-            self.pace.keep(self.config.batch_interval, |commands| self.waiting.gathered(commands)).await;
-            if let Some(asked) = self.waiting.take(self.config.batch_commands, PART) {
-                self.pace.leaves(asked.len());
-                self.waiting.carry(asked, &mut self.numbering).await;
+            self.pacer.wait_for_next_batch(self.config.batch_interval, |commands| self.source.wait_for_commands(commands)).await;
+            if let Some(proposals) = self.source.take_batch(self.config.max_batch_commands, MAX_BATCH_BYTES) {
+                self.pacer.record_batch(proposals.len());
+                self.source.propose_batch(proposals, &mut self.sequencer).await;
             }
         }
     }
 
     /// Nothing more is done in an ended epoch's name. What waits at the very first is of this one.
-    fn follow_epoch(&mut self) {
-        let before = self.numbering.epoch;
-        let epoch = *self.numbering.watched.borrow_and_update();
+    fn sync_epoch(&mut self) {
+        let before = self.sequencer.epoch;
+        let epoch = *self.sequencer.node_epoch.borrow_and_update();
         if epoch == NodeEpoch(0) || epoch != before && before != NodeEpoch(0) {
-            self.waiting.clear();
+            self.source.clear();
         }
         if epoch != before {
-            self.numbering.epoch = epoch;
-            self.numbering.last = 0;
+            self.sequencer.epoch = epoch;
+            self.sequencer.last_number = 0;
         }
     }
 }
 
 /// Where commands for the roster enter.
 #[derive(Clone)]
-pub(crate) struct Proposals {
-    queue: mpsc::Sender<Asked>,
+pub(crate) struct RosterClient {
+    queue: mpsc::Sender<RosterProposal>,
     epoch: watch::Receiver<NodeEpoch>,
     claim_timeout: Duration,
-    changes: Changes,
+    changes: ChangeTracker,
 }
 
-impl Proposals {
+impl RosterClient {
     /// The answer, once this node has applied the command; at the latest after `cluster.claim_timeout`.
-    pub(crate) fn ask(&self, kind: command::Kind) -> impl Future<Output = Result<Answer, Unavailable>> {
-        self.ask_boxed(Box::new(Command { kind: Some(kind) }))
+    pub(crate) fn propose(&self, kind: roster_command::Kind) -> impl Future<Output = Result<RosterResponse, ClusterError>> {
+        self.propose_boxed(Box::new(RosterCommand { kind: Some(kind) }))
     }
 
-    pub(crate) fn ask_boxed(&self, command: Box<Command>) -> impl Future<Output = Result<Answer, Unavailable>> {
+    pub(crate) fn propose_boxed(&self, command: Box<RosterCommand>) -> impl Future<Output = Result<RosterResponse, ClusterError>> {
         // Mapped, where an async block would have room for it twice.
-        let asking = timeout(self.claim_timeout, self.put(command));
-        asking.map(|answer| answer.unwrap_or(Err(Unavailable::Timeout)))
+        let proposing = timeout(self.claim_timeout, self.enqueue(command));
+        proposing.map(|response| response.unwrap_or(Err(ClusterError::Timeout)))
     }
 
-    /// As [`Self::ask`], for somebody who is to know what becomes of the command also when that takes longer.
-    pub(crate) async fn ask_for_change(&self, kind: command::Kind) -> Result<Answer, Unavailable> {
-        let taken = Arc::new(AtomicBool::new(false));
-        let command = Box::new(Command { kind: Some(kind) });
+    /// As [`Self::propose`], for somebody who is to know what becomes of the command also when that takes longer.
+    pub(crate) async fn propose_tracked(&self, kind: roster_command::Kind) -> Result<RosterResponse, ClusterError> {
+        let dispatched = Arc::new(AtomicBool::new(false));
+        let command = Box::new(RosterCommand { kind: Some(kind) });
         let proposals = self.clone();
-        let told = taken.clone();
-        let mut answer = Box::pin(async move { proposals.put_taken(command, Some(told)).await });
-        match timeout(self.claim_timeout, &mut answer).await {
-            Ok(Err(Unavailable::NotUp)) if taken.load(Ordering::Acquire) => {
-                Err(Unavailable::Undecided(self.changes.wait_for(std::future::ready(Err(Unavailable::NotUp)))))
+        let dispatched_flag = dispatched.clone();
+        let mut response = Box::pin(async move { proposals.enqueue_with_flag(command, Some(dispatched_flag)).await });
+        match timeout(self.claim_timeout, &mut response).await {
+            Ok(Err(ClusterError::NodeNotUp)) if dispatched.load(Ordering::Acquire) => {
+                Err(ClusterError::Undecided(self.changes.track(std::future::ready(Err(ClusterError::NodeNotUp)))))
             }
-            Ok(answer) => answer,
+            Ok(response) => response,
             // What has not left this node by now never will: it goes with its caller.
-            Err(_) if !taken.load(Ordering::Acquire) => Err(Unavailable::Timeout),
-            Err(_) => Err(Unavailable::Undecided(self.changes.wait_for(answer))),
+            Err(_) if !dispatched.load(Ordering::Acquire) => Err(ClusterError::Timeout),
+            Err(_) => Err(ClusterError::Undecided(self.changes.track(response))),
         }
     }
 
-    /// What has become of a change that was [`Unavailable::Undecided`].
-    pub(crate) fn decision(&self, change: u32) -> Option<Decision> {
-        self.changes.get(change)
+    /// What has become of a change that was [`ClusterError::Undecided`].
+    pub(crate) fn change_status(&self, change_id: u32) -> Option<ChangeStatus> {
+        self.changes.get(change_id)
     }
 
     /// Waits as long as it takes, unless this node goes down.
-    pub(crate) fn ask_patiently(&self, kind: command::Kind) -> impl Future<Output = Result<Answer, Unavailable>> {
-        self.put(Box::new(Command { kind: Some(kind) }))
+    pub(crate) fn propose_without_timeout(&self, kind: roster_command::Kind) -> impl Future<Output = Result<RosterResponse, ClusterError>> {
+        self.enqueue(Box::new(RosterCommand { kind: Some(kind) }))
     }
 
-    fn put(&self, command: Box<Command>) -> impl Future<Output = Result<Answer, Unavailable>> {
-        self.put_taken(command, None)
+    fn enqueue(&self, command: Box<RosterCommand>) -> impl Future<Output = Result<RosterResponse, ClusterError>> {
+        self.enqueue_with_flag(command, None)
     }
 
-    async fn put_taken(&self, command: Box<Command>, taken: Option<Arc<AtomicBool>>) -> Result<Answer, Unavailable> {
+    async fn enqueue_with_flag(&self, command: Box<RosterCommand>, dispatched: Option<Arc<AtomicBool>>) -> Result<RosterResponse, ClusterError> {
         if *self.epoch.borrow() == NodeEpoch(0) {
-            return Err(Unavailable::NotUp);
+            return Err(ClusterError::NodeNotUp);
         }
-        let (reply, answer) = oneshot::channel();
-        let asked = Asked { taken, ..Asked::new(command, reply) };
-        self.queue.send(asked).await.map_err(|_| Unavailable::NotUp)?;
-        match answer.await.map_err(|_| Unavailable::NotUp)? {
-            Answer { outcome: outcome::Kind::Late(_), .. } => Err(Unavailable::Timeout),
-            answer => Ok(answer),
+        let (reply, response) = oneshot::channel();
+        let proposal = RosterProposal { dispatched, ..RosterProposal::new(command, reply) };
+        self.queue.send(proposal).await.map_err(|_| ClusterError::NodeNotUp)?;
+        match response.await.map_err(|_| ClusterError::NodeNotUp)? {
+            RosterResponse { outcome: roster_outcome::Kind::DeadlineExceeded(_), .. } => Err(ClusterError::Timeout),
+            response => Ok(response),
         }
     }
 }
 
 /// What waits for the roster.
 pub(crate) struct RosterQueue {
-    pub(super) config: Arc<Config>,
-    pub(super) replica: Arc<Replica>,
-    queue: mpsc::Receiver<Asked>,
+    pub(super) config: Arc<ClusterNodeConfig>,
+    pub(super) replica: Arc<RosterReplica>,
+    queue: mpsc::Receiver<RosterProposal>,
     /// Those for the next batch that were taken out of the queue already.
-    gathered: Vec<Asked>,
+    next_batch: Vec<RosterProposal>,
 }
 
 impl RosterQueue {
-    pub(crate) fn open(config: Arc<Config>, replica: Arc<Replica>) -> (Self, Proposals) {
-        let (sender, queue) = mpsc::channel(config.queue);
-        let proposals = Proposals {
+    pub(crate) fn open(config: Arc<ClusterNodeConfig>, replica: Arc<RosterReplica>) -> (Self, RosterClient) {
+        let (sender, queue) = mpsc::channel(config.roster_queue_capacity);
+        let proposals = RosterClient {
             queue: sender,
             epoch: replica.epoch(),
             claim_timeout: config.claim_timeout,
-            changes: Changes::default(),
+            changes: ChangeTracker::default(),
         };
-        (RosterQueue { config, replica, queue, gathered: Vec::new() }, proposals)
+        (RosterQueue { config, replica, queue, next_batch: Vec::new() }, proposals)
     }
 }
 
-impl Waiting for RosterQueue {
-    type Asked = Asked;
+impl ProposalSource for RosterQueue {
+    type Item = RosterProposal;
 
-    async fn filled(&mut self) -> bool {
-        while self.gathered.is_empty() && !self.replica.pending.has_abandoned() {
+    async fn wait_until_non_empty(&mut self) -> bool {
+        while self.next_batch.is_empty() && !self.replica.pending.has_abandoned() {
             tokio::select! {
                 biased;
                 first = self.queue.recv() => match first {
-                    Some(first) => self.gathered.push(first),
+                    Some(first) => self.next_batch.push(first),
                     None => return false,
                 },
                 // On a quiet node no other command would come to take it along.
-                () = self.replica.pending.left_behind() => {}
+                () = self.replica.pending.wait_for_abandoned() => {}
             }
         }
         true
     }
 
-    async fn gathered(&mut self, commands: usize) {
-        while self.gathered.len() < commands {
+    async fn wait_for_commands(&mut self, commands: usize) {
+        while self.next_batch.len() < commands {
             let Some(next) = self.queue.recv().await else { return };
-            self.gathered.push(next);
+            self.next_batch.push(next);
         }
     }
 
-    fn take(&mut self, commands: usize, most_bytes: usize) -> Option<Vec<Asked>> {
-        let mut asked = std::mem::take(&mut self.gathered);
-        let mut bytes: usize = asked.iter().map(|asked| asked.command.encoded_len()).sum();
-        while asked.len() < commands && bytes < most_bytes {
+    fn take_batch(&mut self, max_commands: usize, max_bytes: usize) -> Option<Vec<RosterProposal>> {
+        let mut proposals = std::mem::take(&mut self.next_batch);
+        let mut bytes: usize = proposals.iter().map(|proposal| proposal.command.encoded_len()).sum();
+        while proposals.len() < max_commands && bytes < max_bytes {
             let Ok(next) = self.queue.try_recv() else { break };
             bytes += next.command.encoded_len();
-            asked.push(next);
+            proposals.push(next);
         }
-        Some(asked)
+        Some(proposals)
     }
 
     fn clear(&mut self) {
-        self.gathered.clear();
+        self.next_batch.clear();
         while self.queue.try_recv().is_ok() {}
     }
 
-    async fn come_up(&mut self, numbering: &mut Numbering) -> bool {
-        self.arrive(&mut numbering.leader_client).await;
+    async fn wait_until_node_up(&mut self, sequencer: &mut BatchSequencer) -> bool {
+        self.register_node(&mut sequencer.leader_client).await;
         true
     }
 
-    async fn carry(&mut self, mut asked: Vec<Asked>, numbering: &mut Numbering) {
+    async fn propose_batch(&mut self, mut proposals: Vec<RosterProposal>, sequencer: &mut BatchSequencer) {
         // Who has been told that nothing came of it would be told wrong.
-        asked.retain(Asked::is_wanted);
-        if asked.is_empty() && !self.replica.pending.has_abandoned() {
+        proposals.retain(RosterProposal::is_wanted);
+        if proposals.is_empty() && !self.replica.pending.has_abandoned() {
             return;
         }
-        asked.iter().for_each(Asked::take);
-        let asked_at = asked.iter().map(|asked| asked.at).min().unwrap_or_else(boottime);
-        let epoch = numbering.epoch;
-        let number = numbering.next();
-        let mut commands = self.replica.pending.put(epoch, number, asked);
+        proposals.iter().for_each(RosterProposal::mark_dispatched);
+        let oldest_proposed_at = proposals.iter().map(|proposal| proposal.proposed_at).min().unwrap_or_else(boottime);
+        let epoch = sequencer.epoch;
+        let number = sequencer.next_number();
+        let mut commands = self.replica.pending.start(epoch, number, proposals);
         // At the end, so that the answers of the others keep their places.
         commands.extend(self.replica.pending.take_abandoned());
-        self.config.meters.roster.batch.record(commands.len() as f64);
-        let node = self.replica.me().0;
-        let until = self.until(asked_at);
-        let batch = Batch { node, node_epoch: epoch.0, number, commands, until, ..Batch::default() };
+        self.config.meters.roster.batch_size.record(commands.len() as f64);
+        let node = self.replica.node_id().0;
+        let deadline_ms = self.batch_deadline(oldest_proposed_at);
+        let batch = RosterBatch { node, node_epoch: epoch.0, number, commands, deadline_ms, ..RosterBatch::default() };
         if *self.replica.epoch().borrow() != epoch {
             self.replica.pending.abandon();
             return;
         }
-        numbering.leader_client.offer(batch.encode_to_vec().into(), self.replica.pending.flight(), |_| {}).await;
+        sequencer.leader_client.propose_until_settled(batch.encode_to_vec().into(), self.replica.pending.in_flight(), |_| {}).await;
     }
 }
 
 impl RosterQueue {
     /// The time of the log at which the first of the callers gives up.
-    fn until(&self, asked_at: BootTime) -> u64 {
-        if self.replica.roster().level() < LAST_WORD {
+    fn batch_deadline(&self, oldest_proposed_at: BootTime) -> u64 {
+        if self.replica.roster().level() < ORDERED_TAKEOVER {
             return 0;
         }
-        let left = (asked_at + self.config.claim_timeout).since(boottime());
-        self.replica.clock().now().after(left.as_millis() as u64).0
+        let remaining = (oldest_proposed_at + self.config.claim_timeout).since(boottime());
+        self.replica.clock().now().after(remaining.as_millis() as u64).0
     }
 }

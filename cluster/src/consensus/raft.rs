@@ -3,7 +3,7 @@
 mod heartbeat_client;
 pub(crate) mod log;
 pub(crate) mod machine;
-pub(crate) mod majority;
+pub(crate) mod heartbeat_acks;
 pub(crate) mod network;
 pub(crate) mod receive;
 #[cfg(test)]
@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 
-pub(crate) use machine::Snapshot;
-pub(crate) use types::{Entry, LogId, Metrics, TypeConfig, Vote};
-pub use types::{Member, Stamped};
+pub(crate) use machine::RaftSnapshot;
+pub(crate) use types::{RaftLogEntry, LogId, RaftMetrics, TypeConfig, Vote};
+pub use types::{MemberInfo, StampedBatch};
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, machine::Machine>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, machine::GroupStateMachine>;
 
-pub(crate) fn config(
+pub(crate) fn build_config(
     cluster: &str,
     heartbeat: Duration,
     election: Duration,

@@ -6,196 +6,196 @@ use std::time::Duration;
 
 use openraft::errors::Fatal;
 use rollcall_proto::ids::{GroupId, LogIndex};
-use rollcall_storage::Pin;
+use rollcall_storage::SegmentPin;
 use tokio::time::Instant;
 
-use crate::consensus::groups::{Groups, RaftGroup};
+use crate::consensus::groups::{RaftGroups, RaftGroup};
 use crate::consensus::raft::TypeConfig;
-use crate::node::space::Space;
+use crate::node::disk_space::DiskSpaceMonitor;
 
 /// Entries older than a snapshot that stay in the log, so that a follower that lags a little needs no snapshot.
-const KEPT_BEHIND_SNAPSHOT: u64 = 500;
+const ENTRIES_KEPT_BEHIND_SNAPSHOT: u64 = 500;
 /// Without new log for so long, a group counts as quiet.
-const QUIET: Duration = Duration::from_secs(5);
+const IDLE_THRESHOLD: Duration = Duration::from_secs(5);
 /// What a quiet group's log may take on disk.
-const QUIET_LOG: u64 = 1 << 20;
+const MAX_IDLE_LOG_BYTES: u64 = 1 << 20;
 /// What its snapshot may take besides what is known to be in it.
-const SHRUNK: u64 = 16 << 20;
+const MAX_SNAPSHOT_SLACK_BYTES: u64 = 16 << 20;
 /// Both of any group while the disk is almost full.
-const SHORT: u64 = 1 << 20;
+const LOW_DISK_THRESHOLD_BYTES: u64 = 1 << 20;
 /// A snapshot that is not there by then is no longer waited for.
-const PATIENCE: Duration = Duration::from_secs(600);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Between two requests to free the same entries: a follower may still be reading them.
-const PURGE_AGAIN: Duration = Duration::from_secs(5);
+const PURGE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What is known of one group's log.
-struct Account {
-    size: u64,
+struct LogUsage {
+    size_bytes: u64,
     /// Bytes of log that were there when the last snapshot was asked for, less what was freed since.
-    covered: u64,
-    changed: Instant,
+    covered_bytes: u64,
+    changed_at: Instant,
     /// When a snapshot was last asked for.
-    asked: Option<Instant>,
+    requested_at: Option<Instant>,
 }
 
 /// A snapshot that has been asked for.
-struct UnderWay {
+struct PendingSnapshot {
     group: GroupId,
     /// It holds at least that.
     index: LogIndex,
     /// Up to which entry the log is freed then, at least.
-    purge: u64,
-    asked: Instant,
-    /// [`Snapshots::abandoned`] of the group before it.
+    purge_to: u64,
+    requested_at: Instant,
+    /// [`SnapshotStore::abandoned`] of the group before it.
     ///
-    /// [`Snapshots::abandoned`]: rollcall_storage::Snapshots::abandoned
+    /// [`SnapshotStore::abandoned`]: rollcall_storage::Snapshots::abandoned
     abandoned: u64,
 }
 
-pub(crate) struct Snapshotter {
-    groups: Arc<Groups>,
-    space: Arc<Space>,
+pub(crate) struct SnapshotScheduler {
+    groups: Arc<RaftGroups>,
+    disk_space: Arc<DiskSpaceMonitor>,
     /// Bytes of log that are kept before a snapshot replaces them.
-    after: u64,
-    accounts: BTreeMap<GroupId, Account>,
-    under_way: Option<UnderWay>,
-    purged: Option<(Pin, Instant)>,
+    snapshot_after_bytes: u64,
+    log_usage: BTreeMap<GroupId, LogUsage>,
+    pending: Option<PendingSnapshot>,
+    last_purge: Option<(SegmentPin, Instant)>,
 }
 
-impl Snapshotter {
-    pub(crate) fn new(groups: Arc<Groups>, space: Arc<Space>, after: u64) -> Self {
-        Snapshotter { groups, space, after, accounts: BTreeMap::new(), under_way: None, purged: None }
+impl SnapshotScheduler {
+    pub(crate) fn new(groups: Arc<RaftGroups>, disk_space: Arc<DiskSpaceMonitor>, snapshot_after_bytes: u64) -> Self {
+        SnapshotScheduler { groups, disk_space, snapshot_after_bytes, log_usage: BTreeMap::new(), pending: None, last_purge: None }
     }
 
-    pub(crate) async fn look(&mut self) {
+    pub(crate) async fn tick(&mut self) {
         let groups = self.groups.all();
-        self.accounts.retain(|number, _| groups.iter().any(|group| group.number == *number));
+        self.log_usage.retain(|group_id, _| groups.iter().any(|group| group.group_id == *group_id));
         for group in &groups {
-            self.measure(group.number);
+            self.update_log_usage(group.group_id);
         }
-        if !self.finish().await {
+        if !self.finish_pending().await {
             return;
         }
         for group in &groups {
-            if let Some(purge) = self.due(group)
-                && self.ask(group, purge).await
+            if let Some(purge_to) = self.snapshot_due(group)
+                && self.request_snapshot(group, purge_to).await
             {
                 return;
             }
         }
     }
 
-    fn measure(&mut self, number: GroupId) {
-        let size = self.groups.log().size(number.0);
-        let new = || Account { size: 0, covered: 0, changed: Instant::now(), asked: None };
-        let account = self.accounts.entry(number).or_insert_with(new);
-        account.covered = account.covered.min(size);
-        if account.size != size {
-            account.size = size;
-            account.changed = Instant::now();
+    fn update_log_usage(&mut self, group_id: GroupId) {
+        let size_bytes = self.groups.log().group_bytes(group_id.0);
+        let new = || LogUsage { size_bytes: 0, covered_bytes: 0, changed_at: Instant::now(), requested_at: None };
+        let usage = self.log_usage.entry(group_id).or_insert_with(new);
+        usage.covered_bytes = usage.covered_bytes.min(size_bytes);
+        if usage.size_bytes != size_bytes {
+            usage.size_bytes = size_bytes;
+            usage.changed_at = Instant::now();
         }
     }
 
     /// Whether nothing is under way any more.
-    async fn finish(&mut self) -> bool {
-        let Some(under_way) = self.under_way.take() else { return true };
-        let Some(group) = self.groups.get(under_way.group) else { return true };
+    async fn finish_pending(&mut self) -> bool {
+        let Some(pending) = self.pending.take() else { return true };
+        let Some(group) = self.groups.get(pending.group) else { return true };
         let latest = group.snapshots.latest().map_or(0, |snapshot| snapshot.index);
-        if latest >= under_way.index.0 {
-            purge(&group, under_way.purge.max(latest.saturating_sub(KEPT_BEHIND_SNAPSHOT))).await;
+        if latest >= pending.index.0 {
+            purge_log(&group, pending.purge_to.max(latest.saturating_sub(ENTRIES_KEPT_BEHIND_SNAPSHOT))).await;
             return true;
         }
-        if group.snapshots.abandoned() > under_way.abandoned {
+        if group.snapshots.abandoned_count() > pending.abandoned {
             return true;
         }
-        if under_way.asked.elapsed() > PATIENCE {
-            tracing::warn!(group = group.number.0, "a snapshot has not come");
+        if pending.requested_at.elapsed() > SNAPSHOT_TIMEOUT {
+            tracing::warn!(group = group.group_id.0, "a snapshot has not come");
             return true;
         }
-        self.under_way = Some(under_way);
+        self.pending = Some(pending);
         false
     }
 
     /// If a snapshot is due: up to which entry the log is to be freed with it, at least.
-    fn due(&self, group: &RaftGroup) -> Option<u64> {
-        let account = self.accounts.get(&group.number)?;
-        let (index, state) = group.snapshots.latest().map_or((0, 0), |latest| (latest.index, latest.len));
+    fn snapshot_due(&self, group: &RaftGroup) -> Option<u64> {
+        let usage = self.log_usage.get(&group.group_id)?;
+        let (index, snapshot_bytes) = group.snapshots.latest().map_or((0, 0), |latest| (latest.index, latest.len));
         let applied = group.metrics().last_applied.map_or(0, |id| id.index);
-        let fresh = account.size - account.covered;
-        let is_short = self.space.is_short();
+        let uncovered_bytes = usage.size_bytes - usage.covered_bytes;
+        let is_low_on_disk = self.disk_space.is_low();
         // So that a large state is not written again and again.
-        let bound = if is_short { SHORT.max(state / 4) } else { self.after.max(state) };
+        let bound = if is_low_on_disk { LOW_DISK_THRESHOLD_BYTES.max(snapshot_bytes / 4) } else { self.snapshot_after_bytes.max(snapshot_bytes) };
         // A damaged file of the log goes at once, however little the log takes.
         let max_log_bytes = if self.groups.log().has_retired_segment() { 0 } else { bound };
-        if let Some(pin) = self.pin(group.number, max_log_bytes) {
+        if let Some(pin) = self.pin_to_release(group.group_id, max_log_bytes) {
             return Some(pin.up_to);
         }
         if applied <= index {
             return None;
         }
-        if fresh > bound {
+        if uncovered_bytes > bound {
             return Some(0);
         }
-        let since = if is_short { account.asked } else { Some(account.changed) };
-        if since.is_some_and(|since| since.elapsed() < QUIET) {
+        let since = if is_low_on_disk { usage.requested_at } else { Some(usage.changed_at) };
+        if since.is_some_and(|since| since.elapsed() < IDLE_THRESHOLD) {
             return None;
         }
         // The time to give disk back: log that a small snapshot replaces, or a snapshot of what is no longer there.
-        let weight = group.replicated.weight();
-        let small = fresh > QUIET_LOG.max(weight / 16);
-        let shrunk = state > 4 * weight + if is_short { SHORT } else { SHRUNK };
-        (small || shrunk).then_some(applied)
+        let state_bytes = group.state.estimated_snapshot_bytes();
+        let is_log_oversized = uncovered_bytes > MAX_IDLE_LOG_BYTES.max(state_bytes / 16);
+        let is_snapshot_oversized = snapshot_bytes > 4 * state_bytes + if is_low_on_disk { LOW_DISK_THRESHOLD_BYTES } else { MAX_SNAPSHOT_SLACK_BYTES };
+        (is_log_oversized || is_snapshot_oversized).then_some(applied)
     }
 
     /// What the group keeps of the oldest file while all files take more than the bound, unless it was to be freed just
     /// now.
-    fn pin(&self, group: GroupId, bound: u64) -> Option<Pin> {
+    fn pin_to_release(&self, group: GroupId, bound: u64) -> Option<SegmentPin> {
         let pin = self.groups.log().oldest_pin().filter(|pin| pin.group == group.0)?;
-        let tried = self.purged.is_some_and(|(last, at)| last == pin && at.elapsed() < PURGE_AGAIN);
+        let tried = self.last_purge.is_some_and(|(last, at)| last == pin && at.elapsed() < PURGE_RETRY_INTERVAL);
         (!tried && self.groups.log().stats().disk_bytes > bound).then_some(pin)
     }
 
     /// Whether there was something to do, and room for it.
-    async fn ask(&mut self, group: &RaftGroup, purge_to: u64) -> bool {
-        if let Some(pin) = self.groups.log().oldest_pin().filter(|pin| pin.group == group.number.0) {
-            self.purged = Some((pin, Instant::now()));
+    async fn request_snapshot(&mut self, group: &RaftGroup, purge_to: u64) -> bool {
+        if let Some(pin) = self.groups.log().oldest_pin().filter(|pin| pin.group == group.group_id.0) {
+            self.last_purge = Some((pin, Instant::now()));
         }
         let latest = group.snapshots.latest().map_or(0, |snapshot| snapshot.index);
         if purge_to != 0 && purge_to <= latest {
-            purge(group, purge_to).await;
+            purge_log(group, purge_to).await;
             return true;
         }
         let index = group.metrics().last_applied.map_or(0, |id| id.index);
-        if index <= latest || !self.space.take_room_for_snapshot(group.replicated.weight()) {
+        if index <= latest || !self.disk_space.try_reserve_for_snapshot(group.state.estimated_snapshot_bytes()) {
             return false;
         }
-        let asked = Instant::now();
-        if let Some(account) = self.accounts.get_mut(&group.number) {
-            account.covered = account.size;
-            account.asked = Some(asked);
+        let requested_at = Instant::now();
+        if let Some(usage) = self.log_usage.get_mut(&group.group_id) {
+            usage.covered_bytes = usage.size_bytes;
+            usage.requested_at = Some(requested_at);
         }
-        let abandoned = group.snapshots.abandoned();
-        self.under_way =
-            Some(UnderWay { group: group.number, index: LogIndex(index), purge: purge_to, asked, abandoned });
+        let abandoned = group.snapshots.abandoned_count();
+        self.pending =
+            Some(PendingSnapshot { group: group.group_id, index: LogIndex(index), purge_to, requested_at, abandoned });
         if let Err(fatal) = group.raft.trigger().snapshot().await {
-            report(group, &fatal, "no snapshot can be taken");
-            self.under_way = None;
+            log_fatal(group, &fatal, "no snapshot can be taken");
+            self.pending = None;
         }
         true
     }
 }
 
-async fn purge(group: &RaftGroup, up_to: u64) {
+async fn purge_log(group: &RaftGroup, up_to: u64) {
     if up_to != 0
         && let Err(fatal) = group.raft.trigger().purge_log(up_to).await
     {
-        report(group, &fatal, "the log cannot be freed");
+        log_fatal(group, &fatal, "the log cannot be freed");
     }
 }
 
 /// A group that was asked to stop has not failed.
-fn report(group: &RaftGroup, fatal: &Fatal<TypeConfig>, what: &str) {
+fn log_fatal(group: &RaftGroup, fatal: &Fatal<TypeConfig>, message: &str) {
     if !matches!(fatal, Fatal::Stopped) {
-        tracing::error!(group = group.number.0, %fatal, "{what}: Raft has stopped");
+        tracing::error!(group = group.group_id.0, %fatal, "{message}: Raft has stopped");
     }
 }

@@ -18,26 +18,26 @@ use crate::consensus::raft::LogId;
 
 /// The longest log of a group on other nodes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LongestLog {
+pub(crate) struct BestPeerLog {
     pub last: LogId,
     /// This node's log is shorter.
     pub is_ahead: bool,
 }
 
-pub(crate) type LongestLogs = BTreeMap<GroupId, LongestLog>;
+pub(crate) type BestPeerLogs = BTreeMap<GroupId, BestPeerLog>;
 
 #[derive(Default)]
-struct State {
-    at_start: LongestLogs,
+struct VoteGuardState {
+    at_start: BestPeerLogs,
     /// From a survey that all other voters have answered during the repair.
-    of_all_voters: LongestLogs,
+    of_all_voters: BestPeerLogs,
     /// The groups that have caught up during the repair.
     repaired: BTreeSet<GroupId>,
 }
 
 #[derive(Default)]
 pub(crate) struct VoteGuard {
-    state: Mutex<State>,
+    state: Mutex<VoteGuardState>,
     is_surveyed: watch::Sender<bool>,
     is_repairing: watch::Sender<bool>,
 }
@@ -45,14 +45,14 @@ pub(crate) struct VoteGuard {
 impl VoteGuard {
     /// Whether a candidate with this last entry may get this node's vote.
     pub(crate) fn may_vote_for(&self, group: GroupId, last: Option<LogId>) -> bool {
-        self.allows(group, |longest| last >= Some(longest.last))
+        self.allows(group, |best| last >= Some(best.last))
     }
 
     pub(crate) fn may_campaign(&self, group: GroupId) -> bool {
-        self.allows(group, |longest| !longest.is_ahead)
+        self.allows(group, |best| !best.is_ahead)
     }
 
-    fn allows(&self, group: GroupId, is_long_enough: impl Fn(&LongestLog) -> bool) -> bool {
+    fn allows(&self, group: GroupId, is_long_enough: impl Fn(&BestPeerLog) -> bool) -> bool {
         let state = self.state.lock();
         if !*self.is_surveyed.borrow() {
             false
@@ -64,17 +64,17 @@ impl VoteGuard {
     }
 
     /// Waits until the first survey has ended.
-    pub(crate) async fn surveyed(&self) {
+    pub(crate) async fn wait_for_first_survey(&self) {
         // It is never closed, because `self` holds the sender.
         let _ = self.is_surveyed.subscribe().wait_for(|is_surveyed| *is_surveyed).await;
     }
 
     /// Takes the result of a survey. `at_start` is empty once the start is over.
-    pub(crate) fn update(&self, at_start: LongestLogs, of_all_voters: Option<LongestLogs>) {
+    pub(crate) fn update(&self, at_start: BestPeerLogs, of_all_voters: Option<BestPeerLogs>) {
         let mut state = self.state.lock();
         state.at_start = at_start;
-        if let Some(longest) = of_all_voters.filter(|_| self.is_repairing()) {
-            state.of_all_voters = longest;
+        if let Some(best) = of_all_voters.filter(|_| self.is_repairing()) {
+            state.of_all_voters = best;
         }
         drop(state);
         self.is_surveyed.send_replace(true);
@@ -85,7 +85,7 @@ impl VoteGuard {
     }
 
     /// Waits until a repair begins.
-    pub(crate) async fn repairing(&self) {
+    pub(crate) async fn wait_for_repair_start(&self) {
         // It is never closed, because `self` holds the sender.
         let _ = self.is_repairing.subscribe().wait_for(|is_repairing| *is_repairing).await;
     }
@@ -95,13 +95,13 @@ impl VoteGuard {
     }
 
     /// The replica has everything that was committed before the repair began.
-    pub(crate) fn repaired(&self, group: GroupId) {
+    pub(crate) fn mark_repaired(&self, group: GroupId) {
         self.state.lock().repaired.insert(group);
     }
 
     pub(crate) fn end_repair(&self) {
         self.is_repairing.send_replace(false);
-        *self.state.lock() = State::default();
+        *self.state.lock() = VoteGuardState::default();
     }
 }
 
@@ -110,16 +110,16 @@ mod tests {
     use rollcall_proto::schema::node as wire;
 
     use super::*;
-    use crate::consensus::raft::wire::to_log_id;
+    use crate::consensus::raft::wire::decode_log_id;
 
     const GROUP: GroupId = GroupId(1);
 
     fn id(index: u64) -> LogId {
-        to_log_id(&wire::LogId { term: 1, node: 1, index })
+        decode_log_id(&wire::LogId { term: 1, node: 1, index })
     }
 
-    fn ahead(index: u64) -> LongestLogs {
-        [(GROUP, LongestLog { last: id(index), is_ahead: true })].into()
+    fn ahead(index: u64) -> BestPeerLogs {
+        [(GROUP, BestPeerLog { last: id(index), is_ahead: true })].into()
     }
 
     /// Whether it campaigns, and votes for candidates with 9 and 10 entries.
@@ -128,24 +128,24 @@ mod tests {
     }
 
     #[test]
-    fn a_starting_node_prefers_the_longest_log_that_it_has_heard_of() {
+    fn starting_node_votes_only_for_most_up_to_date_known_log() {
         let guard = VoteGuard::default();
         assert_eq!(allowed(&guard), [false; 3]);
         guard.update(ahead(10), None);
         assert_eq!(allowed(&guard), [false, false, true]);
-        guard.update(LongestLogs::new(), None);
+        guard.update(BestPeerLogs::new(), None);
         assert_eq!(allowed(&guard), [true; 3]);
     }
 
     #[test]
-    fn a_node_that_has_lost_data_votes_only_when_that_is_safe() {
+    fn node_with_lost_data_votes_only_when_safe() {
         let guard = VoteGuard::default();
         guard.begin_repair();
         guard.update(ahead(10), None);
         assert_eq!(allowed(&guard), [false; 3]);
-        guard.update(LongestLogs::new(), Some(ahead(10)));
+        guard.update(BestPeerLogs::new(), Some(ahead(10)));
         assert_eq!(allowed(&guard), [false, false, true]);
-        guard.repaired(GROUP);
+        guard.mark_repaired(GROUP);
         assert_eq!(allowed(&guard), [true; 3]);
         assert!(!guard.may_campaign(GroupId::ROSTER));
     }

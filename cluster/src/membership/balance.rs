@@ -3,11 +3,11 @@
 use rollcall_proto::ids::NodeId;
 
 /// Percent by which a node may be above the mean.
-const TOLERANCE: u64 = 5;
+const TOLERANCE_PERCENT: u64 = 5;
 
 /// So many connections are to go from one node to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Move {
+pub struct ConnectionMove {
     pub from: NodeId,
     pub to: NodeId,
     pub count: u64,
@@ -15,23 +15,23 @@ pub struct Move {
 
 /// From the nodes that are more than 5 % above the mean, as many as bring them to it, to those below it. Nodes with their
 /// connections.
-pub(crate) fn moves(nodes: &[(NodeId, u64)]) -> Vec<Move> {
-    let total = nodes.iter().map(|(_, has)| has).sum::<u64>();
+pub(crate) fn plan_moves(nodes: &[(NodeId, u64)]) -> Vec<ConnectionMove> {
+    let total = nodes.iter().map(|(_, connections)| connections).sum::<u64>();
     let count = nodes.len() as u64;
     if count == 0 {
         return Vec::new();
     }
     let mean = total / count;
-    let is_above = |has: u64| has > mean + (mean * TOLERANCE / 100).max(1);
-    let mut rooms: Vec<(NodeId, u64)> = nodes.iter().map(|(node, has)| (*node, mean.saturating_sub(*has))).collect();
+    let is_above = |connections: u64| connections > mean + (mean * TOLERANCE_PERCENT / 100).max(1);
+    let mut deficits: Vec<(NodeId, u64)> = nodes.iter().map(|(node, connections)| (*node, mean.saturating_sub(*connections))).collect();
     let mut moves = Vec::new();
-    for (from, has) in nodes.iter().filter(|(_, has)| is_above(*has)) {
-        let mut surplus = has - mean;
-        for (to, room) in rooms.iter_mut().filter(|(_, room)| *room > 0) {
-            let count = surplus.min(*room);
+    for (from, connections) in nodes.iter().filter(|(_, connections)| is_above(*connections)) {
+        let mut surplus = connections - mean;
+        for (to, deficit) in deficits.iter_mut().filter(|(_, deficit)| *deficit > 0) {
+            let count = surplus.min(*deficit);
             if count > 0 {
-                moves.push(Move { from: *from, to: *to, count });
-                *room -= count;
+                moves.push(ConnectionMove { from: *from, to: *to, count });
+                *deficit -= count;
                 surplus -= count;
             }
         }
@@ -43,35 +43,35 @@ pub(crate) fn moves(nodes: &[(NodeId, u64)]) -> Vec<Move> {
 mod tests {
     use super::*;
 
-    fn after(nodes: &[(NodeId, u64)]) -> Vec<u64> {
-        let mut has: std::collections::BTreeMap<NodeId, u64> = nodes.iter().copied().collect();
-        for Move { from, to, count } in moves(nodes) {
-            *has.get_mut(&from).unwrap() -= count;
-            *has.get_mut(&to).unwrap() += count;
+    fn counts_after_moves(nodes: &[(NodeId, u64)]) -> Vec<u64> {
+        let mut connections: std::collections::BTreeMap<NodeId, u64> = nodes.iter().copied().collect();
+        for ConnectionMove { from, to, count } in plan_moves(nodes) {
+            *connections.get_mut(&from).unwrap() -= count;
+            *connections.get_mut(&to).unwrap() += count;
         }
-        has.into_values().collect()
+        connections.into_values().collect()
     }
 
     #[test]
-    fn whoever_has_too_many_gives_to_whoever_has_too_few() {
-        assert_eq!(after(&[(NodeId(1), 300), (NodeId(2), 0), (NodeId(3), 0)]), [100, 100, 100]);
-        assert_eq!(after(&[(NodeId(1), 250), (NodeId(2), 45), (NodeId(3), 5)]), [100, 100, 100]);
+    fn surplus_moves_to_nodes_below_the_mean() {
+        assert_eq!(counts_after_moves(&[(NodeId(1), 300), (NodeId(2), 0), (NodeId(3), 0)]), [100, 100, 100]);
+        assert_eq!(counts_after_moves(&[(NodeId(1), 250), (NodeId(2), 45), (NodeId(3), 5)]), [100, 100, 100]);
         assert_eq!(
-            after(&[(NodeId(1), 200), (NodeId(2), 200), (NodeId(3), 1)]),
+            counts_after_moves(&[(NodeId(1), 200), (NodeId(2), 200), (NodeId(3), 1)]),
             [133, 135, 133],
             "within the tolerance"
         );
     }
 
     #[test]
-    fn what_is_nearly_even_is_left_alone() {
-        assert_eq!(moves(&[(NodeId(1), 104), (NodeId(2), 100), (NodeId(3), 96)]), []);
+    fn nearly_balanced_cluster_needs_no_moves() {
+        assert_eq!(plan_moves(&[(NodeId(1), 104), (NodeId(2), 100), (NodeId(3), 96)]), []);
         assert_eq!(
-            moves(&[(NodeId(1), 1), (NodeId(2), 0), (NodeId(3), 0)]),
+            plan_moves(&[(NodeId(1), 1), (NodeId(2), 0), (NodeId(3), 0)]),
             [],
             "a single connection is nobody's surplus"
         );
-        assert_eq!(moves(&[(NodeId(1), 70)]), []);
-        assert_eq!(moves(&[]), []);
+        assert_eq!(plan_moves(&[(NodeId(1), 70)]), []);
+        assert_eq!(plan_moves(&[]), []);
     }
 }

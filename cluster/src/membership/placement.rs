@@ -10,123 +10,123 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::{Fatal, RaftError};
-use rollcall_proto::schema::roster::Placement;
+use rollcall_proto::schema::roster::ShardPlacement;
 use rollcall_state::roster::Roster;
 use tokio::time::Instant;
 
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::{GroupError, RaftGroup};
 use crate::consensus::leader_client::LeaderClient;
-use crate::consensus::propose::Proposals;
-use crate::consensus::raft::Member;
-use crate::replica::spill::Spill;
-use crate::shard::hand_on::HandOn;
-use crate::shard::janitor::Janitor;
-use crate::shard::{ShardReplica, Shards};
+use crate::consensus::propose::RosterClient;
+use crate::consensus::raft::MemberInfo;
+use crate::replica::spill::SpillManager;
+use crate::shard::handoff::HandoffTask;
+use crate::shard::cleanup::ShardCleanupTask;
+use crate::shard::{ShardReplica, ShardRouter};
 
-pub(crate) use planner::Planner;
+pub(crate) use planner::PlacementController;
 use rollcall_proto::ids::{GroupId, NodeEpoch, NodeId};
 use shard_membership::ShardMembership;
 
 /// Between two looks at what the roster has placed here.
-const LOOK: Duration = Duration::from_millis(100);
+const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Before a shard that could not be started is looked at again.
-const AGAIN: Duration = Duration::from_secs(2);
+const START_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The same for one that is moving away. Its readers on this node get nothing from its removal from the group until it is stopped.
 const MOVING_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How a node is reached, by the roster.
-fn member_of(roster: &Roster, node: NodeId) -> Option<Member> {
-    roster.node(node).map(|node| Member { rpc_address: node.rpc_address.clone(), name: node.name.clone() })
+fn raft_member(roster: &Roster, node: NodeId) -> Option<MemberInfo> {
+    roster.node(node).map(|node| MemberInfo { rpc_address: node.rpc_address.clone(), name: node.name.clone() })
 }
 
 /// One node's.
 pub(crate) struct ShardManager {
     context: Arc<NodeContext>,
-    shards: Arc<Shards>,
-    spill: Arc<Spill>,
-    proposals: Proposals,
+    shards: Arc<ShardRouter>,
+    spill: Arc<SpillManager>,
+    proposals: RosterClient,
     /// Shards that are left alone until then.
-    later: BTreeMap<GroupId, Instant>,
+    retry_at: BTreeMap<GroupId, Instant>,
     /// Shards of which the disk holds nothing.
     absent: BTreeSet<GroupId>,
 }
 
 impl ShardManager {
-    pub(crate) fn new(context: Arc<NodeContext>, shards: Arc<Shards>, spill: Arc<Spill>, proposals: Proposals) -> Self {
-        ShardManager { context, shards, spill, proposals, later: BTreeMap::new(), absent: BTreeSet::new() }
+    pub(crate) fn new(context: Arc<NodeContext>, shards: Arc<ShardRouter>, spill: Arc<SpillManager>, proposals: RosterClient) -> Self {
+        ShardManager { context, shards, spill, proposals, retry_at: BTreeMap::new(), absent: BTreeSet::new() }
     }
 
     pub(crate) async fn run(mut self) {
-        let mut pace = self.context.replica.pace(LOOK);
+        let mut ticker = self.context.replica.ticker(PLACEMENT_POLL_INTERVAL);
         loop {
             let placements = self.context.replica.roster().placements().to_vec();
-            let me = self.context.replica.me();
-            self.later.retain(|_, until| *until > Instant::now());
-            let mut has_work = !self.later.is_empty();
+            let me = self.context.replica.node_id();
+            self.retry_at.retain(|_, until| *until > Instant::now());
+            let mut has_work = !self.retry_at.is_empty();
             for placement in &placements {
-                if self.later.contains_key(&placement.shard()) {
+                if self.retry_at.contains_key(&placement.shard()) {
                     continue;
                 }
-                let mine = placement.is_on(me);
-                let runs = self.context.groups.get(placement.shard()).is_some();
-                match (mine, runs) {
+                let is_placed_here = placement.is_on(me);
+                let is_running = self.context.groups.get(placement.shard()).is_some();
+                match (is_placed_here, is_running) {
                     (true, false) => self.start(placement.shard()).await,
-                    (true, true) if !placement.formed => self.form(placement).await,
-                    (false, true) => self.let_go(placement).await,
+                    (true, true) if !placement.formed => self.initialize_shard(placement).await,
+                    (false, true) => self.remove_if_no_longer_member(placement).await,
                     // What a stop has left behind half removed: whether it is still needed its members say.
-                    (false, false) if self.has_remains(placement.shard()) => self.start(placement.shard()).await,
+                    (false, false) if self.has_leftover_files(placement.shard()) => self.start(placement.shard()).await,
                     (true, true) | (false, false) => continue,
                 }
                 has_work = true;
             }
-            pace.next_look(has_work).await;
+            ticker.tick(has_work).await;
         }
     }
 
-    fn leave_alone(&mut self, shard: GroupId) {
-        self.later.insert(shard, Instant::now() + AGAIN);
+    fn retry_later(&mut self, shard: GroupId) {
+        self.retry_at.insert(shard, Instant::now() + START_RETRY_INTERVAL);
     }
 
     /// Looked for once.
-    fn has_remains(&mut self, shard: GroupId) -> bool {
+    fn has_leftover_files(&mut self, shard: GroupId) -> bool {
         self.absent.insert(shard) && self.context.groups.has_files(shard)
     }
 
     async fn start(&mut self, shard: GroupId) {
         let client = self.shards.client(shard);
         let roster = &self.context.replica;
-        let replica = ShardReplica::new(shard, roster.me(), client, self.spill.clone(), roster.clock().clone());
+        let replica = ShardReplica::new(shard, roster.node_id(), client, self.spill.clone(), roster.clock().clone());
         match self.context.groups.start_shard(replica.clone()).await {
             Ok(group) => {
-                self.lead(&group, replica);
+                self.spawn_leader_tasks(&group, replica);
                 self.absent.remove(&shard);
                 let membership = ShardMembership::new(group, self.context.clone(), self.proposals.clone());
                 self.context.config.supervisor.spawn("shard membership", membership.run());
             }
-            Err(GroupError::Stopping) => self.leave_alone(shard),
+            Err(GroupError::Stopping) => self.retry_later(shard),
             Err(error) => {
                 tracing::error!(shard = shard.0, %error, "a shard cannot be started on this node");
-                self.leave_alone(shard);
+                self.retry_later(shard);
             }
         }
     }
 
     /// What the node does for all while it leads the shard.
-    fn lead(&self, group: &RaftGroup, replica: Arc<ShardReplica>) {
+    fn spawn_leader_tasks(&self, group: &RaftGroup, replica: Arc<ShardReplica>) {
         let shards = self.shards.clone();
-        let leading = group.watch_leading();
-        let hand_on = HandOn { shards: shards.clone(), replica: replica.clone(), leading: leading.clone() };
+        let leader_term = group.watch_leader_term();
+        let handoff = HandoffTask { shards: shards.clone(), replica: replica.clone(), leader_term: leader_term.clone() };
         let supervisor = &self.context.config.supervisor;
-        supervisor.spawn("shard hand-on", hand_on.run());
+        supervisor.spawn("shard hand-on", handoff.run());
         let roster = self.context.replica.clone();
         let proposals = self.proposals.clone();
-        supervisor.spawn("shard janitor", Janitor { shards, roster, proposals, replica, leading }.run());
+        supervisor.spawn("shard janitor", ShardCleanupTask { shards, roster, proposals, replica, leader_term }.run());
     }
 
     /// The first member that is up begins a shard that has never had a leader. If that member dies, the next one does. Raft
     /// allows two beginnings with the same members, and the members of a shard do not change while it forms.
-    async fn form(&mut self, placement: &Placement) {
+    async fn initialize_shard(&mut self, placement: &ShardPlacement) {
         let shard = placement.shard();
         let Some(group) = self.context.groups.get(shard) else { return };
         // A node that is not up may be replaying the roster's past, in which the shard was not formed yet.
@@ -137,35 +137,35 @@ impl ShardManager {
             let roster = self.context.replica.roster();
             placement.members().find(|id| roster.node(*id).is_some_and(|node| roster.is_current(*id, node.epoch())))
         };
-        if founder != Some(self.context.replica.me()) || group.is_formed_here().await {
+        if founder != Some(self.context.replica.node_id()) || group.is_initialized().await {
             return;
         }
-        let members: Option<BTreeMap<NodeId, Member>> = {
+        let members: Option<BTreeMap<NodeId, MemberInfo>> = {
             let roster = self.context.replica.roster();
-            placement.members().map(|node| Some((node, member_of(&roster, node)?))).collect()
+            placement.members().map(|node| Some((node, raft_member(&roster, node)?))).collect()
         };
         let Some(members) = members else { return };
         match group.raft.initialize(members).await {
             Ok(()) | Err(RaftError::Fatal(Fatal::Stopped)) => {}
             Err(error) => {
                 tracing::error!(shard = shard.0, %error, "a shard could not be formed");
-                self.leave_alone(shard);
+                self.retry_later(shard);
             }
         }
     }
 
     /// A replica that the roster no longer places here stays until the shard's members have been changed: until then
     /// its majority may need it.
-    async fn let_go(&mut self, placement: &Placement) {
+    async fn remove_if_no_longer_member(&mut self, placement: &ShardPlacement) {
         let shard = placement.shard();
-        self.later.insert(shard, Instant::now() + MOVING_RETRY_INTERVAL);
+        self.retry_at.insert(shard, Instant::now() + MOVING_RETRY_INTERVAL);
         if placement.members.is_empty() || *self.context.replica.epoch().borrow() == NodeEpoch(0) {
             return;
         }
-        let Some(members) = LeaderClient::elsewhere(self.context.clone(), shard).settled_members().await else {
+        let Some(members) = LeaderClient::ignoring_local_replica(self.context.clone(), shard).stable_voters().await else {
             return;
         };
-        if members.is_empty() || members.contains(&self.context.replica.me()) {
+        if members.is_empty() || members.contains(&self.context.replica.node_id()) {
             return;
         }
         match self.context.groups.remove_shard(shard).await {

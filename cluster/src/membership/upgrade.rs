@@ -4,58 +4,58 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::{RaiseLevel, command};
-use rollcall_state::roster::level::{FIRST, LEVEL};
+use rollcall_proto::schema::roster::{RaiseLevel, roster_command};
+use rollcall_state::roster::level::{INITIAL_LEVEL, MAX_SUPPORTED_LEVEL};
 
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::RaftGroup;
-use crate::consensus::propose::Proposals;
-use crate::consensus::raft::Member;
+use crate::consensus::propose::RosterClient;
+use crate::consensus::raft::MemberInfo;
 
 /// The roster's leader asks at one in so many of its looks.
-const LOOKS: u32 = 4;
+const TICKS_PER_CHECK: u32 = 4;
 
-pub(crate) struct Upgrade {
+pub(crate) struct FeatureLevelUpgrader {
     context: Arc<NodeContext>,
     /// The roster's.
     group: Arc<RaftGroup>,
-    proposals: Proposals,
-    looks: u32,
+    proposals: RosterClient,
+    ticks: u32,
     /// For whom it waited when it was last told.
-    told: String,
+    last_logged_nodes: String,
 }
 
-impl Upgrade {
-    pub(crate) fn new(context: Arc<NodeContext>, group: Arc<RaftGroup>, proposals: Proposals) -> Self {
+impl FeatureLevelUpgrader {
+    pub(crate) fn new(context: Arc<NodeContext>, group: Arc<RaftGroup>, proposals: RosterClient) -> Self {
         // A new cluster can do everything at once.
-        Upgrade { context, group, proposals, looks: LOOKS - 1, told: String::new() }
+        FeatureLevelUpgrader { context, group, proposals, ticks: TICKS_PER_CHECK - 1, last_logged_nodes: String::new() }
     }
 
     /// As the roster's leader. Who does not answer counts as old: a member that is away may come back as it was.
-    pub(crate) async fn look(&mut self) {
+    pub(crate) async fn tick(&mut self) {
         let level = self.context.replica.roster().level();
-        self.looks = self.looks.wrapping_add(1);
-        if level >= LEVEL || !self.looks.is_multiple_of(LOOKS) {
+        self.ticks = self.ticks.wrapping_add(1);
+        if level >= MAX_SUPPORTED_LEVEL || !self.ticks.is_multiple_of(TICKS_PER_CHECK) {
             return;
         }
         let members = self.group.members();
-        let others = members.into_iter().filter(|(id, _)| *id != self.context.replica.me());
-        let known = join_all(others.map(|(id, member)| self.known(id, member))).await;
-        let behind: Vec<&str> =
-            known.iter().filter(|(_, known)| *known <= level).map(|(name, _)| name.as_str()).collect();
-        if !behind.is_empty() {
-            let waits_for = behind.join(", ");
-            if waits_for != self.told {
+        let others = members.into_iter().filter(|(id, _)| *id != self.context.replica.node_id());
+        let supported_levels = join_all(others.map(|(id, member)| self.query_supported_level(id, member))).await;
+        let outdated: Vec<&str> =
+            supported_levels.iter().filter(|(_, supported)| *supported <= level).map(|(name, _)| name.as_str()).collect();
+        if !outdated.is_empty() {
+            let waits_for = outdated.join(", ");
+            if waits_for != self.last_logged_nodes {
                 tracing::info!(level, waits_for, "the feature level is raised when every node knows the next one");
             }
-            self.told = waits_for;
+            self.last_logged_nodes = waits_for;
             return;
         }
-        let highest = known.iter().map(|(_, known)| *known).min().unwrap_or(LEVEL).min(LEVEL);
+        let highest = supported_levels.iter().map(|(_, supported)| *supported).min().unwrap_or(MAX_SUPPORTED_LEVEL).min(MAX_SUPPORTED_LEVEL);
         for next in level + 1..=highest {
-            if let Err(error) = self.proposals.ask(command::Kind::RaiseLevel(RaiseLevel { level: next })).await {
+            if let Err(error) = self.proposals.propose(roster_command::Kind::RaiseLevel(RaiseLevel { level: next })).await {
                 tracing::debug!(%error, "the feature level was not raised");
-                self.looks = LOOKS - 1;
+                self.ticks = TICKS_PER_CHECK - 1;
                 return;
             }
         }
@@ -63,10 +63,10 @@ impl Upgrade {
     }
 
     /// Its name, and the highest level that it knows.
-    async fn known(&self, id: NodeId, member: Member) -> (String, u32) {
-        let Member { rpc_address, name } = member;
-        let address = self.context.groups.addresses().of_member(id, &rpc_address);
-        let answered = self.context.peers.ping(id, &address, self.context.config.rpc_timeout).await;
-        (name, answered.map_or(0, |reply| reply.level.max(FIRST)))
+    async fn query_supported_level(&self, id: NodeId, member: MemberInfo) -> (String, u32) {
+        let MemberInfo { rpc_address, name } = member;
+        let address = self.context.groups.addresses().lookup_or(id, &rpc_address);
+        let response = self.context.peers.ping(id, &address, self.context.config.rpc_timeout).await;
+        (name, response.map_or(0, |reply| reply.max_feature_level.max(INITIAL_LEVEL)))
     }
 }

@@ -22,36 +22,36 @@ use crate::node::clock::next_tick;
 
 const SAMPLES_PER_ROUTE_LEASE: u32 = 8;
 
-pub(crate) struct Watchdog(pub Arc<NodeContext>);
+pub(crate) struct DiskWatchdog(pub Arc<NodeContext>);
 
-impl Watchdog {
+impl DiskWatchdog {
     pub(crate) async fn run(self) {
-        tokio::join!(self.measure(), self.react());
+        tokio::join!(self.sample_write_latency(), self.react_to_slow_disk());
     }
 
-    fn interval(&self) -> Duration {
+    fn sample_interval(&self) -> Duration {
         self.0.config.route_lease / SAMPLES_PER_ROUTE_LEASE
     }
 
     /// Counts samples instead of reading a clock, so that a process that was paused does not blame its disk.
-    async fn measure(&self) {
+    async fn sample_write_latency(&self) {
         let log = self.0.groups.log();
         let mut last = log.stats();
         loop {
-            next_tick(self.interval()).await;
+            next_tick(self.sample_interval()).await;
             let now = log.stats();
             let is_waiting = last.queued_bytes > 0 && now.queued_bytes > 0 && now.syncs == last.syncs;
             let has_caught_up = now.queued_bytes == 0 || now.syncs > last.syncs + 1;
             last = now;
             self.0.disk_health.send_if_modified(|health| {
                 let before = *health;
-                health.waiting_for = if is_waiting { health.waiting_for + self.interval() } else { Duration::ZERO };
+                health.write_pending_for = if is_waiting { health.write_pending_for + self.sample_interval() } else { Duration::ZERO };
                 health.is_slow = is_waiting || health.is_slow && !has_caught_up;
-                health.is_stalled = health.waiting_for >= self.0.config.route_lease * 3 / 2;
-                health.is_sick &= health.is_slow;
+                health.is_stalled = health.write_pending_for >= self.0.config.route_lease * 3 / 2;
+                health.is_unhealthy &= health.is_slow;
                 match (before.is_stalled, health.is_stalled) {
                     (false, true) => tracing::warn!("the disk does not complete a write: this node is not ready"),
-                    (true, false) => tracing::info!(waited = ?before.waiting_for, "the disk has completed the write"),
+                    (true, false) => tracing::info!(waited = ?before.write_pending_for, "the disk has completed the write"),
                     _ => {}
                 }
                 *health != before
@@ -59,31 +59,31 @@ impl Watchdog {
         }
     }
 
-    async fn react(&self) {
+    async fn react_to_slow_disk(&self) {
         let config = &self.0.config;
         let mut health = self.0.disk_health.subscribe();
-        while health.wait_for(|health| health.waiting_for >= config.route_lease / 2).await.is_ok() {
+        while health.wait_for(|health| health.write_pending_for >= config.route_lease / 2).await.is_ok() {
             let fast = self.nodes_with_fast_disks().await;
             let roster = self.0.groups.get(GroupId::ROSTER);
-            let can_do_without = roster.is_some_and(|roster| is_majority(&fast, &roster));
+            let others_have_quorum = roster.is_some_and(|roster| is_majority(&fast, &roster));
             self.0.disk_health.send_modify(|health| {
-                let is_sick = can_do_without && health.is_slow;
-                if is_sick && !health.is_sick {
+                let is_unhealthy = others_have_quorum && health.is_slow;
+                if is_unhealthy && !health.is_unhealthy {
                     tracing::warn!("the disk is much slower than those of the other nodes: handing over all groups");
                 }
-                health.is_sick = is_sick;
+                health.is_unhealthy = is_unhealthy;
             });
             let now = *health.borrow();
             if now.is_slow {
                 // A Raft that waits for the disk may not take the request.
                 let groups = self.0.groups.all();
-                let handing_over = join_all(groups.iter().map(|group| hand_over(group, &fast)));
-                let _ = tokio::time::timeout(self.interval(), handing_over).await;
+                let transfers = join_all(groups.iter().map(|group| transfer_to_fast_node(group, &fast)));
+                let _ = tokio::time::timeout(self.sample_interval(), transfers).await;
             }
-            if now.is_sick && now.waiting_for >= config.disk_stall_timeout {
-                let why =
+            if now.is_unhealthy && now.write_pending_for >= config.disk_stall_timeout {
+                let reason =
                     format!("a write has not completed within disk.stall_timeout ({:?})", config.disk_stall_timeout);
-                return config.supervisor.fail(NodeFailure::Disk(why));
+                return config.supervisor.fail(NodeFailure::Disk(reason));
             }
             next_tick(config.route_lease / 4).await;
         }
@@ -94,7 +94,7 @@ impl Watchdog {
         let NodeContext { config, replica, peers, .. } = &*self.0;
         let others: Vec<(NodeId, String)> = {
             let roster = replica.roster();
-            let others = roster.nodes().filter(|node| node.id() != replica.me());
+            let others = roster.nodes().filter(|node| node.id() != replica.node_id());
             others.map(|node| (node.id(), node.rpc_address.clone())).collect()
         };
         let probes = others.into_iter().map(|(node, address)| async move {
@@ -111,8 +111,8 @@ fn is_majority(nodes: &BTreeSet<NodeId>, group: &RaftGroup) -> bool {
 }
 
 /// An election needs a majority that can save its votes. Without one, the group would have no leader at all.
-async fn hand_over(group: &RaftGroup, fast: &BTreeSet<NodeId>) {
-    if group.leading().is_none_or(|term| group.liveness.is_handed_over(term)) || !is_majority(fast, group) {
+async fn transfer_to_fast_node(group: &RaftGroup, fast: &BTreeSet<NodeId>) {
+    if group.leader_term().is_none_or(|term| group.liveness.is_transferring(term)) || !is_majority(fast, group) {
         return;
     }
     let replication = group.metrics().replication.unwrap_or_default();
@@ -120,6 +120,6 @@ async fn hand_over(group: &RaftGroup, fast: &BTreeSet<NodeId>) {
     if let Some(successor) = successor
         && let Err(error) = group.transfer_leader(successor).await
     {
-        tracing::warn!(group = group.number.0, %error, "leadership could not be handed over");
+        tracing::warn!(group = group.group_id.0, %error, "leadership could not be handed over");
     }
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use rollcall_storage::{
-    Bodies, BodiesError, BodiesOptions, DataDir, DataDirError, EventLog, EventLogError, EventLogOptions, Files,
-    Identity, LogError, RaftLog, RaftLogOptions, Room, SnapshotError, Snapshots,
+    SpillStore, SpillError, SpillOptions, DataDir, DataDirError, EventLog, EventLogError, EventLogOptions, FileStore,
+    DataDirIdentity, RaftLogError, RaftLog, RaftLogOptions, DiskSpace, SnapshotStoreError, SnapshotStore,
 };
 
-use crate::node::config::Config;
-use crate::node::space::{Space, log_file_size, make_room};
+use crate::node::config::ClusterNodeConfig;
+use crate::node::disk_space::{DiskSpaceMonitor, log_segment_bytes, free_reserve_if_full};
 
 /// Why a node's disk cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -16,13 +16,13 @@ pub enum DiskError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
-    Log(#[from] LogError),
+    Log(#[from] RaftLogError),
     #[error(transparent)]
     Events(#[from] EventLogError),
     #[error(transparent)]
-    Bodies(#[from] BodiesError),
+    Bodies(#[from] SpillError),
     #[error(transparent)]
-    Snapshot(#[from] SnapshotError),
+    Snapshot(#[from] SnapshotStoreError),
 }
 
 impl DiskError {
@@ -31,49 +31,49 @@ impl DiskError {
         match self {
             Self::Log(error) => error.is_damage(),
             Self::Events(error) => error.is_damage(),
-            Self::Snapshot(error) => matches!(error, SnapshotError::Damaged { .. }),
+            Self::Snapshot(error) => matches!(error, SnapshotStoreError::Damaged { .. }),
             Self::DataDir(_) | Self::Bodies(_) => false,
         }
     }
 }
 
-pub(crate) struct Disk {
+pub(crate) struct NodeStorage {
     pub data_dir: DataDir,
     pub log: RaftLog,
     /// The index of each group's snapshot.
-    pub snapshots: BTreeMap<u32, u64>,
+    pub snapshot_indexes: BTreeMap<u32, u64>,
     pub events: EventLog,
-    pub bodies: Bodies,
-    pub files: Files,
-    pub space: Space,
+    pub bodies: SpillStore,
+    pub files: FileStore,
+    pub disk_space: DiskSpaceMonitor,
 }
 
-impl Disk {
+impl NodeStorage {
     /// # Errors
     /// [`DiskError`]; nothing on disk was changed then.
-    pub(crate) fn open(config: &Config) -> Result<Disk, DiskError> {
-        make_room(&config.data_dir);
-        let data_dir = data_dir(config)?;
+    pub(crate) fn open(config: &ClusterNodeConfig) -> Result<NodeStorage, DiskError> {
+        free_reserve_if_full(&config.data_dir);
+        let data_dir = open_data_dir(config)?;
         let log = RaftLog::open(&data_dir.raft_log(), raft_log_options(&data_dir))?;
-        Self::beside(config, data_dir, log)
+        Self::open_with_log(config, data_dir, log)
     }
 
     /// What else there is.
-    pub(crate) fn beside(config: &Config, data_dir: DataDir, log: RaftLog) -> Result<Disk, DiskError> {
-        let snapshots = Snapshots::verify_all(&data_dir.snapshots())?;
+    pub(crate) fn open_with_log(config: &ClusterNodeConfig, data_dir: DataDir, log: RaftLog) -> Result<NodeStorage, DiskError> {
+        let snapshot_indexes = SnapshotStore::verify_all(&data_dir.snapshots())?;
         let events = EventLog::open(&data_dir.events(), event_log_options(config.event_retention))?;
-        let bodies = Bodies::open(&data_dir.bodies(), BodiesOptions::default())?;
-        let folder = data_dir.files();
+        let bodies = SpillStore::open(&data_dir.bodies(), SpillOptions::default())?;
+        let dir = data_dir.files();
         let path = data_dir.path().to_owned();
         let failed = |source| DataDirError::Io { path: path.clone(), source };
-        let files = Files::open(folder).map_err(failed)?;
-        let space = Space::open(&data_dir, config.disk_reserve).map_err(failed)?;
-        Ok(Disk { data_dir, log, snapshots, events, bodies, files, space })
+        let files = FileStore::open(dir).map_err(failed)?;
+        let disk_space = DiskSpaceMonitor::open(&data_dir, config.disk_reserve_bytes).map_err(failed)?;
+        Ok(NodeStorage { data_dir, log, snapshot_indexes, events, bodies, files, disk_space })
     }
 }
 
-pub(crate) fn data_dir(config: &Config) -> Result<DataDir, DiskError> {
-    let identity = Identity { cluster: config.cluster_name.clone(), node: config.node_name.clone() };
+pub(crate) fn open_data_dir(config: &ClusterNodeConfig) -> Result<DataDir, DiskError> {
+    let identity = DataDirIdentity { cluster: config.cluster_name.clone(), node: config.node_name.clone() };
     let data_dir = DataDir::open(&config.data_dir, &identity, rand::random::<u64>() >> 1 | 1)?;
     let finished = data_dir.repair_marker().finish_discarding();
     finished.map_err(|source| DataDirError::Io { path: config.data_dir.clone(), source })?;
@@ -83,8 +83,8 @@ pub(crate) fn data_dir(config: &Config) -> Result<DataDir, DiskError> {
 /// On a small disk the log has small files.
 pub(crate) fn raft_log_options(data_dir: &DataDir) -> RaftLogOptions {
     let options = RaftLogOptions::default();
-    match Room::of(data_dir.path()) {
-        Ok(room) => RaftLogOptions { segment_size: log_file_size(room), ..options },
+    match DiskSpace::query(data_dir.path()) {
+        Ok(room) => RaftLogOptions { segment_size_bytes: log_segment_bytes(room), ..options },
         Err(_) => options,
     }
 }
@@ -92,8 +92,8 @@ pub(crate) fn raft_log_options(data_dir: &DataDir) -> RaftLogOptions {
 /// Whole segments are dropped, so a short retention needs small ones.
 fn event_log_options(retention: u64) -> EventLogOptions {
     /// Bytes, roughly, and segments per retention.
-    const EVENT: u64 = 128;
-    const SEGMENTS: u64 = 8;
-    let largest = EventLogOptions::default().segment_size;
-    EventLogOptions { segment_size: (retention * EVENT / SEGMENTS).clamp(16 << 10, largest) }
+    const AVERAGE_EVENT_BYTES: u64 = 128;
+    const SEGMENTS_PER_RETENTION: u64 = 8;
+    let max_segment_bytes = EventLogOptions::default().segment_size_bytes;
+    EventLogOptions { segment_size_bytes: (retention * AVERAGE_EVENT_BYTES / SEGMENTS_PER_RETENTION).clamp(16 << 10, max_segment_bytes) }
 }

@@ -3,7 +3,7 @@
 use metrics::{Counter, Gauge, Histogram};
 
 #[derive(Debug, Clone)]
-pub struct Meters {
+pub struct ClusterMetrics {
     /// This node has closed its connections for want of a lease.
     pub fences: Counter,
     /// When the certificate for the links between nodes ends, in seconds since 1970.
@@ -16,37 +16,37 @@ pub struct Meters {
     pub log_sync: Histogram,
     /// Seconds from handing a message to a link to its acknowledgement, now and then.
     pub link_ack: Histogram,
-    pub roster: GroupMeters,
+    pub roster: GroupMetrics,
     /// The shards' groups, taken together.
-    pub shards: GroupMeters,
+    pub shards: GroupMetrics,
 }
 
 /// What is measured of one kind of Raft groups.
 #[derive(Debug, Clone)]
-pub struct GroupMeters {
+pub struct GroupMetrics {
     /// Seconds from a batch's leaving this node until it is committed and applied.
-    pub commit: Histogram,
+    pub commit_latency: Histogram,
     /// Commands in one batch of this node.
-    pub batch: Histogram,
+    pub batch_size: Histogram,
 }
 
-impl Default for Meters {
+impl Default for ClusterMetrics {
     fn default() -> Self {
-        Meters {
+        ClusterMetrics {
             fences: Counter::noop(),
             certificate_expiry: Gauge::noop(),
             inbox_dropped: Counter::noop(),
             spilled: Counter::noop(),
             log_sync: Histogram::noop(),
             link_ack: Histogram::noop(),
-            roster: GroupMeters::default(),
-            shards: GroupMeters::default(),
+            roster: GroupMetrics::default(),
+            shards: GroupMetrics::default(),
         }
     }
 }
 
-impl Default for GroupMeters {
+impl Default for GroupMetrics {
     fn default() -> Self {
-        GroupMeters { commit: Histogram::noop(), batch: Histogram::noop() }
+        GroupMetrics { commit_latency: Histogram::noop(), batch_size: Histogram::noop() }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use metrics::Gauge;
 use parking_lot::Mutex;
-use rollcall_util::pem::{Contents, Looked, PemError, expires_at, keep_fresh};
+use rollcall_util::pem::{PemFile, ReloadStatus, PemError, chain_expiry_secs, reload_periodically};
 use rustls::client::Resumption;
 use rustls::crypto::ring;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -19,13 +19,13 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// `cluster.tls.*`
 #[derive(Debug, Clone)]
-pub struct NodeTls {
+pub struct NodeTlsConfig {
     /// The authority of all nodes' certificates.
     pub ca: PathBuf,
     pub cert: PathBuf,
     pub key: PathBuf,
     /// How often the files are looked at.
-    pub reload: Duration,
+    pub reload_interval: Duration,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -37,33 +37,33 @@ pub enum NodeTlsError {
 }
 
 /// Both ends, by the files as they were when they were last found good.
-pub(crate) struct Tls {
-    files: NodeTls,
-    current: ArcSwap<Ends>,
+pub(crate) struct NodeTlsContext {
+    files: NodeTlsConfig,
+    current: ArcSwap<RustlsConfigs>,
     /// So that files that are bad are told of once.
-    seen: Mutex<[Contents; 3]>,
+    last_contents: Mutex<[PemFile; 3]>,
 }
 
-impl fmt::Debug for Tls {
+impl fmt::Debug for NodeTlsContext {
     /// Nothing of the key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the certificate in {}", self.files.cert.display())
     }
 }
 
-struct Ends {
+struct RustlsConfigs {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     expires_at: Option<i64>,
 }
 
-impl Ends {
-    fn new([ca, cert, key]: &[Contents; 3]) -> Result<Self, NodeTlsError> {
+impl RustlsConfigs {
+    fn new([ca, cert, key]: &[PemFile; 3]) -> Result<Self, NodeTlsError> {
         let setup = |error: &dyn fmt::Display| NodeTlsError::Setup(error.to_string());
         let provider = Arc::new(ring::default_provider());
-        let roots = Arc::new(ca.authorities()?);
-        let own = cert.with_key(key)?;
-        let expires_at = expires_at(&own);
+        let roots = Arc::new(ca.root_store()?);
+        let own = cert.certified_key(key)?;
+        let expires_at = chain_expiry_secs(&own);
         let own = Arc::new(SingleCertAndKey::from(own));
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
         let verifier = verifier.build().map_err(|error| setup(&error))?;
@@ -80,15 +80,15 @@ impl Ends {
         for alpn in [&mut server.alpn_protocols, &mut client.alpn_protocols] {
             *alpn = vec![b"h2".to_vec()];
         }
-        Ok(Ends { server: Arc::new(server), client: Arc::new(client), expires_at })
+        Ok(RustlsConfigs { server: Arc::new(server), client: Arc::new(client), expires_at })
     }
 }
 
-impl Tls {
-    pub(crate) fn load(files: &NodeTls) -> Result<Arc<Self>, NodeTlsError> {
-        let contents = read(files)?;
-        let current = ArcSwap::from_pointee(Ends::new(&contents)?);
-        Ok(Arc::new(Tls { files: files.clone(), current, seen: Mutex::new(contents) }))
+impl NodeTlsContext {
+    pub(crate) fn load(files: &NodeTlsConfig) -> Result<Arc<Self>, NodeTlsError> {
+        let contents = read_files(files)?;
+        let current = ArcSwap::from_pointee(RustlsConfigs::new(&contents)?);
+        Ok(Arc::new(NodeTlsContext { files: files.clone(), current, last_contents: Mutex::new(contents) }))
     }
 
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
@@ -101,25 +101,25 @@ impl Tls {
 
     /// Whether something else is in use now.
     fn reload(&self) -> Result<bool, NodeTlsError> {
-        let contents = read(&self.files)?;
-        let mut seen = self.seen.lock();
-        if *seen == contents {
+        let contents = read_files(&self.files)?;
+        let mut last_contents = self.last_contents.lock();
+        if *last_contents == contents {
             return Ok(false);
         }
-        let ends = Ends::new(&contents);
-        *seen = contents;
-        self.current.store(Arc::new(ends?));
+        let configs = RustlsConfigs::new(&contents);
+        *last_contents = contents;
+        self.current.store(Arc::new(configs?));
         Ok(true)
     }
 
     /// New files are used by the next connection. `expiry` is told when what is in use ends.
-    pub(crate) async fn keep_fresh(self: Arc<Self>, expiry: Gauge) {
-        let every = self.files.reload;
-        let look = move || Looked { reloaded: self.reload(), expires_at: self.current.load().expires_at };
-        keep_fresh("cluster.tls", every, expiry, look).await;
+    pub(crate) async fn reload_periodically(self: Arc<Self>, expiry: Gauge) {
+        let interval = self.files.reload_interval;
+        let poll = move || ReloadStatus { reloaded: self.reload(), expires_at_secs: self.current.load().expires_at };
+        reload_periodically("cluster.tls", interval, expiry, poll).await;
     }
 }
 
-fn read(files: &NodeTls) -> Result<[Contents; 3], PemError> {
-    Ok([Contents::read(&files.ca)?, Contents::read(&files.cert)?, Contents::read(&files.key)?])
+fn read_files(files: &NodeTlsConfig) -> Result<[PemFile; 3], PemError> {
+    Ok([PemFile::read(&files.ca)?, PemFile::read(&files.cert)?, PemFile::read(&files.key)?])
 }

@@ -12,16 +12,16 @@ use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, Membership, RaftLogReader as _};
 use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogTime, NodeId};
-use rollcall_proto::schema::roster::{Batch, Command, Recovered, command};
-use rollcall_state::roster::SLOTS;
+use rollcall_proto::schema::roster::{RosterBatch, RosterCommand, ClusterRecovered, roster_command};
+use rollcall_state::roster::SLOT_COUNT;
 use rollcall_storage::{
-    DataDir, DataDirError, GroupState, Identity, LogError, RaftLog, RaftLogOptions, SnapshotError, Snapshots,
+    DataDir, DataDirError, GroupState, DataDirIdentity, RaftLogError, RaftLog, RaftLogOptions, SnapshotStoreError, SnapshotStore,
 };
 
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::machine::SnapshotFile;
-use crate::consensus::raft::wire::from_entry;
-use crate::consensus::raft::{Entry, LogId, Member, Stamped, Vote};
+use crate::consensus::raft::wire::encode_entry;
+use crate::consensus::raft::{RaftLogEntry, LogId, MemberInfo, StampedBatch, Vote};
 use crate::node::clock::wall_ms;
 use crate::node::disk::raft_log_options;
 
@@ -29,7 +29,7 @@ type LeaderId = openraft::type_config::alias::LeaderIdOf<crate::consensus::raft:
 
 /// Whose disk it is, and how the node is reached.
 #[derive(Debug, Clone)]
-pub struct Survivor {
+pub struct RecoveryTarget {
     pub data_dir: PathBuf,
     pub cluster_name: String,
     pub node_name: String,
@@ -38,7 +38,7 @@ pub struct Survivor {
 
 /// One group as the disk has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Remains {
+pub struct StoredGroupSummary {
     /// 0 is the roster.
     pub group: GroupId,
     /// Term and index of the last entry.
@@ -52,9 +52,9 @@ pub enum RecoverError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
-    Log(#[from] LogError),
+    Log(#[from] RaftLogError),
     #[error(transparent)]
-    Snapshot(#[from] SnapshotError),
+    Snapshot(#[from] SnapshotStoreError),
     #[error("what is on the disk cannot be read, or nothing can be written to it: {0}")]
     Disk(#[from] io::Error),
     #[error("{0} holds no cluster: an empty node is simply started")]
@@ -65,62 +65,62 @@ pub enum RecoverError {
 ///
 /// # Errors
 /// [`RecoverError`]
-pub async fn remains(survivor: &Survivor) -> Result<Vec<Remains>, RecoverError> {
-    Disk::open(survivor)?.remains().await
+pub async fn inspect_groups(target: &RecoveryTarget) -> Result<Vec<StoredGroupSummary>, RecoverError> {
+    OfflineStorage::open(target)?.inspect_groups().await
 }
 
 /// Makes the disk that of a cluster of one new node.
 ///
 /// # Errors
 /// [`RecoverError`]; the node can be recovered again then.
-pub async fn recover(survivor: &Survivor) -> Result<(), RecoverError> {
-    Disk::open(survivor)?.begin_anew(new_identity(), survivor).await
+pub async fn recover(target: &RecoveryTarget) -> Result<(), RecoverError> {
+    OfflineStorage::open(target)?.force_new_cluster(random_node_id(), target).await
 }
 
-pub(crate) fn new_identity() -> NodeId {
+pub(crate) fn random_node_id() -> NodeId {
     NodeId(rand::random::<u64>() >> 1 | 1)
 }
 
-pub(crate) fn identity(survivor: &Survivor) -> Identity {
-    Identity { cluster: survivor.cluster_name.clone(), node: survivor.node_name.clone() }
+pub(crate) fn data_dir_identity(target: &RecoveryTarget) -> DataDirIdentity {
+    DataDirIdentity { cluster: target.cluster_name.clone(), node: target.node_name.clone() }
 }
 
 /// A group's members where there is one node.
-pub(crate) fn alone(me: NodeId, survivor: &Survivor) -> io::Result<Membership<NodeId, Member>> {
-    let member = Member { rpc_address: survivor.rpc_address.clone(), name: survivor.node_name.clone() };
+pub(crate) fn single_node_membership(me: NodeId, target: &RecoveryTarget) -> io::Result<Membership<NodeId, MemberInfo>> {
+    let member = MemberInfo { rpc_address: target.rpc_address.clone(), name: target.node_name.clone() };
     Membership::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, member)])).map_err(io::Error::other)
 }
 
-pub(crate) struct Disk {
+pub(crate) struct OfflineStorage {
     pub dir: DataDir,
     pub log: RaftLog,
 }
 
-impl Disk {
-    fn open(survivor: &Survivor) -> Result<Self, RecoverError> {
-        let dir = DataDir::open_existing(&survivor.data_dir, &identity(survivor))?;
+impl OfflineStorage {
+    fn open(target: &RecoveryTarget) -> Result<Self, RecoverError> {
+        let dir = DataDir::open_existing(&target.data_dir, &data_dir_identity(target))?;
         let log = RaftLog::open(&dir.raft_log(), RaftLogOptions { allow_shortened: true, ..raft_log_options(&dir) })?;
-        Ok(Disk { dir, log })
+        Ok(OfflineStorage { dir, log })
     }
 
     /// From now on the disk is that of the node `me`, which is the whole cluster.
-    pub(crate) async fn begin_anew(mut self, me: NodeId, survivor: &Survivor) -> Result<(), RecoverError> {
-        let groups = self.groups()?;
+    pub(crate) async fn force_new_cluster(mut self, me: NodeId, target: &RecoveryTarget) -> Result<(), RecoverError> {
+        let groups = self.stored_groups()?;
         for group in &groups {
-            self.take_over(*group, me, &groups, survivor).await?;
+            self.force_single_member(*group, me, &groups, target).await?;
         }
         // There is nobody left to be repaired from.
         self.dir.repair_marker().clear()?;
         // The last: until then it is what it was before, and that has no vote any more.
-        self.dir.change_node_id(&identity(survivor), me.0)?;
+        self.dir.change_node_id(&data_dir_identity(target), me.0)?;
         Ok(())
     }
 
     /// The roster and the shards that are here.
-    fn groups(&self) -> Result<Vec<GroupId>, RecoverError> {
+    fn stored_groups(&self) -> Result<Vec<GroupId>, RecoverError> {
         let mut groups = Vec::new();
-        for group in (GroupId::ROSTER.0..=SLOTS).map(GroupId) {
-            if self.log.state(group.0) != GroupState::default() || self.snapshot(group)?.is_some() {
+        for group in (GroupId::ROSTER.0..=SLOT_COUNT).map(GroupId) {
+            if self.log.group_state(group.0) != GroupState::default() || self.snapshot(group)?.is_some() {
                 groups.push(group);
             }
         }
@@ -132,39 +132,39 @@ impl Disk {
     }
 
     fn snapshot(&self, group: GroupId) -> Result<Option<SnapshotFile>, RecoverError> {
-        Ok(Snapshots::open(&self.dir.snapshots(), group.0)?.latest().map(SnapshotFile::new))
+        Ok(SnapshotStore::open(&self.dir.snapshots(), group.0)?.latest().map(SnapshotFile::new))
     }
 
-    async fn remains(&self) -> Result<Vec<Remains>, RecoverError> {
+    async fn inspect_groups(&self) -> Result<Vec<StoredGroupSummary>, RecoverError> {
         let mut found = Vec::new();
-        for group in self.groups()? {
-            let last = self.last(group).await?;
-            let membership = self.membership(group).await?;
+        for group in self.stored_groups()? {
+            let last = self.last_log_id(group).await?;
+            let membership = self.latest_membership(group).await?;
             let voters = membership.iter().flat_map(|membership| {
-                let name = |id: NodeId| membership.get_node(&id).map_or_else(|| id.to_string(), |m| m.name.clone());
+                let name = |id: NodeId| membership.get_node(&id).map_or_else(|| id.to_string(), |member| member.name.clone());
                 membership.voter_ids().map(name).collect::<Vec<_>>()
             });
             let last = last.map_or((0, 0), |id| (id.leader_id.term, id.index));
             let mut voters: Vec<String> = voters.collect();
             voters.sort();
-            found.push(Remains { group, last, voters });
+            found.push(StoredGroupSummary { group, last, voters });
         }
         Ok(found)
     }
 
-    async fn last(&self, group: GroupId) -> Result<Option<LogId>, RecoverError> {
+    async fn last_log_id(&self, group: GroupId) -> Result<Option<LogId>, RecoverError> {
         let logged = LogStore::new(self.log.clone(), group).get_log_state().await?.last_log_id;
         let snapshot = self.snapshot(group)?.map(|file| file.meta()).transpose()?.and_then(|meta| meta.last_log_id);
         Ok(logged.max(snapshot))
     }
 
     /// The newest, committed or not.
-    async fn membership(&self, group: GroupId) -> Result<Option<Membership<NodeId, Member>>, RecoverError> {
-        let state = self.log.state(group.0);
+    async fn latest_membership(&self, group: GroupId) -> Result<Option<Membership<NodeId, MemberInfo>>, RecoverError> {
+        let state = self.log.group_state(group.0);
         let mut store = LogStore::new(self.log.clone(), group);
         let mut index = state.last_index.map_or(0, |last| last + 1);
         while index > 0 {
-            let from = index.saturating_sub(READ);
+            let from = index.saturating_sub(ENTRIES_PER_READ);
             let entries = store.try_get_log_entries(from..index).await?;
             if entries.is_empty() {
                 break;
@@ -181,32 +181,32 @@ impl Disk {
     }
 
     /// Behind all that is there: a term of the new node's own, in which it is the only member.
-    async fn take_over(
+    async fn force_single_member(
         &self,
         group: GroupId,
         me: NodeId,
-        held: &[GroupId],
-        survivor: &Survivor,
+        stored_groups: &[GroupId],
+        target: &RecoveryTarget,
     ) -> Result<(), RecoverError> {
         let mut store = LogStore::new(self.log.clone(), group);
-        let last = self.last(group).await?;
+        let last = self.last_log_id(group).await?;
         let voted = store.read_vote().await?.map_or(0, |vote| vote.leader_id.term);
         let term = voted.max(last.map_or(0, |id| id.leader_id.term)) + 1;
         let leader_id = LeaderId { term, node_id: me };
         store.save_vote(&Vote { leader_id, committed: true }).await?;
-        let mut payloads = vec![EntryPayload::Membership(alone(me, survivor)?)];
+        let mut payloads = vec![EntryPayload::Membership(single_node_membership(me, target)?)];
         if group == GroupId::ROSTER {
-            let shards = held.iter().filter(|group| **group != GroupId::ROSTER).map(|shard| shard.0).collect();
-            let kind = command::Kind::Recovered(Recovered { node: me.0, shards, unique_ids: true });
-            let commands = vec![Command { kind: Some(kind) }];
-            let batch = Batch { node: me.0, number: 1, commands, ..Batch::default() };
+            let shards = stored_groups.iter().filter(|group| **group != GroupId::ROSTER).map(|shard| shard.0).collect();
+            let kind = roster_command::Kind::Recovered(ClusterRecovered { node: me.0, shards, unique_ids: true });
+            let commands = vec![RosterCommand { kind: Some(kind) }];
+            let batch = RosterBatch { node: me.0, number: 1, commands, ..RosterBatch::default() };
             payloads
-                .push(EntryPayload::Normal(Stamped { time: LogTime(wall_ms()), batch: batch.encode_to_vec().into() }));
+                .push(EntryPayload::Normal(StampedBatch { time: LogTime(wall_ms()), batch: batch.encode_to_vec().into() }));
         }
         let next = last.map_or(0, |id| id.index + 1);
         let log_id = |index| LogId { leader_id: leader_id.to_committed(), index };
-        let entries = (next..).zip(payloads).map(|(index, payload)| Entry { log_id: log_id(index), payload });
-        let encoded = entries.map(|entry| (entry.log_id.index, from_entry(&entry).encode_to_vec().into())).collect();
+        let entries = (next..).zip(payloads).map(|(index, payload)| RaftLogEntry { log_id: log_id(index), payload });
+        let encoded = entries.map(|entry| (entry.log_id.index, encode_entry(&entry).encode_to_vec().into())).collect();
         let (done, durable) = tokio::sync::oneshot::channel();
         // Whoever no longer waits has an error already.
         self.log.append(group.0, encoded, move |result| drop(done.send(result)));
@@ -216,4 +216,4 @@ impl Disk {
 }
 
 /// Entries read at once.
-const READ: u64 = 1_000;
+const ENTRIES_PER_READ: u64 = 1_000;

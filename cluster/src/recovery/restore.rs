@@ -7,39 +7,39 @@ use bytes::Bytes;
 use openraft::storage::RaftLogStorage as _;
 use prost::Message as _;
 use rollcall_proto::ids::GroupId;
-use rollcall_proto::schema::backup::record::Kind;
-use rollcall_proto::schema::backup::{Events, Group};
+use rollcall_proto::schema::backup::backup_record::Kind;
+use rollcall_proto::schema::backup::{BackupEvents, BackupGroup};
 use rollcall_proto::schema::node as wire;
-use rollcall_state::roster::level::LEVEL;
+use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_storage::{
-    DataDir, DataDirError, EventLog, EventLogError, EventLogOptions, LogError, RaftLog, SnapshotError, SnapshotWriter,
-    Snapshots,
+    DataDir, DataDirError, EventLog, EventLogError, EventLogOptions, RaftLogError, RaftLog, SnapshotStoreError, SnapshotWriter,
+    SnapshotStore,
 };
 
 use crate::consensus::raft::log::LogStore;
-use crate::consensus::raft::wire::{from_membership, to_log_id};
+use crate::consensus::raft::wire::{encode_membership, decode_log_id};
 use crate::node::disk::raft_log_options;
-use crate::recovery::backup::{Records, Unreadable};
-use crate::recovery::recover::{Disk, RecoverError, Survivor, alone, identity, new_identity};
+use crate::recovery::backup::{BackupRecords, BackupReadError};
+use crate::recovery::recover::{OfflineStorage, RecoverError, RecoveryTarget, single_node_membership, data_dir_identity, random_node_id};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error(transparent)]
-    Backup(#[from] Unreadable),
+    Backup(#[from] BackupReadError),
     #[error(
-        "it is of a cluster at feature level {found}, this version knows {LEVEL}: use a newer version of the program"
+        "it is of a cluster at feature level {found}, this version knows {MAX_SUPPORTED_LEVEL}: use a newer version of the program"
     )]
     NewerLevel { found: u32 },
     #[error("it contradicts itself ({0}): use another copy, or an older backup")]
-    Contradiction(&'static str),
+    Inconsistent(&'static str),
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
     Events(#[from] EventLogError),
     #[error(transparent)]
-    Snapshot(#[from] SnapshotError),
+    Snapshot(#[from] SnapshotStoreError),
     #[error(transparent)]
-    Log(#[from] LogError),
+    Log(#[from] RaftLogError),
     #[error("nothing can be written to the data directory: {0}")]
     Disk(#[from] io::Error),
     #[error(transparent)]
@@ -50,21 +50,21 @@ pub enum RestoreError {
 ///
 /// # Errors
 /// [`RestoreError`]; the directory is as empty as before then.
-pub async fn restore<R: Read>(backup: Records<R>, node: &Survivor) -> Result<(), RestoreError> {
-    let level = backup.header().level;
-    if level > LEVEL {
+pub async fn restore<R: Read>(backup: BackupRecords<R>, node: &RecoveryTarget) -> Result<(), RestoreError> {
+    let level = backup.header().feature_level;
+    if level > MAX_SUPPORTED_LEVEL {
         return Err(RestoreError::NewerLevel { found: level });
     }
-    let dir = DataDir::prepare(&node.data_dir, &identity(node))?;
-    let filled = [dir.snapshots(), dir.events(), dir.raft_log()];
-    let restored = fill(dir, backup, node).await;
+    let dir = DataDir::prepare(&node.data_dir, &data_dir_identity(node))?;
+    let created_dirs = [dir.snapshots(), dir.events(), dir.raft_log()];
+    let restored = write_data_dir(dir, backup, node).await;
     if restored.is_err() {
-        filled.iter().for_each(|path| remove(path));
+        created_dirs.iter().for_each(|path| remove_dir(path));
     }
     restored
 }
 
-fn remove(path: &Path) {
+fn remove_dir(path: &Path) {
     match std::fs::remove_dir_all(path) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -73,81 +73,81 @@ fn remove(path: &Path) {
 }
 
 /// Until the last step no node can be started on the directory.
-async fn fill<R: Read>(dir: DataDir, mut backup: Records<R>, node: &Survivor) -> Result<(), RestoreError> {
-    let me = new_identity();
-    let mut states =
-        States { dir: dir.snapshots(), members: from_membership(&alone(me, node)?), open: None, done: vec![] };
+async fn write_data_dir<R: Read>(dir: DataDir, mut backup: BackupRecords<R>, node: &RecoveryTarget) -> Result<(), RestoreError> {
+    let me = random_node_id();
+    let mut snapshots =
+        SnapshotImporter { dir: dir.snapshots(), members: encode_membership(&single_node_membership(me, node)?), open: None, done: vec![] };
     let events = EventLog::open(&dir.events(), EventLogOptions::default())?;
     while let Some(kind) = backup.read()? {
         match kind {
-            Kind::Events(next) => append(&events, next)?,
-            Kind::Group(group) => states.begin(group)?,
-            Kind::State(piece) => states.write(&piece)?,
-            Kind::Header(_) | Kind::End(_) | Kind::Failed(_) => return Err(RestoreError::Contradiction("its order")),
+            Kind::Events(next) => append_events(&events, next)?,
+            Kind::Group(group) => snapshots.begin(group)?,
+            Kind::State(chunk) => snapshots.write(&chunk)?,
+            Kind::Header(_) | Kind::End(_) | Kind::Failed(_) => return Err(RestoreError::Inconsistent("its order")),
         }
     }
-    let groups = states.finish()?;
-    let all = groups.iter().map(|group| group.number).eq(GroupId::ROSTER.0..backup.header().groups);
-    if !all || groups.first().is_none_or(|roster| roster.seq != events.last()) {
-        return Err(RestoreError::Contradiction("groups or events are missing"));
+    let groups = snapshots.finish()?;
+    let has_all_groups = groups.iter().map(|group| group.number).eq(GroupId::ROSTER.0..backup.header().group_count);
+    if !has_all_groups || groups.first().is_none_or(|roster| roster.seq != events.last_seq()) {
+        return Err(RestoreError::Inconsistent("groups or events are missing"));
     }
     events.sync()?;
     drop(events);
     let log = RaftLog::open(&dir.raft_log(), raft_log_options(&dir))?;
     for group in &groups {
-        LogStore::new(log.clone(), GroupId(group.number)).purge(to_log_id(&position(group))).await?;
+        LogStore::new(log.clone(), GroupId(group.number)).purge(decode_log_id(&snapshot_log_id(group))).await?;
     }
-    Ok(Disk { dir, log }.begin_anew(me, node).await?)
+    Ok(OfflineStorage { dir, log }.force_new_cluster(me, node).await?)
 }
 
-fn append(log: &EventLog, Events { first, records }: Events) -> Result<(), RestoreError> {
-    if log.last() == 0 {
-        log.reset(first)?;
+fn append_events(log: &EventLog, BackupEvents { first_seq, records }: BackupEvents) -> Result<(), RestoreError> {
+    if log.last_seq() == 0 {
+        log.reset(first_seq)?;
     }
-    if first != log.last() + 1 {
-        return Err(RestoreError::Contradiction("events are missing"));
+    if first_seq != log.last_seq() + 1 {
+        return Err(RestoreError::Inconsistent("events are missing"));
     }
-    let records: Vec<(u64, Bytes)> = (first..).zip(records).collect();
+    let records: Vec<(u64, Bytes)> = (first_seq..).zip(records).collect();
     Ok(log.append(&records)?)
 }
 
 /// In the first term of the new cluster; its log goes on after the old one's indexes, which the states name.
-fn position(group: &Group) -> wire::LogId {
+fn snapshot_log_id(group: &BackupGroup) -> wire::LogId {
     wire::LogId { term: 1, node: 0, index: group.index }
 }
 
 /// The groups' states, each as a snapshot of the new node.
-struct States {
+struct SnapshotImporter {
     dir: PathBuf,
-    members: wire::Membership,
-    open: Option<(Group, SnapshotWriter)>,
-    done: Vec<Group>,
+    members: wire::RaftMembership,
+    open: Option<(BackupGroup, SnapshotWriter)>,
+    done: Vec<BackupGroup>,
 }
 
-impl States {
-    fn begin(&mut self, group: Group) -> Result<(), RestoreError> {
+impl SnapshotImporter {
+    fn begin(&mut self, group: BackupGroup) -> Result<(), RestoreError> {
         self.close()?;
-        let writer = Snapshots::open(&self.dir, group.number)?.begin()?;
+        let writer = SnapshotStore::open(&self.dir, group.number)?.begin()?;
         self.open = Some((group, writer));
         Ok(())
     }
 
-    fn write(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        let (_, writer) = self.open.as_mut().ok_or(RestoreError::Contradiction("a state of no group"))?;
-        Ok(writer.write_all(piece)?)
+    fn write(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        let (_, writer) = self.open.as_mut().ok_or(RestoreError::Inconsistent("a state of no group"))?;
+        Ok(writer.write_all(chunk)?)
     }
 
     fn close(&mut self) -> Result<(), RestoreError> {
         let Some((group, writer)) = self.open.take() else { return Ok(()) };
-        let last = Some(position(&group));
+        let last_log_id = Some(snapshot_log_id(&group));
         let members = Some(self.members.clone());
-        let meta = wire::SnapshotMeta { last, membership_log_id: last, membership: members, seq: group.seq };
+        let meta = wire::SnapshotMeta { last_log_id, membership_log_id: last_log_id, membership: members, seq: group.seq };
         writer.finish(group.index, &meta.encode_to_vec())?;
         self.done.push(group);
         Ok(())
     }
 
-    fn finish(mut self) -> Result<Vec<Group>, RestoreError> {
+    fn finish(mut self) -> Result<Vec<BackupGroup>, RestoreError> {
         self.close()?;
         Ok(self.done)
     }

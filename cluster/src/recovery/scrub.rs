@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rollcall_proto::schema::node::EventsRequest;
-use rollcall_storage::EventSegment;
+use rollcall_storage::EventSegmentId;
 use tokio::time::{sleep, timeout};
 
 use crate::consensus::context::NodeContext;
-use crate::node::blocking::blocking;
+use crate::node::blocking::run_blocking;
 
 /// The shortest pause between two passes over all files.
 const PASS_INTERVAL: Duration = Duration::from_secs(60);
@@ -26,23 +26,23 @@ const FIRST_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long another node may take to send the events of one segment.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
-const LOG: &str = "the write-ahead log";
-const EVENTS: &str = "the event log";
+const WAL_LABEL: &str = "the write-ahead log";
+const EVENT_LOG_LABEL: &str = "the event log";
 
-pub(crate) struct Scrubber {
+pub(crate) struct DiskScrubber {
     context: Arc<NodeContext>,
     /// Damage is suspected or known, so this pass is not limited to `disk.scrub_rate`.
     is_urgent: bool,
 }
 
-impl Scrubber {
+impl DiskScrubber {
     pub(crate) async fn run(context: Arc<NodeContext>) {
-        let mut scrubber = Scrubber { context, is_urgent: false };
+        let mut scrubber = DiskScrubber { context, is_urgent: false };
         let mut recheck_interval = FIRST_RECHECK_INTERVAL;
         // The files were checked when they were opened.
         scrubber.pause(PASS_INTERVAL).await;
         loop {
-            let is_intact = [scrubber.snapshots().await, scrubber.events().await, scrubber.log().await] == [true; 3];
+            let is_intact = [scrubber.scrub_snapshots().await, scrubber.scrub_events().await, scrubber.scrub_log().await] == [true; 3];
             scrubber.is_urgent = false;
             // Not interrupted: a file that cannot be repaired may be asked for again and again.
             sleep(recheck_interval).await;
@@ -64,17 +64,17 @@ impl Scrubber {
     }
 
     /// Runs a check that returns the bytes read, and then pauses to keep the rate. Returns whether the file is intact.
-    async fn check<E>(&mut self, part: &str, verify: impl FnOnce() -> Result<u64, E> + Send + 'static) -> bool
+    async fn check_file<E>(&mut self, part: &str, verify: impl FnOnce() -> Result<u64, E> + Send + 'static) -> bool
     where
         E: std::error::Error + Send + 'static,
     {
-        match blocking(verify).await {
+        match run_blocking(verify).await {
             Ok(Ok(bytes)) => {
-                self.pause(Duration::from_secs_f64(bytes as f64 / self.context.config.scrub_rate as f64)).await;
+                self.pause(Duration::from_secs_f64(bytes as f64 / self.context.config.scrub_bytes_per_second as f64)).await;
                 true
             }
             Ok(Err(error)) => {
-                self.context.groups.damage().found(part, error);
+                self.context.groups.damage().record_damage(part, error);
                 self.is_urgent = true;
                 false
             }
@@ -83,46 +83,46 @@ impl Scrubber {
         }
     }
 
-    async fn snapshots(&mut self) -> bool {
+    async fn scrub_snapshots(&mut self) -> bool {
         let mut is_intact = true;
         let groups = self.context.groups.clone();
         for group in groups.all() {
-            let part = format!("the snapshot of group {}", group.number);
+            let part = format!("the snapshot of group {}", group.group_id);
             let snapshots = group.snapshots.clone();
-            if self.check(&part, move || snapshots.verify()).await {
-                groups.damage().repaired(&part);
+            if self.check_file(&part, move || snapshots.verify()).await {
+                groups.damage().record_repair(&part);
                 continue;
             }
             is_intact = false;
             if group.raft.trigger().snapshot().await.is_err() {
                 // The shard has moved away, or the node is stopping.
-                groups.damage().repaired(&part);
+                groups.damage().record_repair(&part);
             }
         }
         is_intact
     }
 
-    async fn log(&mut self) -> bool {
+    async fn scrub_log(&mut self) -> bool {
         let mut is_intact = true;
         let log = self.context.groups.log().clone();
         for number in log.segments() {
             let reader = log.clone();
-            if !self.check(LOG, move || reader.verify(number)).await {
+            if !self.check_file(WAL_LABEL, move || reader.verify(number)).await {
                 is_intact = false;
                 log.retire(number);
             }
         }
         if is_intact {
-            self.context.groups.damage().repaired(LOG);
+            self.context.groups.damage().record_repair(WAL_LABEL);
         }
         is_intact
     }
 
-    async fn events(&mut self) -> bool {
+    async fn scrub_events(&mut self) -> bool {
         let mut is_intact = true;
         for segment in self.context.replica.feed().log().segments() {
             let replica = self.context.replica.clone();
-            if !self.check(EVENTS, move || replica.feed().log().verify(segment)).await {
+            if !self.check_file(EVENT_LOG_LABEL, move || replica.feed().log().verify(segment)).await {
                 is_intact = false;
                 if let Err(error) = self.rewrite_events(segment).await {
                     tracing::warn!(%error, "a damaged file of the event log cannot be repaired yet");
@@ -130,14 +130,14 @@ impl Scrubber {
             }
         }
         if is_intact {
-            self.context.groups.damage().repaired(EVENTS);
+            self.context.groups.damage().record_repair(EVENT_LOG_LABEL);
         }
         is_intact
     }
 
-    async fn rewrite_events(&self, segment: EventSegment) -> io::Result<()> {
+    async fn rewrite_events(&self, segment: EventSegmentId) -> io::Result<()> {
         let replica = self.context.replica.clone();
-        let Some(seqs) = blocking(move || replica.feed().log().seal(segment)).await?? else { return Ok(()) };
+        let Some(seqs) = run_blocking(move || replica.feed().log().seal(segment)).await?? else { return Ok(()) };
         let replica = self.context.replica.clone();
         // Events beyond the retention may be gone everywhere else.
         let retained = replica.feed().first().0.clamp(seqs.start, seqs.end)..seqs.end;
@@ -145,7 +145,7 @@ impl Scrubber {
             Some(events) => events,
             None => self.fetch_events(retained).await?,
         };
-        blocking(move || replica.feed().log().rewrite(segment, &events)).await?
+        run_blocking(move || replica.feed().log().rewrite(segment, &events)).await?
     }
 
     async fn fetch_events(&self, seqs: Range<u64>) -> io::Result<Vec<(u64, Bytes)>> {
@@ -153,7 +153,7 @@ impl Scrubber {
         let addresses: Vec<String> = replica
             .roster()
             .nodes()
-            .filter(|node| node.id() != replica.me())
+            .filter(|node| node.id() != replica.node_id())
             .map(|node| node.rpc_address.clone())
             .collect();
         for address in addresses {
@@ -166,8 +166,8 @@ impl Scrubber {
 
     /// `None` unless that node sends all of them.
     async fn fetch_events_from(&self, address: &str, seqs: Range<u64>) -> Option<Vec<(u64, Bytes)>> {
-        let mut client = self.context.peers.own_client(address).ok()?;
-        let request = EventsRequest { after: seqs.start - 1, until: seqs.end - 1 };
+        let mut client = self.context.peers.dedicated_client(address).ok()?;
+        let request = EventsRequest { after_seq: seqs.start - 1, until_seq: seqs.end - 1 };
         let mut chunks = client.events(request).await.ok()?.into_inner();
         let mut events = Vec::new();
         while let Some(chunk) = chunks.message().await.ok()? {

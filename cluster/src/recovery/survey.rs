@@ -15,194 +15,194 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use openraft::storage::RaftLogStorage as _;
 use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::node::{LogPosition, SurveyReply, SurveyRequest, Voters};
+use rollcall_proto::schema::node::{LogPosition, SurveyReply, SurveyRequest, VoterSet};
 use rollcall_util::supervisor::NodeFailure;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
-use super::repair::LOST_DATA;
+use super::repair::REPLICATED_DATA_LABEL;
 use crate::consensus::context::NodeContext;
 use crate::consensus::raft::LogId;
-use crate::consensus::raft::wire::{from_log_id, to_log_id};
-use crate::consensus::vote_guard::{LongestLog, LongestLogs};
+use crate::consensus::raft::wire::{encode_log_id, decode_log_id};
+use crate::consensus::vote_guard::{BestPeerLog, BestPeerLogs};
 use crate::node::clock::{boottime, next_tick};
-use crate::node::config::Config;
-use crate::transport::peers::Peers;
+use crate::node::config::ClusterNodeConfig;
+use crate::transport::peers::PeerConnections;
 
 /// For this many election timeouts after its start, a node waits for the candidate with the longest log.
 const START_ELECTION_TIMEOUTS: u32 = 10;
-const MIN_TIMEOUT: Duration = Duration::from_millis(500);
+const MIN_SURVEY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The answer takes two round trips: the node that is asked checks who is at the caller's known address.
-fn survey_timeout(config: &Config) -> Duration {
-    MIN_TIMEOUT.max(config.route_lease / 2)
+fn survey_timeout(config: &ClusterNodeConfig) -> Duration {
+    MIN_SURVEY_TIMEOUT.max(config.route_lease / 2)
 }
 
 /// The answers to one round of questions.
 #[derive(Default)]
-pub(super) struct Survey {
+pub(super) struct PeerSurvey {
     pub replies: Vec<SurveyReply>,
     /// A node has answered, even if its version does not know the question.
-    is_answered: bool,
+    has_response: bool,
 }
 
-impl Survey {
-    pub(super) async fn take(
-        config: &Config,
-        peers: &Peers,
+impl PeerSurvey {
+    pub(super) async fn collect(
+        config: &ClusterNodeConfig,
+        peers: &PeerConnections,
         me: NodeId,
-        instance: u64,
+        instance_id: u64,
         addresses: &BTreeSet<String>,
     ) -> Self {
         let request = SurveyRequest {
             cluster: config.cluster_name.clone(),
             node: me.0,
-            instance,
+            instance_id,
             rpc_address: config.rpc_advertise.clone(),
         };
         let others = addresses.iter().filter(|address| **address != config.rpc_advertise);
-        let answers = others.map(async |address| {
+        let responses = others.map(async |address| {
             let mut client = peers.client(address).ok()?;
             timeout(survey_timeout(config), client.survey(request.clone())).await.ok()
         });
-        let mut survey = Survey::default();
-        for answer in join_all(answers).await.into_iter().flatten() {
-            match answer {
+        let mut survey = PeerSurvey::default();
+        for response in join_all(responses).await.into_iter().flatten() {
+            match response {
                 Ok(reply) => survey.replies.push(reply.into_inner()),
-                Err(status) => survey.is_answered |= status.code() == Code::Unimplemented,
+                Err(status) => survey.has_response |= status.code() == Code::Unimplemented,
             }
         }
-        survey.is_answered |= !survey.replies.is_empty();
+        survey.has_response |= !survey.replies.is_empty();
         survey
     }
 
     pub(super) fn duplicate(&self) -> Option<NodeFailure> {
-        let address = self.replies.iter().map(|reply| &reply.duplicate_at).find(|address| !address.is_empty())?;
+        let address = self.replies.iter().map(|reply| &reply.duplicate_address).find(|address| !address.is_empty())?;
         Some(NodeFailure::Duplicate(address.clone()))
     }
 
     /// Whether all other voters of this node's groups have answered.
     fn is_complete(&self, me: NodeId) -> bool {
         let answered: BTreeSet<NodeId> = self.replies.iter().map(SurveyReply::node).chain([me]).collect();
-        let mut voters = self.replies.iter().flat_map(|reply| &reply.shared_groups).flat_map(Voters::ids).peekable();
+        let mut voters = self.replies.iter().flat_map(|reply| &reply.shared_groups).flat_map(VoterSet::ids).peekable();
         voters.peek().is_some() && voters.all(|voter| answered.contains(&voter))
     }
 
     fn positions(&self) -> impl Iterator<Item = &LogPosition> {
-        self.replies.iter().flat_map(|reply| &reply.logs)
+        self.replies.iter().flat_map(|reply| &reply.log_positions)
     }
 }
 
 /// The asking side.
-pub(crate) struct Surveyor {
+pub(crate) struct SurveyTask {
     pub context: Arc<NodeContext>,
     /// The index of each group's snapshot at the start. After a crash, it may be ahead of the log.
-    pub snapshots: BTreeMap<u32, u64>,
+    pub snapshot_indexes: BTreeMap<u32, u64>,
     /// Becomes true when another node has answered and knows of no duplicate, or no other node votes.
-    pub may_come_up: watch::Sender<bool>,
+    pub may_register: watch::Sender<bool>,
 }
 
-impl Surveyor {
+impl SurveyTask {
     pub(crate) async fn run(self) {
-        let NodeContext { config, replica, groups, leases, peers, instance, .. } = &*self.context;
-        let start_ends = boottime() + config.election * START_ELECTION_TIMEOUTS;
+        let NodeContext { config, replica, groups, leases, peers, instance_id, .. } = &*self.context;
+        let start_ends = boottime() + config.election_timeout * START_ELECTION_TIMEOUTS;
         loop {
-            let survey = Survey::take(config, peers, replica.me(), *instance, &known_addresses(&self.context)).await;
+            let survey = PeerSurvey::collect(config, peers, replica.node_id(), *instance_id, &known_addresses(&self.context)).await;
             if let Some(duplicate) = survey.duplicate() {
                 return config.supervisor.fail(duplicate);
             }
-            let longest = self.compare_logs(&survey).await;
+            let best_logs = self.compare_logs(&survey).await;
             let is_starting = boottime() < start_ends;
             // Where there is a leader, no election is about to be held.
-            let led: BTreeSet<GroupId> = survey.positions().filter(|it| it.leads).map(LogPosition::group).collect();
-            let mut at_start = longest.clone();
+            let led: BTreeSet<GroupId> = survey.positions().filter(|position| position.is_leader).map(LogPosition::group).collect();
+            let mut at_start = best_logs.clone();
             at_start.retain(|group, _| is_starting && !led.contains(group));
             let is_settled = at_start.is_empty();
-            groups.vote_guard().update(at_start, survey.is_complete(replica.me()).then_some(longest));
+            groups.vote_guard().update(at_start, survey.is_complete(replica.node_id()).then_some(best_logs));
             groups.all().iter().for_each(|group| group.update_candidacy());
             let voters = groups.get(GroupId::ROSTER).map(|roster| roster.voters()).unwrap_or_default();
-            if survey.is_answered || voters.iter().eq([&replica.me()]) {
-                self.may_come_up.send_replace(true);
+            if survey.has_response || voters.iter().eq([&replica.node_id()]) {
+                self.may_register.send_replace(true);
             }
 
-            sleep(if is_starting { config.election / 3 } else { config.election }).await;
-            while is_settled && leases.is_in_touch() && !groups.vote_guard().is_repairing() {
+            sleep(if is_starting { config.election_timeout / 3 } else { config.election_timeout }).await;
+            while is_settled && leases.has_recent_quorum_contact() && !groups.vote_guard().is_repairing() {
                 next_tick(config.route_lease / 2).await;
             }
         }
     }
 
     /// Begins a repair if this node lacks an entry that it has acknowledged. Returns the longest log of each group on other nodes.
-    async fn compare_logs(&self, survey: &Survey) -> LongestLogs {
+    async fn compare_logs(&self, survey: &PeerSurvey) -> BestPeerLogs {
         let groups = &self.context.groups;
-        let mut longest = LongestLogs::new();
+        let mut best_logs = BestPeerLogs::new();
         for position in survey.positions() {
             let group = position.group();
             let own = last_log_id(&self.context, group).await;
-            let snapshot = self.snapshots.get(&group.0).copied();
+            let snapshot = self.snapshot_indexes.get(&group.0).copied();
             let lacks = |entry: &LogId| own < Some(*entry) && snapshot < Some(entry.index);
-            if let Some(acknowledged) = position.acknowledged.as_ref().map(to_log_id).filter(lacks) {
+            if let Some(acknowledged) = position.acknowledged.as_ref().map(decode_log_id).filter(lacks) {
                 let cause =
                     format!("group {group} lacks entry {}, which this node had acknowledged", acknowledged.index);
-                groups.damage().found(LOST_DATA, cause);
+                groups.damage().record_damage(REPLICATED_DATA_LABEL, cause);
                 groups.vote_guard().begin_repair();
             }
-            let Some(last) = position.last.as_ref().map(to_log_id) else { continue };
-            if longest.get(&group).is_none_or(|known| known.last < last) {
-                longest.insert(group, LongestLog { last, is_ahead: lacks(&last) });
+            let Some(last) = position.last_log_id.as_ref().map(decode_log_id) else { continue };
+            if best_logs.get(&group).is_none_or(|known| known.last < last) {
+                best_logs.insert(group, BestPeerLog { last, is_ahead: lacks(&last) });
             }
         }
-        longest
+        best_logs
     }
 }
 
 /// Those of `cluster.peers`, and of all members that this node knows.
 fn known_addresses(context: &NodeContext) -> BTreeSet<String> {
     let members = context.groups.get(GroupId::ROSTER).into_iter().flat_map(|roster| {
-        let others = roster.members().into_keys().filter(|member| *member != context.replica.me());
+        let others = roster.members().into_keys().filter(|member| *member != context.replica.node_id());
         others.filter_map(|member| roster.address_of(member)).collect::<Vec<_>>()
     });
     members.chain(context.config.peers.iter().cloned()).collect()
 }
 
 async fn last_log_id(context: &NodeContext, group: GroupId) -> Option<LogId> {
-    context.groups.store(group).get_log_state().await.ok()?.last_log_id
+    context.groups.log_store(group).get_log_state().await.ok()?.last_log_id
 }
 
 /// The answering side.
-pub(crate) async fn answer(context: &NodeContext, request: SurveyRequest) -> SurveyReply {
+pub(crate) async fn handle_survey(context: &NodeContext, request: SurveyRequest) -> SurveyReply {
     let NodeContext { config, replica, groups, leases, peers, .. } = context;
     let caller = request.node();
-    let mut reply = SurveyReply { node: replica.me().0, ..SurveyReply::default() };
+    let mut reply = SurveyReply { node: replica.node_id().0, ..SurveyReply::default() };
     if let Some(known) = groups.get(GroupId::ROSTER).and_then(|roster| roster.address_of(caller)) {
-        let there = peers.ping(caller, &known, survey_timeout(config) / 2).await;
-        if there.is_some_and(|there| there.instance != request.instance) {
-            return SurveyReply { duplicate_at: known, ..reply };
+        let pong = peers.ping(caller, &known, survey_timeout(config) / 2).await;
+        if pong.is_some_and(|pong| pong.instance_id != request.instance_id) {
+            return SurveyReply { duplicate_address: known, ..reply };
         }
         groups.addresses().announce(caller, request.rpc_address);
     }
-    reply.intact = leases.is_in_touch() && !groups.vote_guard().is_repairing();
+    reply.is_intact = leases.has_recent_quorum_contact() && !groups.vote_guard().is_repairing();
     reply.addresses = known_addresses(context).into_iter().collect();
     reply.shared_groups = shared_groups(context, caller);
     for number in groups.log().groups().into_iter().map(GroupId) {
         let replication =
-            groups.get(number).filter(|group| group.leading().is_some()).map(|it| it.metrics().replication);
+            groups.get(number).filter(|group| group.leader_term().is_some()).map(|group| group.metrics().replication);
         let acknowledged = replication.as_ref().and_then(|matched| *matched.as_ref()?.get(&caller)?);
-        reply.logs.push(LogPosition {
+        reply.log_positions.push(LogPosition {
             group: number.0,
-            last: last_log_id(context, number).await.as_ref().map(from_log_id),
-            acknowledged: acknowledged.as_ref().map(from_log_id),
-            leads: replication.is_some(),
+            last_log_id: last_log_id(context, number).await.as_ref().map(encode_log_id),
+            acknowledged: acknowledged.as_ref().map(encode_log_id),
+            is_leader: replication.is_some(),
         });
     }
     reply
 }
 
 /// The voters of each group in which the caller votes. While a shard moves, that includes its old members as far as they are known here.
-fn shared_groups(context: &NodeContext, caller: NodeId) -> Vec<Voters> {
+fn shared_groups(context: &NodeContext, caller: NodeId) -> Vec<VoterSet> {
     let mut all: BTreeSet<BTreeSet<NodeId>> = context.groups.all().iter().map(|group| group.voters()).collect();
     all.extend(context.replica.roster().placements().iter().map(|placement| placement.members().collect()));
     all.retain(|voters| voters.contains(&caller));
-    all.into_iter().map(|voters| Voters { ids: voters.into_iter().map(|voter| voter.0).collect() }).collect()
+    all.into_iter().map(|voters| VoterSet { ids: voters.into_iter().map(|voter| voter.0).collect() }).collect()
 }

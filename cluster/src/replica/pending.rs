@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rollcall_proto::ids::{LogIndex, NodeEpoch};
-use rollcall_proto::schema::roster::{Command, Outcome, Reason, Release, command, outcome};
+use rollcall_proto::schema::roster::{RosterCommand, RosterOutcome, Reason, Release, roster_command, roster_outcome};
 use rollcall_proto::time::BootTime;
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -13,99 +13,99 @@ use crate::node::clock::boottime;
 
 /// What a caller is told once its own node has applied its command.
 #[derive(Debug)]
-pub(crate) struct Answer {
-    pub outcome: outcome::Kind,
+pub(crate) struct RosterResponse {
+    pub outcome: roster_outcome::Kind,
     /// Index of the entry.
     pub index: LogIndex,
     /// With a granted claim.
-    pub ticket: Option<Ticket>,
+    pub claim_guard: Option<ClaimGuard>,
 }
 
 /// A granted claim on its way to its caller: dropped before it is taken, wherever that happens, the session is given
 /// back.
 #[derive(Debug)]
-pub(crate) struct Ticket {
+pub(crate) struct ClaimGuard {
     granted: Option<(String, u64)>,
-    abandoned: Arc<Abandoned>,
+    abandoned: Arc<AbandonedClaims>,
 }
 
-impl Ticket {
+impl ClaimGuard {
     /// There is a connection for it.
-    pub(crate) fn take(mut self) {
+    pub(crate) fn disarm(mut self) {
         self.granted = None;
     }
 }
 
-impl Drop for Ticket {
+impl Drop for ClaimGuard {
     fn drop(&mut self) {
         let Some((client_id, epoch)) = self.granted.take() else { return };
         // No CONNACK was sent, so there is no will yet [MQTT-3.1.2-7].
         let reason = Reason::TcpClosed.into();
-        let release = Release { client_id, epoch, reason, without_will: true, ..Release::default() };
-        self.abandoned.releases.lock().push(Command { kind: Some(command::Kind::Release(release)) });
-        self.abandoned.left.notify_one();
+        let release = Release { client_id, epoch, reason, discard_will: true, ..Release::default() };
+        self.abandoned.releases.lock().push(RosterCommand { kind: Some(roster_command::Kind::Release(release)) });
+        self.abandoned.added.notify_one();
     }
 }
 
 /// Claims that were granted to callers who had gone: to be released with the next batch.
 #[derive(Debug, Default)]
-struct Abandoned {
-    releases: Mutex<Vec<Command>>,
-    left: Notify,
+struct AbandonedClaims {
+    releases: Mutex<Vec<RosterCommand>>,
+    added: Notify,
 }
 
 /// One command on its way, and who waits for it.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct RosterProposal {
     /// Boxed, as many wait at once when everybody comes back.
-    pub command: Box<Command>,
-    pub reply: oneshot::Sender<Answer>,
+    pub command: Box<RosterCommand>,
+    pub reply: oneshot::Sender<RosterResponse>,
     /// By the clock of leases.
-    pub at: BootTime,
+    pub proposed_at: BootTime,
     /// For a caller who is to know whether the command has left this node.
-    pub taken: Option<Arc<AtomicBool>>,
+    pub dispatched: Option<Arc<AtomicBool>>,
 }
 
-impl Asked {
-    pub(crate) fn new(command: Box<Command>, reply: oneshot::Sender<Answer>) -> Self {
-        Asked { command, reply, at: boottime(), taken: None }
+impl RosterProposal {
+    pub(crate) fn new(command: Box<RosterCommand>, reply: oneshot::Sender<RosterResponse>) -> Self {
+        RosterProposal { command, reply, proposed_at: boottime(), dispatched: None }
     }
 
     /// From now on it may be carried out.
-    pub(crate) fn take(&self) {
-        self.taken.iter().for_each(|taken| taken.store(true, Ordering::Release));
+    pub(crate) fn mark_dispatched(&self) {
+        self.dispatched.iter().for_each(|dispatched| dispatched.store(true, Ordering::Release));
     }
 
     /// Whether it is to be carried out although it may have waited long: what its caller holds is given back in any case.
     pub(crate) fn is_wanted(&self) -> bool {
-        !self.reply.is_closed() || matches!(self.command.kind, Some(command::Kind::Release(_)))
+        !self.reply.is_closed() || matches!(self.command.kind, Some(roster_command::Kind::Release(_)))
     }
 }
 
 /// The batch of one group that is on its way. There is one at a time.
 #[derive(Debug)]
-pub(crate) struct Flight<R> {
+pub(crate) struct InFlightBatch<R> {
     batch: Mutex<Option<(NodeEpoch, u64, Vec<R>)>>,
     /// Number of batches settled or given up.
     settled: watch::Sender<u64>,
 }
 
-impl<R> Default for Flight<R> {
+impl<R> Default for InFlightBatch<R> {
     fn default() -> Self {
-        Flight { batch: Mutex::default(), settled: watch::Sender::new(0) }
+        InFlightBatch { batch: Mutex::default(), settled: watch::Sender::new(0) }
     }
 }
 
-impl<R> Flight<R> {
-    pub(crate) fn put(&self, epoch: NodeEpoch, number: u64, replies: Vec<R>) {
+impl<R> InFlightBatch<R> {
+    pub(crate) fn start(&self, epoch: NodeEpoch, number: u64, replies: Vec<R>) {
         *self.batch.lock() = Some((epoch, number, replies));
     }
 
     /// Lets `answer` have the callers if it is their batch; a repeated one finds nobody.
-    pub(crate) fn settle(&self, epoch: NodeEpoch, number: u64, answer: impl FnOnce(Vec<R>)) {
+    pub(crate) fn settle(&self, epoch: NodeEpoch, number: u64, respond: impl FnOnce(Vec<R>)) {
         let settled = self.batch.lock().take_if(|batch| (batch.0, batch.1) == (epoch, number));
         if let Some((_, _, replies)) = settled {
-            answer(replies);
+            respond(replies);
             self.settled.send_modify(|count| *count += 1);
         }
     }
@@ -133,43 +133,43 @@ impl<R> Flight<R> {
 
 /// The roster's batch on its way.
 #[derive(Debug, Default)]
-pub(crate) struct Pending {
+pub(crate) struct PendingProposals {
     /// Who waits, and for a claim, of which client id.
-    flight: Flight<(Option<String>, oneshot::Sender<Answer>)>,
-    abandoned: Arc<Abandoned>,
+    in_flight: InFlightBatch<(Option<String>, oneshot::Sender<RosterResponse>)>,
+    abandoned: Arc<AbandonedClaims>,
 }
 
-impl Pending {
+impl PendingProposals {
     /// Keeps the callers until there are answers; the commands are to be sent.
-    pub(crate) fn put(&self, epoch: NodeEpoch, number: u64, asked: Vec<Asked>) -> Vec<Command> {
-        let apart = asked.into_iter().map(|Asked { command, reply, .. }| {
+    pub(crate) fn start(&self, epoch: NodeEpoch, number: u64, proposals: Vec<RosterProposal>) -> Vec<RosterCommand> {
+        let parts = proposals.into_iter().map(|RosterProposal { command, reply, .. }| {
             let claimed = match &command.kind {
-                Some(command::Kind::Claim(claim)) => Some(claim.client_id.clone()),
+                Some(roster_command::Kind::Claim(claim)) => Some(claim.client_id.clone()),
                 Some(_) | None => None,
             };
             (*command, (claimed, reply))
         });
-        let (commands, replies) = apart.unzip();
-        self.flight.put(epoch, number, replies);
+        let (commands, replies) = parts.unzip();
+        self.in_flight.start(epoch, number, replies);
         commands
     }
 
     /// Answers the callers if it is their batch; a repeated one finds nobody.
-    pub(crate) fn settle(&self, epoch: NodeEpoch, number: u64, index: LogIndex, outcomes: &[Outcome]) {
-        self.flight.settle(epoch, number, |replies| {
+    pub(crate) fn settle(&self, epoch: NodeEpoch, number: u64, index: LogIndex, outcomes: &[RosterOutcome]) {
+        self.in_flight.settle(epoch, number, |replies| {
             for ((claimed, reply), outcome) in replies.into_iter().zip(outcomes) {
                 let Some(kind) = &outcome.kind else { continue };
-                let answer = Answer { outcome: kind.clone(), index, ticket: self.ticket(claimed, kind) };
+                let response = RosterResponse { outcome: kind.clone(), index, claim_guard: self.claim_guard(claimed, kind) };
                 // Where nobody waits any more, the ticket goes back with the answer.
-                drop(reply.send(answer));
+                drop(reply.send(response));
             }
         });
     }
 
-    fn ticket(&self, claimed: Option<String>, outcome: &outcome::Kind) -> Option<Ticket> {
+    fn claim_guard(&self, claimed: Option<String>, outcome: &roster_outcome::Kind) -> Option<ClaimGuard> {
         match (claimed, outcome) {
-            (Some(client_id), outcome::Kind::Granted(granted)) => {
-                Some(Ticket { granted: Some((client_id, granted.epoch)), abandoned: self.abandoned.clone() })
+            (Some(client_id), roster_outcome::Kind::Granted(granted)) => {
+                Some(ClaimGuard { granted: Some((client_id, granted.epoch)), abandoned: self.abandoned.clone() })
             }
             (Some(_) | None, _) => None,
         }
@@ -177,19 +177,19 @@ impl Pending {
 
     /// The batch will never be answered: its callers learn it by their reply's end.
     pub(crate) fn abandon(&self) {
-        self.flight.abandon();
+        self.in_flight.abandon();
         self.abandoned.releases.lock().clear();
     }
 
     pub(crate) fn is_for(&self, epoch: NodeEpoch, number: u64) -> bool {
-        self.flight.is_for(epoch, number)
+        self.in_flight.is_for(epoch, number)
     }
 
-    pub(crate) fn flight(&self) -> &Flight<(Option<String>, oneshot::Sender<Answer>)> {
-        &self.flight
+    pub(crate) fn in_flight(&self) -> &InFlightBatch<(Option<String>, oneshot::Sender<RosterResponse>)> {
+        &self.in_flight
     }
 
-    pub(crate) fn take_abandoned(&self) -> Vec<Command> {
+    pub(crate) fn take_abandoned(&self) -> Vec<RosterCommand> {
         std::mem::take(&mut self.abandoned.releases.lock())
     }
 
@@ -198,8 +198,8 @@ impl Pending {
     }
 
     /// Waits until a granted claim may have been abandoned.
-    pub(crate) async fn left_behind(&self) {
-        self.abandoned.left.notified().await;
+    pub(crate) async fn wait_for_abandoned(&self) {
+        self.abandoned.added.notified().await;
     }
 }
 

@@ -9,16 +9,16 @@ use rollcall_proto::ids::{LogIndex, LogTime, Seq};
 use crate::node::clock::LogClock;
 
 /// This node's copy of what one group replicates.
-pub(crate) trait Replicated: Send + Sync + 'static {
-    /// Applies one logged batch; the entry counts as applied only after [`Self::advance`]. An error stops the group on
+pub(crate) trait ReplicatedState: Send + Sync + 'static {
+    /// Applies one logged batch; the entry counts as applied only after [`Self::mark_applied`]. An error stops the group on
     /// this node: what is in memory may then differ from the log.
     fn apply(&self, index: LogIndex, time: LogTime, batch: &Bytes) -> io::Result<()>;
 
     /// Only now may anyone rely on the entry having been applied.
-    fn advance(&self, index: LogIndex);
+    fn mark_applied(&self, index: LogIndex);
 
     /// Index of the last entry whose batch changed the state, or is changing it.
-    fn seen(&self) -> LogIndex;
+    fn last_batch_index(&self) -> LogIndex;
 
     /// As of the last entry, in milliseconds.
     fn time(&self) -> LogTime;
@@ -27,13 +27,13 @@ pub(crate) trait Replicated: Send + Sync + 'static {
     fn clock(&self) -> &LogClock;
 
     /// Bytes that a snapshot would have, roughly.
-    fn weight(&self) -> u64;
+    fn estimated_snapshot_bytes(&self) -> u64;
 
     /// Panics if something does not hold that must hold between any two batches. It looks at everything.
-    fn check(&self);
+    fn check_invariants(&self);
 
     /// The state of this moment, to be written while entries go on being applied. It must be cheap.
-    fn freeze(self: Arc<Self>) -> Box<dyn Frozen>;
+    fn freeze(self: Arc<Self>) -> Box<dyn FrozenState>;
 
     /// Takes a state in place of everything applied so far, but only if the reader's very end is met without an error:
     /// the checksum comes last. Called where it may block.
@@ -41,7 +41,7 @@ pub(crate) trait Replicated: Send + Sync + 'static {
 }
 
 /// A state that no longer changes. Called where it may block.
-pub(crate) trait Frozen: Send + Sync {
+pub(crate) trait FrozenState: Send + Sync {
     /// `seq` of the last event before it, where the group makes events.
     fn seq(&self) -> Seq;
 

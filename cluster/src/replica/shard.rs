@@ -9,69 +9,69 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prost::Message as _;
 use rollcall_proto::ids::{Epoch, GroupId, LogIndex, LogTime, NodeEpoch, NodeId, Seq};
-use rollcall_proto::schema::node::Behind;
-use rollcall_proto::schema::shard::{Batch, Outcome, Stale, outcome};
-use rollcall_state::inbox::{BodyRef, Effects, Shard};
+use rollcall_proto::schema::node::RetainPredecessor;
+use rollcall_proto::schema::shard::{ShardBatch, ShardOutcome, Stale, shard_outcome};
+use rollcall_state::inbox::{BodyRef, ShardEffects, Shard};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 
-use super::spill::{Kept, Space, Spill};
-use super::writers::Writers;
+use super::spill::{SpillReadGuard, SpillNamespace, SpillManager};
+use super::retained_writers::RetainedWriters;
 use crate::node::clock::LogClock;
-use crate::replica::replicated::{Frozen, Replicated};
+use crate::replica::replicated::{FrozenState, ReplicatedState};
 
 /// Where this node's own batches come from: it is told what became of them.
-pub(crate) trait Submitter: Send + Sync + 'static {
+pub(crate) trait BatchListener: Send + Sync + 'static {
     /// The batch of that number has been applied at that index; what its retained messages have to wait for.
-    fn answer(&self, epoch: NodeEpoch, number: u64, index: LogIndex, outcomes: &[Outcome], behind: &[Behind]);
+    fn on_batch_applied(&self, epoch: NodeEpoch, number: u64, index: LogIndex, outcomes: &[ShardOutcome], predecessors: &[RetainPredecessor]);
 
     /// A batch has made inboxes overflow. What is read again after a start was counted before it. `full` is one of the
     /// clients that the messages were for.
-    fn count_dropped(&self, epoch: NodeEpoch, messages: u64, full: Option<&str>);
+    fn on_messages_dropped(&self, epoch: NodeEpoch, messages: u64, full_client_id: Option<&str>);
 }
 
 pub struct ShardReplica {
-    number: GroupId,
+    shard_id: GroupId,
     me: NodeId,
     shard: RwLock<Shard>,
     clock: LogClock,
     roster_clock: Arc<LogClock>,
     /// Index of the last entry that the shard has seen; stored under its lock.
-    seen: AtomicU64,
-    spill: Arc<Spill>,
+    last_batch_index: AtomicU64,
+    spill: Arc<SpillManager>,
     /// Where the shard's spilled bodies are. Who looked one up before it changed finds the same under its id after it.
-    space: Mutex<Space>,
+    namespace: Mutex<SpillNamespace>,
     /// The last attempt to spill failed.
-    in_memory: AtomicBool,
+    spill_failed: AtomicBool,
     /// The shard has moved off this node: nothing more is applied here.
-    ended: AtomicBool,
+    is_closed: AtomicBool,
     /// Index of the last applied entry.
     applied: watch::Sender<LogIndex>,
-    submitter: Arc<dyn Submitter>,
-    writers: Mutex<Writers>,
+    listener: Arc<dyn BatchListener>,
+    retained_writers: Mutex<RetainedWriters>,
     /// Who reads which inbox.
     readers: Mutex<HashMap<Arc<str>, Arc<Notify>>>,
     /// There may be something new to hand on.
-    hand_ons: Notify,
+    handoffs: Notify,
     /// Sessions that are to end.
     overflowed: Mutex<Vec<(Arc<str>, Epoch)>>,
 }
 
 /// One reader's ear at an inbox; the last one to come is told.
-pub(crate) struct Watch {
+pub(crate) struct InboxWatch {
     replica: Arc<ShardReplica>,
     client_id: Arc<str>,
     filled: Arc<Notify>,
 }
 
-impl Watch {
+impl InboxWatch {
     /// Waits until something may have come since the last time.
     pub(crate) async fn changed(&self) {
         self.filled.notified().await;
     }
 }
 
-impl Drop for Watch {
+impl Drop for InboxWatch {
     fn drop(&mut self) {
         let mut readers = self.replica.readers.lock();
         if readers.get(&self.client_id).is_some_and(|filled| Arc::ptr_eq(filled, &self.filled)) {
@@ -82,34 +82,34 @@ impl Drop for Watch {
 
 impl ShardReplica {
     pub(crate) fn new(
-        number: GroupId,
+        shard_id: GroupId,
         me: NodeId,
-        submitter: Arc<dyn Submitter>,
-        spill: Arc<Spill>,
+        listener: Arc<dyn BatchListener>,
+        spill: Arc<SpillManager>,
         roster_clock: Arc<LogClock>,
     ) -> Arc<Self> {
         Arc::new(ShardReplica {
-            number,
+            shard_id,
             me,
-            shard: RwLock::new(Shard::new(number)),
+            shard: RwLock::new(Shard::new(shard_id)),
             clock: LogClock::default(),
             roster_clock,
-            seen: AtomicU64::new(0),
-            space: Mutex::new(spill.space()),
+            last_batch_index: AtomicU64::new(0),
+            namespace: Mutex::new(spill.new_namespace()),
             spill,
-            in_memory: AtomicBool::new(false),
-            ended: AtomicBool::new(false),
+            spill_failed: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
             applied: watch::Sender::new(LogIndex(0)),
-            submitter,
-            writers: Mutex::default(),
+            listener,
+            retained_writers: Mutex::default(),
             readers: Mutex::default(),
-            hand_ons: Notify::new(),
+            handoffs: Notify::new(),
             overflowed: Mutex::default(),
         })
     }
 
-    pub fn number(&self) -> GroupId {
-        self.number
+    pub fn shard_id(&self) -> GroupId {
+        self.shard_id
     }
 
     /// Hold it briefly, entries wait meanwhile.
@@ -119,10 +119,10 @@ impl ShardReplica {
 
     /// A copy, which shares all pages with the original, and the index it is exactly the state of; `None` while an entry is
     /// being applied.
-    pub(crate) fn exactly(&self) -> Option<(LogIndex, Shard)> {
+    pub(crate) fn consistent_copy(&self) -> Option<(LogIndex, Shard)> {
         let applied = *self.applied.borrow();
         let shard = self.shard.read();
-        (self.seen.load(Ordering::Acquire) <= applied.0).then(|| (applied, shard.clone()))
+        (self.last_batch_index.load(Ordering::Acquire) <= applied.0).then(|| (applied, shard.clone()))
     }
 
     pub fn applied(&self) -> watch::Receiver<LogIndex> {
@@ -132,17 +132,17 @@ impl ShardReplica {
     /// Waits until the entry at that index is applied here. Whether it is: a replica that has ended may be behind for ever.
     pub(crate) async fn wait_applied(&self, index: LogIndex) -> bool {
         // Never closed: this very struct holds the sender.
-        let _ = self.applied().wait_for(|applied| *applied >= index || self.has_ended()).await;
-        !self.has_ended()
+        let _ = self.applied().wait_for(|applied| *applied >= index || self.is_closed()).await;
+        !self.is_closed()
     }
 
-    pub(crate) fn has_ended(&self) -> bool {
-        self.ended.load(Ordering::Acquire)
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
     }
 
     /// Whoever reads here has to go on elsewhere, and is told.
-    pub(crate) fn end(&self) {
-        self.ended.store(true, Ordering::Release);
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
         self.applied.send_modify(|_| {});
         self.readers.lock().values().for_each(|filled| filled.notify_one());
     }
@@ -154,131 +154,131 @@ impl ShardReplica {
     }
 
     /// Is told from now on what comes into that inbox.
-    pub(crate) fn watch(self: &Arc<Self>, client_id: &Arc<str>) -> Watch {
+    pub(crate) fn watch_inbox(self: &Arc<Self>, client_id: &Arc<str>) -> InboxWatch {
         let filled = Arc::new(Notify::new());
         self.readers.lock().insert(client_id.clone(), filled.clone());
-        Watch { replica: self.clone(), client_id: client_id.clone(), filled }
+        InboxWatch { replica: self.clone(), client_id: client_id.clone(), filled }
     }
 
     /// Waits until there may be something new to hand on; what came since the last time counts.
-    pub(crate) fn hand_ons_changed(&self) -> Notified<'_> {
-        self.hand_ons.notified()
+    pub(crate) fn handoffs_changed(&self) -> Notified<'_> {
+        self.handoffs.notified()
     }
 
     /// Sessions that are to end; each is named once.
-    pub(crate) fn overflowed(&self) -> Vec<(Arc<str>, Epoch)> {
+    pub(crate) fn take_overflowed(&self) -> Vec<(Arc<str>, Epoch)> {
         std::mem::take(&mut self.overflowed.lock())
     }
 
-    pub(crate) fn note_overflowed(&self, client_id: Arc<str>, incarnation: Epoch) {
+    pub(crate) fn record_overflowed(&self, client_id: Arc<str>, incarnation: Epoch) {
         self.overflowed.lock().push((client_id, incarnation));
     }
 
     /// The bytes of a message; `NotFound` if it has gone since it was looked up.
-    pub(crate) fn body(&self, body: BodyRef) -> io::Result<Bytes> {
-        match body {
+    pub(crate) fn load_body(&self, load_body: BodyRef) -> io::Result<Bytes> {
+        match load_body {
             BodyRef::Memory(bytes) => Ok(bytes),
-            BodyRef::Spilled(id) => self.spill.get(self.space(), id),
+            BodyRef::Spilled(id) => self.spill.get(self.namespace(), id),
         }
     }
 
-    fn space(&self) -> Space {
-        *self.space.lock()
+    fn namespace(&self) -> SpillNamespace {
+        *self.namespace.lock()
     }
 
     /// What is remembered of a batch that has been applied. A node's later epoch has made it stale.
-    pub(crate) fn outcomes_of(&self, batch: &Batch) -> Vec<Outcome> {
+    pub(crate) fn outcomes_of(&self, batch: &ShardBatch) -> Vec<ShardOutcome> {
         match self.shard().last_outcomes(batch.node) {
             Some((epoch, number, outcomes)) if (epoch, number) == (batch.node_epoch, batch.number) => outcomes.to_vec(),
             Some(_) | None => {
-                let stale = || Outcome { kind: Some(outcome::Kind::Stale(Stale {})) };
+                let stale = || ShardOutcome { kind: Some(shard_outcome::Kind::Stale(Stale {})) };
                 batch.commands.iter().map(|_| stale()).collect()
             }
         }
     }
 
     /// What such a batch's retained messages have to wait for, if it is its node's last.
-    pub(crate) fn behind(&self, batch: &Batch) -> Vec<Behind> {
-        self.writers.lock().behind(batch.node(), batch.node_epoch(), batch.number).to_vec()
+    pub(crate) fn predecessors(&self, batch: &ShardBatch) -> Vec<RetainPredecessor> {
+        self.retained_writers.lock().predecessors(batch.node(), batch.node_epoch(), batch.number).to_vec()
     }
 
-    fn carry_out(&self, effects: &Effects) {
+    fn apply_effects(&self, effects: &ShardEffects) {
         {
             let readers = self.readers.lock();
-            let waiting = effects.filled.iter().filter_map(|client_id| readers.get(client_id));
+            let waiting = effects.woken_inboxes.iter().filter_map(|client_id| readers.get(client_id));
             waiting.for_each(|filled| filled.notify_one());
         }
-        if effects.hand_ons {
-            self.hand_ons.notify_one();
+        if effects.has_new_handoffs {
+            self.handoffs.notify_one();
         }
-        for (client_id, incarnation) in &effects.overflowed {
-            self.note_overflowed(client_id.clone(), *incarnation);
+        for (client_id, incarnation) in &effects.overflowed_sessions {
+            self.record_overflowed(client_id.clone(), *incarnation);
         }
-        self.spill.release(self.space(), &effects.freed);
+        self.spill.release(self.namespace(), &effects.freed_spilled_bodies);
     }
 
     /// Brings the bodies in memory back to what they may take.
-    fn relieve(&self, shard: &mut Shard) {
+    fn spill_excess(&self, shard: &mut Shard) {
         // The index cannot be spilled, so it takes room from the bodies. The newest of these keep a part, or else each live message
         // would be written to disk and read back.
-        let budget = self.spill.budget().saturating_sub(shard.index_memory()).max(self.spill.budget() / 4);
-        let over = shard.memory().saturating_sub(budget);
-        if over == 0 {
+        let budget = self.spill.budget_bytes().saturating_sub(shard.index_memory_bytes()).max(self.spill.budget_bytes() / 4);
+        let excess_bytes = shard.body_memory_bytes().saturating_sub(budget);
+        if excess_bytes == 0 {
             return;
         }
-        let chosen = shard.to_spill(over + budget / 16);
-        let space = self.space();
-        if !self.put(space, &chosen) {
+        let chosen = shard.spill_candidates(excess_bytes + budget / 16);
+        let namespace = self.namespace();
+        if !self.try_spill(namespace, &chosen) {
             return;
         }
         let ids: Vec<u64> = chosen.into_iter().map(|(id, _)| id).collect();
-        let gone = shard.spilled(&ids);
-        self.spill.release(space, &gone);
+        let gone = shard.mark_spilled(&ids);
+        self.spill.release(namespace, &gone);
     }
 
     /// Whether they are spilled. Else they stay where they are, which is said once; the disk's own troubles show elsewhere.
-    fn put(&self, space: Space, bodies: &[(u64, Bytes)]) -> bool {
-        let put = self.spill.put(space, bodies);
-        let failed_before = self.in_memory.swap(put.is_err(), Ordering::Relaxed);
-        if let Err(error) = &put
+    fn try_spill(&self, namespace: SpillNamespace, bodies: &[(u64, Bytes)]) -> bool {
+        let result = self.spill.put(namespace, bodies);
+        let failed_before = self.spill_failed.swap(result.is_err(), Ordering::Relaxed);
+        if let Err(error) = &result
             && !failed_before
         {
-            tracing::error!(shard = self.number.0, %error, "messages cannot be spilled: they stay in memory");
+            tracing::error!(shard = self.shard_id.0, %error, "messages cannot be spilled: they stay in memory");
         }
-        put.is_ok()
+        result.is_ok()
     }
 }
 
-impl Replicated for ShardReplica {
+impl ReplicatedState for ShardReplica {
     fn apply(&self, index: LogIndex, time: LogTime, batch: &Bytes) -> io::Result<()> {
-        let batch = Batch::decode(batch.clone()).map_err(io::Error::other)?;
+        let batch = ShardBatch::decode(batch.clone()).map_err(io::Error::other)?;
         let effects = {
             let mut shard = self.shard.write();
-            self.seen.store(index.0, Ordering::Release);
+            self.last_batch_index.store(index.0, Ordering::Release);
             let effects = shard.apply(time, &batch);
-            self.clock.set(shard.time());
-            self.relieve(&mut shard);
+            self.clock.observe(shard.time());
+            self.spill_excess(&mut shard);
             effects
         };
-        self.carry_out(&effects);
-        let mut writers = self.writers.lock();
-        if !effects.retained.is_empty() {
-            writers.note((batch.node(), batch.node_epoch(), batch.number), &effects.retained);
+        self.apply_effects(&effects);
+        let mut retained_writers = self.retained_writers.lock();
+        if !effects.retained_changes.is_empty() {
+            retained_writers.record_batch((batch.node(), batch.node_epoch(), batch.number), &effects.retained_changes);
         }
         if batch.node() == self.me {
-            let behind = writers.behind(batch.node(), batch.node_epoch(), batch.number);
-            self.submitter.count_dropped(batch.node_epoch(), effects.dropped, effects.full.as_deref());
-            self.submitter.answer(batch.node_epoch(), batch.number, index, &effects.outcomes, behind);
+            let predecessors = retained_writers.predecessors(batch.node(), batch.node_epoch(), batch.number);
+            self.listener.on_messages_dropped(batch.node_epoch(), effects.dropped_messages, effects.full_inbox.as_deref());
+            self.listener.on_batch_applied(batch.node_epoch(), batch.number, index, &effects.outcomes, predecessors);
         }
         Ok(())
     }
 
-    fn advance(&self, index: LogIndex) {
+    fn mark_applied(&self, index: LogIndex) {
         self.applied.send_replace(index);
     }
 
-    fn seen(&self) -> LogIndex {
-        LogIndex(self.seen.load(Ordering::Acquire))
+    fn last_batch_index(&self) -> LogIndex {
+        LogIndex(self.last_batch_index.load(Ordering::Acquire))
     }
 
     fn time(&self) -> LogTime {
@@ -289,69 +289,69 @@ impl Replicated for ShardReplica {
         &self.clock
     }
 
-    fn weight(&self) -> u64 {
-        self.shard().bytes()
+    fn estimated_snapshot_bytes(&self) -> u64 {
+        self.shard().body_bytes()
     }
 
-    fn check(&self) {
-        self.shard().check();
+    fn check_invariants(&self) {
+        self.shard().check_invariants();
     }
 
-    fn freeze(self: Arc<Self>) -> Box<dyn Frozen> {
+    fn freeze(self: Arc<Self>) -> Box<dyn FrozenState> {
         // First: what is freed from now on stays to be read.
-        let kept = self.spill.keep();
+        let read_guard = self.spill.read_guard();
         let shard = self.shard().clone();
-        Box::new(FrozenShard { shard, space: self.space(), spill: self.spill.clone(), _kept: kept })
+        Box::new(FrozenShard { shard, namespace: self.namespace(), spill: self.spill.clone(), _read_guard: read_guard })
     }
 
     fn restore(&self, mut reader: &mut dyn Read, index: LogIndex) -> io::Result<()> {
-        let space = self.spill.space();
-        let shard = Shard::read_spilling(&mut reader, self.spill.budget(), &mut |bodies| self.put(space, bodies));
+        let namespace = self.spill.new_namespace();
+        let shard = Shard::read_spilling(&mut reader, self.spill.budget_bytes(), &mut |bodies| self.try_spill(namespace, bodies));
         let read = shard.map_err(io::Error::other).and_then(|shard| {
             io::copy(reader, &mut io::sink())?;
             Ok(shard)
         });
-        let shard = read.inspect_err(|_| self.spill.forget(space))?;
+        let shard = read.inspect_err(|_| self.spill.remove_namespace(namespace))?;
         let old = {
             let mut current = self.shard.write();
-            self.seen.store(index.0, Ordering::Release);
+            self.last_batch_index.store(index.0, Ordering::Release);
             *current = shard;
-            self.clock.set(current.time());
-            std::mem::replace(&mut *self.space.lock(), space)
+            self.clock.observe(current.time());
+            std::mem::replace(&mut *self.namespace.lock(), namespace)
         };
-        self.spill.forget(old);
+        self.spill.remove_namespace(old);
         // The batch in flight may be among what the snapshot has replaced.
         if let Some((epoch, number, outcomes)) = self.shard().last_outcomes(self.me.0) {
-            self.submitter.answer(NodeEpoch(epoch), number, index, outcomes, &[]);
+            self.listener.on_batch_applied(NodeEpoch(epoch), number, index, outcomes, &[]);
         }
         self.readers.lock().values().for_each(|filled| filled.notify_one());
-        self.hand_ons.notify_one();
-        self.advance(index);
+        self.handoffs.notify_one();
+        self.mark_applied(index);
         Ok(())
     }
 }
 
 impl Drop for ShardReplica {
     fn drop(&mut self) {
-        self.spill.forget(self.space());
+        self.spill.remove_namespace(self.namespace());
     }
 }
 
 struct FrozenShard {
     shard: Shard,
-    space: Space,
-    spill: Arc<Spill>,
+    namespace: SpillNamespace,
+    spill: Arc<SpillManager>,
     /// Spilled bodies stay as long as this does.
-    _kept: Kept,
+    _read_guard: SpillReadGuard,
 }
 
-impl Frozen for FrozenShard {
+impl FrozenState for FrozenShard {
     /// A shard makes no events.
     fn seq(&self) -> Seq {
         Seq(0)
     }
 
     fn write_to(&self, mut out: &mut dyn Write) -> io::Result<()> {
-        self.shard.write_to(&mut out, &|id| self.spill.get(self.space, id))
+        self.shard.write_to(&mut out, &|id| self.spill.get(self.namespace, id))
     }
 }

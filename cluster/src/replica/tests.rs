@@ -4,9 +4,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rollcall_proto::ids::{LogIndex, LogTime, NodeEpoch, NodeId};
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::roster::{Claim, Command, NodeUp, RaiseLevel, Release, Will, command};
+use rollcall_proto::schema::roster::{Claim, RosterCommand, NodeUp, RaiseLevel, Release, SessionWill, roster_command};
 use rollcall_state::message::to_body;
-use rollcall_state::roster::level::FIRST;
+use rollcall_state::roster::level::INITIAL_LEVEL;
 use rollcall_storage::{EventLog, EventLogOptions};
 use tempfile::TempDir;
 
@@ -15,69 +15,69 @@ use super::*;
 const ME: NodeId = NodeId(1);
 
 #[derive(Default)]
-struct Heard(Mutex<Vec<Arc<Message>>>);
+struct WillRecorder(Mutex<Vec<Arc<Message>>>);
 
-impl Observer for Heard {
-    fn lost(&self, _: &Lost) {}
+impl ClusterObserver for WillRecorder {
+    fn on_session_lost(&self, _: &LostConnection) {}
     fn send_away(&self, _: Vec<(String, u64)>) {}
 
-    fn fenced(&self) {}
-    fn replaced(&self, _: &Roster) {}
-    fn forwarded(&self, _: Vec<crate::transport::forward::Parcel>) {}
-    fn registered(&self, _: &rollcall_state::roster::Entered) {}
+    fn on_fenced(&self) {}
+    fn on_roster_replaced(&self, _: &Roster) {}
+    fn on_forwarded(&self, _: Vec<crate::transport::forward::LinkMessage>) {}
+    fn on_registry_change(&self, _: &rollcall_state::roster::RegistryChange) {}
 
-    fn will(&self, message: Arc<Message>) {
+    fn on_will(&self, message: Arc<Message>) {
         self.0.lock().push(message);
     }
 }
 
-impl Heard {
+impl WillRecorder {
     fn topics(&self) -> Vec<String> {
         self.0.lock().iter().map(|message| message.topic.to_string()).collect()
     }
 }
 
-struct Bench {
-    replica: Replica,
-    heard: Arc<Heard>,
+struct ReplicaFixture {
+    replica: RosterReplica,
+    wills: Arc<WillRecorder>,
     index: u64,
     now: u64,
     _dir: TempDir,
 }
 
-impl Bench {
-    fn new() -> Bench {
+impl ReplicaFixture {
+    fn new() -> ReplicaFixture {
         let dir = TempDir::new().unwrap();
-        let heard = Arc::new(Heard::default());
+        let wills = Arc::new(WillRecorder::default());
         let log = EventLog::open(dir.path(), EventLogOptions::default()).unwrap();
-        let replica = Replica::new(ME, EventFeed::new(log, 100, 100), heard.clone());
-        Bench { replica, heard, index: 0, now: 1_000, _dir: dir }
+        let replica = RosterReplica::new(ME, EventFeed::new(log, 100, 100), wills.clone());
+        ReplicaFixture { replica, wills, index: 0, now: 1_000, _dir: dir }
     }
 
     /// As the entry that this node has waited for.
-    fn up() -> Bench {
-        let mut bench = Bench::new();
-        bench.replica.pending.put(NodeEpoch(0), 7, Vec::new());
-        bench.apply(NodeEpoch(0), 7, command::Kind::NodeUp(NodeUp { boot: 7, name: "me".into(), ..NodeUp::default() }));
-        assert_eq!(*bench.replica.epoch().borrow(), NodeEpoch(1));
-        bench
+    fn up() -> ReplicaFixture {
+        let mut fixture = ReplicaFixture::new();
+        fixture.replica.pending.start(NodeEpoch(0), 7, Vec::new());
+        fixture.apply(NodeEpoch(0), 7, roster_command::Kind::NodeUp(NodeUp { boot_id: 7, name: "me".into(), ..NodeUp::default() }));
+        assert_eq!(*fixture.replica.epoch().borrow(), NodeEpoch(1));
+        fixture
     }
 
-    fn apply(&mut self, node_epoch: NodeEpoch, number: u64, kind: command::Kind) {
+    fn apply(&mut self, node_epoch: NodeEpoch, number: u64, kind: roster_command::Kind) {
         self.index += 1;
-        let batch = Batch {
+        let batch = RosterBatch {
             node: ME.0,
             node_epoch: node_epoch.0,
             number,
-            commands: vec![Command { kind: Some(kind) }],
-            ..Batch::default()
+            commands: vec![RosterCommand { kind: Some(kind) }],
+            ..RosterBatch::default()
         };
         self.replica.apply(LogIndex(self.index), LogTime(self.now), &batch.encode_to_vec().into()).unwrap();
-        self.replica.advance(LogIndex(self.index));
+        self.replica.mark_applied(LogIndex(self.index));
     }
 
     /// A connection that comes and goes, and leaves its will.
-    fn leave(&mut self, client_id: &str, expires_in: Option<u64>) {
+    fn connect_and_drop(&mut self, client_id: &str, expires_in_ms: Option<u64>) {
         let message = Message {
             topic: format!("gone/{client_id}").into(),
             payload: Bytes::from_static(b"gone"),
@@ -86,99 +86,99 @@ impl Bench {
             properties: None,
             publisher: client_id.into(),
             expires_at: None,
-            retained_at: 0,
+            retained_index: 0,
             recipient: None,
         };
-        let will = Will { message: to_body(&message), expires_in, ..Will::default() };
+        let will = SessionWill { message: to_body(&message), expires_in_ms, ..SessionWill::default() };
         let claim = Claim { client_id: client_id.into(), will: Some(will), ..Claim::default() };
         let number = self.index * 2;
-        self.apply(NodeEpoch(1), number, command::Kind::Claim(claim));
+        self.apply(NodeEpoch(1), number, roster_command::Kind::Claim(claim));
         let epoch = self.replica.roster().session(client_id).unwrap().epoch;
         let release = Release { client_id: client_id.into(), epoch: epoch.0, ..Release::default() };
-        self.apply(NodeEpoch(1), number + 1, command::Kind::Release(release));
+        self.apply(NodeEpoch(1), number + 1, roster_command::Kind::Release(release));
     }
 }
 
 #[test]
-fn a_will_is_given_at_the_very_entry_that_publishes_it() {
-    let mut bench = Bench::up();
-    bench.leave("x", Some(5_000));
-    let heard = bench.heard.0.lock().clone();
-    assert_eq!((&*heard[0].topic, &*heard[0].publisher, heard.len()), ("gone/x", "x", 1));
-    let left = heard[0].expires_at.unwrap().since(boottime()).as_millis();
-    assert!((4_000..=5_000).contains(&left), "its life begins now, by this node's clock: {left}");
+fn will_is_delivered_when_its_entry_is_applied() {
+    let mut fixture = ReplicaFixture::up();
+    fixture.connect_and_drop("x", Some(5_000));
+    let wills = fixture.wills.0.lock().clone();
+    assert_eq!((&*wills[0].topic, &*wills[0].publisher, wills.len()), ("gone/x", "x", 1));
+    let remaining_ms = wills[0].expires_at.unwrap().since(boottime()).as_millis();
+    assert!((4_000..=5_000).contains(&remaining_ms), "its life begins now, by this node's clock: {remaining_ms}");
 }
 
 #[test]
-fn a_will_that_cannot_be_read_is_passed_over() {
-    let mut bench = Bench::up();
-    let will = Will { message: Bytes::from_static(&[0xff]), ..Will::default() };
+fn undecodable_will_is_skipped() {
+    let mut fixture = ReplicaFixture::up();
+    let will = SessionWill { message: Bytes::from_static(&[0xff]), ..SessionWill::default() };
     let claim = Claim { client_id: "x".into(), will: Some(will), ..Claim::default() };
-    bench.apply(NodeEpoch(1), 1, command::Kind::Claim(claim));
-    bench.apply(
+    fixture.apply(NodeEpoch(1), 1, roster_command::Kind::Claim(claim));
+    fixture.apply(
         NodeEpoch(1),
         2,
-        command::Kind::Release(Release { client_id: "x".into(), epoch: 1, ..Release::default() }),
+        roster_command::Kind::Release(Release { client_id: "x".into(), epoch: 1, ..Release::default() }),
     );
-    assert!(bench.heard.topics().is_empty());
-    bench.leave("y", None);
-    assert_eq!(bench.heard.topics(), ["gone/y"]);
+    assert!(fixture.wills.topics().is_empty());
+    fixture.connect_and_drop("y", None);
+    assert_eq!(fixture.wills.topics(), ["gone/y"]);
 }
 
 #[test]
-fn a_log_that_is_read_again_after_a_start_publishes_nothing() {
-    let mut bench = Bench::new();
-    bench.apply(NodeEpoch(0), 7, command::Kind::NodeUp(NodeUp { boot: 7, name: "me".into(), ..NodeUp::default() }));
-    bench.leave("x", None);
-    assert_eq!(bench.replica.roster().will_number(), 1);
-    assert!(bench.heard.topics().is_empty());
+fn log_replay_after_restart_delivers_no_wills() {
+    let mut fixture = ReplicaFixture::new();
+    fixture.apply(NodeEpoch(0), 7, roster_command::Kind::NodeUp(NodeUp { boot_id: 7, name: "me".into(), ..NodeUp::default() }));
+    fixture.connect_and_drop("x", None);
+    assert_eq!(fixture.replica.roster().last_will_number(), 1);
+    assert!(fixture.wills.topics().is_empty());
 }
 
 #[test]
-fn after_a_snapshot_the_wills_are_given_that_were_not_before() {
-    let mut bench = Bench::up();
-    let mut ahead = Bench::up();
-    for other in [&mut bench, &mut ahead] {
-        other.leave("known", None);
+fn snapshot_delivers_only_missed_wills() {
+    let mut fixture = ReplicaFixture::up();
+    let mut ahead = ReplicaFixture::up();
+    for other in [&mut fixture, &mut ahead] {
+        other.connect_and_drop("known", None);
     }
-    ahead.leave("missed", Some(5_000));
+    ahead.connect_and_drop("missed", Some(5_000));
     ahead.now += 2_000;
-    ahead.leave("missed-too", None);
+    ahead.connect_and_drop("missed-too", None);
     let roster = ahead.replica.roster().clone();
-    bench.replica.replace(roster.clone(), LogIndex(ahead.index));
-    assert_eq!(bench.heard.topics(), ["gone/known", "gone/missed", "gone/missed-too"]);
-    let left = bench.heard.0.lock()[1].expires_at.unwrap().since(boottime()).as_millis();
-    assert!((2_000..=3_000).contains(&left), "less what it has lived in the log: {left}");
-    bench.replica.replace(roster, LogIndex(ahead.index));
-    assert_eq!(bench.heard.topics().len(), 3, "once");
+    fixture.replica.install_roster(roster.clone(), LogIndex(ahead.index));
+    assert_eq!(fixture.wills.topics(), ["gone/known", "gone/missed", "gone/missed-too"]);
+    let remaining_ms = fixture.wills.0.lock()[1].expires_at.unwrap().since(boottime()).as_millis();
+    assert!((2_000..=3_000).contains(&remaining_ms), "less what it has lived in the log: {remaining_ms}");
+    fixture.replica.install_roster(roster, LogIndex(ahead.index));
+    assert_eq!(fixture.wills.topics().len(), 3, "once");
 }
 
 #[test]
-fn a_node_does_not_go_on_behind_a_level_that_its_version_does_not_know() {
-    let mut bench = Bench::up();
-    for level in FIRST + 1..=LEVEL {
-        bench.apply(NodeEpoch(1), u64::from(level), command::Kind::RaiseLevel(RaiseLevel { level }));
+fn unknown_feature_level_stops_replica() {
+    let mut fixture = ReplicaFixture::up();
+    for level in INITIAL_LEVEL + 1..=MAX_SUPPORTED_LEVEL {
+        fixture.apply(NodeEpoch(1), u64::from(level), roster_command::Kind::RaiseLevel(RaiseLevel { level }));
     }
-    let next = Command { kind: Some(command::Kind::RaiseLevel(RaiseLevel { level: LEVEL + 1 })) };
-    let batch = Batch { node: ME.0, node_epoch: 1, number: 100, commands: vec![next], ..Batch::default() };
-    let refused = bench.replica.apply(LogIndex(bench.index + 1), LogTime(bench.now), &batch.encode_to_vec().into());
+    let next = RosterCommand { kind: Some(roster_command::Kind::RaiseLevel(RaiseLevel { level: MAX_SUPPORTED_LEVEL + 1 })) };
+    let batch = RosterBatch { node: ME.0, node_epoch: 1, number: 100, commands: vec![next], ..RosterBatch::default() };
+    let refused = fixture.replica.apply(LogIndex(fixture.index + 1), LogTime(fixture.now), &batch.encode_to_vec().into());
     assert!(refused.unwrap_err().to_string().contains("start a newer version"));
     let mut ahead = Vec::new();
-    bench.replica.roster().write_to(&mut ahead).unwrap();
-    let restored = Bench::new().replica.restore(&mut &ahead[..], LogIndex(1));
+    fixture.replica.roster().write_to(&mut ahead).unwrap();
+    let restored = ReplicaFixture::new().replica.restore(&mut &ahead[..], LogIndex(1));
     assert!(restored.unwrap_err().to_string().contains("start a newer version"));
 }
 
 #[test]
-fn a_snapshot_that_the_node_starts_from_is_no_news() {
-    let mut ahead = Bench::up();
-    ahead.leave("old", None);
-    let mut bench = Bench::new();
-    bench.replica.replace(ahead.replica.roster().clone(), LogIndex(ahead.index));
-    bench.index = ahead.index;
-    bench.replica.pending.put(NodeEpoch(0), 8, Vec::new());
-    bench.apply(NodeEpoch(0), 8, command::Kind::NodeUp(NodeUp { boot: 8, name: "me".into(), ..NodeUp::default() }));
-    let roster = bench.replica.roster().clone();
-    bench.replica.replace(roster, LogIndex(bench.index));
-    assert!(bench.heard.topics().is_empty());
+fn startup_snapshot_delivers_no_wills() {
+    let mut ahead = ReplicaFixture::up();
+    ahead.connect_and_drop("old", None);
+    let mut fixture = ReplicaFixture::new();
+    fixture.replica.install_roster(ahead.replica.roster().clone(), LogIndex(ahead.index));
+    fixture.index = ahead.index;
+    fixture.replica.pending.start(NodeEpoch(0), 8, Vec::new());
+    fixture.apply(NodeEpoch(0), 8, roster_command::Kind::NodeUp(NodeUp { boot_id: 8, name: "me".into(), ..NodeUp::default() }));
+    let roster = fixture.replica.roster().clone();
+    fixture.replica.install_roster(roster, LogIndex(fixture.index));
+    assert!(fixture.wills.topics().is_empty());
 }

@@ -6,23 +6,23 @@ use futures_util::future::join_all;
 use rollcall_proto::ids::{GroupId, LogIndex};
 use tokio::time::sleep;
 
-use super::Shards;
+use super::ShardRouter;
 
 /// Between two looks for a replica that is still being started.
-const LOOK: Duration = Duration::from_millis(50);
+const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Shards {
+impl ShardRouter {
     /// Returns when each shard on this node has all that was committed in it before. Who restarts nodes one after the other can
     /// rely on this one then. A shard whose leader does not answer is not waited for: it may lack this very node.
     pub(crate) async fn catch_up(&self) {
-        let me = self.context.replica.me();
+        let me = self.context.replica.node_id();
         let placements = self.context.replica.roster().placements().to_vec();
         let held = placements.iter().filter(|placement| placement.is_on(me)).map(|placement| placement.shard());
         join_all(held.map(|shard| self.catch_up_with(shard))).await;
     }
 
     async fn catch_up_with(&self, shard: GroupId) {
-        if let Ok(index) = self.confirm(shard).await {
+        if let Ok(index) = self.read_index(shard).await {
             self.wait_applied(shard, index).await;
         }
     }
@@ -33,13 +33,13 @@ impl Shards {
             match self.replica(shard) {
                 // One that has ended is looked for anew.
                 Some(replica) if replica.wait_applied(index).await => return,
-                Some(_) | None => sleep(LOOK).await,
+                Some(_) | None => sleep(REPLICA_POLL_INTERVAL).await,
             }
         }
     }
 
     fn is_placed_here(&self, shard: GroupId) -> bool {
-        let me = self.context.replica.me();
+        let me = self.context.replica.node_id();
         let roster = self.context.replica.roster();
         roster.placement(shard).is_some_and(|placement| placement.is_on(me))
     }

@@ -8,109 +8,109 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogIndex, LogTime, NodeEpoch};
-use rollcall_proto::schema::node::Behind;
-use rollcall_proto::schema::shard::{Batch, Command, Outcome, command, outcome};
+use rollcall_proto::schema::node::RetainPredecessor;
+use rollcall_proto::schema::shard::{ShardBatch, ShardCommand, ShardOutcome, shard_command, shard_outcome};
 use rollcall_proto::time::BootTime;
-use rollcall_state::inbox::is_of_client;
+use rollcall_state::inbox::is_client_publish;
 use rollcall_state::message::from_body;
-use rollcall_state::roster::Owner;
-use rollcall_state::roster::level::{LAST_WORD, RETAINED_ORDER};
+use rollcall_state::roster::SessionOwner;
+use rollcall_state::roster::level::{ORDERED_TAKEOVER, RETAINED_ORDER};
 use tokio::sync::{Notify, oneshot};
 
-use super::answer::ShardAnswer;
-use super::queue::{Asked, Queue, Reply};
-use super::turns::Turns;
+use super::response::ShardResponse;
+use super::queue::{ShardProposal, ShardQueue, ReplySlot};
+use super::ordering::OrderingPermits;
 use crate::consensus::context::NodeContext;
 use crate::consensus::leader_client::LeaderClient;
-use crate::consensus::leader_service::Logged;
-use crate::consensus::propose::{Numbering, Proposer, Waiting};
-use crate::consensus::unavailable::Unavailable;
+use crate::consensus::leader_service::CommittedBatch;
+use crate::consensus::propose::{BatchSequencer, BatchProposer, ProposalSource};
+use crate::consensus::error::ClusterError;
 use crate::node::clock::{LogClock, boottime};
-use crate::replica::pending::Flight;
-use crate::replica::shard::Submitter;
+use crate::replica::pending::InFlightBatch;
+use crate::replica::shard::BatchListener;
 
 pub(crate) struct ShardClient {
-    number: GroupId,
+    shard_id: GroupId,
     context: Arc<NodeContext>,
-    queue: Queue,
-    flight: Flight<Reply>,
+    queue: ShardQueue,
+    in_flight: InFlightBatch<ReplySlot>,
     /// Messages of the last batch that came too late, by their place in it, and who waits for them.
-    late: Mutex<Vec<(usize, Reply)>>,
+    late: Mutex<Vec<(usize, ReplySlot)>>,
     /// The time of the shard's log, as far as this node has heard of it.
     clock: LogClock,
-    turns: Arc<Turns>,
+    ordering_permits: Arc<OrderingPermits>,
     /// Who waits for the next question's answer.
-    asking: Mutex<Vec<oneshot::Sender<LogIndex>>>,
-    asked: Notify,
+    read_index_waiters: Mutex<Vec<oneshot::Sender<LogIndex>>>,
+    read_index_requested: Notify,
     /// When the log last said that an inbox is full.
-    told_of_full: Mutex<Option<BootTime>>,
+    last_overflow_warning: Mutex<Option<BootTime>>,
 }
 
 /// Between two words about full inboxes.
-const TELL_AGAIN: Duration = Duration::from_secs(60);
+const OVERFLOW_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl ShardClient {
-    pub(crate) fn open(context: Arc<NodeContext>, number: GroupId) -> Arc<Self> {
-        let queue = Queue::new(context.config.shard_queue, context.config.shard_queue_bytes);
+    pub(crate) fn open(context: Arc<NodeContext>, shard_id: GroupId) -> Arc<Self> {
+        let queue = ShardQueue::new(context.config.shard_queue_capacity, context.config.shard_queue_bytes);
         let client = Arc::new(ShardClient {
-            number,
+            shard_id,
             context: context.clone(),
             queue,
-            flight: Flight::default(),
+            in_flight: InFlightBatch::default(),
             late: Mutex::default(),
             clock: LogClock::default(),
-            turns: Arc::default(),
-            asking: Mutex::default(),
-            asked: Notify::new(),
-            told_of_full: Mutex::default(),
+            ordering_permits: Arc::default(),
+            read_index_waiters: Mutex::default(),
+            read_index_requested: Notify::new(),
+            last_overflow_warning: Mutex::default(),
         });
-        let leader_client = LeaderClient::new(context.clone(), number);
-        let waiting = ShardQueue { client: client.clone(), lapses: context.leases.lapses() };
-        context.config.supervisor.spawn("shard proposer", Proposer::new(&context, number, waiting).run());
-        context.config.supervisor.spawn("shard reads", client.clone().ask(leader_client));
+        let leader_client = LeaderClient::new(context.clone(), shard_id);
+        let source = ShardProposalSource { client: client.clone(), lapse_count: context.leases.lapse_count() };
+        context.config.supervisor.spawn("shard proposer", BatchProposer::new(&context, shard_id, source).run());
+        context.config.supervisor.spawn("shard reads", client.clone().serve_read_index_requests(leader_client));
         client
     }
 
-    pub(crate) fn queue(&self) -> &Queue {
+    pub(crate) fn queue(&self) -> &ShardQueue {
         &self.queue
     }
 
-    pub(super) fn turns(&self) -> &Turns {
-        &self.turns
+    pub(super) fn ordering_permits(&self) -> &OrderingPermits {
+        &self.ordering_permits
     }
 
     /// Who waits for the answer; `None` while this node is not up. A retained message is of some connection.
     pub(super) fn submit(
         &self,
-        command: Command,
+        command: ShardCommand,
         retained_by: Option<u64>,
         is_publish: bool,
-    ) -> Option<oneshot::Receiver<ShardAnswer>> {
+    ) -> Option<oneshot::Receiver<ShardResponse>> {
         if *self.context.replica.epoch().borrow() == NodeEpoch(0) {
             return None;
         }
-        let (sender, answer) = oneshot::channel();
-        self.queue.push(Asked::new(command, Reply { sender, retained_by, is_publish }));
-        Some(answer)
+        let (sender, response) = oneshot::channel();
+        self.queue.push(ShardProposal::new(command, ReplySlot { sender, retained_by, is_publish }));
+        Some(response)
     }
 
-    pub(super) async fn confirm(&self) -> Result<LogIndex, Unavailable> {
-        let (reply, answer) = oneshot::channel();
-        self.asking.lock().push(reply);
-        self.asked.notify_one();
-        answer.await.map_err(|_| Unavailable::NotUp)
+    pub(super) async fn read_index(&self) -> Result<LogIndex, ClusterError> {
+        let (reply, response) = oneshot::channel();
+        self.read_index_waiters.lock().push(reply);
+        self.read_index_requested.notify_one();
+        response.await.map_err(|_| ClusterError::NodeNotUp)
     }
 
     /// Whoever comes while a question is under way waits for the next: an answer counts only for those before it.
-    async fn ask(self: Arc<Self>, mut leader_client: LeaderClient) {
+    async fn serve_read_index_requests(self: Arc<Self>, mut leader_client: LeaderClient) {
         loop {
-            self.asked.notified().await;
-            let waiting = std::mem::take(&mut *self.asking.lock());
-            if waiting.is_empty() {
+            self.read_index_requested.notified().await;
+            let waiters = std::mem::take(&mut *self.read_index_waiters.lock());
+            if waiters.is_empty() {
                 continue;
             }
-            let index = leader_client.confirm_patiently().await;
-            for reply in waiting {
+            let index = leader_client.read_index_with_retries().await;
+            for reply in waiters {
                 // The caller may have gone.
                 let _ = reply.send(index);
             }
@@ -119,43 +119,43 @@ impl ShardClient {
 
     /// Whether this node's replica speaks for itself; one that still catches up would keep callers waiting. So would one that is
     /// moving away: it is not told when it has been removed from the group.
-    fn is_held_here(&self) -> bool {
-        let me = self.context.replica.me();
+    fn has_voting_replica(&self) -> bool {
+        let me = self.context.replica.node_id();
         let is_placed =
-            self.context.replica.roster().placement(self.number).is_some_and(|placement| placement.is_on(me));
-        is_placed && self.context.groups.get(self.number).is_some_and(|group| group.voters().contains(&me))
+            self.context.replica.roster().placement(self.shard_id).is_some_and(|placement| placement.is_on(me));
+        is_placed && self.context.groups.get(self.shard_id).is_some_and(|group| group.voters().contains(&me))
     }
 }
 
-impl Submitter for ShardClient {
-    fn answer(&self, epoch: NodeEpoch, number: u64, index: LogIndex, outcomes: &[Outcome], behind: &[Behind]) {
-        self.flight.settle(epoch, number, |replies| {
+impl BatchListener for ShardClient {
+    fn on_batch_applied(&self, epoch: NodeEpoch, number: u64, index: LogIndex, outcomes: &[ShardOutcome], predecessors: &[RetainPredecessor]) {
+        self.in_flight.settle(epoch, number, |replies| {
             for (at, (reply, outcome)) in replies.into_iter().zip(outcomes).enumerate() {
                 let Some(outcome) = outcome.kind else { continue };
-                if let outcome::Kind::Late(_) = outcome {
+                if let shard_outcome::Kind::DeadlineExceeded(_) = outcome {
                     self.late.lock().push((at, reply));
                     continue;
                 }
-                let turn = reply.retained_by.map(|connection| self.turns.begin((number, at as u32), index, connection));
-                let behind = behind.iter().find(|behind| behind.at == at as u32).and_then(|behind| behind.turn);
+                let ordering_permit = reply.retained_by.map(|connection| self.ordering_permits.issue((number, at as u32), index, connection));
+                let predecessor = predecessors.iter().find(|predecessor| predecessor.command_index == at as u32).and_then(|predecessor| predecessor.permit);
                 // The caller may have gone.
-                let _ = reply.sender.send(ShardAnswer { outcome, index, turn, behind });
+                let _ = reply.sender.send(ShardResponse { outcome, index, ordering_permit, predecessor });
             }
-            self.turns.answered(epoch, number);
+            self.ordering_permits.mark_committed(epoch, number);
         });
     }
 
-    fn count_dropped(&self, epoch: NodeEpoch, messages: u64, full: Option<&str>) {
+    fn on_messages_dropped(&self, epoch: NodeEpoch, messages: u64, full_client_id: Option<&str>) {
         if messages == 0 || *self.context.replica.epoch().borrow() != epoch {
             return;
         }
         self.context.config.meters.inbox_dropped.increment(messages);
         let now = boottime();
-        let mut told = self.told_of_full.lock();
-        if told.is_none_or(|told| now >= told + TELL_AGAIN) {
-            *told = Some(now);
+        let mut last_warning = self.last_overflow_warning.lock();
+        if last_warning.is_none_or(|last_warning| now >= last_warning + OVERFLOW_WARNING_INTERVAL) {
+            *last_warning = Some(now);
             tracing::warn!(
-                client_id = full,
+                client_id = full_client_id,
                 "messages for a session were dropped, as for others maybe: its inbox is full. If it is to hold more, raise inbox.max_messages or inbox.max_bytes"
             );
         }
@@ -163,159 +163,159 @@ impl Submitter for ShardClient {
 }
 
 /// What waits for the shard.
-struct ShardQueue {
+struct ShardProposalSource {
     client: Arc<ShardClient>,
-    /// [`Leases::lapses`] when this node was last known to be in touch.
+    /// [`NodeLeases::lapse_count`] when this node was last known to be in touch.
     ///
-    /// [`Leases::lapses`]: crate::consensus::lease::Leases::lapses
-    lapses: u64,
+    /// [`NodeLeases::lapse_count`]: crate::consensus::lease::Leases::lapses
+    lapse_count: u64,
 }
 
-impl Waiting for ShardQueue {
-    type Asked = Asked;
+impl ProposalSource for ShardProposalSource {
+    type Item = ShardProposal;
 
-    async fn filled(&mut self) -> bool {
-        self.client.queue.gathered(1).await;
+    async fn wait_until_non_empty(&mut self) -> bool {
+        self.client.queue.wait_for_commands(1).await;
         true
     }
 
-    async fn gathered(&mut self, commands: usize) {
-        self.client.queue.gathered(commands).await;
+    async fn wait_for_commands(&mut self, commands: usize) {
+        self.client.queue.wait_for_commands(commands).await;
     }
 
-    fn take(&mut self, commands: usize, bytes: usize) -> Option<Vec<Asked>> {
-        Some(self.client.queue.take(commands, bytes)).filter(|asked| !asked.is_empty())
+    fn take_batch(&mut self, commands: usize, bytes: usize) -> Option<Vec<ShardProposal>> {
+        Some(self.client.queue.take_batch(commands, bytes)).filter(|proposals| !proposals.is_empty())
     }
 
     fn clear(&mut self) {
         self.client.queue.clear();
     }
 
-    async fn come_up(&mut self, numbering: &mut Numbering) -> bool {
+    async fn wait_until_node_up(&mut self, sequencer: &mut BatchSequencer) -> bool {
         tokio::select! {
-            () = self.client.queue.gathered(1) => true,
-            changed = numbering.watched.changed() => changed.is_ok(),
+            () = self.client.queue.wait_for_commands(1) => true,
+            changed = sequencer.node_epoch.changed() => changed.is_ok(),
         }
     }
 
-    async fn carry(&mut self, asked: Vec<Asked>, numbering: &mut Numbering) {
+    async fn propose_batch(&mut self, proposals: Vec<ShardProposal>, sequencer: &mut BatchSequencer) {
         let (mut commands, mut replies): (Vec<_>, Vec<_>) =
-            asked.into_iter().map(|asked| (asked.command, asked.reply)).unzip();
+            proposals.into_iter().map(|proposal| (proposal.command, proposal.reply)).unzip();
         while !commands.is_empty() {
-            let mut until = 0;
-            if self.sets_limit(&commands) {
-                if !self.is_in_touch(&mut commands, &mut replies, numbering).await || commands.is_empty() {
+            let mut deadline_ms = 0;
+            if self.needs_deadline(&commands) {
+                if !self.wait_for_route_lease(&mut commands, &mut replies, sequencer).await || commands.is_empty() {
                     return;
                 }
-                until = self.until();
+                deadline_ms = self.batch_deadline();
             }
-            let epoch = numbering.epoch;
-            let number = numbering.next();
-            self.client.context.config.meters.shards.batch.record(commands.len() as f64);
-            let node = self.client.context.replica.me().0;
+            let epoch = sequencer.epoch;
+            let number = sequencer.next_number();
+            self.client.context.config.meters.shards.batch_size.record(commands.len() as f64);
+            let node = self.client.context.replica.node_id().0;
             let orders_retained = self.client.context.replica.roster().level() >= RETAINED_ORDER;
-            let batch = Batch { node, node_epoch: epoch.0, number, commands, until, orders_retained };
+            let batch = ShardBatch { node, node_epoch: epoch.0, number, commands, deadline_ms, orders_retained };
             let encoded = Bytes::from(batch.encode_to_vec());
             drop(batch);
-            self.client.flight.put(epoch, number, replies);
-            self.offer(encoded.clone(), number, numbering).await;
+            self.client.in_flight.start(epoch, number, replies);
+            self.send_batch(encoded.clone(), number, sequencer).await;
             (commands, replies) = self.take_late(encoded);
         }
     }
 }
 
-impl ShardQueue {
-    async fn offer(&self, batch: Bytes, number: u64, numbering: &mut Numbering) {
+impl ShardProposalSource {
+    async fn send_batch(&self, batch: Bytes, number: u64, sequencer: &mut BatchSequencer) {
         let client = &self.client;
-        let epoch = numbering.epoch;
-        let logged = |said: &Logged| {
-            if !client.is_held_here() {
-                client.clock.set(said.time);
-                client.answer(epoch, number, said.index, &said.outcomes, &said.behind);
+        let epoch = sequencer.epoch;
+        let on_committed = |committed: &CommittedBatch| {
+            if !client.has_voting_replica() {
+                client.clock.observe(committed.time);
+                client.on_batch_applied(epoch, number, committed.index, &committed.outcomes, &committed.predecessors);
             }
         };
-        let Numbering { leader_client, watched, .. } = numbering;
+        let BatchSequencer { leader_client, node_epoch, .. } = sequencer;
         tokio::select! {
-            () = leader_client.offer(batch, &client.flight, logged) => {}
-            _ = watched.wait_for(|now| *now != epoch) => client.flight.abandon(),
+            () = leader_client.propose_until_settled(batch, &client.in_flight, on_committed) => {}
+            _ = node_epoch.wait_for(|now| *now != epoch) => client.in_flight.abandon(),
         }
     }
 
     /// Whether clients' messages are among them.
-    fn sets_limit(&self, commands: &[Command]) -> bool {
-        self.client.context.replica.roster().level() >= LAST_WORD && commands.iter().any(is_of_client)
+    fn needs_deadline(&self, commands: &[ShardCommand]) -> bool {
+        self.client.context.replica.roster().level() >= ORDERED_TAKEOVER && commands.iter().any(is_client_publish)
     }
 
     /// Waits until this node is in touch; `false` if its epoch ends before that. If it was out of touch it knows now whose clients
     /// are still here, and what others have published is nobody's business any more.
-    async fn is_in_touch(
+    async fn wait_for_route_lease(
         &mut self,
-        commands: &mut Vec<Command>,
-        replies: &mut Vec<Reply>,
-        numbering: &mut Numbering,
+        commands: &mut Vec<ShardCommand>,
+        replies: &mut Vec<ReplySlot>,
+        sequencer: &mut BatchSequencer,
     ) -> bool {
         let context = self.client.context.clone();
         tokio::select! {
-            () = context.leases.route() => {}
-            () = numbering.ended() => return false,
+            () = context.leases.wait_for_route_lease() => {}
+            () = sequencer.wait_for_epoch_end() => return false,
         }
-        let lapses = context.leases.lapses();
-        if std::mem::replace(&mut self.lapses, lapses) != lapses {
-            let both = std::mem::take(commands).into_iter().zip(std::mem::take(replies));
-            (*commands, *replies) = self.only_wanted(both);
+        let lapse_count = context.leases.lapse_count();
+        if std::mem::replace(&mut self.lapse_count, lapse_count) != lapse_count {
+            let pairs = std::mem::take(commands).into_iter().zip(std::mem::take(replies));
+            (*commands, *replies) = self.drop_unwanted(pairs);
         }
         true
     }
 
     /// Those of them that still count, and none that wait after them and do not: a client's later messages never go without its
     /// earlier ones.
-    fn only_wanted(&self, both: impl Iterator<Item = (Command, Reply)>) -> (Vec<Command>, Vec<Reply>) {
-        let wanted = both.filter(|(command, reply)| self.is_wanted(command, reply)).unzip();
+    fn drop_unwanted(&self, pairs: impl Iterator<Item = (ShardCommand, ReplySlot)>) -> (Vec<ShardCommand>, Vec<ReplySlot>) {
+        let wanted = pairs.filter(|(command, reply)| self.is_wanted(command, reply)).unzip();
         self.client.queue.retain(|command, reply| self.is_wanted(command, reply));
         wanted
     }
 
-    fn is_wanted(&self, command: &Command, reply: &Reply) -> bool {
-        !reply.is_publish || self.is_here(command, reply)
+    fn is_wanted(&self, command: &ShardCommand, reply: &ReplySlot) -> bool {
+        !reply.is_publish || self.is_publisher_connected(command, reply)
     }
 
     /// The time of the shard's log until which clients' messages may be taken: that at which this node's route lease ends. From
     /// then on others no longer wait for it, and their clients may have moved on.
-    fn until(&self) -> u64 {
+    fn batch_deadline(&self) -> u64 {
         let context = &self.client.context;
-        let now = match context.groups.shard(self.client.number) {
+        let now = match context.groups.shard(self.client.shard_id) {
             Some(replica) => replica.log_now(),
             None => self.client.clock.now(),
         };
         // Who has not heard of the shard yet sets no limit, this once.
-        if now == LogTime::NEVER { 0 } else { now.after(context.leases.route_left().as_millis() as u64).0 }
+        if now == LogTime::NEVER { 0 } else { now.after(context.leases.route_lease_remaining().as_millis() as u64).0 }
     }
 
     /// What came too late, to be offered again where it still counts.
-    fn take_late(&mut self, batch: Bytes) -> (Vec<Command>, Vec<Reply>) {
+    fn take_late(&mut self, batch: Bytes) -> (Vec<ShardCommand>, Vec<ReplySlot>) {
         let late = std::mem::take(&mut *self.client.late.lock());
         if late.is_empty() {
             return Default::default();
         }
-        let Ok(mut batch) = Batch::decode(batch) else { return Default::default() };
-        tracing::debug!(shard = self.client.number.0, messages = late.len(), "messages came too late");
-        let again =
+        let Ok(mut batch) = ShardBatch::decode(batch) else { return Default::default() };
+        tracing::debug!(shard = self.client.shard_id.0, messages = late.len(), "messages came too late");
+        let retries =
             late.into_iter().filter_map(|(at, reply)| Some((std::mem::take(batch.commands.get_mut(at)?), reply)));
-        self.only_wanted(again)
+        self.drop_unwanted(retries)
     }
 
     /// Whether the client that has published it is connected to this node and waits for it, by the same connection where one is named.
     /// What no client has published is from here.
-    fn is_here(&self, command: &Command, reply: &Reply) -> bool {
+    fn is_publisher_connected(&self, command: &ShardCommand, reply: &ReplySlot) -> bool {
         let message = match &command.kind {
-            Some(command::Kind::Enqueue(enqueue)) => from_body(enqueue.message.clone(), None),
-            Some(command::Kind::Retain(retain)) => from_body(retain.message.clone(), None),
+            Some(shard_command::Kind::Enqueue(enqueue)) => from_body(enqueue.message.clone(), None),
+            Some(shard_command::Kind::Retain(retain)) => from_body(retain.message.clone(), None),
             Some(_) | None => None,
         };
         let replica = &self.client.context.replica;
         let owner = |client_id: &str| replica.roster().session(client_id)?.owner;
-        let is_same = |owner: Owner| {
-            owner.node == replica.me() && reply.retained_by.is_none_or(|connection| connection == owner.connection)
+        let is_same = |owner: SessionOwner| {
+            owner.node == replica.node_id() && reply.retained_by.is_none_or(|connection| connection == owner.connection)
         };
         message.is_some_and(|message| {
             message.publisher.is_empty() || !reply.sender.is_closed() && owner(&message.publisher).is_some_and(is_same)

@@ -8,15 +8,15 @@ use rollcall_proto::ids::{Epoch, LogIndex, LogTime};
 use rollcall_proto::message::{Message, SubscriptionIds};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::time::BootTime;
-use rollcall_state::inbox::{BodyRef, RetainedItem, Waiting};
+use rollcall_state::inbox::{BodyRef, RetainedItem, QueuedMessage};
 use rollcall_state::message::{self, QueueStamp};
 
 use crate::node::clock::boottime;
 use crate::replica::shard::ShardReplica;
-use crate::transport::peers::PART;
+use crate::transport::peers::MAX_BATCH_BYTES;
 
 /// How often what has gone meanwhile is looked up again.
-const READ_AGAIN: usize = 4;
+const MAX_READ_RETRIES: usize = 4;
 
 /// A message of an inbox, ready to be sent.
 #[derive(Debug, Clone)]
@@ -39,28 +39,28 @@ pub struct InboxDepth {
     pub bytes: u64,
     /// Messages that were dropped because it was full.
     pub dropped: u64,
-    /// [`QueueStamp::queued_at`] of the oldest message.
-    pub oldest_at: u64,
+    /// [`QueueStamp::queued_at_ms`] of the oldest message.
+    pub oldest_queued_at_ms: u64,
 }
 
 /// What an inbox knows besides its messages.
 #[derive(Debug, Clone, Default)]
 pub struct InboxState {
     /// Messages up to this position may have been sent before.
-    pub sent: u64,
+    pub sent_up_to: u64,
     /// Packet ids of QoS 2 messages from the client whose PUBREL has not come; sorted.
-    pub held: Vec<u16>,
+    pub inbound_qos2_ids: Vec<u16>,
     /// `seq` of the last lifecycle event that the client is done with.
-    pub events: Option<u64>,
+    pub events_acked_up_to: Option<u64>,
     /// Events up to this one may have been sent before.
-    pub events_sent: u64,
+    pub events_sent_up_to: u64,
     /// Whoever had it open before has not said how far it came: anything may have been sent.
     pub unclean: bool,
 }
 
 /// Some retained messages, in the order of their topics.
 #[derive(Debug, Default)]
-pub struct RetainedMessages {
+pub struct RetainedMessagePage {
     pub messages: Vec<Arc<Message>>,
     /// Where to go on; `None` at the end.
     pub next: Option<String>,
@@ -68,14 +68,14 @@ pub struct RetainedMessages {
 
 /// How much is read at once.
 #[derive(Debug, Clone, Copy)]
-pub struct Most {
+pub struct ReadLimit {
     pub messages: usize,
     pub bytes: usize,
 }
 
 /// A moment of a shard: what was retained until then, and what came later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mark {
+pub struct RetainedReadPoint {
     /// The index from which it shows all that was committed before.
     pub index: LogIndex,
     pub before: u64,
@@ -87,10 +87,10 @@ impl ShardReplica {
         let shard = self.shard();
         let inbox = shard.inbox(client_id).filter(|inbox| inbox.incarnation() == incarnation)?;
         Some(InboxState {
-            sent: inbox.sent(),
-            held: inbox.held().to_vec(),
-            events: inbox.events(),
-            events_sent: inbox.events_sent(),
+            sent_up_to: inbox.sent_up_to(),
+            inbound_qos2_ids: inbox.inbound_qos2_ids().to_vec(),
+            events_acked_up_to: inbox.events_acked_up_to(),
+            events_sent_up_to: inbox.events_sent_up_to(),
             unclean: inbox.is_unclean(),
         })
     }
@@ -108,7 +108,7 @@ impl ShardReplica {
             messages,
             bytes,
             dropped,
-            oldest_at: oldest.first().map_or(0, |oldest| oldest.stamp.queued_at),
+            oldest_queued_at_ms: oldest.first().map_or(0, |oldest| oldest.stamp.queued_at_ms),
         })
     }
 
@@ -123,8 +123,8 @@ impl ShardReplica {
         after: u64,
         limit: usize,
     ) -> io::Result<(Vec<InboxMessage>, bool)> {
-        self.while_bodies_go(|clock| {
-            let waiting = self.shard().read(client_id, incarnation, after, limit);
+        self.retry_if_body_removed(|clock| {
+            let waiting = self.shard().read_inbox(client_id, incarnation, after, limit);
             let count = waiting.len();
             let mut bytes = 0;
             let mut read = Vec::new();
@@ -132,19 +132,19 @@ impl ShardReplica {
                 let message = self.inbox_message(waiting, clock)?;
                 bytes += message.message.as_ref().map_or(0, |message| message.weight());
                 read.push(message);
-                if bytes >= PART {
+                if bytes >= MAX_BATCH_BYTES {
                     break;
                 }
             }
-            let is_cut = read.len() < count;
-            Ok((read, is_cut))
+            let is_truncated = read.len() < count;
+            Ok((read, is_truncated))
         })
     }
 
-    fn inbox_message(&self, waiting: Waiting, clock: &Now) -> io::Result<InboxMessage> {
-        let read = waiting.body.map(|body| self.message(body, clock.local(waiting.expires_at)));
+    fn inbox_message(&self, waiting: QueuedMessage, clock: &ClockReading) -> io::Result<InboxMessage> {
+        let read = waiting.body.map(|body| self.load_message(body, clock.to_boot_time(waiting.expires_at)));
         let (message, stamp) = read.transpose()?.unzip();
-        let queued = waiting.queued;
+        let queued = waiting.entry;
         Ok(InboxMessage {
             position: waiting.position,
             qos: queued.qos,
@@ -164,56 +164,56 @@ impl ShardReplica {
         &self,
         filter: &str,
         after: Option<&str>,
-        most: Most,
+        limit: ReadLimit,
         before: Option<u64>,
-    ) -> io::Result<RetainedMessages> {
-        self.while_bodies_go(|clock| {
-            let page = self.shard().retained(filter, after, most.messages, before, clock.log);
+    ) -> io::Result<RetainedMessagePage> {
+        self.retry_if_body_removed(|clock| {
+            let page = self.shard().find_retained(filter, after, limit.messages, before, clock.log);
             let mut messages = Vec::new();
             let mut bytes = 0;
             for RetainedItem { topic, body, expires_at } in page.items {
-                let (message, _) = self.message(body, clock.local(expires_at))?;
+                let (message, _) = self.load_message(body, clock.to_boot_time(expires_at))?;
                 bytes += message.weight();
                 messages.push(message);
-                if bytes >= most.bytes.min(PART) {
-                    return Ok(RetainedMessages { messages, next: Some(topic.to_string()) });
+                if bytes >= limit.bytes.min(MAX_BATCH_BYTES) {
+                    return Ok(RetainedMessagePage { messages, next: Some(topic.to_string()) });
                 }
             }
-            Ok(RetainedMessages { messages, next: page.next.map(|topic| topic.to_string()) })
+            Ok(RetainedMessagePage { messages, next: page.next_cursor.map(|topic| topic.to_string()) })
         })
     }
 
     /// A body that is spilled may go between looking it up and reading it: then there is another answer.
-    fn while_bodies_go<T>(&self, read: impl Fn(&Now) -> io::Result<T>) -> io::Result<T> {
-        let mut last = read(&Now::of(self));
-        for _ in 0..READ_AGAIN {
+    fn retry_if_body_removed<T>(&self, read: impl Fn(&ClockReading) -> io::Result<T>) -> io::Result<T> {
+        let mut last = read(&ClockReading::take(self));
+        for _ in 0..MAX_READ_RETRIES {
             match &last {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => last = read(&Now::of(self)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => last = read(&ClockReading::take(self)),
                 Ok(_) | Err(_) => break,
             }
         }
         last
     }
 
-    fn message(&self, body: BodyRef, expires_at: Option<BootTime>) -> io::Result<(Arc<Message>, QueueStamp)> {
-        let bytes = self.body(body)?;
+    fn load_message(&self, body: BodyRef, expires_at: Option<BootTime>) -> io::Result<(Arc<Message>, QueueStamp)> {
+        let bytes = self.load_body(body)?;
         let message = message::from_stamped_body(bytes, expires_at).map(|(message, stamp)| (Arc::new(message), stamp));
         message.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a message does not decode"))
     }
 }
 
 /// Log time as this node may reckon it between entries, and what it is on the node's own clock.
-struct Now {
+struct ClockReading {
     log: LogTime,
     boot: BootTime,
 }
 
-impl Now {
-    fn of(replica: &ShardReplica) -> Self {
-        Now { log: replica.log_now(), boot: boottime() }
+impl ClockReading {
+    fn take(replica: &ShardReplica) -> Self {
+        ClockReading { log: replica.log_now(), boot: boottime() }
     }
 
-    fn local(&self, expires_at: LogTime) -> Option<BootTime> {
+    fn to_boot_time(&self, expires_at: LogTime) -> Option<BootTime> {
         (expires_at != LogTime::NEVER).then(|| self.boot + Duration::from_millis(expires_at.since(self.log)))
     }
 }

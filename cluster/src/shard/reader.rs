@@ -19,20 +19,20 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::Shards;
+use super::ShardRouter;
 use super::read::{InboxMessage, InboxState};
 use crate::node::clock::boottime;
-use crate::replica::shard::{ShardReplica, Watch};
-use crate::transport::peers::Peers;
+use crate::replica::shard::{ShardReplica, InboxWatch};
+use crate::transport::peers::PeerConnections;
 
 /// Messages that a stream may be ahead of its reader.
-const AHEAD: u32 = 256;
+const STREAM_WINDOW_MESSAGES: u32 = 256;
 /// Before another replica is tried.
-const RETRY: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// Which inbox, and from when on.
 #[derive(Debug, Clone)]
-pub(crate) struct Address {
+pub(crate) struct InboxLocator {
     pub shard: GroupId,
     pub client_id: Arc<str>,
     pub incarnation: Epoch,
@@ -42,34 +42,34 @@ pub(crate) struct Address {
 
 /// One connection's way into its session's inbox. Messages come in the order of their positions, each once.
 pub struct InboxReader {
-    address: Address,
+    address: InboxLocator,
     state: InboxState,
-    source: Source,
+    source: InboxSource,
     /// Knows where to go on when the shard moves off this node.
-    elsewhere: Option<Arc<Shards>>,
+    failover: Option<Arc<ShardRouter>>,
     /// Position of the last message that was read.
     position: u64,
     /// There is more than the last read could take.
-    is_cut: bool,
+    is_truncated: bool,
 }
 
-enum Source {
-    Local { replica: Arc<ShardReplica>, filled: Watch },
-    Remote { stream: Arc<Incoming>, _task: AbortOnDrop },
+enum InboxSource {
+    Local { replica: Arc<ShardReplica>, filled: InboxWatch },
+    Remote { stream: Arc<ReceiveBuffer>, _task: AbortOnDrop },
 }
 
-impl Source {
+impl InboxSource {
     /// From other nodes, after that position.
-    fn follow(shards: Arc<Shards>, address: Address, after: u64, opened: oneshot::Sender<InboxState>) -> Source {
-        let stream = Arc::new(Incoming::default());
-        let task = tokio::spawn(Following { shards, address, incoming: stream.clone(), after }.run(opened));
-        Source::Remote { stream, _task: AbortOnDrop(task.abort_handle()) }
+    fn spawn_remote(shards: Arc<ShardRouter>, address: InboxLocator, after: u64, opened: oneshot::Sender<InboxState>) -> InboxSource {
+        let stream = Arc::new(ReceiveBuffer::default());
+        let task = tokio::spawn(RemoteInboxTask { shards, address, buffer: stream.clone(), after }.run(opened));
+        InboxSource::Remote { stream, _task: AbortOnDrop(task.abort_handle()) }
     }
 }
 
 /// What a stream has brought and nobody has read.
 #[derive(Default)]
-struct Incoming {
+struct ReceiveBuffer {
     messages: Mutex<VecDeque<InboxMessage>>,
     filled: Notify,
     read: Notify,
@@ -85,26 +85,26 @@ impl Drop for AbortOnDrop {
 
 impl InboxReader {
     /// The replica has applied the opening. `None` if the inbox has gone since. Without `elsewhere` it ends with the replica.
-    pub(crate) fn local(replica: Arc<ShardReplica>, address: Address, elsewhere: Option<Arc<Shards>>) -> Option<Self> {
+    pub(crate) fn local(replica: Arc<ShardReplica>, address: InboxLocator, failover: Option<Arc<ShardRouter>>) -> Option<Self> {
         // First: what comes from now on is noticed.
-        let filled = replica.watch(&address.client_id);
+        let filled = replica.watch_inbox(&address.client_id);
         let state = replica.inbox_state(&address.client_id, address.incarnation)?;
         Some(InboxReader {
             address,
             state,
-            source: Source::Local { replica, filled },
-            elsewhere,
+            source: InboxSource::Local { replica, filled },
+            failover,
             position: 0,
-            is_cut: false,
+            is_truncated: false,
         })
     }
 
     /// From one of the nodes that have a replica; waits for the first answer of any.
-    pub(crate) async fn remote(shards: Arc<Shards>, address: Address) -> Option<Self> {
+    pub(crate) async fn remote(shards: Arc<ShardRouter>, address: InboxLocator) -> Option<Self> {
         let (opened, state) = oneshot::channel();
-        let source = Source::follow(shards, address.clone(), 0, opened);
+        let source = InboxSource::spawn_remote(shards, address.clone(), 0, opened);
         let state = state.await.ok()?;
-        Some(InboxReader { address, state, source, elsewhere: None, position: 0, is_cut: false })
+        Some(InboxReader { address, state, source, failover: None, position: 0, is_truncated: false })
     }
 
     /// As it was when the inbox was opened.
@@ -125,24 +125,24 @@ impl InboxReader {
     /// # Errors
     /// When the disk cannot give back a message.
     pub fn read(&mut self, limit: usize) -> io::Result<Vec<InboxMessage>> {
-        if let Source::Local { replica, .. } = &self.source
-            && replica.has_ended()
+        if let InboxSource::Local { replica, .. } = &self.source
+            && replica.is_closed()
         {
-            let Some(shards) = self.elsewhere.take() else {
+            let Some(shards) = self.failover.take() else {
                 return Err(io::Error::other("the shard has moved off this node"));
             };
             // What it was when the inbox was opened is known.
             let (opened, _) = oneshot::channel();
-            self.source = Source::follow(shards, self.address.clone(), self.position, opened);
+            self.source = InboxSource::spawn_remote(shards, self.address.clone(), self.position, opened);
         }
         let messages = match &self.source {
-            Source::Local { replica, .. } => {
-                let Address { client_id, incarnation, .. } = &self.address;
-                let (messages, is_cut) = replica.read_inbox(client_id, *incarnation, self.position, limit)?;
-                self.is_cut = is_cut;
+            InboxSource::Local { replica, .. } => {
+                let InboxLocator { client_id, incarnation, .. } = &self.address;
+                let (messages, is_truncated) = replica.read_inbox(client_id, *incarnation, self.position, limit)?;
+                self.is_truncated = is_truncated;
                 messages
             }
-            Source::Remote { stream, .. } => {
+            InboxSource::Remote { stream, .. } => {
                 let mut waiting = stream.messages.lock();
                 let count = waiting.len().min(limit);
                 let taken = waiting.drain(..count).collect();
@@ -164,60 +164,60 @@ impl InboxReader {
 
     /// Waits until there may be more.
     pub async fn changed(&self) {
-        if self.is_cut {
+        if self.is_truncated {
             return;
         }
         match &self.source {
-            Source::Local { filled, .. } => filled.changed().await,
-            Source::Remote { stream, .. } => stream.filled.notified().await,
+            InboxSource::Local { filled, .. } => filled.changed().await,
+            InboxSource::Remote { stream, .. } => stream.filled.notified().await,
         }
     }
 }
 
 /// The task that reads for a remote reader.
-struct Following {
-    shards: Arc<Shards>,
-    address: Address,
-    incoming: Arc<Incoming>,
+struct RemoteInboxTask {
+    shards: Arc<ShardRouter>,
+    address: InboxLocator,
+    buffer: Arc<ReceiveBuffer>,
     /// Position of the last message that came.
     after: u64,
 }
 
-impl Following {
+impl RemoteInboxTask {
     async fn run(mut self, opened: oneshot::Sender<InboxState>) {
         let mut opened = Some(opened);
-        for turn in 0.. {
+        for attempt in 0.. {
             // Looked up each time: the shard may move on.
-            let (peers, replicas) = self.shards.ways_to(self.address.shard);
-            if let Some(replica) = replicas.get(turn % replicas.len().max(1))
-                && let Err(error) = self.follow(&peers, replica, &mut opened).await
+            let (peers, replicas) = self.shards.replica_addresses(self.address.shard);
+            if let Some(replica) = replicas.get(attempt % replicas.len().max(1))
+                && let Err(error) = self.stream_from(&peers, replica, &mut opened).await
             {
                 tracing::debug!(%error, %replica, client_id = %self.address.client_id, "an inbox cannot be followed there");
             }
-            sleep(RETRY).await;
+            sleep(RECONNECT_DELAY).await;
         }
     }
 
     /// Until the stream breaks.
-    async fn follow(
+    async fn stream_from(
         &mut self,
-        peers: &Peers,
+        peers: &PeerConnections,
         replica: &str,
         opened: &mut Option<oneshot::Sender<InboxState>>,
     ) -> Result<(), tonic::Status> {
         let mut client = peers.client(replica).map_err(|error| tonic::Status::unavailable(error.to_string()))?;
-        let (asks, asked) = mpsc::channel(4);
-        let mut credit = AHEAD.saturating_sub(self.incoming.messages.lock().len() as u32);
-        let open = wire::InboxOpen {
+        let (sender, requests) = mpsc::channel(4);
+        let mut credit = STREAM_WINDOW_MESSAGES.saturating_sub(self.buffer.messages.lock().len() as u32);
+        let open = wire::InboxStreamOpen {
             shard: self.address.shard.0,
             client_id: self.address.client_id.to_string(),
             incarnation: self.address.incarnation.0,
             index: self.address.index.0,
-            after: self.after,
+            after_position: self.after,
         };
-        let first = wire::ReadInbox { open: Some(open), credit };
-        asks.send(first).await.map_err(|_| tonic::Status::unavailable("closed"))?;
-        let chunks = timeout(self.shards.rpc_timeout(), client.inbox(ReceiverStream::new(asked))).await;
+        let first = wire::ReadInboxRequest { open: Some(open), credit };
+        sender.send(first).await.map_err(|_| tonic::Status::unavailable("closed"))?;
+        let chunks = timeout(self.shards.rpc_timeout(), client.inbox(ReceiverStream::new(requests))).await;
         let mut chunks: Streaming<wire::InboxChunk> =
             chunks.map_err(|_| tonic::Status::deadline_exceeded("no answer"))??.into_inner();
         loop {
@@ -225,60 +225,60 @@ impl Following {
                 chunk = chunks.next() => {
                     let chunk = chunk.ok_or_else(|| tonic::Status::unavailable("the stream has ended"))??;
                     credit -= (chunk.messages.len() as u32).min(credit);
-                    self.take(chunk, opened);
+                    self.handle_chunk(chunk, opened);
                     continue;
                 }
-                () = self.incoming.read.notified() => {
-                    AHEAD.saturating_sub(self.incoming.messages.lock().len() as u32).saturating_sub(credit)
+                () = self.buffer.read.notified() => {
+                    STREAM_WINDOW_MESSAGES.saturating_sub(self.buffer.messages.lock().len() as u32).saturating_sub(credit)
                 }
             };
-            if more >= AHEAD / 2 || (more > 0 && credit == 0) {
+            if more >= STREAM_WINDOW_MESSAGES / 2 || (more > 0 && credit == 0) {
                 credit += more;
-                let ask = wire::ReadInbox { open: None, credit: more };
-                asks.send(ask).await.map_err(|_| tonic::Status::unavailable("closed"))?;
+                let request = wire::ReadInboxRequest { open: None, credit: more };
+                sender.send(request).await.map_err(|_| tonic::Status::unavailable("closed"))?;
             }
         }
     }
 
-    fn take(&mut self, chunk: wire::InboxChunk, opened: &mut Option<oneshot::Sender<InboxState>>) {
+    fn handle_chunk(&mut self, chunk: wire::InboxChunk, opened: &mut Option<oneshot::Sender<InboxState>>) {
         if let (Some(state), Some(opened)) = (chunk.state, opened.take()) {
-            let held = state.held.iter().filter_map(|id| u16::try_from(*id).ok()).collect();
+            let inbound_qos2_ids = state.inbound_qos2_ids.iter().filter_map(|id| u16::try_from(*id).ok()).collect();
             // The reader may have gone already; then this task is about to be ended.
             let _ = opened.send(InboxState {
-                sent: state.sent,
-                held,
-                events: state.events,
-                events_sent: state.events_sent,
+                sent_up_to: state.sent_up_to,
+                inbound_qos2_ids,
+                events_acked_up_to: state.events_acked_up_to,
+                events_sent_up_to: state.events_sent_up_to,
                 unclean: state.unclean,
             });
         }
         let now = boottime();
         let fresh = chunk.messages.into_iter().filter(|message| message.position > self.after);
-        let fresh: Vec<InboxMessage> = fresh.filter_map(|message| from_wire(message, now)).collect();
+        let fresh: Vec<InboxMessage> = fresh.filter_map(|message| decode_inbox_message(message, now)).collect();
         if let Some(last) = fresh.last() {
             self.after = last.position;
-            self.incoming.messages.lock().extend(fresh);
-            self.incoming.filled.notify_one();
+            self.buffer.messages.lock().extend(fresh);
+            self.buffer.filled.notify_one();
         }
     }
 }
 
-pub(super) fn to_wire(message: InboxMessage, now: BootTime) -> wire::InboxMessage {
-    wire::InboxMessage {
+pub(super) fn encode_inbox_message(message: InboxMessage, now: BootTime) -> wire::WireInboxMessage {
+    wire::WireInboxMessage {
         position: message.position,
         qos: message.qos as u32,
         retain: message.retain,
-        received: message.message.is_none(),
+        pubrec_received: message.message.is_none(),
         subscription_ids: message.subscription_ids.as_slice().to_vec(),
-        expires_in: message.message.as_ref().and_then(|message| message::expires_in(message, now)),
+        expires_in_ms: message.message.as_ref().and_then(|message| message::expires_in_ms(message, now)),
         message: message.message.as_deref().map(|body| message.stamp.add_to(message::to_wire(body))),
     }
 }
 
-fn from_wire(message: wire::InboxMessage, now: BootTime) -> Option<InboxMessage> {
-    let stamp = message.message.as_ref().map(QueueStamp::of).unwrap_or_default();
+fn decode_inbox_message(message: wire::WireInboxMessage, now: BootTime) -> Option<InboxMessage> {
+    let stamp = message.message.as_ref().map(QueueStamp::from_wire).unwrap_or_default();
     let body = match message.message {
-        Some(body) => Some(Arc::new(message::from_wire(body, message::expires_at(message.expires_in, now))?)),
+        Some(body) => Some(Arc::new(message::from_wire(body, message::expires_at(message.expires_in_ms, now))?)),
         None => None,
     };
     Some(InboxMessage {

@@ -8,27 +8,27 @@ use rollcall_state::message;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-use super::read::Most;
-use super::reader::{Address, InboxReader, to_wire};
+use super::read::ReadLimit;
+use super::reader::{InboxLocator, InboxReader, encode_inbox_message};
 use crate::node::clock::boottime;
 use crate::replica::shard::ShardReplica;
 
 /// Messages in one chunk.
-const CHUNK: usize = 64;
+const MAX_MESSAGES_PER_CHUNK: usize = 64;
 
 /// Until the reader goes.
 pub(crate) async fn serve_inbox(
     replica: Arc<ShardReplica>,
-    open: wire::InboxOpen,
-    mut asks: Streaming<wire::ReadInbox>,
+    open: wire::InboxStreamOpen,
+    mut requests: Streaming<wire::ReadInboxRequest>,
     mut credit: u32,
     chunks: mpsc::Sender<Result<wire::InboxChunk, Status>>,
 ) {
     if !replica.wait_applied(open.index()).await {
-        let _ = chunks.send(Err(gone())).await;
+        let _ = chunks.send(Err(shard_moved())).await;
         return;
     }
-    let address = Address {
+    let address = InboxLocator {
         shard: open.shard(),
         client_id: open.client_id.as_str().into(),
         incarnation: open.incarnation(),
@@ -39,30 +39,30 @@ pub(crate) async fn serve_inbox(
         let _ = chunks.send(Err(Status::not_found("there is no such inbox (any more)"))).await;
         return;
     };
-    reader.skip_to(open.after);
+    reader.skip_to(open.after_position);
     let state = reader.state();
-    let state = wire::InboxState {
-        sent: state.sent,
-        held: state.held.iter().map(|id| u32::from(*id)).collect(),
-        events: state.events,
-        events_sent: state.events_sent,
+    let state = wire::WireInboxState {
+        sent_up_to: state.sent_up_to,
+        inbound_qos2_ids: state.inbound_qos2_ids.iter().map(|id| u32::from(*id)).collect(),
+        events_acked_up_to: state.events_acked_up_to,
+        events_sent_up_to: state.events_sent_up_to,
         unclean: state.unclean,
     };
     if chunks.send(Ok(wire::InboxChunk { state: Some(state), messages: Vec::new() })).await.is_err() {
         return;
     }
     loop {
-        let read = match reader.read(CHUNK.min(credit as usize)) {
+        let read = match reader.read(MAX_MESSAGES_PER_CHUNK.min(credit as usize)) {
             Ok(read) => read,
             Err(error) => {
-                let _ = chunks.send(Err(unreadable(&error))).await;
+                let _ = chunks.send(Err(data_loss(&error))).await;
                 return;
             }
         };
         if !read.is_empty() {
             credit -= read.len() as u32;
             let now = boottime();
-            let messages = read.into_iter().map(|message| to_wire(message, now)).collect();
+            let messages = read.into_iter().map(|message| encode_inbox_message(message, now)).collect();
             if chunks.send(Ok(wire::InboxChunk { state: None, messages })).await.is_err() {
                 return;
             }
@@ -70,8 +70,8 @@ pub(crate) async fn serve_inbox(
         }
         tokio::select! {
             () = reader.changed(), if credit > 0 => {}
-            ask = asks.message() => match ask {
-                Ok(Some(ask)) => credit += ask.credit,
+            request = requests.message() => match request {
+                Ok(Some(request)) => credit += request.credit,
                 Ok(None) | Err(_) => return,
             },
         }
@@ -79,11 +79,11 @@ pub(crate) async fn serve_inbox(
 }
 
 /// The reader asks another replica.
-fn gone() -> Status {
+fn shard_moved() -> Status {
     Status::unavailable("the shard has moved off this node")
 }
 
-fn unreadable(error: &io::Error) -> Status {
+fn data_loss(error: &io::Error) -> Status {
     Status::data_loss(error.to_string())
 }
 
@@ -91,22 +91,22 @@ fn unreadable(error: &io::Error) -> Status {
 /// When a spilled message cannot be read back.
 pub(crate) async fn serve_retained(
     replica: Arc<ShardReplica>,
-    asked: wire::ReadRetained,
+    request: wire::ReadRetainedRequest,
 ) -> Result<wire::RetainedChunk, Status> {
-    if !replica.wait_applied(asked.index()).await {
-        return Err(gone());
+    if !replica.wait_applied(request.index()).await {
+        return Err(shard_moved());
     }
-    let after = (!asked.after.is_empty()).then_some(asked.after.as_str());
-    let before = (asked.before != 0).then_some(asked.before);
+    let after = (!request.after_topic.is_empty()).then_some(request.after_topic.as_str());
+    let before = (request.before_mark != 0).then_some(request.before_mark);
     let mark = replica.shard().retained_mark();
-    let bytes = if asked.bytes == 0 { usize::MAX } else { asked.bytes as usize };
-    let most = Most { messages: asked.limit as usize, bytes };
-    let page = replica.read_retained(&asked.filter, after, most, before);
-    let page = page.map_err(|error| unreadable(&error))?;
+    let bytes = if request.max_bytes == 0 { usize::MAX } else { request.max_bytes as usize };
+    let limit = ReadLimit { messages: request.limit as usize, bytes };
+    let page = replica.read_retained(&request.filter, after, limit, before);
+    let page = page.map_err(|error| data_loss(&error))?;
     let now = boottime();
-    let messages = page.messages.iter().map(|message| wire::RetainedMessage {
+    let messages = page.messages.iter().map(|message| wire::WireRetainedMessage {
         message: Some(message::to_wire(message)),
-        expires_in: message::expires_in(message, now),
+        expires_in_ms: message::expires_in_ms(message, now),
     });
-    Ok(wire::RetainedChunk { messages: messages.collect(), next: page.next, mark })
+    Ok(wire::RetainedChunk { messages: messages.collect(), next_cursor: page.next, mark })
 }

@@ -10,174 +10,174 @@ use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use tokio::time::timeout;
 
-use super::broker::Says;
-use super::record::Phase;
-use super::visit::{Gone, Scene, Visit, Wish};
+use super::broker::ClientPacket;
+use super::recorder::SimPhase;
+use super::sim_client::{ConnectionLost, ClientContext, SimClient, ConnectOptions};
 
-const TOPIC: &str = "appliance";
+const STATUS_TOPIC: &str = "appliance";
 /// Seconds for which its session outlives a connection.
-const EXPIRY: u32 = 3;
+const SESSION_EXPIRY_SECS: u32 = 3;
 /// Away for no longer than this, it finds its session.
-const SOON: Duration = Duration::from_millis(2_000);
+const MAX_ABSENCE_FOR_RESUME: Duration = Duration::from_millis(2_000);
 /// How long what it has said last may take to its follower.
-const HEARD: Duration = Duration::from_secs(20);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Between two looks at that.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long nothing else may come after it.
-const QUIET: Duration = Duration::from_millis(500);
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
-fn wish(number: u64) -> Wish {
+fn connect_options(number: u64) -> ConnectOptions {
     let will = Message {
-        topic: TOPIC.into(),
+        topic: STATUS_TOPIC.into(),
         payload: format!("offline {number}").into(),
         qos: QoS::AtLeastOnce,
         retain: true,
         properties: None,
-        publisher: TOPIC.into(),
+        publisher: STATUS_TOPIC.into(),
         expires_at: None,
-        retained_at: 0,
+        retained_index: 0,
         recipient: None,
     };
-    Wish { expiry: EXPIRY, will: Some(will), ..Wish::persistent(TOPIC.into()) }
+    ConnectOptions { session_expiry_secs: SESSION_EXPIRY_SECS, will: Some(will), ..ConnectOptions::persistent(STATUS_TOPIC.into()) }
 }
 
-pub(super) async fn works(scene: Scene, seed: u64, followed: tokio::sync::oneshot::Receiver<()>) {
+pub(super) async fn run_device(context: ClientContext, seed: u64, follower_ready: tokio::sync::oneshot::Receiver<()>) {
     let mut rng = SmallRng::seed_from_u64(seed);
-    if followed.await.is_err() {
+    if follower_ready.await.is_err() {
         return;
     }
     let mut number = 0;
-    let mut left = None;
-    let mut current = None::<Visit>;
+    let mut disconnected_at = None;
+    let mut current = None::<SimClient>;
     let mut older = tokio::task::JoinSet::new();
     loop {
         number += 1;
-        let is_last = !scene.record.is_working();
-        let node = scene.any_node(&mut rng);
-        let opened = scene.open(node, wish(number), &mut rng).await;
+        let is_last = !context.recorder.is_working();
+        let node = context.any_node(&mut rng);
+        let opened = context.connect(node, connect_options(number), &mut rng).await;
         // Whoever is refused may have had a session for a moment, and left it.
-        let Ok(mut visit) = opened else {
-            left = None;
+        let Ok(mut client) = opened else {
+            disconnected_at = None;
             current = None;
-            scene.pause(&mut rng, 20..120).await;
+            context.pause(&mut rng, 20..120).await;
             continue;
         };
-        let away = left.take().map(|left| scene.record.now() - left);
-        if away.is_some_and(|away| away < SOON) && !visit.present {
-            finding(&scene, format!("P12: a session of {EXPIRY} s was gone after {:?}", away.unwrap_or_default()));
+        let absence = disconnected_at.take().map(|disconnected_at| context.recorder.now() - disconnected_at);
+        if absence.is_some_and(|absence| absence < MAX_ABSENCE_FOR_RESUME) && !client.session_present {
+            report_violation(&context, format!("P12: a session of {SESSION_EXPIRY_SECS} s was gone after {:?}", absence.unwrap_or_default()));
         }
-        if let (Some(old), Some(granted)) = (current.take(), visit.log.granted) {
-            older.spawn_local(old.superseded(granted));
+        if let (Some(old), Some(granted)) = (current.take(), client.log.granted_at) {
+            older.spawn_local(old.observe_takeover(granted));
         }
         let online = Bytes::from(format!("online {number}"));
-        let said = visit.publish(TOPIC, online.clone(), true).await;
-        if is_last && said.is_ok() {
-            stands(&scene, &online, &mut rng).await;
-            visit.leave().await;
+        let published = client.publish(STATUS_TOPIC, online.clone(), true).await;
+        if is_last && published.is_ok() {
+            check_final_status(&context, &online, &mut rng).await;
+            client.disconnect().await;
             older.join_all().await;
             return;
         }
-        scene.pause(&mut rng, 0..120).await;
-        let now = scene.record.now();
+        context.pause(&mut rng, 0..120).await;
+        let now = context.recorder.now();
         match rng.random_range(0..3) {
-            _ if said.is_err() => drop(visit),
+            _ if published.is_err() => drop(client),
             0 => {
-                visit.leave_at_once();
-                left = Some(now);
+                client.disconnect_without_waiting();
+                disconnected_at = Some(now);
             }
             1 => {
-                drop(visit);
-                left = Some(now);
+                drop(client);
+                disconnected_at = Some(now);
             }
             // It connects again while this connection is still open.
-            _ => current = Some(visit),
+            _ => current = Some(client),
         }
     }
 }
 
 /// What was acknowledged last is what the follower has heard last, and what every node tells who asks.
-async fn stands(scene: &Scene, online: &Bytes, rng: &mut SmallRng) {
-    let heard = async {
-        while *scene.shown.lock() != *online {
-            tokio::time::sleep(LOOK).await;
+async fn check_final_status(context: &ClientContext, online: &Bytes, rng: &mut SmallRng) {
+    let received = async {
+        while *context.last_device_status.lock() != *online {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    if timeout(HEARD, heard).await.is_err() {
-        let last = scene.shown.lock().clone();
-        return finding(scene, format!("P11: {online:?} was acknowledged, {last:?} is what was heard last"));
+    if timeout(DELIVERY_TIMEOUT, received).await.is_err() {
+        let last = context.last_device_status.lock().clone();
+        return report_violation(context, format!("P11: {online:?} was acknowledged, {last:?} is what was heard last"));
     }
-    tokio::time::sleep(QUIET).await;
-    let last = scene.shown.lock().clone();
+    tokio::time::sleep(QUIET_PERIOD).await;
+    let last = context.last_device_status.lock().clone();
     if last != *online {
-        finding(scene, format!("P11: {last:?} came behind {online:?}"));
+        report_violation(context, format!("P11: {last:?} came behind {online:?}"));
     }
-    for node in 0..scene.nodes {
-        let asked = async {
-            let mut reader = scene.open(node, Wish::clean(format!("asker-{node}")), rng).await?;
-            reader.subscribe(TOPIC, QoS::AtLeastOnce).await?;
-            let (_, kept, _) = reader.message().await?;
-            reader.leave().await;
-            Ok::<_, Gone>(kept)
+    for node in 0..context.node_count {
+        let read_retained = async {
+            let mut reader = context.connect(node, ConnectOptions::clean(format!("asker-{node}")), rng).await?;
+            reader.subscribe(STATUS_TOPIC, QoS::AtLeastOnce).await?;
+            let (_, retained, _) = reader.next_message().await?;
+            reader.disconnect().await;
+            Ok::<_, ConnectionLost>(retained)
         };
-        match timeout(HEARD, asked).await {
-            Ok(Ok(kept)) if kept != *online => {
-                finding(scene, format!("P11: {online:?} was acknowledged, node {node} has kept {kept:?}"));
+        match timeout(DELIVERY_TIMEOUT, read_retained).await {
+            Ok(Ok(retained)) if retained != *online => {
+                report_violation(context, format!("P11: {online:?} was acknowledged, node {node} has kept {retained:?}"));
             }
             Ok(_) => {}
-            Err(_) => finding(scene, format!("P11: {online:?} was acknowledged, node {node} has kept nothing")),
+            Err(_) => report_violation(context, format!("P11: {online:?} was acknowledged, node {node} has kept nothing")),
         }
     }
 }
 
-fn finding(scene: &Scene, what: String) {
-    scene.record.add(|history| history.findings.push(what));
+fn report_violation(context: &ClientContext, description: String) {
+    context.recorder.update(|history| history.findings.push(description));
 }
 
 /// A persistent session that hears all of it, in order.
-pub(super) async fn follows(scene: Scene, seed: u64, following: tokio::sync::oneshot::Sender<()>) {
+pub(super) async fn run_follower(context: ClientContext, seed: u64, ready: tokio::sync::oneshot::Sender<()>) {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let mut following = Some(following);
-    let mut asked = false;
-    let mut done = 0;
-    let mut phase = scene.record.phase.subscribe();
+    let mut ready = Some(ready);
+    let mut subscribe_sent = false;
+    let mut last_position = 0;
+    let mut phase = context.recorder.phase.subscribe();
     loop {
-        let node = scene.any_node(&mut rng);
-        let Ok(mut visit) = scene.open(node, Wish::persistent("follower".into()), &mut rng).await else {
-            scene.pause(&mut rng, 20..120).await;
+        let node = context.any_node(&mut rng);
+        let Ok(mut client) = context.connect(node, ConnectOptions::persistent("follower".into()), &mut rng).await else {
+            context.pause(&mut rng, 20..120).await;
             continue;
         };
-        if following.is_some() {
-            let heard = visit.subscribe(TOPIC, QoS::AtLeastOnce).await;
-            if std::mem::replace(&mut asked, true) {
+        if ready.is_some() {
+            let received = client.subscribe(STATUS_TOPIC, QoS::AtLeastOnce).await;
+            if std::mem::replace(&mut subscribe_sent, true) {
                 // The session may have had it already: then it makes no event.
-                visit.log.subscribed.pop();
+                client.log.subscribed.pop();
             }
-            if heard.is_err() {
+            if received.is_err() {
                 continue;
             }
-            following.take().map(|told| told.send(()));
+            ready.take().map(|sender| sender.send(()));
         }
         tokio::select! {
-            _ = listen(&scene, &mut visit, &mut done) => {}
-            _ = phase.wait_for(|phase| *phase == Phase::Closing) => return visit.leave().await,
+            _ = listen(&context, &mut client, &mut last_position) => {}
+            _ = phase.wait_for(|phase| *phase == SimPhase::Closing) => return client.disconnect().await,
         }
     }
 }
 
 /// `done` is the position of the last message that was heard: what is sent again is no news.
-async fn listen(scene: &Scene, visit: &mut Visit, done: &mut u64) -> Gone {
+async fn listen(context: &ClientContext, client: &mut SimClient, last_position: &mut u64) -> ConnectionLost {
     loop {
-        let (payload, position) = match visit.message().await {
+        let (payload, position) = match client.next_message().await {
             Ok((_, payload, Some(position))) => (payload, position),
             Ok(_) => continue,
-            Err(gone) => return gone,
+            Err(error) => return error,
         };
-        if position > *done {
-            *done = position;
-            *scene.shown.lock() = payload;
+        if position > *last_position {
+            *last_position = position;
+            *context.last_device_status.lock() = payload;
         }
-        if let Err(gone) = visit.say(Says::Acknowledge(position)) {
-            return gone;
+        if let Err(error) = client.send(ClientPacket::Acknowledge(position)) {
+            return error;
         }
     }
 }

@@ -13,33 +13,33 @@ use parking_lot::Mutex;
 use rollcall_proto::ids::GroupId;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::roster::{Claim, Release, Will};
+use rollcall_proto::schema::roster::{Claim, Release, SessionWill};
 use rollcall_state::message::to_body;
-use rollcall_state::roster::{Lost, Roster};
-use rollcall_state::targets::Gathering;
+use rollcall_state::roster::{LostConnection, Roster};
+use rollcall_state::targets::TargetCollector;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
-use super::chance;
-use crate::cluster::{Claimed, Cluster};
-use crate::replica::Observer;
-use crate::transport::forward::Parcel;
-use crate::{Answer, Unavailable};
-use session::Session;
+use super::seeded_rng;
+use crate::cluster::{ClaimOutcome, Cluster};
+use crate::replica::ClusterObserver;
+use crate::transport::forward::LinkMessage;
+use crate::{ShardResponseFuture, ClusterError};
+use session::SimSession;
 
 /// What a client says.
-pub(super) enum Says {
+pub(super) enum ClientPacket {
     Subscribe { filter: String, qos: QoS },
     Unsubscribe(String),
     Publish { topic: String, payload: Bytes, qos: QoS, retain: bool },
     Acknowledge(u64),
     Ping,
-    Leave,
+    Disconnect,
 }
 
 /// What it is told.
 #[derive(Debug)]
-pub(super) enum Reply {
+pub(super) enum BrokerPacket {
     Granted {
         present: bool,
     },
@@ -62,20 +62,20 @@ pub(super) enum Reply {
 }
 
 /// A connection that a client begins.
-pub(super) struct Hello {
+pub(super) struct SimConnect {
     pub client_id: String,
     pub peer: String,
     /// Seconds.
-    pub expiry: u32,
+    pub session_expiry_secs: u32,
     pub clean_start: bool,
     pub will: Option<Arc<Message>>,
-    pub says: UnboundedReceiver<Says>,
-    pub told: UnboundedSender<Reply>,
+    pub from_client: UnboundedReceiver<ClientPacket>,
+    pub to_client: UnboundedSender<BrokerPacket>,
 }
 
 /// Why a connection ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
+enum CloseReason {
     /// The session has another owner already.
     Lost,
     /// It is to have one, who waits to hear how this connection ends.
@@ -86,43 +86,43 @@ enum End {
     Vanished,
 }
 
-struct Connection {
+struct ConnectionHandle {
     mailbox: UnboundedSender<(String, Bytes)>,
-    end: UnboundedSender<End>,
+    end: UnboundedSender<CloseReason>,
     successors: Vec<oneshot::Sender<Release>>,
 }
 
-pub(super) struct Broker {
+pub(super) struct SimBroker {
     cluster: Cluster,
-    connections: Arc<Connections>,
+    connections: Arc<ConnectionTable>,
 }
 
 /// Known before the cluster is.
 #[derive(Default)]
-pub(super) struct Connections {
-    by_number: Mutex<BTreeMap<u64, Connection>>,
-    last: AtomicU64,
+pub(super) struct ConnectionTable {
+    by_number: Mutex<BTreeMap<u64, ConnectionHandle>>,
+    last_number: AtomicU64,
     cluster: Mutex<Option<Cluster>>,
 }
 
-impl Connections {
+impl ConnectionTable {
     /// Numbers never return in a later run of the node.
     pub(super) fn new() -> Arc<Self> {
-        Arc::new(Connections { last: AtomicU64::new(chance::draw() >> 1), ..Connections::default() })
+        Arc::new(ConnectionTable { last_number: AtomicU64::new(seeded_rng::next_u64() >> 1), ..ConnectionTable::default() })
     }
 
-    fn successors(&self, number: u64) -> Vec<oneshot::Sender<Release>> {
-        self.by_number.lock().get_mut(&number).map(|it| std::mem::take(&mut it.successors)).unwrap_or_default()
+    fn take_successors(&self, number: u64) -> Vec<oneshot::Sender<Release>> {
+        self.by_number.lock().get_mut(&number).map(|entry| std::mem::take(&mut entry.successors)).unwrap_or_default()
     }
 
-    fn end_all(&self, how: End) {
+    fn end_all(&self, reason: CloseReason) {
         for connection in self.by_number.lock().values() {
-            let _ = connection.end.send(how);
+            let _ = connection.end.send(reason);
         }
     }
 
     fn deliver(&self, cluster: &Cluster, message: &Message) {
-        if !cluster.newest().take(message) {
+        if !cluster.retained_watermarks().try_advance(message) {
             return;
         }
         let mut found = BTreeSet::new();
@@ -137,17 +137,17 @@ impl Connections {
         }
     }
 
-    fn deliver_here(&self, message: &Message) {
+    fn deliver_locally(&self, message: &Message) {
         if let Some(cluster) = &*self.cluster.lock() {
             self.deliver(cluster, message);
         }
     }
 }
 
-impl Observer for Connections {
-    fn lost(&self, lost: &Lost) {
+impl ClusterObserver for ConnectionTable {
+    fn on_session_lost(&self, lost: &LostConnection) {
         if let Some(connection) = self.by_number.lock().get(&lost.owner.connection) {
-            let _ = connection.end.send(End::Lost);
+            let _ = connection.end.send(CloseReason::Lost);
         }
     }
 
@@ -156,40 +156,40 @@ impl Observer for Connections {
         let mut connections = self.by_number.lock();
         let connection = connections.get_mut(&connection)?;
         connection.successors.push(successor);
-        let _ = connection.end.send(End::TakenOver);
+        let _ = connection.end.send(CloseReason::TakenOver);
         Some(ending)
     }
 
-    fn fenced(&self) {
-        self.end_all(End::Fenced);
+    fn on_fenced(&self) {
+        self.end_all(CloseReason::Fenced);
     }
 
-    fn replaced(&self, roster: &Roster) {
-        let Some(me) = self.cluster.lock().as_ref().map(Cluster::me) else { return };
-        let held: BTreeSet<u64> =
-            roster.owners().filter(|owner| owner.node == me).map(|owner| owner.connection).collect();
-        for (_, gone) in self.by_number.lock().iter().filter(|(number, _)| !held.contains(number)) {
-            let _ = gone.end.send(End::Lost);
+    fn on_roster_replaced(&self, roster: &Roster) {
+        let Some(this_node) = self.cluster.lock().as_ref().map(Cluster::node_id) else { return };
+        let owned: BTreeSet<u64> =
+            roster.owners().filter(|owner| owner.node == this_node).map(|owner| owner.connection).collect();
+        for (_, lost_connection) in self.by_number.lock().iter().filter(|(number, _)| !owned.contains(number)) {
+            let _ = lost_connection.end.send(CloseReason::Lost);
         }
     }
 
-    fn forwarded(&self, parcels: Vec<Parcel>) {
-        parcels.iter().for_each(|parcel| self.deliver_here(&parcel.message));
+    fn on_forwarded(&self, parcels: Vec<LinkMessage>) {
+        parcels.iter().for_each(|parcel| self.deliver_locally(&parcel.message));
     }
 
     fn send_away(&self, _: Vec<(String, u64)>) {}
 
-    fn registered(&self, _: &rollcall_state::roster::Entered) {}
+    fn on_registry_change(&self, _: &rollcall_state::roster::RegistryChange) {}
 
-    fn will(&self, message: Arc<Message>) {
-        self.deliver_here(&message);
+    fn on_will(&self, message: Arc<Message>) {
+        self.deliver_locally(&message);
     }
 }
 
-impl Broker {
-    pub(super) fn new(cluster: Cluster, connections: Arc<Connections>) -> Arc<Self> {
+impl SimBroker {
+    pub(super) fn new(cluster: Cluster, connections: Arc<ConnectionTable>) -> Arc<Self> {
         *connections.cluster.lock() = Some(cluster.clone());
-        Arc::new(Broker { cluster, connections })
+        Arc::new(SimBroker { cluster, connections })
     }
 
     pub(super) fn cluster(&self) -> &Cluster {
@@ -197,128 +197,128 @@ impl Broker {
     }
 
     /// The node has crashed: the two no longer hold each other.
-    pub(super) fn forget(&self) {
+    pub(super) fn detach(&self) {
         self.connections.cluster.lock().take();
     }
 
     /// As an operator's SIGTERM does; the process may then end.
-    pub(super) async fn drain(&self) -> Result<(), Unavailable> {
+    pub(super) async fn drain(&self) -> Result<(), ClusterError> {
         // Clients are told whether or not the cluster knows.
-        let begun = self.cluster.begin_drain().await;
-        self.connections.end_all(End::Drained);
+        let drain_started = self.cluster.begin_drain().await;
+        self.connections.end_all(CloseReason::Drained);
         while !self.connections.by_number.lock().is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        begun?;
+        drain_started?;
         self.cluster.finish_drain().await
     }
 
     /// One connection from its CONNECT to its end.
-    pub(super) async fn serve(self: Arc<Self>, hello: Hello) {
+    pub(super) async fn serve(self: Arc<Self>, connect: SimConnect) {
         if self.cluster.readiness().is_err() {
-            drop(hello.told.send(Reply::Refused));
+            drop(connect.to_client.send(BrokerPacket::Refused));
             return;
         }
-        let number = self.connections.last.fetch_add(1, Ordering::Relaxed) + 1;
+        let number = self.connections.last_number.fetch_add(1, Ordering::Relaxed) + 1;
         let (mailbox, incoming) = unbounded_channel();
         let (end, ended) = unbounded_channel();
-        self.connections.by_number.lock().insert(number, Connection { mailbox, end, successors: Vec::new() });
-        self.claim(number, hello, incoming, ended).await;
+        self.connections.by_number.lock().insert(number, ConnectionHandle { mailbox, end, successors: Vec::new() });
+        self.claim(number, connect, incoming, ended).await;
         self.connections.by_number.lock().remove(&number);
     }
 
     async fn claim(
         &self,
         number: u64,
-        hello: Hello,
+        connect: SimConnect,
         incoming: UnboundedReceiver<(String, Bytes)>,
-        mut ended: UnboundedReceiver<End>,
+        mut ended: UnboundedReceiver<CloseReason>,
     ) {
         let claim = Claim {
-            client_id: hello.client_id.clone(),
+            client_id: connect.client_id.clone(),
             connection: number,
             protocol_level: 5,
-            clean_start: hello.clean_start,
-            keep_alive: 60,
-            session_expiry: hello.expiry,
-            peername: hello.peer.clone(),
-            will: hello.will.as_deref().map(|will| Will {
+            clean_start: connect.clean_start,
+            keep_alive_secs: 60,
+            session_expiry_secs: connect.session_expiry_secs,
+            peername: connect.peer.clone(),
+            will: connect.will.as_deref().map(|will| SessionWill {
                 message: to_body(will),
                 retain: will.retain,
-                ..Will::default()
+                ..SessionWill::default()
             }),
             ..Claim::default()
         };
         match self.cluster.claim(claim).await {
-            Ok(Claimed::Granted { epoch, session_present, inbox }) => {
-                let session = Session { number, hello, epoch, inbox: inbox.map(|inbox| *inbox), sent: 0 };
+            Ok(ClaimOutcome::Granted { epoch, session_present, inbox }) => {
+                let session = SimSession { number, connect, epoch, inbox: inbox.map(|inbox| *inbox), sent_up_to: 0 };
                 match ended.try_recv() {
-                    Ok(how) => session.give_back(self, ended, how).await,
+                    Ok(reason) => session.release(self, ended, reason).await,
                     Err(_) => {
-                        drop(session.hello.told.send(Reply::Granted { present: session_present }));
+                        drop(session.connect.to_client.send(BrokerPacket::Granted { present: session_present }));
                         session.run(self, incoming, ended).await;
                     }
                 }
             }
-            Ok(Claimed::Refused(_)) | Err(_) => drop(hello.told.send(Reply::Refused)),
+            Ok(ClaimOutcome::Refused(_)) | Err(_) => drop(connect.to_client.send(BrokerPacket::Refused)),
         }
     }
 
     /// Until everybody has it whom it must have reached before the PUBACK.
-    async fn publish(&self, mut message: Message, connection: u64) -> Result<(), Unavailable> {
-        let mut turn = None;
+    async fn publish(&self, mut message: Message, connection: u64) -> Result<(), ClusterError> {
+        let mut permit = None;
         if message.retain {
-            self.cluster.leases().route().await;
-            let answer = self.cluster.retain(&message, connection).await?;
-            message.retained_at = answer.index.0;
-            turn = answer.turn;
+            self.cluster.leases().wait_for_route_lease().await;
+            let retained = self.cluster.retain(&message, connection).await?;
+            message.retained_index = retained.index.0;
+            permit = retained.ordering_permit;
         }
-        let (links, answers) = self.route(&Arc::new(message)).await;
+        let (links, commits) = self.route(&Arc::new(message)).await;
         for (link, number) in links {
-            link.received(number).await;
+            link.wait_for_ack(number).await;
         }
-        for answer in answers {
-            answer.await?;
+        for commit in commits {
+            commit.await?;
         }
-        drop(turn);
+        drop(permit);
         Ok(())
     }
 
-    async fn route(&self, message: &Arc<Message>) -> (Vec<(Arc<crate::transport::forward::Link>, u64)>, Vec<Answer>) {
+    async fn route(&self, message: &Arc<Message>) -> (Vec<(Arc<crate::transport::forward::NodeLink>, u64)>, Vec<ShardResponseFuture>) {
         let cluster = &self.cluster;
         loop {
-            cluster.leases().route().await;
+            cluster.leases().wait_for_route_lease().await;
             let mut nodes = BTreeSet::new();
-            let mut gathering = Gathering::default();
+            let mut collector = TargetCollector::default();
             cluster.replica().routes().for_each_match(&message.topic, |route| {
                 let wanted = |live_only: usize| message.qos == QoS::AtMostOnce || live_only > 0;
-                nodes.extend(route.remote.iter().filter(|(_, it)| wanted(it.live_only)).map(|(node, _)| *node));
-                gathering.add(route);
+                nodes.extend(route.remote.iter().filter(|(_, entry)| wanted(entry.live_only)).map(|(node, _)| *node));
+                collector.add(route);
             });
-            let targets = gathering.finish(|client_id| cluster.shard_of(client_id)).of(message);
-            let links: Vec<_> = nodes.iter().filter_map(|node| cluster.links().to(*node)).collect();
+            let targets = collector.finish(|client_id| cluster.shard_of(client_id)).for_message(message);
+            let links: Vec<_> = nodes.iter().filter_map(|node| cluster.links().link_to(*node)).collect();
             if let Some(full) = links.iter().find(|link| link.is_full()) {
-                full.room(message.qos == QoS::AtMostOnce).await;
+                full.wait_for_capacity(message.qos == QoS::AtMostOnce).await;
                 continue;
             }
-            if let Some(full) = targets.iter().find(|targets| !cluster.shards().has_room(GroupId(targets.shard))) {
-                cluster.shards().room(GroupId(full.shard)).await;
+            if let Some(full) = targets.iter().find(|targets| !cluster.shards().has_capacity(GroupId(targets.shard))) {
+                cluster.shards().wait_for_capacity(GroupId(full.shard)).await;
                 continue;
             }
             if let Some(short) =
-                targets.iter().find(|targets| cluster.shards().is_short_of_disk(GroupId(targets.shard)))
+                targets.iter().find(|targets| cluster.shards().is_low_on_disk(GroupId(targets.shard)))
             {
-                cluster.shards().disk_room(GroupId(short.shard)).await;
+                cluster.shards().wait_for_disk_space(GroupId(short.shard)).await;
                 continue;
             }
             let sent = links.into_iter().map(|link| {
-                let number = link.send(Parcel::for_matching(message.clone()));
+                let number = link.send(LinkMessage::for_matching(message.clone()));
                 (link, number)
             });
             let sent = sent.collect();
-            let answers = cluster.enqueue(message, targets);
+            let commits = cluster.enqueue(message, targets);
             self.connections.deliver(cluster, message);
-            return (sent, answers);
+            return (sent, commits);
         }
     }
 }

@@ -6,34 +6,34 @@ use std::collections::HashMap;
 use tokio::runtime::{Handle, Id};
 
 #[derive(Default)]
-struct Clocks {
+struct ClockSkews {
     /// In milliseconds, by node.
-    ahead: Vec<i64>,
+    skew_ms: Vec<i64>,
     /// Which node a runtime is of; a node has another one after each start.
     nodes: HashMap<Id, usize>,
 }
 
 thread_local! {
-    static CLOCKS: RefCell<Clocks> = RefCell::default();
+    static CLOCK_SKEWS: RefCell<ClockSkews> = RefCell::default();
 }
 
 /// The calling runtime is that node's.
-pub(super) fn belong_to(node: usize) {
-    CLOCKS.with_borrow_mut(|clocks| clocks.nodes.insert(Handle::current().id(), node));
+pub(super) fn register_runtime(node: usize) {
+    CLOCK_SKEWS.with_borrow_mut(|clocks| clocks.nodes.insert(Handle::current().id(), node));
 }
 
-pub(super) fn set(node: usize, ahead_ms: i64) {
-    CLOCKS.with_borrow_mut(|clocks| {
-        clocks.ahead.resize(clocks.ahead.len().max(node + 1), 0);
-        clocks.ahead[node] = ahead_ms;
+pub(super) fn set_skew(node: usize, skew_ms: i64) {
+    CLOCK_SKEWS.with_borrow_mut(|clocks| {
+        clocks.skew_ms.resize(clocks.skew_ms.len().max(node + 1), 0);
+        clocks.skew_ms[node] = skew_ms;
     });
 }
 
 /// By how much the clock of the node that asks is ahead.
-pub(super) fn ahead() -> i64 {
+pub(super) fn current_skew_ms() -> i64 {
     let Ok(runtime) = Handle::try_current() else { return 0 };
-    CLOCKS.with_borrow(|clocks| {
+    CLOCK_SKEWS.with_borrow(|clocks| {
         let node = clocks.nodes.get(&runtime.id());
-        node.and_then(|node| clocks.ahead.get(*node)).copied().unwrap_or_default()
+        node.and_then(|node| clocks.skew_ms.get(*node)).copied().unwrap_or_default()
     })
 }

@@ -5,59 +5,59 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
-use rollcall_chaos::history::{Round, Wanted};
+use rollcall_chaos::history::{DeliveryRound, DeliveryExpectation};
 use rollcall_proto::packet::QoS;
 use tokio::time::timeout;
 
-use super::clients::DELIVERY;
-use super::visit::{Gone, Scene, Wish};
+use super::clients::DELIVERY_TIMEOUT;
+use super::sim_client::{ConnectionLost, ClientContext, ConnectOptions};
 
 /// Several pages.
-const MESSAGES: usize = 60;
+const RETAINED_COUNT: usize = 60;
 
-pub(super) async fn collects(scene: Scene, seed: u64) {
+pub(super) async fn run_collector(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
-    while scene.record.is_working() && retain(&scene, &mut rng).await.is_err() {}
-    while scene.record.is_working() {
+    while context.recorder.is_working() && retain_all(&context, &mut rng).await.is_err() {}
+    while context.recorder.is_working() {
         // It comes again.
-        let _ = look(&scene, &mut rng).await;
-        scene.pause(&mut rng, 20..400).await;
+        let _ = check_all_delivered(&context, &mut rng).await;
+        context.pause(&mut rng, 20..400).await;
     }
 }
 
-fn topic(place: usize) -> String {
-    format!("collection/{place}")
+fn topic(index: usize) -> String {
+    format!("collection/{index}")
 }
 
-async fn retain(scene: &Scene, rng: &mut SmallRng) -> Result<(), Gone> {
-    scene.pause(rng, 5..60).await;
-    let mut visit = scene.open(scene.any_node(rng), Wish::clean("collector".into()), rng).await?;
-    for place in 0..MESSAGES {
-        visit.publish(&topic(place), Bytes::from_static(b"kept"), true).await?;
+async fn retain_all(context: &ClientContext, rng: &mut SmallRng) -> Result<(), ConnectionLost> {
+    context.pause(rng, 5..60).await;
+    let mut client = context.connect(context.any_node(rng), ConnectOptions::clean("collector".into()), rng).await?;
+    for index in 0..RETAINED_COUNT {
+        client.publish(&topic(index), Bytes::from_static(b"kept"), true).await?;
     }
-    visit.leave().await;
+    client.disconnect().await;
     Ok(())
 }
 
-async fn look(scene: &Scene, rng: &mut SmallRng) -> Result<(), Gone> {
-    let here = scene.any_node(rng);
-    let mut visit = scene.open(here, Wish::clean("collector".into()), rng).await?;
-    let published = scene.record.now();
-    visit.subscribe("collection/#", QoS::AtLeastOnce).await?;
-    let mut missing: BTreeSet<String> = (0..MESSAGES).map(topic).collect();
-    let taking = async {
+async fn check_all_delivered(context: &ClientContext, rng: &mut SmallRng) -> Result<(), ConnectionLost> {
+    let node = context.any_node(rng);
+    let mut client = context.connect(node, ConnectOptions::clean("collector".into()), rng).await?;
+    let published_at = context.recorder.now();
+    client.subscribe("collection/#", QoS::AtLeastOnce).await?;
+    let mut missing: BTreeSet<String> = (0..RETAINED_COUNT).map(topic).collect();
+    let receive_all = async {
         while !missing.is_empty() {
-            missing.remove(&visit.message().await?.0);
+            missing.remove(&client.next_message().await?.0);
         }
-        Ok::<_, Gone>(())
+        Ok::<_, ConnectionLost>(())
     };
-    let came = timeout(DELIVERY, taking).await;
-    let topic = format!("{} of {MESSAGES} messages of a collection", missing.len());
-    let arrived = matches!(came, Ok(Ok(())));
-    let broke = matches!(came, Ok(Err(_)));
-    let ended = scene.record.now();
-    let round = Round { wanted: Wanted::Retained, topic, here, there: here, published, ended, arrived, broke };
-    scene.record.add(|history| history.rounds.push(round));
-    visit.leave().await;
+    let result = timeout(DELIVERY_TIMEOUT, receive_all).await;
+    let topic = format!("{} of {RETAINED_COUNT} messages of a collection", missing.len());
+    let arrived = matches!(result, Ok(Ok(())));
+    let interrupted = matches!(result, Ok(Err(_)));
+    let ended_at = context.recorder.now();
+    let round = DeliveryRound { expectation: DeliveryExpectation::Retained, topic, subscriber_node: node, publisher_node: node, published_at, ended_at, arrived, interrupted };
+    context.recorder.update(|history| history.rounds.push(round));
+    client.disconnect().await;
     Ok(())
 }

@@ -8,41 +8,41 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use rollcall_storage::Room;
+use rollcall_storage::DiskSpace;
 
 /// Bytes; a few times what a simulated node has without those who fill it.
-pub(super) const SIZE: u64 = 24 << 20;
+pub(super) const DISK_BYTES: u64 = 24 << 20;
 /// Bytes in one block: file systems count in blocks what a file takes.
-const BLOCK: u64 = 512;
-const SPILLED: &str = "bodies";
+const STAT_BLOCK_BYTES: u64 = 512;
+const SPILL_DIR: &str = "bodies";
 
 thread_local! {
     static OVERFLOWED: Cell<bool> = const { Cell::new(false) };
-    static SYNCS: RefCell<BTreeMap<usize, Syncs>> = RefCell::default();
+    static SYNC_MODES: RefCell<BTreeMap<usize, SyncMode>> = RefCell::default();
 }
 
 /// How the syncs of one node behave.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) enum Syncs {
+pub(super) enum SyncMode {
     #[default]
-    Work,
+    Normal,
     Slow(Duration),
     Hang,
     Fail,
 }
 
-pub(super) fn set_syncs(node: usize, syncs: Syncs) {
-    SYNCS.with_borrow_mut(|all| all.insert(node, syncs));
+pub(super) fn set_sync_mode(node: usize, mode: SyncMode) {
+    SYNC_MODES.with_borrow_mut(|all| all.insert(node, mode));
 }
 
-pub(super) fn syncs(node: usize) -> Syncs {
-    SYNCS.with_borrow(|all| all.get(&node).copied().unwrap_or_default())
+pub(super) fn sync_mode(node: usize) -> SyncMode {
+    SYNC_MODES.with_borrow(|all| all.get(&node).copied().unwrap_or_default())
 }
 
-pub(super) fn room(folder: &Path) -> io::Result<Room> {
-    let used = used(folder)?;
-    OVERFLOWED.set(OVERFLOWED.get() || used > SIZE);
-    Ok(Room { free: SIZE.saturating_sub(used), size: SIZE })
+pub(super) fn disk_space(dir: &Path) -> io::Result<DiskSpace> {
+    let used = used_bytes(dir)?;
+    OVERFLOWED.set(OVERFLOWED.get() || used > DISK_BYTES);
+    Ok(DiskSpace { free_bytes: DISK_BYTES.saturating_sub(used), total_bytes: DISK_BYTES })
 }
 
 /// Whether a node has ever had more on its disk than that holds.
@@ -50,15 +50,15 @@ pub(super) fn have_overflowed() -> bool {
     OVERFLOWED.get()
 }
 
-fn used(folder: &Path) -> io::Result<u64> {
+fn used_bytes(dir: &Path) -> io::Result<u64> {
     let mut sum = 0;
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
-        if entry.file_name() == SPILLED {
+        if entry.file_name() == SPILL_DIR {
             continue;
         }
-        let found = entry.metadata()?;
-        sum += if found.is_dir() { used(&entry.path())? } else { found.blocks() * BLOCK };
+        let metadata = entry.metadata()?;
+        sum += if metadata.is_dir() { used_bytes(&entry.path())? } else { metadata.blocks() * STAT_BLOCK_BYTES };
     }
     Ok(sum)
 }

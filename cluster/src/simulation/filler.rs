@@ -8,65 +8,65 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::time::timeout;
 
-use super::visit::{Gone, Scene, Visit, Wish};
+use super::sim_client::{ConnectionLost, ClientContext, SimClient, ConnectOptions};
 
 /// Bytes of one message.
-const PAYLOAD: usize = 100_000;
+const PAYLOAD_BYTES: usize = 100_000;
 /// Until there is room again: a quiet log gives way to a snapshot after some seconds.
-const ROOM_AGAIN: Duration = Duration::from_secs(30);
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) async fn fills(scene: Scene, seed: u64) {
+pub(super) async fn run_disk_filler(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let mut filler = Filler { scene, visit: None };
-    let payload = Bytes::from(vec![b'z'; PAYLOAD]);
-    let mut kept = 0;
-    while filler.scene.record.is_working() {
-        match filler.retain(kept, &payload, &mut rng).await {
-            Ok(true) => kept += 1,
+    let mut filler = DiskFiller { context, client: None };
+    let payload = Bytes::from(vec![b'z'; PAYLOAD_BYTES]);
+    let mut retained_count = 0;
+    while filler.context.recorder.is_working() {
+        match filler.retain(retained_count, &payload, &mut rng).await {
+            Ok(true) => retained_count += 1,
             Ok(false) => {
-                filler.scene.pause(&mut rng, 100..1_000).await;
-                filler.delete(kept, &mut rng).await;
-                kept = 0;
+                filler.context.pause(&mut rng, 100..1_000).await;
+                filler.delete(retained_count, &mut rng).await;
+                retained_count = 0;
             }
-            Err(Gone) => {}
+            Err(ConnectionLost) => {}
         }
     }
-    filler.delete(kept, &mut rng).await;
-    let again = async { while !matches!(filler.retain(0, &payload, &mut rng).await, Ok(true)) {} };
-    if timeout(ROOM_AGAIN, again).await.is_err() {
-        let finding = format!("there is no room {ROOM_AGAIN:?} after everything was deleted");
-        filler.scene.record.add(|history| history.findings.push(finding));
+    filler.delete(retained_count, &mut rng).await;
+    let retain_again = async { while !matches!(filler.retain(0, &payload, &mut rng).await, Ok(true)) {} };
+    if timeout(RECLAIM_TIMEOUT, retain_again).await.is_err() {
+        let finding = format!("there is no room {RECLAIM_TIMEOUT:?} after everything was deleted");
+        filler.context.recorder.update(|history| history.findings.push(finding));
     }
-    if let Some(visit) = filler.visit {
-        visit.leave().await;
+    if let Some(client) = filler.client {
+        client.disconnect().await;
     }
 }
 
-struct Filler {
-    scene: Scene,
-    visit: Option<Visit>,
+struct DiskFiller {
+    context: ClientContext,
+    client: Option<SimClient>,
 }
 
-impl Filler {
+impl DiskFiller {
     /// Whether it was taken.
-    async fn retain(&mut self, place: usize, payload: &Bytes, rng: &mut SmallRng) -> Result<bool, Gone> {
-        let mut visit = match self.visit.take() {
-            Some(visit) => visit,
+    async fn retain(&mut self, index: usize, payload: &Bytes, rng: &mut SmallRng) -> Result<bool, ConnectionLost> {
+        let mut client = match self.client.take() {
+            Some(client) => client,
             None => {
-                self.scene.pause(rng, 5..60).await;
-                let node = self.scene.any_node(rng);
-                self.scene.open(node, Wish::clean("filler".into()), rng).await?
+                self.context.pause(rng, 5..60).await;
+                let node = self.context.any_node(rng);
+                self.context.connect(node, ConnectOptions::clean("filler".into()), rng).await?
             }
         };
-        let taken = visit.retain(&format!("filler/{place}"), payload.clone()).await?;
-        self.visit = Some(visit);
-        Ok(taken)
+        let accepted = client.retain(&format!("filler/{index}"), payload.clone()).await?;
+        self.client = Some(client);
+        Ok(accepted)
     }
 
     /// One that was not acknowledged may have been kept, too.
-    async fn delete(&mut self, kept: usize, rng: &mut SmallRng) {
-        for place in (0..=kept).rev() {
-            while !matches!(self.retain(place, &Bytes::new(), rng).await, Ok(true)) {}
+    async fn delete(&mut self, retained_count: usize, rng: &mut SmallRng) {
+        for index in (0..=retained_count).rev() {
+            while !matches!(self.retain(index, &Bytes::new(), rng).await, Ok(true)) {}
         }
     }
 }

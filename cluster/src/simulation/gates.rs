@@ -12,13 +12,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::TcpStream;
 
 #[derive(Default)]
-struct Gates {
+struct NetworkGates {
     closed: BTreeSet<(IpAddr, IpAddr)>,
     waiting: Vec<Waker>,
 }
 
 thread_local! {
-    static GATES: RefCell<Gates> = RefCell::default();
+    static GATES: RefCell<NetworkGates> = RefCell::default();
 }
 
 pub(super) fn close(from: IpAddr, to: IpAddr) {
@@ -34,42 +34,42 @@ pub(super) fn open(from: IpAddr, to: IpAddr) {
 }
 
 /// One end of a connection.
-pub(super) struct Gated {
+pub(super) struct GatedStream {
     stream: TcpStream,
-    way: (IpAddr, IpAddr),
+    direction: (IpAddr, IpAddr),
 }
 
-impl Gated {
+impl GatedStream {
     pub(super) fn new(stream: TcpStream) -> io::Result<Self> {
-        let way = (stream.peer_addr()?.ip(), stream.local_addr()?.ip());
-        Ok(Gated { stream, way })
+        let direction = (stream.peer_addr()?.ip(), stream.local_addr()?.ip());
+        Ok(GatedStream { stream, direction })
     }
 }
 
-impl AsyncRead for Gated {
-    fn poll_read(mut self: Pin<&mut Self>, task: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let way = self.way;
+impl AsyncRead for GatedStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let direction = self.direction;
         let is_closed = GATES.with_borrow_mut(|gates| {
-            let is_closed = gates.closed.contains(&way);
+            let is_closed = gates.closed.contains(&direction);
             if is_closed {
-                gates.waiting.push(task.waker().clone());
+                gates.waiting.push(cx.waker().clone());
             }
             is_closed
         });
-        if is_closed { Poll::Pending } else { Pin::new(&mut self.stream).poll_read(task, into) }
+        if is_closed { Poll::Pending } else { Pin::new(&mut self.stream).poll_read(cx, buf) }
     }
 }
 
-impl AsyncWrite for Gated {
-    fn poll_write(mut self: Pin<&mut Self>, task: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(task, bytes)
+impl AsyncWrite for GatedStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(task)
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(task)
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

@@ -7,12 +7,12 @@ use std::ffi::c_int;
 use rustix::time::{ClockId, Timespec};
 
 thread_local! {
-    static STOPPED_AT: Cell<Option<Timespec>> = const { Cell::new(None) };
+    static FROZEN_AT: Cell<Option<Timespec>> = const { Cell::new(None) };
 }
 
 /// For this thread, from here on.
-pub(super) fn stop() {
-    STOPPED_AT.set(Some(rustix::time::clock_gettime(ClockId::Monotonic)));
+pub(super) fn freeze() {
+    FROZEN_AT.set(Some(rustix::time::clock_gettime(ClockId::Monotonic)));
 }
 
 /// Takes the place of the C library's function.
@@ -23,22 +23,22 @@ pub(super) fn stop() {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_int {
     let Ok(clock) = ClockId::try_from(clock) else { return -1 };
-    let stopped = STOPPED_AT.get().filter(|_| clock == ClockId::Monotonic);
+    let frozen = FROZEN_AT.get().filter(|_| clock == ClockId::Monotonic);
     // SAFETY: the caller's part.
-    unsafe { time.write(stopped.unwrap_or_else(|| rustix::time::clock_gettime(clock))) };
+    unsafe { time.write(frozen.unwrap_or_else(|| rustix::time::clock_gettime(clock))) };
     0
 }
 
 #[test]
-fn the_clock_stands_still_for_one_thread_only() {
-    let passed = || {
+fn clock_is_frozen_for_one_thread_only() {
+    let measure_sleep = || {
         let began = std::time::Instant::now();
         std::thread::sleep(std::time::Duration::from_millis(2));
         began.elapsed()
     };
     let simulating = std::thread::spawn(move || {
-        stop();
-        passed()
+        freeze();
+        measure_sleep()
     });
-    assert!(simulating.join().unwrap().is_zero() && !passed().is_zero());
+    assert!(simulating.join().unwrap().is_zero() && !measure_sleep().is_zero());
 }

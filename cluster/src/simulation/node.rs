@@ -6,203 +6,203 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rollcall_storage::{Pen, RaftLog, RaftLogOptions};
+use rollcall_storage::{ManualWriter, RaftLog, RaftLogOptions};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{self, UnboundedSender, unbounded_channel};
 use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
 use turmoil::net::TcpListener;
 
-use super::broker::{Broker, Connections, Hello};
-use super::disks::Syncs;
-use super::{chance, clocks, disks};
+use super::broker::{SimBroker, ConnectionTable, SimConnect};
+use super::disks::SyncMode;
+use super::{seeded_rng, clocks, disks};
 use crate::cluster::Cluster;
-use crate::node::config::Config;
-use crate::node::disk::{self, Disk, DiskError};
+use crate::node::config::ClusterNodeConfig;
+use crate::node::disk::{self, NodeStorage, DiskError};
 use crate::recovery::repair::discard_if_replicated;
 use crate::testing;
-use crate::transport::peers::Peers;
-use crate::transport::wiring::Wire;
+use crate::transport::peers::PeerConnections;
+use crate::transport::socket::NodeSocket;
 
-const PORT: u16 = 7400;
+const RPC_PORT: u16 = 7400;
 /// Connections of other nodes that may wait.
-const BACKLOG: usize = 16;
+const ACCEPT_BACKLOG: usize = 16;
 /// How long a disk takes to make durable what waits.
-const SYNC: std::ops::Range<u64> = 100..4_000;
+const SYNC_LATENCY_MICROS: std::ops::Range<u64> = 100..4_000;
 
 /// What a process would be to its clients: gone when it has crashed.
-struct Listener {
-    hellos: UnboundedSender<Hello>,
-    broker: Arc<Broker>,
+struct RunningNode {
+    connects: UnboundedSender<SimConnect>,
+    broker: Arc<SimBroker>,
     /// Asks it to drain, as SIGTERM does.
-    leave: Arc<Notify>,
+    drain_signal: Arc<Notify>,
 }
 
 /// The nodes that run, by their number.
 #[derive(Clone, Default)]
-pub(super) struct Listeners(Arc<Mutex<Vec<Option<Listener>>>>);
+pub(super) struct RunningNodes(Arc<Mutex<Vec<Option<RunningNode>>>>);
 
-impl Listeners {
-    pub(super) fn of(count: usize) -> Self {
-        Listeners(Arc::new(Mutex::new((0..count).map(|_| None).collect())))
+impl RunningNodes {
+    pub(super) fn new(count: usize) -> Self {
+        RunningNodes(Arc::new(Mutex::new((0..count).map(|_| None).collect())))
     }
 
-    fn open(&self, node: usize, listener: Listener) {
-        self.0.lock()[node] = Some(listener);
+    fn insert(&self, node: usize, running: RunningNode) {
+        self.0.lock()[node] = Some(running);
     }
 
     /// Nothing of the node may outlive it.
-    pub(super) fn close(&self, node: usize) {
-        if let Some(listener) = self.0.lock()[node].take() {
-            listener.broker.forget();
+    pub(super) fn remove(&self, node: usize) {
+        if let Some(running) = self.0.lock()[node].take() {
+            running.broker.detach();
         }
     }
 
     /// Whether the node is there at all.
-    pub(super) fn enter(&self, node: usize, hello: Hello) -> bool {
-        self.0.lock()[node].as_ref().is_some_and(|listener| listener.hellos.send(hello).is_ok())
+    pub(super) fn connect(&self, node: usize, connect: SimConnect) -> bool {
+        self.0.lock()[node].as_ref().is_some_and(|running| running.connects.send(connect).is_ok())
     }
 
-    pub(super) fn ask_to_leave(&self, node: usize) {
-        if let Some(listener) = &self.0.lock()[node] {
-            listener.leave.notify_one();
+    pub(super) fn request_drain(&self, node: usize) {
+        if let Some(running) = &self.0.lock()[node] {
+            running.drain_signal.notify_one();
         }
     }
 
     /// It has crashed, or left.
-    pub(super) fn is_gone(&self, node: usize) -> bool {
+    pub(super) fn is_stopped(&self, node: usize) -> bool {
         self.0.lock()[node].is_none()
     }
 
-    pub(super) fn broker(&self, node: usize) -> Option<Arc<Broker>> {
-        self.0.lock()[node].as_ref().map(|listener| listener.broker.clone())
+    pub(super) fn broker(&self, node: usize) -> Option<Arc<SimBroker>> {
+        self.0.lock()[node].as_ref().map(|running| running.broker.clone())
     }
 
     /// In words.
-    pub(super) fn condition(&self, node: usize) -> String {
+    pub(super) fn describe(&self, node: usize) -> String {
         let Some(broker) = self.broker(node) else { return "gone".into() };
         let cluster = broker.cluster();
         let groups = cluster.groups();
-        let led: Vec<_> = groups.iter().map(|group| (group.leader, group.term, group.applied_index)).collect();
+        let leaders: Vec<_> = groups.iter().map(|group| (group.leader, group.term, group.applied_index)).collect();
         let applied = *cluster.replica().applied().borrow();
         let roster = cluster.roster();
-        let held: Vec<_> = roster.sessions().filter(|session| session.owner.is_some()).collect();
+        let connected: Vec<_> = roster.sessions().filter(|session| session.owner.is_some()).collect();
         let orphans: Vec<_> = roster.orphans().collect();
         format!(
-            "{:?}, applied {applied}, leaders, terms and positions {led:?}, connected {held:?}, orphans {orphans:?}",
+            "{:?}, applied {applied}, leaders, terms and positions {leaders:?}, connected {connected:?}, orphans {orphans:?}",
             cluster.readiness()
         )
     }
 
     /// And in touch: a lease from before a partition may still run.
     pub(super) fn is_ready(&self, node: usize) -> bool {
-        self.0.lock()[node].as_ref().is_some_and(|listener| {
-            let cluster = listener.broker.cluster();
+        self.0.lock()[node].as_ref().is_some_and(|running| {
+            let cluster = running.broker.cluster();
             cluster.readiness().is_ok() && cluster.leases().may_route()
         })
     }
 }
 
-pub(super) fn name(node: usize) -> String {
+pub(super) fn node_name(node: usize) -> String {
     format!("node-{node}")
 }
 
 /// Everything shorter than by default by about the same, so that little happens in vain between two leases.
-pub(super) fn config(node: usize, nodes: usize, root: &std::path::Path) -> Config {
-    let address = |node: usize| format!("{}:{PORT}", name(node));
-    Config {
+pub(super) fn node_config(node: usize, nodes: usize, root: &std::path::Path) -> ClusterNodeConfig {
+    let address = |node: usize| format!("{}:{RPC_PORT}", node_name(node));
+    ClusterNodeConfig {
         cluster_name: "simulated".into(),
-        node_name: name(node),
+        node_name: node_name(node),
         zone: Some(format!("zone-{node}")),
-        data_dir: root.join(name(node)),
+        data_dir: root.join(node_name(node)),
         peers: (0..nodes).map(address).collect(),
         rpc_advertise: address(node),
         mqtt_address: address(node),
-        heartbeat: Duration::from_millis(60),
-        election: Duration::from_millis(200),
-        lease: Duration::from_millis(2_000),
+        heartbeat_interval: Duration::from_millis(60),
+        election_timeout: Duration::from_millis(200),
+        node_lease: Duration::from_millis(2_000),
         node_timeout: Duration::from_millis(2_800),
         claim_timeout: Duration::from_millis(1_500),
         rpc_timeout: Duration::from_millis(500),
         shards: 1,
         link_window: 64,
         // Small, so that nodes that were away are brought up to date by snapshots.
-        snapshot_after: 8 << 10,
+        snapshot_after_bytes: 8 << 10,
         reap_batch: 2,
         event_retention: 1_000_000,
         // Small, so that what waits for who does not take it goes to disk.
-        inbox_memory: 1 << 10,
-        disk_reserve: disks::SIZE,
-        own_inbox_limits: Default::default(),
+        inbox_memory_bytes: 1 << 10,
+        disk_reserve_bytes: disks::DISK_BYTES,
+        internal_inbox_limits: Default::default(),
         inbox_limits: rollcall_proto::schema::shard::InboxLimits {
             max_messages: 1_000_000,
             max_bytes: 1 << 30,
             ..Default::default()
         },
-        ..testing::config(Duration::from_millis(700))
+        ..testing::test_config(Duration::from_millis(700))
     }
 }
 
-pub(super) struct Site {
+pub(super) struct NodeProcess {
     pub node: usize,
-    pub config: Config,
-    pub listeners: Listeners,
+    pub config: ClusterNodeConfig,
+    pub running_nodes: RunningNodes,
     /// The disk, a directory in memory.
     pub root: PathBuf,
 }
 
-impl Site {
-    fn open_disk(&self) -> Result<(Disk, Pen), DiskError> {
-        let data_dir = disk::data_dir(&self.config)?;
-        let options = RaftLogOptions { segment_size: 256 << 10, ..RaftLogOptions::default() };
-        let (log, pen) = RaftLog::open_by_hand(&data_dir.raft_log(), options)?;
-        Ok((Disk::beside(&self.config, data_dir, log)?, pen))
+impl NodeProcess {
+    fn open_disk(&self) -> Result<(NodeStorage, ManualWriter), DiskError> {
+        let data_dir = disk::open_data_dir(&self.config)?;
+        let options = RaftLogOptions { segment_size_bytes: 256 << 10, ..RaftLogOptions::default() };
+        let (log, writer) = RaftLog::open_manual(&data_dir.raft_log(), options)?;
+        Ok((NodeStorage::open_with_log(&self.config, data_dir, log)?, writer))
     }
 
     /// From the start of the process until it is killed.
     pub(super) async fn run(self) -> turmoil::Result {
-        clocks::belong_to(self.node);
+        clocks::register_runtime(self.node);
         std::fs::create_dir_all(&self.root)?;
-        let (disk, pen) = match self.open_disk() {
+        let (disk, writer) = match self.open_disk() {
             Ok(opened) => opened,
             Err(error) => {
-                discard_if_replicated(&self.config, &Peers::new(self.config.rpc_timeout, None), error).await?;
+                discard_if_replicated(&self.config, &PeerConnections::new(self.config.rpc_timeout, None), error).await?;
                 self.open_disk()?
             }
         };
-        tokio::spawn(keep_writing(self.node, disk.log.clone(), pen));
-        let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
-        let config = Config { supervisor: Default::default(), ..self.config };
-        let connections = Connections::new();
+        tokio::spawn(run_log_writer(self.node, disk.log.clone(), writer));
+        let listener = TcpListener::bind(("0.0.0.0", RPC_PORT)).await?;
+        let config = ClusterNodeConfig { supervisor: Default::default(), ..self.config };
+        let connections = ConnectionTable::new();
         let cluster = Cluster::start_on(config, disk, None, accept(listener), connections.clone()).await?;
-        let broker = Broker::new(cluster, connections);
-        let (hellos, mut coming) = unbounded_channel::<Hello>();
-        let leave = Arc::new(Notify::new());
-        self.listeners.open(self.node, Listener { hellos, broker: broker.clone(), leave: leave.clone() });
-        let leaving = leave.notified();
-        tokio::pin!(leaving);
+        let broker = SimBroker::new(cluster, connections);
+        let (connects, mut incoming) = unbounded_channel::<SimConnect>();
+        let drain_signal = Arc::new(Notify::new());
+        self.running_nodes.insert(self.node, RunningNode { connects, broker: broker.clone(), drain_signal: drain_signal.clone() });
+        let drain_requested = drain_signal.notified();
+        tokio::pin!(drain_requested);
         loop {
             tokio::select! {
                 biased;
-                () = &mut leaving => break,
-                Some(hello) = coming.recv() => drop(tokio::spawn(broker.clone().serve(hello))),
+                () = &mut drain_requested => break,
+                Some(connect) = incoming.recv() => drop(tokio::spawn(broker.clone().serve(connect))),
             }
         }
-        drop(coming);
+        drop(incoming);
         if let Err(error) = broker.drain().await {
             tracing::debug!(%error, "a drain that nobody has confirmed");
         }
         broker.cluster().shutdown().await;
-        self.listeners.close(self.node);
+        self.running_nodes.remove(self.node);
         std::future::pending().await
     }
 }
 
-fn accept(listener: TcpListener) -> ReceiverStream<io::Result<Wire>> {
-    let (accepted, wires) = mpsc::channel(BACKLOG);
+fn accept(listener: TcpListener) -> ReceiverStream<io::Result<NodeSocket>> {
+    let (accepted, wires) = mpsc::channel(ACCEPT_BACKLOG);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            if accepted.send(super::wire(stream)).await.is_err() {
+            if accepted.send(super::wrap_stream(stream)).await.is_err() {
                 return;
             }
         }
@@ -210,16 +210,16 @@ fn accept(listener: TcpListener) -> ReceiverStream<io::Result<Wire>> {
     ReceiverStream::new(wires)
 }
 
-async fn keep_writing(node: usize, log: RaftLog, mut pen: Pen) {
+async fn run_log_writer(node: usize, log: RaftLog, mut writer: ManualWriter) {
     loop {
-        let takes = SYNC.start + chance::draw() % (SYNC.end - SYNC.start);
-        sleep(Duration::from_micros(takes)).await;
-        match disks::syncs(node) {
-            Syncs::Work => {}
-            Syncs::Slow(delay) => sleep(delay).await,
-            Syncs::Hang => continue,
-            Syncs::Fail => log.condemn("syncing", &io::Error::other("a simulated error")),
+        let latency_micros = SYNC_LATENCY_MICROS.start + seeded_rng::next_u64() % (SYNC_LATENCY_MICROS.end - SYNC_LATENCY_MICROS.start);
+        sleep(Duration::from_micros(latency_micros)).await;
+        match disks::sync_mode(node) {
+            SyncMode::Normal => {}
+            SyncMode::Slow(delay) => sleep(delay).await,
+            SyncMode::Hang => continue,
+            SyncMode::Fail => log.mark_failed("syncing", &io::Error::other("a simulated error")),
         }
-        pen.write();
+        writer.write_pending();
     }
 }

@@ -11,35 +11,35 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use super::run::{Outcome, simulate};
+use super::run::{SimulationReport, simulate};
 
-const SEEDS: u64 = 4;
+const DEFAULT_SEED_COUNT: u64 = 4;
 /// Between two words about how far it is.
-const TELL: u64 = 1_000;
-const ONE: &str = "simulation::tests::one_seed_keeps_every_promise";
+const PROGRESS_INTERVAL_SEEDS: u64 = 1_000;
+const SINGLE_SEED_TEST: &str = "simulation::tests::one_seed_keeps_every_promise";
 /// Before what one simulation came to.
-const TOLD: &str = "simulated: ";
+const SUMMARY_PREFIX: &str = "simulated: ";
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap())
 }
 
 /// What one process told: events, acknowledged messages, virtual milliseconds, and what tells histories apart.
-fn in_its_own_process(seed: u64) -> Result<[u64; 4], String> {
-    let this = std::env::current_exe().unwrap();
-    let mut command = Command::new(this);
-    let ran = command.args([ONE, "--exact", "--nocapture"]).env("ROLLCALL_SEED", seed.to_string()).output().unwrap();
-    let said = String::from_utf8_lossy(&ran.stdout);
-    let told = said.lines().find_map(|line| line.split_once(TOLD)).map(|(_, told)| told.split_whitespace());
-    let numbers: Option<Vec<u64>> = told.and_then(|told| told.map(|word| word.parse().ok()).collect());
+fn run_in_subprocess(seed: u64) -> Result<[u64; 4], String> {
+    let test_binary = std::env::current_exe().unwrap();
+    let mut command = Command::new(test_binary);
+    let output = command.args([SINGLE_SEED_TEST, "--exact", "--nocapture"]).env("ROLLCALL_SEED", seed.to_string()).output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let summary = stdout.lines().find_map(|line| line.split_once(SUMMARY_PREFIX)).map(|(_, summary)| summary.split_whitespace());
+    let numbers: Option<Vec<u64>> = summary.and_then(|summary| summary.map(|word| word.parse().ok()).collect());
     match numbers.as_deref() {
-        Some(&[events, acknowledged, ms, digest]) if ran.status.success() => Ok([events, acknowledged, ms, digest]),
-        _ => Err(format!("seed {seed}: {said}{}", String::from_utf8_lossy(&ran.stderr))),
+        Some(&[events, acknowledged, ms, digest]) if output.status.success() => Ok([events, acknowledged, ms, digest]),
+        _ => Err(format!("seed {seed}: {stdout}{}", String::from_utf8_lossy(&output.stderr))),
     }
 }
 
-fn complaints(outcome: &Outcome) -> Vec<String> {
-    let broken = outcome.verdicts.iter().filter(|verdict| verdict.broken > 0);
+fn violations(report: &SimulationReport) -> Vec<String> {
+    let broken = report.verdicts.iter().filter(|verdict| verdict.violations > 0);
     broken.map(|verdict| format!("{}: {:?}", verdict.promise, verdict.examples)).collect()
 }
 
@@ -48,22 +48,22 @@ fn one_seed_keeps_every_promise() {
     let filter = tracing_subscriber::EnvFilter::from_default_env();
     // Another test of this process may have been first.
     drop(tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).try_init());
-    let seed = number("ROLLCALL_SEED").unwrap_or_default();
+    let seed = env_number("ROLLCALL_SEED").unwrap_or_default();
     // On a thread of its own, whose chance is the seed's.
-    let outcome = thread::spawn(move || simulate(seed)).join().unwrap().unwrap();
-    let Outcome { events, acknowledged, took, digest, .. } = &outcome;
-    println!("{TOLD}{events} {acknowledged} {} {digest}", took.as_millis());
-    let complaints = complaints(&outcome);
-    assert!(complaints.is_empty(), "seed {seed}, faults {:?}: {complaints:#?}", outcome.faults);
+    let report = thread::spawn(move || simulate(seed)).join().unwrap().unwrap();
+    let SimulationReport { events, acknowledged, simulated_time, digest, .. } = &report;
+    println!("{SUMMARY_PREFIX}{events} {acknowledged} {} {digest}", simulated_time.as_millis());
+    let violations = violations(&report);
+    assert!(violations.is_empty(), "seed {seed}, faults {:?}: {violations:#?}", report.faults);
     assert!(*events > 0 && *acknowledged > 0, "a simulation in which nothing happens");
 }
 
 #[test]
 fn every_seed_keeps_every_promise() {
-    let first = number("ROLLCALL_FIRST_SEED").unwrap_or(0);
-    let seeds = number("ROLLCALL_SEEDS").unwrap_or(SEEDS);
+    let first = env_number("ROLLCALL_FIRST_SEED").unwrap_or(0);
+    let seeds = env_number("ROLLCALL_SEEDS").unwrap_or(DEFAULT_SEED_COUNT);
     let next = AtomicU64::new(0);
-    let complaints = Mutex::new(Vec::new());
+    let failed_seeds = Mutex::new(Vec::new());
     let began = Instant::now();
     let sums = Mutex::new([0; 3]);
     thread::scope(|scope| {
@@ -74,15 +74,15 @@ fn every_seed_keeps_every_promise() {
                     if done >= seeds {
                         return;
                     }
-                    if done > 0 && done.is_multiple_of(TELL) {
-                        println!("{done} of {seeds} seeds, {} failed", complaints.lock().len());
+                    if done > 0 && done.is_multiple_of(PROGRESS_INTERVAL_SEEDS) {
+                        println!("{done} of {seeds} seeds, {} failed", failed_seeds.lock().len());
                     }
                     let seed = first + done;
-                    match in_its_own_process(seed) {
-                        Ok(told) => sums.lock().iter_mut().zip(told).for_each(|(sum, told)| *sum += told),
-                        Err(complaint) => {
-                            eprintln!("{complaint}");
-                            complaints.lock().push(seed);
+                    match run_in_subprocess(seed) {
+                        Ok(summary) => sums.lock().iter_mut().zip(summary).for_each(|(sum, summary)| *sum += summary),
+                        Err(error) => {
+                            eprintln!("{error}");
+                            failed_seeds.lock().push(seed);
                         }
                     }
                 }
@@ -90,19 +90,19 @@ fn every_seed_keeps_every_promise() {
         }
     });
     let [events, acknowledged, ms] = sums.into_inner();
-    let complaints = complaints.into_inner();
+    let failed_seeds = failed_seeds.into_inner();
     println!(
         "{seeds} seeds in {:.1} s: {} s of clusters, {events} events, {acknowledged} messages acknowledged, {} failed",
         began.elapsed().as_secs_f64(),
         ms / 1_000,
-        complaints.len(),
+        failed_seeds.len(),
     );
-    assert!(complaints.is_empty(), "told above; replay one with ROLLCALL_SEED=N: {complaints:?}");
+    assert!(failed_seeds.is_empty(), "told above; replay one with ROLLCALL_SEED=N: {failed_seeds:?}");
 }
 
 #[test]
-fn a_seed_gives_the_same_history_again() {
+fn same_seed_gives_same_history() {
     for seed in [7, 8, 9] {
-        assert_eq!(in_its_own_process(seed).unwrap(), in_its_own_process(seed).unwrap(), "seed {seed}");
+        assert_eq!(run_in_subprocess(seed).unwrap(), run_in_subprocess(seed).unwrap(), "seed {seed}");
     }
 }

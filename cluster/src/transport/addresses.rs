@@ -12,18 +12,18 @@ use rollcall_proto::ids::NodeId;
 use rollcall_proto::time::BootTime;
 
 use crate::node::clock::boottime;
-use crate::replica::Replica;
+use crate::replica::RosterReplica;
 
-pub(crate) struct Addresses {
-    replica: Arc<Replica>,
+pub(crate) struct AddressBook {
+    replica: Arc<RosterReplica>,
     /// With the time until which each counts. It is repeated until the roster has it.
     announced: Mutex<BTreeMap<NodeId, (String, BootTime)>>,
     announcement_ttl: Duration,
 }
 
-impl Addresses {
-    pub(crate) fn new(replica: Arc<Replica>, announcement_ttl: Duration) -> Self {
-        Addresses { replica, announced: Mutex::default(), announcement_ttl }
+impl AddressBook {
+    pub(crate) fn new(replica: Arc<RosterReplica>, announcement_ttl: Duration) -> Self {
+        AddressBook { replica, announced: Mutex::default(), announcement_ttl }
     }
 
     pub(crate) fn announce(&self, node: NodeId, address: String) {
@@ -34,7 +34,7 @@ impl Addresses {
     }
 
     /// `None` for a node that has never come up. The caller must not hold the roster.
-    pub(crate) fn of(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn lookup(&self, node: NodeId) -> Option<String> {
         let announced = self.announced.lock().get(&node).filter(|(_, until)| boottime() < *until).cloned();
         match announced {
             Some((address, _)) => Some(address),
@@ -42,8 +42,8 @@ impl Addresses {
         }
     }
 
-    /// As [`Self::of`], or else the address in Raft's membership.
-    pub(crate) fn of_member(&self, node: NodeId, joined_with: &str) -> String {
-        self.of(node).unwrap_or_else(|| joined_with.to_owned())
+    /// As [`Self::lookup`], or else the address in Raft's membership.
+    pub(crate) fn lookup_or(&self, node: NodeId, membership_address: &str) -> String {
+        self.lookup(node).unwrap_or_else(|| membership_address.to_owned())
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::node::{ForwardAck, ForwardFrame, ForwardOpen, Forwarded};
+use rollcall_proto::schema::node::{ForwardAck, ForwardFrame, ForwardOpen, ForwardedMessage};
 use rollcall_proto::time::BootTime;
 use rollcall_state::message;
 use tokio::sync::mpsc;
@@ -19,49 +19,49 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::node::clock::boottime;
-use crate::node::config::Config;
-use crate::replica::Replica;
-use crate::transport::peers::Peers;
+use crate::node::config::ClusterNodeConfig;
+use crate::replica::RosterReplica;
+use crate::transport::peers::PeerConnections;
 
-pub use link::Link;
+pub use link::NodeLink;
 
-pub use crate::replica::parcel::Parcel;
+pub use crate::replica::link_message::LinkMessage;
 
 /// Frames that may wait in the stream.
-const FRAMES_AHEAD: usize = 16;
+const MAX_BUFFERED_FRAMES: usize = 16;
 /// Before a node that could not be reached is tried again.
-const RETRY: Duration = Duration::from_millis(50);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 /// Between two looks at whether the other node's epoch has ended.
-const LOOK: Duration = Duration::from_millis(500);
+const EPOCH_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A link whose messages have not been acknowledged for this long is reported.
 pub const LINK_STALL_THRESHOLD: Duration = Duration::from_secs(5);
 const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// All links of this node.
-pub struct Links {
-    config: Arc<Config>,
-    replica: Arc<Replica>,
-    peers: Peers,
+pub struct OutboundLinks {
+    config: Arc<ClusterNodeConfig>,
+    replica: Arc<RosterReplica>,
+    peers: PeerConnections,
     /// Tells one link's numbers from those of an earlier one.
-    boots: AtomicU64,
-    links: RwLock<BTreeMap<NodeId, Arc<Link>>>,
+    next_link_id: AtomicU64,
+    links: RwLock<BTreeMap<NodeId, Arc<NodeLink>>>,
 }
 
-impl Links {
-    pub(crate) fn new(config: Arc<Config>, replica: Arc<Replica>, peers: Peers) -> Arc<Self> {
-        let boots = AtomicU64::new(rand::random::<u64>() >> 1 | 1);
-        Arc::new(Links { config, replica, peers, boots, links: RwLock::default() })
+impl OutboundLinks {
+    pub(crate) fn new(config: Arc<ClusterNodeConfig>, replica: Arc<RosterReplica>, peers: PeerConnections) -> Arc<Self> {
+        let next_link_id = AtomicU64::new(rand::random::<u64>() >> 1 | 1);
+        Arc::new(OutboundLinks { config, replica, peers, next_link_id, links: RwLock::default() })
     }
 
     /// The link to that node as it is now, made at first use; `None` while the node is not up: nobody is there. A message
     /// for the node's new epoch must not wait in the link to its old one: it would end with it.
-    pub fn to(&self, node: NodeId) -> Option<Arc<Link>> {
+    pub fn link_to(&self, node: NodeId) -> Option<Arc<NodeLink>> {
         let epoch = {
             let roster = self.replica.roster();
             roster.node(node).map(|record| record.epoch()).filter(|epoch| roster.is_current(node, *epoch))?
         };
-        let usable = |link: &&Arc<Link>| link.epoch == epoch && !link.has_ended();
+        let usable = |link: &&Arc<NodeLink>| link.epoch == epoch && !link.has_ended();
         if let Some(link) = self.links.read().get(&node).filter(usable) {
             return Some(link.clone());
         }
@@ -69,23 +69,23 @@ impl Links {
         if let Some(link) = links.get(&node).filter(usable) {
             return Some(link.clone());
         }
-        let link = Arc::new(Link::new(epoch, &self.config));
+        let link = Arc::new(NodeLink::new(epoch, &self.config));
         links.insert(node, link.clone());
-        let sender = Sender {
+        let sender = LinkSender {
             link: link.clone(),
             node,
             config: self.config.clone(),
             replica: self.replica.clone(),
             peers: self.peers.clone(),
-            boot: self.boots.fetch_add(1, Ordering::Relaxed),
+            link_id: self.next_link_id.fetch_add(1, Ordering::Relaxed),
         };
         self.config.supervisor.spawn("link", sender.run());
         Some(link)
     }
 
     /// Messages that that node has not acknowledged.
-    pub(crate) fn waiting_for(&self, node: NodeId) -> usize {
-        self.links.read().get(&node).map_or(0, |link| link.waiting())
+    pub(crate) fn unacked_count(&self, node: NodeId) -> usize {
+        self.links.read().get(&node).map_or(0, |link| link.unacked_count())
     }
 
     /// For how long that node has acknowledged none of the messages that wait for it.
@@ -94,21 +94,21 @@ impl Links {
     }
 }
 
-struct Sender {
-    link: Arc<Link>,
+struct LinkSender {
+    link: Arc<NodeLink>,
     node: NodeId,
-    config: Arc<Config>,
-    replica: Arc<Replica>,
-    peers: Peers,
-    boot: u64,
+    config: Arc<ClusterNodeConfig>,
+    replica: Arc<RosterReplica>,
+    peers: PeerConnections,
+    link_id: u64,
 }
 
-impl Sender {
+impl LinkSender {
     /// Until the other node's epoch has ended: what waits for it then would find no session.
     async fn run(self) {
         tokio::select! {
             () = self.transmit_all() => {}
-            () = self.link.release_from_silence() => {}
+            () = self.link.wake_publishers_on_silence() => {}
             () = self.report_stalls() => {}
         }
         self.link.end();
@@ -126,7 +126,7 @@ impl Sender {
             was_stalled = is_stalled;
             let node = self.replica.roster().node(self.node).map(|node| node.name.clone());
             if is_stalled {
-                tracing::warn!(node, waiting = self.link.waiting(), "link to another node makes no progress");
+                tracing::warn!(node, waiting = self.link.unacked_count(), "link to another node makes no progress");
             } else {
                 tracing::info!(node, "link to another node makes progress again");
             }
@@ -135,16 +135,16 @@ impl Sender {
 
     async fn transmit_all(&self) {
         while self.replica.roster().is_current(self.node, self.link.epoch) {
-            if self.link.waiting() > 0 || timeout(LOOK, self.link.filled()).await.is_ok() {
+            if self.link.unacked_count() > 0 || timeout(EPOCH_POLL_INTERVAL, self.link.wait_for_outgoing()).await.is_ok() {
                 self.transmit().await;
-                sleep(RETRY).await;
+                sleep(RECONNECT_DELAY).await;
             }
         }
     }
 
-    async fn ended(&self) {
+    async fn wait_for_epoch_end(&self) {
         while self.replica.roster().is_current(self.node, self.link.epoch) {
-            sleep(LOOK).await;
+            sleep(EPOCH_POLL_INTERVAL).await;
         }
     }
 
@@ -152,9 +152,9 @@ impl Sender {
     async fn transmit(&self) {
         let Some(address) = self.replica.roster().node(self.node).map(|node| node.rpc_address.clone()) else { return };
         let Ok(mut client) = self.peers.client(&address) else { return };
-        let (frames, receiver) = mpsc::channel(FRAMES_AHEAD);
-        let mut next = self.link.first();
-        let open = ForwardOpen { node: self.replica.me().0, boot: self.boot, first: next };
+        let (frames, receiver) = mpsc::channel(MAX_BUFFERED_FRAMES);
+        let mut next = self.link.first_unacked();
+        let open = ForwardOpen { node: self.replica.node_id().0, boot_id: self.link_id, first_number: next };
         if frames.send(ForwardFrame { open: Some(open), messages: Vec::new() }).await.is_err() {
             return;
         }
@@ -166,20 +166,20 @@ impl Sender {
         };
         let listening = async {
             while let Some(Ok(ack)) = acks.next().await {
-                self.link.note_busy(&ack.busy);
-                self.link.acknowledge(ack.received);
+                self.link.record_busy(&ack.busy_connections);
+                self.link.acknowledge(ack.received_up_to);
             }
         };
         let sending = async {
             loop {
-                let parcels = self.link.from(next);
-                let Some((last, _)) = parcels.last() else {
-                    self.link.filled().await;
+                let batch = self.link.frame_from(next);
+                let Some((last, _)) = batch.last() else {
+                    self.link.wait_for_outgoing().await;
                     continue;
                 };
                 next = last + 1;
                 let now = boottime();
-                let messages = parcels.iter().map(|(number, parcel)| to_wire(*number, parcel, now)).collect();
+                let messages = batch.iter().map(|(number, message)| encode_link_message(*number, message, now)).collect();
                 if frames.send(ForwardFrame { open: None, messages }).await.is_err() {
                     return;
                 }
@@ -188,32 +188,32 @@ impl Sender {
         tokio::select! {
             () = listening => {}
             () = sending => {}
-            () = self.ended() => {}
+            () = self.wait_for_epoch_end() => {}
         }
     }
 }
 
 /// What this node has received from the others.
 #[derive(Default)]
-pub(crate) struct Received {
-    senders: Mutex<BTreeMap<NodeId, Arc<Mutex<Inbound>>>>,
+pub(crate) struct InboundLinks {
+    senders: Mutex<BTreeMap<NodeId, Arc<Mutex<InboundLink>>>>,
 }
 
 #[derive(Default)]
-pub(crate) struct Inbound {
-    boot: u64,
+pub(crate) struct InboundLink {
+    link_id: u64,
     received: u64,
     /// Number of the stream that speaks for the sender now; an older one is not listened to any more.
     stream: u64,
 }
 
-impl Received {
+impl InboundLinks {
     /// A stream was opened; it gets the sender's record and its own number.
-    pub(crate) fn open(&self, open: ForwardOpen) -> (Arc<Mutex<Inbound>>, u64) {
+    pub(crate) fn open(&self, open: ForwardOpen) -> (Arc<Mutex<InboundLink>>, u64) {
         let inbound = self.senders.lock().entry(open.node()).or_default().clone();
         let mut record = inbound.lock();
-        if record.boot != open.boot {
-            *record = Inbound { boot: open.boot, received: open.first.saturating_sub(1), stream: record.stream };
+        if record.link_id != open.boot_id {
+            *record = InboundLink { link_id: open.boot_id, received: open.first_number.saturating_sub(1), stream: record.stream };
         }
         record.stream += 1;
         let stream = record.stream;
@@ -222,48 +222,48 @@ impl Received {
     }
 }
 
-impl Inbound {
+impl InboundLink {
     /// Hands over what is new; `None` when another stream has taken over.
-    pub(crate) fn take(&mut self, stream: u64, messages: Vec<Forwarded>, replica: &Replica) -> Option<ForwardAck> {
+    pub(crate) fn receive(&mut self, stream: u64, messages: Vec<ForwardedMessage>, replica: &RosterReplica) -> Option<ForwardAck> {
         if self.stream != stream {
             return None;
         }
         let now = boottime();
         let observer = replica.observer();
-        let mut busy = Vec::new();
-        let mut parcels = Vec::with_capacity(messages.len());
+        let mut busy_connections = Vec::new();
+        let mut fresh = Vec::with_capacity(messages.len());
         for forwarded in messages {
             if forwarded.number <= self.received {
                 continue;
             }
             self.received = forwarded.number;
-            match from_wire(forwarded, now) {
-                Some(parcel) => {
-                    let connections = parcel.addressees.iter().map(|addressee| addressee.connection);
-                    busy.extend(connections.filter(|connection| observer.is_busy(*connection)));
-                    parcels.push(parcel);
+            match decode_link_message(forwarded, now) {
+                Some(message) => {
+                    let connections = message.recipients.iter().map(|recipient| recipient.connection);
+                    busy_connections.extend(connections.filter(|connection| observer.is_busy(*connection)));
+                    fresh.push(message);
                 }
                 None => tracing::error!("another node sent a malformed message; dropped"),
             }
         }
-        observer.forwarded(parcels);
-        busy.sort_unstable();
-        busy.dedup();
-        Some(ForwardAck { received: self.received, busy })
+        observer.on_forwarded(fresh);
+        busy_connections.sort_unstable();
+        busy_connections.dedup();
+        Some(ForwardAck { received_up_to: self.received, busy_connections })
     }
 }
 
-fn to_wire(number: u64, parcel: &Parcel, now: BootTime) -> Forwarded {
-    let Parcel { message, addressed, addressees } = parcel;
-    let expires_in = message::expires_in(message, now);
+fn encode_link_message(number: u64, parcel: &LinkMessage, now: BootTime) -> ForwardedMessage {
+    let LinkMessage { message, recipients_only, recipients } = parcel;
+    let expires_in_ms = message::expires_in_ms(message, now);
     let message = Some(message::to_wire(message));
-    Forwarded { number, message, expires_in, addressed: *addressed, addressees: addressees.clone() }
+    ForwardedMessage { number, message, expires_in_ms, recipients_only: *recipients_only, recipients: recipients.clone() }
 }
 
-fn from_wire(forwarded: Forwarded, now: BootTime) -> Option<Parcel> {
-    let Forwarded { message, expires_in, addressed, addressees, .. } = forwarded;
-    let message = message::from_wire(message?, message::expires_at(expires_in, now))?;
-    Some(Parcel { message: Arc::new(message), addressed, addressees })
+fn decode_link_message(forwarded: ForwardedMessage, now: BootTime) -> Option<LinkMessage> {
+    let ForwardedMessage { message, expires_in_ms, recipients_only, recipients, .. } = forwarded;
+    let message = message::from_wire(message?, message::expires_at(expires_in_ms, now))?;
+    Some(LinkMessage { message: Arc::new(message), recipients_only, recipients })
 }
 
 #[cfg(test)]

@@ -14,36 +14,36 @@ use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
-use super::trunk::{Flow, Trunk};
-use super::wiring::connect;
-use crate::node::tls::Tls;
-use crate::transport::protocol::caller;
+use super::multiplexed_stream::{MessageStream, MultiplexedStream};
+use super::socket::connect;
+use crate::node::tls::NodeTlsContext;
+use crate::transport::protocol::user_agent;
 
 /// The largest request between nodes has one MQTT packet, of 256 MiB at most, and what there is to say about it.
-pub(crate) const MAX_MESSAGE: usize = 320 << 20;
+pub(crate) const MAX_RPC_MESSAGE_BYTES: usize = 320 << 20;
 /// Bytes of messages in one request, unless a single one has more.
-pub(crate) const PART: usize = 4 << 20;
+pub(crate) const MAX_BATCH_BYTES: usize = 4 << 20;
 /// Bytes a second that every link between nodes carries: a large request is waited for so much longer.
-const SLOWEST: u64 = 10 << 20;
+const MIN_LINK_BYTES_PER_SECOND: u64 = 10 << 20;
 
 /// How long a request of that size may take where a small one may take so long.
-pub(crate) fn patience(within: Duration, bytes: usize) -> Duration {
-    within + Duration::from_millis(bytes as u64 * 1_000 / SLOWEST)
+pub(crate) fn timeout_for_size(base_timeout: Duration, bytes: usize) -> Duration {
+    base_timeout + Duration::from_millis(bytes as u64 * 1_000 / MIN_LINK_BYTES_PER_SECOND)
 }
 
 /// One connection per peer, made at first use and again whenever it breaks.
 #[derive(Clone)]
-pub(crate) struct Peers {
+pub(crate) struct PeerConnections {
     channels: Arc<Mutex<BTreeMap<String, Channel>>>,
-    trunks: Arc<Mutex<BTreeMap<String, Arc<Trunk>>>>,
-    timeout: Duration,
-    tls: Option<Arc<Tls>>,
+    streams: Arc<Mutex<BTreeMap<String, Arc<MultiplexedStream>>>>,
+    connect_timeout: Duration,
+    tls: Option<Arc<NodeTlsContext>>,
 }
 
-impl Peers {
+impl PeerConnections {
     /// `timeout` bounds the connecting.
-    pub(crate) fn new(timeout: Duration, tls: Option<Arc<Tls>>) -> Self {
-        Peers { channels: Arc::default(), trunks: Arc::default(), timeout, tls }
+    pub(crate) fn new(connect_timeout: Duration, tls: Option<Arc<NodeTlsContext>>) -> Self {
+        PeerConnections { channels: Arc::default(), streams: Arc::default(), connect_timeout, tls }
     }
 
     /// # Errors
@@ -53,65 +53,65 @@ impl Peers {
         let channel = match channels.get(address) {
             Some(channel) => channel.clone(),
             None => {
-                let channel = self.channel(address)?;
+                let channel = self.new_channel(address)?;
                 channels.insert(address.to_owned(), channel.clone());
                 channel
             }
         };
-        Ok(NodeClient::new(channel).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE))
+        Ok(NodeClient::new(channel).max_decoding_message_size(MAX_RPC_MESSAGE_BYTES).max_encoding_message_size(MAX_RPC_MESSAGE_BYTES))
     }
 
     /// What a node says of itself; `None` when it says nothing within this time.
-    pub(crate) async fn ping(&self, node: NodeId, address: &str, within: Duration) -> Option<PingReply> {
-        self.send_ping(PingRequest { to: node.0, probe_disk: false }, address, within).await
+    pub(crate) async fn ping(&self, node: NodeId, address: &str, max_wait: Duration) -> Option<PingReply> {
+        self.send_ping(PingRequest { to: node.0, probe_disk: false }, address, max_wait).await
     }
 
     /// As [`Self::ping`], but the node only answers after its disk has completed a write.
-    pub(crate) async fn probe_disk(&self, node: NodeId, address: &str, within: Duration) -> Option<PingReply> {
-        self.send_ping(PingRequest { to: node.0, probe_disk: true }, address, within).await
+    pub(crate) async fn probe_disk(&self, node: NodeId, address: &str, max_wait: Duration) -> Option<PingReply> {
+        self.send_ping(PingRequest { to: node.0, probe_disk: true }, address, max_wait).await
     }
 
-    async fn send_ping(&self, request: PingRequest, address: &str, within: Duration) -> Option<PingReply> {
+    async fn send_ping(&self, request: PingRequest, address: &str, max_wait: Duration) -> Option<PingReply> {
         let mut client = self.client(address).ok()?;
-        let answered = timeout(within, client.ping(request)).await;
-        Some(answered.ok()?.ok()?.into_inner())
+        let response = timeout(max_wait, client.ping(request)).await;
+        Some(response.ok()?.ok()?.into_inner())
     }
 
     /// The stream of all groups' appends to that node; another one once it has broken.
     ///
     /// # Errors
     /// When the address is none.
-    pub(crate) fn trunk(&self, address: &str) -> Result<Arc<Trunk>, tonic::transport::Error> {
-        let mut trunks = self.trunks.lock();
-        if let Some(trunk) = trunks.get(address).filter(|trunk| trunk.is_open()) {
-            return Ok(trunk.clone());
+    pub(crate) fn append_stream(&self, address: &str) -> Result<Arc<MultiplexedStream>, tonic::transport::Error> {
+        let mut streams = self.streams.lock();
+        if let Some(stream) = streams.get(address).filter(|stream| stream.is_open()) {
+            return Ok(stream.clone());
         }
         let client = self.client(address)?;
-        let within = self.timeout;
-        let trunk = Trunk::open(|requests| append(client, requests, within));
-        trunks.insert(address.to_owned(), trunk.clone());
-        Ok(trunk)
+        let connect_timeout = self.connect_timeout;
+        let stream = MultiplexedStream::open(|requests| open_append_rpc(client, requests, connect_timeout));
+        streams.insert(address.to_owned(), stream.clone());
+        Ok(stream)
     }
 
     /// A connection of its own, so that a long transfer does not hold up what is urgent.
-    pub(crate) fn own_client(&self, address: &str) -> Result<NodeClient<Channel>, tonic::transport::Error> {
-        let channel = self.channel(address)?;
-        Ok(NodeClient::new(channel).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE))
+    pub(crate) fn dedicated_client(&self, address: &str) -> Result<NodeClient<Channel>, tonic::transport::Error> {
+        let channel = self.new_channel(address)?;
+        Ok(NodeClient::new(channel).max_decoding_message_size(MAX_RPC_MESSAGE_BYTES).max_encoding_message_size(MAX_RPC_MESSAGE_BYTES))
     }
 
-    fn channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
+    fn new_channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
         // Whatever the scheme says: how it is encrypted is up to the connector.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
         let tls = self.tls.clone();
         let address = address.to_owned();
-        let within = self.timeout;
+        let connect_timeout = self.connect_timeout;
         let connector = service_fn(move |_| {
-            let connecting = connect(address.clone(), tls.clone(), within);
+            let connecting = connect(address.clone(), tls.clone(), connect_timeout);
             async move { connecting.await.map(TokioIo::new) }
         });
         let endpoint = endpoint
-            .user_agent(caller())?
-            .connect_timeout(self.timeout)
+            .user_agent(user_agent())?
+            .connect_timeout(self.connect_timeout)
             .http2_keep_alive_interval(Duration::from_secs(1))
             .keep_alive_timeout(Duration::from_secs(3))
             .keep_alive_while_idle(true)
@@ -121,14 +121,14 @@ impl Peers {
     }
 }
 
-async fn append(
+async fn open_append_rpc(
     mut client: NodeClient<Channel>,
-    requests: Flow<AppendRequest>,
-    within: Duration,
-) -> Option<Flow<AppendReply>> {
-    let opened = timeout(within, client.append(requests)).await.ok()?.ok()?;
+    requests: MessageStream<AppendRequest>,
+    connect_timeout: Duration,
+) -> Option<MessageStream<AppendReply>> {
+    let opened = timeout(connect_timeout, client.append(requests)).await.ok()?.ok()?;
     // An error ends it as the end does.
-    Some(Flow::of(stream::unfold(opened.into_inner(), |mut replies| async move {
+    Some(MessageStream::new(stream::unfold(opened.into_inner(), |mut replies| async move {
         let reply = replies.message().await.ok().flatten()?;
         Some((reply, replies))
     })))

@@ -14,13 +14,13 @@ use rollcall_proto::schema::node::{RelayChunk, RelayRequest};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use crate::transport::peers::Peers;
+use crate::transport::peers::PeerConnections;
 
 /// How long another node may take before it begins to answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An answer as it comes. It ends with an error if the connection between the nodes breaks.
-pub struct Relayed {
+pub struct RelayResponse {
     /// HTTP status.
     pub status: u16,
     pub content_type: String,
@@ -28,64 +28,64 @@ pub struct Relayed {
 }
 
 /// Answers the path and query of a GET request.
-pub type Answering = Box<dyn Fn(String) -> BoxFuture<'static, Relayed> + Send + Sync>;
+pub type RelayHandler = Box<dyn Fn(String) -> BoxFuture<'static, RelayResponse> + Send + Sync>;
 
 /// Why another node has not answered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RelayError {
     #[error("there is no such node")]
-    NoNode,
+    UnknownNode,
     #[error("it runs an older version, which cannot answer this: ask it directly, or upgrade it")]
-    Older,
+    Unsupported,
     #[error("it cannot be reached: {0}")]
     Unreachable(String),
 }
 
 /// How this node answers; nothing until the program has said so.
 #[derive(Clone, Default)]
-pub(crate) struct Relay(Arc<OnceLock<Answering>>);
+pub(crate) struct RelayService(Arc<OnceLock<RelayHandler>>);
 
-impl Relay {
+impl RelayService {
     /// Nothing happens if there is one already.
-    pub(crate) fn answer_with(&self, answering: Answering) {
-        let _ = self.0.set(answering);
+    pub(crate) fn set_handler(&self, handler: RelayHandler) {
+        let _ = self.0.set(handler);
     }
 
     /// # Errors
     /// [`RelayError`]; what the node itself has to say against the question is in the answer.
-    pub(crate) async fn ask(
-        peers: &Peers,
+    pub(crate) async fn request(
+        peers: &PeerConnections,
         node: NodeId,
         address: &str,
         path_and_query: &str,
-    ) -> Result<Relayed, RelayError> {
-        let unreachable = |why: &dyn ToString| RelayError::Unreachable(why.to_string());
+    ) -> Result<RelayResponse, RelayError> {
+        let unreachable = |reason: &dyn ToString| RelayError::Unreachable(reason.to_string());
         // A connection of its own: who reads slowly must not hold up what the nodes have to say to each other.
-        let mut client = peers.own_client(address).map_err(|error| unreachable(&error))?;
+        let mut client = peers.dedicated_client(address).map_err(|error| unreachable(&error))?;
         let request = RelayRequest { node: node.0, path_and_query: path_and_query.to_owned() };
-        let asking = async {
+        let call = async {
             let mut chunks = client.relay(request).await?.into_inner();
             let first = chunks.message().await?.ok_or_else(|| Status::data_loss("it has answered nothing"))?;
             Ok::<_, Status>((first, chunks))
         };
-        let (first, chunks) = match timeout(PATIENCE, asking).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(status)) if status.code() == Code::Unimplemented => return Err(RelayError::Older),
+        let (first, chunks) = match timeout(RESPONSE_TIMEOUT, call).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(status)) if status.code() == Code::Unimplemented => return Err(RelayError::Unsupported),
             Ok(Err(status)) => return Err(unreachable(&status.message())),
             Err(_) => return Err(unreachable(&"it does not answer")),
         };
         let status = u16::try_from(first.status).map_err(|_| unreachable(&"its answer has no proper status"))?;
         let body = chunks.map(|chunk| chunk.map(|chunk| chunk.data).map_err(io::Error::other));
-        Ok(Relayed { status, content_type: first.content_type, body: Box::pin(body) })
+        Ok(RelayResponse { status, content_type: first.content_type, body: Box::pin(body) })
     }
 
     /// This node's answer: how it goes comes first, and then the body.
-    pub(crate) async fn answer(
+    pub(crate) async fn handle(
         &self,
         path_and_query: String,
     ) -> Result<impl Stream<Item = Result<RelayChunk, Status>> + Send + use<>, Status> {
-        let answering = self.0.get().ok_or_else(|| Status::unavailable("the node is still starting"))?;
-        let Relayed { status, content_type, body } = answering(path_and_query).await;
+        let handler = self.0.get().ok_or_else(|| Status::unavailable("the node is still starting"))?;
+        let RelayResponse { status, content_type, body } = handler(path_and_query).await;
         let head = RelayChunk { status: status.into(), content_type, data: Bytes::new() };
         let body = body.map(|data| Ok(RelayChunk { data: data?, ..RelayChunk::default() }));
         Ok(futures_util::stream::iter([Ok(head)]).chain(body))

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::roster::{Batch, Claim, Command, NodeDown, NodeUp, Reap, command};
+use rollcall_proto::schema::roster::{RosterBatch, Claim, RosterCommand, NodeDown, NodeUp, ReapOrphans, roster_command};
 use rollcall_state::roster::Roster;
 use rustix::time::{ClockId, clock_gettime};
 
@@ -14,77 +14,77 @@ use rustix::time::{ClockId, clock_gettime};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const SESSIONS: usize = 1_000_000;
+const SESSION_COUNT: usize = 1_000_000;
 /// `cluster.reap_batch` as it is by default.
-const LIMIT: u32 = 1_000;
-const DYING: u64 = 1;
-const SURVIVOR: u64 = 2;
-const LONGEST: Duration = Duration::from_millis(50);
+const REAP_BATCH_SIZE: u32 = 1_000;
+const FAILED_NODE: u64 = 1;
+const SURVIVING_NODE: u64 = 2;
+const MAX_PAUSE: Duration = Duration::from_millis(50);
 /// Claims of one entry.
-const BATCH: usize = 500;
+const CLAIMS_PER_BATCH: usize = 500;
 
-struct Bench {
+struct ReaperBench {
     roster: Roster,
     number: u64,
 }
 
-impl Bench {
+impl ReaperBench {
     /// How long it took.
-    fn apply(&mut self, node: u64, node_epoch: u64, kinds: impl IntoIterator<Item = command::Kind>) -> Duration {
+    fn apply(&mut self, node: u64, node_epoch: u64, kinds: impl IntoIterator<Item = roster_command::Kind>) -> Duration {
         self.number += 1;
-        let commands = kinds.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
-        let batch = Batch { node, node_epoch, number: self.number, commands, ..Batch::default() };
-        let start = now();
+        let commands = kinds.into_iter().map(|kind| RosterCommand { kind: Some(kind) }).collect();
+        let batch = RosterBatch { node, node_epoch, number: self.number, commands, ..RosterBatch::default() };
+        let start = thread_cpu_time();
         let effects = self.roster.apply(LogTime(1_000), &batch);
-        let took = now() - start;
+        let took = thread_cpu_time() - start;
         std::hint::black_box(effects);
         took
     }
 }
 
-fn now() -> Duration {
+fn thread_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-fn claim(number: usize) -> command::Kind {
+fn claim(number: usize) -> roster_command::Kind {
     let client_id = format!("site-12/device-{number:08}");
     let persistent = number.is_multiple_of(2);
-    let session_expiry = if persistent { u32::MAX } else { 0 };
-    command::Kind::Claim(Claim { client_id, connection: number as u64, session_expiry, ..Claim::default() })
+    let session_expiry_secs = if persistent { u32::MAX } else { 0 };
+    roster_command::Kind::Claim(Claim { client_id, connection: number as u64, session_expiry_secs, ..Claim::default() })
 }
 
 fn main() {
-    let mut bench = Bench { roster: Roster::default(), number: 0 };
-    for node in [DYING, SURVIVOR] {
+    let mut bench = ReaperBench { roster: Roster::default(), number: 0 };
+    for node in [FAILED_NODE, SURVIVING_NODE] {
         let name = format!("node-{node}");
-        bench.apply(node, 0, [command::Kind::NodeUp(NodeUp { boot: node, name, ..NodeUp::default() })]);
+        bench.apply(node, 0, [roster_command::Kind::NodeUp(NodeUp { boot_id: node, name, ..NodeUp::default() })]);
     }
-    for first in (0..SESSIONS).step_by(BATCH) {
-        bench.apply(DYING, 1, (first..first + BATCH).map(claim));
+    for first in (0..SESSION_COUNT).step_by(CLAIMS_PER_BATCH) {
+        bench.apply(FAILED_NODE, 1, (first..first + CLAIMS_PER_BATCH).map(claim));
     }
-    assert_eq!(bench.roster.connections(), SESSIONS as u64);
+    assert_eq!(bench.roster.connections(), SESSION_COUNT as u64);
     // As while a snapshot is written: what the reaper changes it has to copy first.
     let snapshot = bench.roster.clone();
-    let down = bench.apply(SURVIVOR, 1, [command::Kind::NodeDown(NodeDown { node: DYING, epoch: 1 })]);
+    let down = bench.apply(SURVIVING_NODE, 1, [roster_command::Kind::NodeDown(NodeDown { node: FAILED_NODE, epoch: 1 })]);
     let mut took = Vec::new();
     while bench.roster.orphans().next().is_some() {
-        let reap = Reap { node: DYING, epoch: 1, limit: LIMIT };
-        took.push(bench.apply(SURVIVOR, 1, [command::Kind::Reap(reap)]));
+        let reap = ReapOrphans { node: FAILED_NODE, epoch: 1, limit: REAP_BATCH_SIZE };
+        took.push(bench.apply(SURVIVING_NODE, 1, [roster_command::Kind::Reap(reap)]));
     }
     drop(snapshot);
     assert_eq!(bench.roster.connections(), 0);
     took.sort_unstable();
-    let longest: Duration = took[took.len() - 1];
+    let max_pause: Duration = took[took.len() - 1];
     let total: Duration = took.iter().sum();
-    println!("{SESSIONS} sessions of a node that dies, {LIMIT} released by one entry, a snapshot under way");
+    println!("{SESSION_COUNT} sessions of a node that dies, {REAP_BATCH_SIZE} released by one entry, a snapshot under way");
     println!(
-        "declaring it down {down:.2?}; {} entries of the reaper: p50 {:.2?}, p99 {:.2?}, longest {longest:.2?}, \
+        "declaring it down {down:.2?}; {} entries of the reaper: p50 {:.2?}, p99 {:.2?}, longest {max_pause:.2?}, \
               {:.0} ns a session",
         took.len(),
         took[took.len() / 2],
         took[took.len() * 99 / 100],
-        total.as_nanos() as f64 / SESSIONS as f64
+        total.as_nanos() as f64 / SESSION_COUNT as f64
     );
-    assert!(down.max(longest) < LONGEST, "a pause of more than {LONGEST:?}");
+    assert!(down.max(max_pause) < MAX_PAUSE, "a pause of more than {MAX_PAUSE:?}");
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rollcall_proto::ids::LogTime;
 use rollcall_proto::schema::roster::{
-    Batch, Claim, Command, NodeUp, Release, Subscribe, Subscription, SubscriptionOptions, command,
+    RosterBatch, Claim, RosterCommand, NodeUp, Release, SubscribeCommand, Subscription, SubscriptionOptions, roster_command,
 };
 use rollcall_state::roster::Roster;
 use rustix::time::{ClockId, clock_gettime};
@@ -20,27 +20,27 @@ use rustix::time::{ClockId, clock_gettime};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Commands of one entry.
-const BATCH: usize = 500;
-const FEWEST_A_SECOND: f64 = 500_000.0;
+const COMMANDS_PER_BATCH: usize = 500;
+const MIN_COMMANDS_PER_SEC: f64 = 500_000.0;
 /// Bytes.
-const MOST_EACH: u64 = 500;
+const MAX_BYTES_PER_SESSION: u64 = 500;
 /// For one entry while a snapshot is written.
-const LONGEST: Duration = Duration::from_millis(50);
+const MAX_PAUSE: Duration = Duration::from_millis(50);
 
-struct Bench {
+struct RosterBench {
     roster: Roster,
     number: u64,
-    broken: bool,
+    bound_exceeded: bool,
 }
 
-impl Bench {
-    fn apply(&mut self, node_epoch: u64, kinds: impl IntoIterator<Item = command::Kind>) -> Duration {
+impl RosterBench {
+    fn apply(&mut self, node_epoch: u64, kinds: impl IntoIterator<Item = roster_command::Kind>) -> Duration {
         self.number += 1;
-        let commands = kinds.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
-        let batch = Batch { node: 1, node_epoch, number: self.number, commands, ..Batch::default() };
-        let start = now();
+        let commands = kinds.into_iter().map(|kind| RosterCommand { kind: Some(kind) }).collect();
+        let batch = RosterBatch { node: 1, node_epoch, number: self.number, commands, ..RosterBatch::default() };
+        let start = thread_cpu_time();
         let effects = self.roster.apply(LogTime(1_000), &batch);
-        let took = now() - start;
+        let took = thread_cpu_time() - start;
         std::hint::black_box(effects);
         took
     }
@@ -48,58 +48,58 @@ impl Bench {
     /// One for each of the sessions that are named by their numbers.
     fn apply_all(
         &mut self,
-        what: &str,
-        at_least: f64,
+        label: &str,
+        min_rate: f64,
         numbers: impl Iterator<Item = usize>,
-        kind: fn(usize) -> command::Kind,
+        kind: fn(usize) -> roster_command::Kind,
     ) {
         let mut numbers = numbers.peekable();
         let mut count = 0;
         let mut total = Duration::ZERO;
-        let mut longest = Duration::ZERO;
+        let mut max_pause = Duration::ZERO;
         while numbers.peek().is_some() {
-            let kinds: Vec<_> = numbers.by_ref().take(BATCH).map(kind).collect();
+            let kinds: Vec<_> = numbers.by_ref().take(COMMANDS_PER_BATCH).map(kind).collect();
             count += kinds.len();
             let took = self.apply(1, kinds);
             total = total + took;
-            longest = longest.max(took);
+            max_pause = max_pause.max(took);
         }
         let rate = count as f64 / total.as_secs_f64();
-        println!("{what:<40} {rate:>10.0} a second, the longest entry of {BATCH} {longest:>8.2?}");
-        self.check(rate >= at_least && longest <= LONGEST);
+        println!("{label:<40} {rate:>10.0} a second, the longest entry of {COMMANDS_PER_BATCH} {max_pause:>8.2?}");
+        self.check(rate >= min_rate && max_pause <= MAX_PAUSE);
     }
 
     fn check(&mut self, holds: bool) {
         if !holds {
             println!("{:>40}", "^ breaks its bound");
-            self.broken = true;
+            self.bound_exceeded = true;
         }
     }
 }
 
-fn now() -> Duration {
+fn thread_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 /// Bytes of this process that are in memory.
-fn resident() -> u64 {
-    let told = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    told.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or_default() * 4096
+fn resident_bytes() -> u64 {
+    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or_default() * 4096
 }
 
 /// 23 bytes.
-fn id(number: usize) -> String {
+fn client_id(number: usize) -> String {
     format!("site-12/device-{number:08}")
 }
 
-fn claim(number: usize) -> command::Kind {
-    command::Kind::Claim(Claim {
-        client_id: id(number),
+fn claim(number: usize) -> roster_command::Kind {
+    roster_command::Kind::Claim(Claim {
+        client_id: client_id(number),
         connection: number as u64,
         protocol_level: 4,
-        keep_alive: 60,
-        session_expiry: 3_600,
+        keep_alive_secs: 60,
+        session_expiry_secs: 3_600,
         username: Some("fleet-north".into()),
         peername: "10.11.12.13:54321".into(),
         sockname: "10.0.0.1:8883".into(),
@@ -108,12 +108,12 @@ fn claim(number: usize) -> command::Kind {
 }
 
 /// To one filter of 40 bytes.
-fn subscribe(number: usize) -> command::Kind {
+fn subscribe(number: usize) -> roster_command::Kind {
     let filter = format!("site/12/device/{number:08}/commands/+/set/#");
     let options = Some(SubscriptionOptions { qos: 1, ..SubscriptionOptions::default() });
     let subscriptions = vec![Subscription { filter, options }];
-    command::Kind::Subscribe(Subscribe {
-        client_id: id(number),
+    roster_command::Kind::Subscribe(SubscribeCommand {
+        client_id: client_id(number),
         epoch: 1,
         subscriptions,
         max_filters: 100,
@@ -121,40 +121,40 @@ fn subscribe(number: usize) -> command::Kind {
     })
 }
 
-fn release(number: usize) -> command::Kind {
-    command::Kind::Release(Release { client_id: id(number), epoch: 1, ..Release::default() })
+fn release(number: usize) -> roster_command::Kind {
+    roster_command::Kind::Release(Release { client_id: client_id(number), epoch: 1, ..Release::default() })
 }
 
 fn main() {
     let sessions = std::env::var("SESSIONS").map_or(1_000_000, |text| text.parse().expect("SESSIONS is a number"));
     // Neighbours in this order are far apart in the roster.
     let scattered = |range: Range<usize>| range.map(move |number| number.wrapping_mul(7_919) % sessions);
-    let mut bench = Bench { roster: Roster::default(), number: 0, broken: false };
-    bench.apply(0, [command::Kind::NodeUp(NodeUp { boot: 1, name: "node-1".into(), ..NodeUp::default() })]);
-    let empty = resident();
-    bench.apply_all("connect", FEWEST_A_SECOND, 0..sessions, claim);
-    bench.apply_all("subscribe", FEWEST_A_SECOND, scattered(0..sessions), subscribe);
-    let each = (resident() - empty) / sessions as u64;
-    println!("{:<40} {each:>10} bytes", "a session with its subscription");
-    bench.check(each <= MOST_EACH);
-    let start = now();
+    let mut bench = RosterBench { roster: Roster::default(), number: 0, bound_exceeded: false };
+    bench.apply(0, [roster_command::Kind::NodeUp(NodeUp { boot_id: 1, name: "node-1".into(), ..NodeUp::default() })]);
+    let empty = resident_bytes();
+    bench.apply_all("connect", MIN_COMMANDS_PER_SEC, 0..sessions, claim);
+    bench.apply_all("subscribe", MIN_COMMANDS_PER_SEC, scattered(0..sessions), subscribe);
+    let bytes_per_session = (resident_bytes() - empty) / sessions as u64;
+    println!("{:<40} {bytes_per_session:>10} bytes", "a session with its subscription");
+    bench.check(bytes_per_session <= MAX_BYTES_PER_SESSION);
+    let start = thread_cpu_time();
     let snapshot = bench.roster.clone();
-    println!("{:<40} {:>10.2?}", "a clone for a snapshot", now() - start);
+    println!("{:<40} {:>10.2?}", "a clone for a snapshot", thread_cpu_time() - start);
     // Then the first change to each page copies it.
     bench.apply_all("disconnect while it is written", 0.0, scattered(0..sessions / 10), release);
     let file = tempfile::NamedTempFile::new().expect("a file");
-    let start = now();
+    let start = thread_cpu_time();
     let mut out = BufWriter::new(File::create(file.path()).expect("it opens"));
     snapshot.write_to(&mut out).and_then(|()| out.flush()).expect("the disk takes it");
     drop(snapshot);
-    bench.apply_all("disconnect", FEWEST_A_SECOND, scattered(sessions / 10..sessions / 5), release);
+    bench.apply_all("disconnect", MIN_COMMANDS_PER_SEC, scattered(sessions / 10..sessions / 5), release);
     let bytes = file.as_file().metadata().expect("it is there").len();
-    println!("{:<40} {:>10.2?}, {} MB", "writing it", now() - start, bytes >> 20);
-    let start = now();
+    println!("{:<40} {:>10.2?}, {} MB", "writing it", thread_cpu_time() - start, bytes >> 20);
+    let start = thread_cpu_time();
     let read = Roster::read_from(&mut BufReader::new(File::open(file.path()).expect("it opens"))).expect("it is whole");
-    println!("{:<40} {:>10.2?}", "reading it, as a node that starts", now() - start);
+    println!("{:<40} {:>10.2?}", "reading it, as a node that starts", thread_cpu_time() - start);
     assert_eq!(read.session_count(), sessions);
-    if bench.broken {
+    if bench.bound_exceeded {
         std::process::exit(1);
     }
 }

@@ -11,8 +11,8 @@ use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::schema::message as wire;
 use rollcall_proto::time::BootTime;
 
-pub fn to_wire(message: &Message) -> wire::Message {
-    let properties = message.properties.as_deref().map(|properties| wire::Properties {
+pub fn to_wire(message: &Message) -> wire::WireMessage {
+    let properties = message.properties.as_deref().map(|properties| wire::WireProperties {
         payload_format: properties.payload_format,
         response_topic: properties.response_topic.as_ref().map(ToString::to_string),
         correlation_data: properties.correlation_data.clone(),
@@ -20,37 +20,37 @@ pub fn to_wire(message: &Message) -> wire::Message {
         user: properties
             .user
             .iter()
-            .map(|(name, value)| wire::UserProperty { name: name.to_string(), value: value.to_string() })
+            .map(|(name, value)| wire::WireUserProperty { name: name.to_string(), value: value.to_string() })
             .collect(),
     });
-    wire::Message {
+    wire::WireMessage {
         topic: message.topic.as_bytes().clone(),
         payload: message.payload.clone(),
         qos: message.qos as u32,
         retain: message.retain,
         publisher: message.publisher.as_bytes().clone(),
         properties: properties.map(|properties| properties.encode_to_vec().into()),
-        retained_at: message.retained_at,
-        queued_at: 0,
+        retained_index: message.retained_index,
+        queued_at_ms: 0,
         nonce: 0,
         recipient: message.recipient.as_ref().map(|recipient| recipient.username.clone()),
     }
 }
 
 /// How many milliseconds a message still has at `now`; `None` if it never expires.
-pub fn expires_in(message: &Message, now: BootTime) -> Option<u64> {
+pub fn expires_in_ms(message: &Message, now: BootTime) -> Option<u64> {
     message.expires_at.map(|at| at.since(now).as_millis() as u64)
 }
 
 /// When a message expires that has so many milliseconds left at `now`.
-pub fn expires_at(expires_in: Option<u64>, now: BootTime) -> Option<BootTime> {
-    expires_in.map(|left| now + Duration::from_millis(left))
+pub fn expires_at(expires_in_ms: Option<u64>, now: BootTime) -> Option<BootTime> {
+    expires_in_ms.map(|remaining_ms| now + Duration::from_millis(remaining_ms))
 }
 
 /// `None` if it is malformed.
-pub fn from_wire(message: wire::Message, expires_at: Option<BootTime>) -> Option<Message> {
+pub fn from_wire(message: wire::WireMessage, expires_at: Option<BootTime>) -> Option<Message> {
     let text = |bytes: Bytes| ByteString::try_from(bytes).ok();
-    let properties = message.properties.map(wire::Properties::decode).transpose().ok()?;
+    let properties = message.properties.map(wire::WireProperties::decode).transpose().ok()?;
     let properties = properties.map(|properties| {
         Box::new(PublishProperties {
             payload_format: properties.payload_format,
@@ -69,7 +69,7 @@ pub fn from_wire(message: wire::Message, expires_at: Option<BootTime>) -> Option
         properties,
         publisher: text(message.publisher)?,
         expires_at,
-        retained_at: message.retained_at,
+        retained_index: message.retained_index,
         recipient: message.recipient.map(|username| Box::new(Recipient { username })),
     })
 }
@@ -81,25 +81,25 @@ pub fn to_body(message: &Message) -> Bytes {
 
 /// A view of the body; `None` if it does not decode.
 pub fn from_body(body: Bytes, expires_at: Option<BootTime>) -> Option<Message> {
-    from_wire(wire::Message::decode(body).ok()?, expires_at)
+    from_wire(wire::WireMessage::decode(body).ok()?, expires_at)
 }
 
 /// What is added to a message when it is put into an inbox.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueStamp {
     /// In milliseconds since 1970. 0 for wills, and for what earlier versions have queued.
-    pub queued_at: u64,
+    pub queued_at_ms: u64,
     /// A random number that makes the id of a message for a sink unique. 0 for all other messages.
     pub nonce: u64,
 }
 
 impl QueueStamp {
-    pub fn of(message: &wire::Message) -> Self {
-        QueueStamp { queued_at: message.queued_at, nonce: message.nonce }
+    pub fn from_wire(message: &wire::WireMessage) -> Self {
+        QueueStamp { queued_at_ms: message.queued_at_ms, nonce: message.nonce }
     }
 
-    pub fn add_to(self, message: wire::Message) -> wire::Message {
-        wire::Message { queued_at: self.queued_at, nonce: self.nonce, ..message }
+    pub fn add_to(self, message: wire::WireMessage) -> wire::WireMessage {
+        wire::WireMessage { queued_at_ms: self.queued_at_ms, nonce: self.nonce, ..message }
     }
 }
 
@@ -109,24 +109,24 @@ pub fn to_stamped_body(message: &Message, stamp: QueueStamp) -> Bytes {
 }
 
 /// The same body, with the index at which it was retained.
-pub fn with_retained_at(body: &Bytes, retained_at: u64) -> Bytes {
-    with_fields(body, &wire::Message { retained_at, ..wire::Message::default() })
+pub fn with_retained_index(body: &Bytes, retained_index: u64) -> Bytes {
+    append_fields(body, &wire::WireMessage { retained_index, ..wire::WireMessage::default() })
 }
 
 /// The same body, with a [`QueueStamp::nonce`].
 pub fn with_nonce(body: &Bytes, nonce: u64) -> Bytes {
-    with_fields(body, &wire::Message { nonce, ..wire::Message::default() })
+    append_fields(body, &wire::WireMessage { nonce, ..wire::WireMessage::default() })
 }
 
 /// In Protocol Buffers, a field that is appended replaces an earlier value.
-fn with_fields(body: &Bytes, fields: &wire::Message) -> Bytes {
+fn append_fields(body: &Bytes, fields: &wire::WireMessage) -> Bytes {
     let fields = fields.encode_to_vec();
     if fields.is_empty() { body.clone() } else { [&body[..], &fields].concat().into() }
 }
 
 /// As [`from_body`], with the stamp of [`to_stamped_body`].
 pub fn from_stamped_body(body: Bytes, expires_at: Option<BootTime>) -> Option<(Message, QueueStamp)> {
-    let message = wire::Message::decode(body).ok()?;
-    let stamp = QueueStamp::of(&message);
+    let message = wire::WireMessage::decode(body).ok()?;
+    let stamp = QueueStamp::from_wire(&message);
     Some((from_wire(message, expires_at)?, stamp))
 }

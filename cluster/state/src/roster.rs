@@ -3,7 +3,7 @@
 //! `apply` is a pure function of the log: same entries, same state, same events, on every node. It reads no clock (time
 //! comes with the entry), no random number and no hash order.
 
-mod check;
+mod invariants;
 mod claim;
 mod effects;
 mod event;
@@ -11,7 +11,7 @@ mod index;
 pub mod level;
 mod list;
 mod node;
-mod own;
+mod internal;
 mod peer;
 mod placement;
 mod plan;
@@ -19,7 +19,7 @@ mod registry;
 mod release;
 mod session;
 mod snapshot;
-mod sorted;
+mod sorted_list;
 mod subscription;
 mod subscription_map;
 #[cfg(test)]
@@ -32,38 +32,38 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rollcall_proto::schema::roster::{
-    Batch, Command, Found, Late, Limits, Node, NodeState, Orphans, Placement, Stale, command, outcome,
+    RosterBatch, RosterCommand, InitCluster, DeadlineExceeded, ConnectionLimits, NodeRecord, NodeState, OrphanedSessions, ShardPlacement, Stale, roster_command, roster_outcome,
 };
 
-pub use effects::{Effects, Entered, Lost, RouteChange};
+pub use effects::{RosterEffects, RegistryChange, LostConnection, RouteChange};
 pub use list::{SessionFilter, SessionPage};
-pub use own::CLUSTERS_OWN;
-pub use peer::Peer;
-pub use placement::{SLOTS, slot_of};
-pub use plan::{plan, plan_in_zones};
-pub use session::{NEVER, Owner, Replaced, SESSION_OVERFLOW, Session};
-pub use sorted::{SessionOrder, SortKey, SortedPage};
-pub use subscription::is_to_events;
+pub use internal::INTERNAL_USERNAME;
+pub use peer::PeerInfo;
+pub use placement::{SLOT_COUNT, slot_of};
+pub use plan::{plan_placements, plan_placements_in_zones};
+pub use session::{NEVER_EXPIRES, SessionOwner, ReplacedConnection, SESSION_OVERFLOW, RosterSession};
+pub use sorted_list::{SessionOrder, SortKey, SortedPage};
+pub use subscription::is_events_filter;
 pub use subscription_map::{SubscriptionMap, subscription_cost};
 pub use will::PendingWill;
-pub use zones::Zones;
+pub use zones::NodeZones;
 
-pub use crate::pages::PageMap;
-use crate::sorted::SortedMap;
-use effects::{Proposer, conflict, done, outcome_of, stale, unknown};
-use index::{DeviceSessions, SessionsOfClients};
-use own::OwnConnections;
+pub use crate::page_map::PageMap;
+use crate::sorted_map::SortedMap;
+use effects::{ProposingNode, conflict, done, wrap_outcome, stale, unknown_command};
+use index::{DeviceSessions, ClientSessionCounts};
+use internal::InternalConnections;
 use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch, NodeId, Seq};
-use will::Wills;
+use will::WillStore;
 
 #[derive(Debug, Clone, Default)]
 pub struct Roster {
     cluster_id: u64,
-    limits: Limits,
+    limits: ConnectionLimits,
     /// The time of the last entry, in milliseconds. It alone decides what has expired, whatever clocks say.
     time: LogTime,
     /// The date of the last entry, in milliseconds since 1970. People are told it; nothing is decided by it.
-    date: u64,
+    wall_time_ms: u64,
     /// `seq` of the last event.
     seq: Seq,
     /// No forgotten client id ever had a higher epoch: an unknown one starts above it.
@@ -71,92 +71,92 @@ pub struct Roster {
     /// Sessions with an owner, of living and of ended node epochs: what the limit counts.
     connections: u64,
     /// Those among them that are no client's.
-    own_connections: OwnConnections,
-    nodes: BTreeMap<NodeId, Node>,
+    internal_connections: InternalConnections,
+    nodes: BTreeMap<NodeId, NodeRecord>,
     /// By node and ended epoch: what still has to be released.
-    orphans: BTreeMap<(NodeId, NodeEpoch), Orphans>,
-    sessions: PageMap<Session>,
-    belongings: SessionsOfClients,
+    orphans: BTreeMap<(NodeId, NodeEpoch), OrphanedSessions>,
+    sessions: PageMap<RosterSession>,
+    client_sessions: ClientSessionCounts,
     devices: DeviceSessions,
     /// Wills of connections that have ended.
-    wills: Wills,
+    wills: WillStore,
     /// By shard number, which begins at 1.
-    placements: Vec<Placement>,
+    placements: Vec<ShardPlacement>,
     replicas: u32,
     /// Nodes that are members no more.
     removed: BTreeSet<NodeId>,
     /// How often the feature level was raised.
-    raised: u32,
+    levels_above_first: u32,
     /// By section and name.
     registry: SortedMap<Arc<str>, Bytes>,
 }
 
 impl Roster {
     /// `time` is the leader's stamp; the roster's own time never goes back.
-    pub fn apply(&mut self, time: LogTime, batch: &Batch) -> Effects {
+    pub fn apply(&mut self, time: LogTime, batch: &RosterBatch) -> RosterEffects {
         self.time = self.time.max(time);
-        self.date = if batch.date == 0 { self.time.0 } else { batch.date };
-        let mut effects = Effects::default();
+        self.wall_time_ms = if batch.wall_time_ms == 0 { self.time.0 } else { batch.wall_time_ms };
+        let mut effects = RosterEffects::default();
         if batch.node_epoch == 0 {
-            self.apply_arrival(batch, &mut effects);
+            self.apply_startup_batch(batch, &mut effects);
             return effects;
         }
         let Some(node) = self.nodes.get(&batch.node()).filter(|_| self.is_current(batch.node(), batch.node_epoch()))
         else {
-            effects.outcomes = batch.commands.iter().map(|_| outcome_of(outcome::Kind::Stale(Stale {}))).collect();
+            effects.outcomes = batch.commands.iter().map(|_| wrap_outcome(roster_outcome::Kind::Stale(Stale {}))).collect();
             return effects;
         };
-        if batch.number <= node.last_number {
-            if batch.number == node.last_number {
+        if batch.number <= node.last_batch_number {
+            if batch.number == node.last_batch_number {
                 effects.outcomes.clone_from(&node.last_outcomes);
             }
             return effects;
         }
-        let proposer = Proposer {
+        let proposer = ProposingNode {
             node: batch.node(),
             epoch: batch.node_epoch(),
             address: node.mqtt_address.clone(),
             name: node.name.clone(),
         };
         if batch.commands.len() > 1 {
-            self.sessions.fetch(batch.commands.iter().filter_map(client_id));
+            self.sessions.prefetch(batch.commands.iter().filter_map(session_client_id));
         }
         // Most commands are told of once.
         effects.events.reserve(batch.commands.len());
         effects.outcomes.reserve_exact(batch.commands.len());
-        let is_late = batch.until != 0 && self.time > LogTime(batch.until);
+        let is_late = batch.deadline_ms != 0 && self.time > LogTime(batch.deadline_ms);
         for command in &batch.commands {
             // An earlier command of this very batch may have ended the proposer's epoch.
-            let living = self.is_current(batch.node(), batch.node_epoch());
-            let kind = match living {
-                true if is_late && !gives_back(command) => outcome::Kind::Late(Late {}),
+            let is_current = self.is_current(batch.node(), batch.node_epoch());
+            let kind = match is_current {
+                true if is_late && !ignores_deadline(command) => roster_outcome::Kind::DeadlineExceeded(DeadlineExceeded {}),
                 true => self.apply_command(&proposer, command, &mut effects),
                 false => stale(),
             };
-            effects.outcomes.push(outcome_of(kind));
+            effects.outcomes.push(wrap_outcome(kind));
         }
         if let Some(node) = self.nodes.get_mut(&batch.node()) {
-            node.last_number = batch.number;
+            node.last_batch_number = batch.number;
             node.last_outcomes.clone_from(&effects.outcomes);
         }
         effects
     }
 
     /// The batch of a node that has no epoch yet.
-    fn apply_arrival(&mut self, batch: &Batch, effects: &mut Effects) {
+    fn apply_startup_batch(&mut self, batch: &RosterBatch, effects: &mut RosterEffects) {
         for command in &batch.commands {
             let kind = match &command.kind {
-                Some(command::Kind::Found(found)) => self.found(found, effects),
-                Some(command::Kind::NodeUp(up)) => self.node_up(batch.node(), up, effects),
-                Some(command::Kind::Recovered(recovered)) => self.recovered(recovered, effects),
-                Some(_) | None => outcome::Kind::Stale(Stale {}),
+                Some(roster_command::Kind::InitCluster(found)) => self.init_cluster(found, effects),
+                Some(roster_command::Kind::NodeUp(up)) => self.node_up(batch.node(), up, effects),
+                Some(roster_command::Kind::Recovered(recovered)) => self.cluster_recovered(recovered, effects),
+                Some(_) | None => roster_outcome::Kind::Stale(Stale {}),
             };
-            effects.outcomes.push(outcome_of(kind));
+            effects.outcomes.push(wrap_outcome(kind));
         }
     }
 
-    fn apply_command(&mut self, proposer: &Proposer, command: &Command, effects: &mut Effects) -> outcome::Kind {
-        use command::Kind;
+    fn apply_command(&mut self, proposer: &ProposingNode, command: &RosterCommand, effects: &mut RosterEffects) -> roster_outcome::Kind {
+        use roster_command::Kind;
         match &command.kind {
             Some(Kind::Claim(claim)) => self.claim(proposer, claim, effects),
             Some(Kind::Release(release)) => self.release(proposer, release, effects),
@@ -164,13 +164,13 @@ impl Roster {
             Some(Kind::Unsubscribe(unsubscribe)) => self.unsubscribe(proposer, unsubscribe, effects),
             Some(Kind::Kick(kick)) => self.kick(proposer, kick, effects),
             Some(Kind::Expire(expire)) => self.expire(expire, effects),
-            Some(Kind::TurnedAway(turned_away)) => self.turned_away(proposer, turned_away, effects),
+            Some(Kind::ConnectionRefused(turned_away)) => self.connection_refused(proposer, turned_away, effects),
             Some(Kind::Overflowed(overflowed)) => self.overflowed(proposer, overflowed, effects),
             Some(Kind::FireWills(fire)) => self.fire_wills(fire, effects),
             Some(Kind::MatchWills(committed)) => self.match_wills(committed, effects),
             Some(Kind::DeliveredWills(delivered)) => self.delivered_wills(delivered),
             Some(Kind::DropWills(everywhere)) => self.drop_wills(everywhere),
-            Some(Kind::Place(place)) => self.place(place, effects),
+            Some(Kind::PlaceShards(place)) => self.place_shards(place, effects),
             Some(Kind::SetLimits(limits)) => {
                 self.limits = *limits;
                 done()
@@ -178,25 +178,25 @@ impl Roster {
             Some(Kind::NodeDraining(_)) => self.node_draining(proposer),
             Some(Kind::NodeStopped(_)) => self.node_stopped(proposer),
             Some(Kind::NodeDown(down)) => self.node_down(down, effects),
-            Some(Kind::NodeLeaving(leaving)) => self.node_leaving(leaving.node()),
+            Some(Kind::NodeLeaving(leaving_node)) => self.node_leaving(leaving_node.node()),
             Some(Kind::NodeRemoved(removed)) => self.node_removed(removed.node(), effects),
             Some(Kind::Reap(reap)) => self.reap(proposer, reap, effects),
-            Some(Kind::Found(found)) => self.found(found, effects),
+            Some(Kind::InitCluster(found)) => self.init_cluster(found, effects),
             Some(Kind::RaiseLevel(raise)) => self.raise_level(raise),
-            Some(Kind::Register(register)) => self.register(proposer, register, effects),
+            Some(Kind::SetRegistryEntry(register)) => self.set_registry_entry(proposer, register, effects),
             Some(Kind::CertificateRejected(rejected)) => self.certificate_rejected(proposer, rejected, effects),
             Some(Kind::SetZone(set)) => self.set_zone(proposer, set),
             Some(Kind::NodeUp(_)) => conflict("a node that is up cannot come up"),
             Some(Kind::Recovered(_)) => conflict("a cluster that is at work is not recovered"),
-            None => unknown(),
+            None => unknown_command(),
         }
     }
 
-    fn found(&mut self, found: &Found, effects: &mut Effects) -> outcome::Kind {
+    fn init_cluster(&mut self, init_cluster: &InitCluster, effects: &mut RosterEffects) -> roster_outcome::Kind {
         if self.cluster_id == 0 {
-            self.cluster_id = found.cluster_id;
-            self.limits = found.limits.unwrap_or_default();
-            self.found_shards(found, effects);
+            self.cluster_id = init_cluster.cluster_id;
+            self.limits = init_cluster.limits.unwrap_or_default();
+            self.init_shards(init_cluster, effects);
         }
         done()
     }
@@ -212,7 +212,7 @@ impl Roster {
         self.cluster_id
     }
 
-    pub fn limits(&self) -> Limits {
+    pub fn limits(&self) -> ConnectionLimits {
         self.limits
     }
 
@@ -222,8 +222,8 @@ impl Roster {
     }
 
     /// Milliseconds since 1970 at that time of the log, by what the clocks say today.
-    pub fn date_of(&self, time: LogTime) -> u64 {
-        (time.0 + self.date).saturating_sub(self.time.0)
+    pub fn wall_time_ms_at(&self, time: LogTime) -> u64 {
+        (time.0 + self.wall_time_ms).saturating_sub(self.time.0)
     }
 
     /// `seq` of the last event.
@@ -233,19 +233,19 @@ impl Roster {
 
     /// Connections that the limit counts.
     pub fn connections(&self) -> u64 {
-        self.connections - self.own_connections.count()
+        self.connections - self.internal_connections.count()
     }
 
-    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
+    pub fn nodes(&self) -> impl Iterator<Item = &NodeRecord> {
         self.nodes.values()
     }
 
-    pub fn node(&self, id: NodeId) -> Option<&Node> {
+    pub fn node(&self, id: NodeId) -> Option<&NodeRecord> {
         self.nodes.get(&id)
     }
 
     /// While a node is replaced there are two of its name: the newer one counts.
-    pub fn node_named(&self, name: &str) -> Option<&Node> {
+    pub fn node_named(&self, name: &str) -> Option<&NodeRecord> {
         self.nodes.values().filter(|node| node.name == name).min_by_key(|node| node.leaving)
     }
 
@@ -254,31 +254,31 @@ impl Roster {
     }
 
     /// The node that is on its way out of the cluster.
-    pub fn leaving(&self) -> Option<&Node> {
+    pub fn leaving_node(&self) -> Option<&NodeRecord> {
         self.nodes.values().find(|node| node.leaving)
     }
 
     /// Ended node epochs whose sessions still have to be released.
-    pub fn orphans(&self) -> impl Iterator<Item = &Orphans> {
+    pub fn orphans(&self) -> impl Iterator<Item = &OrphanedSessions> {
         self.orphans.values()
     }
 
-    pub fn session(&self, client_id: &str) -> Option<&Session> {
+    pub fn session(&self, client_id: &str) -> Option<&RosterSession> {
         self.sessions.get(client_id)
     }
 
     /// Whether the connection that this epoch was granted to still has the session.
-    pub fn is_held(&self, client_id: &str, epoch: Epoch) -> bool {
+    pub fn is_owned_at(&self, client_id: &str, epoch: Epoch) -> bool {
         self.session(client_id).is_some_and(|session| session.epoch == epoch && session.owner.is_some())
     }
 
     /// That of a device of the registry, which has one, with its client id.
-    pub fn session_of_device(&self, name: &str) -> Option<(&Arc<str>, &Session)> {
+    pub fn session_of_device(&self, name: &str) -> Option<(&Arc<str>, &RosterSession)> {
         let entry = self.sessions.entry(self.devices.client_id(name)?)?;
         Some((&entry.key, &entry.value))
     }
 
-    pub fn sessions(&self) -> impl Iterator<Item = &Session> {
+    pub fn sessions(&self) -> impl Iterator<Item = &RosterSession> {
         self.sessions.iter().map(|entry| &entry.value)
     }
 
@@ -288,7 +288,7 @@ impl Roster {
     }
 
     /// The owner of every session that is online.
-    pub fn owners(&self) -> impl Iterator<Item = Owner> + '_ {
+    pub fn owners(&self) -> impl Iterator<Item = SessionOwner> + '_ {
         self.sessions().filter_map(|session| session.owner)
     }
 
@@ -298,24 +298,24 @@ impl Roster {
             let client_id = &entry.key;
             let session = &entry.value;
             let live = session.owner.map(|owner| session.live_routes(client_id.clone(), owner));
-            let kept = session.durable.then(|| session.kept_routes(client_id.clone()));
-            live.into_iter().flatten().chain(kept.into_iter().flatten())
+            let durable_routes = session.durable.then(|| session.durable_routes(client_id.clone()));
+            live.into_iter().flatten().chain(durable_routes.into_iter().flatten())
         })
     }
 }
 
 /// Whose session it is about, for the commands that come by the hundred.
-fn client_id(command: &Command) -> Option<&str> {
+fn session_client_id(command: &RosterCommand) -> Option<&str> {
     match command.kind.as_ref()? {
-        command::Kind::Claim(claim) => Some(&claim.client_id),
-        command::Kind::Release(release) => Some(&release.client_id),
-        command::Kind::Subscribe(subscribe) => Some(&subscribe.client_id),
-        command::Kind::Unsubscribe(unsubscribe) => Some(&unsubscribe.client_id),
+        roster_command::Kind::Claim(claim) => Some(&claim.client_id),
+        roster_command::Kind::Release(release) => Some(&release.client_id),
+        roster_command::Kind::Subscribe(subscribe) => Some(&subscribe.client_id),
+        roster_command::Kind::Unsubscribe(unsubscribe) => Some(&unsubscribe.client_id),
         _ => None,
     }
 }
 
 /// Whether it only gives back what this very connection or node holds: that is never too late.
-fn gives_back(command: &Command) -> bool {
-    matches!(command.kind, Some(command::Kind::Release(_) | command::Kind::NodeStopped(_)))
+fn ignores_deadline(command: &RosterCommand) -> bool {
+    matches!(command.kind, Some(roster_command::Kind::Release(_) | roster_command::Kind::NodeStopped(_)))
 }

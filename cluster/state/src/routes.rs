@@ -9,21 +9,21 @@ use rollcall_proto::ids::{Epoch, NodeId};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::roster::SubscriptionOptions;
-use rollcall_proto::schema::shard::Target;
-use rollcall_proto::topic::Filter;
-use rollcall_proto::trie::Trie;
+use rollcall_proto::schema::shard::InboxTarget;
+use rollcall_proto::topic::TopicFilter;
+use rollcall_proto::trie::TopicTrie;
 
-use crate::roster::{Owner, RouteChange};
+use crate::roster::{SessionOwner, RouteChange};
 
-pub use crate::roster::is_to_events;
+pub use crate::roster::is_events_filter;
 
 /// One filter's subscribers.
 #[derive(Debug, Default)]
-pub struct Route {
+pub struct FilterRoute {
     /// Sessions that this node holds.
-    pub local: BTreeMap<Arc<str>, Local>,
+    pub local: BTreeMap<Arc<str>, LocalSubscription>,
     /// Subscriptions of sessions that other nodes hold.
-    pub remote: BTreeMap<NodeId, Remote>,
+    pub remote: BTreeMap<NodeId, RemoteSubscriptions>,
     /// Durable sessions of the whole cluster, online or not, with their incarnation.
     pub durable: BTreeMap<Arc<str>, (Epoch, SubscriptionOptions)>,
     /// Shared subscriptions, by the whole filter with `$share/` and the group's name.
@@ -32,18 +32,18 @@ pub struct Route {
 
 /// The members of one shared subscription, of whom each message goes to one.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct ShareGroup(BTreeMap<Arc<str>, Member>);
+pub struct ShareGroup(BTreeMap<Arc<str>, ShareMember>);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Member {
+pub struct ShareMember {
     /// The connection, while there is one.
-    pub owner: Option<Owner>,
+    pub owner: Option<SessionOwner>,
     /// The incarnation of a durable session.
     pub durable: Option<Epoch>,
     pub options: SubscriptionOptions,
 }
 
-impl Member {
+impl ShareMember {
     /// The lower of the message's QoS and the subscription's.
     pub fn qos(&self, message: &Message) -> QoS {
         message.qos.min(QoS::from_bits(self.options.qos as u8).unwrap_or_default())
@@ -54,11 +54,11 @@ impl Member {
     }
 
     /// `None` where no inbox takes the message: of a clean session, or at QoS 0.
-    pub fn target(&self, client_id: &str, message: &Message) -> Option<Target> {
+    pub fn target(&self, client_id: &str, message: &Message) -> Option<InboxTarget> {
         let incarnation = self.durable?;
         let qos = self.qos(message);
         let id = self.options.subscription_id;
-        (qos > QoS::AtMostOnce).then(|| Target {
+        (qos > QoS::AtMostOnce).then(|| InboxTarget {
             client_id: client_id.into(),
             incarnation: incarnation.0,
             qos: qos as u32,
@@ -70,7 +70,7 @@ impl Member {
 
 /// A live subscription of this node.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Local {
+pub struct LocalSubscription {
     /// Number of the connection.
     pub connection: u64,
     pub options: SubscriptionOptions,
@@ -78,8 +78,8 @@ pub struct Local {
     pub durable: bool,
 }
 
-impl Local {
-    /// As [`Remote::live_only`] counts it.
+impl LocalSubscription {
+    /// As [`RemoteSubscriptions::live_only`] counts it.
     pub fn is_live_only(&self) -> bool {
         is_live_only(self.durable, &self.options)
     }
@@ -87,7 +87,7 @@ impl Local {
 
 /// How many live subscriptions another node has.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Remote {
+pub struct RemoteSubscriptions {
     /// A publish of QoS 0 goes to a node for any of them.
     pub all: usize,
     /// Those that no inbox serves: a publish of QoS 1 or 2 goes to a node for these alone.
@@ -100,18 +100,18 @@ fn is_live_only(durable: bool, options: &SubscriptionOptions) -> bool {
 }
 
 #[derive(Debug, Default)]
-pub struct Routes {
-    me: NodeId,
-    trie: Trie<Route>,
+pub struct RouteTable {
+    this_node: NodeId,
+    trie: TopicTrie<FilterRoute>,
 }
 
-impl Routes {
-    pub fn new(me: NodeId) -> Self {
-        Routes { me, trie: Trie::new() }
+impl RouteTable {
+    pub fn new(this_node: NodeId) -> Self {
+        RouteTable { this_node, trie: TopicTrie::new() }
     }
 
     /// Every filter that matches, once each.
-    pub fn for_each_match(&self, topic: &str, visit: impl FnMut(&Route)) {
+    pub fn for_each_match(&self, topic: &str, visit: impl FnMut(&FilterRoute)) {
         self.trie.for_each_match(topic, visit);
     }
 
@@ -138,16 +138,16 @@ impl Routes {
 
     /// Follows one change of the roster.
     pub fn change(&mut self, change: &RouteChange) {
-        let (RouteChange::Add { filter, .. }
-        | RouteChange::Remove { filter, .. }
-        | RouteChange::Keep { filter, .. }
-        | RouteChange::Unkeep { filter, .. }) = change;
-        if is_to_events(filter) {
+        let (RouteChange::AddLive { filter, .. }
+        | RouteChange::RemoveLive { filter, .. }
+        | RouteChange::AddDurable { filter, .. }
+        | RouteChange::RemoveDurable { filter, .. }) = change;
+        if is_events_filter(filter) {
             return;
         }
         // What is in the log was checked before it came there.
-        let Ok(Filter { group, filter: key }) = Filter::parse(filter) else { return };
-        let route = self.trie.get_or_insert_with(key, Route::default);
+        let Ok(TopicFilter { group, filter: key }) = TopicFilter::parse(filter) else { return };
+        let route = self.trie.get_or_insert_with(key, FilterRoute::default);
         if group.is_some() {
             let group = route.shared.entry(filter.clone()).or_default();
             group.change(change);
@@ -155,7 +155,7 @@ impl Routes {
                 route.shared.remove(filter);
             }
         } else {
-            route.change(self.me, change);
+            route.change(self.this_node, change);
         }
         if route.is_empty() {
             self.trie.remove(key);
@@ -165,43 +165,43 @@ impl Routes {
 
 impl ShareGroup {
     /// By client id.
-    pub fn members(&self) -> impl Iterator<Item = (&Arc<str>, &Member)> {
+    pub fn members(&self) -> impl Iterator<Item = (&Arc<str>, &ShareMember)> {
         self.0.iter()
     }
 
     /// Whom a will is for, the same member wherever and whenever it is asked of the same routes: one of those who are
     /// connected, if there are any.
-    pub fn of_will(&self, will: &Message) -> Option<(&Arc<str>, &Member)> {
-        let is_there = |found: &(&Arc<str>, &Member)| found.1.owner.is_some();
-        let there = self.members().filter(is_there).count();
+    pub fn member_for_will(&self, will: &Message) -> Option<(&Arc<str>, &ShareMember)> {
+        let is_online = |found: &(&Arc<str>, &ShareMember)| found.1.owner.is_some();
+        let online = self.members().filter(is_online).count();
         // Not at random, yet not the same member for everybody's wills.
-        let turn = will.publisher.bytes().fold(0_usize, |turn, byte| turn.wrapping_mul(31).wrapping_add(byte.into()));
-        match there {
-            0 => self.members().nth(turn % self.0.len().max(1)),
-            there => self.members().filter(is_there).nth(turn % there),
+        let hash = will.publisher.bytes().fold(0_usize, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+        match online {
+            0 => self.members().nth(hash % self.0.len().max(1)),
+            online => self.members().filter(is_online).nth(hash % online),
         }
     }
 
     fn change(&mut self, change: &RouteChange) {
         match change {
-            RouteChange::Add { client_id, owner, options, .. } => {
+            RouteChange::AddLive { client_id, owner, options, .. } => {
                 let member = self.0.entry(client_id.clone()).or_default();
                 member.owner = Some(*owner);
                 member.options = *options;
             }
-            RouteChange::Keep { client_id, incarnation, options, .. } => {
+            RouteChange::AddDurable { client_id, incarnation, options, .. } => {
                 let member = self.0.entry(client_id.clone()).or_default();
                 member.durable = Some(*incarnation);
                 member.options = *options;
             }
-            RouteChange::Remove { client_id, owner, .. } => {
+            RouteChange::RemoveLive { client_id, owner, .. } => {
                 self.leave(client_id, |member| member.owner = member.owner.filter(|now| now != owner));
             }
-            RouteChange::Unkeep { client_id, .. } => self.leave(client_id, |member| member.durable = None),
+            RouteChange::RemoveDurable { client_id, .. } => self.leave(client_id, |member| member.durable = None),
         }
     }
 
-    fn leave(&mut self, client_id: &Arc<str>, leave: impl FnOnce(&mut Member)) {
+    fn leave(&mut self, client_id: &Arc<str>, leave: impl FnOnce(&mut ShareMember)) {
         let Some(member) = self.0.get_mut(client_id) else { return };
         leave(member);
         if member.owner.is_none() && member.durable.is_none() {
@@ -210,52 +210,52 @@ impl ShareGroup {
     }
 }
 
-impl Route {
+impl FilterRoute {
     fn is_empty(&self) -> bool {
         self.local.is_empty() && self.remote.is_empty() && self.durable.is_empty() && self.shared.is_empty()
     }
 
-    fn change(&mut self, me: NodeId, change: &RouteChange) {
+    fn change(&mut self, this_node: NodeId, change: &RouteChange) {
         match change {
-            RouteChange::Add { client_id, owner, options, durable, before, .. } => {
-                if owner.node == me {
-                    let local = Local { connection: owner.connection, options: *options, durable: *durable };
+            RouteChange::AddLive { client_id, owner, options, durable, before, .. } => {
+                if owner.node == this_node {
+                    let local = LocalSubscription { connection: owner.connection, options: *options, durable: *durable };
                     self.local.insert(client_id.clone(), local);
                 } else {
                     let remote = self.remote.entry(owner.node).or_default();
                     if let Some(before) = before {
-                        remote.leave(*durable, before);
+                        remote.remove(*durable, before);
                     }
-                    remote.join(*durable, options);
+                    remote.add(*durable, options);
                 }
             }
-            RouteChange::Remove { client_id, owner, options, durable, .. } => {
-                if owner.node == me {
+            RouteChange::RemoveLive { client_id, owner, options, durable, .. } => {
+                if owner.node == this_node {
                     self.local.remove(client_id);
                 } else if let Some(remote) = self.remote.get_mut(&owner.node) {
-                    remote.leave(*durable, options);
+                    remote.remove(*durable, options);
                     if remote.all == 0 {
                         self.remote.remove(&owner.node);
                     }
                 }
             }
-            RouteChange::Keep { client_id, incarnation, options, .. } => {
+            RouteChange::AddDurable { client_id, incarnation, options, .. } => {
                 self.durable.insert(client_id.clone(), (*incarnation, *options));
             }
-            RouteChange::Unkeep { client_id, .. } => {
+            RouteChange::RemoveDurable { client_id, .. } => {
                 self.durable.remove(client_id);
             }
         }
     }
 }
 
-impl Remote {
-    fn join(&mut self, durable: bool, options: &SubscriptionOptions) {
+impl RemoteSubscriptions {
+    fn add(&mut self, durable: bool, options: &SubscriptionOptions) {
         self.all += 1;
         self.live_only += usize::from(is_live_only(durable, options));
     }
 
-    fn leave(&mut self, durable: bool, options: &SubscriptionOptions) {
+    fn remove(&mut self, durable: bool, options: &SubscriptionOptions) {
         self.all -= 1;
         self.live_only -= usize::from(is_live_only(durable, options));
     }

@@ -10,61 +10,61 @@ use super::glob;
 /// `10.1.2.3`, `10.0.0.0/8` or `10.0.*`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
-pub struct Addresses {
+pub struct AddressMatcher {
     text: String,
-    meaning: Meaning,
+    kind: MatcherKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Meaning {
+enum MatcherKind {
     Network(IpNet),
     /// May contain `*` and `?`, and is compared with the address as text.
     Pattern,
     /// Not valid. Old rules in the registry may contain this, as they were not checked when they were entered.
-    Nothing,
+    Invalid,
 }
 
-impl From<String> for Addresses {
+impl From<String> for AddressMatcher {
     fn from(text: String) -> Self {
-        let meaning = match network(text.trim()) {
-            Some(network) => Meaning::Network(network),
-            None if is_pattern(text.trim()) => Meaning::Pattern,
-            None => Meaning::Nothing,
+        let kind = match parse_network(text.trim()) {
+            Some(network) => MatcherKind::Network(network),
+            None if is_pattern(text.trim()) => MatcherKind::Pattern,
+            None => MatcherKind::Invalid,
         };
-        Addresses { text, meaning }
+        AddressMatcher { text, kind }
     }
 }
 
-impl From<Addresses> for String {
-    fn from(addresses: Addresses) -> Self {
+impl From<AddressMatcher> for String {
+    fn from(addresses: AddressMatcher) -> Self {
         addresses.text
     }
 }
 
-impl Addresses {
+impl AddressMatcher {
     /// # Errors
     /// The text cannot match any address.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), String> {
         let text = &self.text;
-        match self.meaning {
-            Meaning::Nothing => {
+        match self.kind {
+            MatcherKind::Invalid => {
                 Err(format!("{text:?} is no address, no network like 10.0.0.0/8 and no pattern like 10.0.*"))
             }
-            Meaning::Network(_) | Meaning::Pattern => Ok(()),
+            MatcherKind::Network(_) | MatcherKind::Pattern => Ok(()),
         }
     }
 
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
-        match &self.meaning {
-            Meaning::Network(network) => network.contains(&address),
-            Meaning::Pattern => glob::matches(self.text.trim(), &address.to_string()),
-            Meaning::Nothing => false,
+        match &self.kind {
+            MatcherKind::Network(network) => network.contains(&address),
+            MatcherKind::Pattern => glob::matches(self.text.trim(), &address.to_string()),
+            MatcherKind::Invalid => false,
         }
     }
 }
 
-fn network(text: &str) -> Option<IpNet> {
+fn parse_network(text: &str) -> Option<IpNet> {
     let network = text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))?;
     // IPv4 addresses that are mapped to IPv6 count as IPv4.
     let IpNet::V6(six) = network else { return Some(network) };
@@ -91,12 +91,12 @@ fn is_pattern(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn are(text: &str) -> Addresses {
+    fn matcher(text: &str) -> AddressMatcher {
         text.to_owned().into()
     }
 
     #[test]
-    fn one_address_a_network_and_a_pattern_contain_what_people_mean() {
+    fn single_address_network_and_pattern_match() {
         for (text, inside, outside) in [
             ("10.1.2.3", "10.1.2.3", "10.1.2.4"),
             (" 10.1.2.3 ", "::ffff:10.1.2.3", "10.1.2.4"),
@@ -109,8 +109,8 @@ mod tests {
             ("2001:db8::/32", "2001:db8::1", "2001:db9::1"),
             ("2001:db8:*", "2001:db8::1", "2001:db9::1"),
         ] {
-            let addresses = are(text);
-            assert_eq!(addresses.check(), Ok(()));
+            let addresses = matcher(text);
+            assert_eq!(addresses.validate(), Ok(()));
             assert!(addresses.contains(inside.parse().expect("an address")), "{text} and {inside}");
             assert!(!outside.parse().is_ok_and(|outside| addresses.contains(outside)), "{text} and {outside}");
             assert_eq!(String::from(addresses), text, "it stays as it was written");
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_address_can_be_is_refused() {
+    fn text_that_matches_no_address_is_invalid() {
         for text in [
             "",
             "nonsense",
@@ -131,8 +131,8 @@ mod tests {
             "1.2.?",
             "host*",
         ] {
-            assert!(are(text).check().is_err(), "{text}");
-            assert!(!are(text).contains([127, 0, 0, 1].into()), "{text}");
+            assert!(matcher(text).validate().is_err(), "{text}");
+            assert!(!matcher(text).contains([127, 0, 0, 1].into()), "{text}");
         }
     }
 }

@@ -8,7 +8,7 @@ pub type LruCache<K, V> = lru::LruCache<K, V, RandomState>;
 
 /// Creates a cache that holds at most `max_entries` entries. It allocates as it fills, so an unused cache is small.
 pub fn lru_cache<K: Hash + Eq, V>(max_entries: usize) -> LruCache<K, V> {
-    let mut cache = LruCache::unbounded_with_hasher(RandomState::new());
+    let mut cache = LruCache::with_hasher(NonZeroUsize::MIN, RandomState::new());
     cache.resize(NonZeroUsize::new(max_entries).unwrap_or(NonZeroUsize::MIN));
     cache
 }

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stars_and_question_marks() {
+    fn star_and_question_mark_wildcards_match() {
         for (pattern, text) in
             [("", ""), ("*", ""), ("a*c", "abbc"), ("*a*b", "xaxbxb"), ("?ö?", "xöx"), ("a**", "a"), ("*.b", "a.b.b")]
         {
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_take_no_longer_than_their_number_times_the_text() {
+    fn many_stars_do_not_backtrack_exponentially() {
         assert!(!matches(&"*a".repeat(200), &"b".repeat(20_000)));
         assert!(!matches(&format!("{}b", "*a".repeat(200)), &"a".repeat(20_000)));
     }

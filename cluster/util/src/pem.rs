@@ -15,7 +15,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use crate::clock::wall_ms;
-use crate::text::{NotText, decoded};
+use crate::text::{TextEncodingError, decode};
 
 #[derive(Debug, thiserror::Error)]
 pub enum PemError {
@@ -24,11 +24,11 @@ pub enum PemError {
     #[error("{path} is no PEM file with what is needed: {source}", path = .path.display())]
     Pem { path: PathBuf, source: pem::Error },
     #[error("{path}: {source}", path = .path.display())]
-    NotText { path: PathBuf, source: NotText },
+    NotText { path: PathBuf, source: TextEncodingError },
     #[error("{path} has no certificate in it", path = .path.display())]
     NoCertificate { path: PathBuf },
     #[error("{path} begins {begun} certificates, and only {found} can be read: the file is damaged", path = .path.display())]
-    Damaged { path: PathBuf, begun: usize, found: usize },
+    Corrupt { path: PathBuf, begun: usize, found: usize },
     #[error(
         "the key in {path} is encrypted, and nobody is there to ask for its password: write it without one, as `openssl pkey -in {path} \
          -out plain.pem` does", path = .path.display()
@@ -37,31 +37,31 @@ pub enum PemError {
     #[error("{path} has no private key in it", path = .path.display())]
     NoKey { path: PathBuf },
     #[error("the key in {key} does not belong to the certificate in {cert}", cert = .cert.display(), key = .key.display())]
-    OtherKey { cert: PathBuf, key: PathBuf },
+    KeyMismatch { cert: PathBuf, key: PathBuf },
     #[error("{path} has a certificate that can be no authority's: {source}", path = .path.display())]
-    Authority { path: PathBuf, source: rustls::Error },
+    InvalidAuthority { path: PathBuf, source: rustls::Error },
     #[error("the certificate in {cert} and the key in {key} cannot be used together: {source}", cert = .cert.display(), key = .key.display())]
-    Pair { cert: PathBuf, key: PathBuf, source: rustls::Error },
+    UnusableKeyPair { cert: PathBuf, key: PathBuf, source: rustls::Error },
 }
 
 /// A file and what it held when it was read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Contents {
+pub struct PemFile {
     path: PathBuf,
     bytes: Vec<u8>,
 }
 
-impl Contents {
+impl PemFile {
     /// Contents that are no file; errors call them `path`.
     pub fn new(path: impl Into<PathBuf>, bytes: impl Into<Vec<u8>>) -> Self {
-        Contents { path: path.into(), bytes: bytes.into() }
+        PemFile { path: path.into(), bytes: bytes.into() }
     }
 
     /// # Errors
     /// [`PemError::File`]
     pub fn read(path: &Path) -> Result<Self, PemError> {
         let failed = |source| PemError::File { path: path.into(), source };
-        Ok(Contents { path: path.into(), bytes: std::fs::read(path).map_err(failed)? })
+        Ok(PemFile { path: path.into(), bytes: std::fs::read(path).map_err(failed)? })
     }
 
     /// As people and other programs put it together: certificates follow each other without a line break, with byte order marks
@@ -69,8 +69,8 @@ impl Contents {
     ///
     /// # Errors
     /// [`PemError::NotText`]
-    pub fn text(&self) -> Result<String, PemError> {
-        let text = decoded(&self.bytes).map_err(|source| PemError::NotText { path: self.path.clone(), source })?;
+    pub fn normalized_text(&self) -> Result<String, PemError> {
+        let text = decode(&self.bytes).map_err(|source| PemError::NotText { path: self.path.clone(), source })?;
         let text = text.replace('\u{feff}', "").replace("-----BEGIN", "\n-----BEGIN");
         Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
     }
@@ -82,21 +82,21 @@ impl Contents {
         if X509Certificate::from_der(&self.bytes).is_ok_and(|(rest, _)| rest.is_empty()) {
             return Ok(vec![self.bytes.clone().into()]);
         }
-        let text = self.text()?;
+        let text = self.normalized_text()?;
         let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
         let found = found.map_err(|source| PemError::Pem { path: path(), source })?;
         match (text.matches("-----BEGIN CERTIFICATE-----").count(), found.len()) {
             (0, 0) => Err(PemError::NoCertificate { path: path() }),
-            (begun, found) if begun != found => Err(PemError::Damaged { path: path(), begun, found }),
+            (begun, found) if begun != found => Err(PemError::Corrupt { path: path(), begun, found }),
             (_, _) => Ok(found),
         }
     }
 
     /// # Errors
     /// [`PemError`]
-    pub fn key(&self) -> Result<PrivateKeyDer<'static>, PemError> {
+    pub fn private_key(&self) -> Result<PrivateKeyDer<'static>, PemError> {
         let path = || self.path.clone();
-        let text = self.text()?;
+        let text = self.normalized_text()?;
         PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|source| match source {
             _ if text.contains("ENCRYPTED") => PemError::Encrypted { path: path() },
             pem::Error::NoItemsFound => PemError::NoKey { path: path() },
@@ -108,10 +108,10 @@ impl Contents {
     ///
     /// # Errors
     /// [`PemError`]
-    pub fn authorities(&self) -> Result<RootCertStore, PemError> {
+    pub fn root_store(&self) -> Result<RootCertStore, PemError> {
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates()? {
-            let failed = |source| PemError::Authority { path: self.path.clone(), source };
+            let failed = |source| PemError::InvalidAuthority { path: self.path.clone(), source };
             roots.add(certificate).map_err(failed)?;
         }
         Ok(roots)
@@ -122,10 +122,10 @@ impl Contents {
     ///
     /// # Errors
     /// [`PemError`]
-    pub fn with_key(&self, key: &Contents) -> Result<CertifiedKey, PemError> {
-        let secret = key.key()?;
+    pub fn certified_key(&self, key: &PemFile) -> Result<CertifiedKey, PemError> {
+        let secret = key.private_key()?;
         let mut chain = self.certificates()?;
-        let unusable = |source| PemError::Pair { cert: self.path.clone(), key: key.path.clone(), source };
+        let unusable = |source| PemError::UnusableKeyPair { cert: self.path.clone(), key: key.path.clone(), source };
         let signing_key = ring::default_provider().key_provider.load_private_key(secret).map_err(unusable)?;
         // rustls compares the keys with a parser that rejects X.509 version 1. Only the peer has to judge the certificate.
         let has_key = |certificate: &CertificateDer<'_>| {
@@ -139,7 +139,7 @@ impl Contents {
             return Err(unusable(CertificateError::BadEncoding.into()));
         }
         if !has_key(&chain[0]) {
-            return Err(PemError::OtherKey { cert: self.path.clone(), key: key.path.clone() });
+            return Err(PemError::KeyMismatch { cert: self.path.clone(), key: key.path.clone() });
         }
         Ok(CertifiedKey::new(chain, signing_key))
     }
@@ -158,68 +158,68 @@ pub fn append_issuers(chain: &mut Vec<CertificateDer<'static>>, candidates: &[Ce
         })
     };
     while let Some(last) = chain.last()
-        && let Some(issuer) = candidates.iter().find(|it| !chain.contains(it) && is_issuer(it, last))
+        && let Some(issuer) = candidates.iter().find(|candidate| !chain.contains(candidate) && is_issuer(candidate, last))
     {
         chain.push(issuer.clone());
     }
 }
 
 /// When the first certificate of the chain that is shown ends, in seconds since 1970.
-pub fn expires_at(shown: &CertifiedKey) -> Option<i64> {
+pub fn chain_expiry_secs(certified_key: &CertifiedKey) -> Option<i64> {
     let end = |certificate: &CertificateDer<'_>| {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         Some(parsed.validity().not_after.timestamp())
     };
-    shown.cert.iter().filter_map(end).min()
+    certified_key.cert.iter().filter_map(end).min()
 }
 
 /// What came of a look at certificates' files.
-pub struct Looked<E> {
+pub struct ReloadStatus<E> {
     /// Whether something else is in use now.
     pub reloaded: Result<bool, E>,
     /// When what is in use ends, in seconds since 1970.
-    pub expires_at: Option<i64>,
+    pub expires_at_secs: Option<i64>,
 }
 
 /// Looks at files again and again, and tells `expiry` when what is in use ends. What is wrong is logged once, until it changes.
-pub async fn keep_fresh<E: std::error::Error + Send + 'static>(
-    of: &str,
-    every: Duration,
+pub async fn reload_periodically<E: std::error::Error + Send + 'static>(
+    setting: &str,
+    period: Duration,
     expiry: Gauge,
-    look: impl Fn() -> Looked<E> + Clone + Send + 'static,
+    reload: impl Fn() -> ReloadStatus<E> + Clone + Send + 'static,
 ) {
-    let mut ticks = interval(every);
+    let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut told = None;
+    let mut last_error = None;
     let mut expired = None;
     loop {
         ticks.tick().await;
-        let Looked { reloaded, expires_at } = match spawn_blocking(look.clone()).await {
-            Ok(looked) => looked,
+        let ReloadStatus { reloaded, expires_at_secs } = match spawn_blocking(reload.clone()).await {
+            Ok(status) => status,
             Err(error) => {
-                tracing::error!(of, %error, "the certificates could not be looked at");
+                tracing::error!(setting, %error, "the certificates could not be looked at");
                 continue;
             }
         };
-        expiry.set(expires_at.map_or(f64::NAN, |at| at as f64));
+        expiry.set(expires_at_secs.map_or(f64::NAN, |at| at as f64));
         match reloaded.map_err(|error| error.to_string()) {
             Ok(is_new) => {
-                told = None;
+                last_error = None;
                 if is_new {
-                    tracing::info!(of, "other certificates are in use");
+                    tracing::info!(setting, "other certificates are in use");
                 }
             }
             Err(error) => {
-                if told.as_ref() != Some(&error) {
-                    tracing::error!(of, error, "the certificates are not good: the earlier ones stay in use");
+                if last_error.as_ref() != Some(&error) {
+                    tracing::error!(setting, error, "the certificates are not good: the earlier ones stay in use");
                 }
-                told = Some(error);
+                last_error = Some(error);
             }
         }
-        let ended = expires_at.filter(|at| *at <= (wall_ms() / 1_000) as i64);
+        let ended = expires_at_secs.filter(|at| *at <= (wall_ms() / 1_000) as i64);
         if ended.is_some() && ended != expired {
             tracing::error!(
-                of,
+                setting,
                 "the certificate has expired: whoever checks it does not connect; put a new one in its place"
             );
         }
@@ -233,8 +233,8 @@ mod tests {
 
     use super::*;
 
-    fn contents(bytes: impl Into<Vec<u8>>) -> Contents {
-        Contents::new("file.pem", bytes)
+    fn contents(bytes: impl Into<Vec<u8>>) -> PemFile {
+        PemFile::new("file.pem", bytes)
     }
 
     fn authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn no_authority_is_lost_however_a_file_was_put_together() {
+    fn all_authorities_are_read_from_sloppily_joined_files() {
         let [one, other] = ["one", "other"].map(|name| authority(name).pem());
         let utf16 = format!("{one}{other}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
         for file in [
@@ -259,31 +259,31 @@ mod tests {
             format!("{one}{other}").replace('\n', " \t\n").into_bytes(),
             [&[0xFF, 0xFE], &utf16[..]].concat(),
         ] {
-            assert_eq!(contents(file).authorities().unwrap().len(), 2);
+            assert_eq!(contents(file).root_store().unwrap().len(), 2);
         }
-        assert_eq!(contents(authority("alone").der().to_vec()).authorities().unwrap().len(), 1, "as DER");
+        assert_eq!(contents(authority("alone").der().to_vec()).root_store().unwrap().len(), 1, "as DER");
         let cut = format!("{}{other}", &one[..one.len() / 2]);
-        assert!(matches!(contents(cut).authorities(), Err(PemError::Damaged { .. } | PemError::Pem { .. })));
+        assert!(matches!(contents(cut).root_store(), Err(PemError::Corrupt { .. } | PemError::Pem { .. })));
     }
 
     #[test]
-    fn a_chain_in_reverse_order_is_shown_in_the_right_one() {
+    fn reversed_chain_is_reordered() {
         let authority = authority("one");
         let (node, key) = issued(&authority);
         let key = contents(key.serialize_pem());
         for chain in [format!("{}{}", node.pem(), authority.pem()), format!("{}{}", authority.pem(), node.pem())] {
-            assert_eq!(contents(chain).with_key(&key).unwrap().cert[0], *node.der());
+            assert_eq!(contents(chain).certified_key(&key).unwrap().cert[0], *node.der());
         }
     }
 
     #[test]
-    fn a_key_that_cannot_be_used_is_told_by_its_cause() {
+    fn unusable_key_error_names_the_cause() {
         let (node, key) = issued(&authority("one"));
         let other = KeyPair::generate().unwrap().serialize_pem();
         let encrypted = key.serialize_pem().replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
-        let told = |key: String| contents(node.pem()).with_key(&contents(key)).unwrap_err().to_string();
-        assert!(told(other).contains("does not belong to the certificate"));
-        assert!(told(encrypted).contains("openssl pkey"));
-        assert!(told(node.pem()).contains("has no private key"));
+        let last_error = |key: String| contents(node.pem()).certified_key(&contents(key)).unwrap_err().to_string();
+        assert!(last_error(other).contains("does not belong to the certificate"));
+        assert!(last_error(encrypted).contains("openssl pkey"));
+        assert!(last_error(node.pem()).contains("has no private key"));
     }
 }

@@ -4,79 +4,79 @@
 pub mod credentials;
 
 /// In the order in which they are tried.
-const SEPARATORS: [char; 3] = [',', ';', '\t'];
+const CANDIDATE_SEPARATORS: [char; 3] = [',', ';', '\t'];
 /// The names of the columns must be in one of the first lines, this many at most.
-const TITLE: usize = 5;
+const MAX_HEADER_SEARCH_LINES: usize = 5;
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Table {
-    /// The names as [`plain`] returns them; empty if the columns are not named.
+pub struct CsvTable {
+    /// The names as [`normalize_column_name`] returns them; empty if the columns are not named.
     pub columns: Vec<String>,
     /// The number of the line that names them.
     pub header_line: Option<usize>,
     /// The lines above that one.
-    pub title: Vec<Row>,
+    pub title_rows: Vec<CsvRow>,
     pub separator: char,
-    pub rows: Vec<Row>,
+    pub rows: Vec<CsvRow>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Row {
+pub struct CsvRow {
     /// The number of the line in the file, from 1.
     pub line: usize,
     pub cells: Vec<String>,
 }
 
-impl Table {
+impl CsvTable {
     /// `is_header` tells whether these cells are the names of columns.
-    pub fn read(text: &str, is_header: impl Fn(&[String]) -> bool) -> Self {
+    pub fn parse(text: &str, is_header: impl Fn(&[String]) -> bool) -> Self {
         let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
-        let lines: Vec<(usize, &str)> = lines.filter(|(_, line)| !is_hint(line)).collect();
-        let named = lines.iter().take(TITLE).enumerate().find_map(|(place, (_, line))| {
-            let read = SEPARATORS.map(|separator| {
-                (separator, cells(line, separator).iter().map(|cell| plain(cell)).collect::<Vec<_>>())
+        let lines: Vec<(usize, &str)> = lines.filter(|(_, line)| !is_separator_hint(line)).collect();
+        let named = lines.iter().take(MAX_HEADER_SEARCH_LINES).enumerate().find_map(|(index, (_, line))| {
+            let read = CANDIDATE_SEPARATORS.map(|separator| {
+                (separator, split_cells(line, separator).iter().map(|cell| normalize_column_name(cell)).collect::<Vec<_>>())
             });
             let (separator, columns) = read.into_iter().find(|(_, columns)| is_header(columns))?;
-            Some((place + 1, columns, separator))
+            Some((index + 1, columns, separator))
         });
-        let (first, columns, separator) = named.unwrap_or_else(|| (0, Vec::new(), most_used(&lines)));
+        let (first, columns, separator) = named.unwrap_or_else(|| (0, Vec::new(), guess_separator(&lines)));
         let rows_of = |lines: &[(usize, &str)]| {
-            let rows = lines.iter().map(|(line, text)| Row { line: *line, cells: cells(text, separator) });
+            let rows = lines.iter().map(|(line, text)| CsvRow { line: *line, cells: split_cells(text, separator) });
             rows.filter(|row| row.cells.iter().any(|cell| !cell.is_empty())).collect()
         };
         let header_line = lines[..first].last().map(|(line, _)| *line);
-        let title = rows_of(&lines[..first.saturating_sub(1)]);
-        Table { columns, header_line, title, separator, rows: rows_of(&lines[first..]) }
+        let title_rows = rows_of(&lines[..first.saturating_sub(1)]);
+        CsvTable { columns, header_line, title_rows, separator, rows: rows_of(&lines[first..]) }
     }
 }
 
 /// A text as a cell of a CSV file. A spreadsheet shows it as text, also if it begins like a formula.
-pub fn text_cell(text: &str) -> String {
+pub fn escape_cell(text: &str) -> String {
     let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']) || text.starts_with(['\t', '\r']);
     format!("\"{}{}\"", if is_formula { "'" } else { "" }, text.replace('"', "\"\""))
 }
 
 /// Excel writes a first line such as `sep=;`.
-fn is_hint(line: &str) -> bool {
+fn is_separator_hint(line: &str) -> bool {
     line.strip_prefix("sep=").is_some_and(|separator| separator.trim_end().chars().count() <= 1)
 }
 
 /// The name of a column in lowercase, with only its letters and digits, so that names can be compared.
-pub fn plain(name: &str) -> String {
+pub fn normalize_column_name(name: &str) -> String {
     name.to_lowercase().replace(|character: char| !character.is_alphanumeric(), "")
 }
 
-fn most_used(lines: &[(usize, &str)]) -> char {
+fn guess_separator(lines: &[(usize, &str)]) -> char {
     let uses = |separator: char| lines.iter().filter(|(_, line)| line.contains(separator)).count();
-    let [comma, others @ ..] = SEPARATORS;
+    let [comma, others @ ..] = CANDIDATE_SEPARATORS;
     others.into_iter().fold(comma, |best, other| if uses(other) > uses(best) { other } else { best })
 }
 
-fn cells(line: &str, separator: char) -> Vec<String> {
+fn split_cells(line: &str, separator: char) -> Vec<String> {
     let mut cells = Vec::new();
     let mut rest = line;
     loop {
-        let quoted = quoted(rest.trim_start_matches(' ')).map(|(cell, after)| (cell, after.trim_start_matches(' ')));
+        let quoted = parse_quoted(rest.trim_start_matches(' ')).map(|(cell, after)| (cell, after.trim_start_matches(' ')));
         let quoted = quoted.filter(|(_, after)| after.is_empty() || after.starts_with(separator));
         let (cell, after) = quoted.unwrap_or_else(|| {
             let end = rest.find(separator).unwrap_or(rest.len());
@@ -89,7 +89,7 @@ fn cells(line: &str, separator: char) -> Vec<String> {
 }
 
 /// The text in double quotes, and what follows it. A double quote within the text is written twice.
-fn quoted(text: &str) -> Option<(String, &str)> {
+fn parse_quoted(text: &str) -> Option<(String, &str)> {
     let mut rest = text.strip_prefix('"')?;
     let mut inside = String::new();
     loop {
@@ -106,12 +106,12 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> (Vec<String>, Vec<(usize, Vec<String>)>) {
-        let table = Table::read(text, |columns| columns.iter().any(|name| name == "username"));
+        let table = CsvTable::parse(text, |columns| columns.iter().any(|name| name == "username"));
         (table.columns, table.rows.into_iter().map(|row| (row.line, row.cells)).collect())
     }
 
     #[test]
-    fn the_same_table_is_read_however_a_spreadsheet_writes_it() {
+    fn spreadsheet_dialects_parse_to_same_table() {
         let named = |line: usize| {
             let cells = |name: &str, age: &str| vec![name.to_owned(), age.to_owned()];
             (cells("username", "age"), vec![(line, cells("eve", "7")), (line + 1, cells("a;b", "8"))])
@@ -124,15 +124,15 @@ mod tests {
     }
 
     #[test]
-    fn a_written_cell_is_never_a_formula() {
-        assert_eq!(text_cell("say \"hi\""), "\"say \"\"hi\"\"\"");
+    fn escaped_cell_is_never_a_formula() {
+        assert_eq!(escape_cell("say \"hi\""), "\"say \"\"hi\"\"\"");
         for formula in ["=1+1", "+1", "-1", "@SUM(A1)", " =1", "\t1"] {
-            assert_eq!(text_cell(formula), format!("\"'{formula}\""));
+            assert_eq!(escape_cell(formula), format!("\"'{formula}\""));
         }
     }
 
     #[test]
-    fn without_names_the_separator_is_the_one_that_most_lines_have() {
+    fn separator_is_guessed_from_frequency_without_header() {
         let rows = |text| read(text).1.into_iter().map(|(_, cells)| cells.concat()).collect::<Vec<_>>();
         assert_eq!(rows("a;b\nc;d,e"), ["ab", "cd,e"]);
         assert_eq!(rows("a,b\nc,d;e"), ["ab", "cd;e"]);

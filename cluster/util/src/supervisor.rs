@@ -55,7 +55,7 @@ impl Supervisor {
     }
 
     /// Waits for the first failure.
-    pub async fn failed(&self) -> NodeFailure {
+    pub async fn wait_for_failure(&self) -> NodeFailure {
         let mut failures = self.0.subscribe();
         loop {
             if let Some(failure) = self.failure() {
@@ -85,11 +85,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_first_panic_fails_the_node_and_a_return_does_not() {
+    async fn first_panic_fails_node_and_normal_return_does_not() {
         let supervisor = Supervisor::default();
         supervisor.spawn("returns", async {});
         supervisor.spawn("panics", async { panic!("injected") });
-        assert_eq!(supervisor.failed().await, NodeFailure::TaskPanicked("panics"));
+        assert_eq!(supervisor.wait_for_failure().await, NodeFailure::TaskPanicked("panics"));
         supervisor.fail(NodeFailure::Disk("later".into()));
         assert_eq!(supervisor.failure(), Some(NodeFailure::TaskPanicked("panics")));
     }

@@ -7,33 +7,33 @@ use std::path::Path;
 /// A file is not text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this is neither UTF-8 nor UTF-16 text: save it as UTF-8 (in Excel, \"CSV UTF-8\")")]
-pub struct NotText;
+pub struct TextEncodingError;
 
 /// What a file says: in UTF-8, or in UTF-16, which Windows calls Unicode; with a byte order mark or without; also where its lines end as
 /// on old Macs.
 ///
 /// # Errors
-/// [`NotText`]
-pub fn decoded(bytes: &[u8]) -> Result<String, NotText> {
+/// [`TextEncodingError`]
+pub fn decode(bytes: &[u8]) -> Result<String, TextEncodingError> {
     let text = match bytes {
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
         // No file that people write begins with NUL, nor has one right after its first letter.
-        [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes),
-        [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes),
+        [first, 0, ..] if *first != 0 => decode_utf16(bytes, u16::from_le_bytes),
+        [0, second, ..] if *second != 0 => decode_utf16(bytes, u16::from_be_bytes),
         [0xEF, 0xBB, 0xBF, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
         _ => String::from_utf8(bytes.to_vec()).ok(),
     };
-    let text = text.ok_or(NotText)?;
+    let text = text.ok_or(TextEncodingError)?;
     Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
 }
 
-/// What a file says, as [`decoded`].
+/// What a file says, as [`decode`].
 ///
 /// # Errors
 /// When it cannot be read, or is no text.
 pub fn read(path: &Path) -> io::Result<String> {
-    decoded(&std::fs::read(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    decode(&std::fs::read(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// The bytes as lower-case hexadecimal digits.
@@ -72,7 +72,7 @@ pub fn escape_controls_in_json(json: &str) -> Cow<'_, str> {
     json.chars().map(escape).collect()
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
     let (units, rest) = bytes.as_chunks::<2>();
     let units: Vec<u16> = units.iter().copied().map(unit).collect();
     String::from_utf16(&units).ok().filter(|_| rest.is_empty())
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_text_is_read_however_it_was_saved() {
+    fn all_supported_encodings_decode_to_same_text() {
         let text = "Motörgruppe;1\r\n";
         let units = || text.encode_utf16();
         let little: Vec<u8> = units().flat_map(u16::to_le_bytes).collect();
@@ -97,22 +97,22 @@ mod tests {
             little.clone(),
             big.clone(),
         ] {
-            assert_eq!(decoded(&bytes).as_deref(), Ok(text), "{bytes:?}");
+            assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:?}");
         }
-        assert_eq!(decoded(b""), Ok(String::new()));
-        assert_eq!(decoded(b"a\rb\r").as_deref(), Ok("a\nb\n"));
+        assert_eq!(decode(b""), Ok(String::new()));
+        assert_eq!(decode(b"a\rb\r").as_deref(), Ok("a\nb\n"));
     }
 
     #[test]
-    fn characters_that_a_terminal_obeys_are_escaped() {
+    fn terminal_control_characters_are_escaped() {
         assert_eq!(escape_controls("ä\u{1b}[2J\n\u{9b}\u{202e}"), "ä\\u{1b}[2J\\n\\u{9b}\\u{202e}");
         assert_eq!(escape_controls_in_json("{\"ä\":\"\u{9b}\u{7f}\"}\n"), "{\"ä\":\"\\u009b\\u007f\"}\n");
     }
 
     #[test]
-    fn what_is_no_text_is_refused() {
+    fn invalid_encoding_is_rejected() {
         for bytes in [&b"Mot\xF6r"[..], &[0xFF, 0xFE, 0x61], &[0xFF, 0xFE, 0x00, 0xD8]] {
-            assert_eq!(decoded(bytes), Err(NotText), "{bytes:?}");
+            assert_eq!(decode(bytes), Err(TextEncodingError), "{bytes:?}");
         }
     }
 }

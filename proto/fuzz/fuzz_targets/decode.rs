@@ -7,12 +7,12 @@ use libfuzzer_sys::fuzz_target;
 use rollcall_proto::codec::{DecodeError, Decoder, encode, encoded_len};
 use rollcall_proto::packet::{Packet, PacketType, Version};
 
-const MAX_PACKET: usize = 4096;
+const MAX_PACKET_BYTES: usize = 4096;
 
 fn decoder(choice: u8) -> Decoder {
     match Version::from_level(choice) {
-        Some(version) => Decoder::with_version(version, MAX_PACKET),
-        None => Decoder::new(MAX_PACKET),
+        Some(version) => Decoder::with_version(version, MAX_PACKET_BYTES),
+        None => Decoder::new(MAX_PACKET_BYTES),
     }
 }
 

@@ -11,9 +11,9 @@ pub(super) struct FixedHeader {
     pub packet_type: PacketType,
     pub flags: u8,
     /// Bytes of the fixed header itself: 2 to 5.
-    pub width: usize,
+    pub header_len: usize,
     /// Bytes that follow it.
-    pub remaining: usize,
+    pub remaining_len: usize,
     /// Whether the remaining length took as few bytes as it can; only MQTT 5.0 cares, which a CONNECT's header does
     /// not know yet.
     pub minimal_length: bool,
@@ -24,20 +24,20 @@ impl FixedHeader {
     #[inline]
     pub fn read(bytes: &[u8], version: Option<Version>) -> Result<Option<Self>, DecodeError> {
         let Some((&first, rest)) = bytes.split_first() else { return Ok(None) };
-        let packet_type = packet_type(first, version)?;
-        let Some((remaining, width)) = varint(rest)? else { return Ok(None) };
+        let packet_type = decode_packet_type(first, version)?;
+        let Some((remaining, width)) = decode_varint(rest)? else { return Ok(None) };
         let minimal_length = is_minimal(rest[width - 1], width);
         if !minimal_length && version == Some(Version::V5) {
             return Err(DecodeError::VarintNotMinimal);
         }
         let flags = first & 0x0F;
-        Ok(Some(FixedHeader { packet_type, flags, width: 1 + width, remaining: remaining as usize, minimal_length }))
+        Ok(Some(FixedHeader { packet_type, flags, header_len: 1 + width, remaining_len: remaining as usize, minimal_length }))
     }
 }
 
 /// Checks all that the first byte can show. PUBLISH flags are left to its own decoder.
 #[inline]
-fn packet_type(first: u8, version: Option<Version>) -> Result<PacketType, DecodeError> {
+fn decode_packet_type(first: u8, version: Option<Version>) -> Result<PacketType, DecodeError> {
     let packet_type = PacketType::from_bits(first >> 4).ok_or(DecodeError::ReservedPacketType)?;
     let flags = first & 0x0F;
     match (packet_type, version) {
@@ -75,7 +75,7 @@ pub(super) fn first_byte(packet_type: PacketType) -> u8 {
 
 /// The number at the front of `bytes` and how many bytes it takes; `None` when `bytes` end within it.
 #[inline]
-pub(super) fn varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, DecodeError> {
+pub(super) fn decode_varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, DecodeError> {
     let mut value = 0;
     for (i, &byte) in bytes.iter().take(4).enumerate() {
         value |= u32::from(byte & 0x7F) << (7 * i);

@@ -4,8 +4,8 @@ use bytestring::ByteString;
 
 use super::error::{DecodeError, EncodeError};
 use super::header::MAX_VARINT;
-use super::reader::Reader;
-use super::writer::Out;
+use super::reader::PacketBodyReader;
+use super::writer::PacketSink;
 use crate::packet::QoS;
 use crate::properties::UserProperties;
 
@@ -31,140 +31,140 @@ pub(super) const TOPIC_ALIAS_MAXIMUM: u8 = 0x22;
 pub(super) const TOPIC_ALIAS: u8 = 0x23;
 pub(super) const MAXIMUM_QOS: u8 = 0x24;
 pub(super) const RETAIN_AVAILABLE: u8 = 0x25;
-pub(super) const USER: u8 = 0x26;
+pub(super) const USER_PROPERTY: u8 = 0x26;
 pub(super) const MAXIMUM_PACKET_SIZE: u8 = 0x27;
 pub(super) const WILDCARD_SUBSCRIPTION_AVAILABLE: u8 = 0x28;
 pub(super) const SUBSCRIPTION_IDS_AVAILABLE: u8 = 0x29;
 pub(super) const SHARED_SUBSCRIPTION_AVAILABLE: u8 = 0x2A;
 
 /// The properties of one packet, read one by one.
-pub(super) struct Block {
-    r: Reader,
+pub(super) struct PropertyReader {
+    reader: PacketBodyReader,
     /// Where they are, for errors.
     packet: &'static str,
     /// The property whose value comes next.
     id: u8,
 }
 
-impl Block {
+impl PropertyReader {
     /// Takes the length and as many bytes.
-    pub fn read(r: &mut Reader, packet: &'static str) -> Result<Self, DecodeError> {
-        let len = r.varint()?;
-        Ok(Block { r: Reader::new(r.take(len as usize)?), packet, id: 0 })
+    pub fn read(reader: &mut PacketBodyReader, packet: &'static str) -> Result<Self, DecodeError> {
+        let len = reader.varint()?;
+        Ok(PropertyReader { reader: PacketBodyReader::new(reader.take(len as usize)?), packet, id: 0 })
     }
 
     pub fn is_empty(&self) -> bool {
-        self.r.is_empty()
+        self.reader.is_empty()
     }
 
     /// The next identifier; its value must be taken before the next call.
-    pub fn next(&mut self) -> Result<Option<u8>, DecodeError> {
-        if self.r.is_empty() {
+    pub fn next_id(&mut self) -> Result<Option<u8>, DecodeError> {
+        if self.reader.is_empty() {
             return Ok(None);
         }
-        let id = self.r.varint()?;
+        let id = self.reader.varint()?;
         self.id = u8::try_from(id).map_err(|_| DecodeError::PropertyNotAllowed { id, packet: self.packet })?;
         Ok(Some(self.id))
     }
 
     /// The error for an identifier that the packet has no use for.
-    pub fn misplaced<T>(&self) -> Result<T, DecodeError> {
+    pub fn reject_property<T>(&self) -> Result<T, DecodeError> {
         Err(DecodeError::PropertyNotAllowed { id: u32::from(self.id), packet: self.packet })
     }
 
-    fn once<T>(&self, slot: &mut Option<T>, value: T) -> Result<(), DecodeError> {
+    fn set_once<T>(&self, slot: &mut Option<T>, value: T) -> Result<(), DecodeError> {
         match slot.replace(value) {
             None => Ok(()),
             Some(_) => Err(DecodeError::DuplicateProperty(self.id)),
         }
     }
 
-    fn in_range(&self, valid: bool) -> Result<(), DecodeError> {
+    fn check_range(&self, valid: bool) -> Result<(), DecodeError> {
         if valid { Ok(()) } else { Err(DecodeError::PropertyValue(self.id)) }
     }
 
     pub fn flag(&mut self, slot: &mut Option<bool>) -> Result<(), DecodeError> {
-        let byte = self.r.u8()?;
-        self.in_range(byte <= 1)?;
-        self.once(slot, byte == 1)
+        let byte = self.reader.u8()?;
+        self.check_range(byte <= 1)?;
+        self.set_once(slot, byte == 1)
     }
 
     pub fn maximum_qos(&mut self, slot: &mut Option<QoS>) -> Result<(), DecodeError> {
-        let qos = match self.r.u8()? {
+        let qos = match self.reader.u8()? {
             0 => QoS::AtMostOnce,
             1 => QoS::AtLeastOnce,
             _ => return Err(DecodeError::PropertyValue(self.id)),
         };
-        self.once(slot, qos)
+        self.set_once(slot, qos)
     }
 
     pub fn u16(&mut self, slot: &mut Option<u16>) -> Result<(), DecodeError> {
-        let value = self.r.u16()?;
-        self.once(slot, value)
+        let value = self.reader.u16()?;
+        self.set_once(slot, value)
     }
 
     pub fn positive_u16(&mut self, slot: &mut Option<u16>) -> Result<(), DecodeError> {
-        let value = self.r.u16()?;
-        self.in_range(value > 0)?;
-        self.once(slot, value)
+        let value = self.reader.u16()?;
+        self.check_range(value > 0)?;
+        self.set_once(slot, value)
     }
 
     pub fn topic_alias(&mut self, slot: &mut Option<u16>) -> Result<(), DecodeError> {
-        let value = self.r.u16()?;
+        let value = self.reader.u16()?;
         if value == 0 {
             return Err(DecodeError::TopicAliasZero);
         }
-        self.once(slot, value)
+        self.set_once(slot, value)
     }
 
     pub fn u32(&mut self, slot: &mut Option<u32>) -> Result<(), DecodeError> {
-        let value = self.r.u32()?;
-        self.once(slot, value)
+        let value = self.reader.u32()?;
+        self.set_once(slot, value)
     }
 
     pub fn positive_u32(&mut self, slot: &mut Option<u32>) -> Result<(), DecodeError> {
-        let value = self.r.u32()?;
-        self.in_range(value > 0)?;
-        self.once(slot, value)
+        let value = self.reader.u32()?;
+        self.check_range(value > 0)?;
+        self.set_once(slot, value)
     }
 
     pub fn subscription_id(&mut self) -> Result<u32, DecodeError> {
-        let value = self.r.varint()?;
-        self.in_range(value > 0)?;
+        let value = self.reader.varint()?;
+        self.check_range(value > 0)?;
         Ok(value)
     }
 
     pub fn one_subscription_id(&mut self, slot: &mut Option<u32>) -> Result<(), DecodeError> {
         let value = self.subscription_id()?;
-        self.once(slot, value)
+        self.set_once(slot, value)
     }
 
     pub fn string(&mut self, slot: &mut Option<ByteString>) -> Result<(), DecodeError> {
-        let value = self.r.string()?;
-        self.once(slot, value)
+        let value = self.reader.string()?;
+        self.set_once(slot, value)
     }
 
     /// A topic name: not empty, no wildcards [MQTT-3.3.2-14].
     pub fn response_topic(&mut self, slot: &mut Option<ByteString>) -> Result<(), DecodeError> {
-        let (topic, valid) = self.r.topic_name()?;
-        self.in_range(valid)?;
-        self.once(slot, topic)
+        let (topic, valid) = self.reader.topic_name()?;
+        self.check_range(valid)?;
+        self.set_once(slot, topic)
     }
 
     pub fn binary(&mut self, slot: &mut Option<bytes::Bytes>) -> Result<(), DecodeError> {
-        let value = self.r.binary()?;
-        self.once(slot, value)
+        let value = self.reader.binary()?;
+        self.set_once(slot, value)
     }
 
     pub fn user(&mut self, user: &mut UserProperties) -> Result<(), DecodeError> {
-        let name = self.r.string()?;
-        user.push(&name, &self.r.string()?);
+        let name = self.reader.string()?;
+        user.push(&name, &self.reader.string()?);
         Ok(())
     }
 }
 
 /// The value of a property that may be absent.
-pub(super) trait PropertyOut: Out {
+pub(super) trait PropertySink: PacketSink {
     fn flag(&mut self, id: u8, value: Option<bool>) {
         if let Some(value) = value {
             self.bytes(&[id, u8::from(value)]);
@@ -174,7 +174,7 @@ pub(super) trait PropertyOut: Out {
     fn maximum_qos(&mut self, value: Option<QoS>) {
         if let Some(qos) = value {
             if qos == QoS::ExactlyOnce {
-                self.fault(EncodeError::PropertyValue(MAXIMUM_QOS));
+                self.report_error(EncodeError::PropertyValue(MAXIMUM_QOS));
             }
             self.bytes(&[MAXIMUM_QOS, qos as u8]);
         }
@@ -189,7 +189,7 @@ pub(super) trait PropertyOut: Out {
 
     fn positive_u16(&mut self, id: u8, value: Option<u16>) {
         if value == Some(0) {
-            self.fault(EncodeError::PropertyValue(id));
+            self.report_error(EncodeError::PropertyValue(id));
         }
         self.property_u16(id, value);
     }
@@ -203,7 +203,7 @@ pub(super) trait PropertyOut: Out {
 
     fn positive_u32(&mut self, id: u8, value: Option<u32>) {
         if value == Some(0) {
-            self.fault(EncodeError::PropertyValue(id));
+            self.report_error(EncodeError::PropertyValue(id));
         }
         self.property_u32(id, value);
     }
@@ -213,7 +213,7 @@ pub(super) trait PropertyOut: Out {
             self.u8(SUBSCRIPTION_ID);
             self.varint(value);
         } else {
-            self.fault(EncodeError::PropertyValue(SUBSCRIPTION_ID));
+            self.report_error(EncodeError::PropertyValue(SUBSCRIPTION_ID));
         }
     }
 
@@ -226,7 +226,7 @@ pub(super) trait PropertyOut: Out {
 
     fn response_topic(&mut self, value: Option<&ByteString>) {
         if value.is_some_and(|topic| crate::topic::validate_name(topic).is_err()) {
-            self.fault(EncodeError::PropertyValue(RESPONSE_TOPIC));
+            self.report_error(EncodeError::PropertyValue(RESPONSE_TOPIC));
         }
         self.property_string(RESPONSE_TOPIC, value);
     }
@@ -240,7 +240,7 @@ pub(super) trait PropertyOut: Out {
 
     fn user(&mut self, user: &UserProperties) {
         for (name, value) in user.iter() {
-            self.u8(USER);
+            self.u8(USER_PROPERTY);
             self.string(name);
             self.string(value);
         }
@@ -249,17 +249,17 @@ pub(super) trait PropertyOut: Out {
     /// Authentication data belongs to a method [MQTT 5.0 §3.1.2.11.10].
     fn authentication(&mut self, method: Option<&ByteString>, data: Option<&bytes::Bytes>) {
         if method.is_none() && data.is_some() {
-            self.fault(EncodeError::AuthenticationMethodMissing);
+            self.report_error(EncodeError::AuthenticationMethodMissing);
         }
         self.property_string(AUTHENTICATION_METHOD, method);
         self.property_binary(AUTHENTICATION_DATA, data);
     }
 }
 
-impl<W: Out> PropertyOut for W {}
+impl<W: PacketSink> PropertySink for W {}
 
 /// The decoder's half of the same rule.
-pub(super) fn authentication_is_whole(
+pub(super) fn check_authentication_method(
     method: Option<&ByteString>,
     data: Option<&bytes::Bytes>,
 ) -> Result<(), DecodeError> {

@@ -3,40 +3,40 @@
 use bytes::{Buf, Bytes, BytesMut};
 use bytestring::ByteString;
 
-use super::Oversized;
+use super::OversizedPublish;
 use super::error::{DecodeError, EncodeError};
 use super::header::{self, FixedHeader};
-use super::property::{self, Block, PropertyOut};
-use super::reader::{Reader, qos};
-use super::writer::{Counter, Out, Properties, fits, varint_len, write_header};
+use super::property::{self, PropertyReader, PropertySink};
+use super::reader::{PacketBodyReader, decode_qos};
+use super::writer::{LengthCounter, PacketSink, WriteProperties, check_remaining_len, varint_len, write_header};
 use crate::packet::{Packet, PacketId, PacketType, Publish, QoS, Version};
 use crate::properties::PublishProperties;
 use crate::topic;
 
-const DUP: u8 = 0x08;
+const DUP_FLAG: u8 = 0x08;
 const QOS_SHIFT: u8 = 1;
-const RETAIN: u8 = 0x01;
+const RETAIN_FLAG: u8 = 0x01;
 
 /// `body` is what follows the fixed header.
 /// The result is the decoder's own, so that it is built where it is needed and not moved.
 pub(super) fn decode(header: FixedHeader, mut body: Bytes, version: Version) -> Result<Option<Packet>, DecodeError> {
     // The fields are found in the plain slice: each handle on the buffer costs an atomic count, so there are only two.
-    let head = Head::read(header.flags, &body, version)?;
-    let topic = topic_name(body.slice(2..2 + head.topic_len))?;
-    body.advance(2 + head.topic_len + head.id_len);
+    let publish_header = PublishHeader::read(header.flags, &body, version)?;
+    let topic = decode_topic(body.slice(2..2 + publish_header.topic_len))?;
+    body.advance(2 + publish_header.topic_len + publish_header.id_len);
     let mut payload = body;
     let mut properties = None;
     if version == Version::V5 {
         match payload.first() {
             // Most have none.
             Some(0) => payload.advance(1),
-            Some(_) | None => (properties, payload) = properties_and_payload(payload)?,
+            Some(_) | None => (properties, payload) = split_properties_and_payload(payload)?,
         }
     }
     if topic.is_empty() && properties.as_ref().is_none_or(|p| p.topic_alias.is_none()) {
         return Err(DecodeError::EmptyTopicWithoutAlias);
     }
-    let Head { dup, qos, retain, packet_id, .. } = head;
+    let PublishHeader { dup, qos, retain, packet_id, .. } = publish_header;
     Ok(Some(Packet::Publish(Publish { dup, qos, retain, topic, packet_id, properties, payload })))
 }
 
@@ -46,16 +46,16 @@ pub(super) fn peek(
     body: &[u8],
     size: usize,
     version: Version,
-) -> Result<Option<Oversized>, DecodeError> {
-    match Head::read(header.flags, &body[..body.len().min(header.remaining)], version) {
-        Ok(Head { dup, qos, packet_id, .. }) => Ok(Some(Oversized { qos, dup, packet_id, size })),
-        Err(DecodeError::UnexpectedEnd) if body.len() < header.remaining => Ok(None),
+) -> Result<Option<OversizedPublish>, DecodeError> {
+    match PublishHeader::read(header.flags, &body[..body.len().min(header.remaining_len)], version) {
+        Ok(PublishHeader { dup, qos, packet_id, .. }) => Ok(Some(OversizedPublish { qos, dup, packet_id, size })),
+        Err(DecodeError::UnexpectedEnd) if body.len() < header.remaining_len => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 /// What precedes the properties.
-struct Head {
+struct PublishHeader {
     dup: bool,
     qos: QoS,
     retain: bool,
@@ -65,12 +65,12 @@ struct Head {
     id_len: usize,
 }
 
-impl Head {
+impl PublishHeader {
     #[inline]
     fn read(flags: u8, body: &[u8], version: Version) -> Result<Self, DecodeError> {
-        let qos = qos(flags >> QOS_SHIFT)?;
-        let retain = flags & RETAIN != 0;
-        let mut dup = flags & DUP != 0;
+        let qos = decode_qos(flags >> QOS_SHIFT)?;
+        let retain = flags & RETAIN_FLAG != 0;
+        let mut dup = flags & DUP_FLAG != 0;
         if dup && qos == QoS::AtMostOnce {
             // [MQTT-3.3.1-2]; MQTT 3.1 gives the bit no meaning there.
             if version != Version::V31 {
@@ -85,16 +85,16 @@ impl Head {
             return Err(DecodeError::TopicNameInvalid);
         }
         if qos == QoS::AtMostOnce {
-            return Ok(Head { dup, qos, retain, topic_len, packet_id: None, id_len: 0 });
+            return Ok(PublishHeader { dup, qos, retain, topic_len, packet_id: None, id_len: 0 });
         }
         let id = rest.first_chunk().ok_or(DecodeError::UnexpectedEnd)?;
         let packet_id = PacketId::new(u16::from_be_bytes(*id)).ok_or(DecodeError::PacketIdZero)?;
-        Ok(Head { dup, qos, retain, topic_len, packet_id: Some(packet_id), id_len: 2 })
+        Ok(PublishHeader { dup, qos, retain, topic_len, packet_id: Some(packet_id), id_len: 2 })
     }
 }
 
 /// The topic, which may be empty.
-fn topic_name(topic: Bytes) -> Result<ByteString, DecodeError> {
+fn decode_topic(topic: Bytes) -> Result<ByteString, DecodeError> {
     let topic = ByteString::try_from(topic).map_err(|_| DecodeError::InvalidUtf8)?;
     match topic::validate_characters(&topic) {
         Ok(()) => Ok(topic),
@@ -103,24 +103,24 @@ fn topic_name(topic: Bytes) -> Result<ByteString, DecodeError> {
     }
 }
 
-fn properties_and_payload(body: Bytes) -> Result<(Option<Box<PublishProperties>>, Bytes), DecodeError> {
-    let mut r = Reader::new(body);
-    let mut block = Block::read(&mut r, "PUBLISH")?;
+fn split_properties_and_payload(body: Bytes) -> Result<(Option<Box<PublishProperties>>, Bytes), DecodeError> {
+    let mut reader = PacketBodyReader::new(body);
+    let mut block = PropertyReader::read(&mut reader, "PUBLISH")?;
     let mut p = Box::<PublishProperties>::default();
-    while let Some(id) = block.next()? {
+    while let Some(id) = block.next_id()? {
         match id {
             property::PAYLOAD_FORMAT => block.flag(&mut p.payload_format)?,
             property::MESSAGE_EXPIRY => block.u32(&mut p.message_expiry)?,
             property::TOPIC_ALIAS => block.topic_alias(&mut p.topic_alias)?,
             property::RESPONSE_TOPIC => block.response_topic(&mut p.response_topic)?,
             property::CORRELATION_DATA => block.binary(&mut p.correlation_data)?,
-            property::USER => block.user(&mut p.user)?,
+            property::USER_PROPERTY => block.user(&mut p.user)?,
             property::SUBSCRIPTION_ID => p.subscription_ids.push(block.subscription_id()?),
             property::CONTENT_TYPE => block.string(&mut p.content_type)?,
-            _ => return block.misplaced(),
+            _ => return block.reject_property(),
         }
     }
-    Ok((Some(p), r.take_rest()))
+    Ok((Some(p), reader.take_rest()))
 }
 
 /// A PUBLISH as parts that need not be owned by one packet, so that one message goes to many subscribers.
@@ -144,7 +144,7 @@ pub struct PublishParts<'a> {
 }
 
 impl PublishParts<'_> {
-    fn have_properties(&self) -> bool {
+    fn has_properties(&self) -> bool {
         self.properties.is_some() || self.topic_alias.is_some() || !self.subscription_ids.is_empty()
     }
 
@@ -174,8 +174,8 @@ impl<'a> From<&'a Publish> for PublishParts<'a> {
 /// # Errors
 /// [`EncodeError`] where packet id, QoS, DUP and alias contradict each other or something is too long.
 pub fn encode_publish(parts: &PublishParts<'_>, version: Version, out: &mut BytesMut) -> Result<(), EncodeError> {
-    if version == Version::V5 && parts.have_properties() {
-        let mut counter = Counter::default();
+    if version == Version::V5 && parts.has_properties() {
+        let mut counter = LengthCounter::default();
         write_parts(parts, version, &mut counter);
         write_header(first_byte(parts), counter.finish()?, out);
         write_parts(parts, version, out);
@@ -186,11 +186,11 @@ pub fn encode_publish(parts: &PublishParts<'_>, version: Version, out: &mut Byte
 
 /// The common PUBLISH, without the counting pass that properties need.
 fn encode_plain(p: &PublishParts<'_>, version: Version, out: &mut BytesMut) -> Result<(), EncodeError> {
-    check(p, version)?;
+    validate_parts(p, version)?;
     let topic_len = u16::try_from(p.topic.len()).map_err(|_| EncodeError::FieldTooLong(p.topic.len()))?;
     let id_len = if p.packet_id.is_some() { 2 } else { 0 };
     let remaining = 2 + p.topic.len() + id_len + usize::from(version == Version::V5) + p.payload.len();
-    write_header(first_byte(p), fits(remaining)?, out);
+    write_header(first_byte(p), check_remaining_len(remaining)?, out);
     out.u16(topic_len);
     out.bytes(p.topic.as_bytes());
     if let Some(id) = p.packet_id {
@@ -203,7 +203,7 @@ fn encode_plain(p: &PublishParts<'_>, version: Version, out: &mut BytesMut) -> R
     Ok(())
 }
 
-fn check(p: &PublishParts<'_>, version: Version) -> Result<(), EncodeError> {
+fn validate_parts(p: &PublishParts<'_>, version: Version) -> Result<(), EncodeError> {
     if p.packet_id.is_some() != (p.qos != QoS::AtMostOnce) {
         return Err(EncodeError::PacketIdAndQoS);
     }
@@ -221,7 +221,7 @@ fn check(p: &PublishParts<'_>, version: Version) -> Result<(), EncodeError> {
 /// # Errors
 /// The same as [`encode_publish`].
 pub fn publish_len(parts: &PublishParts<'_>, version: Version) -> Result<usize, EncodeError> {
-    let mut counter = Counter::default();
+    let mut counter = LengthCounter::default();
     write_parts(parts, version, &mut counter);
     let remaining = counter.finish()?;
     Ok(1 + varint_len(remaining) + remaining as usize)
@@ -230,54 +230,54 @@ pub fn publish_len(parts: &PublishParts<'_>, version: Version) -> Result<usize, 
 pub(super) fn first_byte(p: &PublishParts<'_>) -> u8 {
     header::first_byte(PacketType::Publish)
         | (p.qos as u8) << QOS_SHIFT
-        | if p.dup { DUP } else { 0 }
-        | if p.retain { RETAIN } else { 0 }
+        | if p.dup { DUP_FLAG } else { 0 }
+        | if p.retain { RETAIN_FLAG } else { 0 }
 }
 
-pub(super) fn write<W: Out>(p: &Publish, version: Version, w: &mut W) {
+pub(super) fn write<W: PacketSink>(p: &Publish, version: Version, sink: &mut W) {
     if topic::validate_characters(&p.topic).is_err() {
-        w.fault(EncodeError::TopicNameInvalid);
+        sink.report_error(EncodeError::TopicNameInvalid);
     }
-    write_parts(&PublishParts::from(p), version, w);
+    write_parts(&PublishParts::from(p), version, sink);
 }
 
-fn write_parts<W: Out>(p: &PublishParts<'_>, version: Version, w: &mut W) {
-    if let Err(error) = check(p, version) {
-        w.fault(error);
+fn write_parts<W: PacketSink>(p: &PublishParts<'_>, version: Version, sink: &mut W) {
+    if let Err(error) = validate_parts(p, version) {
+        sink.report_error(error);
     }
-    w.binary(p.topic.as_bytes());
+    sink.binary(p.topic.as_bytes());
     if let Some(id) = p.packet_id {
-        w.u16(id.get());
+        sink.u16(id.get());
     }
     if version == Version::V5 {
-        if p.have_properties() { w.properties(p) } else { w.u8(0) }
+        if p.has_properties() { sink.properties(p) } else { sink.u8(0) }
     }
-    w.bytes(p.payload);
+    sink.bytes(p.payload);
 }
 
-impl Properties for PublishParts<'_> {
-    fn write<W: Out>(&self, w: &mut W) {
+impl WriteProperties for PublishParts<'_> {
+    fn write<W: PacketSink>(&self, sink: &mut W) {
         if let Some(properties) = self.properties {
-            properties.write(w);
+            properties.write(sink);
         }
-        w.positive_u16(property::TOPIC_ALIAS, self.topic_alias);
+        sink.positive_u16(property::TOPIC_ALIAS, self.topic_alias);
         for &id in self.subscription_ids {
-            w.subscription_id(id);
+            sink.subscription_id(id);
         }
     }
 }
 
-impl Properties for PublishProperties {
-    fn write<W: Out>(&self, w: &mut W) {
-        w.flag(property::PAYLOAD_FORMAT, self.payload_format);
-        w.property_u32(property::MESSAGE_EXPIRY, self.message_expiry);
-        w.positive_u16(property::TOPIC_ALIAS, self.topic_alias);
-        w.response_topic(self.response_topic.as_ref());
-        w.property_binary(property::CORRELATION_DATA, self.correlation_data.as_ref());
-        w.user(&self.user);
+impl WriteProperties for PublishProperties {
+    fn write<W: PacketSink>(&self, sink: &mut W) {
+        sink.flag(property::PAYLOAD_FORMAT, self.payload_format);
+        sink.property_u32(property::MESSAGE_EXPIRY, self.message_expiry);
+        sink.positive_u16(property::TOPIC_ALIAS, self.topic_alias);
+        sink.response_topic(self.response_topic.as_ref());
+        sink.property_binary(property::CORRELATION_DATA, self.correlation_data.as_ref());
+        sink.user(&self.user);
         for &id in &self.subscription_ids {
-            w.subscription_id(id);
+            sink.subscription_id(id);
         }
-        w.property_string(property::CONTENT_TYPE, self.content_type.as_ref());
+        sink.property_string(property::CONTENT_TYPE, self.content_type.as_ref());
     }
 }

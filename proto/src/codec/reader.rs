@@ -2,18 +2,18 @@ use bytes::{Buf, Bytes};
 use bytestring::ByteString;
 
 use super::error::DecodeError;
-use super::header::{is_minimal, varint};
+use super::header::{is_minimal, decode_varint};
 use crate::packet::{PacketId, QoS};
 use crate::topic;
 
 /// Takes fields off the front of one packet's bytes; what it hands out are views of them.
-pub(super) struct Reader {
+pub(super) struct PacketBodyReader {
     rest: Bytes,
 }
 
-impl Reader {
+impl PacketBodyReader {
     pub fn new(rest: Bytes) -> Self {
-        Reader { rest }
+        PacketBodyReader { rest }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -32,7 +32,7 @@ impl Reader {
 
     /// # Errors
     /// If anything is left.
-    pub fn end(&self) -> Result<(), DecodeError> {
+    pub fn expect_end(&self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::TrailingBytes) }
     }
 
@@ -50,7 +50,7 @@ impl Reader {
 
     /// A variable byte integer of MQTT 5.0, which must be minimal.
     pub fn varint(&mut self) -> Result<u32, DecodeError> {
-        let (value, width) = varint(&self.rest)?.ok_or(DecodeError::UnexpectedEnd)?;
+        let (value, width) = decode_varint(&self.rest)?.ok_or(DecodeError::UnexpectedEnd)?;
         if !is_minimal(self.rest[width - 1], width) {
             return Err(DecodeError::VarintNotMinimal);
         }
@@ -89,6 +89,6 @@ impl Reader {
 }
 
 /// From the two low bits.
-pub(super) fn qos(bits: u8) -> Result<QoS, DecodeError> {
+pub(super) fn decode_qos(bits: u8) -> Result<QoS, DecodeError> {
     QoS::from_bits(bits & 0b11).ok_or(DecodeError::InvalidQoS)
 }

@@ -1,30 +1,30 @@
 //! Which reason codes each packet of MQTT 5.0 may carry [MQTT 5.0 §3].
 
 use super::error::DecodeError;
-use super::reader::Reader;
+use super::reader::PacketBodyReader;
 use crate::packet::PacketType;
 use crate::reason::ReasonCode;
 
-pub(super) fn allowed(packet_type: PacketType, reason: ReasonCode) -> bool {
-    reason == ReasonCode::Success || codes(packet_type).contains(&reason)
+pub(super) fn is_allowed(packet_type: PacketType, reason: ReasonCode) -> bool {
+    reason == ReasonCode::Success || allowed_codes(packet_type).contains(&reason)
 }
 
-pub(super) fn read(packet_type: PacketType, r: &mut Reader) -> Result<ReasonCode, DecodeError> {
-    let code = r.u8()?;
+pub(super) fn read(packet_type: PacketType, reader: &mut PacketBodyReader) -> Result<ReasonCode, DecodeError> {
+    let code = reader.u8()?;
     ReasonCode::from_byte(code)
-        .filter(|&reason| allowed(packet_type, reason))
+        .filter(|&reason| is_allowed(packet_type, reason))
         .ok_or(DecodeError::ReasonNotAllowed { packet_type, code })
 }
 
 /// Besides 0x00, which every packet with a reason code knows.
-fn codes(packet_type: PacketType) -> &'static [ReasonCode] {
+fn allowed_codes(packet_type: PacketType) -> &'static [ReasonCode] {
     match packet_type {
-        PacketType::ConnAck => CONNACK,
-        PacketType::PubAck | PacketType::PubRec => PUBACK,
+        PacketType::ConnAck => CONNACK_CODES,
+        PacketType::PubAck | PacketType::PubRec => PUBACK_CODES,
         PacketType::PubRel | PacketType::PubComp => &[ReasonCode::PacketIdentifierNotFound],
-        PacketType::SubAck => SUBACK,
-        PacketType::UnsubAck => UNSUBACK,
-        PacketType::Disconnect => DISCONNECT,
+        PacketType::SubAck => SUBACK_CODES,
+        PacketType::UnsubAck => UNSUBACK_CODES,
+        PacketType::Disconnect => DISCONNECT_CODES,
         PacketType::Auth => &[ReasonCode::ContinueAuthentication, ReasonCode::ReAuthenticate],
         PacketType::Connect
         | PacketType::Publish
@@ -35,7 +35,7 @@ fn codes(packet_type: PacketType) -> &'static [ReasonCode] {
     }
 }
 
-const CONNACK: &[ReasonCode] = &[
+const CONNACK_CODES: &[ReasonCode] = &[
     ReasonCode::UnspecifiedError,
     ReasonCode::MalformedPacket,
     ReasonCode::ProtocolError,
@@ -59,7 +59,7 @@ const CONNACK: &[ReasonCode] = &[
     ReasonCode::ConnectionRateExceeded,
 ];
 
-const PUBACK: &[ReasonCode] = &[
+const PUBACK_CODES: &[ReasonCode] = &[
     ReasonCode::NoMatchingSubscribers,
     ReasonCode::UnspecifiedError,
     ReasonCode::ImplementationSpecificError,
@@ -70,7 +70,7 @@ const PUBACK: &[ReasonCode] = &[
     ReasonCode::PayloadFormatInvalid,
 ];
 
-const SUBACK: &[ReasonCode] = &[
+const SUBACK_CODES: &[ReasonCode] = &[
     ReasonCode::GrantedQoS1,
     ReasonCode::GrantedQoS2,
     ReasonCode::UnspecifiedError,
@@ -84,7 +84,7 @@ const SUBACK: &[ReasonCode] = &[
     ReasonCode::WildcardSubscriptionsNotSupported,
 ];
 
-const UNSUBACK: &[ReasonCode] = &[
+const UNSUBACK_CODES: &[ReasonCode] = &[
     ReasonCode::NoSubscriptionExisted,
     ReasonCode::UnspecifiedError,
     ReasonCode::ImplementationSpecificError,
@@ -94,7 +94,7 @@ const UNSUBACK: &[ReasonCode] = &[
 ];
 
 /// Both sides may send these. 0x8C is missing from §3.14.2.1 but §2.4 lists it for DISCONNECT.
-const DISCONNECT: &[ReasonCode] = &[
+const DISCONNECT_CODES: &[ReasonCode] = &[
     ReasonCode::DisconnectWithWill,
     ReasonCode::UnspecifiedError,
     ReasonCode::MalformedPacket,

@@ -1,4 +1,4 @@
-//! Each packet is written by one function, run twice: into a [`Counter`], which finds its length and every fault, and
+//! Each packet is written by one function, run twice: into a [`LengthCounter`], which finds its length and every fault, and
 //! then into the buffer. So a length can never disagree with what follows it.
 
 use bytes::{BufMut, BytesMut};
@@ -7,11 +7,11 @@ use super::error::EncodeError;
 use super::header::MAX_VARINT;
 use crate::packet::PacketType;
 
-pub(super) trait Out: Sized {
+pub(super) trait PacketSink: Sized {
     fn bytes(&mut self, bytes: &[u8]);
 
     /// Notes why the packet cannot be sent. Only the counting pass listens: after a fault there is no other.
-    fn fault(&mut self, error: EncodeError);
+    fn report_error(&mut self, error: EncodeError);
 
     fn u8(&mut self, value: u8) {
         self.bytes(&[value]);
@@ -41,40 +41,40 @@ pub(super) trait Out: Sized {
     fn binary(&mut self, bytes: &[u8]) {
         match u16::try_from(bytes.len()) {
             Ok(len) => self.u16(len),
-            Err(_) => self.fault(EncodeError::FieldTooLong(bytes.len())),
+            Err(_) => self.report_error(EncodeError::FieldTooLong(bytes.len())),
         }
         self.bytes(bytes);
     }
 
     fn string(&mut self, string: &str) {
         if string.as_bytes().contains(&0) {
-            self.fault(EncodeError::NulInString);
+            self.report_error(EncodeError::NulInString);
         }
         self.binary(string.as_bytes());
     }
 
     /// Faults on an empty list.
-    fn not_empty<T>(&mut self, list: &[T], packet_type: PacketType) {
+    fn require_non_empty<T>(&mut self, list: &[T], packet_type: PacketType) {
         if list.is_empty() {
-            self.fault(EncodeError::EmptyList(packet_type));
+            self.report_error(EncodeError::EmptyList(packet_type));
         }
     }
 
     /// Properties with their length before them.
-    fn properties<P: Properties>(&mut self, properties: &P) {
-        let mut counter = Counter::default();
+    fn properties<P: WriteProperties>(&mut self, properties: &P) {
+        let mut counter = LengthCounter::default();
         properties.write(&mut counter);
         match counter.finish() {
             Ok(len) => self.varint(len),
-            Err(error) => self.fault(error),
+            Err(error) => self.report_error(error),
         }
         properties.write(self);
     }
 }
 
 /// The properties of one kind of packet.
-pub(super) trait Properties {
-    fn write<W: Out>(&self, w: &mut W);
+pub(super) trait WriteProperties {
+    fn write<W: PacketSink>(&self, sink: &mut W);
 }
 
 /// Makes room for a whole packet and writes its fixed header; `remaining` bytes have to follow.
@@ -84,44 +84,44 @@ pub(super) fn write_header(first: u8, remaining: u32, out: &mut BytesMut) {
     out.varint(remaining);
 }
 
-impl Out for BytesMut {
+impl PacketSink for BytesMut {
     #[inline]
     fn bytes(&mut self, bytes: &[u8]) {
         self.put_slice(bytes);
     }
 
-    fn fault(&mut self, _: EncodeError) {}
+    fn report_error(&mut self, _: EncodeError) {}
 }
 
 /// Counts bytes and keeps the first fault.
 #[derive(Debug, Default)]
-pub(super) struct Counter {
+pub(super) struct LengthCounter {
     len: usize,
-    fault: Option<EncodeError>,
+    error: Option<EncodeError>,
 }
 
-impl Counter {
+impl LengthCounter {
     /// The bytes counted, at most [`MAX_VARINT`].
     pub fn finish(self) -> Result<u32, EncodeError> {
-        match self.fault {
-            Some(fault) => Err(fault),
-            None => fits(self.len),
+        match self.error {
+            Some(error) => Err(error),
+            None => check_remaining_len(self.len),
         }
     }
 }
 
-impl Out for Counter {
+impl PacketSink for LengthCounter {
     fn bytes(&mut self, bytes: &[u8]) {
         self.len += bytes.len();
     }
 
-    fn fault(&mut self, error: EncodeError) {
-        self.fault.get_or_insert(error);
+    fn report_error(&mut self, error: EncodeError) {
+        self.error.get_or_insert(error);
     }
 }
 
 /// `len` if one packet can have that many bytes after its fixed header.
-pub(super) fn fits(len: usize) -> Result<u32, EncodeError> {
+pub(super) fn check_remaining_len(len: usize) -> Result<u32, EncodeError> {
     u32::try_from(len).ok().filter(|&len| len <= MAX_VARINT).ok_or(EncodeError::PacketTooLarge(len))
 }
 

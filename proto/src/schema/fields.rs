@@ -21,59 +21,59 @@ fields! {
     node::LogPosition { group: GroupId }
     node::PingRequest { to: NodeId }
     node::TakeOverRequest { node: NodeId }
-    node::Turn { node: NodeId, node_epoch: NodeEpoch }
-    node::TurnRequest { shard: GroupId }
+    node::OrderingPermitId { node: NodeId, node_epoch: NodeEpoch }
+    node::OrderingPermitRequest { shard: GroupId }
     node::DrainRequest { node: NodeId }
     node::BackupStep { group: GroupId }
     node::BackupPart { index: LogIndex, seq: Seq }
     node::LogId { node: NodeId }
     node::Vote { node: NodeId }
-    node::Member { id: NodeId }
+    node::RaftMember { id: NodeId }
     node::AppendRequest { to: NodeId }
     node::Heartbeat { from: NodeId }
-    node::Led { group: GroupId }
+    node::GroupTerm { group: GroupId }
     node::VoteRequest { group: GroupId, to: NodeId }
     node::TransferLeaderRequest { group: GroupId, to: NodeId }
     node::SnapshotMeta { seq: Seq }
-    node::SnapshotHead { group: GroupId, to: NodeId }
+    node::SnapshotTransferHeader { group: GroupId, to: NodeId }
     node::ProposeRequest { group: GroupId }
     node::ConfirmRequest { group: GroupId }
-    node::InboxOpen { shard: GroupId, incarnation: Epoch, index: LogIndex }
-    node::ReadRetained { shard: GroupId, index: LogIndex }
-    node::FollowUp { node: NodeId, node_epoch: NodeEpoch }
+    node::InboxStreamOpen { shard: GroupId, incarnation: Epoch, index: LogIndex }
+    node::ReadRetainedRequest { shard: GroupId, index: LogIndex }
+    node::FollowerReport { node: NodeId, node_epoch: NodeEpoch }
     node::LeaseGrant { index: LogIndex }
     node::ForwardOpen { node: NodeId }
-    roster::Batch { node: NodeId, node_epoch: NodeEpoch }
-    roster::Placement { shard: GroupId }
+    roster::RosterBatch { node: NodeId, node_epoch: NodeEpoch }
+    roster::ShardPlacement { shard: GroupId }
     roster::NodeDown { node: NodeId, epoch: NodeEpoch }
     roster::NodeLeaving { node: NodeId }
     roster::NodeRemoved { node: NodeId }
-    roster::Recovered { node: NodeId }
-    roster::Reap { node: NodeId, epoch: NodeEpoch }
+    roster::ClusterRecovered { node: NodeId }
+    roster::ReapOrphans { node: NodeId, epoch: NodeEpoch }
     roster::WillId { epoch: Epoch }
-    roster::Overflowed { incarnation: Epoch }
+    roster::InboxOverflowed { incarnation: Epoch }
     roster::Release { epoch: Epoch }
-    roster::Subscribe { epoch: Epoch }
-    roster::Unsubscribe { epoch: Epoch }
-    roster::NodeEpoch { epoch: NodeEpoch }
-    roster::Granted { epoch: Epoch, incarnation: Epoch }
-    roster::Event { seq: Seq, epoch: Epoch }
-    roster::Header { seq: Seq, forgotten_epoch: Epoch }
-    roster::PendingWill { epoch: Epoch }
-    roster::Node { id: NodeId, epoch: NodeEpoch }
-    roster::Orphans { node: NodeId, epoch: NodeEpoch }
-    roster::Session { epoch: Epoch, incarnation: Epoch }
-    roster::Owner { node: NodeId, node_epoch: NodeEpoch }
-    shard::Batch { node: NodeId, node_epoch: NodeEpoch }
-    shard::Open { incarnation: Epoch, epoch: Epoch, roster_index: LogIndex }
-    shard::Target { incarnation: Epoch }
-    shard::Origin { incarnation: Epoch }
+    roster::SubscribeCommand { epoch: Epoch }
+    roster::UnsubscribeCommand { epoch: Epoch }
+    roster::NodeEpochGranted { epoch: NodeEpoch }
+    roster::ClaimGranted { epoch: Epoch, incarnation: Epoch }
+    roster::LifecycleEvent { seq: Seq, epoch: Epoch }
+    roster::RosterSnapshotHeader { seq: Seq, forgotten_epoch: Epoch }
+    roster::PendingWillRecord { epoch: Epoch }
+    roster::NodeRecord { id: NodeId, epoch: NodeEpoch }
+    roster::OrphanedSessions { node: NodeId, epoch: NodeEpoch }
+    roster::SessionRecord { epoch: Epoch, incarnation: Epoch }
+    roster::OwnerRecord { node: NodeId, node_epoch: NodeEpoch }
+    shard::ShardBatch { node: NodeId, node_epoch: NodeEpoch }
+    shard::OpenInbox { incarnation: Epoch, epoch: Epoch, roster_index: LogIndex }
+    shard::InboxTarget { incarnation: Epoch }
+    shard::HandoffOrigin { incarnation: Epoch }
     shard::Acknowledge { incarnation: Epoch, epoch: Epoch }
-    shard::Receive { incarnation: Epoch, epoch: Epoch }
+    shard::ReceiveQos2 { incarnation: Epoch, epoch: Epoch }
     shard::ShardTargets { shard: GroupId }
-    shard::Complete { incarnation: Epoch, epoch: Epoch }
-    shard::Close { incarnation: Epoch, roster_index: LogIndex }
-    shard::Inbox { incarnation: Epoch, epoch: Epoch, roster_index: LogIndex }
+    shard::CompleteQos2 { incarnation: Epoch, epoch: Epoch }
+    shard::CloseInbox { incarnation: Epoch, roster_index: LogIndex }
+    shard::InboxRecord { incarnation: Epoch, epoch: Epoch, roster_index: LogIndex }
 }
 
 macro_rules! lists_of_nodes {
@@ -87,15 +87,15 @@ macro_rules! lists_of_nodes {
 }
 
 lists_of_nodes! {
-    node::Voters { ids }
+    node::VoterSet { ids }
     node::ConfirmReply { members }
-    node::FollowUp { apart }
-    roster::Placement { members }
+    node::FollowerReport { unreachable_nodes }
+    roster::ShardPlacement { members }
 }
 
 impl node::NotLeader {
     /// With the node that leads instead, if it is known.
-    pub fn but(leader: Option<NodeId>) -> Self {
+    pub fn with_leader(leader: Option<NodeId>) -> Self {
         node::NotLeader { leader: leader.map(|leader| leader.0) }
     }
 
@@ -104,7 +104,7 @@ impl node::NotLeader {
     }
 }
 
-impl roster::Placement {
+impl roster::ShardPlacement {
     /// Whether that node is to have a replica of the shard.
     pub fn is_on(&self, node: NodeId) -> bool {
         self.members.contains(&node.0)

@@ -5,23 +5,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use crate::message::{Message, Outgoing};
+use crate::message::{Message, OutgoingPublish};
 use crate::packet::{Packet, PacketId, SubscribeOptions, Version, Will};
 use crate::properties::UserProperties;
 use crate::reason::DisconnectReason;
 
 /// To be carried out in the order in which they are polled.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
+pub enum SessionAction {
     /// Decide on the connection, then call `claimed` or `refused`.
     Claim(Box<ConnectRequest>),
     /// The client's next step of its method: decide, then call `challenge`, `authenticated`, or `refused` (`disconnect` once
     /// it is online). It `begins` when a client that is online wants to be known anew.
-    Authenticate { data: Bytes, begins: bool },
+    Authenticate { data: Bytes, is_reauthentication: bool },
     /// Write this packet.
     Send(Packet),
     /// Write this PUBLISH.
-    Deliver(Outgoing),
+    Deliver(OutgoingPublish),
     /// Route the message. With a token, call `published` once it is safe; without one nobody waits.
     Publish { token: Option<PublishToken>, packet_id: Option<PacketId>, message: Arc<Message> },
     /// A QoS 2 message that the session's inbox holds the packet id of is released by its PUBREL: record that the id is
@@ -36,9 +36,9 @@ pub enum Action {
     /// Unsubscribe, then call `unsubscribed` with one reason per filter.
     Unsubscribe(Box<UnsubscribeRequest>),
     /// A message that was queued will not be sent: count it.
-    Dropped { message: Arc<Message>, why: DropReason },
+    Dropped { message: Arc<Message>, reason: DropReason },
     /// Flush what was written and close the stream. Always the last action, and there is only one.
-    Close(Box<Close>),
+    SessionClose(Box<SessionClose>),
 }
 
 /// Names one publish that waits for its answer.
@@ -64,14 +64,14 @@ pub struct ConnectRequest {
     pub session_expiry: u32,
     pub username: Option<ByteString>,
     pub password: Option<Bytes>,
-    pub authentication: Option<Authentication>,
+    pub authentication: Option<AuthenticationStart>,
     pub will: Option<Will>,
     pub user: UserProperties,
 }
 
 /// By a method of enhanced authentication, and its first data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Authentication {
+pub struct AuthenticationStart {
     pub method: ByteString,
     pub data: Bytes,
 }
@@ -96,7 +96,7 @@ pub struct UnsubscribeRequest {
 
 /// Why and how the connection ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Close {
+pub struct SessionClose {
     pub reason: DisconnectReason,
     /// What exactly was wrong, for people.
     pub detail: Option<&'static str>,
@@ -122,7 +122,7 @@ pub enum CloseStage {
 
 /// What became of a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Delivered {
+pub enum DeliveryOutcome {
     /// It goes out with the next actions.
     Sent,
     /// It waits for a place in the client's window.

@@ -5,22 +5,22 @@ mod steps;
 use bytestring::ByteString;
 
 #[derive(Debug)]
-pub(super) struct Exchange {
+pub(super) struct AuthExchange {
     pub(super) method: ByteString,
-    turn: Turn,
+    next_sender: NextSender,
 }
 
 /// Whose step is next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum NextSender {
     Server,
     Client,
     /// The client is known; it may begin again.
     Nobody,
 }
 
-impl Exchange {
+impl AuthExchange {
     pub(super) fn new(method: ByteString) -> Self {
-        Exchange { method, turn: Turn::Server }
+        AuthExchange { method, next_sender: NextSender::Server }
     }
 }

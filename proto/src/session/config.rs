@@ -13,10 +13,10 @@ pub struct SessionConfig {
     /// How long a connection may take to its CONNECT.
     pub connect_timeout: Duration,
     /// Seconds.
-    pub keep_alive_min: u16,
+    pub keep_alive_min_secs: u16,
     /// Seconds.
-    pub keep_alive_max: u16,
-    pub keep_alive_outside: KeepAliveOutside,
+    pub keep_alive_max_secs: u16,
+    pub keep_alive_out_of_range: KeepAliveOutOfRange,
     pub keep_alive_grace: KeepAliveGrace,
     /// Characters.
     pub client_id_max_length: usize,
@@ -29,15 +29,15 @@ pub struct SessionConfig {
     /// empty one refuses the client.
     pub assign_client_id: fn() -> ByteString,
     /// Seconds; 0xFFFF_FFFF never expires. Longer wishes are cut to it.
-    pub session_expiry_max: u32,
+    pub session_expiry_max_secs: u32,
     /// Bytes of the largest packet the decoder accepts, told to 5.0 clients.
-    pub max_packet: u32,
+    pub max_packet_bytes: u32,
     pub max_qos: QoS,
     pub retain_available: bool,
     /// Where it is not available, RETAIN counts as not set; otherwise the client is told, or closed.
     pub retain_ignored: bool,
     /// 5.0 is taken besides 3.1 and 3.1.1.
-    pub takes_v5: bool,
+    pub accepts_v5: bool,
     /// A publish that is not allowed is dropped, and to a 3.x client it counts as taken; otherwise that one is closed.
     pub drops_forbidden: bool,
     pub shared_subscriptions: bool,
@@ -50,53 +50,53 @@ pub struct SessionConfig {
     /// Topic aliases used towards a client, if it allows as many and keeps up with them.
     pub topic_aliases_sent: u16,
     /// SUBSCRIBE and UNSUBSCRIBE packets of one client that may wait for their answer before no more is read.
-    pub max_requests: usize,
+    pub max_pending_requests: usize,
     /// QoS 1 and 2 messages in flight towards one client, if it allows as many.
     pub outbound_window: NonZeroU16,
     /// QoS 1 and 2 messages waiting for a place in the window.
     pub outbound_queue: usize,
     /// Bytes of the messages waiting.
     pub outbound_queue_bytes: usize,
-    pub overflow: Overflow,
+    pub overflow: OverflowPolicy,
 }
 
 impl Default for SessionConfig {
     fn default() -> Self {
         SessionConfig {
             connect_timeout: Duration::from_secs(10),
-            keep_alive_min: 0,
-            keep_alive_max: u16::MAX,
-            keep_alive_outside: KeepAliveOutside::Adjust,
+            keep_alive_min_secs: 0,
+            keep_alive_max_secs: u16::MAX,
+            keep_alive_out_of_range: KeepAliveOutOfRange::Adjust,
             keep_alive_grace: KeepAliveGrace::Percent(150),
             client_id_max_length: usize::from(u16::MAX),
             client_id_policy: ClientIdPolicy::Any,
             client_id_parameters: false,
             client_id_required: false,
             assign_client_id: ByteString::new,
-            session_expiry_max: u32::MAX,
-            max_packet: 256 * 1024,
+            session_expiry_max_secs: u32::MAX,
+            max_packet_bytes: 256 * 1024,
             max_qos: QoS::ExactlyOnce,
             retain_available: true,
             retain_ignored: false,
-            takes_v5: true,
+            accepts_v5: true,
             drops_forbidden: false,
             shared_subscriptions: true,
             max_topic_levels: 128,
             receive_maximum: NonZeroU16::MIN.saturating_add(99),
             topic_alias_maximum: 16,
             topic_aliases_sent: 16,
-            max_requests: 16,
+            max_pending_requests: 16,
             outbound_window: NonZeroU16::MIN.saturating_add(999),
             outbound_queue: 1000,
             outbound_queue_bytes: 16 * 1024 * 1024,
-            overflow: Overflow::DropOldest,
+            overflow: OverflowPolicy::DropOldest,
         }
     }
 }
 
 /// What happens to a keep alive outside the listener's range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KeepAliveOutside {
+pub enum KeepAliveOutOfRange {
     /// A 5.0 client is told the nearest one allowed. A 3.x client cannot be told: it is given the minimum where it
     /// asked for less, and what it asked for otherwise.
     Adjust,
@@ -115,11 +115,11 @@ pub enum KeepAliveGrace {
 
 impl KeepAliveGrace {
     /// Silence allowed for a keep alive in seconds.
-    pub fn limit(self, keep_alive: u16) -> Duration {
+    pub fn idle_timeout(self, keep_alive: u16) -> Duration {
         let keep_alive = Duration::from_secs(keep_alive.into());
         match self {
             KeepAliveGrace::Percent(percent) => keep_alive * percent / 100,
-            KeepAliveGrace::Plus(more) => keep_alive.saturating_add(more),
+            KeepAliveGrace::Plus(extra) => keep_alive.saturating_add(extra),
         }
     }
 }
@@ -134,7 +134,7 @@ pub enum ClientIdPolicy {
 
 /// What gives way when the queue towards a client is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Overflow {
+pub enum OverflowPolicy {
     DropOldest,
     DropNewest,
     EndSession,

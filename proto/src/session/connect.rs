@@ -2,12 +2,12 @@
 
 use bytestring::ByteString;
 
-use super::authentication::Exchange;
+use super::authentication::AuthExchange;
 use super::detach::{detach, detach_will};
-use super::outbound::Outbound;
+use super::outbound::OutboundState;
 use super::{
-    Action, Authentication, ClientIdPolicy, ConnectRequest, KeepAliveOutside, Session, SessionConfig, Stage,
-    timers::Clock,
+    SessionAction, AuthenticationStart, ClientIdPolicy, ConnectRequest, KeepAliveOutOfRange, Session, SessionConfig, SessionStage,
+    timers::IdleTimer,
 };
 use crate::packet::{ConnAck, Connect, Packet, PacketId, QoS, Version, Will};
 use crate::properties::ConnAckProperties;
@@ -15,15 +15,15 @@ use crate::reason::{DisconnectReason, ReasonCode};
 use crate::time::BootTime;
 use crate::topic;
 
-struct Refusal {
+struct ConnectRejection {
     reason: DisconnectReason,
     code: ReasonCode,
     detail: Option<&'static str>,
 }
 
-impl Refusal {
+impl ConnectRejection {
     fn new(reason: DisconnectReason, code: ReasonCode) -> Self {
-        Refusal { reason, code, detail: None }
+        ConnectRejection { reason, code, detail: None }
     }
 }
 
@@ -33,55 +33,55 @@ impl Session {
         if self.config.client_id_parameters
             && let Some((id, rest)) = split_client_id(&connect.client_id)
         {
-            connect.client_id = id.into();
             parameters = Some(rest.into());
+            connect.client_id = id.into();
         }
         if self.config.retain_ignored
             && let Some(will) = &mut connect.will
         {
             will.retain = false;
         }
-        self.identify(&connect);
+        self.store_client_identity(&connect);
         match self.check_connect(&connect, parameters.is_some()) {
-            Ok(()) => self.claim(connect, parameters),
+            Ok(()) => self.request_claim(connect, parameters),
             Err(refusal) => self.refuse_connect(refusal.reason, refusal.code, refusal.detail),
         }
     }
 
     /// Remembers who it is, also for the event that tells of a refusal.
-    pub(super) fn identify(&mut self, connect: &Connect) {
+    pub(super) fn store_client_identity(&mut self, connect: &Connect) {
         self.version = connect.version;
         self.is_bridge = connect.is_bridge;
         self.client_id = detach(&connect.client_id);
         self.username = connect.username.as_ref().map(detach);
         let p = &connect.properties;
-        self.wants_reasons = p.request_problem_information.unwrap_or(true);
-        self.outbound = Outbound::new(
+        self.wants_problem_information = p.request_problem_information.unwrap_or(true);
+        self.outbound = OutboundState::new(
             p.receive_maximum.map_or(u16::MAX, |m| m.max(1)).min(self.config.outbound_window.get()),
             p.maximum_packet_size,
             p.topic_alias_maximum.unwrap_or(0).min(self.config.topic_aliases_sent),
         );
     }
 
-    fn check_connect(&mut self, connect: &Connect, has_parameters: bool) -> Result<(), Refusal> {
-        if connect.version == Version::V5 && !self.config.takes_v5 {
+    fn check_connect(&mut self, connect: &Connect, has_parameters: bool) -> Result<(), ConnectRejection> {
+        if connect.version == Version::V5 && !self.config.accepts_v5 {
             let detail = Some("the listener takes MQTT 3.1 and 3.1.1");
             let reason = DisconnectReason::TcpClosed;
             let code = ReasonCode::UnsupportedProtocolVersion;
-            return Err(Refusal { reason, code, detail });
+            return Err(ConnectRejection { reason, code, detail });
         }
         if self.config.client_id_parameters && !has_parameters {
-            return Err(Refusal::new(DisconnectReason::ClientIdInvalid, ReasonCode::ClientIdentifierNotValid));
+            return Err(ConnectRejection::new(DisconnectReason::ClientIdInvalid, ReasonCode::ClientIdentifierNotValid));
         }
         self.check_client_id(connect)?;
         if let Some(will) = &connect.will {
-            check_will(will, &self.config).map_err(|code| Refusal::new(DisconnectReason::BadWillMessage, code))?;
+            check_will(will, &self.config).map_err(|code| ConnectRejection::new(DisconnectReason::BadWillMessage, code))?;
         }
-        self.settle_keep_alive(connect)
+        self.negotiate_keep_alive(connect)
     }
 
-    fn check_client_id(&mut self, connect: &Connect) -> Result<(), Refusal> {
-        let refusal = |reason| Refusal::new(reason, ReasonCode::ClientIdentifierNotValid);
+    fn check_client_id(&mut self, connect: &Connect) -> Result<(), ConnectRejection> {
+        let refusal = |reason| ConnectRejection::new(reason, ReasonCode::ClientIdentifierNotValid);
         if self.client_id.is_empty() {
             let may_be_assigned = match connect.version {
                 Version::V31 => false,
@@ -93,12 +93,12 @@ impl Session {
                 return Err(refusal(DisconnectReason::ClientIdRequired));
             }
             self.client_id = (self.config.assign_client_id)();
-            self.greeting().assigned_client_id = Some(self.client_id.clone());
+            self.connack_properties_mut().assigned_client_id = Some(self.client_id.clone());
             return if self.client_id.is_empty() { Err(refusal(DisconnectReason::ClientIdRequired)) } else { Ok(()) };
         }
         if self.client_id.chars().count() > self.config.client_id_max_length {
             let detail = Some("the client id is longer than the listener's client_id_max_length");
-            return Err(Refusal { detail, ..refusal(DisconnectReason::ClientIdTooLong) });
+            return Err(ConnectRejection { detail, ..refusal(DisconnectReason::ClientIdTooLong) });
         }
         match self.config.client_id_policy {
             ClientIdPolicy::Any if !self.client_id.chars().any(char::is_control) => Ok(()),
@@ -107,51 +107,51 @@ impl Session {
         }
     }
 
-    fn settle_keep_alive(&mut self, connect: &Connect) -> Result<(), Refusal> {
-        let asked = connect.keep_alive;
-        let min = self.config.keep_alive_min;
-        let max = self.config.keep_alive_max;
+    fn negotiate_keep_alive(&mut self, connect: &Connect) -> Result<(), ConnectRejection> {
+        let requested = connect.keep_alive;
+        let min = self.config.keep_alive_min_secs;
+        let max = self.config.keep_alive_max_secs;
         // 0 is no keep alive at all, the longest there is.
-        let below = asked != 0 && asked < min;
-        let above = if asked == 0 { max < u16::MAX } else { asked > max };
-        self.keep_alive = asked;
+        let below = requested != 0 && requested < min;
+        let above = if requested == 0 { max < u16::MAX } else { requested > max };
+        self.keep_alive_secs = requested;
         if !below && !above {
             return Ok(());
         }
-        match self.config.keep_alive_outside {
-            KeepAliveOutside::Refuse => Err(Refusal {
+        match self.config.keep_alive_out_of_range {
+            KeepAliveOutOfRange::Refuse => Err(ConnectRejection {
                 reason: DisconnectReason::TcpClosed,
                 code: ReasonCode::ImplementationSpecificError,
                 detail: Some("keep alive outside the listener's range"),
             }),
-            KeepAliveOutside::Adjust => {
+            KeepAliveOutOfRange::Adjust => {
                 let nearest = if below { min } else { max };
                 if connect.version == Version::V5 {
-                    self.greeting().server_keep_alive = Some(nearest);
-                    self.keep_alive = nearest;
+                    self.connack_properties_mut().server_keep_alive = Some(nearest);
+                    self.keep_alive_secs = nearest;
                 } else if below {
-                    self.keep_alive = nearest;
+                    self.keep_alive_secs = nearest;
                 }
                 Ok(())
             }
         }
     }
 
-    fn claim(&mut self, connect: Connect, parameters: Option<ByteString>) {
-        let limit = self.config.session_expiry_max;
+    fn request_claim(&mut self, connect: Connect, parameters: Option<ByteString>) {
+        let limit = self.config.session_expiry_max_secs;
         let p = connect.properties;
-        self.asked_expiry = match (connect.version, connect.clean_start) {
+        self.requested_expiry_secs = match (connect.version, connect.clean_start) {
             (Version::V5, _) => p.session_expiry.unwrap_or(0),
             (Version::V31 | Version::V311, true) => 0,
             (Version::V31 | Version::V311, false) => u32::MAX,
         };
-        let session_expiry = self.asked_expiry.min(limit);
-        let is_news = session_expiry != self.asked_expiry;
-        self.greeting().session_expiry = is_news.then_some(session_expiry);
+        let session_expiry = self.requested_expiry_secs.min(limit);
+        let is_capped = session_expiry != self.requested_expiry_secs;
+        self.connack_properties_mut().session_expiry = is_capped.then_some(session_expiry);
         if self.is_v5() {
-            offer(&self.config.clone(), self.greeting());
+            advertise_capabilities(&self.config.clone(), self.connack_properties_mut());
         }
-        if !self.can_be_greeted() {
+        if !self.connack_fits_client() {
             let detail = Some("the client allows no packet as large as its CONNACK");
             return self.refuse_connect(DisconnectReason::TcpClosed, ReasonCode::PacketTooLarge, detail);
         }
@@ -159,19 +159,19 @@ impl Session {
         self.will = will.clone().map(Box::new);
         let authentication = p.authentication_method.map(|method| {
             let method = detach(&method);
-            self.exchange = Some(Box::new(Exchange::new(method.clone())));
-            Authentication { method, data: p.authentication_data.unwrap_or_default() }
+            self.auth_exchange = Some(Box::new(AuthExchange::new(method.clone())));
+            AuthenticationStart { method, data: p.authentication_data.unwrap_or_default() }
         });
         // Nothing is timed until the claim is answered.
-        self.stage = Stage::Claiming;
-        let client_id_assigned = self.greeting().assigned_client_id.is_some();
-        self.actions.push_back(Action::Claim(Box::new(ConnectRequest {
+        self.stage = SessionStage::Claiming;
+        let client_id_assigned = self.connack_properties_mut().assigned_client_id.is_some();
+        self.actions.push_back(SessionAction::Claim(Box::new(ConnectRequest {
             parameters,
             client_id: self.client_id.clone(),
             client_id_assigned,
             version: connect.version,
             clean_start: connect.clean_start,
-            keep_alive: self.keep_alive,
+            keep_alive: self.keep_alive_secs,
             session_expiry,
             username: self.username.clone(),
             password: connect.password,
@@ -182,11 +182,11 @@ impl Session {
     }
 
     /// Asked before the claim, so that nothing is claimed that nobody could be told of.
-    fn can_be_greeted(&self) -> bool {
-        if self.outbound.max_packet().is_none() {
+    fn connack_fits_client(&self) -> bool {
+        if self.outbound.max_packet_bytes().is_none() {
             return true;
         }
-        let properties = self.greeting.as_deref().cloned().unwrap_or_default();
+        let properties = self.connack_properties.as_deref().cloned().unwrap_or_default();
         self.fits_client(&Packet::ConnAck(Box::new(ConnAck {
             session_present: false,
             reason: ReasonCode::Success,
@@ -195,46 +195,46 @@ impl Session {
     }
 
     /// The claim is granted: the client is told, and its keep alive runs from `now`.
-    pub fn claimed(&mut self, session_present: bool, now: BootTime) {
-        self.greet(session_present, now);
+    pub fn accept_connection(&mut self, session_present: bool, now: BootTime) {
+        self.send_connack(session_present, now);
     }
 
-    /// As [`Session::claimed`], for a session with an inbox, which remembers what outlives a connection: `held` are the
+    /// As [`Session::accept_connection`], for a session with an inbox, which remembers what outlives a connection: `held` are the
     /// packet ids of QoS 2 messages whose PUBREL it still awaits, in their order.
-    pub fn claimed_with_inbox(
+    pub fn accept_connection_with_inbox(
         &mut self,
         session_present: bool,
-        held: impl IntoIterator<Item = PacketId>,
+        awaiting_pubrel: impl IntoIterator<Item = PacketId>,
         now: BootTime,
     ) {
-        if self.stage == Stage::Claiming {
+        if self.stage == SessionStage::Claiming {
             self.has_inbox = true;
-            self.outbound.leave_numbering();
-            self.inbound.resume(held);
+            self.outbound.use_external_ids();
+            self.inbound.resume(awaiting_pubrel);
         }
-        self.greet(session_present, now);
+        self.send_connack(session_present, now);
     }
 
     /// Adds a user property to the CONNACK, unless that would be too large for the client then.
-    pub fn greet_with(&mut self, name: ByteString, value: ByteString) {
-        self.greeting().user.push(&name, &value);
-        if !self.can_be_greeted() {
-            self.greeting().user.pop();
+    pub fn add_connack_property(&mut self, name: ByteString, value: ByteString) {
+        self.connack_properties_mut().user.push(&name, &value);
+        if !self.connack_fits_client() {
+            self.connack_properties_mut().user.pop();
         }
     }
 
-    pub(super) fn greeting(&mut self) -> &mut ConnAckProperties {
-        self.greeting.get_or_insert_default()
+    pub(super) fn connack_properties_mut(&mut self) -> &mut ConnAckProperties {
+        self.connack_properties.get_or_insert_default()
     }
 
-    fn greet(&mut self, session_present: bool, now: BootTime) {
-        if self.stage != Stage::Claiming {
+    fn send_connack(&mut self, session_present: bool, now: BootTime) {
+        if self.stage != SessionStage::Claiming {
             return;
         }
-        self.stage = Stage::Online;
-        let limit = (self.keep_alive > 0).then(|| self.config.keep_alive_grace.limit(self.keep_alive));
-        self.clock = Clock::new(now, limit);
-        let properties = self.greeting.take().map(|greeting| *greeting).unwrap_or_default();
+        self.stage = SessionStage::Online;
+        let limit = (self.keep_alive_secs > 0).then(|| self.config.keep_alive_grace.idle_timeout(self.keep_alive_secs));
+        self.idle_timer = IdleTimer::new(now, limit);
+        let properties = self.connack_properties.take().map(|boxed| *boxed).unwrap_or_default();
         self.send(Packet::ConnAck(Box::new(ConnAck {
             // 3.1 has no such flag.
             session_present: session_present && self.version != Version::V31,
@@ -245,12 +245,12 @@ impl Session {
 }
 
 /// What a 5.0 client has to know because it differs from what absence would mean [MQTT 5.0 §3.2.2.3].
-fn offer(config: &SessionConfig, p: &mut ConnAckProperties) {
+fn advertise_capabilities(config: &SessionConfig, p: &mut ConnAckProperties) {
     let receive_maximum = config.receive_maximum.get();
     p.receive_maximum = (receive_maximum < u16::MAX).then_some(receive_maximum);
     p.maximum_qos = (config.max_qos < QoS::ExactlyOnce).then_some(config.max_qos);
     p.retain_available = (!config.retain_available).then_some(false);
-    p.maximum_packet_size = Some(config.max_packet);
+    p.maximum_packet_size = Some(config.max_packet_bytes);
     p.topic_alias_maximum = (config.topic_alias_maximum > 0).then_some(config.topic_alias_maximum);
     p.shared_subscription_available = (!config.shared_subscriptions).then_some(false);
 }
@@ -259,7 +259,7 @@ fn check_will(will: &Will, config: &SessionConfig) -> Result<(), ReasonCode> {
     if topic::validate_name(&will.topic).is_err() {
         return Err(ReasonCode::TopicNameInvalid);
     }
-    if topic::is_closed(&will.topic) {
+    if topic::is_reserved(&will.topic) {
         return Err(ReasonCode::NotAuthorized);
     }
     if will.qos > config.max_qos {
@@ -277,8 +277,8 @@ fn check_will(will: &Will, config: &SessionConfig) -> Result<(), ReasonCode> {
 }
 
 /// `ID|NAME=VALUE,…|`. A value may have a bar in it: in a browser, the platform's own SDK sends `lan=JS|WX`.
-fn split_client_id(written: &str) -> Option<(&str, &str)> {
-    let (id, rest) = written.split_once('|')?;
+fn split_client_id(raw_client_id: &str) -> Option<(&str, &str)> {
+    let (id, rest) = raw_client_id.split_once('|')?;
     let parameters = rest.strip_suffix('|')?;
     (!id.is_empty()).then_some((id, parameters))
 }

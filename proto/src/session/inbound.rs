@@ -12,13 +12,13 @@ use crate::reason::ReasonCode;
 
 /// The client's publishes that are not done with.
 #[derive(Debug, Default)]
-pub(super) struct Inbound {
+pub(super) struct InboundState {
     /// Sorted by packet id; ids mostly rise, so insertion is mostly at the end. Its length is what the client has
     /// used up of our receive maximum.
-    held: Vec<(PacketId, Held)>,
+    in_flight: Vec<(PacketId, InboundStage)>,
     /// PUBLISH packets of QoS 1 and 2 in the order of arrival, which is the order of the answers [MQTT-4.6.0-2],
     /// [MQTT-4.6.0-3].
-    answers: VecDeque<Answer>,
+    pending_acks: VecDeque<PendingAck>,
     /// The token of the front of `answers`.
     first_token: u64,
     /// Index 0 is alias 1.
@@ -26,67 +26,67 @@ pub(super) struct Inbound {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Held {
+enum InboundStage {
     /// QoS 1, PUBACK not sent.
-    Once,
+    PubAckPending,
     /// QoS 2, PUBREC not sent.
-    Exactly,
+    PubRecPending,
     /// QoS 2, PUBREC sent, PUBREL awaited.
-    Received,
+    AwaitPubRel,
     /// QoS 2 of a session with an inbox: PUBREL has come, and that the packet id is free is being recorded.
-    Completing,
+    PubCompPending,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Answer {
+struct PendingAck {
     packet_id: PacketId,
     exactly_once: bool,
     /// It was answered as it came, and went no further.
-    at_once: bool,
+    is_immediate: bool,
     code: Option<ReasonCode>,
 }
 
-type Violation = (ReasonCode, &'static str);
+type ProtocolViolation = (ReasonCode, &'static str);
 
-impl Inbound {
+impl InboundState {
     /// Publishes waiting for the shell.
-    pub(super) fn unanswered(&self) -> usize {
-        self.answers.len()
+    pub(super) fn pending_ack_count(&self) -> usize {
+        self.pending_acks.len()
     }
 
     pub(super) fn trim(&mut self) {
-        if self.held.is_empty() {
-            self.held = Vec::new();
+        if self.in_flight.is_empty() {
+            self.in_flight = Vec::new();
         }
-        if self.answers.is_empty() {
-            self.answers = VecDeque::new();
+        if self.pending_acks.is_empty() {
+            self.pending_acks = VecDeque::new();
         }
     }
 
     /// QoS 2 messages whose PUBREL has not come on an earlier connection; sorted.
-    pub(super) fn resume(&mut self, held: impl IntoIterator<Item = PacketId>) {
-        self.held = held.into_iter().map(|id| (id, Held::Received)).collect();
+    pub(super) fn resume(&mut self, awaiting_pubrel: impl IntoIterator<Item = PacketId>) {
+        self.in_flight = awaiting_pubrel.into_iter().map(|id| (id, InboundStage::AwaitPubRel)).collect();
     }
 
-    pub(super) fn holds(&self, id: PacketId) -> bool {
+    pub(super) fn contains(&self, id: PacketId) -> bool {
         self.find(id).is_ok()
     }
 
     fn find(&self, id: PacketId) -> Result<usize, usize> {
-        match self.held.last() {
-            Some((last, _)) if *last < id => Err(self.held.len()),
-            _ => self.held.binary_search_by_key(&id, |(held, _)| *held),
+        match self.in_flight.last() {
+            Some((last, _)) if *last < id => Err(self.in_flight.len()),
+            _ => self.in_flight.binary_search_by_key(&id, |(packet_id, _)| *packet_id),
         }
     }
 
     fn remove(&mut self, id: PacketId) {
-        if let Ok(at) = self.find(id) {
-            self.held.remove(at);
+        if let Ok(index) = self.find(id) {
+            self.in_flight.remove(index);
         }
     }
 
     /// Replaces the alias by its topic, or remembers a new one [MQTT 5.0 §3.3.2.3.4].
-    fn resolve_alias(&mut self, publish: &mut Publish, maximum: u16) -> Result<(), Violation> {
+    fn resolve_alias(&mut self, publish: &mut Publish, maximum: u16) -> Result<(), ProtocolViolation> {
         let Some(alias) = publish.properties.as_ref().and_then(|p| p.topic_alias) else {
             return if publish.topic.is_empty() {
                 Err((ReasonCode::ProtocolError, "a PUBLISH without topic and alias"))
@@ -98,27 +98,27 @@ impl Inbound {
             // [MQTT-3.3.2-8], [MQTT-3.3.2-9]
             return Err((ReasonCode::TopicAliasInvalid, "a topic alias out of range"));
         }
-        let at = usize::from(alias) - 1;
+        let index = usize::from(alias) - 1;
         if publish.topic.is_empty() {
-            let Some(Some(topic)) = self.aliases.get(at) else {
+            let Some(Some(topic)) = self.aliases.get(index) else {
                 return Err((ReasonCode::ProtocolError, "an unknown topic alias"));
             };
             publish.topic = topic.clone();
             return Ok(());
         }
-        if self.aliases.len() <= at {
-            self.aliases.resize(at + 1, None);
+        if self.aliases.len() <= index {
+            self.aliases.resize(index + 1, None);
         }
-        self.aliases[at] = Some(detach(&publish.topic));
+        self.aliases[index] = Some(detach(&publish.topic));
         Ok(())
     }
 
     /// Takes the front answer once it is there.
-    fn next_answer(&mut self) -> Option<(Answer, ReasonCode)> {
-        let answer = *self.answers.front()?;
-        let code = answer.code?;
-        self.answers.pop_front();
+    fn pop_ready_ack(&mut self) -> Option<(PendingAck, ReasonCode)> {
+        let ack = *self.pending_acks.front()?;
+        let code = ack.code?;
+        self.pending_acks.pop_front();
         self.first_token += 1;
-        Some((answer, code))
+        Some((ack, code))
     }
 }

@@ -6,20 +6,20 @@ mod window;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::aliases::Aliases;
+use super::aliases::OutboundAliases;
 use super::detach::detach_message;
 use crate::message::Delivery;
 use crate::packet::{PacketId, QoS};
-use window::Window;
+use window::InFlightWindow;
 
 /// Unacknowledged messages from which on a client counts as busy.
-const BUSY: usize = 64;
+const BUSY_IN_FLIGHT_THRESHOLD: usize = 64;
 /// Messages that may wait as views of the buffers that they were read into. Further ones are copied.
 const MAX_UNCOPIED_MESSAGES: usize = 64;
 /// A payload of this size fills most of its buffer, so it is shared among all subscribers and never copied.
 const MIN_UNCOPIED_PAYLOAD_BYTES: usize = 64 << 10;
 /// Packet identifiers there are.
-const IDS: usize = u16::MAX as usize;
+const PACKET_ID_COUNT: usize = u16::MAX as usize;
 
 /// The window of messages in flight and the queue before it.
 ///
@@ -27,25 +27,25 @@ const IDS: usize = u16::MAX as usize;
 /// the oldest that is not done with, and finding one is a subtraction. For a session with an inbox all ids are given by
 /// the shell instead, and stand in `numbered`.
 #[derive(Debug, Default)]
-pub(super) struct Outbound {
-    slots: VecDeque<Slot>,
+pub(super) struct OutboundState {
+    slots: VecDeque<OutboundSlot>,
     /// The packet id of the first slot, less one.
-    first: usize,
+    first_slot_offset: usize,
     /// Whether the shell numbers what is sent.
-    is_numbered: bool,
-    numbered: BTreeMap<PacketId, Slot>,
+    uses_external_ids: bool,
+    external_slots: BTreeMap<PacketId, OutboundSlot>,
     /// Slots and numbered ones that are not done.
-    open: usize,
+    in_flight: usize,
     /// Most that may be open.
-    window: Window,
+    window: InFlightWindow,
     /// Bytes of the largest packet the client takes.
-    max_packet: Option<u32>,
+    max_packet_bytes: Option<u32>,
     queue: VecDeque<Delivery>,
     queue_bytes: usize,
     /// QoS 1 messages in flight by shared subscriptions, which another member gets if this one leaves. Boxed: most clients
     /// have none, and no room for them.
     shared: Option<Box<SharedInFlight>>,
-    aliases: Option<Box<Aliases>>,
+    aliases: Option<Box<OutboundAliases>>,
     congested: bool,
 }
 
@@ -58,32 +58,32 @@ struct SharedInFlight {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Slot {
+enum OutboundSlot {
     Done,
     /// QoS 1, PUBACK awaited.
-    AwaitAck,
+    AwaitPubAck,
     /// QoS 2, PUBREC awaited.
-    AwaitRec,
+    AwaitPubRec,
     /// QoS 2 from the inbox: PUBREC has come, and that it has is being recorded.
-    AwaitRecord,
+    AwaitCommit,
     /// QoS 2, PUBREL sent, PUBCOMP awaited.
-    AwaitComp,
+    AwaitPubComp,
 }
 
-impl Slot {
+impl OutboundSlot {
     fn awaiting(qos: QoS) -> Self {
-        if qos == QoS::ExactlyOnce { Slot::AwaitRec } else { Slot::AwaitAck }
+        if qos == QoS::ExactlyOnce { OutboundSlot::AwaitPubRec } else { OutboundSlot::AwaitPubAck }
     }
 }
 
-impl Outbound {
-    pub(super) fn new(window: u16, max_packet: Option<u32>, aliases: u16) -> Self {
-        let aliases = Aliases::new(aliases);
-        Outbound { window: Window::up_to(window), max_packet, aliases, ..Outbound::default() }
+impl OutboundState {
+    pub(super) fn new(window: u16, max_packet_bytes: Option<u32>, aliases: u16) -> Self {
+        let aliases = OutboundAliases::new(aliases);
+        OutboundState { window: InFlightWindow::new(window), max_packet_bytes, aliases, ..OutboundState::default() }
     }
 
-    pub(super) fn max_packet(&self) -> Option<usize> {
-        self.max_packet.map(|bytes| bytes as usize)
+    pub(super) fn max_packet_bytes(&self) -> Option<usize> {
+        self.max_packet_bytes.map(|bytes| bytes as usize)
     }
 
     pub(super) fn queued(&self) -> usize {
@@ -91,7 +91,7 @@ impl Outbound {
     }
 
     pub(super) fn in_flight(&self) -> usize {
-        self.open
+        self.in_flight
     }
 
     pub(super) fn trim(&mut self) {
@@ -103,57 +103,57 @@ impl Outbound {
         }
     }
 
-    fn has_room(&self) -> bool {
+    fn can_send(&self) -> bool {
         !self.congested
-            && self.open < self.window.size()
-            && self.slots.len() < IDS
+            && self.in_flight < self.window.size()
+            && self.slots.len() < PACKET_ID_COUNT
             && self.shared.as_ref().is_none_or(|shared| shared.bytes < shared.max_bytes)
     }
 
     /// From now on the shell numbers what is sent. Nothing has been sent yet.
-    pub(super) fn leave_numbering(&mut self) {
-        self.is_numbered = true;
+    pub(super) fn use_external_ids(&mut self) {
+        self.uses_external_ids = true;
     }
 
     /// Only with room.
-    fn open(&mut self, slot: Slot) -> Option<PacketId> {
-        let id = u16::try_from((self.first + self.slots.len()) % IDS + 1).ok()?;
+    fn allocate_id(&mut self, slot: OutboundSlot) -> Option<PacketId> {
+        let id = u16::try_from((self.first_slot_offset + self.slots.len()) % PACKET_ID_COUNT + 1).ok()?;
         self.slots.push_back(slot);
-        self.open += 1;
+        self.in_flight += 1;
         PacketId::new(id)
     }
 
     /// The slot of a packet id in flight.
-    fn slot(&mut self, id: PacketId) -> Option<&mut Slot> {
-        if self.is_numbered {
-            return self.numbered.get_mut(&id);
+    fn slot(&mut self, id: PacketId) -> Option<&mut OutboundSlot> {
+        if self.uses_external_ids {
+            return self.external_slots.get_mut(&id);
         }
-        let at = (usize::from(id.get()) - 1 + IDS - self.first) % IDS;
-        self.slots.get_mut(at).filter(|slot| **slot != Slot::Done)
+        let index = (usize::from(id.get()) - 1 + PACKET_ID_COUNT - self.first_slot_offset) % PACKET_ID_COUNT;
+        self.slots.get_mut(index).filter(|slot| **slot != OutboundSlot::Done)
     }
 
-    fn done(&mut self, id: PacketId) {
+    fn free_id(&mut self, id: PacketId) {
         if let Some(shared) = &mut self.shared
             && let Some(delivery) = shared.deliveries.remove(&id)
         {
             shared.bytes -= delivery.message.weight();
         }
-        if self.is_numbered {
-            self.open -= usize::from(self.numbered.remove(&id).is_some());
+        if self.uses_external_ids {
+            self.in_flight -= usize::from(self.external_slots.remove(&id).is_some());
             return;
         }
         if let Some(slot) = self.slot(id) {
-            *slot = Slot::Done;
-            self.open -= 1;
+            *slot = OutboundSlot::Done;
+            self.in_flight -= 1;
         }
-        while let Some(Slot::Done) = self.slots.front() {
+        while let Some(OutboundSlot::Done) = self.slots.front() {
             self.slots.pop_front();
-            self.first = (self.first + 1) % IDS;
+            self.first_slot_offset = (self.first_slot_offset + 1) % PACKET_ID_COUNT;
         }
     }
 
-    fn open_numbered(&mut self, id: PacketId, slot: Slot) {
-        self.open += usize::from(self.numbered.insert(id, slot).is_none());
+    fn track_external_id(&mut self, id: PacketId, slot: OutboundSlot) {
+        self.in_flight += usize::from(self.external_slots.insert(id, slot).is_none());
     }
 
     fn push(&mut self, delivery: Delivery) {

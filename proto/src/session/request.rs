@@ -1,6 +1,6 @@
 //! Subscribe and unsubscribe requests that the client has not been answered.
 
-mod answer;
+mod subscribe;
 
 use crate::packet::PacketId;
 use crate::reason::ReasonCode;
@@ -8,37 +8,37 @@ use crate::reason::ReasonCode;
 /// The requests that the client has not been answered, in their order, in which it is: there are clients that count on it. There
 /// are few: `max_requests` bounds them.
 #[derive(Debug, Default)]
-pub(super) struct Requests(Vec<Request>);
+pub(super) struct SubscriptionRequests(Vec<SubscriptionRequest>);
 
 #[derive(Debug)]
-struct Request {
+struct SubscriptionRequest {
     packet_id: PacketId,
-    kind: Kind,
+    kind: RequestKind,
     /// One per filter of the packet; `None` is for the shell to decide.
-    decided: Vec<Option<ReasonCode>>,
+    reasons: Vec<Option<ReasonCode>>,
 }
 
-impl Request {
-    fn is_open(&self) -> bool {
-        self.decided.contains(&None)
+impl SubscriptionRequest {
+    fn is_pending(&self) -> bool {
+        self.reasons.contains(&None)
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum RequestKind {
     Subscribe,
     Unsubscribe,
 }
 
-const TOO_MANY_FILTERS: &str = "more subscriptions than the listener's max_filters or max_filter_bytes allows";
-const NO_FILTER: &str = "a malformed topic filter [MQTT-4.13.1-1]";
+const TOO_MANY_FILTERS_REASON: &str = "more subscriptions than the listener's max_filters or max_filter_bytes allows";
+const MALFORMED_FILTER_REASON: &str = "a malformed topic filter [MQTT-4.13.1-1]";
 
-impl Requests {
+impl SubscriptionRequests {
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(super) fn holds(&self, packet_id: PacketId) -> bool {
+    pub(super) fn contains(&self, packet_id: PacketId) -> bool {
         self.0.iter().any(|request| request.packet_id == packet_id)
     }
 
@@ -49,7 +49,7 @@ impl Requests {
     }
 
     /// One that the shell has not answered.
-    fn find(&mut self, packet_id: PacketId, kind: Kind) -> Option<&mut Request> {
-        self.0.iter_mut().find(|request| request.packet_id == packet_id && request.kind == kind && request.is_open())
+    fn find_pending(&mut self, packet_id: PacketId, kind: RequestKind) -> Option<&mut SubscriptionRequest> {
+        self.0.iter_mut().find(|request| request.packet_id == packet_id && request.kind == kind && request.is_pending())
     }
 }

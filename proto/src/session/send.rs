@@ -1,6 +1,6 @@
 //! Packets other than PUBLISH on their way to the client.
 
-use super::{Action, Session, Stage};
+use super::{SessionAction, Session, SessionStage};
 use crate::codec;
 use crate::packet::{Ack, ConnAck, Disconnect, Packet, SubAck};
 use crate::properties::{AckProperties, ConnAckProperties, DisconnectProperties};
@@ -10,20 +10,20 @@ impl Session {
     /// Nothing larger than the client allows is sent [MQTT-3.1.2-24]: what ends the connection or
     /// explains an answer is left out, and an answer that does not fit even so ends it.
     pub(super) fn send(&mut self, packet: Packet) {
-        if self.stage == Stage::Closed {
+        if self.stage == SessionStage::Closed {
             return;
         }
         if self.fits_client(&packet) {
-            return self.actions.push_back(Action::Send(packet));
+            return self.actions.push_back(SessionAction::Send(packet));
         }
         match packet {
             Packet::ConnAck(refusal) => {
                 let properties = ConnAckProperties::default();
                 self.send_if_it_fits(Packet::ConnAck(Box::new(ConnAck { properties, ..*refusal })));
             }
-            Packet::Disconnect(goodbye) => {
+            Packet::Disconnect(disconnect) => {
                 let properties = DisconnectProperties::default();
-                self.send_if_it_fits(Packet::Disconnect(Box::new(Disconnect { properties, ..*goodbye })));
+                self.send_if_it_fits(Packet::Disconnect(Box::new(Disconnect { properties, ..*disconnect })));
             }
             // [MQTT-3.4.2-2], [MQTT-3.5.2-2], [MQTT-3.9.2-1]
             Packet::PubAck(ack) if ack.properties.is_some() => {
@@ -48,25 +48,25 @@ impl Session {
             | Packet::UnsubAck(_)
             | Packet::PingReq
             | Packet::PingResp
-            | Packet::Auth(_) => self.fail(ReasonCode::PacketTooLarge, "an answer larger than the client allows"),
+            | Packet::Auth(_) => self.fail_protocol(ReasonCode::PacketTooLarge, "an answer larger than the client allows"),
         }
     }
 
     /// What an acknowledgement says besides its code: which limit was reached, unless the client does not want to know
     /// [MQTT-3.1.2-29].
-    pub(super) fn explained(&self, code: ReasonCode, limit: &'static str) -> Option<AckProperties> {
-        let is_told = code == ReasonCode::QuotaExceeded && self.is_v5() && self.wants_reasons;
-        is_told.then(|| AckProperties { reason_string: Some(limit.into()), ..AckProperties::default() })
+    pub(super) fn quota_reason_properties(&self, code: ReasonCode, limit: &'static str) -> Option<AckProperties> {
+        let has_reason_string = code == ReasonCode::QuotaExceeded && self.is_v5() && self.wants_problem_information;
+        has_reason_string.then(|| AckProperties { reason_string: Some(limit.into()), ..AckProperties::default() })
     }
 
     fn send_if_it_fits(&mut self, packet: Packet) {
         if self.fits_client(&packet) {
-            self.actions.push_back(Action::Send(packet));
+            self.actions.push_back(SessionAction::Send(packet));
         }
     }
 
     pub(super) fn fits_client(&self, packet: &Packet) -> bool {
-        let Some(limit) = self.outbound.max_packet() else { return true };
+        let Some(limit) = self.outbound.max_packet_bytes() else { return true };
         // What cannot be encoded at all is the writer's to report.
         !codec::encoded_len(packet, self.version).is_ok_and(|len| len > limit)
     }

@@ -31,8 +31,8 @@ pub fn packet_of(version: Version) -> BoxedStrategy<Packet> {
         connect(version).prop_map(|p| Packet::Connect(Box::new(p))).boxed(),
         connack(version).prop_map(|p| Packet::ConnAck(Box::new(p))).boxed(),
         publish(version).prop_map(Packet::Publish).boxed(),
-        ack(v5, PUBACK).prop_map(Packet::PubAck).boxed(),
-        ack(v5, PUBACK).prop_map(Packet::PubRec).boxed(),
+        ack(v5, PUBACK_CODES).prop_map(Packet::PubAck).boxed(),
+        ack(v5, PUBACK_CODES).prop_map(Packet::PubRec).boxed(),
         ack(v5, &[0x00, 0x92]).prop_map(Packet::PubRel).boxed(),
         ack(v5, &[0x00, 0x92]).prop_map(Packet::PubComp).boxed(),
         subscribe(v5).prop_map(|p| Packet::Subscribe(Box::new(p))).boxed(),
@@ -49,7 +49,7 @@ pub fn packet_of(version: Version) -> BoxedStrategy<Packet> {
     proptest::strategy::Union::new(choices).boxed()
 }
 
-const PUBACK: &[u8] = &[0x00, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99];
+const PUBACK_CODES: &[u8] = &[0x00, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99];
 
 fn reason(codes: &'static [u8]) -> impl Strategy<Value = ReasonCode> {
     select(codes).prop_map(|code| ReasonCode::from_byte(code).unwrap())
@@ -146,7 +146,7 @@ fn will_properties() -> impl Strategy<Value = WillProperties> {
 }
 
 fn connack(version: Version) -> BoxedStrategy<ConnAck> {
-    const REFUSALS: &[u8] = &[
+    const REFUSAL_CODES: &[u8] = &[
         0x80, 0x81, 0x82, 0x83, 0x84, 0x85, 0x86, 0x87, 0x88, 0x89, 0x8A, 0x8C, 0x90, 0x95, 0x97, 0x99, 0x9A, 0x9B,
         0x9C, 0x9D, 0x9F,
     ];
@@ -155,7 +155,7 @@ fn connack(version: Version) -> BoxedStrategy<ConnAck> {
     let session_present = if version == Version::V31 { Just(false).boxed() } else { any::<bool>().boxed() };
     let outcome = prop_oneof![
         session_present.prop_map(|present| (present, ReasonCode::Success)),
-        reason(if v5 { REFUSALS } else { RETURN_CODES }).prop_map(|reason| (false, reason)),
+        reason(if v5 { REFUSAL_CODES } else { RETURN_CODES }).prop_map(|reason| (false, reason)),
     ];
     (outcome, in_v5(v5, connack_properties()))
         .prop_map(|((session_present, reason), properties)| ConnAck { session_present, reason, properties })
@@ -266,8 +266,8 @@ fn subscribe(v5: bool) -> impl Strategy<Value = Subscribe> {
 }
 
 fn suback(v5: bool) -> impl Strategy<Value = SubAck> {
-    const V5: &[u8] = &[0x00, 0x01, 0x02, 0x80, 0x83, 0x87, 0x8F, 0x91, 0x97, 0x9E, 0xA1, 0xA2];
-    let codes = if v5 { V5 } else { &V5[..4] };
+    const V5_CODES: &[u8] = &[0x00, 0x01, 0x02, 0x80, 0x83, 0x87, 0x8F, 0x91, 0x97, 0x9E, 0xA1, 0xA2];
+    let codes = if v5 { V5_CODES } else { &V5_CODES[..4] };
     (packet_id(), vec(reason(codes), 1..5), in_v5(v5, ack_properties()))
         .prop_map(|(packet_id, reasons, properties)| SubAck { packet_id, reasons, properties })
 }
@@ -290,11 +290,11 @@ fn unsuback(v5: bool) -> impl Strategy<Value = SubAck> {
 }
 
 fn disconnect(v5: bool) -> impl Strategy<Value = Disconnect> {
-    const V5: &[u8] = &[
+    const V5_CODES: &[u8] = &[
         0x00, 0x04, 0x80, 0x81, 0x82, 0x83, 0x87, 0x89, 0x8B, 0x8C, 0x8D, 0x8E, 0x8F, 0x90, 0x93, 0x94, 0x95, 0x96,
         0x97, 0x98, 0x99, 0x9A, 0x9B, 0x9C, 0x9D, 0x9E, 0x9F, 0xA0, 0xA1, 0xA2,
     ];
-    let codes = if v5 { V5 } else { &V5[..1] };
+    let codes = if v5 { V5_CODES } else { &V5_CODES[..1] };
     let properties = (of(any::<u32>()), of(string()), user(), of(string()));
     let properties = prop_oneof![
         Just(DisconnectProperties::default()),

@@ -15,30 +15,30 @@ use rollcall_proto::properties::{
 };
 use rollcall_proto::reason::ReasonCode;
 
-pub enum Theirs {
+pub enum OraclePacket {
     V4(v4::Packet),
     V5(Box<v5::Packet>),
 }
 
 /// What it makes of `bytes`: a packet and how many bytes it took, or `None` if it refuses them, waits or panics.
-pub fn read(version: Version, bytes: &[u8]) -> Option<(Theirs, usize)> {
+pub fn read(version: Version, bytes: &[u8]) -> Option<(OraclePacket, usize)> {
     let mut buf = BytesMut::from(bytes);
     let outcome = catch_unwind(move || {
         let packet = match version {
             Version::V31 => None,
-            Version::V311 => v4::read(&mut buf, usize::MAX).ok().map(Theirs::V4),
-            Version::V5 => v5::read(&mut buf, usize::MAX).ok().map(|packet| Theirs::V5(Box::new(packet))),
+            Version::V311 => v4::read(&mut buf, usize::MAX).ok().map(OraclePacket::V4),
+            Version::V5 => v5::read(&mut buf, usize::MAX).ok().map(|packet| OraclePacket::V5(Box::new(packet))),
         };
         packet.map(|packet| (packet, buf.len()))
     });
     outcome.ok().flatten().map(|(packet, left)| (packet, bytes.len() - left))
 }
 
-pub fn write(packet: &Theirs) -> BytesMut {
+pub fn write(packet: &OraclePacket) -> BytesMut {
     let mut out = BytesMut::new();
     match packet {
-        Theirs::V4(packet) => write_v4(packet, &mut out),
-        Theirs::V5(packet) => write_v5(packet, &mut out),
+        OraclePacket::V4(packet) => write_v4(packet, &mut out),
+        OraclePacket::V5(packet) => write_v5(packet, &mut out),
     }
     out
 }
@@ -84,15 +84,15 @@ fn write_v5(packet: &v5::Packet, out: &mut BytesMut) {
 }
 
 /// Their packet as ours; only for one that is also a packet to us.
-pub fn translate(packet: Theirs) -> Packet {
+pub fn translate(packet: OraclePacket) -> Packet {
     match packet {
-        Theirs::V4(packet) => translate_v4(packet),
-        Theirs::V5(packet) => translate_v5(*packet),
+        OraclePacket::V4(packet) => translate_v4(packet),
+        OraclePacket::V5(packet) => translate_v5(*packet),
     }
 }
 
 /// Our packet with what theirs cannot tell apart made equal: an empty user name or password and none.
-pub fn comparable(mut packet: Packet) -> Packet {
+pub fn normalize(mut packet: Packet) -> Packet {
     if let Packet::Connect(connect) = &mut packet {
         connect.username = connect.username.take().filter(|name| !name.is_empty());
         connect.password = connect.password.take().filter(|password| !password.is_empty());

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
-use rollcall_proto::codec::{DEFAULT_MAX_PACKET, DecodeError, Decoder, Oversized, encode};
+use rollcall_proto::codec::{DEFAULT_MAX_PACKET_BYTES, DecodeError, Decoder, OversizedPublish, encode};
 use rollcall_proto::packet::{Packet, PacketId, PacketType, QoS, Version};
 
 use super::generators;
@@ -40,7 +40,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn a_packet_cut_anywhere_is_awaited((version, packet) in generators::packet()) {
+    fn incomplete_packet_decodes_to_none((version, packet) in generators::packet()) {
         let bytes = encoded(&packet, version);
         for len in 0..bytes.len() {
             let mut cut = BytesMut::from(&bytes[..len]);
@@ -51,7 +51,7 @@ proptest! {
 
     /// The fixed header then says that the packet ends where it was cut.
     #[test]
-    fn a_body_cut_anywhere_never_panics((version, packet) in generators::packet()) {
+    fn truncated_body_never_panics((version, packet) in generators::packet()) {
         let bytes = encoded(&packet, version);
         let header = 1 + bytes[1..].iter().position(|byte| byte & 0x80 == 0).unwrap() + 1;
         for len in 0..bytes.len() - header {
@@ -73,7 +73,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_anywhere_never_panics((version, packet) in generators::packet()) {
+    fn flipped_bit_never_panics((version, packet) in generators::packet()) {
         let bytes = encoded(&packet, version);
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
@@ -88,7 +88,7 @@ proptest! {
     }
 
     #[test]
-    fn bytes_one_at_a_time_are_the_same_packets(
+    fn byte_by_byte_decoding_yields_the_same_packets(
         (version, packets) in generators::version()
             .prop_flat_map(|v| (Just(v), proptest::collection::vec(generators::packet_of(v), 1..5))),
         damage in proptest::option::of((any::<prop::sample::Index>(), any::<u8>())),
@@ -101,7 +101,7 @@ proptest! {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }
-        let decoder = Decoder::with_version(version, DEFAULT_MAX_PACKET);
+        let decoder = Decoder::with_version(version, DEFAULT_MAX_PACKET_BYTES);
         let whole = decode_all(decoder.clone(), &bytes);
         prop_assert_eq!(decode_byte_by_byte(decoder, &bytes), whole.clone());
         if damage.is_none() {
@@ -123,7 +123,7 @@ proptest! {
 }
 
 #[test]
-fn the_size_limit_is_decided_before_the_body_arrives() {
+fn size_limit_is_checked_before_the_body_arrives() {
     let limit = 1 + 3 + 20_000;
     let header = [0x30, 0xA0, 0x9C, 0x01];
     let mut decoder = Decoder::with_version(Version::V311, limit);
@@ -136,17 +136,17 @@ fn the_size_limit_is_decided_before_the_body_arrives() {
 }
 
 #[test]
-fn a_packet_awaited_reserves_no_memory() {
+fn incomplete_packet_reserves_no_memory() {
     let mut buf = BytesMut::from(&[0x30, 0xFF, 0xFF, 0x0E][..]);
     let before = buf.capacity();
-    assert_eq!(Decoder::with_version(Version::V311, DEFAULT_MAX_PACKET).decode(&mut buf), Ok(None));
+    assert_eq!(Decoder::with_version(Version::V311, DEFAULT_MAX_PACKET_BYTES).decode(&mut buf), Ok(None));
     assert_eq!(buf.capacity(), before);
 }
 
 #[test]
 fn before_connect_only_connect_and_pingreq_are_decoded() {
     for first in 0..=u8::MAX {
-        let mut decoder = Decoder::new(DEFAULT_MAX_PACKET);
+        let mut decoder = Decoder::new(DEFAULT_MAX_PACKET_BYTES);
         let outcome = decoder.decode(&mut BytesMut::from(&[first][..]));
         match PacketType::from_bits(first >> 4) {
             None => assert_eq!(outcome, Err(DecodeError::ReservedPacketType)),
@@ -160,15 +160,15 @@ fn before_connect_only_connect_and_pingreq_are_decoded() {
 }
 
 #[test]
-fn a_publish_that_is_too_large_shows_what_it_takes_to_answer_it_byte_by_byte() {
+fn peek_oversized_needs_only_the_publish_header() {
     let packet = [&[0x3A, 0xC0, 0x0C, 0, 3][..], b"a/b", &[0x12, 0x34, 0], &[b'x'; 100]].concat();
     let decoder = Decoder::with_version(Version::V5, 1_000);
-    for there in 0..10 {
-        assert_eq!(decoder.peek_oversized(&packet[..there]), Ok(None), "{there} bytes");
+    for available in 0..10 {
+        assert_eq!(decoder.peek_oversized(&packet[..available]), Ok(None), "{available} bytes");
     }
-    let expected = Oversized { qos: QoS::AtLeastOnce, dup: true, packet_id: PacketId::new(0x1234), size: 1_603 };
-    for there in 10..packet.len() {
-        assert_eq!(decoder.peek_oversized(&packet[..there]), Ok(Some(expected)), "{there} bytes");
+    let expected = OversizedPublish { qos: QoS::AtLeastOnce, dup: true, packet_id: PacketId::new(0x1234), size: 1_603 };
+    for available in 10..packet.len() {
+        assert_eq!(decoder.peek_oversized(&packet[..available]), Ok(Some(expected)), "{available} bytes");
     }
     let subscribe = [0x82, 0xC0, 0x0C, 0, 1];
     let error = DecodeError::PacketTooLarge { size: 1_603, limit: 1_000 };
@@ -178,10 +178,10 @@ fn a_publish_that_is_too_large_shows_what_it_takes_to_answer_it_byte_by_byte() {
 }
 
 #[test]
-fn a_3_1_connect_with_a_password_and_no_user_name_has_a_form_as_it_is_taken() {
+fn v31_connect_with_password_and_no_username_round_trips() {
     // 3.1 disregards what its flags contradict.
     let bytes = [&[0x10, 20, 0, 6][..], b"MQIsdp", &[3, 0x42, 0, 0, 0, 1, b'c', 0, 3], b"pwd"].concat();
-    let packet = Decoder::new(DEFAULT_MAX_PACKET).decode(&mut BytesMut::from(&bytes[..])).unwrap().unwrap();
+    let packet = Decoder::new(DEFAULT_MAX_PACKET_BYTES).decode(&mut BytesMut::from(&bytes[..])).unwrap().unwrap();
     let mut again = BytesMut::new();
     assert_eq!(encode(&packet, Version::V31, &mut again), Ok(()));
     assert_eq!(again, bytes);

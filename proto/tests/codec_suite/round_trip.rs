@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
 use proptest::prelude::*;
 use rollcall_proto::codec::{
-    DEFAULT_MAX_PACKET, Decoder, EncodeError, PublishParts, encode, encode_publish, encoded_len, publish_len,
+    DEFAULT_MAX_PACKET_BYTES, Decoder, EncodeError, PublishParts, encode, encode_publish, encoded_len, publish_len,
 };
 use rollcall_proto::packet::{
     Ack, Auth, ConnAck, Connect, Disconnect, Packet, PacketId, PacketType, Publish, QoS, SubAck, Version,
@@ -24,8 +24,8 @@ pub fn encoded(packet: &Packet, version: Version) -> BytesMut {
 
 pub fn decoder_for(packet: &Packet, version: Version) -> Decoder {
     match packet.packet_type() {
-        PacketType::Connect => Decoder::new(DEFAULT_MAX_PACKET),
-        _ => Decoder::with_version(version, DEFAULT_MAX_PACKET),
+        PacketType::Connect => Decoder::new(DEFAULT_MAX_PACKET_BYTES),
+        _ => Decoder::with_version(version, DEFAULT_MAX_PACKET_BYTES),
     }
 }
 
@@ -33,7 +33,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn every_packet_of_every_version_survives_the_wire((version, packet) in generators::packet()) {
+    fn every_packet_round_trips_in_every_version((version, packet) in generators::packet()) {
         let mut bytes = encoded(&packet, version);
         prop_assert_eq!(bytes.len(), encoded_len(&packet, version).unwrap());
         let mut decoder = decoder_for(&packet, version);
@@ -43,7 +43,7 @@ proptest! {
     }
 
     #[test]
-    fn encoding_appends_and_leaves_what_is_there((version, packet) in generators::packet()) {
+    fn encode_appends_to_the_buffer((version, packet) in generators::packet()) {
         let mut out = BytesMut::from(&b"before"[..]);
         encode(&packet, version, &mut out).unwrap();
         prop_assert_eq!(&out[..6], b"before");
@@ -51,7 +51,7 @@ proptest! {
     }
 
     #[test]
-    fn a_publish_from_parts_is_the_publish_packet(
+    fn publish_parts_encode_like_the_publish_packet(
         (version, publish) in generators::version().prop_flat_map(|v| (Just(v), generators::publish(v))),
         ids in proptest::collection::vec(1u32..=268_435_455, 0..4),
     ) {
@@ -63,7 +63,7 @@ proptest! {
         if version == Version::V5 && !ids.is_empty() {
             expected.properties.get_or_insert_default().subscription_ids.extend(&ids);
         }
-        let mut decoder = Decoder::with_version(version, DEFAULT_MAX_PACKET);
+        let mut decoder = Decoder::with_version(version, DEFAULT_MAX_PACKET_BYTES);
         prop_assert_eq!(decoder.decode(&mut from_parts), Ok(Some(Packet::Publish(expected))));
     }
 }
@@ -94,7 +94,7 @@ fn connect(version: Version) -> Connect {
     }
 }
 
-fn refused(packet: Packet, version: Version) -> EncodeError {
+fn encode_error(packet: Packet, version: Version) -> EncodeError {
     let mut out = BytesMut::from(&b"before"[..]);
     let error = encode(&packet, version, &mut out).unwrap_err();
     assert_eq!(&out[..], b"before", "an error writes nothing");
@@ -103,16 +103,16 @@ fn refused(packet: Packet, version: Version) -> EncodeError {
 }
 
 #[test]
-fn a_packet_that_v3_does_not_know_is_refused() {
+fn v5_only_packet_fails_to_encode_in_v3() {
     let auth = Auth { reason: ReasonCode::Success, properties: AuthProperties::default() };
-    let bye = Disconnect { reason: ReasonCode::SessionTakenOver, properties: DisconnectProperties::default() };
+    let disconnect = Disconnect { reason: ReasonCode::SessionTakenOver, properties: DisconnectProperties::default() };
     for version in [Version::V31, Version::V311] {
         assert_eq!(
-            refused(Packet::Auth(Box::new(auth.clone())), version),
+            encode_error(Packet::Auth(Box::new(auth.clone())), version),
             EncodeError::NotInVersion { packet_type: PacketType::Auth, version }
         );
         assert_eq!(
-            refused(Packet::Disconnect(Box::new(bye.clone())), version),
+            encode_error(Packet::Disconnect(Box::new(disconnect.clone())), version),
             EncodeError::NotInVersion { packet_type: PacketType::Disconnect, version }
         );
     }
@@ -140,38 +140,38 @@ fn v3_gets_a_return_code_0x80_and_no_properties() {
 }
 
 #[test]
-fn what_the_decoder_would_refuse_is_not_encoded() {
+fn invalid_packet_fails_to_encode() {
     let v5 = Version::V5;
-    assert_eq!(refused(Packet::Publish(publish(QoS::AtLeastOnce, None)), v5), EncodeError::PacketIdAndQoS);
-    assert_eq!(refused(Packet::Publish(publish(QoS::AtMostOnce, Some(1))), v5), EncodeError::PacketIdAndQoS);
+    assert_eq!(encode_error(Packet::Publish(publish(QoS::AtLeastOnce, None)), v5), EncodeError::PacketIdAndQoS);
+    assert_eq!(encode_error(Packet::Publish(publish(QoS::AtMostOnce, Some(1))), v5), EncodeError::PacketIdAndQoS);
     let dup = Publish { dup: true, ..publish(QoS::AtMostOnce, None) };
-    assert_eq!(refused(Packet::Publish(dup), v5), EncodeError::DupOnQoS0);
+    assert_eq!(encode_error(Packet::Publish(dup), v5), EncodeError::DupOnQoS0);
     let wildcard = Publish { topic: "a/#".into(), ..publish(QoS::AtMostOnce, None) };
-    assert_eq!(refused(Packet::Publish(wildcard), v5), EncodeError::TopicNameInvalid);
+    assert_eq!(encode_error(Packet::Publish(wildcard), v5), EncodeError::TopicNameInvalid);
     let empty = Publish { topic: ByteString::new(), ..publish(QoS::AtMostOnce, None) };
-    assert_eq!(refused(Packet::Publish(empty), v5), EncodeError::EmptyTopicWithoutAlias);
+    assert_eq!(encode_error(Packet::Publish(empty), v5), EncodeError::EmptyTopicWithoutAlias);
     let alias = PublishProperties { topic_alias: Some(0), ..PublishProperties::default() };
     let alias = Publish { properties: Some(Box::new(alias)), ..publish(QoS::AtMostOnce, None) };
-    assert_eq!(refused(Packet::Publish(alias), v5), EncodeError::PropertyValue(0x23));
+    assert_eq!(encode_error(Packet::Publish(alias), v5), EncodeError::PropertyValue(0x23));
     let id = PublishProperties { subscription_ids: vec![268_435_456], ..PublishProperties::default() };
     let id = Publish { properties: Some(Box::new(id)), ..publish(QoS::AtMostOnce, None) };
-    assert_eq!(refused(Packet::Publish(id), v5), EncodeError::PropertyValue(0x0B));
+    assert_eq!(encode_error(Packet::Publish(id), v5), EncodeError::PropertyValue(0x0B));
     let nul = Connect { client_id: "a\0".into(), ..connect(v5) };
-    assert_eq!(refused(Packet::Connect(Box::new(nul)), v5), EncodeError::NulInString);
+    assert_eq!(encode_error(Packet::Connect(Box::new(nul)), v5), EncodeError::NulInString);
     let long = Connect { client_id: "a".repeat(65_536).into(), ..connect(v5) };
-    assert_eq!(refused(Packet::Connect(Box::new(long)), v5), EncodeError::FieldTooLong(65_536));
+    assert_eq!(encode_error(Packet::Connect(Box::new(long)), v5), EncodeError::FieldTooLong(65_536));
     let password = Connect { password: Some(Bytes::new()), ..connect(Version::V311) };
-    assert_eq!(refused(Packet::Connect(Box::new(password)), v5), EncodeError::PasswordWithoutUsername);
+    assert_eq!(encode_error(Packet::Connect(Box::new(password)), v5), EncodeError::PasswordWithoutUsername);
     let packet_id = PacketId::MIN;
     let ack = Ack { packet_id, reason: ReasonCode::KeepAliveTimeout, properties: None };
     let error = EncodeError::ReasonNotAllowed { packet_type: PacketType::PubAck, reason: ack.reason };
-    assert_eq!(refused(Packet::PubAck(ack), v5), error);
+    assert_eq!(encode_error(Packet::PubAck(ack), v5), error);
     let suback = SubAck { packet_id, reasons: Vec::new(), properties: AckProperties::default() };
-    assert_eq!(refused(Packet::SubAck(Box::new(suback)), v5), EncodeError::EmptyList(PacketType::SubAck));
+    assert_eq!(encode_error(Packet::SubAck(Box::new(suback)), v5), EncodeError::EmptyList(PacketType::SubAck));
 }
 
 #[test]
-fn a_payload_over_the_protocols_limit_is_refused() {
+fn payload_over_the_protocol_limit_fails_to_encode() {
     let payload = vec![0; 268_435_455 - 3];
     let small = publish(QoS::AtMostOnce, None);
     let parts = PublishParts { payload: &payload, ..PublishParts::from(&small) };
@@ -185,7 +185,7 @@ fn a_payload_over_the_protocols_limit_is_refused() {
 }
 
 #[test]
-fn topic_and_payload_are_views_of_the_bytes_received() {
+fn topic_and_payload_are_decoded_without_copying() {
     let mut bytes = encoded(&Packet::Publish(publish(QoS::AtMostOnce, None)), Version::V311);
     let received = bytes.as_ptr_range();
     let Ok(Some(Packet::Publish(p))) = Decoder::with_version(Version::V311, 100).decode(&mut bytes) else {

@@ -6,7 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use rollcall_proto::topic::{MAX_TOPIC_LEN, matches, validate_filter, validate_name};
-use rollcall_proto::trie::Trie;
+use rollcall_proto::trie::TopicTrie;
 
 /// Few levels and few words, so that much matches.
 fn filter() -> impl Strategy<Value = String> {
@@ -28,21 +28,21 @@ fn topic() -> impl Strategy<Value = String> {
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum TrieOperation {
     Insert(String),
     Remove(String),
     Match(String),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = TrieOperation> {
     prop_oneof![
-        3 => filter().prop_map(Step::Insert),
-        2 => filter().prop_map(Step::Remove),
-        3 => topic().prop_map(Step::Match),
+        3 => filter().prop_map(TrieOperation::Insert),
+        2 => filter().prop_map(TrieOperation::Remove),
+        3 => topic().prop_map(TrieOperation::Match),
     ]
 }
 
-fn matched<T: Clone + Ord>(trie: &Trie<T>, topic: &str) -> Vec<T> {
+fn matched<T: Clone + Ord>(trie: &TopicTrie<T>, topic: &str) -> Vec<T> {
     let mut found = Vec::new();
     trie.for_each_match(topic, |value| found.push(value.clone()));
     found.sort();
@@ -53,17 +53,17 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn the_trie_finds_what_each_filter_alone_would_match(steps in vec(step(), 1..80)) {
-        let mut trie = Trie::new();
+    fn trie_agrees_with_matching_each_filter(steps in vec(step(), 1..80)) {
+        let mut trie = TopicTrie::new();
         let mut model = BTreeMap::new();
         for (number, step) in steps.into_iter().enumerate() {
             match step {
-                Step::Insert(filter) => {
+                TrieOperation::Insert(filter) => {
                     let known = *model.entry(filter.clone()).or_insert(number);
                     prop_assert_eq!(*trie.get_or_insert_with(&filter, || number), known);
                 }
-                Step::Remove(filter) => prop_assert_eq!(trie.remove(&filter), model.remove(&filter)),
-                Step::Match(topic) => {
+                TrieOperation::Remove(filter) => prop_assert_eq!(trie.remove(&filter), model.remove(&filter)),
+                TrieOperation::Match(topic) => {
                     let mut expected: Vec<usize> =
                         model.iter().filter(|(filter, _)| matches(filter, &topic)).map(|(_, &n)| n).collect();
                     expected.sort_unstable();
@@ -85,11 +85,11 @@ proptest! {
 }
 
 #[test]
-fn the_longest_topics_overflow_no_stack() {
+fn maximum_length_topics_do_not_overflow_the_stack() {
     let topic = "/".repeat(MAX_TOPIC_LEN);
     let plus = ["+"; MAX_TOPIC_LEN.div_ceil(2)].join("/");
     let hash = format!("{}#", "/".repeat(MAX_TOPIC_LEN - 1));
-    let mut trie = Trie::new();
+    let mut trie = TopicTrie::new();
     for (number, filter) in [&topic, &plus, &hash].into_iter().enumerate() {
         validate_filter(filter).unwrap();
         trie.get_or_insert_with(filter, || number);
@@ -107,7 +107,7 @@ fn the_longest_topics_overflow_no_stack() {
 
 #[test]
 fn removed_filters_leave_no_nodes_behind() {
-    let mut trie = Trie::new();
+    let mut trie = TopicTrie::new();
     for round in 0..3 {
         for device in 0..100 {
             trie.get_or_insert_with(&format!("site/+/device/{device}/#"), || round);

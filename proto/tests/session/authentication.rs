@@ -4,17 +4,17 @@ use bytes::Bytes;
 use rollcall_proto::packet::{Auth, Connect, Packet, Version};
 use rollcall_proto::properties::AuthProperties;
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::session::{Action, Authentication, CloseStage, SessionConfig};
+use rollcall_proto::session::{SessionAction, AuthenticationStart, CloseStage, SessionConfig};
 
-use crate::rig::*;
+use crate::harness::*;
 
-const METHOD: &str = "SCRAM-SHA-256";
+const AUTH_METHOD: &str = "SCRAM-SHA-256";
 
-fn asking(data: &'static str) -> Connect {
-    let mut asked = connect(Version::V5, "c");
-    asked.properties.authentication_method = Some(METHOD.into());
-    asked.properties.authentication_data = Some(Bytes::from_static(data.as_bytes()));
-    asked
+fn connect_with_auth(data: &'static str) -> Connect {
+    let mut packet = connect(Version::V5, "c");
+    packet.properties.authentication_method = Some(AUTH_METHOD.into());
+    packet.properties.authentication_data = Some(Bytes::from_static(data.as_bytes()));
+    packet
 }
 
 fn auth(reason: ReasonCode, method: &'static str, data: &'static str) -> Packet {
@@ -26,60 +26,60 @@ fn auth(reason: ReasonCode, method: &'static str, data: &'static str) -> Packet 
     Packet::Auth(Box::new(Auth { reason, properties }))
 }
 
-fn step(data: &'static str, begins: bool) -> Vec<Action> {
-    vec![Action::Authenticate { data: Bytes::from_static(data.as_bytes()), begins }]
+fn authenticate_action(data: &'static str, is_reauthentication: bool) -> Vec<SessionAction> {
+    vec![SessionAction::Authenticate { data: Bytes::from_static(data.as_bytes()), is_reauthentication }]
 }
 
 /// Greeted after one challenge.
-fn known() -> Rig {
-    let mut rig = Rig::new(config());
-    let request = rig.claim(asking("first"));
+fn authenticated_session() -> SessionHarness {
+    let mut rig = SessionHarness::new(config());
+    let request = rig.claim(connect_with_auth("first"));
     let data = Bytes::from_static(b"first");
-    assert_eq!(request.authentication, Some(Authentication { method: METHOD.into(), data }));
-    rig.session.challenge(Bytes::from_static(b"nonce"));
+    assert_eq!(request.authentication, Some(AuthenticationStart { method: AUTH_METHOD.into(), data }));
+    rig.session.send_challenge(Bytes::from_static(b"nonce"));
     // [MQTT-4.12.0-2], [MQTT-4.12.0-5]
-    assert_eq!(sent(&rig.actions()), [auth(ReasonCode::ContinueAuthentication, METHOD, "nonce")]);
+    assert_eq!(sent(&rig.actions()), [auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "nonce")]);
     assert!(rig.session.accepts_packets());
-    assert_eq!(rig.handle(auth(ReasonCode::ContinueAuthentication, METHOD, "proof")), step("proof", false));
+    assert_eq!(rig.handle(auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "proof")), authenticate_action("proof", false));
     assert!(!rig.session.accepts_packets(), "the claim goes on");
-    rig.session.authenticated(Some(Bytes::from_static(b"signature")));
+    rig.session.complete_authentication(Some(Bytes::from_static(b"signature")));
     let properties = rig.grant(false).properties;
-    assert_eq!(properties.authentication_method.as_deref(), Some(METHOD));
+    assert_eq!(properties.authentication_method.as_deref(), Some(AUTH_METHOD));
     assert_eq!(properties.authentication_data.as_deref(), Some(&b"signature"[..]));
     rig
 }
 
 #[test]
-fn a_client_is_known_by_the_steps_of_its_method_and_again_while_it_is_online() {
-    let mut rig = known();
-    assert_eq!(rig.handle(auth(ReasonCode::ReAuthenticate, METHOD, "anew")), step("anew", true));
-    rig.session.challenge(Bytes::from_static(b"n2"));
-    assert_eq!(sent(&rig.actions()), [auth(ReasonCode::ContinueAuthentication, METHOD, "n2")]);
+fn enhanced_authentication_and_reauthentication_succeed() {
+    let mut rig = authenticated_session();
+    assert_eq!(rig.handle(auth(ReasonCode::ReAuthenticate, AUTH_METHOD, "anew")), authenticate_action("anew", true));
+    rig.session.send_challenge(Bytes::from_static(b"n2"));
+    assert_eq!(sent(&rig.actions()), [auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "n2")]);
     assert_eq!(sent(&rig.handle(Packet::PingReq)), [Packet::PingResp], "the connection goes on meanwhile");
-    assert_eq!(rig.handle(auth(ReasonCode::ContinueAuthentication, METHOD, "p2")), step("p2", false));
-    rig.session.authenticated(Some(Bytes::from_static(b"s2")));
-    assert_eq!(sent(&rig.actions()), [auth(ReasonCode::Success, METHOD, "s2")]);
+    assert_eq!(rig.handle(auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "p2")), authenticate_action("p2", false));
+    rig.session.complete_authentication(Some(Bytes::from_static(b"s2")));
+    assert_eq!(sent(&rig.actions()), [auth(ReasonCode::Success, AUTH_METHOD, "s2")]);
 }
 
 #[test]
-fn an_auth_that_is_not_due_or_names_another_method_ends_the_connection() {
-    for wrong in [
-        auth(ReasonCode::ContinueAuthentication, METHOD, ""),
+fn unexpected_auth_or_different_method_closes_the_connection() {
+    for invalid in [
+        auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, ""),
         auth(ReasonCode::ReAuthenticate, "PLAIN", ""),
-        auth(ReasonCode::Success, METHOD, ""),
+        auth(ReasonCode::Success, AUTH_METHOD, ""),
     ] {
-        let actions = known().handle(wrong);
-        assert_eq!(told(&actions), Some(ReasonCode::ProtocolError));
+        let actions = authenticated_session().handle(invalid);
+        assert_eq!(disconnect_code(&actions), Some(ReasonCode::ProtocolError));
         assert_eq!(close(&actions).reason, DisconnectReason::TcpClosed);
     }
 }
 
 #[test]
-fn who_owes_an_auth_may_send_nothing_else_and_has_the_time_of_a_connect() {
+fn challenged_client_must_send_auth_within_the_connect_timeout() {
     let challenged = || {
-        let mut rig = Rig::new(SessionConfig { connect_timeout: Duration::from_secs(1), ..config() });
-        rig.claim(asking(""));
-        rig.session.challenge(Bytes::new());
+        let mut rig = SessionHarness::new(SessionConfig { connect_timeout: Duration::from_secs(1), ..config() });
+        rig.claim(connect_with_auth(""));
+        rig.session.send_challenge(Bytes::new());
         rig.actions();
         rig
     };
@@ -93,14 +93,14 @@ fn who_owes_an_auth_may_send_nothing_else_and_has_the_time_of_a_connect() {
 }
 
 #[test]
-fn a_refusal_ends_it_before_and_after_the_connack() {
-    let mut rig = Rig::new(config());
-    rig.claim(asking(""));
-    rig.session.refused(DisconnectReason::NotAuthenticated, ReasonCode::BadAuthenticationMethod, None);
+fn failed_authentication_closes_before_and_after_connack() {
+    let mut rig = SessionHarness::new(config());
+    rig.claim(connect_with_auth(""));
+    rig.session.refuse_connection(DisconnectReason::NotAuthenticated, ReasonCode::BadAuthenticationMethod, None);
     let actions = rig.actions();
     assert_eq!(connack(&actions).reason, ReasonCode::BadAuthenticationMethod, "[MQTT-4.12.0-1], [MQTT-4.12.0-4]");
-    let mut rig = known();
-    rig.handle(auth(ReasonCode::ReAuthenticate, METHOD, ""));
+    let mut rig = authenticated_session();
+    rig.handle(auth(ReasonCode::ReAuthenticate, AUTH_METHOD, ""));
     rig.session.disconnect(DisconnectReason::NotAuthenticated, None);
-    assert_eq!(told(&rig.actions()), Some(ReasonCode::NotAuthorized), "[MQTT-4.12.1-2]");
+    assert_eq!(disconnect_code(&rig.actions()), Some(ReasonCode::NotAuthorized), "[MQTT-4.12.1-2]");
 }

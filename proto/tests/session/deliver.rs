@@ -6,29 +6,29 @@ use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::session::{Action, Delivered, DropReason, Overflow, SessionConfig};
+use rollcall_proto::session::{SessionAction, DeliveryOutcome, DropReason, OverflowPolicy, SessionConfig};
 
-use crate::rig::*;
+use crate::harness::*;
 
-const NAMES: [&str; 6] = ["0", "1", "2", "3", "4", "5"];
+const PAYLOADS: [&str; 6] = ["0", "1", "2", "3", "4", "5"];
 
-fn window(of: u16) -> SessionConfig {
-    SessionConfig { outbound_window: of.try_into().unwrap(), ..config() }
+fn config_with_window(size: u16) -> SessionConfig {
+    SessionConfig { outbound_window: size.try_into().unwrap(), ..config() }
 }
 
-/// Delivers `NAMES` at QoS 1 and says what became of each.
-fn deliver_all(rig: &mut Rig) -> Vec<Delivered> {
-    NAMES.iter().map(|name| rig.session.deliver(delivery(name, QoS::AtLeastOnce), rig.now)).collect()
+/// Delivers `PAYLOADS` at QoS 1 and says what became of each.
+fn deliver_all(rig: &mut SessionHarness) -> Vec<DeliveryOutcome> {
+    PAYLOADS.iter().map(|name| rig.session.deliver(delivery(name, QoS::AtLeastOnce), rig.now)).collect()
 }
 
-fn payloads(actions: &[Action]) -> Vec<Bytes> {
+fn payloads(actions: &[SessionAction]) -> Vec<Bytes> {
     outgoing(actions).iter().map(|out| out.delivery.message.payload.clone()).collect()
 }
 
-fn limited(bytes: u32) -> Rig {
+fn session_with_max_packet(bytes: u32) -> SessionHarness {
     let mut small = connect(Version::V5, "c");
     small.properties.maximum_packet_size = Some(bytes);
-    Rig::online_as(small, config())
+    SessionHarness::online_as(small, config())
 }
 
 fn expiring(millis: u64, qos: QoS) -> Delivery {
@@ -36,8 +36,8 @@ fn expiring(millis: u64, qos: QoS) -> Delivery {
 }
 
 #[test]
-fn a_delivery_is_encoded_straight_from_the_message() {
-    let mut rig = Rig::online(Version::V5, config());
+fn delivery_is_encoded_directly_from_the_message() {
+    let mut rig = SessionHarness::online(Version::V5, config());
     let properties = PublishProperties { content_type: Some("x".into()), ..PublishProperties::default() };
     let message = Message { properties: Some(Box::new(properties)), ..message("hello") };
     let given = Delivery {
@@ -46,8 +46,8 @@ fn a_delivery_is_encoded_straight_from_the_message() {
         subscription_ids: SubscriptionIds::from(&[3, 500][..]),
         ..delivery("", QoS::AtLeastOnce)
     };
-    assert_eq!(rig.session.deliver(given, at(0)), Delivered::Sent);
-    let mut bytes = wire(&outgoing(&rig.actions())[0], Version::V5);
+    assert_eq!(rig.session.deliver(given, at(0)), DeliveryOutcome::Sent);
+    let mut bytes = encode_outgoing(&outgoing(&rig.actions())[0], Version::V5);
     let packet = Decoder::with_version(Version::V5, 1000).decode(&mut bytes);
     let Ok(Some(Packet::Publish(publish))) = packet else { panic!("{packet:?}") };
     assert_eq!((publish.topic.as_ref() as &str, &publish.payload[..]), ("t", &b"hello"[..]));
@@ -58,7 +58,7 @@ fn a_delivery_is_encoded_straight_from_the_message() {
 
 /// A client for which messages wait acknowledges those with these packet ids, one each `pause_ms`. Returns how many are
 /// in flight then.
-fn in_flight_after(rig: &mut Rig, ids: std::ops::RangeInclusive<u16>, pause_ms: u64) -> usize {
+fn in_flight_after(rig: &mut SessionHarness, ids: std::ops::RangeInclusive<u16>, pause_ms: u64) -> usize {
     for packet_id in ids {
         while rig.session.queued() < 2 {
             rig.session.deliver(delivery("m", QoS::AtLeastOnce), rig.now);
@@ -70,8 +70,8 @@ fn in_flight_after(rig: &mut Rig, ids: std::ops::RangeInclusive<u16>, pause_ms: 
 }
 
 #[test]
-fn the_window_grows_for_a_fast_client_and_shrinks_when_it_slows_down() {
-    let mut rig = Rig::online(Version::V311, config());
+fn window_grows_and_shrinks_with_the_ack_rate() {
+    let mut rig = SessionHarness::online(Version::V311, config());
     assert_eq!(in_flight_after(&mut rig, 1..=500, 100), 100);
     assert_eq!(in_flight_after(&mut rig, 501..=1_500, 4), 250);
     assert_eq!(in_flight_after(&mut rig, 1_501..=4_000, 0), 1_000);
@@ -79,21 +79,21 @@ fn the_window_grows_for_a_fast_client_and_shrinks_when_it_slows_down() {
 }
 
 #[test]
-fn the_window_never_grows_beyond_the_clients_receive_maximum() {
-    let mut asked = connect(Version::V5, "c");
-    asked.properties.receive_maximum = Some(300);
-    assert_eq!(in_flight_after(&mut Rig::online_as(asked, config()), 1..=2_000, 0), 300);
+fn window_never_exceeds_client_receive_maximum() {
+    let mut packet = connect(Version::V5, "c");
+    packet.properties.receive_maximum = Some(300);
+    assert_eq!(in_flight_after(&mut SessionHarness::online_as(packet, config()), 1..=2_000, 0), 300);
 }
 
 #[test]
-fn the_clients_receive_maximum_bounds_what_is_in_flight() {
+fn client_receive_maximum_limits_messages_in_flight() {
     // [MQTT-3.3.4-9]
-    let mut asked = connect(Version::V5, "c");
-    asked.properties.receive_maximum = Some(2);
-    let mut rig = Rig::online_as(asked, config());
+    let mut packet = connect(Version::V5, "c");
+    packet.properties.receive_maximum = Some(2);
+    let mut rig = SessionHarness::online_as(packet, config());
     let outcomes = deliver_all(&mut rig);
-    assert_eq!(outcomes[..3], [Delivered::Sent, Delivered::Sent, Delivered::Queued]);
-    assert_eq!(rig.session.deliver(delivery("now", QoS::AtMostOnce), at(0)), Delivered::Sent, "QoS 0 does not count");
+    assert_eq!(outcomes[..3], [DeliveryOutcome::Sent, DeliveryOutcome::Sent, DeliveryOutcome::Queued]);
+    assert_eq!(rig.session.deliver(delivery("now", QoS::AtMostOnce), at(0)), DeliveryOutcome::Sent, "QoS 0 does not count");
     assert_eq!(payloads(&rig.actions()), ["0", "1", "now"]);
     let actions = rig.handle(Packet::PubAck(ok(2)));
     assert_eq!(payloads(&actions), ["2"]);
@@ -102,21 +102,21 @@ fn the_clients_receive_maximum_bounds_what_is_in_flight() {
 }
 
 #[test]
-fn a_qos_2_delivery_holds_its_place_until_pubcomp() {
+fn qos_2_delivery_occupies_the_window_until_pubcomp() {
     // [MQTT-4.3.3-1], [MQTT-4.3.3-2], [MQTT-4.3.3-4]
-    let mut rig = Rig::online(Version::V5, window(1));
+    let mut rig = SessionHarness::online(Version::V5, config_with_window(1));
     rig.session.deliver(delivery("two", QoS::ExactlyOnce), at(0));
     rig.session.deliver(delivery("next", QoS::AtLeastOnce), at(0));
     rig.actions();
-    assert_eq!(rig.handle(Packet::PubRec(ok(1))), [Action::Send(Packet::PubRel(ok(1)))]);
-    assert_eq!(rig.handle(Packet::PubRec(ok(1))), [Action::Send(Packet::PubRel(ok(1)))], "PUBREL got lost");
+    assert_eq!(rig.handle(Packet::PubRec(ok(1))), [SessionAction::Send(Packet::PubRel(ok(1)))]);
+    assert_eq!(rig.handle(Packet::PubRec(ok(1))), [SessionAction::Send(Packet::PubRel(ok(1)))], "PUBREL got lost");
     assert_eq!(payloads(&rig.handle(Packet::PubComp(ok(1)))), ["next"]);
 }
 
 #[test]
-fn a_pubrec_with_an_error_ends_the_delivery() {
+fn pubrec_with_error_ends_the_delivery() {
     // [MQTT-4.3.3-4]: no PUBREL after it, and its place is free [MQTT 5.0 §4.9].
-    let mut rig = Rig::online(Version::V5, window(1));
+    let mut rig = SessionHarness::online(Version::V5, config_with_window(1));
     rig.session.deliver(delivery("two", QoS::ExactlyOnce), at(0));
     rig.session.deliver(delivery("next", QoS::AtLeastOnce), at(0));
     rig.actions();
@@ -125,41 +125,41 @@ fn a_pubrec_with_an_error_ends_the_delivery() {
 }
 
 #[test]
-fn acknowledgements_of_nothing_do_no_harm() {
-    let mut rig = Rig::online(Version::V5, config());
+fn acks_for_unknown_packet_ids_are_tolerated() {
+    let mut rig = SessionHarness::online(Version::V5, config());
     assert_eq!(rig.handle(Packet::PubAck(ok(5))), []);
     assert_eq!(rig.handle(Packet::PubComp(ok(5))), []);
     let unknown = Packet::PubRel(ack(5, ReasonCode::PacketIdentifierNotFound));
-    assert_eq!(rig.handle(Packet::PubRec(ok(5))), [Action::Send(unknown)]);
+    assert_eq!(rig.handle(Packet::PubRec(ok(5))), [SessionAction::Send(unknown)]);
     assert_eq!(rig.handle(Packet::PubRec(ack(5, ReasonCode::UnspecifiedError))), []);
 }
 
 #[test]
-fn acknowledgements_of_the_wrong_kind_are_protocol_errors() {
-    for (qos, wrong) in [
+fn ack_of_mismatched_type_is_a_protocol_error() {
+    for (qos, mismatched) in [
         (QoS::AtLeastOnce, Packet::PubRec(ok(1))),
         (QoS::AtLeastOnce, Packet::PubComp(ok(1))),
         (QoS::ExactlyOnce, Packet::PubAck(ok(1))),
         (QoS::ExactlyOnce, Packet::PubComp(ok(1))),
     ] {
-        let mut rig = Rig::online(Version::V5, config());
+        let mut rig = SessionHarness::online(Version::V5, config());
         rig.session.deliver(delivery("x", qos), at(0));
         rig.actions();
-        assert_eq!(told(&rig.handle(wrong)), Some(ReasonCode::ProtocolError));
+        assert_eq!(disconnect_code(&rig.handle(mismatched)), Some(ReasonCode::ProtocolError));
     }
 }
 
 #[test]
-fn packet_ids_go_round_and_skip_none_in_use() {
-    let mut rig = Rig::online(Version::V311, window(3));
+fn packet_ids_wrap_around_without_reusing_one_in_flight() {
+    let mut rig = SessionHarness::online(Version::V311, config_with_window(3));
     rig.session.deliver(delivery("slow", QoS::AtLeastOnce), at(0));
     rig.actions();
     let mut last = 1;
     for round in 2..140_000_u32 {
         let outcome = rig.session.deliver(delivery("x", QoS::AtLeastOnce), at(0));
-        let [Action::Deliver(out)] = &rig.actions()[..] else {
+        let [SessionAction::Deliver(out)] = &rig.actions()[..] else {
             // All ids behind the one that never comes back are used up: it waits.
-            assert_eq!((outcome, round), (Delivered::Queued, 65_536));
+            assert_eq!((outcome, round), (DeliveryOutcome::Queued, 65_536));
             break;
         };
         last = out.packet_id.unwrap().get();
@@ -172,93 +172,93 @@ fn packet_ids_go_round_and_skip_none_in_use() {
 }
 
 #[test]
-fn a_full_queue_follows_its_policy() {
-    let full = |overflow| SessionConfig { outbound_queue: 2, overflow, ..window(1) };
-    let dropped = Delivered::Dropped(DropReason::QueueFull);
+fn full_queue_follows_the_overflow_policy() {
+    let full = |overflow| SessionConfig { outbound_queue: 2, overflow, ..config_with_window(1) };
+    let dropped = DeliveryOutcome::Dropped(DropReason::QueueFull);
 
-    let mut rig = Rig::online(Version::V5, full(Overflow::DropNewest));
-    assert_eq!(deliver_all(&mut rig)[2..], [Delivered::Queued, dropped, dropped, dropped]);
+    let mut rig = SessionHarness::online(Version::V5, full(OverflowPolicy::DropNewest));
+    assert_eq!(deliver_all(&mut rig)[2..], [DeliveryOutcome::Queued, dropped, dropped, dropped]);
 
-    let mut rig = Rig::online(Version::V5, full(Overflow::DropOldest));
-    assert_eq!(deliver_all(&mut rig)[2..], [Delivered::Queued; 4]);
-    let gone = rig.actions().iter().filter(|a| matches!(a, Action::Dropped { .. })).count();
+    let mut rig = SessionHarness::online(Version::V5, full(OverflowPolicy::DropOldest));
+    assert_eq!(deliver_all(&mut rig)[2..], [DeliveryOutcome::Queued; 4]);
+    let gone = rig.actions().iter().filter(|a| matches!(a, SessionAction::Dropped { .. })).count();
     assert_eq!(gone, 3);
     assert_eq!(payloads(&rig.handle(Packet::PubAck(ok(1)))), ["4"]);
 
-    let mut rig = Rig::online(Version::V5, full(Overflow::EndSession));
+    let mut rig = SessionHarness::online(Version::V5, full(OverflowPolicy::EndSession));
     assert_eq!(deliver_all(&mut rig)[3], dropped);
     let actions = rig.actions();
-    assert_eq!(told(&actions), Some(ReasonCode::QuotaExceeded));
+    assert_eq!(disconnect_code(&actions), Some(ReasonCode::QuotaExceeded));
     assert_eq!(close(&actions).reason, DisconnectReason::TooManyConnections);
 }
 
 #[test]
-fn the_queue_is_bounded_in_bytes_too() {
-    let heavy = message(NAMES[0]).weight();
-    for overflow in [Overflow::DropOldest, Overflow::DropNewest] {
+fn queue_is_bounded_in_bytes() {
+    let heavy = message(PAYLOADS[0]).weight();
+    for overflow in [OverflowPolicy::DropOldest, OverflowPolicy::DropNewest] {
         let mut rig =
-            Rig::online(Version::V5, SessionConfig { outbound_queue_bytes: heavy * 2, overflow, ..window(1) });
+            SessionHarness::online(Version::V5, SessionConfig { outbound_queue_bytes: heavy * 2, overflow, ..config_with_window(1) });
         deliver_all(&mut rig);
         assert_eq!(rig.session.queued(), 2);
         let mut rig =
-            Rig::online(Version::V5, SessionConfig { outbound_queue_bytes: heavy - 1, overflow, ..window(1) });
-        assert_eq!(deliver_all(&mut rig)[1], Delivered::Queued, "an empty queue takes any one message");
+            SessionHarness::online(Version::V5, SessionConfig { outbound_queue_bytes: heavy - 1, overflow, ..config_with_window(1) });
+        assert_eq!(deliver_all(&mut rig)[1], DeliveryOutcome::Queued, "an empty queue takes any one message");
         assert_eq!(rig.session.queued(), 1);
     }
 }
 
 #[test]
-fn a_client_that_reads_too_slowly_loses_qos_0_and_waits_for_the_rest() {
-    let mut rig = Rig::online(Version::V311, config());
+fn congestion_drops_qos_0_and_queues_qos_1() {
+    let mut rig = SessionHarness::online(Version::V311, config());
     rig.session.set_congested(true, at(0));
     let zero = rig.session.deliver(delivery("zero", QoS::AtMostOnce), at(0));
-    assert_eq!(zero, Delivered::Dropped(DropReason::Congested));
-    assert_eq!(rig.session.deliver(delivery("one", QoS::AtLeastOnce), at(0)), Delivered::Queued);
+    assert_eq!(zero, DeliveryOutcome::Dropped(DropReason::Congested));
+    assert_eq!(rig.session.deliver(delivery("one", QoS::AtLeastOnce), at(0)), DeliveryOutcome::Queued);
     assert_eq!(rig.actions(), []);
     rig.session.set_congested(false, at(0));
     assert_eq!(payloads(&rig.actions()), ["one"]);
 }
 
 #[test]
-fn a_message_larger_than_the_client_takes_is_dropped() {
+fn message_over_client_maximum_packet_size_is_dropped() {
     // [MQTT-3.1.2-24], [MQTT-3.1.2-25]
-    const LARGE: &str = "larger than any other packet of such a client's connection";
+    const LARGE_PAYLOAD: &str = "larger than any other packet of such a client's connection";
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
-        let mut rig = Rig::online(Version::V5, config());
-        rig.session.deliver(delivery(LARGE, qos), at(0));
-        let size = wire(&outgoing(&rig.actions())[0], Version::V5).len() as u32;
-        assert_eq!(limited(size).session.deliver(delivery(LARGE, qos), at(0)), Delivered::Sent);
-        let outcome = limited(size - 1).session.deliver(delivery(LARGE, qos), at(0));
-        assert_eq!(outcome, Delivered::Dropped(DropReason::TooLarge));
+        let mut rig = SessionHarness::online(Version::V5, config());
+        rig.session.deliver(delivery(LARGE_PAYLOAD, qos), at(0));
+        let size = encode_outgoing(&outgoing(&rig.actions())[0], Version::V5).len() as u32;
+        assert_eq!(session_with_max_packet(size).session.deliver(delivery(LARGE_PAYLOAD, qos), at(0)), DeliveryOutcome::Sent);
+        let outcome = session_with_max_packet(size - 1).session.deliver(delivery(LARGE_PAYLOAD, qos), at(0));
+        assert_eq!(outcome, DeliveryOutcome::Dropped(DropReason::TooLarge));
     }
 }
 
 #[test]
-fn an_expired_message_is_not_sent_and_the_rest_say_what_remains() {
+fn expired_message_is_dropped_and_others_carry_remaining_expiry() {
     // [MQTT-3.3.2-5], [MQTT-3.3.2-6]
-    let mut rig = Rig::online(Version::V5, window(1));
+    let mut rig = SessionHarness::online(Version::V5, config_with_window(1));
     rig.now = at(1_000);
     let outcome = rig.session.deliver(expiring(1_000, QoS::AtMostOnce), at(1_000));
-    assert_eq!(outcome, Delivered::Dropped(DropReason::Expired));
+    assert_eq!(outcome, DeliveryOutcome::Dropped(DropReason::Expired));
     rig.session.deliver(delivery("first", QoS::AtLeastOnce), at(1_000));
     rig.session.deliver(expiring(2_000, QoS::AtLeastOnce), at(1_000));
     rig.session.deliver(expiring(9_500, QoS::AtLeastOnce), at(1_000));
     rig.actions();
     rig.now = at(3_000);
     let actions = rig.handle(Packet::PubAck(ok(1)));
-    assert!(matches!(actions[0], Action::Dropped { why: DropReason::Expired, .. }));
+    assert!(matches!(actions[0], SessionAction::Dropped { reason: DropReason::Expired, .. }));
     let out = &outgoing(&actions)[0];
     assert_eq!(out.parts().properties.and_then(|p| p.message_expiry), Some(7), "6.5 s, begun ones counted");
     assert_eq!(out.packet_id, Some(id(2)), "an expired message uses no packet id");
 }
 
 #[test]
-fn memory_of_empty_queues_is_given_back_and_nothing_is_lost() {
-    let mut rig = Rig::online(Version::V311, window(1));
+fn trim_loses_no_queued_messages() {
+    let mut rig = SessionHarness::online(Version::V311, config_with_window(1));
     deliver_all(&mut rig);
     rig.actions();
     rig.session.trim();
-    assert_eq!(rig.session.queued(), NAMES.len() - 1);
+    assert_eq!(rig.session.queued(), PAYLOADS.len() - 1);
     let mut got = Vec::new();
     for next in 1.. {
         rig.session.trim();
@@ -266,13 +266,13 @@ fn memory_of_empty_queues_is_given_back_and_nothing_is_lost() {
         let Some(payload) = payloads(&actions).pop() else { break };
         got.push(payload);
     }
-    assert_eq!(got, NAMES[1..]);
+    assert_eq!(got, PAYLOADS[1..]);
 }
 
 #[test]
-fn who_leaves_shared_subscriptions_gives_back_what_is_not_acknowledged_at_qos_1_and_not_sent_at_qos_2() {
+fn take_shared_returns_unacked_qos_1_and_unsent_qos_2() {
     // [MQTT-4.8.2-4], [MQTT-4.8.2-5]
-    let mut rig = Rig::online(Version::V311, window(4));
+    let mut rig = SessionHarness::online(Version::V311, config_with_window(4));
     let shared = |name, qos| Delivery { share: Some("$share/g/t".into()), ..delivery(name, qos) };
     rig.session.deliver(shared("0", QoS::AtLeastOnce), at(0));
     rig.session.deliver(shared("1", QoS::AtLeastOnce), at(0));

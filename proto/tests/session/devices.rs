@@ -2,66 +2,66 @@
 
 use rollcall_proto::packet::{Packet, Publish, QoS, Version};
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::session::{Action, SessionConfig};
+use rollcall_proto::session::{SessionAction, SessionConfig};
 
-use super::connect::refusal;
-use super::rig::{Rig, config, connect, publish, will};
+use super::connect::expect_refusal;
+use super::harness::{SessionHarness, config, connect, publish, will};
 
-fn for_devices() -> SessionConfig {
+fn device_config() -> SessionConfig {
     SessionConfig {
         client_id_parameters: true,
         client_id_max_length: 8,
         retain_available: false,
         retain_ignored: true,
-        takes_v5: false,
+        accepts_v5: false,
         drops_forbidden: true,
         ..config()
     }
 }
 
 #[test]
-fn what_stands_behind_the_client_id_is_no_part_of_it() {
-    let mut rig = Rig::new(for_devices());
+fn parameters_are_split_from_the_client_id() {
+    let mut rig = SessionHarness::new(device_config());
     let request = rig.claim(connect(Version::V311, "pk&dn|securemode=3,signmethod=hmacsha1|"));
     assert_eq!(
         (&*request.client_id, request.parameters.as_deref()),
         ("pk&dn", Some("securemode=3,signmethod=hmacsha1"))
     );
     // As the platform's SDKs write it in a mini-program, in C, and with nothing to say.
-    for (written, expected) in [
+    for (client_id, expected) in [
         ("pk&dn|securemode=2,timestamp=1,lan=JS|WX,_v=1.2.8|", "securemode=2,timestamp=1,lan=JS|WX,_v=1.2.8"),
         ("pk.dn|timestamp=1,_ss=1,securemode=2,ext=3,|", "timestamp=1,_ss=1,securemode=2,ext=3,"),
         ("pk&dn||", ""),
     ] {
-        let request = Rig::new(for_devices()).claim(connect(Version::V311, written));
-        assert_eq!(request.parameters.as_deref(), Some(expected), "{written}");
+        let request = SessionHarness::new(device_config()).claim(connect(Version::V311, client_id));
+        assert_eq!(request.parameters.as_deref(), Some(expected), "{client_id}");
     }
-    for written in ["pk&dn", "pk&dn|", "pk&dn|securemode=3", "|securemode=3|", "", "much too long|securemode=3|"] {
-        let (code, reason) = refusal(connect(Version::V311, written), for_devices());
-        assert_eq!(code, Some(ReasonCode::ClientIdentifierNotValid), "{written}");
-        assert!([DisconnectReason::ClientIdInvalid, DisconnectReason::ClientIdTooLong].contains(&reason), "{written}");
+    for client_id in ["pk&dn", "pk&dn|", "pk&dn|securemode=3", "|securemode=3|", "", "much too long|securemode=3|"] {
+        let (code, reason) = expect_refusal(connect(Version::V311, client_id), device_config());
+        assert_eq!(code, Some(ReasonCode::ClientIdentifierNotValid), "{client_id}");
+        assert!([DisconnectReason::ClientIdInvalid, DisconnectReason::ClientIdTooLong].contains(&reason), "{client_id}");
     }
-    let mut plain = Rig::new(config());
+    let mut plain = SessionHarness::new(config());
     assert_eq!(&*plain.claim(connect(Version::V311, "a|b=c|")).client_id, "a|b=c|");
-    let refused = refusal(connect(Version::V5, "a|b=c|"), for_devices());
+    let refused = expect_refusal(connect(Version::V5, "a|b=c|"), device_config());
     assert_eq!(refused, (Some(ReasonCode::UnsupportedProtocolVersion), DisconnectReason::TcpClosed));
 }
 
 #[test]
-fn retain_counts_as_not_set_and_what_is_not_allowed_as_taken() {
+fn retain_is_ignored_and_forbidden_publish_is_acknowledged() {
     let mut retained = connect(Version::V311, "a|b=c|");
     retained.will = Some(will("w"));
     retained.will.as_mut().expect("a will").retain = true;
-    let mut rig = Rig::online_as(retained, for_devices());
+    let mut rig = SessionHarness::online_as(retained, device_config());
     let Packet::Publish(plain) = publish("t", QoS::AtLeastOnce, 1) else { panic!("a PUBLISH") };
     let actions = rig.handle(Packet::Publish(Publish { retain: true, ..plain }));
-    let [Action::Publish { token, message, .. }] = &actions[..] else { panic!("{actions:?}") };
+    let [SessionAction::Publish { token, message, .. }] = &actions[..] else { panic!("{actions:?}") };
     assert!(!message.retain);
-    rig.session.forbidden(*token);
-    assert!(matches!(&rig.actions()[..], [Action::Send(Packet::PubAck(_))]));
-    rig.session.forbidden(None);
+    rig.session.reject_forbidden_publish(*token);
+    assert!(matches!(&rig.actions()[..], [SessionAction::Send(Packet::PubAck(_))]));
+    rig.session.reject_forbidden_publish(None);
     assert!(rig.actions().is_empty(), "at QoS 0 there is nothing to say");
     assert!(rig.handle(publish("$events/x", QoS::AtMostOnce, 0)).is_empty());
-    let answer = rig.handle(publish("/as/mqtt/status/pk/dn", QoS::AtLeastOnce, 2));
-    assert!(matches!(&answer[..], [Action::Send(Packet::PubAck(_))]), "{answer:?}");
+    let response = rig.handle(publish("/as/mqtt/status/pk/dn", QoS::AtLeastOnce, 2));
+    assert!(matches!(&response[..], [SessionAction::Send(Packet::PubAck(_))]), "{response:?}");
 }

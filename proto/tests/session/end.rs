@@ -3,19 +3,19 @@ use rollcall_proto::codec::{DecodeError, encode};
 use rollcall_proto::packet::{Auth, Connect, Disconnect, Packet, QoS, Version};
 use rollcall_proto::properties::{AuthProperties, DisconnectProperties};
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::session::{Action, CloseStage, Delivered, DropReason, SessionConfig};
+use rollcall_proto::session::{SessionAction, CloseStage, DeliveryOutcome, DropReason, SessionConfig};
 
-use crate::rig::*;
+use crate::harness::*;
 
 fn with_will(version: Version) -> Connect {
     Connect { will: Some(will("w")), ..connect(version, "c") }
 }
 
 #[test]
-fn a_normal_disconnect_discards_the_will() {
+fn normal_disconnect_discards_the_will() {
     // [MQTT-3.14.4-3]
     for version in [Version::V31, Version::V311, Version::V5] {
-        let mut rig = Rig::online_as(with_will(version), config());
+        let mut rig = SessionHarness::online_as(with_will(version), config());
         let actions = rig.handle(disconnect(ReasonCode::Success));
         assert_eq!(actions.len(), 1);
         let close = close(&actions);
@@ -24,25 +24,25 @@ fn a_normal_disconnect_discards_the_will() {
 }
 
 #[test]
-fn a_disconnect_with_will_is_normal_and_publishes_it() {
-    let mut rig = Rig::online_as(with_will(Version::V5), config());
+fn disconnect_with_will_is_normal_and_publishes_the_will() {
+    let mut rig = SessionHarness::online_as(with_will(Version::V5), config());
     let close = close(&rig.handle(disconnect(ReasonCode::DisconnectWithWill)));
     assert_eq!(close.reason, DisconnectReason::Normal);
     assert!(close.will.is_some());
 }
 
 #[test]
-fn a_disconnect_with_an_error_is_not_normal() {
-    let mut rig = Rig::online_as(with_will(Version::V5), config());
+fn disconnect_with_error_code_is_abnormal() {
+    let mut rig = SessionHarness::online_as(with_will(Version::V5), config());
     let actions = rig.handle(disconnect(ReasonCode::UnspecifiedError));
-    assert_eq!(told(&actions), None, "the client has gone");
+    assert_eq!(disconnect_code(&actions), None, "the client has gone");
     assert_eq!(close(&actions).reason, DisconnectReason::TcpClosed);
     assert!(close(&actions).will.is_some());
 }
 
 #[test]
-fn a_stream_that_ends_publishes_the_will() {
-    let mut rig = Rig::online_as(with_will(Version::V311), config());
+fn eof_publishes_the_will() {
+    let mut rig = SessionHarness::online_as(with_will(Version::V311), config());
     rig.session.handle_closed();
     let actions = rig.actions();
     let end = close(&actions);
@@ -53,11 +53,11 @@ fn a_stream_that_ends_publishes_the_will() {
 }
 
 #[test]
-fn a_disconnect_may_change_the_session_expiry_but_not_from_zero() {
-    let leave = |expiry, asked: Option<u32>| {
+fn disconnect_may_change_session_expiry_unless_it_was_zero() {
+    let leave = |expiry, requested: Option<u32>| {
         let mut online = connect(Version::V5, "c");
-        online.properties.session_expiry = asked;
-        let mut rig = Rig::online_as(online, SessionConfig { session_expiry_max: 1000, ..config() });
+        online.properties.session_expiry = requested;
+        let mut rig = SessionHarness::online_as(online, SessionConfig { session_expiry_max_secs: 1000, ..config() });
         let properties = DisconnectProperties { session_expiry: Some(expiry), ..DisconnectProperties::default() };
         rig.handle(Packet::Disconnect(Box::new(Disconnect { reason: ReasonCode::Success, properties })))
     };
@@ -65,11 +65,11 @@ fn a_disconnect_may_change_the_session_expiry_but_not_from_zero() {
     assert_eq!(close(&leave(5000, Some(60))).session_expiry, Some(1000), "the limit holds here too");
     assert_eq!(close(&leave(0, None)).reason, DisconnectReason::Normal);
     // [MQTT 5.0 §3.14.2.2.2]
-    assert_eq!(told(&leave(60, None)), Some(ReasonCode::ProtocolError));
+    assert_eq!(disconnect_code(&leave(60, None)), Some(ReasonCode::ProtocolError));
 }
 
 #[test]
-fn a_v5_client_is_told_why_the_server_ends_and_3_x_is_closed() {
+fn server_disconnect_sends_reason_code_only_in_v5() {
     let cases = [
         (DisconnectReason::TakenOver, ReasonCode::SessionTakenOver),
         (DisconnectReason::Kicked, ReasonCode::AdministrativeAction),
@@ -77,14 +77,14 @@ fn a_v5_client_is_told_why_the_server_ends_and_3_x_is_closed() {
         (DisconnectReason::NotAuthorized, ReasonCode::NotAuthorized),
     ];
     for (reason, code) in cases {
-        let mut rig = Rig::online_as(with_will(Version::V5), config());
+        let mut rig = SessionHarness::online_as(with_will(Version::V5), config());
         rig.session.disconnect(reason, None);
         let actions = rig.actions();
-        assert_eq!(told(&actions), Some(code));
+        assert_eq!(disconnect_code(&actions), Some(code));
         assert_eq!(close(&actions).reason, reason);
         assert!(close(&actions).will.is_some(), "[MQTT-3.1.2-8]");
 
-        let mut rig = Rig::online(Version::V311, config());
+        let mut rig = SessionHarness::online(Version::V311, config());
         rig.session.disconnect(reason, None);
         let actions = rig.actions();
         assert_eq!((actions.len(), close(&actions).reason), (1, reason));
@@ -92,8 +92,8 @@ fn a_v5_client_is_told_why_the_server_ends_and_3_x_is_closed() {
 }
 
 #[test]
-fn a_server_reference_sends_the_client_elsewhere() {
-    let mut rig = Rig::online(Version::V5, config());
+fn server_reference_redirects_the_client() {
+    let mut rig = SessionHarness::online(Version::V5, config());
     rig.session.disconnect(DisconnectReason::GoAway, Some("other:1883".into()));
     let packets = sent(&rig.actions());
     let [Packet::Disconnect(disconnect)] = &packets[..] else { panic!("{packets:?}") };
@@ -102,7 +102,7 @@ fn a_server_reference_sends_the_client_elsewhere() {
 }
 
 #[test]
-fn a_client_whose_claim_is_open_is_refused_instead_of_disconnected() {
+fn disconnect_during_claim_sends_a_refusing_connack() {
     for (reason, code) in [
         (DisconnectReason::GoAway, ReasonCode::ServerUnavailable),
         (DisconnectReason::TakenOver, ReasonCode::ServerUnavailable),
@@ -110,7 +110,7 @@ fn a_client_whose_claim_is_open_is_refused_instead_of_disconnected() {
         (DisconnectReason::Normal, ReasonCode::ServerUnavailable),
         (DisconnectReason::TooManyConnections, ReasonCode::QuotaExceeded),
     ] {
-        let mut rig = Rig::new(config());
+        let mut rig = SessionHarness::new(config());
         rig.claim(with_will(Version::V5));
         rig.session.disconnect(reason, None);
         let actions = rig.actions();
@@ -122,17 +122,17 @@ fn a_client_whose_claim_is_open_is_refused_instead_of_disconnected() {
 }
 
 #[test]
-fn after_the_end_nothing_has_an_effect() {
-    let mut rig = Rig::online(Version::V5, config());
+fn closed_session_ignores_all_calls() {
+    let mut rig = SessionHarness::online(Version::V5, config());
     let token = rig.publish(QoS::AtLeastOnce, 1);
     rig.handle(subscribe(2, &["a"]));
     rig.session.disconnect(DisconnectReason::TakenOver, None);
     rig.actions();
-    assert_eq!(rig.answer(token, ReasonCode::Success), []);
-    rig.session.subscribed(id(2), &[ReasonCode::Success]);
+    assert_eq!(rig.acknowledge(token, ReasonCode::Success), []);
+    rig.session.acknowledge_subscribe(id(2), &[ReasonCode::Success]);
     assert_eq!(rig.handle(publish("t", QoS::AtMostOnce, 0)), []);
     let outcome = rig.session.deliver(delivery("x", QoS::AtMostOnce), at(0));
-    assert_eq!(outcome, Delivered::Dropped(DropReason::Offline));
+    assert_eq!(outcome, DeliveryOutcome::Dropped(DropReason::Offline));
     assert_eq!(rig.advance(1_000_000), []);
     rig.session.disconnect(DisconnectReason::Kicked, None);
     assert_eq!(rig.actions(), []);
@@ -141,30 +141,30 @@ fn after_the_end_nothing_has_an_effect() {
 }
 
 #[test]
-fn packets_that_only_a_server_sends_and_auth_are_protocol_errors() {
+fn server_only_packets_and_unexpected_auth_are_protocol_errors() {
     let auth = Auth { reason: ReasonCode::ReAuthenticate, properties: AuthProperties::default() };
     for packet in [Packet::PingResp, Packet::Auth(Box::new(auth))] {
-        let mut rig = Rig::online(Version::V5, config());
+        let mut rig = SessionHarness::online(Version::V5, config());
         let actions = rig.handle(packet);
-        assert_eq!(told(&actions), Some(ReasonCode::ProtocolError));
+        assert_eq!(disconnect_code(&actions), Some(ReasonCode::ProtocolError));
         assert!(close(&actions).detail.is_some());
     }
 }
 
 #[test]
-fn a_malformed_packet_ends_with_its_code_and_publishes_the_will() {
-    let mut rig = Rig::online_as(with_will(Version::V5), config());
+fn malformed_packet_disconnects_with_code_and_publishes_the_will() {
+    let mut rig = SessionHarness::online_as(with_will(Version::V5), config());
     rig.session.handle_decode_error(&DecodeError::InvalidQoS, Some(Version::V5));
     let actions = rig.actions();
-    assert_eq!(told(&actions), Some(ReasonCode::MalformedPacket), "[MQTT-4.13.1-1]");
+    assert_eq!(disconnect_code(&actions), Some(ReasonCode::MalformedPacket), "[MQTT-4.13.1-1]");
     assert_eq!(close(&actions).reason, DisconnectReason::TcpClosed);
     assert!(close(&actions).will.is_some());
 }
 
 #[test]
-fn a_malformed_connect_is_refused_as_its_version_can_say_it() {
+fn malformed_connect_gets_connack_if_the_version_has_a_code() {
     let refuse = |error: DecodeError, version| {
-        let mut rig = Rig::new(config());
+        let mut rig = SessionHarness::new(config());
         rig.session.handle_decode_error(&error, version);
         let version = rig.session.version();
         (rig.actions(), version)
@@ -177,12 +177,12 @@ fn a_malformed_connect_is_refused_as_its_version_can_say_it() {
     assert_eq!(connack(&actions).reason, ReasonCode::MalformedPacket);
 
     let (actions, _) = refuse(DecodeError::ReservedConnectFlag, Some(Version::V311));
-    assert!(matches!(actions[..], [Action::Close(_)]), "3.x has no return code for it");
+    assert!(matches!(actions[..], [SessionAction::SessionClose(_)]), "3.x has no return code for it");
 }
 
 #[test]
-fn a_will_topic_with_a_wildcard_names_the_client_it_refuses() {
-    let mut rig = Rig::new(config());
+fn wildcard_will_topic_is_refused_and_client_id_is_kept() {
+    let mut rig = SessionHarness::new(config());
     let error = DecodeError::BadWillTopic(Box::new(connect(Version::V5, "bad")));
     rig.session.handle_decode_error(&error, Some(Version::V5));
     let actions = rig.actions();
@@ -192,7 +192,7 @@ fn a_will_topic_with_a_wildcard_names_the_client_it_refuses() {
 }
 
 #[test]
-fn every_reason_has_one_name_and_is_found_by_it() {
+fn disconnect_reason_names_round_trip() {
     for &reason in DisconnectReason::ALL {
         assert_eq!(DisconnectReason::from_name(reason.as_str()), Some(reason));
     }
@@ -201,8 +201,8 @@ fn every_reason_has_one_name_and_is_found_by_it() {
 }
 
 #[test]
-fn a_second_connect_of_another_version_is_told_by_a_code_that_a_disconnect_has() {
-    let mut rig = Rig::online(Version::V5, config());
+fn second_connect_with_unsupported_version_is_a_protocol_error() {
+    let mut rig = SessionHarness::online(Version::V5, config());
     rig.session.handle_decode_error(&DecodeError::UnsupportedProtocolLevel(9), Some(Version::V5));
-    assert_eq!(told(&rig.actions()), Some(ReasonCode::ProtocolError));
+    assert_eq!(disconnect_code(&rig.actions()), Some(ReasonCode::ProtocolError));
 }

@@ -4,133 +4,133 @@ use std::sync::Arc;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_proto::session::{Action, Delivered, DropReason, SessionConfig};
+use rollcall_proto::session::{SessionAction, DeliveryOutcome, DropReason, SessionConfig};
 
-use crate::rig::*;
+use crate::harness::*;
 
 /// Connected, with an inbox that still awaits the PUBREL of these packet ids.
-fn resumed(config: SessionConfig, held: &[u16]) -> Rig {
-    let mut rig = Rig::new(config);
+fn resumed_session(config: SessionConfig, awaiting_pubrel: &[u16]) -> SessionHarness {
+    let mut rig = SessionHarness::new(config);
     rig.claim(connect(Version::V5, "c"));
-    rig.session.claimed_with_inbox(true, held.iter().map(|held| id(*held)), rig.now);
+    rig.session.accept_connection_with_inbox(true, awaiting_pubrel.iter().map(|awaiting_pubrel| id(*awaiting_pubrel)), rig.now);
     assert!(connack(&rig.actions()).session_present);
     rig
 }
 
-fn deliver(rig: &mut Rig, qos: QoS, packet_id: u16) -> Vec<Action> {
-    assert_eq!(rig.session.deliver_numbered(delivery("m", qos), id(packet_id), rig.now), Delivered::Sent);
+fn deliver(rig: &mut SessionHarness, qos: QoS, packet_id: u16) -> Vec<SessionAction> {
+    assert_eq!(rig.session.deliver_with_id(delivery("m", qos), id(packet_id), rig.now), DeliveryOutcome::Sent);
     let actions = rig.actions();
     assert_eq!(outgoing(&actions)[0].packet_id, Some(id(packet_id)));
     actions
 }
 
 #[test]
-fn a_message_from_the_inbox_keeps_its_packet_id_and_its_puback_settles_it() {
-    let mut rig = resumed(config(), &[]);
+fn inbox_message_keeps_its_packet_id_and_is_settled_by_puback() {
+    let mut rig = resumed_session(config(), &[]);
     deliver(&mut rig, QoS::AtLeastOnce, 77);
     assert_eq!(rig.session.in_flight(), 1);
-    assert_eq!(rig.handle(Packet::PubAck(ok(77))), [Action::Settled(id(77))]);
+    assert_eq!(rig.handle(Packet::PubAck(ok(77))), [SessionAction::Settled(id(77))]);
     assert_eq!(rig.session.in_flight(), 0);
     assert_eq!(rig.handle(Packet::PubAck(ok(77))), [], "a second one is nobody's");
 }
 
 #[test]
-fn pubrel_leaves_only_when_the_pubrec_is_recorded() {
-    let mut rig = resumed(config(), &[]);
+fn pubrel_is_sent_only_after_pubrec_is_committed() {
+    let mut rig = resumed_session(config(), &[]);
     deliver(&mut rig, QoS::ExactlyOnce, 5);
-    assert_eq!(rig.handle(Packet::PubRec(ok(5))), [Action::Received(id(5))]);
+    assert_eq!(rig.handle(Packet::PubRec(ok(5))), [SessionAction::Received(id(5))]);
     assert_eq!(rig.handle(Packet::PubRec(ok(5))), [], "recorded once");
-    rig.session.recorded(id(5));
-    assert_eq!(rig.actions(), [Action::Send(Packet::PubRel(ok(5)))]);
-    rig.session.recorded(id(5));
+    rig.session.send_pubrel(id(5));
+    assert_eq!(rig.actions(), [SessionAction::Send(Packet::PubRel(ok(5)))]);
+    rig.session.send_pubrel(id(5));
     assert_eq!(rig.actions(), []);
-    assert_eq!(rig.handle(Packet::PubRec(ok(5))), [Action::Send(Packet::PubRel(ok(5)))], "it got lost");
-    assert_eq!(rig.handle(Packet::PubComp(ok(5))), [Action::Settled(id(5))]);
+    assert_eq!(rig.handle(Packet::PubRec(ok(5))), [SessionAction::Send(Packet::PubRel(ok(5)))], "it got lost");
+    assert_eq!(rig.handle(Packet::PubComp(ok(5))), [SessionAction::Settled(id(5))]);
 }
 
 #[test]
-fn a_refused_message_is_settled_at_its_pubrec() {
-    let mut rig = resumed(config(), &[]);
+fn pubrec_with_error_settles_the_message() {
+    let mut rig = resumed_session(config(), &[]);
     deliver(&mut rig, QoS::ExactlyOnce, 5);
-    assert_eq!(rig.handle(Packet::PubRec(ack(5, ReasonCode::QuotaExceeded))), [Action::Settled(id(5))]);
+    assert_eq!(rig.handle(Packet::PubRec(ack(5, ReasonCode::QuotaExceeded))), [SessionAction::Settled(id(5))]);
 }
 
 #[test]
-fn what_was_received_on_an_earlier_connection_is_only_released() {
-    let mut rig = resumed(config(), &[]);
-    rig.session.release_numbered(id(9));
-    assert_eq!(rig.actions(), [Action::Send(Packet::PubRel(ok(9)))]);
-    assert_eq!(rig.handle(Packet::PubComp(ok(9))), [Action::Settled(id(9))]);
+fn message_received_on_earlier_connection_gets_only_pubrel() {
+    let mut rig = resumed_session(config(), &[]);
+    rig.session.resend_pubrel(id(9));
+    assert_eq!(rig.actions(), [SessionAction::Send(Packet::PubRel(ok(9)))]);
+    assert_eq!(rig.handle(Packet::PubComp(ok(9))), [SessionAction::Settled(id(9))]);
 }
 
 #[test]
-fn pubcomp_before_the_record_breaks_the_protocol() {
-    let mut rig = resumed(config(), &[]);
+fn pubcomp_before_pubrel_is_a_protocol_error() {
+    let mut rig = resumed_session(config(), &[]);
     deliver(&mut rig, QoS::ExactlyOnce, 5);
     rig.handle(Packet::PubRec(ok(5)));
     let actions = rig.handle(Packet::PubComp(ok(5)));
-    assert_eq!(told(&actions), Some(ReasonCode::ProtocolError));
+    assert_eq!(disconnect_code(&actions), Some(ReasonCode::ProtocolError));
 }
 
 #[test]
-fn the_window_bounds_what_the_shell_may_send() {
-    let mut rig = resumed(SessionConfig { outbound_window: NonZeroU16::new(2).unwrap(), ..config() }, &[]);
-    assert_eq!(rig.session.room(), 2);
+fn available_window_tracks_in_flight_and_congestion() {
+    let mut rig = resumed_session(SessionConfig { outbound_window: NonZeroU16::new(2).unwrap(), ..config() }, &[]);
+    assert_eq!(rig.session.available_window(), 2);
     deliver(&mut rig, QoS::AtLeastOnce, 1);
-    assert_eq!(rig.session.deliver(delivery("live", QoS::AtMostOnce), at(0)), Delivered::Sent);
+    assert_eq!(rig.session.deliver(delivery("live", QoS::AtMostOnce), at(0)), DeliveryOutcome::Sent);
     rig.actions();
-    assert_eq!(rig.session.room(), 1, "QoS 0 takes no place");
+    assert_eq!(rig.session.available_window(), 1, "QoS 0 takes no place");
     deliver(&mut rig, QoS::ExactlyOnce, 65_535);
-    assert_eq!(rig.session.room(), 0);
+    assert_eq!(rig.session.available_window(), 0);
     rig.handle(Packet::PubAck(ok(1)));
-    assert_eq!(rig.session.room(), 1);
+    assert_eq!(rig.session.available_window(), 1);
     rig.session.set_congested(true, at(0));
-    assert_eq!(rig.session.room(), 0);
+    assert_eq!(rig.session.available_window(), 0);
 }
 
 #[test]
-fn a_message_that_the_client_cannot_take_is_dropped_for_the_caller_to_settle() {
+fn oversized_inbox_message_is_dropped_for_the_caller_to_settle() {
     let mut small = connect(Version::V5, "c");
     small.properties.maximum_packet_size = Some(16);
-    let mut rig = Rig::new(config());
+    let mut rig = SessionHarness::new(config());
     rig.claim(small);
-    rig.session.claimed_with_inbox(false, [], at(0));
+    rig.session.accept_connection_with_inbox(false, [], at(0));
     rig.actions();
     let large = delivery("much too large for it", QoS::AtLeastOnce);
-    assert_eq!(rig.session.deliver_numbered(large, id(1), at(0)), Delivered::Dropped(DropReason::TooLarge));
+    assert_eq!(rig.session.deliver_with_id(large, id(1), at(0)), DeliveryOutcome::Dropped(DropReason::TooLarge));
     assert_eq!((rig.session.in_flight(), rig.actions()), (0, vec![]));
 }
 
 #[test]
-fn a_message_that_was_sent_before_does_not_expire() {
+fn redelivered_message_does_not_expire() {
     // [MQTT-4.3.3-7]
-    for (dup, outcome) in [(false, Delivered::Dropped(DropReason::Expired)), (true, Delivered::Sent)] {
-        let mut rig = resumed(config(), &[]);
+    for (dup, outcome) in [(false, DeliveryOutcome::Dropped(DropReason::Expired)), (true, DeliveryOutcome::Sent)] {
+        let mut rig = resumed_session(config(), &[]);
         let message = Arc::new(Message { expires_at: Some(at(10)), ..message("m") });
         let again = Delivery { message, dup, ..delivery("m", QoS::ExactlyOnce) };
-        assert_eq!(rig.session.deliver_numbered(again, id(1), at(10)), outcome);
+        assert_eq!(rig.session.deliver_with_id(again, id(1), at(10)), outcome);
     }
 }
 
 #[test]
-fn a_packet_id_held_from_an_earlier_connection_is_acknowledged_and_not_published_again() {
-    let mut rig = resumed(config(), &[4, 8]);
-    assert_eq!(rig.handle(publish("t", QoS::ExactlyOnce, 8)), [Action::Send(Packet::PubRec(ok(8)))]);
-    assert!(matches!(rig.handle(publish("t", QoS::ExactlyOnce, 6))[..], [Action::Publish { .. }]));
+fn resumed_qos_2_duplicate_is_acknowledged_but_not_republished() {
+    let mut rig = resumed_session(config(), &[4, 8]);
+    assert_eq!(rig.handle(publish("t", QoS::ExactlyOnce, 8)), [SessionAction::Send(Packet::PubRec(ok(8)))]);
+    assert!(matches!(rig.handle(publish("t", QoS::ExactlyOnce, 6))[..], [SessionAction::Publish { .. }]));
 }
 
 #[test]
-fn pubcomp_leaves_only_when_it_is_recorded_that_the_packet_id_is_free() {
-    let mut rig = resumed(config(), &[4]);
-    assert_eq!(rig.handle(Packet::PubRel(ok(4))), [Action::Complete(id(4))]);
+fn pubcomp_is_sent_only_after_pubrel_is_committed() {
+    let mut rig = resumed_session(config(), &[4]);
+    assert_eq!(rig.handle(Packet::PubRel(ok(4))), [SessionAction::Complete(id(4))]);
     assert_eq!(rig.handle(Packet::PubRel(ok(4))), [], "asked once");
-    assert_eq!(told(&rig.handle(publish("t", QoS::ExactlyOnce, 4))), Some(ReasonCode::ProtocolError));
+    assert_eq!(disconnect_code(&rig.handle(publish("t", QoS::ExactlyOnce, 4))), Some(ReasonCode::ProtocolError));
 
-    let mut rig = resumed(config(), &[4]);
+    let mut rig = resumed_session(config(), &[4]);
     rig.handle(Packet::PubRel(ok(4)));
-    rig.session.completed(id(4));
-    assert_eq!(rig.actions(), [Action::Send(Packet::PubComp(ok(4)))]);
-    assert!(matches!(rig.handle(publish("t", QoS::ExactlyOnce, 4))[..], [Action::Publish { .. }]));
-    rig.session.completed(id(4));
+    rig.session.send_pubcomp(id(4));
+    assert_eq!(rig.actions(), [SessionAction::Send(Packet::PubComp(ok(4)))]);
+    assert!(matches!(rig.handle(publish("t", QoS::ExactlyOnce, 4))[..], [SessionAction::Publish { .. }]));
+    rig.session.send_pubcomp(id(4));
     assert_eq!(rig.actions(), [], "nothing was asked");
 }

@@ -6,32 +6,32 @@ use std::time::Duration;
 use proptest::prelude::*;
 use rollcall_proto::packet::{Packet, Publish, QoS, Version};
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::session::{Action, PublishToken, SessionConfig};
+use rollcall_proto::session::{SessionAction, PublishToken, SessionConfig};
 
-use crate::rig::*;
+use crate::harness::*;
 
-const INBOUND: u16 = 3;
-const OUTBOUND: u16 = 2;
+const RECEIVE_MAXIMUM: u16 = 3;
+const OUTBOUND_WINDOW: u16 = 2;
 
 #[derive(Debug, Clone)]
-enum Step {
+enum ModelStep {
     Publish { qos: QoS, id: u16, dup: bool },
     PubAck(u16),
     PubRec(u16, bool),
     PubRel(u16),
     PubComp(u16),
     Subscribe(u16),
-    Answer(prop::sample::Index, ReasonCode),
-    AnswerSubscribe,
+    AckPublish(prop::sample::Index, ReasonCode),
+    AckSubscribe,
     Deliver(QoS),
     Congested(bool),
-    Hold(bool),
+    PauseKeepAlive(bool),
     Advance(u16),
     Ping,
     Rare(u8),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = ModelStep> {
     let qos = prop_oneof![Just(QoS::AtMostOnce), Just(QoS::AtLeastOnce), Just(QoS::ExactlyOnce)];
     let code = prop_oneof![
         6 => Just(ReasonCode::Success),
@@ -39,31 +39,31 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(ReasonCode::QuotaExceeded)
     ];
     prop_oneof![
-        6 => (qos.clone(), 1..6_u16, prop::bool::weighted(0.3)).prop_map(|(qos, id, dup)| Step::Publish { qos, id, dup }),
-        4 => (1..8_u16).prop_map(Step::PubAck),
-        4 => (1..8_u16, prop::bool::weighted(0.2)).prop_map(|(id, bad)| Step::PubRec(id, bad)),
-        4 => (1..6_u16).prop_map(Step::PubRel),
-        4 => (1..8_u16).prop_map(Step::PubComp),
-        1 => (10..13_u16).prop_map(Step::Subscribe),
-        8 => (any::<prop::sample::Index>(), code).prop_map(|(at, code)| Step::Answer(at, code)),
-        1 => Just(Step::AnswerSubscribe),
-        6 => qos.prop_map(Step::Deliver),
-        1 => any::<bool>().prop_map(Step::Congested),
-        1 => any::<bool>().prop_map(Step::Hold),
-        1 => (0..4_000_u16).prop_map(Step::Advance),
-        2 => Just(Step::Ping),
-        1 => any::<u8>().prop_map(Step::Rare),
+        6 => (qos.clone(), 1..6_u16, prop::bool::weighted(0.3)).prop_map(|(qos, id, dup)| ModelStep::Publish { qos, id, dup }),
+        4 => (1..8_u16).prop_map(ModelStep::PubAck),
+        4 => (1..8_u16, prop::bool::weighted(0.2)).prop_map(|(id, bad)| ModelStep::PubRec(id, bad)),
+        4 => (1..6_u16).prop_map(ModelStep::PubRel),
+        4 => (1..8_u16).prop_map(ModelStep::PubComp),
+        1 => (10..13_u16).prop_map(ModelStep::Subscribe),
+        8 => (any::<prop::sample::Index>(), code).prop_map(|(at, code)| ModelStep::AckPublish(at, code)),
+        1 => Just(ModelStep::AckSubscribe),
+        6 => qos.prop_map(ModelStep::Deliver),
+        1 => any::<bool>().prop_map(ModelStep::Congested),
+        1 => any::<bool>().prop_map(ModelStep::PauseKeepAlive),
+        1 => (0..4_000_u16).prop_map(ModelStep::Advance),
+        2 => Just(ModelStep::Ping),
+        1 => any::<u8>().prop_map(ModelStep::Rare),
     ]
 }
 
-struct Model {
-    rig: Rig,
+struct SessionModel {
+    rig: SessionHarness,
     /// Publishes the shell was given and has not answered.
     tokens: Vec<PublishToken>,
     seen: BTreeSet<PublishToken>,
-    answered: BTreeSet<PublishToken>,
+    acknowledged: BTreeSet<PublishToken>,
     /// Acknowledgements owed, in order.
-    owed: VecDeque<(u16, QoS, PublishToken)>,
+    expected_acks: VecDeque<(u16, QoS, PublishToken)>,
     /// QoS 2 ids between PUBREC and PUBREL.
     received: BTreeSet<u16>,
     /// Ids in flight towards the client, with QoS 2 after its PUBREC marked.
@@ -74,20 +74,20 @@ struct Model {
     closed: bool,
 }
 
-impl Model {
+impl SessionModel {
     fn new(version: Version) -> Self {
         let config = SessionConfig {
-            receive_maximum: INBOUND.try_into().unwrap(),
-            outbound_window: OUTBOUND.try_into().unwrap(),
+            receive_maximum: RECEIVE_MAXIMUM.try_into().unwrap(),
+            outbound_window: OUTBOUND_WINDOW.try_into().unwrap(),
             outbound_queue: 4,
             ..config()
         };
-        Model {
-            rig: Rig::online(version, config),
+        SessionModel {
+            rig: SessionHarness::online(version, config),
             tokens: Vec::new(),
             seen: BTreeSet::new(),
-            answered: BTreeSet::new(),
-            owed: VecDeque::new(),
+            acknowledged: BTreeSet::new(),
+            expected_acks: VecDeque::new(),
             received: BTreeSet::new(),
             in_flight: BTreeMap::new(),
             current: 0,
@@ -96,65 +96,65 @@ impl Model {
         }
     }
 
-    fn run(&mut self, step: Step) {
+    fn run(&mut self, step: ModelStep) {
         match step {
-            Step::Publish { qos, id: number, dup } => {
+            ModelStep::Publish { qos, id: number, dup } => {
                 self.current = number;
                 let Packet::Publish(plain) = publish("t", qos, number) else { unreachable!() };
                 self.feed(Packet::Publish(Publish { dup: dup && qos != QoS::AtMostOnce, ..plain }));
             }
-            Step::PubAck(id) => {
+            ModelStep::PubAck(id) => {
                 self.in_flight.retain(|&other, state| other != id || state.0 == QoS::ExactlyOnce);
                 self.feed(Packet::PubAck(ok(id)));
             }
-            Step::PubRec(id, bad) => self.pubrec(id, bad),
-            Step::PubRel(id) => {
+            ModelStep::PubRec(id, bad) => self.pubrec(id, bad),
+            ModelStep::PubRel(id) => {
                 let expected = self.received.remove(&id);
                 let before = self.rig.session.is_closed();
                 let actions = self.feed(Packet::PubRel(ok(id)));
                 let comp = sent(&actions).into_iter().any(|p| p == Packet::PubComp(ok(id)));
                 assert!(before || !expected || comp, "PUBREL is answered");
             }
-            Step::PubComp(id) => {
+            ModelStep::PubComp(id) => {
                 self.in_flight.retain(|&other, state| other != id || *state != (QoS::ExactlyOnce, true));
                 self.feed(Packet::PubComp(ok(id)));
             }
-            Step::Subscribe(id) => {
+            ModelStep::Subscribe(id) => {
                 self.feed(subscribe(id, &["a"]));
             }
-            Step::Answer(at, code) => {
+            ModelStep::AckPublish(at, code) => {
                 if !self.tokens.is_empty() {
                     let token = self.tokens.swap_remove(at.index(self.tokens.len()));
-                    self.answered.insert(token);
-                    self.rig.session.published(token, code);
-                    self.rig.session.published(token, ReasonCode::Success);
+                    self.acknowledged.insert(token);
+                    self.rig.session.acknowledge_publish(token, code);
+                    self.rig.session.acknowledge_publish(token, ReasonCode::Success);
                 }
             }
-            Step::AnswerSubscribe => {
+            ModelStep::AckSubscribe => {
                 if let Some(number) = self.requests.pop_first() {
-                    self.rig.session.subscribed(id(number), &[ReasonCode::GrantedQoS1]);
+                    self.rig.session.acknowledge_subscribe(id(number), &[ReasonCode::GrantedQoS1]);
                 }
             }
-            Step::Deliver(qos) => {
+            ModelStep::Deliver(qos) => {
                 self.rig.session.deliver(delivery("x", qos), self.rig.now);
             }
-            Step::Congested(congested) => self.rig.session.set_congested(congested, self.rig.now),
-            Step::Hold(true) => self.rig.session.hold(self.rig.now),
-            Step::Hold(false) => self.rig.session.release(self.rig.now),
-            Step::Advance(ms) => {
+            ModelStep::Congested(congested) => self.rig.session.set_congested(congested, self.rig.now),
+            ModelStep::PauseKeepAlive(true) => self.rig.session.pause_keep_alive(self.rig.now),
+            ModelStep::PauseKeepAlive(false) => self.rig.session.resume_keep_alive(self.rig.now),
+            ModelStep::Advance(ms) => {
                 self.rig.now = self.rig.now + Duration::from_millis(ms.into());
                 self.rig.session.handle_timeout(self.rig.now);
             }
-            Step::Ping => {
+            ModelStep::Ping => {
                 self.feed(Packet::PingReq);
             }
-            Step::Rare(0) => self.rig.session.disconnect(DisconnectReason::Kicked, None),
-            Step::Rare(1) => self.rig.session.handle_closed(),
-            Step::Rare(2) => drop(self.feed(disconnect(ReasonCode::Success))),
-            Step::Rare(3) => drop(self.feed(Packet::PingResp)),
-            Step::Rare(_) => self.rig.session.trim(),
+            ModelStep::Rare(0) => self.rig.session.disconnect(DisconnectReason::Kicked, None),
+            ModelStep::Rare(1) => self.rig.session.handle_closed(),
+            ModelStep::Rare(2) => drop(self.feed(disconnect(ReasonCode::Success))),
+            ModelStep::Rare(3) => drop(self.feed(Packet::PingResp)),
+            ModelStep::Rare(_) => self.rig.session.trim(),
         }
-        self.absorb();
+        self.check_actions();
     }
 
     fn pubrec(&mut self, id: u16, bad: bool) {
@@ -167,43 +167,43 @@ impl Model {
         self.feed(Packet::PubRec(ack(id, reason)));
     }
 
-    fn feed(&mut self, packet: Packet) -> Vec<Action> {
+    fn feed(&mut self, packet: Packet) -> Vec<SessionAction> {
         self.rig.session.handle_packet(packet, self.rig.now);
-        self.absorb()
+        self.check_actions()
     }
 
     /// Takes all actions and holds them against the model.
-    fn absorb(&mut self) -> Vec<Action> {
+    fn check_actions(&mut self) -> Vec<SessionAction> {
         let actions = self.rig.actions();
         for action in &actions {
             assert!(!self.closed, "an action after the end: {action:?}");
             match action {
-                Action::Publish { token, message, .. } => self.on_publish(*token, message.qos),
-                Action::Send(Packet::PubAck(ack)) => {
-                    self.pay(ack.packet_id.get(), QoS::AtLeastOnce);
+                SessionAction::Publish { token, message, .. } => self.on_publish(*token, message.qos),
+                SessionAction::Send(Packet::PubAck(ack)) => {
+                    self.check_ack(ack.packet_id.get(), QoS::AtLeastOnce);
                 }
-                Action::Send(Packet::PubRec(ack)) => self.on_pubrec(ack.packet_id.get(), ack.reason.is_error()),
-                Action::Deliver(out) => {
+                SessionAction::Send(Packet::PubRec(ack)) => self.on_pubrec(ack.packet_id.get(), ack.reason.is_error()),
+                SessionAction::Deliver(out) => {
                     let qos = out.delivery.qos;
                     assert_eq!(out.packet_id.is_some(), qos != QoS::AtMostOnce);
                     if let Some(id) = out.packet_id {
                         let taken = self.in_flight.insert(id.get(), (qos, false));
                         assert_eq!(taken, None, "a packet id given out twice");
-                        assert!(self.in_flight.len() <= usize::from(OUTBOUND), "above the window");
+                        assert!(self.in_flight.len() <= usize::from(OUTBOUND_WINDOW), "above the window");
                     }
-                    wire(out, self.rig.session.version());
+                    encode_outgoing(out, self.rig.session.version());
                 }
-                Action::Subscribe(request) => {
+                SessionAction::Subscribe(request) => {
                     assert!(self.requests.insert(request.packet_id.get()), "a request id twice");
                 }
-                Action::Close(_) => self.closed = true,
-                Action::Send(_) | Action::Dropped { .. } => {}
-                Action::Claim(_)
-                | Action::Authenticate { .. }
-                | Action::Unsubscribe(_)
-                | Action::Complete(_)
-                | Action::Received(_)
-                | Action::Settled(_) => panic!("never asked for: {action:?}"),
+                SessionAction::SessionClose(_) => self.closed = true,
+                SessionAction::Send(_) | SessionAction::Dropped { .. } => {}
+                SessionAction::Claim(_)
+                | SessionAction::Authenticate { .. }
+                | SessionAction::Unsubscribe(_)
+                | SessionAction::Complete(_)
+                | SessionAction::Received(_)
+                | SessionAction::Settled(_) => panic!("never asked for: {action:?}"),
             }
         }
         assert_eq!(self.closed, self.rig.session.is_closed());
@@ -220,16 +220,16 @@ impl Model {
         assert!(self.seen.insert(token), "a token given out twice");
         self.tokens.push(token);
         if self.rig.session.version() == Version::V5 {
-            assert!(self.tokens.len() <= usize::from(INBOUND), "above the receive maximum");
+            assert!(self.tokens.len() <= usize::from(RECEIVE_MAXIMUM), "above the receive maximum");
         }
-        self.owed.push_back((self.current, qos, token));
+        self.expected_acks.push_back((self.current, qos, token));
     }
 
     /// An acknowledgement went out: it must be the next one owed, and answered by the shell.
-    fn pay(&mut self, id: u16, qos: QoS) {
-        let Some((owed_id, owed_qos, token)) = self.owed.pop_front() else { panic!("nothing is owed to {id}") };
-        assert_eq!((owed_id, owed_qos), (id, qos), "out of order");
-        assert!(self.answered.contains(&token), "acknowledged before it was safe");
+    fn check_ack(&mut self, id: u16, qos: QoS) {
+        let Some((expected_id, expected_qos, token)) = self.expected_acks.pop_front() else { panic!("nothing is owed to {id}") };
+        assert_eq!((expected_id, expected_qos), (id, qos), "out of order");
+        assert!(self.acknowledged.contains(&token), "acknowledged before it was safe");
     }
 
     fn on_pubrec(&mut self, id: u16, refused: bool) {
@@ -237,7 +237,7 @@ impl Model {
             assert!(!refused, "a repeated PUBREC repeats the first");
             return;
         }
-        self.pay(id, QoS::ExactlyOnce);
+        self.check_ack(id, QoS::ExactlyOnce);
         if !refused {
             self.received.insert(id);
         }
@@ -252,16 +252,16 @@ proptest! {
         version in prop_oneof![Just(Version::V31), Just(Version::V311), Just(Version::V5)],
         steps in prop::collection::vec(step(), 1..200),
     ) {
-        let mut model = Model::new(version);
+        let mut model = SessionModel::new(version);
         for step in steps {
             model.run(step);
         }
         // Whatever is still owed comes as soon as the shell has answered everything.
         while let Some(token) = model.tokens.pop() {
-            model.answered.insert(token);
-            model.rig.session.published(token, ReasonCode::Success);
-            model.absorb();
+            model.acknowledged.insert(token);
+            model.rig.session.acknowledge_publish(token, ReasonCode::Success);
+            model.check_actions();
         }
-        prop_assert!(model.closed || model.owed.is_empty(), "a publish without its answer: {:?}", model.owed);
+        prop_assert!(model.closed || model.expected_acks.is_empty(), "a publish without its answer: {:?}", model.expected_acks);
     }
 }

@@ -22,6 +22,6 @@ mod publish;
 #[cfg(test)]
 mod request;
 #[cfg(test)]
-mod rig;
+mod harness;
 #[cfg(test)]
 mod timers;

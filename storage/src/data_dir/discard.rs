@@ -3,12 +3,12 @@
 use std::io;
 use std::path::Path;
 
-use super::{LOCK, META};
+use super::{LOCK_FILE, META_FILE};
 use crate::disk::{DiskFile, remove_file, sync_dir};
 
-pub(super) const DISCARDED: &str = "discarded";
-const PLACE: &str = "place";
-const PLACE_TMP: &str = "place.tmp";
+pub(super) const DISCARD_MARKER_FILE: &str = "discarded";
+const LOCATION_FILE: &str = "place";
+const LOCATION_TMP_FILE: &str = "place.tmp";
 /// Made with the file system.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 
@@ -16,14 +16,14 @@ pub(super) const LOST_AND_FOUND: &str = "lost+found";
 ///
 /// # Errors
 /// When the disk fails; what was noted before stays.
-pub fn settle(dir: &Path, place: &str) -> io::Result<()> {
-    if is_noted(dir, place)? {
+pub fn record_location(dir: &Path, location: &str) -> io::Result<()> {
+    if is_recorded_location(dir, location)? {
         return Ok(());
     }
-    let mut file = DiskFile::create(&dir.join(PLACE_TMP))?;
-    file.write_all_at(place.as_bytes(), 0)?;
+    let mut file = DiskFile::create(&dir.join(LOCATION_TMP_FILE))?;
+    file.write_all_at(location.as_bytes(), 0)?;
     file.sync_all()?;
-    file.publish(&dir.join(PLACE))
+    file.rename_durably(&dir.join(LOCATION_FILE))
 }
 
 /// Has the next opening find `dir` empty, if `place` is not where its data were in use. A process that works on it may go on until
@@ -31,18 +31,18 @@ pub fn settle(dir: &Path, place: &str) -> io::Result<()> {
 ///
 /// # Errors
 /// When the disk fails; the directory stays as it was.
-pub fn discard_elsewhere(dir: &Path, place: &str) -> io::Result<bool> {
-    if is_noted(dir, place)? {
+pub fn discard_if_relocated(dir: &Path, location: &str) -> io::Result<bool> {
+    if is_recorded_location(dir, location)? {
         return Ok(false);
     }
-    DiskFile::create(&dir.join(DISCARDED))?.sync_all()?;
+    DiskFile::create(&dir.join(DISCARD_MARKER_FILE))?.sync_all()?;
     sync_dir(dir)?;
     Ok(true)
 }
 
-fn is_noted(dir: &Path, place: &str) -> io::Result<bool> {
-    match std::fs::read(dir.join(PLACE)) {
-        Ok(noted) => Ok(noted == place.as_bytes()),
+fn is_recorded_location(dir: &Path, location: &str) -> io::Result<bool> {
+    match std::fs::read(dir.join(LOCATION_FILE)) {
+        Ok(recorded) => Ok(recorded == location.as_bytes()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }
@@ -50,12 +50,12 @@ fn is_noted(dir: &Path, place: &str) -> io::Result<bool> {
 
 /// The mark goes last, whose data it was right before: after a crash in between, the next opening goes on.
 pub(super) fn empty_if_discarded(dir: &Path) -> io::Result<()> {
-    if !dir.join(DISCARDED).try_exists()? {
+    if !dir.join(DISCARD_MARKER_FILE).try_exists()? {
         return Ok(());
     }
     for item in std::fs::read_dir(dir)? {
         let item = item?;
-        if [LOCK, META, DISCARDED, LOST_AND_FOUND].iter().any(|stays| item.file_name() == *stays) {
+        if [LOCK_FILE, META_FILE, DISCARD_MARKER_FILE, LOST_AND_FOUND].iter().any(|kept| item.file_name() == *kept) {
             continue;
         }
         if item.file_type()?.is_dir() {
@@ -65,46 +65,46 @@ pub(super) fn empty_if_discarded(dir: &Path) -> io::Result<()> {
         }
     }
     sync_dir(dir)?;
-    if dir.join(META).try_exists()? {
-        remove_file(&dir.join(META))?;
+    if dir.join(META_FILE).try_exists()? {
+        remove_file(&dir.join(META_FILE))?;
     }
-    remove_file(&dir.join(DISCARDED))
+    remove_file(&dir.join(DISCARD_MARKER_FILE))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{DataDir, Identity};
+    use super::super::{DataDir, DataDirIdentity};
     use super::*;
 
     fn open(dir: &Path, id: u64) -> DataDir {
-        DataDir::open(dir, &Identity { cluster: "fleet".into(), node: "node-0".into() }, id).unwrap()
+        DataDir::open(dir, &DataDirIdentity { cluster: "fleet".into(), node: "node-0".into() }, id).unwrap()
     }
 
     #[test]
-    fn data_discarded_elsewhere_are_gone_when_they_are_opened_again_and_not_before() {
+    fn relocated_data_is_deleted_on_next_open_only() {
         let tmp = tempfile::tempdir().unwrap();
         let held = open(tmp.path(), 7);
         std::fs::create_dir(held.raft_log()).unwrap();
         std::fs::write(held.raft_log().join("1.log"), "x").unwrap();
-        settle(tmp.path(), "here").unwrap();
-        assert!(!discard_elsewhere(tmp.path(), "here").unwrap());
-        assert!(discard_elsewhere(tmp.path(), "there").unwrap());
+        record_location(tmp.path(), "here").unwrap();
+        assert!(!discard_if_relocated(tmp.path(), "here").unwrap());
+        assert!(discard_if_relocated(tmp.path(), "there").unwrap());
         assert!(held.raft_log().join("1.log").exists());
         drop(held);
-        let anew = open(tmp.path(), 8);
-        assert_eq!((anew.node_id(), anew.created()), (8, true));
-        assert!(!anew.raft_log().exists());
-        drop(anew);
+        let reopened = open(tmp.path(), 8);
+        assert_eq!((reopened.node_id(), reopened.created()), (8, true));
+        assert!(!reopened.raft_log().exists());
+        drop(reopened);
         assert_eq!(open(tmp.path(), 9).node_id(), 8, "once");
     }
 
     #[test]
-    fn an_emptying_that_was_cut_short_goes_on() {
+    fn interrupted_discard_is_completed() {
         let tmp = tempfile::tempdir().unwrap();
         drop(open(tmp.path(), 7));
-        assert!(discard_elsewhere(tmp.path(), "here").unwrap());
-        std::fs::remove_file(tmp.path().join(META)).unwrap();
+        assert!(discard_if_relocated(tmp.path(), "here").unwrap());
+        std::fs::remove_file(tmp.path().join(META_FILE)).unwrap();
         assert_eq!(open(tmp.path(), 8).node_id(), 8);
-        assert!(!tmp.path().join(DISCARDED).exists());
+        assert!(!tmp.path().join(DISCARD_MARKER_FILE).exists());
     }
 }

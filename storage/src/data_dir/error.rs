@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 /// Whose data a directory holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct DataDirIdentity {
     /// The cluster's name: 1 to 255 bytes without control characters.
     pub cluster: String,
     /// The node's name: 1 to 255 bytes without control characters.
@@ -23,7 +23,7 @@ pub enum DataDirError {
         "{path} is not empty and no data directory of Rollcall (it holds {file}); name an empty or a new directory",
         path = .path.display()
     )]
-    Foreign { path: PathBuf, file: String },
+    ForeignFiles { path: PathBuf, file: String },
     #[error(
         "{path} belongs to cluster {found:?}, not {expected:?}; correct the cluster's name, or name another directory",
         path = .path.display()
@@ -45,6 +45,6 @@ pub enum DataDirError {
     Missing { path: PathBuf },
     #[error("{path} holds a node's data already; empty it, or name another directory", path = .path.display())]
     Occupied { path: PathBuf },
-    #[error("the {what} name {name:?} must have 1 to 255 bytes and no control characters")]
-    Name { what: &'static str, name: String },
+    #[error("the {kind} name {name:?} must have 1 to 255 bytes and no control characters")]
+    InvalidName { kind: &'static str, name: String },
 }

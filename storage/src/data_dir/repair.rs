@@ -6,37 +6,37 @@ use std::path::PathBuf;
 use super::DataDir;
 use crate::disk::{DiskFile, remove_file, sync_dir};
 
-const REPAIRING: &str = "repairing";
+const REPAIRING_FILE: &str = "repairing";
 /// Exists while the damaged files are being removed, so that this is finished after a crash.
-const DISCARDING: &str = "discarding";
+const DISCARDING_FILE: &str = "discarding";
 
 #[derive(Clone, Debug)]
 pub struct RepairMarker {
     dir: PathBuf,
     /// The folders with what the other nodes have too.
-    replicated: [PathBuf; 3],
+    replicated_dirs: [PathBuf; 3],
 }
 
 impl RepairMarker {
-    pub(super) fn of(data_dir: &DataDir) -> Self {
-        let replicated = [data_dir.raft_log(), data_dir.snapshots(), data_dir.events()];
-        RepairMarker { dir: data_dir.path().to_owned(), replicated }
+    pub(super) fn new(data_dir: &DataDir) -> Self {
+        let replicated_dirs = [data_dir.raft_log(), data_dir.snapshots(), data_dir.events()];
+        RepairMarker { dir: data_dir.path().to_owned(), replicated_dirs }
     }
 
     pub fn is_set(&self) -> bool {
-        self.dir.join(REPAIRING).exists()
+        self.dir.join(REPAIRING_FILE).exists()
     }
 
     /// # Errors
     /// If the disk fails.
     pub fn set(&self) -> io::Result<()> {
-        self.create(REPAIRING)
+        self.create_marker(REPAIRING_FILE)
     }
 
     /// # Errors
     /// If the disk fails.
     pub fn clear(&self) -> io::Result<()> {
-        if self.is_set() { remove_file(&self.dir.join(REPAIRING)) } else { Ok(()) }
+        if self.is_set() { remove_file(&self.dir.join(REPAIRING_FILE)) } else { Ok(()) }
     }
 
     /// Removes the log, the snapshots and the events, and sets the mark. The node keeps its identity and its other files.
@@ -44,7 +44,7 @@ impl RepairMarker {
     /// # Errors
     /// If the disk fails.
     pub fn discard_replicated_data(&self) -> io::Result<()> {
-        self.create(DISCARDING)?;
+        self.create_marker(DISCARDING_FILE)?;
         self.finish_discarding()
     }
 
@@ -53,15 +53,15 @@ impl RepairMarker {
     /// # Errors
     /// If the disk fails.
     pub fn finish_discarding(&self) -> io::Result<()> {
-        if !self.dir.join(DISCARDING).try_exists()? {
+        if !self.dir.join(DISCARDING_FILE).try_exists()? {
             return Ok(());
         }
-        self.replicated.iter().filter(|folder| folder.exists()).try_for_each(std::fs::remove_dir_all)?;
+        self.replicated_dirs.iter().filter(|dir| dir.exists()).try_for_each(std::fs::remove_dir_all)?;
         self.set()?;
-        remove_file(&self.dir.join(DISCARDING))
+        remove_file(&self.dir.join(DISCARDING_FILE))
     }
 
-    fn create(&self, name: &str) -> io::Result<()> {
+    fn create_marker(&self, name: &str) -> io::Result<()> {
         DiskFile::create(&self.dir.join(name))?.sync_all()?;
         sync_dir(&self.dir)
     }

@@ -5,26 +5,26 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::segment::{Segment, View};
+use super::segment::{EventSegmentFile, SegmentView};
 use super::{EventLog, EventLogError};
 use crate::disk::remove_file;
-use crate::failure::misuse;
+use crate::failure::invalid_input;
 
 /// One file of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EventSegment(u64);
+pub struct EventSegmentId(u64);
 
 impl EventLog {
     /// Oldest first.
-    pub fn segments(&self) -> Vec<EventSegment> {
-        self.segments.read().iter().map(|segment| EventSegment(segment.ordinal())).collect()
+    pub fn segments(&self) -> Vec<EventSegmentId> {
+        self.segments.read().iter().map(|segment| EventSegmentId(segment.ordinal())).collect()
     }
 
     /// Reads a segment from the disk and checks it. Returns the bytes read; 0 if it has been deleted.
     ///
     /// # Errors
     /// If it is damaged or cannot be read. This does not fail the log.
-    pub fn verify(&self, segment: EventSegment) -> Result<u64, EventLogError> {
+    pub fn verify(&self, segment: EventSegmentId) -> Result<u64, EventLogError> {
         let Some((view, _)) = self.find(segment) else { return Ok(0) };
         match view.verify() {
             Err(_) if self.find(segment).is_none() => Ok(0),
@@ -36,41 +36,41 @@ impl EventLog {
     ///
     /// # Errors
     /// If the disk fails; the log then takes no more.
-    pub fn seal(&self, segment: EventSegment) -> io::Result<Option<Range<u64>>> {
+    pub fn seal(&self, segment: EventSegmentId) -> io::Result<Option<Range<u64>>> {
         let mut appender = self.lock()?;
         let active = self.active_view()?;
         if active.ordinal == segment.0 {
             let rotated = self.rotate(&mut appender, &active);
-            appender.watch("beginning a segment", rotated)?;
+            appender.record_failure("beginning a segment", rotated)?;
         }
-        Ok(self.find(segment).map(|(_, numbers)| numbers))
+        Ok(self.find(segment).map(|(_, seqs)| seqs))
     }
 
     /// Rewrites a sealed segment with its last events. If these are not all of them, everything older is dropped.
     ///
     /// # Errors
     /// `InvalidInput` if they are not its last events; otherwise the disk failed.
-    pub fn rewrite(&self, segment: EventSegment, events: &[(u64, Bytes)]) -> io::Result<()> {
+    pub fn rewrite(&self, segment: EventSegmentId, events: &[(u64, Bytes)]) -> io::Result<()> {
         let _appender = self.lock()?;
-        let Some((_, numbers)) = self.find(segment) else { return Ok(()) };
-        let first = numbers.end.saturating_sub(events.len() as u64).max(numbers.start);
-        if !events.iter().map(|(seq, _)| *seq).eq(first..numbers.end) {
-            return Err(misuse(format!("these are not the last of the events {numbers:?}")));
+        let Some((_, seqs)) = self.find(segment) else { return Ok(()) };
+        let first = seqs.end.saturating_sub(events.len() as u64).max(seqs.start);
+        if !events.iter().map(|(seq, _)| *seq).eq(first..seqs.end) {
+            return Err(invalid_input(format!("these are not the last of the events {seqs:?}")));
         }
-        let drops_older = first > numbers.start;
-        let rewritten = Segment::create_with(&self.dir, segment.0, first, drops_older, events, &self.options)?;
+        let drops_older = first > seqs.start;
+        let rewritten = EventSegmentFile::create_with(&self.dir, segment.0, first, drops_older, events, &self.options)?;
         let mut segments = self.segments.write();
-        let Some(place) = segments.iter().position(|other| other.ordinal() == segment.0) else { return Ok(()) };
-        segments[place] = rewritten;
-        let older: Vec<Segment> = segments.drain(..if drops_older { place } else { 0 }).collect();
+        let Some(index) = segments.iter().position(|other| other.ordinal() == segment.0) else { return Ok(()) };
+        segments[index] = rewritten;
+        let older: Vec<EventSegmentFile> = segments.drain(..if drops_older { index } else { 0 }).collect();
         drop(segments);
         older.iter().try_for_each(|segment| remove_file(segment.path()))
     }
 
-    fn find(&self, wanted: EventSegment) -> Option<(View, Range<u64>)> {
+    fn find(&self, wanted: EventSegmentId) -> Option<(SegmentView, Range<u64>)> {
         let segments = self.segments.read();
         let segment = segments.iter().find(|segment| segment.ordinal() == wanted.0)?;
-        Some((segment.view(segment.first()), segment.first()..segment.next()))
+        Some((segment.view(segment.first_seq()), segment.first_seq()..segment.next_seq()))
     }
 }
 
@@ -80,25 +80,25 @@ mod tests {
     use crate::EventLogOptions;
 
     #[test]
-    fn a_damaged_segment_is_found_and_rewritten() {
+    fn damaged_segment_is_detected_and_rewritten() {
         // The middle segment with all of its events, and the last one with only two.
-        for (place, kept) in [(1, u64::MAX), (2, 2)] {
+        for (index, kept) in [(1, u64::MAX), (2, 2)] {
             let dir = tempfile::tempdir().unwrap();
             let open =
-                || EventLog::open(dir.path(), EventLogOptions { segment_size: 4096, ..Default::default() }).unwrap();
+                || EventLog::open(dir.path(), EventLogOptions { segment_size_bytes: 4096, ..Default::default() }).unwrap();
             let events: Vec<(u64, Bytes)> = (1..=80).map(|seq| (seq, vec![seq as u8; 100].into())).collect();
             let log = open();
             log.append(&events).unwrap();
-            let segment = log.segments()[place];
+            let segment = log.segments()[index];
             let (view, _) = log.find(segment).unwrap();
             assert_eq!(log.verify(segment).unwrap(), view.end);
             view.file.write_all_at(&[0xff], view.end / 2).unwrap();
             assert!(log.verify(segment).unwrap_err().is_damage());
 
-            let numbers = log.seal(segment).unwrap().unwrap();
-            let first = numbers.end.saturating_sub(kept).max(numbers.start) as usize;
+            let seqs = log.seal(segment).unwrap().unwrap();
+            let first = seqs.end.saturating_sub(kept).max(seqs.start) as usize;
             assert!(log.rewrite(segment, &events[..3]).is_err());
-            log.rewrite(segment, &events[first - 1..numbers.end as usize - 1]).unwrap();
+            log.rewrite(segment, &events[first - 1..seqs.end as usize - 1]).unwrap();
             let expected = if kept == u64::MAX { &events[..] } else { &events[first - 1..] };
             assert_eq!(log.read(0, 100).unwrap(), expected);
             assert_eq!(open().read(0, 100).unwrap(), expected);

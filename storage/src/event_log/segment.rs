@@ -15,123 +15,123 @@ use bytes::Bytes;
 
 use super::EventLogOptions;
 use super::error::EventLogError;
-use super::record::{Found, RECORD_HEADER, encode};
-use crate::disk::{DiskFile, Fields, open_uncached, random_salt};
+use super::record::{DecodedEvent, RECORD_HEADER_BYTES, encode_record};
+use crate::disk::{DiskFile, FieldReader, open_uncached, random_salt};
 
 /// How a segment's file name ends.
-pub(super) const SUFFIX: &str = ".events";
+pub(super) const SEGMENT_SUFFIX: &str = ".events";
 
-const MAGIC: [u8; 8] = *b"rollcEVT";
-const VERSION: u32 = 1;
-const SEGMENT_HEADER: usize = 48;
+const SEGMENT_MAGIC: [u8; 8] = *b"rollcEVT";
+const FORMAT_VERSION: u32 = 1;
+const SEGMENT_HEADER_BYTES: usize = 48;
 /// The offset of every so many events is kept in memory.
-const STRIDE: u64 = 64;
+const INDEX_STRIDE: u64 = 64;
 /// Bytes read at once while following events.
-const CHUNK: usize = 64 << 10;
+const READ_CHUNK_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
-struct Header {
+struct SegmentHeader {
     ordinal: u64,
     salt: u64,
-    first: u64,
-    fresh: bool,
+    first_seq: u64,
+    starts_log: bool,
 }
 
 /// A segment and where its events are.
 #[derive(Debug)]
-pub(super) struct Segment {
+pub(super) struct EventSegmentFile {
     file: Arc<DiskFile>,
-    header: Header,
-    next: u64,
+    header: SegmentHeader,
+    next_seq: u64,
     end: u64,
-    /// Offsets of the first event and every `STRIDE`th after it.
-    marks: Vec<u64>,
+    /// Offsets of the first event and every `INDEX_STRIDE`th after it.
+    sparse_offsets: Vec<u64>,
 }
 
 /// Enough of a segment to read or write it without holding on to the log.
 #[derive(Debug)]
-pub(super) struct View {
+pub(super) struct SegmentView {
     pub(super) file: Arc<DiskFile>,
     pub(super) ordinal: u64,
     pub(super) salt: u64,
-    pub(super) first: u64,
+    pub(super) first_seq: u64,
     pub(super) end: u64,
     /// Where an event at or before the wanted one begins.
     offset: u64,
 }
 
-impl Segment {
+impl EventSegmentFile {
     pub(super) fn create(
         dir: &Path,
         ordinal: u64,
-        first: u64,
-        fresh: bool,
+        first_seq: u64,
+        starts_log: bool,
         options: &EventLogOptions,
-    ) -> std::io::Result<Segment> {
-        Segment::create_with(dir, ordinal, first, fresh, &[], options)
+    ) -> std::io::Result<EventSegmentFile> {
+        EventSegmentFile::create_with(dir, ordinal, first_seq, starts_log, &[], options)
     }
 
     /// A durable segment with these events, whose numbers begin at `first`. It replaces a file with the same ordinal.
     pub(super) fn create_with(
         dir: &Path,
         ordinal: u64,
-        first: u64,
-        fresh: bool,
+        first_seq: u64,
+        starts_log: bool,
         events: &[(u64, Bytes)],
         options: &EventLogOptions,
-    ) -> std::io::Result<Segment> {
-        let path = dir.join(format!("{ordinal:020}{SUFFIX}"));
-        let header = Header { ordinal, salt: random_salt(ordinal), first, fresh };
-        let mut file = options.faulty(DiskFile::create(&path.with_extension("tmp"))?);
-        let mut bytes = header.render().to_vec();
+    ) -> std::io::Result<EventSegmentFile> {
+        let path = dir.join(format!("{ordinal:020}{SEGMENT_SUFFIX}"));
+        let header = SegmentHeader { ordinal, salt: random_salt(ordinal), first_seq, starts_log };
+        let mut file = options.inject_faults(DiskFile::create(&path.with_extension("tmp"))?);
+        let mut bytes = header.encode().to_vec();
         for (seq, payload) in events {
-            encode(&mut bytes, header.salt, *seq, first - 1, payload);
+            encode_record(&mut bytes, header.salt, *seq, first_seq - 1, payload);
         }
         file.write_all_at(&bytes, 0)?;
         file.sync_all()?;
-        file.publish(&path)?;
-        let mut segment = Segment::empty(file, header);
-        segment.extend(&events.iter().map(|(_, payload)| RECORD_HEADER + payload.len()).collect::<Vec<_>>());
+        file.rename_durably(&path)?;
+        let mut segment = EventSegmentFile::empty(file, header);
+        segment.extend(&events.iter().map(|(_, payload)| RECORD_HEADER_BYTES + payload.len()).collect::<Vec<_>>());
         Ok(segment)
     }
 
-    fn empty(file: DiskFile, header: Header) -> Segment {
-        Segment { file: Arc::new(file), header, next: header.first, end: SEGMENT_HEADER as u64, marks: Vec::new() }
+    fn empty(file: DiskFile, header: SegmentHeader) -> EventSegmentFile {
+        EventSegmentFile { file: Arc::new(file), header, next_seq: header.first_seq, end: SEGMENT_HEADER_BYTES as u64, sparse_offsets: Vec::new() }
     }
 
     /// Opens the segment. Of the last one a torn tail is cut, and the rest made durable.
     pub(super) fn open(
         path: &Path,
         ordinal: u64,
-        last: bool,
+        is_last: bool,
         options: &EventLogOptions,
-    ) -> Result<Segment, EventLogError> {
-        let failed = |source| EventLogError::Io { path: path.to_path_buf(), source };
-        let file = options.faulty(DiskFile::open(path).map_err(failed)?);
-        let bytes = std::fs::read(path).map_err(failed)?;
-        let header = Header::parse(path, &bytes, ordinal)?;
-        let mut segment = Segment::empty(file, header);
+    ) -> Result<EventSegmentFile, EventLogError> {
+        let io_error = |source| EventLogError::Io { path: path.to_path_buf(), source };
+        let file = options.inject_faults(DiskFile::open(path).map_err(io_error)?);
+        let bytes = std::fs::read(path).map_err(io_error)?;
+        let header = SegmentHeader::parse(path, &bytes, ordinal)?;
+        let mut segment = EventSegmentFile::empty(file, header);
         let mut sizes = Vec::new();
-        let mut rest = &bytes[SEGMENT_HEADER..];
-        let mut next = header.first;
-        while let Some(found) = Found::decode(rest, header.salt) {
-            if found.seq != next {
-                return Err(EventLogError::Gap { path: path.to_path_buf(), expected: next, found: found.seq });
+        let mut rest = &bytes[SEGMENT_HEADER_BYTES..];
+        let mut next_seq = header.first_seq;
+        while let Some(found) = DecodedEvent::decode(rest, header.salt) {
+            if found.seq != next_seq {
+                return Err(EventLogError::Gap { path: path.to_path_buf(), expected: next_seq, found: found.seq });
             }
-            next += 1;
+            next_seq += 1;
             sizes.push(found.size());
             rest = &rest[found.size()..];
         }
         segment.extend(&sizes);
         if !rest.is_empty() {
-            if !last || was_durable(rest, header.salt, next) {
+            if !is_last || was_durable(rest, header.salt, next_seq) {
                 return Err(EventLogError::Corrupt { path: path.to_path_buf(), offset: segment.end });
             }
             tracing::warn!(path = %path.display(), offset = segment.end, "cut a write that was never finished");
-            segment.file.set_len(segment.end).map_err(failed)?;
+            segment.file.set_len(segment.end).map_err(io_error)?;
         }
-        if last {
-            segment.file.sync_all().map_err(failed)?;
+        if is_last {
+            segment.file.sync_all().map_err(io_error)?;
         }
         Ok(segment)
     }
@@ -141,22 +141,22 @@ impl Segment {
     }
 
     /// Whether the segment in this file voids all before it.
-    pub(super) fn is_fresh(path: &Path, ordinal: u64) -> Result<bool, EventLogError> {
-        let failed = |source| EventLogError::Io { path: path.to_path_buf(), source };
+    pub(super) fn starts_log(path: &Path, ordinal: u64) -> Result<bool, EventLogError> {
+        let io_error = |source| EventLogError::Io { path: path.to_path_buf(), source };
         let mut bytes = Vec::new();
-        let file = std::fs::File::open(path).map_err(failed)?;
-        file.take(SEGMENT_HEADER as u64).read_to_end(&mut bytes).map_err(failed)?;
-        Ok(Header::parse(path, &bytes, ordinal)?.fresh)
+        let file = std::fs::File::open(path).map_err(io_error)?;
+        file.take(SEGMENT_HEADER_BYTES as u64).read_to_end(&mut bytes).map_err(io_error)?;
+        Ok(SegmentHeader::parse(path, &bytes, ordinal)?.starts_log)
     }
 
     /// The number of its first event.
-    pub(super) fn first(&self) -> u64 {
-        self.header.first
+    pub(super) fn first_seq(&self) -> u64 {
+        self.header.first_seq
     }
 
     /// The number after its last event.
-    pub(super) fn next(&self) -> u64 {
-        self.next
+    pub(super) fn next_seq(&self) -> u64 {
+        self.next_seq
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -166,29 +166,29 @@ impl Segment {
     /// Takes in events of these sizes, written at the end.
     pub(super) fn extend(&mut self, sizes: &[usize]) {
         for &size in sizes {
-            if (self.next - self.header.first).is_multiple_of(STRIDE) {
-                self.marks.push(self.end);
+            if (self.next_seq - self.header.first_seq).is_multiple_of(INDEX_STRIDE) {
+                self.sparse_offsets.push(self.end);
             }
-            self.next += 1;
+            self.next_seq += 1;
             self.end += size as u64;
         }
     }
 
     /// What is needed to read from number `seq` on.
-    pub(super) fn view(&self, seq: u64) -> View {
-        let mark = (seq.saturating_sub(self.header.first) / STRIDE) as usize;
-        View {
+    pub(super) fn view(&self, seq: u64) -> SegmentView {
+        let index = (seq.saturating_sub(self.header.first_seq) / INDEX_STRIDE) as usize;
+        SegmentView {
             file: self.file.clone(),
             ordinal: self.header.ordinal,
             salt: self.header.salt,
-            first: self.header.first,
+            first_seq: self.header.first_seq,
             end: self.end,
-            offset: self.marks.get(mark).copied().unwrap_or(self.end),
+            offset: self.sparse_offsets.get(index).copied().unwrap_or(self.end),
         }
     }
 }
 
-impl View {
+impl SegmentView {
     /// Adds the events from number `seq` on, at most `limit` and until they have `max_bytes`.
     pub(super) fn read(
         &self,
@@ -198,17 +198,17 @@ impl View {
         events: &mut Vec<(u64, Bytes)>,
     ) -> std::io::Result<()> {
         let mut offset = self.offset;
-        let mut left = limit;
-        let mut room = max_bytes;
-        while offset < self.end && left > 0 && room > 0 {
-            let chunk = self.chunk(offset)?;
+        let mut events_left = limit;
+        let mut bytes_left = max_bytes;
+        while offset < self.end && events_left > 0 && bytes_left > 0 {
+            let chunk = self.read_chunk(offset)?;
             let mut at = 0;
-            while left > 0 && room > 0 {
-                let Some(found) = Found::decode(&chunk[at..], self.salt) else { break };
+            while events_left > 0 && bytes_left > 0 {
+                let Some(found) = DecodedEvent::decode(&chunk[at..], self.salt) else { break };
                 if found.seq >= seq {
-                    events.push((found.seq, chunk.slice(at + RECORD_HEADER..at + found.size())));
-                    left -= 1;
-                    room = room.saturating_sub(found.payload.len());
+                    events.push((found.seq, chunk.slice(at + RECORD_HEADER_BYTES..at + found.size())));
+                    events_left -= 1;
+                    bytes_left = bytes_left.saturating_sub(found.payload.len());
                 }
                 at += found.size();
             }
@@ -224,12 +224,12 @@ impl View {
     /// Reads the file from the disk, and checks its header and all events.
     pub(super) fn verify(&self) -> Result<(), EventLogError> {
         let path = self.file.path();
-        let failed = |source| EventLogError::Io { path: path.to_path_buf(), source };
+        let io_error = |source| EventLogError::Io { path: path.to_path_buf(), source };
         let mut bytes = Vec::new();
-        open_uncached(path).map_err(failed)?.take(self.end).read_to_end(&mut bytes).map_err(failed)?;
-        Header::parse(path, &bytes, self.ordinal)?;
-        let mut offset = SEGMENT_HEADER;
-        while let Some(found) = Found::decode(&bytes[offset..], self.salt) {
+        open_uncached(path).map_err(io_error)?.take(self.end).read_to_end(&mut bytes).map_err(io_error)?;
+        SegmentHeader::parse(path, &bytes, self.ordinal)?;
+        let mut offset = SEGMENT_HEADER_BYTES;
+        while let Some(found) = DecodedEvent::decode(&bytes[offset..], self.salt) {
             offset += found.size();
         }
         if offset as u64 == self.end {
@@ -240,11 +240,11 @@ impl View {
     }
 
     /// The bytes at `offset`: at least one whole record.
-    fn chunk(&self, offset: u64) -> std::io::Result<Bytes> {
+    fn read_chunk(&self, offset: u64) -> std::io::Result<Bytes> {
         let available = usize::try_from(self.end - offset).unwrap_or(usize::MAX);
-        let mut bytes = vec![0; CHUNK.min(available)];
+        let mut bytes = vec![0; READ_CHUNK_BYTES.min(available)];
         self.file.read_exact_at(&mut bytes, offset)?;
-        let size = Found::size_of(&bytes).unwrap_or(0).min(available);
+        let size = DecodedEvent::size_of(&bytes).unwrap_or(0).min(available);
         if size > bytes.len() {
             bytes.resize(size, 0);
             self.file.read_exact_at(&mut bytes, offset)?;
@@ -253,44 +253,44 @@ impl View {
     }
 }
 
-impl Header {
-    fn render(&self) -> [u8; SEGMENT_HEADER] {
-        let mut bytes = [0; SEGMENT_HEADER];
-        bytes[..8].copy_from_slice(&MAGIC);
-        bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
+impl SegmentHeader {
+    fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES] {
+        let mut bytes = [0; SEGMENT_HEADER_BYTES];
+        bytes[..8].copy_from_slice(&SEGMENT_MAGIC);
+        bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.ordinal.to_le_bytes());
         bytes[24..32].copy_from_slice(&self.salt.to_le_bytes());
-        bytes[32..40].copy_from_slice(&self.first.to_le_bytes());
-        bytes[40..48].copy_from_slice(&u64::from(self.fresh).to_le_bytes());
+        bytes[32..40].copy_from_slice(&self.first_seq.to_le_bytes());
+        bytes[40..48].copy_from_slice(&u64::from(self.starts_log).to_le_bytes());
         let crc = crc32fast::hash(&bytes);
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
 
     /// The header at the front of `bytes`, which must be that of segment `ordinal`.
-    fn parse(path: &Path, bytes: &[u8], ordinal: u64) -> Result<Header, EventLogError> {
+    fn parse(path: &Path, bytes: &[u8], ordinal: u64) -> Result<SegmentHeader, EventLogError> {
         let path: PathBuf = path.to_path_buf();
-        let Some(bytes) = bytes.get(..SEGMENT_HEADER).filter(|bytes| bytes[..8] == MAGIC) else {
+        let Some(bytes) = bytes.get(..SEGMENT_HEADER_BYTES).filter(|bytes| bytes[..8] == SEGMENT_MAGIC) else {
             return Err(EventLogError::Corrupt { path, offset: 0 });
         };
-        match Fields(&bytes[8..]).u32() {
-            Some(found) if found > VERSION => Err(EventLogError::NewerFormat { path, found, known: VERSION }),
-            Some(_) | None => Header::fields(&bytes[16..])
-                .filter(|header| header.ordinal == ordinal && header.render() == bytes)
+        match FieldReader(&bytes[8..]).u32() {
+            Some(found) if found > FORMAT_VERSION => Err(EventLogError::NewerFormat { path, found, known: FORMAT_VERSION }),
+            Some(_) | None => SegmentHeader::parse_fields(&bytes[16..])
+                .filter(|header| header.ordinal == ordinal && header.encode() == bytes)
                 .ok_or(EventLogError::Corrupt { path, offset: 0 }),
         }
     }
 
-    fn fields(bytes: &[u8]) -> Option<Header> {
-        let mut fields = Fields(bytes);
+    fn parse_fields(bytes: &[u8]) -> Option<SegmentHeader> {
+        let mut fields = FieldReader(bytes);
         let ordinal = fields.u64()?;
         let salt = fields.u64()?;
-        let first = fields.u64()?;
-        Some(Header { ordinal, salt, first, fresh: fields.u64()? == 1 })
+        let first_seq = fields.u64()?;
+        Some(SegmentHeader { ordinal, salt, first_seq, starts_log: fields.u64()? == 1 })
     }
 }
 
 /// Whether a valid record in `rest` proves that number `seq`, which is not there, had once been durable.
 fn was_durable(rest: &[u8], salt: u64, seq: u64) -> bool {
-    (1..rest.len()).any(|at| Found::decode(&rest[at..], salt).is_some_and(|found| found.synced >= seq))
+    (1..rest.len()).any(|at| DecodedEvent::decode(&rest[at..], salt).is_some_and(|found| found.synced_seq >= seq))
 }

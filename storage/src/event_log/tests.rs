@@ -10,11 +10,11 @@ use super::*;
 
 /// The smallest segments, so that a few events fill several.
 fn open(dir: &Path) -> Result<EventLog, EventLogError> {
-    EventLog::open(dir, small())
+    EventLog::open(dir, small_options())
 }
 
-fn small() -> EventLogOptions {
-    EventLogOptions { segment_size: 4096, ..EventLogOptions::default() }
+fn small_options() -> EventLogOptions {
+    EventLogOptions { segment_size_bytes: 4096, ..EventLogOptions::default() }
 }
 
 fn event(seq: u64, size: usize) -> (u64, Bytes) {
@@ -25,29 +25,29 @@ fn events(range: Range<u64>, size: usize) -> Vec<(u64, Bytes)> {
     range.map(|seq| event(seq, size)).collect()
 }
 
-fn all(log: &EventLog) -> Vec<(u64, Bytes)> {
+fn read_all(log: &EventLog) -> Vec<(u64, Bytes)> {
     log.read(0, usize::MAX).unwrap()
 }
 
 fn files(dir: &Path) -> Vec<PathBuf> {
-    numbered_files(dir, SUFFIX).unwrap().into_iter().map(|(_, path)| path).collect()
+    numbered_files(dir, SEGMENT_SUFFIX).unwrap().into_iter().map(|(_, path)| path).collect()
 }
 
 #[test]
-fn events_come_back_in_pages_also_after_a_restart() {
+fn events_are_readable_in_pages_before_and_after_reopen() {
     let tmp = tempfile::tempdir().unwrap();
     let log = open(tmp.path()).unwrap();
-    assert_eq!((log.first(), log.last()), (1, 0));
-    assert_eq!(all(&log), []);
+    assert_eq!((log.first_seq(), log.last_seq()), (1, 0));
+    assert_eq!(read_all(&log), []);
     log.append(&events(1..501, 100)).unwrap();
     let check = |log: &EventLog| {
-        assert_eq!((log.first(), log.last()), (1, 500));
+        assert_eq!((log.first_seq(), log.last_seq()), (1, 500));
         for after in [0, 1, 30, 62, 63, 64, 65, 127, 128, 400, 499] {
             assert_eq!(log.read(after, 7).unwrap(), events(after + 1..(after + 8).min(501), 100));
         }
         assert_eq!(log.read(500, 7).unwrap(), []);
         assert_eq!(log.read(u64::MAX, 7).unwrap(), []);
-        assert_eq!(all(log), events(1..501, 100));
+        assert_eq!(read_all(log), events(1..501, 100));
     };
     check(&log);
     drop(log);
@@ -57,18 +57,18 @@ fn events_come_back_in_pages_also_after_a_restart() {
 }
 
 #[test]
-fn what_is_appended_again_is_ignored_and_a_gap_refused() {
+fn duplicates_are_ignored_and_gaps_rejected() {
     let tmp = tempfile::tempdir().unwrap();
     let log = open(tmp.path()).unwrap();
     log.append(&events(1..10, 20)).unwrap();
     log.append(&events(3..8, 99)).unwrap();
     log.append(&events(5..12, 20)).unwrap();
-    assert_eq!(all(&log), events(1..12, 20));
-    for wrong in [vec![event(13, 20)], vec![event(12, 20), event(14, 20)], vec![event(12, 20), event(12, 20)]] {
-        assert_eq!(log.append(&wrong).unwrap_err().kind(), io::ErrorKind::InvalidInput);
+    assert_eq!(read_all(&log), events(1..12, 20));
+    for invalid in [vec![event(13, 20)], vec![event(12, 20), event(14, 20)], vec![event(12, 20), event(12, 20)]] {
+        assert_eq!(log.append(&invalid).unwrap_err().kind(), io::ErrorKind::InvalidInput);
     }
     log.append(&events(12..14, 20)).unwrap();
-    assert_eq!(all(&log), events(1..14, 20));
+    assert_eq!(read_all(&log), events(1..14, 20));
 }
 
 #[test]
@@ -77,9 +77,9 @@ fn events_larger_than_a_chunk_and_a_segment_are_read() {
     let log = open(tmp.path()).unwrap();
     let mixed = [event(1, 10), event(2, 200_000), event(3, 0), event(4, 70_000)];
     log.append(&mixed).unwrap();
-    assert_eq!(all(&log), mixed);
+    assert_eq!(read_all(&log), mixed);
     drop(log);
-    assert_eq!(all(&open(tmp.path()).unwrap()), mixed);
+    assert_eq!(read_all(&open(tmp.path()).unwrap()), mixed);
 }
 
 #[test]
@@ -93,43 +93,43 @@ fn one_read_takes_bounded_memory() {
 }
 
 #[test]
-fn retention_removes_whole_files_and_keeps_what_was_asked() {
+fn retention_removes_whole_segments_and_keeps_requested_count() {
     let tmp = tempfile::tempdir().unwrap();
     let log = open(tmp.path()).unwrap();
     log.append(&events(1..501, 100)).unwrap();
     log.retain(100).unwrap();
-    let first = log.first();
+    let first = log.first_seq();
     assert!((300..=401).contains(&first), "{first}");
-    assert_eq!(all(&log), events(first..501, 100));
+    assert_eq!(read_all(&log), events(first..501, 100));
     assert_eq!(log.read(5, 3).unwrap(), events(first..first + 3, 100));
     log.retain(1000).unwrap();
-    assert_eq!(log.first(), first);
+    assert_eq!(log.first_seq(), first);
     drop(log);
     let log = open(tmp.path()).unwrap();
-    assert_eq!(all(&log), events(first..501, 100));
+    assert_eq!(read_all(&log), events(first..501, 100));
 }
 
 #[test]
-fn a_reset_log_begins_anew_where_it_was_told() {
+fn reset_restarts_at_given_seq() {
     let tmp = tempfile::tempdir().unwrap();
     let log = open(tmp.path()).unwrap();
     log.append(&events(1..201, 100)).unwrap();
     log.reset(1000).unwrap();
-    assert_eq!((log.first(), log.last(), all(&log)), (1000, 999, vec![]));
+    assert_eq!((log.first_seq(), log.last_seq(), read_all(&log)), (1000, 999, vec![]));
     log.append(&events(990..1005, 30)).unwrap();
     assert_eq!(log.read(3, 2).unwrap(), events(1000..1002, 30));
     drop(log);
     let log = open(tmp.path()).unwrap();
-    assert_eq!((log.first(), log.last()), (1000, 1004));
+    assert_eq!((log.first_seq(), log.last_seq()), (1000, 1004));
     log.reset(50).unwrap();
     log.append(&events(50..60, 10)).unwrap();
     drop(log);
-    assert_eq!(all(&open(tmp.path()).unwrap()), events(50..60, 10));
+    assert_eq!(read_all(&open(tmp.path()).unwrap()), events(50..60, 10));
     assert_eq!(files(tmp.path()).len(), 1);
 }
 
 #[test]
-fn a_reset_cut_short_leaves_the_log_reset() {
+fn interrupted_reset_is_completed_on_open() {
     let tmp = tempfile::tempdir().unwrap();
     let old = tempfile::tempdir().unwrap();
     let log = open(tmp.path()).unwrap();
@@ -144,31 +144,31 @@ fn a_reset_cut_short_leaves_the_log_reset() {
     let survivor = files(old.path()).pop().unwrap();
     let bytes = fs::read(&survivor).unwrap();
     fs::write(tmp.path().join(survivor.file_name().unwrap()), &bytes[..bytes.len() - 10]).unwrap();
-    assert_eq!(all(&open(tmp.path()).unwrap()), events(1000..1003, 10));
+    assert_eq!(read_all(&open(tmp.path()).unwrap()), events(1000..1003, 10));
     assert_eq!(files(tmp.path()).len(), 1);
 }
 
 #[test]
-fn a_torn_tail_is_cut_cleanly_at_every_byte() {
+fn torn_tail_is_truncated_at_every_offset() {
     let tmp = tempfile::tempdir().unwrap();
     open(tmp.path()).unwrap().append(&events(1..4, 60)).unwrap();
     let path = files(tmp.path()).remove(0);
     let good = fs::read(&path).unwrap();
-    let record = RECORD_HEADER + 60;
+    let record = RECORD_HEADER_BYTES + 60;
     for cut in good.len() - record..good.len() {
         for zeros in [0, 1000] {
             let mut torn = good[..cut].to_vec();
             torn.resize(cut + zeros, 0);
             fs::write(&path, &torn).unwrap();
             let log = open(tmp.path()).unwrap();
-            assert_eq!(all(&log), events(1..3, 60), "cut at {cut}");
+            assert_eq!(read_all(&log), events(1..3, 60), "cut at {cut}");
             assert_eq!(fs::metadata(&path).unwrap().len(), (good.len() - record) as u64);
         }
     }
 }
 
 #[test]
-fn damage_to_what_was_synced_is_refused_and_to_what_was_not_is_cut() {
+fn damage_is_rejected_if_synced_and_truncated_otherwise() {
     let tmp = tempfile::tempdir().unwrap();
     let log = open(tmp.path()).unwrap();
     log.append(&events(1..5, 60)).unwrap();
@@ -177,7 +177,7 @@ fn damage_to_what_was_synced_is_refused_and_to_what_was_not_is_cut() {
     drop(log);
     let path = files(tmp.path()).remove(0);
     let good = fs::read(&path).unwrap();
-    let record = RECORD_HEADER + 60;
+    let record = RECORD_HEADER_BYTES + 60;
     let first = good.len() - 8 * record;
     for byte in first..good.len() {
         let mut bad = good.clone();
@@ -192,7 +192,7 @@ fn damage_to_what_was_synced_is_refused_and_to_what_was_not_is_cut() {
             }
             Ok(log) => {
                 assert!(at >= 4, "byte {byte}");
-                assert_eq!(all(&log), events(1..at as u64 + 1, 60));
+                assert_eq!(read_all(&log), events(1..at as u64 + 1, 60));
             }
             Err(other) => panic!("{other}"),
         }
@@ -231,58 +231,58 @@ fn a_damaged_header_and_a_newer_format_are_refused() {
 }
 
 /// Every operation that changes the log says the same; what is there can still be read.
-fn refuses_everything(log: &EventLog, words: &str) {
-    let errors = [log.append(&[event(log.last() + 1, 8)]), log.sync(), log.retain(0), log.reset(5000)];
+fn assert_rejects_all_writes(log: &EventLog, expected_text: &str) {
+    let errors = [log.append(&[event(log.last_seq() + 1, 8)]), log.sync(), log.retain(0), log.reset(5000)];
     for error in errors.map(|result| result.unwrap_err().to_string()) {
-        assert!(error.contains(words) && error.contains("takes no more writes"), "{error}");
+        assert!(error.contains(expected_text) && error.contains("takes no more writes"), "{error}");
     }
-    assert_eq!(all(log), events(1..log.last() + 1, 100));
+    assert_eq!(read_all(log), events(1..log.last_seq() + 1, 100));
 }
 
 #[test]
-fn a_failed_sync_is_never_tried_again() {
+fn failed_sync_is_never_retried() {
     let tmp = tempfile::tempdir().unwrap();
-    let options = small();
+    let options = small_options();
     let faults = options.faults.clone();
     let log = EventLog::open(tmp.path(), options).unwrap();
     log.append(&events(1..4, 100)).unwrap();
     faults.fail_sync_after(0);
     assert!(log.sync().unwrap_err().to_string().contains("Input/output error"));
-    refuses_everything(&log, "Input/output error");
+    assert_rejects_all_writes(&log, "Input/output error");
 }
 
 #[test]
 fn a_torn_write_is_an_error_and_loses_nothing_synced() {
     let tmp = tempfile::tempdir().unwrap();
-    let options = small();
+    let options = small_options();
     let faults = options.faults.clone();
     let log = EventLog::open(tmp.path(), options).unwrap();
     log.append(&events(1..4, 100)).unwrap();
     log.sync().unwrap();
     faults.tear_next_write_at(150);
     assert!(log.append(&events(4..9, 100)).unwrap_err().to_string().contains("Input/output error"));
-    assert_eq!(log.last(), 3);
-    refuses_everything(&log, "Input/output error");
+    assert_eq!(log.last_seq(), 3);
+    assert_rejects_all_writes(&log, "Input/output error");
     drop(log);
     // The whole one of the torn write's events may be there.
-    assert_eq!(all(&open(tmp.path()).unwrap()), events(1..5, 100));
+    assert_eq!(read_all(&open(tmp.path()).unwrap()), events(1..5, 100));
 }
 
 #[test]
-fn a_full_disk_is_an_error_when_events_are_written_and_when_the_next_file_is_due() {
+fn full_disk_fails_append_and_rotation() {
     for written_before in [3, 33] {
         let tmp = tempfile::tempdir().unwrap();
-        let options = small();
+        let options = small_options();
         let faults = options.faults.clone();
         let log = EventLog::open(tmp.path(), options).unwrap();
         log.append(&events(1..written_before + 1, 100)).unwrap();
         faults.refuse_writes();
         let error = log.append(&events(written_before + 1..60, 100)).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull, "{error}");
-        refuses_everything(&log, "No space left");
+        assert_rejects_all_writes(&log, "No space left");
         drop(log);
         let log = open(tmp.path()).unwrap();
-        assert_eq!(all(&log), events(1..written_before + 1, 100));
+        assert_eq!(read_all(&log), events(1..written_before + 1, 100));
         log.append(&events(written_before + 1..60, 100)).unwrap();
     }
 }
@@ -320,11 +320,11 @@ fn readers_see_whole_events_in_order_while_the_log_grows_and_shrinks() {
         log.sync().unwrap();
         done.store(true, Ordering::Release);
     });
-    assert_eq!(log.last(), LAST);
+    assert_eq!(log.last_seq(), LAST);
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum LogOp {
     Append { back: u64, count: u64, size: usize },
     Retain(u64),
     Reset { ahead: u64 },
@@ -333,14 +333,14 @@ enum Step {
     Crash { cut: usize },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = LogOp> {
     prop_oneof![
-        6 => (0u64..5, 0u64..40, 0usize..300).prop_map(|(back, count, size)| Step::Append { back, count, size }),
-        1 => (0u64..100).prop_map(Step::Retain),
-        1 => (1u64..50).prop_map(|ahead| Step::Reset { ahead }),
-        1 => Just(Step::Sync),
-        1 => Just(Step::Reopen),
-        2 => (0usize..6000).prop_map(|cut| Step::Crash { cut }),
+        6 => (0u64..5, 0u64..40, 0usize..300).prop_map(|(back, count, size)| LogOp::Append { back, count, size }),
+        1 => (0u64..100).prop_map(LogOp::Retain),
+        1 => (1u64..50).prop_map(|ahead| LogOp::Reset { ahead }),
+        1 => Just(LogOp::Sync),
+        1 => Just(LogOp::Reopen),
+        2 => (0usize..6000).prop_map(|cut| LogOp::Crash { cut }),
     ]
 }
 
@@ -356,54 +356,54 @@ proptest! {
         let mut synced = 0;
         for step in steps {
             match step {
-                Step::Append { back, count, size } => {
+                LogOp::Append { back, count, size } => {
                     let from = next - back.min(next - 1);
                     let batch = events(from..next + count, size);
                     log.append(&batch).unwrap();
                     kept.extend(batch.into_iter().filter(|event| event.0 >= next));
                     next += count;
                 }
-                Step::Retain(records) => {
+                LogOp::Retain(records) => {
                     log.retain(records).unwrap();
-                    prop_assert!(next - log.first() >= records.min(kept.len() as u64));
-                    kept.retain(|event| event.0 >= log.first());
+                    prop_assert!(next - log.first_seq() >= records.min(kept.len() as u64));
+                    kept.retain(|event| event.0 >= log.first_seq());
                 }
-                Step::Reset { ahead } => {
+                LogOp::Reset { ahead } => {
                     next += ahead;
                     synced = next - 1;
                     kept.clear();
                     log.reset(next).unwrap();
                 }
-                Step::Sync => {
+                LogOp::Sync => {
                     log.sync().unwrap();
                     synced = next - 1;
                 }
-                Step::Reopen => {
+                LogOp::Reopen => {
                     drop(log);
                     log = open(tmp.path()).unwrap();
                     synced = next - 1;
                 }
-                Step::Crash { cut } => {
+                LogOp::Crash { cut } => {
                     drop(log);
                     // A power cut loses some of what was not synced: never events at or before `synced`.
                     let path = files(tmp.path()).pop().unwrap();
-                    let first = Segment::open(&path, ordinal(&path), true, &small()).unwrap().first();
+                    let first = EventSegmentFile::open(&path, ordinal(&path), true, &small_options()).unwrap().first_seq();
                     let mut durable = 48;
                     for event in kept.iter().filter(|event| (first..=synced).contains(&event.0)) {
-                        durable += RECORD_HEADER + event.1.len();
+                        durable += RECORD_HEADER_BYTES + event.1.len();
                     }
                     let len = fs::metadata(&path).unwrap().len() as usize;
                     let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
                     file.set_len((durable + cut).min(len) as u64).unwrap();
                     log = open(tmp.path()).unwrap();
-                    prop_assert!(log.last() >= synced);
-                    next = log.last() + 1;
-                    synced = log.last();
+                    prop_assert!(log.last_seq() >= synced);
+                    next = log.last_seq() + 1;
+                    synced = log.last_seq();
                     kept.retain(|event| event.0 < next);
                 }
             }
-            prop_assert_eq!(all(&log), kept.clone());
-            prop_assert_eq!(log.last(), next - 1);
+            prop_assert_eq!(read_all(&log), kept.clone());
+            prop_assert_eq!(log.last_seq(), next - 1);
         }
     }
 }

@@ -12,18 +12,18 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use crate::disk::Fields;
+use crate::disk::FieldReader;
 
 const FILE_NAME: &str = "end";
 
 /// A place in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Position {
+pub(crate) struct WalPosition {
     pub segment: u64,
     pub offset: u64,
 }
 
-impl Position {
+impl WalPosition {
     fn encode(self) -> [u8; 20] {
         let mut bytes = [0; 20];
         bytes[..8].copy_from_slice(&self.segment.to_le_bytes());
@@ -38,10 +38,10 @@ pub(crate) struct EndMark(File);
 
 impl EndMark {
     /// `None` if there is no mark, or it is incomplete.
-    pub(crate) fn read(dir: &Path) -> Option<Position> {
+    pub(crate) fn read(dir: &Path) -> Option<WalPosition> {
         let bytes = std::fs::read(dir.join(FILE_NAME)).ok()?;
-        let mut fields = Fields(&bytes);
-        let position = Position { segment: fields.u64()?, offset: fields.u64()? };
+        let mut fields = FieldReader(&bytes);
+        let position = WalPosition { segment: fields.u64()?, offset: fields.u64()? };
         (position.encode() == *bytes).then_some(position)
     }
 
@@ -50,7 +50,7 @@ impl EndMark {
     }
 
     /// An error is ignored: an older mark is still true, and a failing disk fails the log itself.
-    pub(crate) fn write(&self, position: Position) {
+    pub(crate) fn write(&self, position: WalPosition) {
         let _ = self.0.write_all_at(&position.encode(), 0);
     }
 }

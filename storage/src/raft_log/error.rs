@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 /// Why a [`RaftLog`](super::RaftLog) cannot be opened.
 #[derive(Debug, thiserror::Error)]
-pub enum LogError {
+pub enum RaftLogError {
     #[error("{path}: {source}; check that the disk is there, writable and not full", path = .path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(
@@ -44,7 +44,7 @@ pub enum LogError {
     SegmentSize { found: u64 },
 }
 
-impl LogError {
+impl RaftLogError {
     /// Whether the files could be read, but their content is wrong or incomplete.
     pub fn is_damage(&self) -> bool {
         !matches!(self, Self::Io { .. } | Self::NewerFormat { .. } | Self::SegmentSize { .. })

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::record::{Kind, Record};
+use super::record::{RecordKind, WalRecord};
 
 /// The group whose entries keep the oldest segment from being deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pin {
+pub struct SegmentPin {
     /// The group to snapshot and purge.
     pub group: u32,
     /// The last index of the group in the oldest segment: purged up to here, the group no longer needs it.
@@ -19,72 +19,72 @@ pub struct Pin {
 }
 
 #[derive(Debug)]
-struct Run {
+struct EntryRun {
     segment: u64,
     first: u64,
     last: u64,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct MetadataRecord {
     segment: u64,
     index: u64,
     payload: Bytes,
 }
 
 #[derive(Debug, Default)]
-struct Account {
-    runs: VecDeque<Run>,
-    vote: Option<Kept>,
-    committed: Option<Kept>,
-    purged: Option<Kept>,
+struct GroupLedger {
+    runs: VecDeque<EntryRun>,
+    vote: Option<MetadataRecord>,
+    committed: Option<MetadataRecord>,
+    purged: Option<MetadataRecord>,
 }
 
 /// All groups' records by segment.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
-    groups: BTreeMap<u32, Account>,
+pub(crate) struct SegmentLedger {
+    groups: BTreeMap<u32, GroupLedger>,
 }
 
-impl Ledger {
+impl SegmentLedger {
     /// Notes a record written to `segment`.
-    pub(crate) fn note(&mut self, segment: u64, kind: Kind, group: u32, index: u64, payload: impl FnOnce() -> Bytes) {
-        let account = self.groups.entry(group).or_default();
+    pub(crate) fn track_record(&mut self, segment: u64, kind: RecordKind, group: u32, index: u64, payload: impl FnOnce() -> Bytes) {
+        let ledger = self.groups.entry(group).or_default();
         match kind {
-            Kind::Entry => account.extend(segment, index),
-            Kind::Vote => account.vote = Some(Kept { segment, index, payload: payload() }),
-            Kind::Committed => account.committed = Some(Kept { segment, index, payload: payload() }),
-            Kind::Truncate => account.truncate(index),
-            Kind::Purge => {
-                account.purge(index);
-                account.purged = Some(Kept { segment, index, payload: payload() });
+            RecordKind::Entry => ledger.extend(segment, index),
+            RecordKind::Vote => ledger.vote = Some(MetadataRecord { segment, index, payload: payload() }),
+            RecordKind::Committed => ledger.committed = Some(MetadataRecord { segment, index, payload: payload() }),
+            RecordKind::Truncate => ledger.truncate(index),
+            RecordKind::Purge => {
+                ledger.purge(index);
+                ledger.purged = Some(MetadataRecord { segment, index, payload: payload() });
             }
-            Kind::Forget => *account = Account::default(),
+            RecordKind::RemoveGroup => *ledger = GroupLedger::default(),
         }
     }
 
     /// The oldest segment that holds an entry some group needs.
-    pub(crate) fn first_needed(&self) -> Option<u64> {
-        self.groups.values().filter_map(|account| account.runs.front()).map(|run| run.segment).min()
+    pub(crate) fn first_needed_segment(&self) -> Option<u64> {
+        self.groups.values().filter_map(|ledger| ledger.runs.front()).map(|run| run.segment).min()
     }
 
     /// The group that needs `segment`, the oldest.
-    pub(crate) fn pin(&self, segment: u64) -> Option<Pin> {
-        self.groups.iter().find_map(|(&group, account)| {
-            let run = account.runs.front().filter(|run| run.segment == segment)?;
-            Some(Pin { group, up_to: run.last })
+    pub(crate) fn pin(&self, segment: u64) -> Option<SegmentPin> {
+        self.groups.iter().find_map(|(&group, ledger)| {
+            let run = ledger.runs.front().filter(|run| run.segment == segment)?;
+            Some(SegmentPin { group, up_to: run.last })
         })
     }
 
     /// The votes and positions that stand in `segment` or before it, as records to be written anew.
-    pub(crate) fn carried(&self, segment: u64) -> Vec<Record> {
+    pub(crate) fn records_to_carry_forward(&self, segment: u64) -> Vec<WalRecord> {
         let mut records = Vec::new();
-        for (&group, account) in &self.groups {
-            let kept =
-                [(Kind::Vote, &account.vote), (Kind::Committed, &account.committed), (Kind::Purge, &account.purged)];
-            for (kind, kept) in kept {
-                if let Some(kept) = kept.as_ref().filter(|kept| kept.segment <= segment) {
-                    records.push(Record { kind, group, index: kept.index, payload: kept.payload.clone() });
+        for (&group, ledger) in &self.groups {
+            let records_of_group =
+                [(RecordKind::Vote, &ledger.vote), (RecordKind::Committed, &ledger.committed), (RecordKind::Purge, &ledger.purged)];
+            for (kind, records_of_group) in records_of_group {
+                if let Some(records_of_group) = records_of_group.as_ref().filter(|records_of_group| records_of_group.segment <= segment) {
+                    records.push(WalRecord { kind, group, index: records_of_group.index, payload: records_of_group.payload.clone() });
                 }
             }
         }
@@ -92,11 +92,11 @@ impl Ledger {
     }
 }
 
-impl Account {
+impl GroupLedger {
     fn extend(&mut self, segment: u64, index: u64) {
         match self.runs.back_mut() {
             Some(run) if run.segment == segment && run.last + 1 == index => run.last = index,
-            Some(_) | None => self.runs.push_back(Run { segment, first: index, last: index }),
+            Some(_) | None => self.runs.push_back(EntryRun { segment, first: index, last: index }),
         }
     }
 

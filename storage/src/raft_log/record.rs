@@ -11,14 +11,14 @@
 
 use bytes::Bytes;
 
-use crate::disk::Fields;
+use crate::disk::FieldReader;
 
 /// Bytes before the payload.
-pub(crate) const RECORD_HEADER: usize = 25;
+pub(crate) const RECORD_HEADER_BYTES: usize = 25;
 
 /// What a record says about its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum RecordKind {
     /// `index` is the entry's, the payload its bytes.
     Entry,
     /// The payload is the group's vote; `index` is 0.
@@ -30,29 +30,29 @@ pub(crate) enum Kind {
     /// Entries up to and including `index` are void; the payload describes the last of them.
     Purge,
     /// Everything of the group before it is void.
-    Forget,
+    RemoveGroup,
 }
 
-impl Kind {
+impl RecordKind {
     fn code(self) -> u8 {
         match self {
-            Kind::Entry => 1,
-            Kind::Vote => 2,
-            Kind::Committed => 3,
-            Kind::Truncate => 4,
-            Kind::Purge => 5,
-            Kind::Forget => 6,
+            RecordKind::Entry => 1,
+            RecordKind::Vote => 2,
+            RecordKind::Committed => 3,
+            RecordKind::Truncate => 4,
+            RecordKind::Purge => 5,
+            RecordKind::RemoveGroup => 6,
         }
     }
 
-    fn of(code: u8) -> Option<Kind> {
+    fn from_code(code: u8) -> Option<RecordKind> {
         match code {
-            1 => Some(Kind::Entry),
-            2 => Some(Kind::Vote),
-            3 => Some(Kind::Committed),
-            4 => Some(Kind::Truncate),
-            5 => Some(Kind::Purge),
-            6 => Some(Kind::Forget),
+            1 => Some(RecordKind::Entry),
+            2 => Some(RecordKind::Vote),
+            3 => Some(RecordKind::Committed),
+            4 => Some(RecordKind::Truncate),
+            5 => Some(RecordKind::Purge),
+            6 => Some(RecordKind::RemoveGroup),
             _ => None,
         }
     }
@@ -60,21 +60,21 @@ impl Kind {
 
 /// A record before it is written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Record {
-    pub(crate) kind: Kind,
+pub(crate) struct WalRecord {
+    pub(crate) kind: RecordKind,
     pub(crate) group: u32,
     pub(crate) index: u64,
     pub(crate) payload: Bytes,
 }
 
-impl Record {
+impl WalRecord {
     /// Bytes on disk.
     pub(crate) fn size(&self) -> usize {
-        RECORD_HEADER + self.payload.len()
+        RECORD_HEADER_BYTES + self.payload.len()
     }
 
     /// Appends the record to `buf`. It will stand at `offset` of the segment with this `salt`.
-    pub(crate) fn encode(&self, buf: &mut Vec<u8>, salt: u64, began: u32, offset: u32) {
+    pub(crate) fn encode(&self, buf: &mut Vec<u8>, salt: u64, write_start: u32, offset: u32) {
         let start = buf.len();
         // Payloads are limited to less than 4 GiB where they enter the log.
         buf.extend_from_slice(&(self.payload.len() as u32).to_le_bytes());
@@ -82,7 +82,7 @@ impl Record {
         buf.push(self.kind.code());
         buf.extend_from_slice(&self.group.to_le_bytes());
         buf.extend_from_slice(&self.index.to_le_bytes());
-        buf.extend_from_slice(&began.to_le_bytes());
+        buf.extend_from_slice(&write_start.to_le_bytes());
         buf.extend_from_slice(&self.payload);
         let crc = checksum(&buf[start..], salt, offset);
         buf[start + 4..start + 8].copy_from_slice(&crc.to_le_bytes());
@@ -91,34 +91,34 @@ impl Record {
 
 /// A record as found on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Found<'a> {
-    pub(crate) kind: Kind,
+pub(crate) struct DecodedRecord<'a> {
+    pub(crate) kind: RecordKind,
     pub(crate) group: u32,
     pub(crate) index: u64,
-    pub(crate) began: u32,
+    pub(crate) write_start: u32,
     pub(crate) payload: &'a [u8],
 }
 
-impl<'a> Found<'a> {
+impl<'a> DecodedRecord<'a> {
     /// Bytes on disk.
     pub(crate) fn size(&self) -> usize {
-        RECORD_HEADER + self.payload.len()
+        RECORD_HEADER_BYTES + self.payload.len()
     }
 
     /// The record that `bytes` begin with, at `offset`; `None` if there is no valid one.
-    pub(crate) fn decode(bytes: &'a [u8], salt: u64, offset: u32) -> Option<Found<'a>> {
-        let mut fields = Fields(bytes.get(..RECORD_HEADER)?);
+    pub(crate) fn decode(bytes: &'a [u8], salt: u64, offset: u32) -> Option<DecodedRecord<'a>> {
+        let mut fields = FieldReader(bytes.get(..RECORD_HEADER_BYTES)?);
         let length = fields.u32()? as usize;
         let crc = fields.u32()?;
-        let kind = Kind::of(fields.u8()?)?;
+        let kind = RecordKind::from_code(fields.u8()?)?;
         let group = fields.u32()?;
         let index = fields.u64()?;
-        let began = fields.u32()?;
-        let whole = bytes.get(..RECORD_HEADER.checked_add(length)?)?;
-        if began > offset || checksum(whole, salt, offset) != crc {
+        let write_start = fields.u32()?;
+        let whole = bytes.get(..RECORD_HEADER_BYTES.checked_add(length)?)?;
+        if write_start > offset || checksum(whole, salt, offset) != crc {
             return None;
         }
-        Some(Found { kind, group, index, began, payload: &whole[RECORD_HEADER..] })
+        Some(DecodedRecord { kind, group, index, write_start, payload: &whole[RECORD_HEADER_BYTES..] })
     }
 }
 
@@ -135,8 +135,8 @@ fn checksum(record: &[u8], salt: u64, offset: u32) -> u32 {
 mod tests {
     use super::*;
 
-    fn sample() -> Record {
-        Record { kind: Kind::Entry, group: 7, index: 42, payload: Bytes::from_static(b"payload") }
+    fn sample() -> WalRecord {
+        WalRecord { kind: RecordKind::Entry, group: 7, index: 42, payload: Bytes::from_static(b"payload") }
     }
 
     fn encoded(salt: u64, offset: u32) -> Vec<u8> {
@@ -146,31 +146,31 @@ mod tests {
     }
 
     #[test]
-    fn a_record_comes_back_as_written() {
+    fn record_round_trips() {
         let buf = encoded(9, 100);
-        let found = Found::decode(&buf, 9, 100).unwrap();
-        assert_eq!((found.kind, found.group, found.index, found.began), (Kind::Entry, 7, 42, 40));
+        let found = DecodedRecord::decode(&buf, 9, 100).unwrap();
+        assert_eq!((found.kind, found.group, found.index, found.write_start), (RecordKind::Entry, 7, 42, 40));
         assert_eq!(found.payload, b"payload");
         assert_eq!(found.size(), sample().size());
     }
 
     #[test]
-    fn a_record_of_another_segment_or_place_is_none() {
+    fn record_with_other_salt_or_offset_is_invalid() {
         let buf = encoded(9, 100);
-        assert!(Found::decode(&buf, 8, 100).is_none());
-        assert!(Found::decode(&buf, 9, 101).is_none());
+        assert!(DecodedRecord::decode(&buf, 8, 100).is_none());
+        assert!(DecodedRecord::decode(&buf, 9, 101).is_none());
     }
 
     #[test]
-    fn any_flipped_bit_and_any_missing_byte_is_noticed() {
+    fn flipped_bit_and_truncation_are_detected() {
         let buf = encoded(9, 100);
         for bit in 0..buf.len() * 8 {
             let mut bad = buf.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(Found::decode(&bad, 9, 100).is_none(), "bit {bit}");
+            assert!(DecodedRecord::decode(&bad, 9, 100).is_none(), "bit {bit}");
         }
         for len in 0..buf.len() {
-            assert!(Found::decode(&buf[..len], 9, 100).is_none(), "length {len}");
+            assert!(DecodedRecord::decode(&buf[..len], 9, 100).is_none(), "length {len}");
         }
     }
 }

@@ -9,55 +9,55 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::end_mark::{EndMark, Position};
-use super::error::LogError;
-use super::group::Group;
-use super::ledger::Ledger;
+use super::end_mark::{EndMark, WalPosition};
+use super::error::RaftLogError;
+use super::group::GroupLog;
+use super::ledger::SegmentLedger;
 use super::options::RaftLogOptions;
-use super::record::{Found, Kind};
-use super::segment::{SEGMENT_HEADER, SUFFIX, Segment, was_durable};
+use super::record::{DecodedRecord, RecordKind};
+use super::segment::{SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX, WalSegment, was_durable};
 use crate::disk::numbered_files;
 
 /// The last segment, ready to be written at `end`.
 #[derive(Debug)]
-pub(crate) struct Tail {
-    pub(crate) segment: Arc<Segment>,
+pub(crate) struct ActiveSegment {
+    pub(crate) segment: Arc<WalSegment>,
     pub(crate) end: u64,
     /// How large it may become.
     pub(crate) capacity: u64,
     /// Its size on disk.
-    pub(crate) room: u64,
+    pub(crate) allocated_bytes: u64,
 }
 
 /// Everything found on disk.
 #[derive(Debug, Default)]
-pub(crate) struct Replay {
-    pub(crate) segments: BTreeMap<u64, Arc<Segment>>,
-    pub(crate) groups: BTreeMap<u32, Group>,
-    pub(crate) ledger: Ledger,
+pub(crate) struct WalReplay {
+    pub(crate) segments: BTreeMap<u64, Arc<WalSegment>>,
+    pub(crate) groups: BTreeMap<u32, GroupLog>,
+    pub(crate) ledger: SegmentLedger,
     /// Sizes of all segments but the last.
-    pub(crate) sealed: BTreeMap<u64, u64>,
-    seen: BTreeSet<u32>,
+    pub(crate) sealed_sizes: BTreeMap<u64, u64>,
+    groups_with_entries: BTreeSet<u32>,
 }
 
-impl Replay {
+impl WalReplay {
     /// Reads all segments in `dir`, cuts a torn tail and makes what remains durable.
-    pub(crate) fn run(dir: &Path, options: &RaftLogOptions) -> Result<(Replay, Tail), LogError> {
-        let mut replay = Replay::default();
-        let files = numbered_files(dir, SUFFIX).map_err(io_error(dir))?;
-        let mut opened: Option<(Arc<Segment>, Vec<u8>)> = None;
+    pub(crate) fn run(dir: &Path, options: &RaftLogOptions) -> Result<(WalReplay, ActiveSegment), RaftLogError> {
+        let mut replay = WalReplay::default();
+        let files = numbered_files(dir, SEGMENT_SUFFIX).map_err(io_error(dir))?;
+        let mut opened: Option<(Arc<WalSegment>, Vec<u8>)> = None;
         for (number, path) in files {
-            let (segment, bytes) = Segment::open(&path, number, options)?;
+            let (segment, bytes) = WalSegment::open(&path, number, options)?;
             if let Some((previous, bytes)) = opened.take() {
                 if number != previous.number + 1 {
-                    return Err(LogError::SegmentMissing { path: Segment::path_of(dir, previous.number + 1) });
+                    return Err(RaftLogError::SegmentMissing { path: WalSegment::path_of(dir, previous.number + 1) });
                 }
-                replay.sealed(previous, &bytes, segment.previous_end)?;
+                replay.replay_sealed(previous, &bytes, segment.previous_end)?;
             }
             opened = Some((Arc::new(segment), bytes));
         }
         let tail = match opened {
-            Some((segment, bytes)) => replay.last(dir, segment, &bytes, options)?,
+            Some((segment, bytes)) => replay.replay_last(dir, segment, &bytes, options)?,
             None => create_first(dir, options)?,
         };
         replay.segments.insert(tail.segment.number, tail.segment.clone());
@@ -66,91 +66,91 @@ impl Replay {
     }
 
     /// A segment that has a successor: all its bytes up to `end` had been durable.
-    fn sealed(&mut self, segment: Arc<Segment>, bytes: &[u8], end: u64) -> Result<(), LogError> {
+    fn replay_sealed(&mut self, segment: Arc<WalSegment>, bytes: &[u8], end: u64) -> Result<(), RaftLogError> {
         let sealed = bytes.get(..end as usize).unwrap_or(bytes);
-        let valid = self.records(&segment, sealed)?;
+        let valid = self.replay_records(&segment, sealed)?;
         if valid as u64 != end {
             return Err(corrupt(&segment, valid));
         }
-        self.sealed.insert(segment.number, end);
+        self.sealed_sizes.insert(segment.number, end);
         self.segments.insert(segment.number, segment);
         Ok(())
     }
 
-    fn last(
+    fn replay_last(
         &mut self,
         dir: &Path,
-        segment: Arc<Segment>,
+        segment: Arc<WalSegment>,
         bytes: &[u8],
         options: &RaftLogOptions,
-    ) -> Result<Tail, LogError> {
-        let valid = self.records(&segment, bytes)?;
+    ) -> Result<ActiveSegment, RaftLogError> {
+        let valid = self.replay_records(&segment, bytes)?;
         if was_durable(bytes, segment.salt, valid) {
             return Err(corrupt(&segment, valid));
         }
         let failed = io_error(segment.file.path());
         let end = valid as u64;
-        check_complete(dir, Position { segment: segment.number, offset: end }, options)?;
-        let capacity = options.segment_size.max(end);
+        check_end_mark(dir, WalPosition { segment: segment.number, offset: end }, options)?;
+        let capacity = options.segment_size_bytes.max(end);
         if bytes[valid..].iter().any(|&byte| byte != 0) {
             tracing::warn!(path = %segment.file.path().display(), offset = valid, "cut a write that was never finished");
-            segment.cut(end).map_err(failed)?;
+            segment.zero_from(end).map_err(failed)?;
         } else {
             // A process that was killed leaves records in the page cache that no sync has covered.
             segment.file.sync_all().map_err(failed)?;
         }
-        Ok(Tail { segment, end, capacity, room: bytes.len() as u64 })
+        Ok(ActiveSegment { segment, end, capacity, allocated_bytes: bytes.len() as u64 })
     }
 
     /// Takes in all valid records; returns the offset after the last.
-    fn records(&mut self, segment: &Segment, bytes: &[u8]) -> Result<usize, LogError> {
-        let mut offset = SEGMENT_HEADER;
-        while let Some(found) = bytes.get(offset..).and_then(|rest| Found::decode(rest, segment.salt, offset as u32)) {
-            self.take_in(segment, offset, &found)?;
-            offset += found.size();
+    fn replay_records(&mut self, segment: &WalSegment, bytes: &[u8]) -> Result<usize, RaftLogError> {
+        let mut offset = SEGMENT_HEADER_BYTES;
+        while let Some(record) = bytes.get(offset..).and_then(|rest| DecodedRecord::decode(rest, segment.salt, offset as u32)) {
+            self.apply_record(segment, offset, &record)?;
+            offset += record.size();
         }
         Ok(offset)
     }
 
-    fn take_in(&mut self, segment: &Segment, offset: usize, found: &Found<'_>) -> Result<(), LogError> {
-        let group = self.groups.entry(found.group).or_default();
-        match found.kind {
-            Kind::Entry => {
-                if self.seen.insert(found.group) {
-                    group.restart_at(found.index);
+    fn apply_record(&mut self, segment: &WalSegment, offset: usize, record: &DecodedRecord<'_>) -> Result<(), RaftLogError> {
+        let group = self.groups.entry(record.group).or_default();
+        match record.kind {
+            RecordKind::Entry => {
+                if self.groups_with_entries.insert(record.group) {
+                    group.restart_at(record.index);
                 }
-                let expected = group.next().unwrap_or(found.index);
-                if found.index != expected {
-                    return Err(LogError::Gap {
+                let expected = group.next_index().unwrap_or(record.index);
+                if record.index != expected {
+                    return Err(RaftLogError::Gap {
                         path: segment.file.path().to_path_buf(),
                         offset: offset as u64,
-                        group: found.group,
+                        group: record.group,
                         expected,
-                        found: found.index,
+                        found: record.index,
                     });
                 }
-                group.push_found(found.index, segment.number, offset as u32, found.payload.len() as u32);
+                group.push_replayed(record.index, segment.number, offset as u32, record.payload.len() as u32);
             }
-            Kind::Vote => group.vote = Some(Bytes::copy_from_slice(found.payload)),
-            Kind::Committed => group.committed = Some(Bytes::copy_from_slice(found.payload)),
-            Kind::Truncate => group.truncate(found.index),
-            Kind::Purge => group.purge(found.index, Bytes::copy_from_slice(found.payload)),
-            Kind::Forget => {
-                self.groups.remove(&found.group);
-                self.seen.remove(&found.group);
+            RecordKind::Vote => group.vote = Some(Bytes::copy_from_slice(record.payload)),
+            RecordKind::Committed => group.committed = Some(Bytes::copy_from_slice(record.payload)),
+            RecordKind::Truncate => group.truncate(record.index),
+            RecordKind::Purge => group.purge(record.index, Bytes::copy_from_slice(record.payload)),
+            RecordKind::RemoveGroup => {
+                self.groups.remove(&record.group);
+                self.groups_with_entries.remove(&record.group);
             }
         }
-        let payload = || Bytes::copy_from_slice(found.payload);
-        self.ledger.note(segment.number, found.kind, found.group, found.index, payload);
+        let payload = || Bytes::copy_from_slice(record.payload);
+        self.ledger.track_record(segment.number, record.kind, record.group, record.index, payload);
         Ok(())
     }
 
-    fn check_purged(&self, dir: &Path) -> Result<(), LogError> {
+    fn check_purged(&self, dir: &Path) -> Result<(), RaftLogError> {
         for (&number, group) in &self.groups {
             if let (Some(purged), Some(first)) = (group.purged(), group.first_entry())
                 && first != purged + 1
             {
-                return Err(LogError::EntriesMissing { path: dir.to_path_buf(), group: number, purged, first });
+                return Err(RaftLogError::EntriesMissing { path: dir.to_path_buf(), group: number, purged, first });
             }
         }
         Ok(())
@@ -158,29 +158,29 @@ impl Replay {
 }
 
 /// Refuses a log that ends before a position that had been durable.
-fn check_complete(dir: &Path, end: Position, options: &RaftLogOptions) -> Result<(), LogError> {
+fn check_end_mark(dir: &Path, end: WalPosition, options: &RaftLogOptions) -> Result<(), RaftLogError> {
     match EndMark::read(dir) {
         Some(mark) if end < mark && !options.allow_shortened => {
-            Err(LogError::Shortened { path: Segment::path_of(dir, mark.segment) })
+            Err(RaftLogError::Shortened { path: WalSegment::path_of(dir, mark.segment) })
         }
         Some(_) | None => Ok(()),
     }
 }
 
-fn create_first(dir: &Path, options: &RaftLogOptions) -> Result<Tail, LogError> {
-    check_complete(dir, Position::default(), options)?;
-    let capacity = options.segment_size;
+fn create_first(dir: &Path, options: &RaftLogOptions) -> Result<ActiveSegment, RaftLogError> {
+    check_end_mark(dir, WalPosition::default(), options)?;
+    let capacity = options.segment_size_bytes;
     let failed = io_error(dir);
-    let segment = Arc::new(Segment::create(dir, 1, 0, capacity, options).map_err(&failed)?);
-    let room = segment.file.len().map_err(failed)?;
-    Ok(Tail { segment, end: SEGMENT_HEADER as u64, capacity, room })
+    let segment = Arc::new(WalSegment::create(dir, 1, 0, capacity, options).map_err(&failed)?);
+    let allocated_bytes = segment.file.len().map_err(failed)?;
+    Ok(ActiveSegment { segment, end: SEGMENT_HEADER_BYTES as u64, capacity, allocated_bytes })
 }
 
-fn corrupt(segment: &Segment, offset: usize) -> LogError {
-    LogError::Corrupt { path: segment.file.path().to_path_buf(), offset: offset as u64 }
+fn corrupt(segment: &WalSegment, offset: usize) -> RaftLogError {
+    RaftLogError::Corrupt { path: segment.file.path().to_path_buf(), offset: offset as u64 }
 }
 
-fn io_error(path: &Path) -> impl Fn(std::io::Error) -> LogError + use<> {
+fn io_error(path: &Path) -> impl Fn(std::io::Error) -> RaftLogError + use<> {
     let path: PathBuf = path.to_path_buf();
-    move |source| LogError::Io { path: path.clone(), source }
+    move |source| RaftLogError::Io { path: path.clone(), source }
 }

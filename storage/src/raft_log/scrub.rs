@@ -6,7 +6,7 @@
 use std::io;
 
 use super::RaftLog;
-use super::shared::Op;
+use super::shared::WriteOp;
 
 impl RaftLog {
     /// The numbers of the segment files, oldest first.
@@ -37,15 +37,15 @@ impl RaftLog {
     /// Nothing more is written to this segment, and [`Self::has_retired_segment`] is true until it has been deleted.
     pub fn retire(&self, number: u64) {
         let mut state = self.inner.shared.lock();
-        if number > state.retired && number == state.end.segment {
-            self.inner.shared.enqueue(&mut state, Op::Rotate);
+        if number > state.retired_up_to && number == state.end.segment {
+            self.inner.shared.enqueue(&mut state, WriteOp::Rotate);
         }
-        state.retired = state.retired.max(number);
+        state.retired_up_to = state.retired_up_to.max(number);
     }
 
     /// Whether the groups are to be purged now, so that a retired segment can be deleted.
     pub fn has_retired_segment(&self) -> bool {
         let state = self.inner.shared.lock();
-        state.segments.first_key_value().is_some_and(|(oldest, _)| *oldest <= state.retired)
+        state.segments.first_key_value().is_some_and(|(oldest, _)| *oldest <= state.retired_up_to)
     }
 }

@@ -12,28 +12,28 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::error::LogError;
+use super::error::RaftLogError;
 use super::options::RaftLogOptions;
-use super::record::{Found, RECORD_HEADER};
-use crate::disk::{DiskFile, Fields, open_uncached, random_salt};
+use super::record::{DecodedRecord, RECORD_HEADER_BYTES};
+use crate::disk::{DiskFile, FieldReader, open_uncached, random_salt};
 
 /// Bytes before the first record.
-pub(crate) const SEGMENT_HEADER: usize = 40;
+pub(crate) const SEGMENT_HEADER_BYTES: usize = 40;
 /// How a segment's file name ends.
-pub(crate) const SUFFIX: &str = ".wal";
+pub(crate) const SEGMENT_SUFFIX: &str = ".wal";
 
 /// What a segment takes of the disk at first. Each time it is full, it doubles.
-const FIRST_ROOM: u64 = 1 << 20;
+const INITIAL_ALLOCATION_BYTES: u64 = 1 << 20;
 
 /// Bytes that are read at once to verify a segment.
 const VERIFY_CHUNK_BYTES: u64 = 1 << 20;
 
-const MAGIC: [u8; 8] = *b"rollcWAL";
-const VERSION: u32 = 1;
+const SEGMENT_MAGIC: [u8; 8] = *b"rollcWAL";
+const FORMAT_VERSION: u32 = 1;
 
 /// An open segment.
 #[derive(Debug)]
-pub(crate) struct Segment {
+pub(crate) struct WalSegment {
     pub(crate) number: u64,
     pub(crate) salt: u64,
     /// Where the segment before this one ends; 0 for the first of a log.
@@ -41,9 +41,9 @@ pub(crate) struct Segment {
     pub(crate) file: DiskFile,
 }
 
-impl Segment {
+impl WalSegment {
     pub(crate) fn path_of(dir: &Path, number: u64) -> PathBuf {
-        dir.join(format!("{number:020}{SUFFIX}"))
+        dir.join(format!("{number:020}{SEGMENT_SUFFIX}"))
     }
 
     /// Creates the durable, empty segment for at most `capacity` bytes, its header included.
@@ -53,72 +53,72 @@ impl Segment {
         previous_end: u64,
         capacity: u64,
         options: &RaftLogOptions,
-    ) -> std::io::Result<Segment> {
-        let path = Segment::path_of(dir, number);
-        let mut file = options.faulty(DiskFile::create(&path.with_extension("tmp"))?);
+    ) -> std::io::Result<WalSegment> {
+        let path = WalSegment::path_of(dir, number);
+        let mut file = options.inject_faults(DiskFile::create(&path.with_extension("tmp"))?);
         let salt = random_salt(number);
-        file.preallocate(FIRST_ROOM.min(capacity))?;
-        file.write_all_at(&header(number, salt, previous_end), 0)?;
+        file.preallocate(INITIAL_ALLOCATION_BYTES.min(capacity))?;
+        file.write_all_at(&encode_header(number, salt, previous_end), 0)?;
         file.sync_all()?;
-        file.publish(&path)?;
-        Ok(Segment { number, salt, previous_end, file })
+        file.rename_durably(&path)?;
+        Ok(WalSegment { number, salt, previous_end, file })
     }
 
     /// Opens the segment and returns it with all its bytes.
-    pub(crate) fn open(path: &Path, number: u64, options: &RaftLogOptions) -> Result<(Segment, Vec<u8>), LogError> {
-        let failed = |source| LogError::Io { path: path.to_path_buf(), source };
-        let file = options.faulty(DiskFile::open(path).map_err(failed)?);
-        let bytes = std::fs::read(path).map_err(failed)?;
-        let corrupt = || LogError::Corrupt { path: path.to_path_buf(), offset: 0 };
-        let mut fields = Fields(bytes.get(..SEGMENT_HEADER).ok_or_else(corrupt)?);
+    pub(crate) fn open(path: &Path, number: u64, options: &RaftLogOptions) -> Result<(WalSegment, Vec<u8>), RaftLogError> {
+        let io_error = |source| RaftLogError::Io { path: path.to_path_buf(), source };
+        let file = options.inject_faults(DiskFile::open(path).map_err(io_error)?);
+        let bytes = std::fs::read(path).map_err(io_error)?;
+        let corrupt = || RaftLogError::Corrupt { path: path.to_path_buf(), offset: 0 };
+        let mut fields = FieldReader(bytes.get(..SEGMENT_HEADER_BYTES).ok_or_else(corrupt)?);
         let magic = fields.u64().ok_or_else(corrupt)?;
         let version = fields.u32().ok_or_else(corrupt)?;
-        if magic.to_le_bytes() != MAGIC {
+        if magic.to_le_bytes() != SEGMENT_MAGIC {
             return Err(corrupt());
         }
-        if version > VERSION {
-            return Err(LogError::NewerFormat { path: path.to_path_buf(), found: version, known: VERSION });
+        if version > FORMAT_VERSION {
+            return Err(RaftLogError::NewerFormat { path: path.to_path_buf(), found: version, known: FORMAT_VERSION });
         }
         fields.u32().ok_or_else(corrupt)?;
         let found_number = fields.u64().ok_or_else(corrupt)?;
         let salt = fields.u64().ok_or_else(corrupt)?;
         let previous_end = fields.u64().ok_or_else(corrupt)?;
-        if found_number != number || header(number, salt, previous_end) != bytes[..SEGMENT_HEADER] {
+        if found_number != number || encode_header(number, salt, previous_end) != bytes[..SEGMENT_HEADER_BYTES] {
             return Err(corrupt());
         }
-        Ok((Segment { number, salt, previous_end, file }, bytes))
+        Ok((WalSegment { number, salt, previous_end, file }, bytes))
     }
 
     /// The payload of the record at `offset`, checked again.
     pub(crate) fn read(&self, offset: u32, payload_len: u32) -> std::io::Result<Bytes> {
-        let mut bytes = vec![0; RECORD_HEADER + payload_len as usize];
+        let mut bytes = vec![0; RECORD_HEADER_BYTES + payload_len as usize];
         self.file.read_exact_at(&mut bytes, u64::from(offset))?;
-        if Found::decode(&bytes, self.salt, offset).is_none_or(|found| found.size() != bytes.len()) {
-            let error = LogError::Corrupt { path: self.file.path().to_path_buf(), offset: u64::from(offset) };
+        if DecodedRecord::decode(&bytes, self.salt, offset).is_none_or(|found| found.size() != bytes.len()) {
+            let error = RaftLogError::Corrupt { path: self.file.path().to_path_buf(), offset: u64::from(offset) };
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, error));
         }
-        Ok(Bytes::from(bytes).slice(RECORD_HEADER..))
+        Ok(Bytes::from(bytes).slice(RECORD_HEADER_BYTES..))
     }
 
     /// Reads the file from the disk, and checks its header and all records before `end`.
     pub(crate) fn verify(&self, end: u64) -> std::io::Result<()> {
         let file = open_uncached(self.file.path())?;
         let corrupt = |offset| {
-            let error = LogError::Corrupt { path: self.file.path().to_path_buf(), offset };
+            let error = RaftLogError::Corrupt { path: self.file.path().to_path_buf(), offset };
             std::io::Error::new(std::io::ErrorKind::InvalidData, error)
         };
-        let mut bytes = vec![0; SEGMENT_HEADER];
+        let mut bytes = vec![0; SEGMENT_HEADER_BYTES];
         file.read_exact_at(&mut bytes, 0)?;
-        if bytes != header(self.number, self.salt, self.previous_end) {
+        if bytes != encode_header(self.number, self.salt, self.previous_end) {
             return Err(corrupt(0));
         }
-        let mut offset = SEGMENT_HEADER as u64;
+        let mut offset = SEGMENT_HEADER_BYTES as u64;
         let mut chunk_bytes = VERIFY_CHUNK_BYTES;
         while offset < end {
             bytes.resize(chunk_bytes.min(end - offset) as usize, 0);
             file.read_exact_at(&mut bytes, offset)?;
             let mut valid = 0;
-            while let Some(found) = Found::decode(&bytes[valid..], self.salt, offset as u32 + valid as u32) {
+            while let Some(found) = DecodedRecord::decode(&bytes[valid..], self.salt, offset as u32 + valid as u32) {
                 valid += found.size();
             }
             if valid == 0 && offset + chunk_bytes >= end {
@@ -132,28 +132,28 @@ impl Segment {
     }
 
     /// Cuts everything from `end` on and reserves zeros in its place, so that what was there can never come back.
-    pub(crate) fn cut(&self, end: u64) -> std::io::Result<()> {
-        let room = self.file.len()?;
+    pub(crate) fn zero_from(&self, end: u64) -> std::io::Result<()> {
+        let allocated_bytes = self.file.len()?;
         self.file.set_len(end)?;
-        self.file.preallocate(room)?;
+        self.file.preallocate(allocated_bytes)?;
         self.file.sync_all()
     }
 
     /// Makes room for records up to `end`, which is beyond what is reserved; returns how much is now.
     pub(crate) fn grow(&self, end: u64, capacity: u64) -> std::io::Result<u64> {
-        let room = end.next_power_of_two().min(capacity);
-        match self.file.preallocate(room) {
+        let allocated_bytes = end.next_power_of_two().min(capacity);
+        match self.file.preallocate(allocated_bytes) {
             // What is left of the disk may be enough.
             Err(error) if error.kind() == std::io::ErrorKind::StorageFull => self.file.preallocate(end).map(|()| end),
-            reserved => reserved.map(|()| room),
+            reserved => reserved.map(|()| allocated_bytes),
         }
     }
 }
 
-fn header(number: u64, salt: u64, previous_end: u64) -> [u8; SEGMENT_HEADER] {
-    let mut bytes = [0; SEGMENT_HEADER];
-    bytes[..8].copy_from_slice(&MAGIC);
-    bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
+fn encode_header(number: u64, salt: u64, previous_end: u64) -> [u8; SEGMENT_HEADER_BYTES] {
+    let mut bytes = [0; SEGMENT_HEADER_BYTES];
+    bytes[..8].copy_from_slice(&SEGMENT_MAGIC);
+    bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
     bytes[16..24].copy_from_slice(&number.to_le_bytes());
     bytes[24..32].copy_from_slice(&salt.to_le_bytes());
     bytes[32..40].copy_from_slice(&previous_end.to_le_bytes());
@@ -166,6 +166,6 @@ fn header(number: u64, salt: u64, previous_end: u64) -> [u8; SEGMENT_HEADER] {
 pub(crate) fn was_durable(bytes: &[u8], salt: u64, invalid: usize) -> bool {
     let end = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
     (invalid + 1..end).any(|offset| {
-        Found::decode(&bytes[offset..], salt, offset as u32).is_some_and(|found| found.began as usize > invalid)
+        DecodedRecord::decode(&bytes[offset..], salt, offset as u32).is_some_and(|found| found.write_start as usize > invalid)
     })
 }

@@ -5,20 +5,20 @@ mod crash;
 mod failing;
 mod freeing;
 mod model;
-mod watching;
+mod failure_callbacks;
 
 use std::fs;
 use std::path::PathBuf;
 use std::sync::mpsc;
 
-use super::record::Found;
-use super::segment::{SEGMENT_HEADER, SUFFIX, Segment};
+use super::record::DecodedRecord;
+use super::segment::{SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX, WalSegment};
 use super::*;
 
 /// The smallest segments, so that a few entries fill several.
 /// Tests cut files to imitate torn writes, so a log may be shorter than it was.
-fn small() -> RaftLogOptions {
-    RaftLogOptions { segment_size: 4096, allow_shortened: true, ..RaftLogOptions::default() }
+fn small_options() -> RaftLogOptions {
+    RaftLogOptions { segment_size_bytes: 4096, allow_shortened: true, ..RaftLogOptions::default() }
 }
 
 fn entries(range: Range<u64>, size: usize) -> Vec<(u64, Bytes)> {
@@ -44,22 +44,22 @@ fn vote(log: &RaftLog, group: u32, vote: &[u8]) -> io::Result<()> {
     rx.recv().unwrap()
 }
 
-fn all(log: &RaftLog, group: u32) -> Vec<(u64, Bytes)> {
+fn read_all(log: &RaftLog, group: u32) -> Vec<(u64, Bytes)> {
     log.read(group, 0..u64::MAX, u64::MAX).unwrap()
 }
 
 /// The segment files, oldest first.
 fn segments(dir: &Path) -> Vec<PathBuf> {
-    crate::disk::numbered_files(dir, SUFFIX).unwrap().into_iter().map(|(_, path)| path).collect()
+    crate::disk::numbered_files(dir, SEGMENT_SUFFIX).unwrap().into_iter().map(|(_, path)| path).collect()
 }
 
 /// Where each record of the segment begins, and at last where the records end.
 fn offsets(path: &Path) -> Vec<usize> {
     let number = path.file_stem().unwrap().to_str().unwrap().parse().unwrap();
-    let (segment, bytes) = Segment::open(path, number, &RaftLogOptions::default()).unwrap();
-    let mut offsets = vec![SEGMENT_HEADER];
-    let mut at = SEGMENT_HEADER;
-    while let Some(found) = Found::decode(&bytes[at..], segment.salt, at as u32) {
+    let (segment, bytes) = WalSegment::open(path, number, &RaftLogOptions::default()).unwrap();
+    let mut offsets = vec![SEGMENT_HEADER_BYTES];
+    let mut at = SEGMENT_HEADER_BYTES;
+    while let Some(found) = DecodedRecord::decode(&bytes[at..], segment.salt, at as u32) {
         at += found.size();
         offsets.push(at);
     }

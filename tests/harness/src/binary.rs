@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use crate::repository::workspace;
+use crate::repository::workspace_root;
 
 /// A small test target of this crate. Selecting any test target makes cargo enable the features of dev-dependencies.
 const SMALL_TEST_TARGET: &str = "node_process";
@@ -15,11 +15,11 @@ const CARGO_RUN_VARIABLES: [&str; 4] = ["CARGO_MANIFEST_", "CARGO_PKG_", "CARGO_
 ///
 /// This is `ROLLCALL_BIN` if it is set. Otherwise it is the workspace's binary in the profile of the running program,
 /// and the first call lets cargo bring it up to date. After `cargo test` at the root, that compiles nothing.
-pub fn rollcall() -> &'static Path {
+pub fn rollcall_binary() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     PATH.get_or_init(|| match std::env::var_os("ROLLCALL_BIN") {
         Some(path) => PathBuf::from(path),
-        None => build(workspace(), &executable_dir()),
+        None => build(workspace_root(), &executable_dir()),
     })
 }
 

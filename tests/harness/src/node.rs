@@ -76,7 +76,7 @@ pub struct NodeSpec {
     pub flags: Vec<String>,
     /// Additional environment variables.
     pub env: Vec<(String, String)>,
-    /// The binary to run instead of [`binary::rollcall`].
+    /// The binary to run instead of [`binary::rollcall_binary`].
     pub program: Option<PathBuf>,
 }
 
@@ -120,7 +120,7 @@ impl NodeSpec {
 
     /// Returns the `rollcall serve` command with all settings.
     pub fn command(&self) -> Command {
-        let program = self.program.as_deref().unwrap_or_else(|| binary::rollcall());
+        let program = self.program.as_deref().unwrap_or_else(|| binary::rollcall_binary());
         let mut command = Command::new(program);
         command.arg("serve").args(&self.flags).envs(self.env.iter().cloned());
         if let Some(file) = &self.file {

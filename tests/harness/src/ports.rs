@@ -58,7 +58,7 @@ impl PortBlock {
 /// Reserves `count` consecutive ports until this process exits, and returns the first.
 ///
 /// Clusters use a [`PortBlock`] instead, which is released with them.
-pub fn consecutive(count: u16) -> u16 {
+pub fn reserve_consecutive(count: u16) -> u16 {
     static BLOCKS: Mutex<Vec<PortBlock>> = Mutex::new(Vec::new());
     let mut blocks = BLOCKS.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(block) = blocks.iter_mut().find(|block| block.has(count)) {
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn consecutive_ranges_are_disjoint_across_blocks() {
-        let ports: HashSet<u16> = (0..20).map(|_| consecutive(9)).flat_map(|first| first..first + 9).collect();
+        let ports: HashSet<u16> = (0..20).map(|_| reserve_consecutive(9)).flat_map(|first| first..first + 9).collect();
         assert_eq!(ports.len(), 20 * 9);
     }
 }

@@ -17,7 +17,7 @@ const ALLOWED_RATE_HEADER: &str = "webhook-allowed-rate";
 
 /// A recorded request.
 #[derive(Debug, Clone)]
-pub struct Call {
+pub struct WebhookCall {
     pub at: Instant,
     pub headers: HeaderMap,
     pub body: Bytes,
@@ -25,7 +25,7 @@ pub struct Call {
     pub status: StatusCode,
 }
 
-impl Call {
+impl WebhookCall {
     /// Returns the header's value, or an empty string if it is missing.
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
@@ -47,29 +47,29 @@ pub fn parse_events(body: &[u8]) -> serde_json::Result<Vec<Value>> {
 
 /// How the receiver responds to the CloudEvents validation request (`OPTIONS`).
 #[derive(Debug, Clone, Copy)]
-pub enum Consent {
+pub enum ValidationPolicy {
     /// Allows any origin.
-    Everybody,
+    AllowAny,
     /// Allows any origin, with this many requests per minute.
-    Rate(u32),
+    AllowWithRate(u32),
     /// Allows only this origin.
-    Only(&'static str),
+    AllowOnly(&'static str),
     /// Responds without the validation headers.
-    Silent,
+    NoHeaders,
 }
 
-impl Consent {
+impl ValidationPolicy {
     fn response_headers(self, request_headers: &HeaderMap) -> HeaderMap {
         let origin = match self {
-            Self::Everybody | Self::Rate(_) => request_headers.get(REQUEST_ORIGIN_HEADER).cloned(),
-            Self::Only(origin) => Some(HeaderValue::from_static(origin)),
-            Self::Silent => None,
+            Self::AllowAny | Self::AllowWithRate(_) => request_headers.get(REQUEST_ORIGIN_HEADER).cloned(),
+            Self::AllowOnly(origin) => Some(HeaderValue::from_static(origin)),
+            Self::NoHeaders => None,
         };
         let mut headers = HeaderMap::new();
         if let Some(origin) = origin {
             headers.insert(ALLOWED_ORIGIN_HEADER, origin);
         }
-        if let Self::Rate(rate) = self {
+        if let Self::AllowWithRate(rate) = self {
             headers.insert(ALLOWED_RATE_HEADER, rate.into());
         }
         headers
@@ -79,18 +79,18 @@ impl Consent {
 #[derive(Default)]
 struct RequestLog {
     validations: Mutex<Vec<HeaderMap>>,
-    calls: Mutex<Vec<Call>>,
+    calls: Mutex<Vec<WebhookCall>>,
 }
 
 impl RequestLog {
-    fn handle(&self, request: Request, consent: Consent, respond: impl Fn(&Call) -> Response) -> Response {
+    fn handle(&self, request: Request, validation: ValidationPolicy, respond: impl Fn(&WebhookCall) -> Response) -> Response {
         let (head, body) = request.into_parts();
         if head.method == Method::OPTIONS {
-            let response = consent.response_headers(&head.headers).into_response();
+            let response = validation.response_headers(&head.headers).into_response();
             self.validations.lock().unwrap_or_else(PoisonError::into_inner).push(head.headers);
             return response;
         }
-        let mut call = Call { at: Instant::now(), headers: head.headers, body, status: StatusCode::OK };
+        let mut call = WebhookCall { at: Instant::now(), headers: head.headers, body, status: StatusCode::OK };
         let response = respond(&call);
         call.status = response.status();
         self.calls.lock().unwrap_or_else(PoisonError::into_inner).push(call);
@@ -99,50 +99,50 @@ impl RequestLog {
 }
 
 /// A webhook endpoint on loopback. It stops when it is dropped.
-pub struct Receiver {
+pub struct WebhookReceiver {
     pub url: String,
     log: Arc<RequestLog>,
     _server: HttpServer,
 }
 
-impl Receiver {
+impl WebhookReceiver {
     /// Starts a receiver that accepts every request.
     pub async fn start() -> Self {
-        Self::answering(|_| StatusCode::OK).await
+        Self::start_responding(|_| StatusCode::OK).await
     }
 
     /// Starts a receiver that responds with the result of `respond`.
-    pub async fn answering<A: IntoResponse>(respond: impl Fn(&Call) -> A + Send + Sync + 'static) -> Self {
-        Self::with(Consent::Everybody, respond).await
+    pub async fn start_responding<A: IntoResponse>(respond: impl Fn(&WebhookCall) -> A + Send + Sync + 'static) -> Self {
+        Self::start_with(ValidationPolicy::AllowAny, respond).await
     }
 
     /// Starts a receiver that accepts every request, and announces a limit of `rate` requests per minute.
-    pub async fn allowing(rate: u32) -> Self {
-        Self::with(Consent::Rate(rate), |_| StatusCode::OK).await
+    pub async fn start_with_rate(rate: u32) -> Self {
+        Self::start_with(ValidationPolicy::AllowWithRate(rate), |_| StatusCode::OK).await
     }
 
     /// Starts a receiver that responds to validation requests with `consent`, and to all others with `respond`.
-    pub async fn with<A: IntoResponse>(consent: Consent, respond: impl Fn(&Call) -> A + Send + Sync + 'static) -> Self {
+    pub async fn start_with<A: IntoResponse>(validation: ValidationPolicy, respond: impl Fn(&WebhookCall) -> A + Send + Sync + 'static) -> Self {
         let log = Arc::new(RequestLog::default());
         let server_log = Arc::clone(&log);
-        let handler = move |request| ready(server_log.handle(request, consent, |call| respond(call).into_response()));
+        let handler = move |request| ready(server_log.handle(request, validation, |call| respond(call).into_response()));
         let server = HttpServer::start(handler).await;
         Self { url: format!("http://127.0.0.1:{}/events", server.port()), log, _server: server }
     }
 
     /// Returns all requests except validation requests, in order of arrival.
-    pub fn calls(&self) -> Vec<Call> {
+    pub fn calls(&self) -> Vec<WebhookCall> {
         self.log.calls.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the headers of the validation requests.
-    pub fn asked(&self) -> Vec<HeaderMap> {
+    pub fn validation_requests(&self) -> Vec<HeaderMap> {
         self.log.validations.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the events of all accepted requests, in order of arrival.
-    pub fn taken(&self) -> Vec<Value> {
-        self.calls().iter().filter(|call| call.status.is_success()).flat_map(Call::events).collect()
+    pub fn accepted_events(&self) -> Vec<Value> {
+        self.calls().iter().filter(|call| call.status.is_success()).flat_map(WebhookCall::events).collect()
     }
 }
 
@@ -153,9 +153,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn receiver_validates_the_origin_and_takes_only_accepted_events() {
-        let respond = |call: &Call| if call.header("reject").is_empty() { StatusCode::OK } else { StatusCode::GONE };
-        let receiver = Receiver::with(Consent::Rate(60), respond).await;
+    async fn receiver_validates_the_origin_and_returns_only_accepted_events() {
+        let respond = |call: &WebhookCall| if call.header("reject").is_empty() { StatusCode::OK } else { StatusCode::GONE };
+        let receiver = WebhookReceiver::start_with(ValidationPolicy::AllowWithRate(60), respond).await;
         let client = reqwest::Client::builder().no_proxy().build().unwrap();
 
         let validation = client.request(Method::OPTIONS, &receiver.url).header(REQUEST_ORIGIN_HEADER, "broker");
@@ -165,8 +165,8 @@ mod tests {
 
         client.post(&receiver.url).body("[1, 2]").send().await.unwrap();
         client.post(&receiver.url).header("reject", "yes").body("3").send().await.unwrap();
-        assert_eq!(receiver.asked().len(), 1);
+        assert_eq!(receiver.validation_requests().len(), 1);
         assert_eq!(receiver.calls().len(), 2);
-        assert_eq!(receiver.taken(), [json!(1), json!(2)]);
+        assert_eq!(receiver.accepted_events(), [json!(1), json!(2)]);
     }
 }

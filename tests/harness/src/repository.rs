@@ -6,25 +6,25 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Returns the root of the repository.
-pub fn workspace() -> &'static Path {
+pub fn workspace_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("tests/harness is in the workspace")
 }
 
-/// Returns all Rust files, as [`files`] does.
-pub fn sources() -> Vec<PathBuf> {
-    files("*.rs")
+/// Returns all Rust files, as [`matching_files`] does.
+pub fn rust_files() -> Vec<PathBuf> {
+    matching_files("*.rs")
 }
 
 /// Returns the sorted relative paths that match `pattern`, in which `*` matches any text, including slashes.
 ///
 /// Cargo's target directories and the entries of the root `.gitignore` are left out.
-pub fn files(pattern: &str) -> Vec<PathBuf> {
-    list_files(workspace(), pattern)
+pub fn matching_files(pattern: &str) -> Vec<PathBuf> {
+    list_files(workspace_root(), pattern)
 }
 
 /// Reads a text file, given its path from the root of the repository.
-pub fn source(path: &Path) -> String {
-    let text = fs::read_to_string(workspace().join(path));
+pub fn read_source(path: &Path) -> String {
+    let text = fs::read_to_string(workspace_root().join(path));
     text.unwrap_or_else(|error| panic!("failed to read {}: {error}", path.display()))
 }
 
@@ -90,6 +90,6 @@ mod tests {
 
     #[test]
     fn sources_include_this_file() {
-        assert!(sources().contains(&PathBuf::from("tests/harness/src/repository.rs")));
+        assert!(rust_files().contains(&PathBuf::from("tests/harness/src/repository.rs")));
     }
 }

@@ -11,38 +11,38 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
-use super::Secured;
-use crate::client::{Options, RawClient};
+use super::TlsEndpoint;
+use crate::client::{ClientOptions, RawClient};
 use crate::cluster::TestCluster;
-use crate::footprint::memory;
+use crate::footprint::resident_memory_bytes;
 use crate::patience::until;
 
 /// Units in which `/proc/PID/stat` counts CPU time: Linux tells user programs hundredths of a second everywhere.
-const TICK: Duration = Duration::from_millis(10);
+const CLOCK_TICK: Duration = Duration::from_millis(10);
 /// RabbitMQ takes the longest to form a cluster on two busy cores.
-const START_LIMIT: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A broker that uses less than a tenth of a core for so long is at rest; after so many of them it is what it does at rest.
-const REST: Duration = Duration::from_millis(300);
-const RESTS: usize = 40;
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
+const MAX_IDLE_CHECKS: usize = 40;
 
-pub struct Broker {
+pub struct BenchBroker {
     /// With the number of its nodes, unless it can only be one.
     pub name: String,
     pub nodes: u16,
     /// One for each node.
     pub addresses: Vec<SocketAddr>,
-    pub secured: Option<Secured>,
+    pub tls: Option<TlsEndpoint>,
     pids: Vec<u32>,
     /// What must live as long as the broker runs, dropped in this order.
-    kept: Vec<Box<dyn Any>>,
+    resources: Vec<Box<dyn Any>>,
 }
 
-impl Broker {
+impl BenchBroker {
     /// With these `key=value` settings on each node; only a single one can be secured.
-    pub async fn rollcall(nodes: u16, settings: &[&str], secured: Option<Secured>) -> Self {
+    pub async fn rollcall(nodes: u16, settings: &[&str], tls: Option<TlsEndpoint>) -> Self {
         let mut settings: Vec<String> = settings.iter().map(ToString::to_string).collect();
-        if let Some(Secured { address, identity, .. }) = &secured {
+        if let Some(TlsEndpoint { address, identity, .. }) = &tls {
             settings.push("listeners.secured.type=tls".into());
             settings.push(format!("listeners.secured.bind={address}"));
             settings.push(format!("listeners.secured.tls.cert={}", identity.cert.display()));
@@ -51,21 +51,21 @@ impl Broker {
         let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
         let cluster = TestCluster::start_with(nodes, &settings).await;
         Self {
-            name: named("rollcall", nodes),
+            name: display_name("rollcall", nodes),
             nodes,
             addresses: cluster.nodes.iter().map(|node| node.mqtt()).collect(),
-            secured,
+            tls,
             pids: cluster.nodes.iter().map(|node| node.pid()).collect(),
-            kept: vec![Box::new(cluster)],
+            resources: vec![Box::new(cluster)],
         }
     }
 
     /// Somebody else's: node *i* listens for MQTT on `first_port` + *i*, and what it prints goes to a file in the folder.
     /// It is there when every node lets a client in.
-    pub(super) async fn of_others(name: String, first_port: u16, commands: Vec<Command>, folder: TempDir) -> Self {
+    pub(super) async fn start_third_party(name: String, first_port: u16, commands: Vec<Command>, dir: TempDir) -> Self {
         let nodes = commands.len() as u16;
         let start = |(index, mut command): (usize, Command)| {
-            let log = File::create(folder.path().join(format!("log-{index}"))).expect("a file for its output");
+            let log = File::create(dir.path().join(format!("log-{index}"))).expect("a file for its output");
             let errors = log.try_clone().expect("the file opens twice");
             let child = command.stdin(Stdio::null()).stdout(log).stderr(errors).spawn();
             child.unwrap_or_else(|error| panic!("{command:?} does not start ({error}): is its package installed?"))
@@ -76,13 +76,13 @@ impl Broker {
             name,
             nodes,
             addresses: (0..nodes).map(address).collect(),
-            secured: None,
+            tls: None,
             pids: processes.iter().map(|process| process.id().expect("it runs")).collect(),
-            kept: vec![Box::new(processes), Box::new(folder)],
+            resources: vec![Box::new(processes), Box::new(dir)],
         };
         for &address in &broker.addresses {
-            until(&format!("{} lets clients in", broker.name), START_LIMIT, || async move {
-                let attempt = RawClient::try_connect(address, &Options::v311("probe").keep_alive(60)).await;
+            until(&format!("{} lets clients in", broker.name), START_TIMEOUT, || async move {
+                let attempt = RawClient::try_connect(address, &ClientOptions::v311("probe").keep_alive(60)).await;
                 let (_, ack) = attempt.map_err(|error| error.to_string())?;
                 if ack.reason == ReasonCode::Success { Ok(()) } else { Err(format!("{:?}", ack.reason)) }
             })
@@ -93,7 +93,7 @@ impl Broker {
 
     /// Goes when the broker goes.
     pub(super) fn keep(&mut self, helper: Child) {
-        self.kept.push(Box::new(helper));
+        self.resources.push(Box::new(helper));
     }
 
     /// The address of a node; neighbours in the count are on different ones.
@@ -102,35 +102,35 @@ impl Broker {
     }
 
     /// Bytes that its processes have resident.
-    pub fn memory(&self) -> u64 {
-        self.pids.iter().map(|&pid| memory(pid)).sum()
+    pub fn resident_memory_bytes(&self) -> u64 {
+        self.pids.iter().map(|&pid| resident_memory_bytes(pid)).sum()
     }
 
     /// Until it has finished with what was before.
-    pub async fn rest(&self) {
-        for _ in 0..RESTS {
-            let before = self.cpu();
-            sleep(REST).await;
-            if self.cpu() - before <= REST / 10 {
+    pub async fn wait_until_idle(&self) {
+        for _ in 0..MAX_IDLE_CHECKS {
+            let before = self.cpu_time();
+            sleep(IDLE_CHECK_INTERVAL).await;
+            if self.cpu_time() - before <= IDLE_CHECK_INTERVAL / 10 {
                 return;
             }
         }
     }
 
     /// CPU time of all its processes so far, user and kernel.
-    pub fn cpu(&self) -> Duration {
-        self.pids.iter().map(|&pid| cpu_of(pid)).sum()
+    pub fn cpu_time(&self) -> Duration {
+        self.pids.iter().map(|&pid| process_cpu_time(pid)).sum()
     }
 }
 
-pub(super) fn named(broker: &str, nodes: u16) -> String {
+pub(super) fn display_name(broker: &str, nodes: u16) -> String {
     if nodes == 1 { format!("{broker}, 1 node") } else { format!("{broker}, {nodes} nodes") }
 }
 
-fn cpu_of(pid: u32) -> Duration {
+fn process_cpu_time(pid: u32) -> Duration {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("the broker runs");
     // The program's name, in parentheses, may hold blanks: count the fields behind it.
     let (_, fields) = stat.rsplit_once(')').expect("a stat line");
     let ticks: u32 = fields.split_whitespace().skip(11).take(2).map(|field| field.parse::<u32>().unwrap_or(0)).sum();
-    TICK * ticks
+    CLOCK_TICK * ticks
 }

@@ -1,33 +1,33 @@
 //! FlashMQ as a yardstick: one process, a thread for each core.
 
-use super::Broker;
+use super::BenchBroker;
 use crate::external::command;
 use crate::ports;
 
-const PROGRAM: &str = "flashmq";
+const FLASHMQ_PROGRAM: &str = "flashmq";
 
-impl Broker {
+impl BenchBroker {
     /// Debian has no package of it: its makers have one on www.flashmq.org.
     pub fn has_flashmq() -> bool {
         let paths = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&paths).any(|folder| folder.join(PROGRAM).is_file())
+        std::env::split_paths(&paths).any(|dir| dir.join(FLASHMQ_PROGRAM).is_file())
     }
 
     /// Queues as many messages for a client as it can.
     pub async fn flashmq() -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let port = ports::consecutive(1);
-        let file = folder.path().join("flashmq.conf");
+        let dir = tempfile::tempdir().expect("a folder");
+        let port = ports::reserve_consecutive(1);
+        let file = dir.path().join("flashmq.conf");
         let text = format!(
             "allow_anonymous true\nstorage_dir {}\nlog_level warning\nmax_qos_msg_pending_per_client {}\n\
              max_qos_bytes_pending_per_client {}\nlisten {{\n  protocol mqtt\n  port {port}\n  \
              inet4_bind_address 127.0.0.1\n}}\n",
-            folder.path().display(),
+            dir.path().display(),
             u16::MAX,
             i32::MAX,
         );
         std::fs::write(&file, text).expect("its configuration is written");
-        let command = command(PROGRAM, &["--config-file", &file.display().to_string()]);
-        Self::of_others(PROGRAM.into(), port, vec![command], folder).await
+        let command = command(FLASHMQ_PROGRAM, &["--config-file", &file.display().to_string()]);
+        Self::start_third_party(FLASHMQ_PROGRAM.into(), port, vec![command], dir).await
     }
 }

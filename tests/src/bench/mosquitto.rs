@@ -1,23 +1,23 @@
 //! mosquitto as a yardstick: one process, one thread.
 
-use super::Broker;
+use super::BenchBroker;
 use crate::external::command;
 use crate::ports;
 
-impl Broker {
+impl BenchBroker {
     /// With these lines of configuration beside what a test needs.
     pub async fn mosquitto(lines: &[&str]) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let port = ports::consecutive(1);
-        let file = folder.path().join("mosquitto.conf");
+        let dir = tempfile::tempdir().expect("a folder");
+        let port = ports::reserve_consecutive(1);
+        let file = dir.path().join("mosquitto.conf");
         let text = format!(
             "listener {port} 127.0.0.1\nallow_anonymous true\nmax_queued_messages 0\nlog_type error\n\
              persistence_location {}/\n{}\n",
-            folder.path().display(),
+            dir.path().display(),
             lines.join("\n"),
         );
         std::fs::write(&file, text).expect("its configuration is written");
         let command = command("mosquitto", &["-c", &file.display().to_string()]);
-        Self::of_others("mosquitto".into(), port, vec![command], folder).await
+        Self::start_third_party("mosquitto".into(), port, vec![command], dir).await
     }
 }

@@ -5,54 +5,54 @@ use std::path::Path;
 
 use tokio::process::Command;
 
-use super::Broker;
-use super::broker::named;
+use super::BenchBroker;
+use super::broker::display_name;
 use crate::external::command;
 use crate::ports;
 
 /// Debian's own `rabbitmq-server` changes to another user; this is what it starts.
-const PROGRAM: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
+const RABBITMQ_PROGRAM: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 
-impl Broker {
+impl BenchBroker {
     /// `in_flight` messages unacknowledged for one subscriber.
     pub async fn rabbitmq(nodes: u16, in_flight: u16) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        secret(folder.path());
-        let mqtt = ports::consecutive(nodes);
-        let amqp = ports::consecutive(nodes);
-        let distribution = ports::consecutive(nodes);
+        let dir = tempfile::tempdir().expect("a folder");
+        write_erlang_cookie(dir.path());
+        let mqtt = ports::reserve_consecutive(nodes);
+        let amqp = ports::reserve_consecutive(nodes);
+        let distribution = ports::reserve_consecutive(nodes);
         // Erlang's port mapper, which a node would otherwise start for itself and leave running.
-        let mapper = ports::consecutive(1).to_string();
+        let mapper = ports::reserve_consecutive(1).to_string();
         let helper = command("epmd", &["-port", &mapper, "-address", "127.0.0.1"]).spawn();
         let helper = helper.unwrap_or_else(|error| panic!("epmd does not start ({error}): is erlang-base installed?"));
         let start = |index| {
-            let place = folder.path().join(format!("node-{index}"));
-            std::fs::create_dir(&place).expect("a folder for a node");
+            let node_dir = dir.path().join(format!("node-{index}"));
+            std::fs::create_dir(&node_dir).expect("a folder for a node");
             let text = configuration(nodes, mqtt + index, in_flight);
-            std::fs::write(place.join("rabbitmq.conf"), text).expect("its configuration is written");
-            let mut command = node(folder.path(), &place, index, &mapper);
+            std::fs::write(node_dir.join("rabbitmq.conf"), text).expect("its configuration is written");
+            let mut command = node_command(dir.path(), &node_dir, index, &mapper);
             command.env("RABBITMQ_NODE_PORT", (amqp + index).to_string());
             command.env("RABBITMQ_DIST_PORT", (distribution + index).to_string());
             command
         };
         let commands = (0..nodes).map(start).collect();
-        let mut broker = Self::of_others(named("rabbitmq", nodes), mqtt, commands, folder).await;
+        let mut broker = Self::start_third_party(display_name("rabbitmq", nodes), mqtt, commands, dir).await;
         broker.keep(helper);
         broker
     }
 }
 
-fn node(folder: &Path, place: &Path, index: u16, mapper: &str) -> Command {
-    let mut command = command(PROGRAM, &[]);
+fn node_command(dir: &Path, node_dir: &Path, index: u16, mapper: &str) -> Command {
+    let mut command = command(RABBITMQ_PROGRAM, &[]);
     command
-        .env("HOME", folder)
+        .env("HOME", dir)
         .env("RABBITMQ_NODENAME", format!("bench-{index}@localhost"))
-        .env("RABBITMQ_CONFIG_FILE", place.join("rabbitmq.conf"))
+        .env("RABBITMQ_CONFIG_FILE", node_dir.join("rabbitmq.conf"))
         .env("RABBITMQ_ENABLED_PLUGINS", "rabbitmq_mqtt")
-        .env("RABBITMQ_ENABLED_PLUGINS_FILE", place.join("enabled_plugins"))
-        .env("RABBITMQ_MNESIA_BASE", place)
-        .env("RABBITMQ_LOG_BASE", place)
-        .env("RABBITMQ_PID_FILE", place.join("pid"))
+        .env("RABBITMQ_ENABLED_PLUGINS_FILE", node_dir.join("enabled_plugins"))
+        .env("RABBITMQ_MNESIA_BASE", node_dir)
+        .env("RABBITMQ_LOG_BASE", node_dir)
+        .env("RABBITMQ_PID_FILE", node_dir.join("pid"))
         .env("ERL_EPMD_PORT", mapper)
         // The script then becomes the broker instead of waiting for it: killing it kills the broker.
         .env("RUNNING_UNDER_SYSTEMD", "true");
@@ -74,8 +74,8 @@ fn configuration(nodes: u16, mqtt: u16, in_flight: u16) -> String {
 }
 
 /// What the nodes know each other by. Erlang insists that nobody else can read it.
-fn secret(folder: &Path) {
-    let file = folder.join(".erlang.cookie");
+fn write_erlang_cookie(dir: &Path) {
+    let file = dir.join(".erlang.cookie");
     let secret: u128 = rand::random();
     std::fs::write(&file, format!("{secret:032x}")).expect("the cookie is written");
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o400)).expect("it is ours alone");

@@ -6,11 +6,11 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use rollcall_tests::backlog::Backlog;
+use rollcall_tests::backlog::BacklogScenario;
 
 #[derive(Debug, Parser)]
 #[command(about = "Queues messages for absent sessions and drains them; says what that takes.")]
-struct Arguments {
+struct BacklogArgs {
     #[arg(long, default_value_t = 3)]
     nodes: u16,
     #[arg(long, default_value_t = 1_000)]
@@ -31,12 +31,12 @@ struct Arguments {
 
 #[tokio::main(worker_threads = 2)]
 async fn main() -> ExitCode {
-    let Arguments { nodes, sessions, messages, payload, inbox_memory, most_memory } = Arguments::parse();
-    let backlog = Backlog { nodes, sessions, messages, payload, inbox_memory: inbox_memory << 20 };
-    let report = backlog.run(|news| eprintln!("{news}")).await;
+    let BacklogArgs { nodes, sessions, messages, payload: payload_bytes, inbox_memory, most_memory: max_memory_mib } = BacklogArgs::parse();
+    let backlog = BacklogScenario { nodes, sessions, messages, payload_bytes, inbox_memory_bytes: inbox_memory << 20 };
+    let report = backlog.run(|progress| eprintln!("{progress}")).await;
     print!("{report}");
-    if report.memory > most_memory << 20 {
-        eprintln!("a node took more than {most_memory} MiB");
+    if report.peak_memory_bytes > max_memory_mib << 20 {
+        eprintln!("a node took more than {max_memory_mib} MiB");
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS

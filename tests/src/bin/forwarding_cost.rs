@@ -14,10 +14,10 @@ use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use rollcall_proto::codec::{self, Decoder};
 use rollcall_proto::packet::{Packet, Publish, QoS, Version};
-use rollcall_tests::client::{Options, RawClient, ack};
+use rollcall_tests::client::{ClientOptions, RawClient, ack};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{Kafka, Numbered, PATIENCE, Postgres, set_sink, sink_when};
-use rollcall_tests::{footprint, passage};
+use rollcall_tests::forwarding::{TestKafka, NumberedLoad, SINK_TIMEOUT, TestPostgres, set_sink, wait_for_sink};
+use rollcall_tests::{footprint, doc_section};
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 
 #[derive(Debug, Parser)]
 #[command(about = "CPU time for each forwarded message, beside a plain consumer.")]
-struct Arguments {
+struct ForwardingCostArgs {
     /// Each figure is the median of so many.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
@@ -36,71 +36,71 @@ struct Arguments {
     write: Option<PathBuf>,
 }
 
-const LOAD: Numbered = Numbered { messages: 100_000, lasting: Duration::from_secs(10) };
+const MESSAGE_LOAD: NumberedLoad = NumberedLoad { messages: 100_000, duration: Duration::from_secs(10) };
 /// As long as a sink lets a batch fill.
-const LINGER: Duration = Duration::from_millis(5);
+const BATCH_LINGER: Duration = Duration::from_millis(5);
 
-enum Store {
-    Kafka(Kafka, String),
-    Postgres(Postgres),
+enum TargetStore {
+    Kafka(TestKafka, String),
+    Postgres(TestPostgres),
 }
 
-enum Writer {
+enum StoreWriter {
     Kafka(FutureProducer, String),
     Postgres(tokio_postgres::Client, tokio_postgres::Statement),
 }
 
-impl Store {
+impl TargetStore {
     async fn new(name: &str) -> Self {
         if name == "Kafka" {
-            let kafka = Kafka::start().await;
-            let topic = kafka.topic("cost").await;
-            return Store::Kafka(kafka, topic);
+            let kafka = TestKafka::start().await;
+            let topic = kafka.create_topic("cost").await;
+            return TargetStore::Kafka(kafka, topic);
         }
-        let postgres = Postgres::start().await;
+        let postgres = TestPostgres::start().await;
         postgres.sql("CREATE TABLE readings (time timestamptz, topic text, payload bytea)").await;
-        Store::Postgres(postgres)
+        TargetStore::Postgres(postgres)
     }
 
     fn sink(&self) -> Value {
         let mut sink = match self {
-            Store::Kafka(kafka, topic) => json!({ "type": "kafka", "url": kafka.url(), "topic": topic, "mode": "raw" }),
-            Store::Postgres(postgres) => {
-                json!({ "type": "postgres", "url": postgres.url(), "secret": Postgres::PASSWORD, "table": "readings" })
+            TargetStore::Kafka(kafka, topic) => json!({ "type": "kafka", "url": kafka.url(), "topic": topic, "mode": "raw" }),
+            TargetStore::Postgres(postgres) => {
+                json!({ "type": "postgres", "url": postgres.url(), "secret": TestPostgres::PASSWORD, "table": "readings" })
             }
         };
         sink["messages"] = json!(["meters/#"]);
         sink
     }
 
-    async fn writer(&self) -> Writer {
+    async fn writer(&self) -> StoreWriter {
         match self {
-            Store::Kafka(kafka, topic) => {
+            TargetStore::Kafka(kafka, topic) => {
                 let mut config = kafka.client_config();
                 config.set("enable.idempotence", "true").set("compression.type", "lz4").set("linger.ms", "2");
-                Writer::Kafka(config.create().expect("a producer"), topic.clone())
+                StoreWriter::Kafka(config.create().expect("a producer"), topic.clone())
             }
-            Store::Postgres(postgres) => {
+            TargetStore::Postgres(postgres) => {
                 let client = postgres.client().await.expect("a connection");
                 let insert =
                     client.prepare("INSERT INTO readings SELECT now(), * FROM unnest($1::text[], $2::bytea[])").await;
-                Writer::Postgres(client, insert.expect("a statement"))
+                StoreWriter::Postgres(client, insert.expect("a statement"))
             }
         }
     }
 }
 
-impl Writer {
+impl StoreWriter {
     async fn write(&self, messages: &[Publish]) {
         match self {
-            Writer::Kafka(producer, topic) => {
+            StoreWriter::Kafka(producer, topic) => {
                 let send = |message| producer.send_result(record(topic, message)).map_err(|(error, _)| error);
                 let deliveries: Vec<_> = messages.iter().map(|message| send(message).expect("it is queued")).collect();
                 assert!(try_join_all(deliveries).await.expect("reports").iter().all(Result::is_ok));
             }
-            Writer::Postgres(client, insert) => {
+            StoreWriter::Postgres(client, insert) => {
                 let (topics, payloads): (Vec<&str>, Vec<&[u8]>) =
-                    messages.iter().map(|one| (&*one.topic, &*one.payload)).unzip();
+                    messages.iter().map(|message| (&*message.topic, &*message.payload)).unzip();
                 client.execute(insert, &[&topics, &payloads]).await.expect("PostgreSQL takes them");
             }
         }
@@ -126,29 +126,29 @@ fn kafka_client_cpu() -> Duration {
     let threads = std::fs::read_dir("/proc/self/task").expect("Linux").flatten().map(|thread| thread.path());
     let read = |path: PathBuf| std::fs::read_to_string(path).unwrap_or_default();
     let of_client =
-        threads.filter(|thread| ["rdk:", "producer poll"].iter().any(|it| read(thread.join("comm")).starts_with(it)));
+        threads.filter(|thread| ["rdk:", "producer poll"].iter().any(|prefix| read(thread.join("comm")).starts_with(prefix)));
     let nanoseconds =
         of_client.filter_map(|thread| read(thread.join("schedstat")).split(' ').next()?.parse::<u64>().ok());
     Duration::from_nanos(nanoseconds.sum())
 }
 
 /// Returns the CPU time of its thread, and of those of the Kafka client.
-async fn consume(node: SocketAddr, store: &Store, subscribed: oneshot::Sender<()>) -> Duration {
+async fn consume(node: SocketAddr, store: &TargetStore, subscribed: oneshot::Sender<()>) -> Duration {
     let cpu = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a duration") + kafka_client_cpu();
     let writer = store.writer().await;
-    let mut client = RawClient::connect(node, &Options::v5("consumer").persistent()).await;
+    let mut client = RawClient::connect(node, &ClientOptions::v5("consumer").persistent()).await;
     client.subscribe("meters/#", QoS::AtLeastOnce).await;
     subscribed.send(()).expect("the publishers wait");
     let (mut socket, mut unread) = client.into_parts();
     let mut decoder = Decoder::with_version(Version::V5, 1 << 20);
     let before = cpu();
     let mut count = 0;
-    while count < LOAD.messages {
+    while count < MESSAGE_LOAD.messages {
         unread.reserve(1 << 18);
-        assert!(timeout(PATIENCE, socket.read_buf(&mut unread)).await.expect("in time").expect("messages") > 0);
+        assert!(timeout(SINK_TIMEOUT, socket.read_buf(&mut unread)).await.expect("in time").expect("messages") > 0);
         let mut messages = Vec::new();
         let mut acks = BytesMut::new();
-        let lingering = sleep(LINGER);
+        let lingering = sleep(BATCH_LINGER);
         while let Some(Packet::Publish(message)) = decoder.decode(&mut unread).expect("a packet") {
             codec::encode(&Packet::PubAck(ack(message.packet_id.expect("QoS 1"))), Version::V5, &mut acks)
                 .expect("a PUBACK");
@@ -165,13 +165,13 @@ async fn consume(node: SocketAddr, store: &Store, subscribed: oneshot::Sender<()
 /// Microseconds for each message: of all nodes, and of the consumer.
 async fn measure(name: &str, by_sink: bool) -> [f64; 2] {
     let cluster = TestCluster::start_with(3, &["inbox.max_messages=100000"]).await;
-    let store = Store::new(name).await;
-    let cpu = || cluster.nodes.iter().map(|node| footprint::cpu(node.pid())).sum::<Duration>();
+    let store = TargetStore::new(name).await;
+    let cpu = || cluster.nodes.iter().map(|node| footprint::cpu_time(node.pid())).sum::<Duration>();
     let before = cpu();
     let of_consumer = if by_sink {
         set_sink(&cluster, "cost", store.sink()).await;
-        LOAD.publish(&cluster).await.expect("all are published");
-        sink_when(&cluster, "cost", |sink| sink["position"]["delivered"].as_u64() >= Some(LOAD.messages)).await;
+        MESSAGE_LOAD.publish(&cluster).await.expect("all are published");
+        wait_for_sink(&cluster, "cost", |sink| sink["position"]["delivered"].as_u64() >= Some(MESSAGE_LOAD.messages)).await;
         Duration::ZERO
     } else {
         let (subscribed, ready) = oneshot::channel();
@@ -179,15 +179,15 @@ async fn measure(name: &str, by_sink: bool) -> [f64; 2] {
         let runtime = || Builder::new_current_thread().enable_all().build().expect("a runtime");
         let consumer = tokio::task::spawn_blocking(move || runtime().block_on(consume(node, &store, subscribed)));
         ready.await.expect("it has subscribed");
-        LOAD.publish(&cluster).await.expect("all are published");
+        MESSAGE_LOAD.publish(&cluster).await.expect("all are published");
         consumer.await.expect("it has got them all")
     };
-    [cpu() - before, of_consumer].map(|time| time.as_secs_f64() * 1e6 / LOAD.messages as f64)
+    [cpu() - before, of_consumer].map(|time| time.as_secs_f64() * 1e6 / MESSAGE_LOAD.messages as f64)
 }
 
 #[tokio::main(worker_threads = 2)]
 async fn main() {
-    let arguments = Arguments::parse();
+    let arguments = ForwardingCostArgs::parse();
     let mut table =
         "| to | with a sink: the nodes | with a consumer: the nodes + the consumer | ratio |\n|---|--:|--:|--:|\n"
             .to_owned();
@@ -200,7 +200,7 @@ async fn main() {
         }
         eprintln!("{name}: with a sink {sinks:.1?}, with a consumer {consumers:.1?}");
         let [[sink, _], [nodes, consumer]] = [sinks, consumers].map(|mut rounds| {
-            rounds.sort_by(|one, other| (one[0] + one[1]).total_cmp(&(other[0] + other[1])));
+            rounds.sort_by(|message, other| (message[0] + message[1]).total_cmp(&(other[0] + other[1])));
             rounds[rounds.len() / 2]
         });
         table +=
@@ -208,6 +208,6 @@ async fn main() {
     }
     println!("{table}");
     if let Some(document) = &arguments.write {
-        passage::rewrite(document, "forwarding", &table);
+        doc_section::rewrite(document, "forwarding", &table);
     }
 }

@@ -13,20 +13,20 @@ use clap::Parser;
 use futures_util::future::join_all;
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::binary::rollcall;
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::binary::rollcall_binary;
+use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::command;
-use rollcall_tests::footprint::cpu;
-use rollcall_tests::http::Api;
-use rollcall_tests::node::Node;
-use rollcall_tests::passage;
+use rollcall_tests::footprint::cpu_time;
+use rollcall_tests::http::ApiClient;
+use rollcall_tests::node::TestNode;
+use rollcall_tests::doc_section;
 use serde_json::json;
 use tokio::time::sleep;
 
 #[derive(Debug, Parser)]
 #[command(about = "Whether operations cost the same with ten times as much of everything.")]
-struct Arguments {
+struct GrowthArgs {
     /// A document whose part between `<!-- growth -->` and `<!-- end -->` is written anew.
     #[arg(long)]
     write: Option<PathBuf>,
@@ -36,24 +36,24 @@ struct Arguments {
 }
 
 /// What an operation may cost with ten times as much, as a multiple of what it costs with the usual number.
-const MOST: f64 = 1.2;
+const MAX_COST_RATIO: f64 = 1.2;
 /// How often each operation is done in a round.
-const TIMES: usize = 300;
-const ROUNDS: usize = 9;
+const OPERATIONS_PER_ROUND: usize = 300;
+const MEASURED_ROUNDS: usize = 9;
 /// For what a node does after it was filled.
-const SETTLE: Duration = Duration::from_secs(10);
-const LIMIT: Duration = Duration::from_secs(10);
+const SETTLE_TIME: Duration = Duration::from_secs(10);
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Clients or requests that fill a node at the same time.
-const AT_ONCE: usize = 50;
+const FILL_CONCURRENCY: usize = 50;
 /// A password's hash by argon2id with the least memory and time that there can be: hashing is not what is measured.
-const HASH: &str = "$argon2id$v=19$m=8,t=1,p=1$cm9sbGNhbGw$iv20eeHj4edF4eY4I01uOLPEVdV97qHMjp7oKfr9THg";
+const PASSWORD_HASH: &str = "$argon2id$v=19$m=8,t=1,p=1$cm9sbGNhbGw$iv20eeHj4edF4eY4I01uOLPEVdV97qHMjp7oKfr9THg";
 /// Of the client that is measured.
 const TOPIC: &str = "plant/device-7/all";
 const PASSWORD: &str = "password";
 
 /// What there may be much of.
 #[derive(Clone, Copy)]
-enum Many {
+enum ScaledResource {
     Sessions,
     Retained,
     Filters,
@@ -62,7 +62,7 @@ enum Many {
 }
 
 #[derive(Clone, Copy)]
-enum Operation {
+enum MeasuredOperation {
     Connect,
     Publish,
     Subscribe,
@@ -72,207 +72,207 @@ enum Operation {
     SetUser,
 }
 
-struct Growth {
-    many: Many,
+struct GrowthScenario {
+    resource: ScaledResource,
     name: &'static str,
-    usual: usize,
-    operations: &'static [Operation],
+    base_count: usize,
+    operations: &'static [MeasuredOperation],
 }
 
-const GROWTH: [Growth; 5] = [
-    Growth {
-        many: Many::Sessions,
+const GROWTH_SCENARIOS: [GrowthScenario; 5] = [
+    GrowthScenario {
+        resource: ScaledResource::Sessions,
         name: "sessions",
-        usual: 10_000,
-        operations: &[Operation::Connect, Operation::Subscribe, Operation::Publish],
+        base_count: 10_000,
+        operations: &[MeasuredOperation::Connect, MeasuredOperation::Subscribe, MeasuredOperation::Publish],
     },
-    Growth {
-        many: Many::Retained,
+    GrowthScenario {
+        resource: ScaledResource::Retained,
         name: "retained messages",
-        usual: 10_000,
-        operations: &[Operation::Retain, Operation::FindRetained, Operation::Publish],
+        base_count: 10_000,
+        operations: &[MeasuredOperation::Retain, MeasuredOperation::FindRetained, MeasuredOperation::Publish],
     },
-    Growth {
-        many: Many::Filters,
+    GrowthScenario {
+        resource: ScaledResource::Filters,
         name: "filters of the client",
-        usual: 100,
-        operations: &[Operation::Subscribe, Operation::Publish],
+        base_count: 100,
+        operations: &[MeasuredOperation::Subscribe, MeasuredOperation::Publish],
     },
-    Growth {
-        many: Many::Policies,
+    GrowthScenario {
+        resource: ScaledResource::Policies,
         name: "policies",
-        usual: 100,
-        operations: &[Operation::Connect, Operation::Subscribe, Operation::Publish, Operation::SetPolicy],
+        base_count: 100,
+        operations: &[MeasuredOperation::Connect, MeasuredOperation::Subscribe, MeasuredOperation::Publish, MeasuredOperation::SetPolicy],
     },
-    Growth {
-        many: Many::Users,
+    GrowthScenario {
+        resource: ScaledResource::Users,
         name: "users",
-        usual: 1_000,
-        operations: &[Operation::Connect, Operation::Publish, Operation::SetUser],
+        base_count: 1_000,
+        operations: &[MeasuredOperation::Connect, MeasuredOperation::Publish, MeasuredOperation::SetUser],
     },
 ];
 
-impl Many {
+impl ScaledResource {
     async fn fill(self, cluster: &TestCluster, count: usize) {
         match self {
-            Many::Sessions => {
-                let program = rollcall().display().to_string();
+            ScaledResource::Sessions => {
+                let program = rollcall_binary().display().to_string();
                 let count = count.to_string();
                 let to = cluster.nodes[0].mqtt().to_string();
                 let arguments = ["bench", "--to", &to, "connect", "--clients", &count, "--leave-sessions"];
                 let filled = command(&program, &arguments).stdout(Stdio::null()).status().await;
                 assert!(filled.expect("it runs").success(), "the sessions are not all there");
             }
-            Many::Retained => {
-                let retaining = (0..AT_ONCE).map(async |one| {
+            ScaledResource::Retained => {
+                let retaining = (0..FILL_CONCURRENCY).map(async |worker| {
                     let mut client =
-                        RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5(format!("f-{one}"))).await;
-                    for number in (one..count).step_by(AT_ONCE) {
+                        RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5(format!("f-{worker}"))).await;
+                    for number in (worker..count).step_by(FILL_CONCURRENCY) {
                         client.retain(&format!("site/{number}/state"), b"on").await;
                     }
                 });
                 join_all(retaining).await;
             }
-            Many::Filters => {
-                let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &client().persistent()).await;
+            ScaledResource::Filters => {
+                let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &device_options().persistent()).await;
                 for number in 0..count {
                     client.subscribe(&format!("filter/{number}/#"), QoS::AtLeastOnce).await;
                 }
             }
-            Many::Policies => {
+            ScaledResource::Policies => {
                 let policy = |number| {
                     let own = json!({ "effect": "allow", "actions": ["pub", "sub"], "resources": ["plant/${ClientId}/#"], "client_id": format!("device-{number}") });
                     (format!("policies/{number}"), own)
                 };
-                enter(&cluster.nodes[0].api(), count, policy).await;
+                put_entries(&cluster.nodes[0].api(), count, policy).await;
             }
-            Many::Users => {
-                let user = |number| (format!("users/user-{number}"), json!({ "password_hash": HASH }));
-                enter(&cluster.nodes[0].api(), count, user).await;
+            ScaledResource::Users => {
+                let user = |number| (format!("users/user-{number}"), json!({ "password_hash": PASSWORD_HASH }));
+                put_entries(&cluster.nodes[0].api(), count, user).await;
             }
         }
     }
 }
 
-async fn enter(api: &Api, count: usize, entry: impl Fn(usize) -> (String, serde_json::Value)) {
-    let entering = (0..AT_ONCE).map(async |one| {
-        for number in (one..count).step_by(AT_ONCE) {
+async fn put_entries(api: &ApiClient, count: usize, entry: impl Fn(usize) -> (String, serde_json::Value)) {
+    let workers = (0..FILL_CONCURRENCY).map(async |worker| {
+        for number in (worker..count).step_by(FILL_CONCURRENCY) {
             let (path, body) = entry(number);
             put(api, &path, &body).await;
         }
     });
-    join_all(entering).await;
+    join_all(workers).await;
 }
 
-async fn put(api: &Api, path: &str, body: &serde_json::Value) {
-    let answer = api.request(Method::PUT, &format!("/api/v1/{path}"), Some(body)).await.expect("an answer");
-    assert!(answer.status().is_success(), "{path}: {}", answer.text().await.unwrap_or_default());
+async fn put(api: &ApiClient, path: &str, body: &serde_json::Value) {
+    let response = api.request(Method::PUT, &format!("/api/v1/{path}"), Some(body)).await.expect("an answer");
+    assert!(response.status().is_success(), "{path}: {}", response.text().await.unwrap_or_default());
 }
 
 /// One of the many, where they are clients: it has the filters.
-fn client() -> Options {
-    Options::v5("device-7")
+fn device_options() -> ClientOptions {
+    ClientOptions::v5("device-7")
 }
 
 /// The clients that an operation is done with.
-struct Clients {
+struct OperationClients {
     /// Of the one that comes and goes.
-    options: Options,
+    options: ClientOptions,
     subscriber: RawClient,
     publisher: RawClient,
 }
 
-impl Clients {
-    async fn of(many: Many, node: &Node) -> Self {
-        let options = client();
-        let options = if matches!(many, Many::Filters) { options.persistent() } else { options };
-        let options = if matches!(many, Many::Users) { options.user("user-7", PASSWORD) } else { options };
+impl OperationClients {
+    async fn connect(resource: ScaledResource, node: &TestNode) -> Self {
+        let options = device_options();
+        let options = if matches!(resource, ScaledResource::Filters) { options.persistent() } else { options };
+        let options = if matches!(resource, ScaledResource::Users) { options.credentials("user-7", PASSWORD) } else { options };
         let mut subscriber = RawClient::connect(node.mqtt(), &options).await;
         subscriber.subscribe(TOPIC, QoS::AtLeastOnce).await;
-        let publisher = RawClient::connect(node.mqtt(), &Options::v5("publisher")).await;
-        Clients { options: Options { client_id: "device-8".into(), ..options }, subscriber, publisher }
+        let publisher = RawClient::connect(node.mqtt(), &ClientOptions::v5("publisher")).await;
+        OperationClients { options: ClientOptions { client_id: "device-8".into(), ..options }, subscriber, publisher }
     }
 }
 
-impl Operation {
+impl MeasuredOperation {
     fn name(self) -> &'static str {
         match self {
-            Operation::Connect => "a client connects and disconnects",
-            Operation::Publish => "a message, QoS 1",
-            Operation::Subscribe => "SUBSCRIBE and UNSUBSCRIBE",
-            Operation::Retain => "a message is retained",
-            Operation::FindRetained => "a subscriber gets a retained message",
-            Operation::SetPolicy => "a policy changes",
-            Operation::SetUser => "a user is new",
+            MeasuredOperation::Connect => "a client connects and disconnects",
+            MeasuredOperation::Publish => "a message, QoS 1",
+            MeasuredOperation::Subscribe => "SUBSCRIBE and UNSUBSCRIBE",
+            MeasuredOperation::Retain => "a message is retained",
+            MeasuredOperation::FindRetained => "a subscriber gets a retained message",
+            MeasuredOperation::SetPolicy => "a policy changes",
+            MeasuredOperation::SetUser => "a user is new",
         }
     }
 
     /// Microseconds of the node each time.
-    async fn measure(self, node: &Node, clients: &mut Clients, round: usize) -> f64 {
-        let before = cpu(node.pid());
-        for number in 0..TIMES {
-            self.perform(node, clients, round * TIMES + number).await;
+    async fn measure(self, node: &TestNode, clients: &mut OperationClients, round: usize) -> f64 {
+        let before = cpu_time(node.pid());
+        for number in 0..OPERATIONS_PER_ROUND {
+            self.perform(node, clients, round * OPERATIONS_PER_ROUND + number).await;
         }
-        (cpu(node.pid()) - before).as_secs_f64() * 1e6 / TIMES as f64
+        (cpu_time(node.pid()) - before).as_secs_f64() * 1e6 / OPERATIONS_PER_ROUND as f64
     }
 
-    async fn perform(self, node: &Node, Clients { options, subscriber, publisher }: &mut Clients, number: usize) {
+    async fn perform(self, node: &TestNode, OperationClients { options, subscriber, publisher }: &mut OperationClients, number: usize) {
         match self {
-            Operation::Publish => {
+            MeasuredOperation::Publish => {
                 publisher.publish(TOPIC, b"on", QoS::AtLeastOnce).await;
-                subscriber.message(LIMIT).await;
+                subscriber.next_message(MESSAGE_TIMEOUT).await;
             }
-            Operation::Subscribe => {
+            MeasuredOperation::Subscribe => {
                 subscriber.subscribe("plant/device-7/new", QoS::AtLeastOnce).await;
                 subscriber.unsubscribe("plant/device-7/new").await;
             }
-            Operation::Retain => publisher.retain(&format!("site/{number}/state"), b"off").await,
-            Operation::FindRetained => {
+            MeasuredOperation::Retain => publisher.retain(&format!("site/{number}/state"), b"off").await,
+            MeasuredOperation::FindRetained => {
                 let filter = format!("site/{number}/state");
                 subscriber.subscribe(&filter, QoS::AtLeastOnce).await;
-                subscriber.message(LIMIT).await;
+                subscriber.next_message(MESSAGE_TIMEOUT).await;
                 subscriber.unsubscribe(&filter).await;
             }
-            Operation::SetPolicy => {
+            MeasuredOperation::SetPolicy => {
                 let name = format!("other-{number}");
                 let policy =
                     json!({ "effect": "deny", "actions": ["pub"], "resources": ["closed/#"], "client_id": name });
                 put(&node.api(), "policies/new", &policy).await;
             }
-            Operation::SetUser => {
-                put(&node.api(), &format!("users/new-{number}"), &json!({ "password_hash": HASH })).await
+            MeasuredOperation::SetUser => {
+                put(&node.api(), &format!("users/new-{number}"), &json!({ "password_hash": PASSWORD_HASH })).await
             }
-            Operation::Connect => RawClient::connect(node.mqtt(), &*options).await.disconnect().await,
+            MeasuredOperation::Connect => RawClient::connect(node.mqtt(), &*options).await.disconnect().await,
         }
     }
 }
 
-impl Growth {
-    async fn side(&self, count: usize) -> (TestCluster, Clients) {
+impl GrowthScenario {
+    async fn start_filled_node(&self, count: usize) -> (TestCluster, OperationClients) {
         let cluster = TestCluster::start(1).await;
-        self.many.fill(&cluster, count).await;
-        let clients = Clients::of(self.many, &cluster.nodes[0]).await;
+        self.resource.fill(&cluster, count).await;
+        let clients = OperationClients::connect(self.resource, &cluster.nodes[0]).await;
         (cluster, clients)
     }
 
     /// How many times as much each operation costs with ten times as many: the middle of the rounds.
     async fn measure(&self) -> Vec<f64> {
-        let mut sides = [self.side(self.usual).await, self.side(self.usual * 10).await];
-        sleep(SETTLE).await;
+        let mut sides = [self.start_filled_node(self.base_count).await, self.start_filled_node(self.base_count * 10).await];
+        sleep(SETTLE_TIME).await;
         let mut measured = Vec::new();
         for operation in self.operations {
             let mut ratios = Vec::new();
             // The first round is for warmth.
-            for round in 0..=ROUNDS {
-                let [(usual, clients), (more, other_clients)] = &mut sides;
-                let cost = operation.measure(&usual.nodes[0], clients, round).await;
+            for round in 0..=MEASURED_ROUNDS {
+                let [(base, clients), (more, other_clients)] = &mut sides;
+                let cost = operation.measure(&base.nodes[0], clients, round).await;
                 let more = operation.measure(&more.nodes[0], other_clients, round).await;
                 if round > 0 {
                     ratios.push(more / cost);
                 }
             }
             ratios.sort_unstable_by(f64::total_cmp);
-            measured.push(ratios[ROUNDS / 2]);
+            measured.push(ratios[MEASURED_ROUNDS / 2]);
         }
         measured
     }
@@ -280,20 +280,20 @@ impl Growth {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = GrowthArgs::parse();
     let mut table = "| There are | | costs with ten times as many |\n|---|---|--:|\n".to_owned();
     let mut grows = false;
-    for growth in GROWTH.iter().filter(|growth| arguments.only.as_ref().is_none_or(|only| only == growth.name)) {
-        for (operation, ratio) in growth.operations.iter().zip(growth.measure().await) {
-            grows |= ratio > MOST;
-            let line = format!("| {} {} | {} | {ratio:.2}× |\n", growth.usual, growth.name, operation.name());
+    for scenario in GROWTH_SCENARIOS.iter().filter(|scenario| arguments.only.as_ref().is_none_or(|only| only == scenario.name)) {
+        for (operation, ratio) in scenario.operations.iter().zip(scenario.measure().await) {
+            grows |= ratio > MAX_COST_RATIO;
+            let line = format!("| {} {} | {} | {ratio:.2}× |\n", scenario.base_count, scenario.name, operation.name());
             eprint!("{line}");
             table += &line;
         }
     }
     println!("{table}");
     if let Some(document) = &arguments.write {
-        passage::rewrite(document, "growth", &table);
+        doc_section::rewrite(document, "growth", &table);
     }
     if grows { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }

@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::client::RawClient;
-use rollcall_tests::fleet::{Device, Fleet, Ports};
-use rollcall_tests::http::Api;
+use rollcall_tests::fleet::{FleetDevice, DeviceFleet, FleetAddresses};
+use rollcall_tests::http::ApiClient;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
 #[derive(Debug, Parser)]
 #[command(about = "Devices that lose the network and come back all at once.")]
-struct Arguments {
+struct ReconnectsArgs {
     #[arg(long, default_value_t = 5_000)]
     devices: usize,
     /// Seconds without a network.
@@ -32,24 +32,24 @@ struct Arguments {
 }
 
 /// Between two attempts, at most.
-const LONGEST: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(50);
+const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Connects at once, and from then on after each failure as the software does; the network is there from `until` on.
-async fn arrive(
-    ports: Ports,
-    device: &Device,
+async fn connect_with_backoff(
+    ports: FleetAddresses,
+    device: &FleetDevice,
     mut node: usize,
-    until: Option<Instant>,
+    outage_end: Option<Instant>,
     refused: &AtomicUsize,
 ) -> RawClient {
     let mut pause = Duration::from_secs(1);
     loop {
-        if until.is_some() {
+        if outage_end.is_some() {
             sleep(pause).await;
-            pause = (pause * 2).min(LONGEST);
+            pause = (pause * 2).min(MAX_RECONNECT_DELAY);
         }
-        if until.is_none_or(|until| Instant::now() >= until) {
+        if outage_end.is_none_or(|outage_end| Instant::now() >= outage_end) {
             match RawClient::try_connect(ports.mqtt[node % 3], &device.options()).await {
                 Ok((client, ack)) if ack.reason == ReasonCode::Success => return client,
                 Ok(_) | Err(_) => refused.fetch_add(1, Ordering::Relaxed),
@@ -57,78 +57,78 @@ async fn arrive(
             // A load balancer sends the next attempt somewhere else.
             node += 1;
         }
-        if until.is_none() {
+        if outage_end.is_none() {
             sleep(pause).await;
         }
     }
 }
 
 /// The most that any node has held, while it was looked.
-async fn watch(api: Api, over: Arc<AtomicBool>) -> u64 {
-    let mut most = 0;
-    while !over.load(Ordering::Relaxed) {
+async fn track_peak_connections(api: ApiClient, stop: Arc<AtomicBool>) -> u64 {
+    let mut peak = 0;
+    while !stop.load(Ordering::Relaxed) {
         if let Ok(nodes) = api.get("nodes").await {
             let held = nodes["items"].as_array().into_iter().flatten().filter_map(|node| node["connections"].as_u64());
-            most = held.max().unwrap_or_default().max(most);
+            peak = held.max().unwrap_or_default().max(peak);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
-    most
+    peak
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = ReconnectsArgs::parse();
     let count = arguments.devices;
     // Exactly as many as there are, and a fifth more on each node than its share.
-    let each = count * 2 / 5;
-    let limits = [format!("limits.max_connections={count}"), format!("limits.max_connections_per_node={each}")];
-    let fleet = Fleet::start(&limits.each_ref().map(String::as_str)).await;
-    let devices: Vec<Device> = (0..count).map(|number| Device(format!("d{number}"))).collect();
+    let node_limit = count * 2 / 5;
+    let limits = [format!("limits.max_connections={count}"), format!("limits.max_connections_per_node={node_limit}")];
+    let fleet = DeviceFleet::start(&limits.each_ref().map(String::as_str)).await;
+    let devices: Vec<FleetDevice> = (0..count).map(|number| FleetDevice(format!("d{number}"))).collect();
     for part in devices.chunks(1_000) {
-        fleet.enter(part).await;
+        fleet.register(part).await;
     }
-    let ports = fleet.ports();
+    let ports = fleet.addresses();
     let refused = Arc::new(AtomicUsize::new(0));
-    let over = Arc::new(AtomicBool::new(false));
-    let watching = tokio::spawn(watch(fleet.api(), over.clone()));
-    let everybody = async |until: Option<Instant>| {
-        let began = Instant::now();
-        let mut arriving = JoinSet::new();
+    let stop = Arc::new(AtomicBool::new(false));
+    let watching = tokio::spawn(track_peak_connections(fleet.api(), stop.clone()));
+    let connect_all = async |outage_end: Option<Instant>| {
+        let started = Instant::now();
+        let mut connecting = JoinSet::new();
         for (number, device) in devices.iter().cloned().enumerate() {
             let refused = refused.clone();
-            arriving.spawn(async move { arrive(ports, &device, number, until, &refused).await });
+            connecting.spawn(async move { connect_with_backoff(ports, &device, number, outage_end, &refused).await });
         }
-        (arriving.join_all().await, began.elapsed())
+        (connecting.join_all().await, started.elapsed())
     };
-    let (lost, took) = everybody(None).await;
-    println!("{count} devices are there after {took:.1?}");
+    let (old_clients, elapsed) = connect_all(None).await;
+    println!("{count} devices are there after {elapsed:.1?}");
     let seq = fleet.api().last_seq().await.expect("a position");
-    let back = Instant::now() + Duration::from_secs(arguments.outage);
-    let (found, _) = everybody(Some(back)).await;
-    let took = back.elapsed();
+    let network_back_at = Instant::now() + Duration::from_secs(arguments.outage);
+    let (new_clients, _) = connect_all(Some(network_back_at)).await;
+    let elapsed = network_back_at.elapsed();
     println!(
-        "the network was away for {} s; {} are back {took:.1?} after it, {} attempts were refused",
+        "the network was away for {} s; {} are back {elapsed:.1?} after it, {} attempts were refused",
         arguments.outage,
-        found.len(),
+        new_clients.len(),
         refused.load(Ordering::Relaxed)
     );
     sleep_until((Instant::now() + Duration::from_secs(1)).into()).await;
-    over.store(true, Ordering::Relaxed);
-    let most = watching.await.expect("it watches");
+    stop.store(true, Ordering::Relaxed);
+    let peak = watching.await.expect("it watches");
 
-    let mut told: BTreeMap<String, usize> = BTreeMap::new();
+    let mut event_counts: BTreeMap<String, usize> = BTreeMap::new();
     for event in fleet.api().events_after(seq).await {
         let kind = event["reason"].as_str().or(event["event"].as_str()).unwrap_or_default();
-        *told.entry(kind.to_owned()).or_default() += 1;
+        *event_counts.entry(kind.to_owned()).or_default() += 1;
     }
-    println!("events: {told:?}; most connections on one node: {most} of {each}");
-    let ends = ["takeovered", "too_many_connection"];
-    let are_known = told.keys().all(|kind| kind == "client.connected" || ends.contains(&kind.as_str()));
-    let is_right = told.get("client.connected") == Some(&count) && told.get("takeovered") == Some(&count);
+    println!("events: {event_counts:?}; most connections on one node: {peak} of {node_limit}");
+    let allowed_reasons = ["takeovered", "too_many_connection"];
+    let are_known = event_counts.keys().all(|kind| kind == "client.connected" || allowed_reasons.contains(&kind.as_str()));
+    let counts_match = event_counts.get("client.connected") == Some(&count) && event_counts.get("takeovered") == Some(&count);
     let online = fleet.api().get("cluster").await.expect("the cluster")["connections"].as_u64();
-    drop((lost, found));
-    if are_known && is_right && online == Some(count as u64) && most <= each as u64 && took.as_secs() <= arguments.most
+    drop((old_clients, new_clients));
+    if are_known && counts_match && online == Some(count as u64) && peak <= node_limit as u64 && elapsed.as_secs() <= arguments.most
     {
         return ExitCode::SUCCESS;
     }

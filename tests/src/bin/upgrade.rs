@@ -8,41 +8,41 @@ use std::time::Duration;
 
 use clap::Parser;
 use rollcall_proto::packet::{QoS, Version};
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 
-const NODES: usize = 3;
+const NODE_COUNT: usize = 3;
 /// For a level to rise, or a newcomer to be refused.
-const PATIENCE: Duration = Duration::from_secs(20);
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a level is watched that must not rise: several looks of the leader.
-const STAYS: Duration = Duration::from_secs(3);
+const LEVEL_OBSERVATION_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Parser)]
 #[command(about = "Upgrades a running cluster, node after node.")]
-struct Arguments {
+struct UpgradeArgs {
     /// The older program.
     #[arg(long)]
     old: PathBuf,
 }
 
 /// The feature level by each node that tells one.
-async fn levels(cluster: &TestCluster) -> Vec<Option<u64>> {
+async fn feature_levels(cluster: &TestCluster) -> Vec<Option<u64>> {
     let mut levels = Vec::new();
-    for node in &cluster.nodes[..NODES] {
-        let told = node.api().get("cluster").await.expect("the cluster");
-        levels.push(told["level"].as_u64());
+    for node in &cluster.nodes[..NODE_COUNT] {
+        let status = node.api().get("cluster").await.expect("the cluster");
+        levels.push(status["level"].as_u64());
     }
     levels
 }
 
 /// The states of all groups are the same at all nodes.
-async fn agree(cluster: &TestCluster) {
-    until("all nodes have the same states", PATIENCE, || async {
+async fn wait_for_identical_states(cluster: &TestCluster) {
+    until("all nodes have the same states", STEP_TIMEOUT, || async {
         let mut states = Vec::new();
-        for node in &cluster.nodes[..NODES] {
-            let told = node.api().get("cluster?hash=true").await?;
-            let groups = told["groups"].as_array().ok_or("no groups")?;
+        for node in &cluster.nodes[..NODE_COUNT] {
+            let status = node.api().get("cluster?hash=true").await?;
+            let groups = status["groups"].as_array().ok_or("no groups")?;
             let state = |group: &serde_json::Value| (group["applied"].as_u64(), group["state_hash"].to_string());
             states.push(groups.iter().map(state).collect::<Vec<_>>());
         }
@@ -51,55 +51,55 @@ async fn agree(cluster: &TestCluster) {
     .await;
 }
 
-async fn publish_and_receive(cluster: &TestCluster, session: &Options, number: usize) {
-    let from = &cluster.nodes[number % NODES];
-    let to = &cluster.nodes[(number + 1) % NODES];
+async fn publish_and_receive(cluster: &TestCluster, session: &ClientOptions, number: usize) {
+    let from = &cluster.nodes[number % NODE_COUNT];
+    let to = &cluster.nodes[(number + 1) % NODE_COUNT];
     let payload = format!("message {number}");
-    let mut publisher = RawClient::connect(from.mqtt(), &Options::v5("publisher")).await;
+    let mut publisher = RawClient::connect(from.mqtt(), &ClientOptions::v5("publisher")).await;
     publisher.publish("upgrade/x", payload.as_bytes(), QoS::AtLeastOnce).await;
     let (mut client, ack) = RawClient::try_connect(to.mqtt(), session).await.expect("a CONNACK");
     assert!(ack.session_present, "the session is there");
-    assert_eq!(client.message(SOON).await.payload, payload.as_bytes());
+    assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, payload.as_bytes());
 }
 
 #[tokio::main(worker_threads = 2)]
 async fn main() {
-    let Arguments { old } = Arguments::parse();
-    let mut cluster = TestCluster::start_changed(NODES as u16, &[], |spec| spec.program = Some(old.clone())).await;
+    let UpgradeArgs { old } = UpgradeArgs::parse();
+    let mut cluster = TestCluster::start_customized(NODE_COUNT as u16, &[], |spec| spec.program = Some(old.clone())).await;
     // By then it has risen as far as that version knows.
-    tokio::time::sleep(STAYS).await;
-    let old_level = levels(&cluster).await[0];
+    tokio::time::sleep(LEVEL_OBSERVATION_TIME).await;
+    let old_level = feature_levels(&cluster).await[0];
     println!("three nodes of the older version are ready, at the feature level {old_level:?}");
-    let session = Options::new(Version::V5, "kept").persistent();
+    let session = ClientOptions::new(Version::V5, "kept").persistent();
     let mut first = RawClient::connect(cluster.nodes[0].mqtt(), &session).await;
     first.subscribe("upgrade/+", QoS::AtLeastOnce).await;
     drop(first);
-    for index in 0..NODES {
+    for index in 0..NODE_COUNT {
         cluster.nodes[index].terminate();
-        let status = cluster.nodes[index].ended(PATIENCE).await;
+        let status = cluster.nodes[index].wait_for_exit(STEP_TIMEOUT).await;
         assert!(status.success(), "it drained: {status}");
         cluster.nodes[index].spec.program = None;
         cluster.nodes[index].spawn();
-        cluster.ready(index).await;
+        cluster.wait_until_ready(index).await;
         publish_and_receive(&cluster, &session, index).await;
-        if index + 1 < NODES {
-            tokio::time::sleep(STAYS).await;
-            let told = levels(&cluster).await;
-            assert!(told.iter().all(|level| *level == old_level), "no new level while an old node is there: {told:?}");
-            println!("node-{index} has the newer version; the feature level waits for the others: {told:?}");
+        if index + 1 < NODE_COUNT {
+            tokio::time::sleep(LEVEL_OBSERVATION_TIME).await;
+            let levels = feature_levels(&cluster).await;
+            assert!(levels.iter().all(|level| *level == old_level), "no new level while an old node is there: {levels:?}");
+            println!("node-{index} has the newer version; the feature level waits for the others: {levels:?}");
         }
-        agree(&cluster).await;
+        wait_for_identical_states(&cluster).await;
     }
-    until("every node is at the new level", PATIENCE, || async {
-        let told = levels(&cluster).await;
-        told.iter().all(|level| *level > old_level).then_some(()).ok_or(format!("{told:?}"))
+    until("every node is at the new level", STEP_TIMEOUT, || async {
+        let levels = feature_levels(&cluster).await;
+        levels.iter().all(|level| *level > old_level).then_some(()).ok_or(format!("{levels:?}"))
     })
     .await;
-    agree(&cluster).await;
-    println!("all nodes have the newer version: the feature level has risen to {:?}", levels(&cluster).await);
-    cluster.join_changed(&[], |spec| spec.program = Some(old));
-    until("an old version is not let in any more", PATIENCE, || async {
-        let refused = cluster.nodes[NODES].log_lines("its version is too old");
+    wait_for_identical_states(&cluster).await;
+    println!("all nodes have the newer version: the feature level has risen to {:?}", feature_levels(&cluster).await);
+    cluster.join_customized(&[], |spec| spec.program = Some(old));
+    until("an old version is not let in any more", STEP_TIMEOUT, || async {
+        let refused = cluster.nodes[NODE_COUNT].log_lines("its version is too old");
         (!refused.is_empty()).then_some(()).ok_or("not refused".into())
     })
     .await;

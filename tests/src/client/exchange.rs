@@ -8,7 +8,7 @@ use rollcall_proto::packet::{
 use rollcall_proto::properties::{SubscribeProperties, UnsubscribeProperties};
 use rollcall_proto::reason::ReasonCode;
 
-use super::{RawClient, SOON, publish};
+use super::{RawClient, HANG_TIMEOUT, as_publish};
 
 impl RawClient {
     /// What its CONNECT was, or will be, encoded for.
@@ -27,7 +27,7 @@ impl RawClient {
         let packet = Subscribe { packet_id, filters, properties };
         self.send(&Packet::Subscribe(Box::new(packet))).await.expect("SUBSCRIBE is sent");
         let suback = |packet: &Packet| if let Packet::SubAck(ack) = packet { Some((**ack).clone()) } else { None };
-        let suback = self.wait_for("SUBACK", SOON, suback).await;
+        let suback = self.wait_for("SUBACK", HANG_TIMEOUT, suback).await;
         assert_eq!(suback.packet_id, packet_id, "the SUBACK of another SUBSCRIBE");
         suback
     }
@@ -39,7 +39,7 @@ impl RawClient {
         let packet = Unsubscribe { packet_id, filters, properties: UnsubscribeProperties::default() };
         self.send(&Packet::Unsubscribe(Box::new(packet))).await.expect("UNSUBSCRIBE is sent");
         let unsuback = |packet: &Packet| if let Packet::UnsubAck(ack) = packet { Some((**ack).clone()) } else { None };
-        let unsuback = self.wait_for("UNSUBACK", SOON, unsuback).await;
+        let unsuback = self.wait_for("UNSUBACK", HANG_TIMEOUT, unsuback).await;
         assert_eq!(unsuback.packet_id, packet_id, "the UNSUBACK of another UNSUBSCRIBE");
         unsuback
     }
@@ -84,38 +84,38 @@ impl RawClient {
 
     /// The PUBACK for that packet id, when it comes.
     pub async fn puback(&mut self, id: PacketId) -> Ack {
-        self.answer("PUBACK", |packet| if let Packet::PubAck(ack) = packet { Some(ack) } else { None }, id).await
+        self.wait_for_ack("PUBACK", |packet| if let Packet::PubAck(ack) = packet { Some(ack) } else { None }, id).await
     }
 
     /// The PUBREC for that packet id, when it comes.
     pub async fn pubrec(&mut self, id: PacketId) -> Ack {
-        self.answer("PUBREC", |packet| if let Packet::PubRec(ack) = packet { Some(ack) } else { None }, id).await
+        self.wait_for_ack("PUBREC", |packet| if let Packet::PubRec(ack) = packet { Some(ack) } else { None }, id).await
     }
 
     /// The PUBREL for that packet id, when it comes.
     pub async fn pubrel(&mut self, id: PacketId) -> Ack {
-        self.answer("PUBREL", |packet| if let Packet::PubRel(ack) = packet { Some(ack) } else { None }, id).await
+        self.wait_for_ack("PUBREL", |packet| if let Packet::PubRel(ack) = packet { Some(ack) } else { None }, id).await
     }
 
     /// The PUBCOMP for that packet id, when it comes.
     pub async fn pubcomp(&mut self, id: PacketId) -> Ack {
-        self.answer("PUBCOMP", |packet| if let Packet::PubComp(ack) = packet { Some(ack) } else { None }, id).await
+        self.wait_for_ack("PUBCOMP", |packet| if let Packet::PubComp(ack) = packet { Some(ack) } else { None }, id).await
     }
 
-    async fn answer(&mut self, what: &str, kind: impl Fn(&Packet) -> Option<&Ack>, id: PacketId) -> Ack {
-        self.wait_for(what, SOON, |packet| kind(packet).filter(|ack| ack.packet_id == id).cloned()).await
+    async fn wait_for_ack(&mut self, description: &str, kind: impl Fn(&Packet) -> Option<&Ack>, id: PacketId) -> Ack {
+        self.wait_for(description, HANG_TIMEOUT, |packet| kind(packet).filter(|ack| ack.packet_id == id).cloned()).await
     }
 
     /// The next message, which is left unacknowledged.
-    pub async fn unacknowledged(&mut self) -> Publish {
-        self.wait_for("PUBLISH", SOON, publish).await
+    pub async fn next_message_without_ack(&mut self) -> Publish {
+        self.wait_for("PUBLISH", HANG_TIMEOUT, as_publish).await
     }
 
     /// Takes and acknowledges messages up to the one with this payload; those before it.
     pub async fn messages_before(&mut self, last: &[u8]) -> Vec<Publish> {
         let mut before = Vec::new();
         loop {
-            let message = self.message(SOON).await;
+            let message = self.next_message(HANG_TIMEOUT).await;
             if message.payload == last {
                 return before;
             }
@@ -125,7 +125,7 @@ impl RawClient {
 }
 
 /// A PUBLISH without RETAIN, properties and packet id.
-pub fn publication(topic: impl Into<ByteString>, payload: impl AsRef<[u8]>, qos: QoS) -> Publish {
+pub fn new_publish(topic: impl Into<ByteString>, payload: impl AsRef<[u8]>, qos: QoS) -> Publish {
     Publish {
         dup: false,
         qos,

@@ -7,7 +7,7 @@ use rollcall_proto::properties::{ConnectProperties, WillProperties};
 
 /// A clean session without keep alive, unless told otherwise.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct ClientOptions {
     pub version: Version,
     pub client_id: String,
     pub clean_start: bool,
@@ -22,7 +22,7 @@ pub struct Options {
     pub will_delay: u32,
 }
 
-impl Options {
+impl ClientOptions {
     pub fn new(version: Version, client_id: impl Into<String>) -> Self {
         let client_id = client_id.into();
         Self {
@@ -67,7 +67,7 @@ impl Options {
         self
     }
 
-    pub fn user(mut self, name: &str, password: &str) -> Self {
+    pub fn credentials(mut self, name: &str, password: &str) -> Self {
         self.password = Some(password.to_owned());
         self.username(name)
     }
@@ -83,7 +83,7 @@ impl Options {
     }
 
     /// The CONNECT that says all this; for what there is no option for, change it.
-    pub fn packet(&self) -> Connect {
+    pub fn to_packet(&self) -> Connect {
         let will = self.will.as_ref().map(|(topic, payload)| Will {
             topic: ByteString::from(topic.as_str()),
             payload: Bytes::copy_from_slice(payload),
@@ -108,8 +108,8 @@ impl Options {
     }
 }
 
-impl From<&Options> for Connect {
-    fn from(options: &Options) -> Self {
-        options.packet()
+impl From<&ClientOptions> for Connect {
+    fn from(options: &ClientOptions) -> Self {
+        options.to_packet()
     }
 }

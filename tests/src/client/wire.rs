@@ -14,21 +14,21 @@ use tokio::time::{Instant, timeout_at};
 use super::Received;
 
 /// Bytes; as many as MQTT allows.
-const MAX_PACKET: usize = 256 << 20;
+const MAX_PACKET_BYTES: usize = 256 << 20;
 
 #[derive(Debug)]
-pub struct Wire {
+pub struct PacketStream {
     stream: TcpStream,
     version: Version,
     decoder: Decoder,
     inbound: BytesMut,
 }
 
-impl Wire {
+impl PacketStream {
     pub async fn open(node: SocketAddr, version: Version) -> io::Result<Self> {
         let stream = TcpStream::connect(node).await?;
         stream.set_nodelay(true)?;
-        let decoder = Decoder::with_version(version, MAX_PACKET);
+        let decoder = Decoder::with_version(version, MAX_PACKET_BYTES);
         Ok(Self { stream, version, decoder, inbound: BytesMut::new() })
     }
 
@@ -52,8 +52,8 @@ impl Wire {
     }
 
     /// The next packet, within `limit` from now.
-    pub async fn receive(&mut self, limit: Duration) -> Received {
-        let deadline = Instant::now() + limit;
+    pub async fn receive(&mut self, timeout: Duration) -> Received {
+        let deadline = Instant::now() + timeout;
         loop {
             match self.decoder.decode(&mut self.inbound) {
                 Ok(Some(packet)) => return Received::Packet(packet),
@@ -64,7 +64,7 @@ impl Wire {
                 // A broker that closes while bytes from here are unread resets the connection.
                 Ok(Ok(0) | Err(_)) => return Received::Closed,
                 Ok(Ok(_)) => {}
-                Err(_) => return Received::Silence,
+                Err(_) => return Received::TimedOut,
             }
         }
     }

@@ -10,42 +10,42 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 use tokio::time::timeout;
 
-use super::PATIENCE;
-use crate::client::SOON;
-use crate::external::{command, succeed};
+use super::SINK_TIMEOUT;
+use crate::client::HANG_TIMEOUT;
+use crate::external::{command, run_successfully};
 use crate::patience::until;
 
-pub struct Kafka {
+pub struct TestKafka {
     /// `host:port`.
     pub address: String,
     creates_topics_on_demand: bool,
     _process: Option<Child>,
 }
 
-impl Kafka {
+impl TestKafka {
     /// As many as librdkafka's broker gives each topic.
     pub const PARTITIONS: i32 = 4;
 
     pub async fn start() -> Self {
         match std::env::var("KAFKA") {
-            Ok(address) => Kafka { address, creates_topics_on_demand: false, _process: None },
-            Err(_) => Self::small().await,
+            Ok(address) => TestKafka { address, creates_topics_on_demand: false, _process: None },
+            Err(_) => Self::start_builtin().await,
         }
     }
 
     /// It keeps the last 5 MB of each partition.
-    pub async fn small() -> Self {
+    pub async fn start_builtin() -> Self {
         let mut kcat = command("kcat", &["-P", "-t", "unused", "-b", "127.0.0.1", "-X", "test.mock.num.brokers=1"]);
         let mut child = kcat.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("kcat is installed");
         let mut log = BufReader::new(child.stderr.as_mut().expect("its log")).lines();
-        let line = timeout(SOON, log.next_line()).await.expect("in time").expect("text").expect("a line");
+        let line = timeout(HANG_TIMEOUT, log.next_line()).await.expect("in time").expect("text").expect("a line");
         let (_, address) = line.split_once("replaced with ").unwrap_or_else(|| panic!("no address in {line}"));
-        Kafka { address: address.to_owned(), creates_topics_on_demand: true, _process: Some(child) }
+        TestKafka { address: address.to_owned(), creates_topics_on_demand: true, _process: Some(child) }
     }
 
     /// A broker of librdkafka that runs in the test's own process, where faults can be injected.
     pub fn mock(address: String) -> Self {
-        Kafka { address, creates_topics_on_demand: true, _process: None }
+        TestKafka { address, creates_topics_on_demand: true, _process: None }
     }
 
     pub fn url(&self) -> String {
@@ -59,10 +59,10 @@ impl Kafka {
     }
 
     /// Creates a topic whose name begins like this.
-    pub async fn topic(&self, name: &str) -> String {
+    pub async fn create_topic(&self, name: &str) -> String {
         let topic = format!("{name}-{:08x}", rand::random::<u32>());
         if self.creates_topics_on_demand {
-            succeed(command("kcat", &["-L", "-b", &self.address, "-t", &topic])).await;
+            run_successfully(command("kcat", &["-L", "-b", &self.address, "-t", &topic])).await;
         } else {
             let admin: AdminClient<_> = self.client_config().create().expect("a client");
             let new = NewTopic::new(&topic, Self::PARTITIONS, TopicReplication::Fixed(1));
@@ -78,20 +78,20 @@ impl Kafka {
         std::fs::write(&file, lines).expect("it is written");
         let mut kcat = command("kcat", &["-P", "-b", &self.address, "-t", topic, "-K:", "-X", "partitioner=murmur2"]);
         kcat.args(options).arg("-l").arg(file.path());
-        succeed(kcat).await;
+        run_successfully(kcat).await;
     }
 
     /// All records, one on each line, as these options of kcat print them.
     pub async fn read(&self, topic: &str, options: &[&str]) -> Vec<String> {
         let mut kcat = command("kcat", &["-C", "-q", "-e", "-b", &self.address, "-t", topic, "-X", "check.crcs=true"]);
-        let output = timeout(PATIENCE, kcat.args(options).output()).await.expect("in time").expect("kcat runs");
+        let output = timeout(SINK_TIMEOUT, kcat.args(options).output()).await.expect("in time").expect("kcat runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect()
     }
 
     /// Waits until the topic has exactly so many records, and returns them with their headers as an object.
-    pub async fn records(&self, topic: &str, count: usize) -> Vec<Value> {
-        let lines = until("the topic has all records", 3 * SOON, || async {
+    pub async fn wait_for_records(&self, topic: &str, count: usize) -> Vec<Value> {
+        let lines = until("the topic has all records", 3 * HANG_TIMEOUT, || async {
             let lines = self.read(topic, &["-J"]).await;
             if lines.len() == count { Ok(lines) } else { Err(lines.join("\n")) }
         });

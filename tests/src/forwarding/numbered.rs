@@ -10,47 +10,47 @@ use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, Version};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::PATIENCE;
-use crate::client::{Options, RawClient, Received, SOON, publication};
+use super::SINK_TIMEOUT;
+use crate::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT, new_publish};
 use crate::cluster::TestCluster;
-use crate::node::Node;
+use crate::node::TestNode;
 
-pub const PUBLISHERS: u64 = 10;
+pub const PUBLISHER_COUNT: u64 = 10;
 /// Messages that each has on their way.
-const WINDOW: u64 = 50;
-const RECONNECT: Duration = Duration::from_millis(100);
+const MAX_IN_FLIGHT: u64 = 50;
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// `meter-N` publishes to `meters/N`. Each payload is its number, with 64 digits.
 #[derive(Clone, Copy)]
-pub struct Numbered {
+pub struct NumberedLoad {
     /// From all publishers together.
     pub messages: u64,
-    pub lasting: Duration,
+    pub duration: Duration,
 }
 
-impl Numbered {
+impl NumberedLoad {
     pub fn publish(self, cluster: &TestCluster) -> JoinHandle<Vec<()>> {
-        let nodes: Vec<SocketAddr> = cluster.nodes.iter().map(Node::mqtt).collect();
-        let publishers: JoinSet<()> = (0..PUBLISHERS).map(|meter| self.publisher(meter, nodes.clone())).collect();
+        let nodes: Vec<SocketAddr> = cluster.nodes.iter().map(TestNode::mqtt).collect();
+        let publishers: JoinSet<()> = (0..PUBLISHER_COUNT).map(|meter| self.run_publisher(meter, nodes.clone())).collect();
         tokio::spawn(publishers.join_all())
     }
 
-    async fn publisher(self, meter: u64, nodes: Vec<SocketAddr>) {
-        let began = Instant::now();
-        let each = self.messages / PUBLISHERS;
-        let options = Options::v5(format!("meter-{meter}"));
+    async fn run_publisher(self, meter: u64, nodes: Vec<SocketAddr>) {
+        let started = Instant::now();
+        let per_publisher = self.messages / PUBLISHER_COUNT;
+        let options = ClientOptions::v5(format!("meter-{meter}"));
         let mut nodes = nodes.into_iter().cycle().skip(meter as usize);
         let mut client = None;
-        for first in (0..each).step_by(WINDOW as usize) {
-            sleep_until(began + self.lasting.mul_f64(first as f64 / each as f64)).await;
-            let mut open: BTreeSet<u64> = (first..each.min(first + WINDOW)).collect();
-            let deadline = Instant::now() + PATIENCE;
-            while !open.is_empty() {
+        for first in (0..per_publisher).step_by(MAX_IN_FLIGHT as usize) {
+            sleep_until(started + self.duration.mul_f64(first as f64 / per_publisher as f64)).await;
+            let mut unacknowledged: BTreeSet<u64> = (first..per_publisher.min(first + MAX_IN_FLIGHT)).collect();
+            let deadline = Instant::now() + SINK_TIMEOUT;
+            while !unacknowledged.is_empty() {
                 assert!(Instant::now() < deadline, "no node acknowledges the messages of meter-{meter}");
                 client = match client {
-                    Some(connected) => send(connected, meter, first, &mut open).await,
+                    Some(connected) => send_window(connected, meter, first, &mut unacknowledged).await,
                     None => {
-                        sleep(RECONNECT).await;
+                        sleep(RECONNECT_DELAY).await;
                         let connected = RawClient::try_connect(nodes.next().expect("a node"), &options).await;
                         connected.ok().filter(|(_, ack)| !ack.reason.is_error()).map(|(client, _)| client)
                     }
@@ -64,7 +64,7 @@ impl Numbered {
     ///
     /// # Errors
     /// While the last ones are missing.
-    pub fn judge(self, lines: &[String]) -> Result<u64, String> {
+    pub fn verify(self, lines: &[String]) -> Result<u64, String> {
         let mut expected = BTreeMap::<&str, u64>::new();
         for line in lines {
             let (client, number) = line.split_once(' ').expect("a client and a number");
@@ -79,20 +79,20 @@ impl Numbered {
 }
 
 /// Takes what is acknowledged out of `open`. `None` if the connection has failed.
-async fn send(mut client: RawClient, meter: u64, first: u64, open: &mut BTreeSet<u64>) -> Option<RawClient> {
+async fn send_window(mut client: RawClient, meter: u64, first: u64, unacknowledged: &mut BTreeSet<u64>) -> Option<RawClient> {
     let mut bytes = BytesMut::new();
-    for number in open.iter() {
-        let message = publication(format!("meters/{meter}"), format!("{number:064}"), QoS::AtLeastOnce);
+    for number in unacknowledged.iter() {
+        let message = new_publish(format!("meters/{meter}"), format!("{number:064}"), QoS::AtLeastOnce);
         let message = Publish { packet_id: PacketId::new((number - first + 1) as u16), ..message };
         codec::encode(&Packet::Publish(message), Version::V5, &mut bytes).expect("a packet");
     }
     client.send_raw(&bytes).await.ok()?;
-    while !open.is_empty() {
-        match client.receive(SOON).await {
+    while !unacknowledged.is_empty() {
+        match client.receive(HANG_TIMEOUT).await {
             Received::Packet(Packet::PubAck(ack)) if !ack.reason.is_error() => {
-                open.remove(&(first + u64::from(ack.packet_id.get()) - 1))
+                unacknowledged.remove(&(first + u64::from(ack.packet_id.get()) - 1))
             }
-            Received::Packet(_) | Received::Closed | Received::Silence => return None,
+            Received::Packet(_) | Received::Closed | Received::TimedOut => return None,
         };
     }
     Some(client)

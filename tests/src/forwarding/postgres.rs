@@ -10,44 +10,44 @@ use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
-use super::PATIENCE;
-use crate::authority::Authority;
-use crate::external::succeed;
+use super::SINK_TIMEOUT;
+use crate::authority::TestCa;
+use crate::external::run_successfully;
 use crate::patience::until;
 use crate::ports;
 
 /// PostgreSQL refuses to run as root.
-const NOBODY: u32 = 65_534;
+const NOBODY_UID: u32 = 65_534;
 
-pub struct Postgres {
+pub struct TestPostgres {
     port: u16,
     server: Option<Child>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-impl Postgres {
+impl TestPostgres {
     pub const PASSWORD: &str = "pa:ss w@rd";
 
     pub async fn start() -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let issued = Authority::new(folder.path(), "ca").issue("server");
+        let dir = tempfile::tempdir().expect("a folder");
+        let issued = TestCa::new(dir.path(), "ca").issue("server");
         std::fs::set_permissions(&issued.key, std::fs::Permissions::from_mode(0o600)).expect("the key is private");
-        std::fs::write(folder.path().join("password"), Self::PASSWORD).expect("it is written");
-        for path in [folder.path(), &issued.key] {
-            chown(path, geteuid().is_root().then_some(NOBODY), None).expect("it belongs to the server");
+        std::fs::write(dir.path().join("password"), Self::PASSWORD).expect("it is written");
+        for path in [dir.path(), &issued.key] {
+            chown(path, geteuid().is_root().then_some(NOBODY_UID), None).expect("it belongs to the server");
         }
-        let mut postgres = Postgres { port: ports::consecutive(1), server: None, folder };
+        let mut postgres = TestPostgres { port: ports::reserve_consecutive(1), server: None, dir };
         let mut initdb = postgres.program("initdb");
         initdb.args(["--no-sync", "--no-locale", "-EUTF8", "-Umqtt", "--auth=scram-sha-256", "--pwfile=password"]);
-        succeed(initdb).await;
+        run_successfully(initdb).await;
         let settings = format!(
             "port={}\nlisten_addresses='127.0.0.1'\nunix_socket_directories=''\nssl=on\nssl_cert_file='{}'\nssl_key_file='{}'\n",
             postgres.port,
             issued.cert.display(),
             issued.key.display()
         );
-        std::fs::write(postgres.folder.path().join("data/postgresql.auto.conf"), settings).expect("it is written");
-        postgres.start_again().await;
+        std::fs::write(postgres.dir.path().join("data/postgresql.auto.conf"), settings).expect("it is written");
+        postgres.start_server().await;
         postgres
     }
 
@@ -57,15 +57,15 @@ impl Postgres {
         let mut command =
             Command::new(programs.filter(|program| program.exists()).max().expect("the server is installed"));
         if geteuid().is_root() {
-            command.uid(NOBODY).gid(NOBODY);
+            command.uid(NOBODY_UID).gid(NOBODY_UID);
         }
-        command.args(["-D", "data"]).current_dir(self.folder.path()).stdin(Stdio::null());
+        command.args(["-D", "data"]).current_dir(self.dir.path()).stdin(Stdio::null());
         command
     }
 
-    pub async fn start_again(&mut self) {
+    pub async fn start_server(&mut self) {
         self.server = Some(self.program("postgres").stderr(Stdio::null()).spawn().expect("it starts"));
-        until("PostgreSQL answers", PATIENCE, || self.client()).await;
+        until("PostgreSQL answers", SINK_TIMEOUT, || self.client()).await;
     }
 
     /// It ends all connections, and the statements that are running.
@@ -89,8 +89,8 @@ impl Postgres {
     }
 
     /// The issuer of its certificate.
-    pub fn authority(&self) -> PathBuf {
-        self.folder.path().join("ca.pem")
+    pub fn ca_path(&self) -> PathBuf {
+        self.dir.path().join("ca.pem")
     }
 
     pub async fn client(&self) -> Result<Client, String> {
@@ -103,15 +103,15 @@ impl Postgres {
 
     /// Runs SQL, and returns each row with spaces between its values.
     pub async fn sql(&self, text: &str) -> Vec<String> {
-        let answers = self.client().await.expect("a connection").simple_query(text).await.expect("it works");
-        let rows = answers
+        let responses = self.client().await.expect("a connection").simple_query(text).await.expect("it works");
+        let rows = responses
             .iter()
-            .filter_map(|answer| if let SimpleQueryMessage::Row(row) = answer { Some(row) } else { None });
+            .filter_map(|response| if let SimpleQueryMessage::Row(row) = response { Some(row) } else { None });
         rows.map(|row| (0..row.len()).map(|at| row.get(at).unwrap_or("NULL")).collect::<Vec<_>>().join(" ")).collect()
     }
 }
 
-impl Drop for Postgres {
+impl Drop for TestPostgres {
     fn drop(&mut self) {
         self.signal(Signal::QUIT);
     }

@@ -11,21 +11,21 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use rollcall_chaos::clock::Clock;
-use rollcall_chaos::disk::{Errno, Operation, SmallDisk, Trouble, damage};
-use rollcall_chaos::net::Condition;
-use rollcall_tests::authority::Authority;
+use rollcall_chaos::clock::SkewedClock;
+use rollcall_chaos::disk::{InjectedErrno, DiskOperation, SmallDisk, FaultyDisk, damage};
+use rollcall_chaos::net::LinkCondition;
+use rollcall_tests::authority::TestCa;
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
-use rollcall_tests::prometheus::{Prometheus, alerts_file, in_seconds};
+use rollcall_tests::prometheus::{Prometheus, alerts_file, minutes_to_seconds};
 
 /// The longest `for` and all ranges but one are ten minutes, here seconds, one after the other.
-const FIRING: Duration = Duration::from_secs(40);
+const FIRING_TIMEOUT: Duration = Duration::from_secs(40);
 
-async fn fire(prometheus: &Prometheus, alerts: &[&str]) {
-    until(&format!("{alerts:?} fire"), FIRING, || async {
-        let fired = prometheus.fired().await?;
+async fn wait_for_alerts(prometheus: &Prometheus, alerts: &[&str]) {
+    until(&format!("{alerts:?} fire"), FIRING_TIMEOUT, || async {
+        let fired = prometheus.fired_alerts().await?;
         let missing: Vec<_> = alerts.iter().filter(|name| !fired.contains(**name)).collect();
         if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?} do not, {fired:?} do")) }
     })
@@ -33,7 +33,7 @@ async fn fire(prometheus: &Prometheus, alerts: &[&str]) {
 }
 
 /// Two environments, of which each preloads a library.
-fn together(one: Vec<(String, String)>, other: Vec<(String, String)>) -> Vec<(String, String)> {
+fn merge_preload_envs(one: Vec<(String, String)>, other: Vec<(String, String)>) -> Vec<(String, String)> {
     let preloaded =
         |env: &[(String, String)]| env.iter().find(|(key, _)| key == "LD_PRELOAD").map(|(_, path)| path.clone());
     let both: Vec<String> = [preloaded(&one), preloaded(&other)].into_iter().flatten().collect();
@@ -42,38 +42,38 @@ fn together(one: Vec<(String, String)>, other: Vec<(String, String)>) -> Vec<(St
 }
 
 /// First Prometheus loses a target, then the node with the failed disk loses data, and then the cluster its majority.
-async fn lose_nodes(cluster: &mut TestCluster, prometheus: &Prometheus, leader: usize, sick: usize) {
-    prometheus.find(&cluster.nodes[..2]);
-    fire(prometheus, &["RollcallNodeMissing"]).await;
-    prometheus.find(&cluster.nodes);
-    assert!(!prometheus.fired().await.expect("an answer").contains("RollcallNoLeader"), "only a target was missing");
+async fn cause_node_loss_alerts(cluster: &mut TestCluster, prometheus: &Prometheus, leader: usize, sick: usize) {
+    prometheus.set_targets(&cluster.nodes[..2]);
+    wait_for_alerts(prometheus, &["RollcallNodeMissing"]).await;
+    prometheus.set_targets(&cluster.nodes);
+    assert!(!prometheus.fired_alerts().await.expect("an answer").contains("RollcallNoLeader"), "only a target was missing");
     cluster.nodes[sick].kill();
-    Trouble::over(&cluster.nodes[sick].spec.data_dir).end();
+    FaultyDisk::for_data_dir(&cluster.nodes[sick].spec.data_dir).heal();
     damage::truncate_log(&cluster.nodes[sick].spec.data_dir).expect("a log");
     cluster.nodes[sick].spawn();
-    fire(prometheus, &["RollcallDataDamaged"]).await;
+    wait_for_alerts(prometheus, &["RollcallDataDamaged"]).await;
     cluster.nodes[sick].kill();
     cluster.nodes[leader].kill();
-    fire(prometheus, &["RollcallDown", "RollcallNoLeader", "RollcallNoService"]).await;
-    prometheus.find(&[]);
-    fire(prometheus, &["RollcallNoTargets"]).await;
+    wait_for_alerts(prometheus, &["RollcallDown", "RollcallNoLeader", "RollcallNoService"]).await;
+    prometheus.set_targets(&[]);
+    wait_for_alerts(prometheus, &["RollcallNoTargets"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_alert_fires_when_its_cause_is_there() {
+async fn every_alert_fires_on_its_cause() {
     let folder = tempfile::tempdir().expect("a folder");
     let soon = Duration::from_secs(3 * 86_400);
-    let identity = Authority::new(folder.path(), "ca").issue_for("node", soon);
+    let identity = TestCa::new(folder.path(), "ca").issue_with_validity("node", soon);
     let clocks = Mutex::new(Vec::new());
     let disks = Mutex::new(Vec::new());
     let (mut cluster, net) = network::start(|spec| {
         disks.lock().expect("nobody panicked").push(SmallDisk::mount(&spec.data_dir, 400).expect("this runs as root"));
-        let clock = Clock::beside(&spec.data_dir);
-        spec.env = together(Trouble::over(&spec.data_dir).env(), clock.env());
+        let clock = SkewedClock::for_data_dir(&spec.data_dir);
+        spec.env = merge_preload_envs(FaultyDisk::for_data_dir(&spec.data_dir).env(), clock.env());
         clocks.lock().expect("nobody panicked").push(clock);
         let tls = [
             "type=tls".to_owned(),
-            format!("bind=127.0.0.1:{}", ports::consecutive(1)),
+            format!("bind=127.0.0.1:{}", ports::reserve_consecutive(1)),
             format!("tls.cert={}", identity.cert.display()),
             format!("tls.key={}", identity.key.display()),
         ];
@@ -86,49 +86,49 @@ async fn every_alert_fires_when_its_cause_is_there() {
     // They go before the folder that they are in.
     let disks = disks.into_inner().expect("nobody panicked");
     let rules = std::fs::read_to_string(alerts_file()).expect("the rules are there");
-    let prometheus = Prometheus::start(&cluster, &in_seconds(&rules), None).await;
-    assert_eq!(prometheus.fired().await, Ok(BTreeSet::new()), "nothing is wrong yet");
-    files::assert_runbooks_open(&cluster.nodes[0], &rules).await;
+    let prometheus = Prometheus::start(&cluster, &minutes_to_seconds(&rules), None).await;
+    assert_eq!(prometheus.fired_alerts().await, Ok(BTreeSet::new()), "nothing is wrong yet");
+    files::assert_runbooks_are_served(&cluster.nodes[0], &rules).await;
 
-    causes::pile_up(&cluster).await;
+    causes::fill_disabled_sink(&cluster).await;
     let leader = cluster.leader().await;
     let [well, sick] = cluster.others(leader)[..] else { panic!("three nodes") };
-    let staying = causes::stay(cluster.nodes[well].mqtt()).await;
-    clocks.lock().expect("nobody panicked")[sick].set(600);
-    let trouble = Trouble::over(&cluster.nodes[sick].spec.data_dir);
+    let staying = causes::connect_idle_clients(cluster.nodes[well].mqtt()).await;
+    clocks.lock().expect("nobody panicked")[sick].set_offset(600);
+    let trouble = FaultyDisk::for_data_dir(&cluster.nodes[sick].spec.data_dir);
     trouble.slow_down(Duration::from_millis(150));
-    net.set_pair(well, sick, Condition::CUT);
-    let few_files = causes::few_files(&cluster.nodes[well]).await;
+    net.set_pair(well, sick, LinkCondition::CUT);
+    let few_files = causes::lower_file_limit(&cluster.nodes[well]).await;
     let led = cluster.nodes[leader].mqtt();
-    let busy = [causes::are_refused(led), causes::read_nothing(led), causes::fill_a_queue(led)];
-    let silent = causes::fall_silent(led);
-    fire(&prometheus, &["RollcallKeepAliveTimeouts"]).await;
+    let busy = [causes::cause_refused_connections(led), causes::cause_dropped_messages(led), causes::cause_shard_writes(led)];
+    let silent = causes::cause_keep_alive_timeouts(led);
+    wait_for_alerts(&prometheus, &["RollcallKeepAliveTimeouts"]).await;
     drop(silent);
     causes::limit_connections(&cluster.nodes[leader]).await;
-    causes::give_to_nobody(&cluster.nodes[leader]).await;
-    fire(&prometheus, &["RollcallDiskSlow", "RollcallPeerSilent", "RollcallFenced", "RollcallCertificateExpiring"])
+    causes::add_unreachable_sink(&cluster.nodes[leader]).await;
+    wait_for_alerts(&prometheus, &["RollcallDiskSlow", "RollcallPeerSilent", "RollcallFenced", "RollcallCertificateExpiring"])
         .await;
-    fire(&prometheus, &["RollcallConnectionsRefused", "RollcallEventsMissing", "RollcallMessagesDropped"]).await;
-    fire(&prometheus, &["RollcallClockWrong"]).await;
-    fire(&prometheus, &["RollcallSinkFailing", "RollcallDeadLetters", "RollcallSinkFilling"]).await;
-    fire(&prometheus, &["RollcallConnectionsNearLimit", "RollcallFilesNearLimit"]).await;
+    wait_for_alerts(&prometheus, &["RollcallConnectionsRefused", "RollcallEventsMissing", "RollcallMessagesDropped"]).await;
+    wait_for_alerts(&prometheus, &["RollcallClockWrong"]).await;
+    wait_for_alerts(&prometheus, &["RollcallSinkFailing", "RollcallDeadLetters", "RollcallSinkFilling"]).await;
+    wait_for_alerts(&prometheus, &["RollcallConnectionsNearLimit", "RollcallFilesNearLimit"]).await;
     drop(few_files);
     net.heal();
     disks[well].fill(150 << 20);
-    fire(&prometheus, &["RollcallDiskFilling"]).await;
+    wait_for_alerts(&prometheus, &["RollcallDiskFilling"]).await;
     disks[well].fill(50 << 20);
-    fire(&prometheus, &["RollcallDiskLow"]).await;
+    wait_for_alerts(&prometheus, &["RollcallDiskLow"]).await;
 
     // Nothing is stored while a disk is low, and the failing node would lack nothing.
-    disks[well].empty();
+    disks[well].remove_filler();
     trouble.hang();
-    fire(&prometheus, &["RollcallDiskStalled"]).await;
-    trouble.begin(Operation::Sync, Errno::Io);
-    fire(&prometheus, &["RollcallDiskFailed", "RollcallNotReady", "RollcallReplicaBehind"]).await;
-    files::assert_dashboards_show_something(&prometheus).await;
+    wait_for_alerts(&prometheus, &["RollcallDiskStalled"]).await;
+    trouble.inject_error(DiskOperation::Sync, InjectedErrno::Io);
+    wait_for_alerts(&prometheus, &["RollcallDiskFailed", "RollcallNotReady", "RollcallReplicaBehind"]).await;
+    files::assert_panels_have_data(&prometheus).await;
     drop((staying, busy));
 
-    lose_nodes(&mut cluster, &prometheus, leader, sick).await;
-    let all: BTreeSet<String> = files::alerts(&rules).into_iter().collect();
-    assert_eq!(prometheus.fired().await, Ok(all), "an alert that nothing here causes");
+    cause_node_loss_alerts(&mut cluster, &prometheus, leader, sick).await;
+    let all: BTreeSet<String> = files::alert_names(&rules).into_iter().collect();
+    assert_eq!(prometheus.fired_alerts().await, Ok(all), "an alert that nothing here causes");
 }

@@ -5,35 +5,35 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use rollcall_chaos::disk::SmallDisk;
-use rollcall_chaos::net::Condition;
+use rollcall_chaos::net::LinkCondition;
 use rollcall_tests::alertmanager::Alertmanager;
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
-use rollcall_tests::prometheus::{Prometheus, alerts_file, in_seconds};
+use rollcall_tests::prometheus::{Prometheus, alerts_file, minutes_to_seconds};
 use tokio::time::sleep;
 
-use crate::{fire, network};
+use crate::{wait_for_alerts, network};
 
 /// Alertmanager would send a second notification after one second.
-const SETTLED: Duration = Duration::from_secs(2);
+const DUPLICATE_WINDOW: Duration = Duration::from_secs(2);
 
 /// Who is told what when something happens that raises all these alerts.
-async fn told(cluster: &mut TestCluster, cause: impl FnOnce(&mut TestCluster), raised: &[&str]) -> Vec<Vec<String>> {
+async fn collect_notifications(cluster: &mut TestCluster, cause: impl FnOnce(&mut TestCluster), raised: &[&str]) -> Vec<Vec<String>> {
     let rules = fs::read_to_string(alerts_file()).expect("the rules are there");
     let alertmanager = Alertmanager::start().await;
-    let prometheus = Prometheus::start(cluster, &in_seconds(&rules), Some(&alertmanager)).await;
+    let prometheus = Prometheus::start(cluster, &minutes_to_seconds(&rules), Some(&alertmanager)).await;
     cause(cluster);
-    fire(&prometheus, raised).await;
+    wait_for_alerts(&prometheus, raised).await;
     until("somebody is told", Duration::from_secs(20), || async {
         if alertmanager.notifications().is_empty() { Err("nobody is".to_owned()) } else { Ok(()) }
     })
     .await;
-    sleep(SETTLED).await;
+    sleep(DUPLICATE_WINDOW).await;
     alertmanager.notifications()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_is_on_call_gets_one_notification_for_one_cause() {
+async fn one_cause_sends_one_notification() {
     let disks = Mutex::new(Vec::new());
     let (mut cluster, net) = network::start(|spec| {
         disks.lock().expect("nobody panicked").push(SmallDisk::mount(&spec.data_dir, 400).expect("this runs as root"));
@@ -42,16 +42,16 @@ async fn whoever_is_on_call_gets_one_notification_for_one_cause() {
     let disks = disks.into_inner().expect("nobody panicked");
 
     let fill = |_: &mut TestCluster| disks.iter().for_each(|disk| disk.fill(50 << 20));
-    let full = told(&mut cluster, fill, &["RollcallDiskLow"]).await;
+    let full = collect_notifications(&mut cluster, fill, &["RollcallDiskLow"]).await;
     assert_eq!(full, [["RollcallDiskLow"; 3]], "all disks are almost full");
-    disks.iter().for_each(SmallDisk::empty);
+    disks.iter().for_each(SmallDisk::remove_filler);
 
-    let cut = |_: &mut TestCluster| (0..3).for_each(|node| net.set_around(node, Condition::CUT));
-    let alone = told(&mut cluster, cut, &["RollcallNoService", "RollcallNoLeader", "RollcallFenced"]).await;
+    let cut = |_: &mut TestCluster| (0..3).for_each(|node| net.set_all_links_of(node, LinkCondition::CUT));
+    let alone = collect_notifications(&mut cluster, cut, &["RollcallNoService", "RollcallNoLeader", "RollcallFenced"]).await;
     assert_eq!(alone, [["RollcallNoService"]], "no node reaches another");
     net.heal();
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
 
-    let dead = told(&mut cluster, TestCluster::kill_all, &["RollcallNoService", "RollcallDown"]).await;
+    let dead = collect_notifications(&mut cluster, TestCluster::kill_all, &["RollcallNoService", "RollcallDown"]).await;
     assert_eq!(dead, [["RollcallNoService"]], "all nodes are dead");
 }

@@ -7,6 +7,6 @@ mod page_history;
 mod page_messages;
 mod page_signin;
 
-use rollcall_tests::profile::Profile;
+use rollcall_tests::profile::TestProfile;
 
-const PROFILE: Profile = Profile::Functional;
+const PROFILE: TestProfile = TestProfile::Functional;

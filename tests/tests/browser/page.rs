@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient};
-use rollcall_tests::external::{Running, bench, clients_folder, command, succeed};
+use rollcall_tests::client::{ClientOptions, RawClient};
+use rollcall_tests::external::{RunningProgram, run_bench, clients_dir, command, run_successfully};
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::ChildStdin;
@@ -16,48 +16,48 @@ use tokio::time::interval;
 
 use crate::PROFILE;
 
-const TOKEN: &str = "let-me-in";
+const ADMIN_TOKEN: &str = "let-me-in";
 
 /// Until the page shows a change: five times what is promised.
 const UPDATE_DEADLINE: Duration = PROFILE.deadline(Duration::from_secs(5));
 
-const LIMIT: Duration = Duration::from_secs(90);
+const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(90);
 
-pub async fn say(script: &mut ChildStdin, line: &str) {
+pub async fn send_line(script: &mut ChildStdin, line: &str) {
     script.write_all(format!("{line}\n").as_bytes()).await.expect("the script listens");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operator_sees_in_a_browser_who_comes_and_goes_and_acts_on_it() {
+async fn overview_shows_live_changes_and_runs_operator_actions() {
     // The default claim timeout: the script waits for it to expire after the majority is lost.
-    let mut cluster = PROFILE.start_with(3, &[&format!("http.token={TOKEN}"), "cluster.claim_timeout=5s"]).await;
+    let mut cluster = PROFILE.start_with(3, &[&format!("http.token={ADMIN_TOKEN}"), "cluster.claim_timeout=5s"]).await;
     let mut script = command("node", &[]);
-    script.arg(clients_folder().join("page.js")).arg(cluster.scratch("browser")).stdin(Stdio::piped());
-    let mut script = Running::start(script);
+    script.arg(clients_dir().join("page.js")).arg(cluster.scratch_path("browser")).stdin(Stdio::piped());
+    let mut script = RunningProgram::start(script);
     let mut answers = script.child.stdin.take().expect("it is piped");
     let urls: Vec<String> = cluster.nodes.iter().map(|node| node.api().base().to_owned()).collect();
-    say(&mut answers, &json!({ "urls": urls, "token": TOKEN }).to_string()).await;
+    send_line(&mut answers, &json!({ "urls": urls, "token": ADMIN_TOKEN }).to_string()).await;
     let mut complaints = Vec::new();
     let mut seen = 0;
     let mut clients = Vec::new();
     loop {
-        let line = script.line(LIMIT).await;
+        let line = script.next_line(SCRIPT_LINE_TIMEOUT).await;
         println!("{line}");
         let (word, rest) = line.split_once(' ').unwrap_or((&line, ""));
         match word {
             "connect" | "takeover" => {
                 let node = &cluster.nodes[if word == "connect" { 1 } else { 2 }];
-                let mut client = RawClient::connect(node.mqtt(), &Options::v5(rest)).await;
+                let mut client = RawClient::connect(node.mqtt(), &ClientOptions::v5(rest)).await;
                 client.subscribe("plant/7/#", QoS::AtLeastOnce).await;
                 clients.push(client);
-                say(&mut answers, "done").await;
+                send_line(&mut answers, "done").await;
             }
             "burst" => {
                 for number in 0..rest.parse().expect("a number") {
-                    let client = Options::v5(format!("burst-{number}"));
+                    let client = ClientOptions::v5(format!("burst-{number}"));
                     RawClient::connect(cluster.nodes[0].mqtt(), &client).await.disconnect().await;
                 }
-                say(&mut answers, "done").await;
+                send_line(&mut answers, "done").await;
             }
             "lose" | "restore" => {
                 let node = &mut cluster.nodes[rest.parse::<usize>().expect("a number")];
@@ -66,7 +66,7 @@ async fn an_operator_sees_in_a_browser_who_comes_and_goes_and_acts_on_it() {
                 } else {
                     node.spawn()
                 }
-                say(&mut answers, "done").await;
+                send_line(&mut answers, "done").await;
             }
             "seen" => {
                 let (took, what) = rest.split_once(' ').expect("how long it took, and what");
@@ -86,12 +86,12 @@ async fn an_operator_sees_in_a_browser_who_comes_and_goes_and_acts_on_it() {
 }
 
 /// A thousand events a second: clients that come and go.
-async fn come_and_go(node: SocketAddr) -> Infallible {
+async fn churn_connections(node: SocketAddr) -> Infallible {
     let mut turns = interval(Duration::from_millis(20));
     loop {
         turns.tick().await;
         let passing = (0..10).map(async |number| {
-            let client = Options::v5(format!("passer-{number}"));
+            let client = ClientOptions::v5(format!("passer-{number}"));
             RawClient::connect(node, &client).await.disconnect().await;
         });
         join_all(passing).await;
@@ -100,19 +100,19 @@ async fn come_and_go(node: SocketAddr) -> Infallible {
 
 /// `SESSIONS=1000000` for as many as are promised; fewer have five times the time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_sessions_are_found_at_once_however_many_there_are() {
+async fn sessions_are_found_within_deadline_at_scale() {
     let strict = std::env::var("SESSIONS").ok();
     let count = strict.as_deref().unwrap_or("10000");
     let deadline = PROFILE.deadline(Duration::from_millis(if strict.is_some() { 200 } else { 1_000 }));
     let cluster = PROFILE.start(1).await;
-    let made = bench(&cluster, &["connect", "--clients", count, "--leave-sessions"]).await;
+    let made = run_bench(&cluster, &["connect", "--clients", count, "--leave-sessions"]).await;
     println!("{made}");
     let mut looking = command("node", &[]);
-    looking.arg(clients_folder().join("page_sessions.js")).arg(cluster.scratch("browser"));
+    looking.arg(clients_dir().join("page_sessions.js")).arg(cluster.scratch_path("browser"));
     looking.args([cluster.nodes[0].api().base(), count]);
     let output = tokio::select! {
-        output = succeed(looking) => output,
-        never = come_and_go(cluster.nodes[0].mqtt()) => match never {},
+        output = run_successfully(looking) => output,
+        never = churn_connections(cluster.nodes[0].mqtt()) => match never {},
     };
     let text = String::from_utf8_lossy(&output.stdout);
     println!("{text}");

@@ -6,46 +6,46 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{Running, clients_folder, command};
+use rollcall_tests::external::{RunningProgram, clients_dir, command};
 use tokio::time::timeout;
 
-use crate::page::say;
+use crate::page::send_line;
 
-const LIMIT: Duration = Duration::from_secs(40);
+const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(40);
 /// Between two messages of the client that is recorded.
-const PAUSE: Duration = Duration::from_millis(300);
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(300);
 
-fn pump(client_id: &str) -> Options {
-    Options::v5(client_id).persistent().user("fleet-north", "hush-hush")
+fn pump_options(client_id: &str) -> ClientOptions {
+    ClientOptions::v5(client_id).persistent().credentials("fleet-north", "hush-hush")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operator_finds_clients_learns_what_they_say_and_acts_on_one_or_many() {
+async fn client_views_support_search_packet_capture_and_bulk_actions() {
     let cluster = TestCluster::start(3).await;
     for number in 0..60 {
-        let client = Options::v5(format!("burst-{number}")).persistent();
+        let client = ClientOptions::v5(format!("burst-{number}")).persistent();
         RawClient::connect(cluster.nodes[number % 3].mqtt(), &client).await.disconnect().await;
     }
     let mut clients = HashMap::new();
     for client_id in ["pump-7", "pump-8"] {
-        clients.insert(client_id.to_owned(), RawClient::connect(cluster.nodes[1].mqtt(), &pump(client_id)).await);
+        clients.insert(client_id.to_owned(), RawClient::connect(cluster.nodes[1].mqtt(), &pump_options(client_id)).await);
     }
     let mut script = command("node", &[]);
-    script.arg(clients_folder().join("page_clients.js")).arg(cluster.scratch("browser")).stdin(Stdio::piped());
+    script.arg(clients_dir().join("page_clients.js")).arg(cluster.scratch_path("browser")).stdin(Stdio::piped());
     script.arg(cluster.nodes[0].api().base()).args(std::env::var_os("PICTURES").as_deref().map(Path::new));
-    let mut script = Running::start(script);
+    let mut script = RunningProgram::start(script);
     let mut answers = script.child.stdin.take().expect("it is piped");
     let mut complaints = Vec::new();
     let mut seen = 0;
     loop {
         let asked = Instant::now();
         let line = loop {
-            if let Ok(line) = timeout(PAUSE, script.line(LIMIT)).await {
+            if let Ok(line) = timeout(PUBLISH_INTERVAL, script.next_line(SCRIPT_LINE_TIMEOUT)).await {
                 break line;
             }
-            assert!(asked.elapsed() < LIMIT, "the script is silent");
+            assert!(asked.elapsed() < SCRIPT_LINE_TIMEOUT, "the script is silent");
             if let Some(client) = clients.get_mut("pump-7") {
                 // Once it is blocked, nobody takes it.
                 client.try_publish("plant/7/temperature", b"21 degrees").await;
@@ -55,13 +55,13 @@ async fn an_operator_finds_clients_learns_what_they_say_and_acts_on_one_or_many(
         match line.split_once(' ').unwrap_or((&line, "")) {
             ("leave", client_id) => {
                 drop(clients.remove(client_id));
-                say(&mut answers, "done").await;
+                send_line(&mut answers, "done").await;
             }
             ("return", client_id) => {
-                let mut client = RawClient::connect(cluster.nodes[2].mqtt(), &pump(client_id)).await;
+                let mut client = RawClient::connect(cluster.nodes[2].mqtt(), &pump_options(client_id)).await;
                 client.subscribe("plant/7/#", QoS::AtMostOnce).await;
                 clients.insert(client_id.to_owned(), client);
-                say(&mut answers, "done").await;
+                send_line(&mut answers, "done").await;
             }
             ("complaint", what) => complaints.push(what.to_owned()),
             ("seen", _) => seen += 1,

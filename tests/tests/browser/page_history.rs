@@ -5,27 +5,27 @@ use std::process::Stdio;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use reqwest::Method;
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{Running, clients_folder, command};
+use rollcall_tests::external::{RunningProgram, clients_dir, command};
 use serde_json::json;
 
-use crate::page::say;
+use crate::page::send_line;
 
-const LIMIT: Duration = Duration::from_secs(40);
-const MINUTE: u64 = 60_000;
+const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(40);
+const MINUTE_MS: u64 = 60_000;
 
 /// The file of a node that has run for a month: a day of minutes, and 30 days of ten minutes. Each record has eight numbers
 /// and their checksum; its place follows from its time.
-fn month() -> Vec<u8> {
+fn month_of_activity() -> Vec<u8> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as u64;
     let mut file = Vec::new();
-    for (length, count) in [(MINUTE, 1_440), (10 * MINUTE, 4_320)] {
+    for (length, count) in [(MINUTE_MS, 1_440), (10 * MINUTE_MS, 4_320)] {
         let newest = now / length;
         for place in 0..count {
             let period = newest - (newest + count - place) % count;
             let at = period * length;
-            let connections = 600 + period * length / (6 * 60 * MINUTE) % 4 * 100;
+            let connections = 600 + period * length / (6 * 60 * MINUTE_MS) % 4 * 100;
             let numbers = [at, connections, at / 100, at / 50, at, at, at / 10, 90 << 20];
             let record: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
             file.extend(&record);
@@ -35,41 +35,41 @@ fn month() -> Vec<u8> {
     file
 }
 
-async fn with_a_past() -> TestCluster {
+async fn start_with_history() -> TestCluster {
     let mut cluster =
         TestCluster::start_with(3, &["http.token=let-me-in", "http.grafana_url=https://grafana.example.org/"]).await;
     cluster.kill_all();
     for node in &mut cluster.nodes {
-        std::fs::write(node.spec.data_dir.join("activity"), month()).expect("it is written");
+        std::fs::write(node.spec.data_dir.join("activity"), month_of_activity()).expect("it is written");
         node.spawn();
     }
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
     cluster
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operator_sees_what_was_who_is_in_trouble_and_what_a_node_says() {
-    let mut cluster = with_a_past().await;
-    let api = cluster.nodes[0].api().showing("let-me-in");
+async fn page_shows_history_health_and_node_details() {
+    let mut cluster = start_with_history().await;
+    let api = cluster.nodes[0].api().with_token("let-me-in");
     let sink = json!({ "type": "webhook", "url": "http://127.0.0.1:1/" });
     api.request(Method::PUT, "/api/v1/sinks/backend", Some(&sink)).await.expect("it is made");
     let file = json!({ "type": "topic", "topic": "presence" });
     api.request(Method::PUT, "/api/v1/sinks/presence", Some(&file)).await.expect("it is made");
-    RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("pump-7")).await.disconnect().await;
+    RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump-7")).await.disconnect().await;
     let mut script = command("node", &[]);
-    script.arg(clients_folder().join("page_history.js")).arg(cluster.scratch("browser")).stdin(Stdio::piped());
+    script.arg(clients_dir().join("page_history.js")).arg(cluster.scratch_path("browser")).stdin(Stdio::piped());
     script.arg(api.base()).args(std::env::var_os("PICTURES").as_deref().map(Path::new));
-    let mut script = Running::start(script);
+    let mut script = RunningProgram::start(script);
     let mut answers = script.child.stdin.take().expect("it is piped");
     let mut complaints = Vec::new();
     let mut seen = 0;
     loop {
-        let line = script.line(LIMIT).await;
+        let line = script.next_line(SCRIPT_LINE_TIMEOUT).await;
         println!("{line}");
         match line.split_once(' ').unwrap_or((&line, "")) {
             ("lose", _) => {
                 cluster.nodes[1].kill();
-                say(&mut answers, "done").await;
+                send_line(&mut answers, "done").await;
             }
             ("compare", sentence) => {
                 for arguments in [["health"], ["status"]] {
@@ -79,7 +79,7 @@ async fn an_operator_sees_what_was_who_is_in_trouble_and_what_a_node_says() {
                         complaints.push(format!("ctl {arguments:?} does not say {sentence}: {told}"));
                     }
                 }
-                say(&mut answers, "done").await;
+                send_line(&mut answers, "done").await;
             }
             ("complaint", what) => complaints.push(what.to_owned()),
             ("seen", _) => seen += 1,

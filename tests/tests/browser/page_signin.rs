@@ -10,49 +10,49 @@ use std::time::Duration;
 use reqwest::header::{COOKIE, HeaderMap, LOCATION, SET_COOKIE};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, Response};
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{Running, clients_folder, command};
+use rollcall_tests::external::{RunningProgram, clients_dir, command};
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
 
-use crate::page::say;
-use balancer::Balancer;
-use provider::{CLIENT, Fault, PASSWORD, Provider, SECRET};
+use crate::page::send_line;
+use balancer::RoundRobinBalancer;
+use provider::{CLIENT_ID, TokenFault, USER_PASSWORD, MockOidcProvider, CLIENT_SECRET};
 
-const LIMIT: Duration = Duration::from_secs(40);
+const SCRIPT_LINE_TIMEOUT: Duration = Duration::from_secs(40);
 
-struct Site {
+struct SignInFixture {
     cluster: TestCluster,
-    balancer: Balancer,
-    provider: Provider,
+    balancer: RoundRobinBalancer,
+    provider: MockOidcProvider,
     http: Client,
 }
 
 /// What a browser has after a visit to the provider.
-struct Visit {
+struct CallbackResponse {
     status: u16,
     text: String,
     cookie: Option<String>,
 }
 
-impl Site {
+impl SignInFixture {
     async fn start() -> Self {
-        let balancer = Balancer::start().await;
-        let provider = Provider::start().await;
+        let balancer = RoundRobinBalancer::start().await;
+        let provider = MockOidcProvider::start().await;
         let settings = [
             "http.token=adm1n".to_owned(),
             "http.viewer_token=v1ewer".to_owned(),
             format!("http.url={}", balancer.url),
             format!("http.oidc.issuer={}", provider.issuer()),
-            format!("http.oidc.client_id={CLIENT}"),
-            format!("http.oidc.client_secret={SECRET}"),
+            format!("http.oidc.client_id={CLIENT_ID}"),
+            format!("http.oidc.client_secret={CLIENT_SECRET}"),
             "http.oidc.session_key=0123456789abcdef0123456789abcdef".to_owned(),
             "http.oidc.admins=mqtt-admins".to_owned(),
             "http.oidc.viewers=staff".to_owned(),
         ];
         let cluster = TestCluster::start_with(3, &settings.each_ref().map(String::as_str)).await;
-        balancer.serve(cluster.nodes.iter().map(|node| node.api().base().to_owned()).collect());
+        balancer.set_nodes(cluster.nodes.iter().map(|node| node.api().base().to_owned()).collect());
         let http = Client::builder().redirect(Policy::none()).build().expect("an HTTP client");
         Self { cluster, balancer, provider, http }
     }
@@ -63,23 +63,23 @@ impl Site {
 
     /// Begins at one node, signs in at the provider, and comes back to another node with the address and the cookie that `meddle`
     /// has had its way with.
-    async fn visit(&self, user: &str, meddle: impl Fn(&mut String, &mut String)) -> Visit {
+    async fn sign_in(&self, user: &str, tamper: impl Fn(&mut String, &mut String)) -> CallbackResponse {
         let [first, second] = [0, 1].map(|node| self.cluster.nodes[node].api().base().to_owned());
         let begun = self.get(&format!("{first}/api/v1/signin/start"), "").await;
-        let form = location(&begun);
-        let mut ticket = cookies(begun.headers()).join("; ");
-        let given = format!("username={user}&password={}", PASSWORD.replace(' ', "+"));
+        let form = redirect_location(&begun);
+        let mut ticket = extract_cookies(begun.headers()).join("; ");
+        let given = format!("username={user}&password={}", USER_PASSWORD.replace(' ', "+"));
         let request = self.http.post(form).header("content-type", "application/x-www-form-urlencoded").body(given);
         let signed_in = request.send().await.expect("the provider answers");
-        let mut back = location(&signed_in).replace(&self.balancer.url, &second);
-        meddle(&mut back, &mut ticket);
+        let mut back = redirect_location(&signed_in).replace(&self.balancer.url, &second);
+        tamper(&mut back, &mut ticket);
         let answer = self.get(&back, &ticket).await;
-        let cookie = cookies(answer.headers()).into_iter().find(|cookie| cookie.starts_with("rollcall="));
-        Visit { status: answer.status().as_u16(), cookie, text: answer.text().await.expect("text") }
+        let cookie = extract_cookies(answer.headers()).into_iter().find(|cookie| cookie.starts_with("rollcall="));
+        CallbackResponse { status: answer.status().as_u16(), cookie, text: answer.text().await.expect("text") }
     }
 
     /// What each node answers somebody with this cookie.
-    async fn statuses(&self, cookie: &str) -> Vec<u16> {
+    async fn statuses_with_cookie(&self, cookie: &str) -> Vec<u16> {
         let mut statuses = Vec::new();
         for node in &self.cluster.nodes {
             statuses.push(self.get(&format!("{}/api/v1/cluster", node.api().base()), cookie).await.status().as_u16());
@@ -88,40 +88,40 @@ impl Site {
     }
 }
 
-fn location(answer: &Response) -> String {
+fn redirect_location(answer: &Response) -> String {
     assert_eq!(answer.status(), 303);
     answer.headers()[LOCATION].to_str().expect("text").to_owned()
 }
 
 /// The cookies that an answer sets, as a browser sends them back.
-fn cookies(headers: &HeaderMap) -> Vec<String> {
+fn extract_cookies(headers: &HeaderMap) -> Vec<String> {
     let set = headers.get_all(SET_COOKIE).iter().filter_map(|line| line.to_str().ok());
     let set = set.filter(|line| line.contains("HttpOnly") && !line.contains("Max-Age=0"));
     set.filter_map(|line| line.split(';').next()).map(str::to_owned).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn people_sign_in_at_a_provider_and_every_node_knows_them_until_they_sign_out() {
-    let site = Site::start().await;
-    let api = site.cluster.nodes[2].api().showing("adm1n");
+async fn oidc_session_is_valid_on_every_node_until_sign_out() {
+    let site = SignInFixture::start().await;
+    let api = site.cluster.nodes[2].api().with_token("adm1n");
     let user = api.request(Method::PUT, "/api/v1/users/eve", Some(&json!({ "password": "hush" }))).await;
     assert_eq!(user.expect("an answer").status(), 201);
-    let _client = RawClient::connect(site.cluster.nodes[1].mqtt(), &Options::v5("pump-7").user("eve", "hush")).await;
+    let _client = RawClient::connect(site.cluster.nodes[1].mqtt(), &ClientOptions::v5("pump-7").credentials("eve", "hush")).await;
 
     let mut script = command("node", &[]);
-    script.arg(clients_folder().join("page_signin.js")).arg(site.cluster.scratch("browser")).stdin(Stdio::piped());
-    let mut script = Running::start(script);
+    script.arg(clients_dir().join("page_signin.js")).arg(site.cluster.scratch_path("browser")).stdin(Stdio::piped());
+    let mut script = RunningProgram::start(script);
     let mut answers = script.child.stdin.take().expect("it is piped");
-    say(&mut answers, &json!({ "url": site.balancer.url, "password": PASSWORD, "token": "v1ewer" }).to_string()).await;
+    send_line(&mut answers, &json!({ "url": site.balancer.url, "password": USER_PASSWORD, "token": "v1ewer" }).to_string()).await;
     let mut complaints = Vec::new();
     let mut seen = 0;
     loop {
-        let line = script.line(LIMIT).await;
+        let line = script.next_line(SCRIPT_LINE_TIMEOUT).await;
         println!("{line}");
         match line.split_once(' ').unwrap_or((&line, "")) {
             ("cookie", cookie) => {
-                let statuses = site.statuses(cookie).await;
-                say(&mut answers, &statuses.iter().map(u16::to_string).collect::<Vec<_>>().join(" ")).await;
+                let statuses = site.statuses_with_cookie(cookie).await;
+                send_line(&mut answers, &statuses.iter().map(u16::to_string).collect::<Vec<_>>().join(" ")).await;
             }
             ("seen", _) => seen += 1,
             ("complaint", what) => complaints.push(what.to_owned()),
@@ -129,14 +129,14 @@ async fn people_sign_in_at_a_provider_and_every_node_knows_them_until_they_sign_
         }
     }
     assert!(complaints.is_empty(), "{}", complaints.join("\n"));
-    assert!(seen > 10 && site.balancer.requests() > 30, "it has seen {seen} things alone");
+    assert!(seen > 10 && site.balancer.request_count() > 30, "it has seen {seen} things alone");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_comes_back_from_the_provider_with_something_wrong_is_told_what() {
-    let site = Site::start().await;
-    let refused = async |user: &str, status: u16, words: &str, meddle: fn(&mut String, &mut String)| {
-        let visit = site.visit(user, meddle).await;
+async fn invalid_oidc_callback_is_rejected_with_reason() {
+    let site = SignInFixture::start().await;
+    let refused = async |user: &str, status: u16, words: &str, tamper: fn(&mut String, &mut String)| {
+        let visit = site.sign_in(user, tamper).await;
         assert_eq!((visit.status, &visit.cookie), (status, &None), "{words}: {}", visit.text);
         assert!(visit.text.contains(words), "{words}: {}", visit.text);
     };
@@ -152,20 +152,20 @@ async fn who_comes_back_from_the_provider_with_something_wrong_is_told_what() {
     .await;
     refused("nobody", 403, "access_denied: You &lt;b&gt;left", |_, _| {}).await;
     for (fault, words) in [
-        (Fault::Nonce, "made for another attempt"),
-        (Fault::Expired, "ExpiredSignature"),
-        (Fault::Audience, "InvalidAudience"),
-        (Fault::Signature, "InvalidSignature"),
+        (TokenFault::WrongNonce, "made for another attempt"),
+        (TokenFault::Expired, "ExpiredSignature"),
+        (TokenFault::WrongAudience, "InvalidAudience"),
+        (TokenFault::WrongSignature, "InvalidSignature"),
     ] {
-        site.provider.fail(Some(fault));
+        site.provider.set_fault(Some(fault));
         refused("ann", 403, words, |_, _| {}).await;
     }
-    site.provider.fail(None);
-    site.provider.change_key();
-    let visit = site.visit("ann", |_, _| {}).await;
+    site.provider.set_fault(None);
+    site.provider.rotate_key();
+    let visit = site.sign_in("ann", |_, _| {}).await;
     let cookie = visit.cookie.expect("she is signed in, although the provider has another key now");
-    assert_eq!((visit.status, site.statuses(&cookie).await), (303, vec![200; 3]));
-    assert_eq!(site.statuses(&cookie.replace("rollcall=", "rollcall=x")).await, [401; 3]);
+    assert_eq!((visit.status, site.statuses_with_cookie(&cookie).await), (303, vec![200; 3]));
+    assert_eq!(site.statuses_with_cookie(&cookie.replace("rollcall=", "rollcall=x")).await, [401; 3]);
 
     let change = async |headers: &[(&str, &str)]| {
         let url = format!("{}/api/v1/limits", site.cluster.nodes[2].api().base());
@@ -177,14 +177,14 @@ async fn who_comes_back_from_the_provider_with_something_wrong_is_told_what() {
     assert_eq!(change(&[("x-rollcall-page", "1"), ("sec-fetch-site", "same-site")]).await, 403);
     assert_eq!(change(&[("x-rollcall-page", "1"), ("sec-fetch-site", "same-origin")]).await, 200);
 
-    let api = site.cluster.nodes[0].api().showing("v1ewer");
+    let api = site.cluster.nodes[0].api().with_token("v1ewer");
     let expected = [
         ("ann", "change the limits on connections", "node-2", json!(200)),
         ("ann", "change the limits on connections", "node-2", json!(403)),
         ("ann", "sign in (the provider calls them id-of-ann)", "node-1", json!(303)),
         ("eve", "sign in without a role here", "node-1", json!(403)),
     ];
-    until("all of it is on the list that another node shows", SOON, || async {
+    until("all of it is on the list that another node shows", HANG_TIMEOUT, || async {
         let list = api.get("audit").await?;
         let told = |(user, what, node, status): &(&str, &str, &str, Value)| {
             let is_it = |change: &Value| {

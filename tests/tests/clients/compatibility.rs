@@ -1,57 +1,57 @@
 //! Programs that were written for Mosquitto or EMQX.
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::bench::Broker;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::bench::BenchBroker;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{clients_folder, python, succeed};
+use rollcall_tests::external::{clients_dir, python, run_successfully};
 use rollcall_tests::patience::until;
 use tokio::process::Command;
 
-fn script(name: &str) -> Command {
+fn python_script(name: &str) -> Command {
     let mut script = Command::new(python());
-    script.arg(clients_folder().join(name)).kill_on_drop(true);
+    script.arg(clients_dir().join(name)).kill_on_drop(true);
     script
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn home_assistant_zigbee2mqtt_and_frigate_get_through_their_first_minute() {
+async fn home_assistant_zigbee2mqtt_and_frigate_startup_sequences_work() {
     let cluster = TestCluster::start(3).await;
-    let mut home = script("smart_home.py");
+    let mut home = python_script("smart_home.py");
     home.args(cluster.nodes.iter().map(|node| node.spec.mqtt_port.to_string()));
-    succeed(home).await;
+    run_successfully(home).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_published_client_of_emqx_s_api_reads_the_clients() {
+async fn emqx_api_client_library_lists_clients() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, "monitor:s3cret:viewer\n").expect("it is written");
     let keys = format!("http.api_keys_file={}", file.path().display());
     let cluster = TestCluster::start_with(1, &["http.token=adm1n", &keys]).await;
     let node = &cluster.nodes[0];
-    let _fan = RawClient::connect(node.mqtt(), &Options::v311("fan")).await;
-    let mut pump = RawClient::connect(node.mqtt(), &Options::v5("pump").username("plant").keep_alive(45)).await;
+    let _fan = RawClient::connect(node.mqtt(), &ClientOptions::v311("fan")).await;
+    let mut pump = RawClient::connect(node.mqtt(), &ClientOptions::v5("pump").username("plant").keep_alive(45)).await;
     pump.publish("state", b"on", QoS::AtLeastOnce).await;
     pump.subscribe("orders", QoS::AtMostOnce).await;
-    let mut monitor = script("emqx_monitor.py");
+    let mut monitor = python_script("emqx_monitor.py");
     monitor.args([node.api().base(), "monitor", "s3cret"]);
-    succeed(monitor).await;
+    run_successfully(monitor).await;
 }
 
-async fn gets(client: &mut RawClient, topic: &str, payload: &str) -> bool {
-    let message = client.message(SOON).await;
+async fn expect_message(client: &mut RawClient, topic: &str, payload: &str) -> bool {
+    let message = client.next_message(HANG_TIMEOUT).await;
     assert_eq!((&*message.topic, &*String::from_utf8_lossy(&message.payload)), (topic, payload));
     message.retain
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mosquitto_bridges_in_both_directions_without_a_loop_and_reports_its_state() {
+async fn mosquitto_bridge_forwards_both_ways_without_loop_and_reports_state() {
     let cluster = TestCluster::start(3).await;
-    let mut watcher = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("watcher")).await;
+    let mut watcher = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("watcher")).await;
     watcher.subscribe("$SYS/broker/connection/+/state", QoS::AtLeastOnce).await;
     let address = format!("address {}", cluster.nodes[0].mqtt());
-    let mosquitto = Broker::mosquitto(&["connection cluster", &address, "topic # both 1"]).await;
-    let state = watcher.message(SOON).await;
+    let mosquitto = BenchBroker::mosquitto(&["connection cluster", &address, "topic # both 1"]).await;
+    let state = watcher.next_message(HANG_TIMEOUT).await;
     assert_eq!(state.payload, "1");
     let api = cluster.nodes[1].api();
     let id = state.topic.split('/').nth(3).expect("a client id");
@@ -59,12 +59,12 @@ async fn mosquitto_bridges_in_both_directions_without_a_loop_and_reports_its_sta
         let session = api.session(id).await.unwrap_or_default();
         (session["subscriptions"][0]["no_local"] == true).then_some(()).ok_or(session.to_string())
     };
-    until("the bridge has subscribed", SOON, has_subscribed).await;
+    until("the bridge has subscribed", HANG_TIMEOUT, has_subscribed).await;
 
     let sides = [mosquitto.node(0), cluster.nodes[1].mqtt()];
     let mut clients = Vec::new();
     for side in sides {
-        let mut client = RawClient::connect(side, &Options::v311("local")).await;
+        let mut client = RawClient::connect(side, &ClientOptions::v311("local")).await;
         client.subscribe("#", QoS::AtLeastOnce).await;
         clients.push(client);
     }
@@ -72,14 +72,14 @@ async fn mosquitto_bridges_in_both_directions_without_a_loop_and_reports_its_sta
     for (from, topic, payload) in [(0, "up", "1"), (1, "down", "2"), (0, "up", "3"), (1, "down", "4")] {
         clients[from].retain(topic, payload.as_bytes()).await;
         for client in &mut clients {
-            gets(client, topic, payload).await;
+            expect_message(client, topic, payload).await;
         }
     }
     for (side, topic, payload) in [(sides[0], "down", "4"), (sides[1], "up", "3"), (sides[1], &state.topic, "1")] {
-        let mut late = RawClient::connect(side, &Options::v311("late")).await;
+        let mut late = RawClient::connect(side, &ClientOptions::v311("late")).await;
         late.subscribe(topic, QoS::AtMostOnce).await;
-        assert!(gets(&mut late, topic, payload).await, "{topic} is retained");
+        assert!(expect_message(&mut late, topic, payload).await, "{topic} is retained");
     }
     drop(mosquitto);
-    gets(&mut watcher, &state.topic, "0").await;
+    expect_message(&mut watcher, &state.topic, "0").await;
 }

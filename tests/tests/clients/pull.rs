@@ -1,42 +1,42 @@
 //! The consumer of `azure-eventgrid` receives lifecycle events: it is told another address, and whose certificate to trust.
 
 use reqwest::Method;
-use rollcall_tests::authority::Authority;
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::authority::TestCa;
+use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{clients_folder, python};
+use rollcall_tests::external::{clients_dir, python};
 use serde_json::json;
 use tokio::process::Command;
 
-use super::lines_of;
+use super::stdout_lines;
 
 const KEY: &str = "c2VjcmV0IG9mIHRoZSBiYWNrIGVuZA==";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn azure_s_consumer_receives_events_from_any_node_with_and_without_tls() {
+async fn azure_pull_consumer_receives_events_from_any_node_with_and_without_tls() {
     let folder = tempfile::tempdir().expect("a folder");
-    let authority = Authority::new(folder.path(), "ca");
+    let authority = TestCa::new(folder.path(), "ca");
     let identity = authority.issue("node");
-    let mut cluster = TestCluster::spawn_changed(3, &[], |spec| {
+    let mut cluster = TestCluster::spawn_customized(3, &[], |spec| {
         if spec.name == "node-2" {
             spec.settings.push(format!("http.tls.cert={}", identity.cert.display()));
             spec.settings.push(format!("http.tls.key={}", identity.key.display()));
         }
     });
-    cluster.ready(0).await;
-    cluster.ready(1).await;
+    cluster.wait_until_ready(0).await;
+    cluster.wait_until_ready(1).await;
     let types = ["Microsoft.EventGrid.MQTTClientSessionConnected", "Microsoft.EventGrid.MQTTClientSessionDisconnected"];
     let sink = json!({ "type": "pull", "secret": KEY, "types": types });
     let made = cluster.nodes[0].api().request(Method::PUT, "/api/v1/sinks/backend", Some(&sink)).await;
     assert!(made.expect("an answer").status().is_success());
     for client_id in ["pump", "valve"] {
-        RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5(client_id)).await.disconnect().await;
+        RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5(client_id)).await.disconnect().await;
     }
     let mut consumer = Command::new(python());
-    consumer.arg(clients_folder().join("pull_consumer.py")).arg(KEY).kill_on_drop(true);
+    consumer.arg(clients_dir().join("pull_consumer.py")).arg(KEY).kill_on_drop(true);
     consumer.args([0, 1].map(|node| cluster.nodes[node].api().base().to_owned()));
     consumer.arg(format!("https://localhost:{}", cluster.nodes[2].spec.http_port));
-    consumer.env("REQUESTS_CA_BUNDLE", authority.file("ca"));
+    consumer.env("REQUESTS_CA_BUNDLE", authority.certificate_path("ca"));
     let expected = [
         "received Connected pump 1",
         "received Disconnected pump 1",
@@ -50,7 +50,7 @@ async fn azure_s_consumer_receives_events_from_any_node_with_and_without_tls() {
         "acknowledged 2 []",
         "refused Unauthorized",
     ];
-    assert_eq!(lines_of(consumer).await, expected);
+    assert_eq!(stdout_lines(consumer).await, expected);
     let shown = cluster.nodes[1].api().get("sinks/backend").await.expect("the sink");
     assert_eq!((&shown["waiting"], &shown["dead_letters"]), (&json!(0), &json!(1)), "{shown}");
 }

@@ -10,37 +10,37 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use rollcall_harness::http_server::{HttpServer, Request};
 use rollcall_proto::packet::QoS;
-use rollcall_tests::binary::rollcall;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::binary::rollcall_binary;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{Running, clients_folder, command, succeed};
+use rollcall_tests::external::{RunningProgram, clients_dir, command, run_successfully};
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
 
-const KEY: &str = "somebody";
-const SECRET: &str = "who-may-write";
+const ACCESS_KEY_ID: &str = "somebody";
+const SECRET_ACCESS_KEY: &str = "who-may-write";
 /// So many of this size are more than two parts of an upload.
-const MESSAGES: usize = 20;
-const PAYLOAD: usize = 2_000_000;
+const MESSAGE_COUNT: usize = 20;
+const PAYLOAD_BYTES: usize = 2_000_000;
 
-struct Storage {
+struct MinioServer {
     url: String,
-    _server: Running,
+    _server: RunningProgram,
 }
 
-impl Storage {
+impl MinioServer {
     async fn start(folder: &Path) -> Self {
         // One that has a folder has a bucket.
         std::fs::create_dir_all(folder.join("backups")).expect("a folder");
-        let port = ports::consecutive(2);
+        let port = ports::reserve_consecutive(2);
         let console = "127.0.0.1:0";
         let address = format!("127.0.0.1:{port}");
-        let program = clients_folder().join(".storage/bin/minio").display().to_string();
+        let program = clients_dir().join(".storage/bin/minio").display().to_string();
         let folder = folder.display().to_string();
         let mut server = command(&program, &["server", "--address", &address, "--console-address", console, &folder]);
-        server.env("MINIO_ROOT_USER", KEY).env("MINIO_ROOT_PASSWORD", SECRET);
-        let server = Running::start(server);
-        until("the storage answers", SOON, || async {
+        server.env("MINIO_ROOT_USER", ACCESS_KEY_ID).env("MINIO_ROOT_PASSWORD", SECRET_ACCESS_KEY);
+        let server = RunningProgram::start(server);
+        until("the storage answers", HANG_TIMEOUT, || async {
             tokio::net::TcpStream::connect(&address).await.map(drop).map_err(|error| error.to_string())
         })
         .await;
@@ -48,31 +48,31 @@ impl Storage {
     }
 
     async fn run(&self, secret: &str, arguments: &[&str]) -> Output {
-        let mut command = command(&rollcall().display().to_string(), arguments);
-        command.env("AWS_ENDPOINT_URL", &self.url).env("AWS_ACCESS_KEY_ID", KEY).env("AWS_SECRET_ACCESS_KEY", secret);
+        let mut command = command(&rollcall_binary().display().to_string(), arguments);
+        command.env("AWS_ENDPOINT_URL", &self.url).env("AWS_ACCESS_KEY_ID", ACCESS_KEY_ID).env("AWS_SECRET_ACCESS_KEY", secret);
         command.output().await.expect("it runs")
     }
 
-    async fn succeed(&self, arguments: &[&str]) -> String {
-        let output = self.run(SECRET, arguments).await;
-        assert!(output.status.success(), "{arguments:?}: {}", said(&output));
-        said(&output)
+    async fn run_ok(&self, arguments: &[&str]) -> String {
+        let output = self.run(SECRET_ACCESS_KEY, arguments).await;
+        assert!(output.status.success(), "{arguments:?}: {}", combined_output(&output));
+        combined_output(&output)
     }
 
-    async fn refused(&self, secret: &str, arguments: &[&str], why: &str) {
+    async fn assert_fails(&self, secret: &str, arguments: &[&str], why: &str) {
         let output = self.run(secret, arguments).await;
-        let said = said(&output);
+        let said = combined_output(&output);
         assert!(!output.status.success() && said.contains(why), "{arguments:?}: {said}");
         assert!(!said.contains("Signature="), "whoever reads this could do the same: {said}");
     }
 }
 
-fn said(output: &Output) -> String {
+fn combined_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
 /// A node that dies while it sends this backup.
-fn dying(backup: Vec<u8>) -> String {
+fn serve_half_of_backup(backup: Vec<u8>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
     thread::spawn(move || {
@@ -88,14 +88,14 @@ fn dying(backup: Vec<u8>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_in_object_storage_is_restored_and_one_that_broke_off_is_not_there() {
+async fn s3_backup_is_restored_and_interrupted_upload_leaves_no_object() {
     let mut cluster = TestCluster::start(1).await;
-    let storage = Storage::start(&cluster.scratch("storage")).await;
-    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("writer")).await;
-    for number in 0..MESSAGES {
+    let storage = MinioServer::start(&cluster.scratch_path("storage")).await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("writer")).await;
+    for number in 0..MESSAGE_COUNT {
         // Nothing that repeats, or a part in the wrong place would not be noticed.
         client
-            .retain(&format!("kept/{number}"), number.to_string().repeat(PAYLOAD).split_at(PAYLOAD).0.as_bytes())
+            .retain(&format!("kept/{number}"), number.to_string().repeat(PAYLOAD_BYTES).split_at(PAYLOAD_BYTES).0.as_bytes())
             .await;
     }
     let url = cluster.nodes[0].api().base().to_owned();
@@ -103,41 +103,41 @@ async fn a_backup_in_object_storage_is_restored_and_one_that_broke_off_is_not_th
     for day in
         ["s3://backups/daily/rollcall-20260101T000000Z.backup", "s3://backups/daily/rollcall-20260102T000000Z.backup"]
     {
-        storage.succeed(&back_up(day).each_ref().map(String::as_str)).await;
+        storage.run_ok(&back_up(day).each_ref().map(String::as_str)).await;
     }
     let latest = back_up("s3://backups/daily/");
-    let told = storage.succeed(&[&latest.each_ref().map(String::as_str)[..], &["--keep", "2"]].concat()).await;
+    let told = storage.run_ok(&[&latest.each_ref().map(String::as_str)[..], &["--keep", "2"]].concat()).await;
     assert!(told.starts_with("s3://backups/daily/rollcall-20"), "{told}");
 
-    let file = cluster.scratch("file").display().to_string();
-    storage.succeed(&["backup", "--url", &url, "--out", &file]).await;
-    let url = dying(std::fs::read(&file).expect("a backup"));
-    storage.refused(SECRET, &["backup", "--url", &url, "--out", "s3://backups/half"], "not complete").await;
+    let file = cluster.scratch_path("file").display().to_string();
+    storage.run_ok(&["backup", "--url", &url, "--out", &file]).await;
+    let url = serve_half_of_backup(std::fs::read(&file).expect("a backup"));
+    storage.assert_fails(SECRET_ACCESS_KEY, &["backup", "--url", &url, "--out", "s3://backups/half"], "not complete").await;
 
     cluster.kill_all();
     std::fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).expect("the disk is emptied");
     let settings = cluster.nodes[0].spec.settings.clone();
     let restore =
         |from| [&["restore", from], &settings.iter().flat_map(|it| ["--set", it]).collect::<Vec<_>>()[..]].concat();
-    storage.refused("wrong", &restore("s3://backups/daily/"), "SignatureDoesNotMatch").await;
-    storage.refused(SECRET, &restore("s3://backups/half"), "NoSuchKey").await;
-    storage.refused(SECRET, &restore("s3://backups/daily/rollcall-20260101T000000Z.backup"), "NoSuchKey").await;
-    storage.succeed(&restore("s3://backups/daily/rollcall-20260102T000000Z.backup")).await;
+    storage.assert_fails("wrong", &restore("s3://backups/daily/"), "SignatureDoesNotMatch").await;
+    storage.assert_fails(SECRET_ACCESS_KEY, &restore("s3://backups/half"), "NoSuchKey").await;
+    storage.assert_fails(SECRET_ACCESS_KEY, &restore("s3://backups/daily/rollcall-20260101T000000Z.backup"), "NoSuchKey").await;
+    storage.run_ok(&restore("s3://backups/daily/rollcall-20260102T000000Z.backup")).await;
     std::fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).expect("the disk is emptied");
-    storage.succeed(&restore("s3://backups/daily/")).await;
+    storage.run_ok(&restore("s3://backups/daily/")).await;
     cluster.nodes[0].spawn();
-    cluster.ready(0).await;
-    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("reader")).await;
+    cluster.wait_until_ready(0).await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("reader")).await;
     client.subscribe("kept/#", QoS::AtLeastOnce).await;
-    for _ in 0..MESSAGES {
-        let message = client.message(SOON).await;
+    for _ in 0..MESSAGE_COUNT {
+        let message = client.next_message(HANG_TIMEOUT).await;
         let number = message.topic.strip_prefix("kept/").expect("its topic");
-        assert!(message.payload == number.repeat(PAYLOAD).split_at(PAYLOAD).0, "{}", message.topic);
+        assert!(message.payload == number.repeat(PAYLOAD_BYTES).split_at(PAYLOAD_BYTES).0, "{}", message.topic);
     }
 }
 
 /// STS, the agent of a container, and a bucket with Object Lock, as their documentation describes them.
-fn answer_as_aws(request: &Request) -> Response {
+fn mock_aws_response(request: &Request) -> Response {
     let query = request.uri().query().unwrap_or_default();
     let body = String::from_utf8_lossy(request.body());
     let has =
@@ -163,11 +163,11 @@ fn answer_as_aws(request: &Request) -> Response {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_uses_the_role_of_its_pod_and_sends_checksums() {
+async fn s3_backup_uses_pod_role_and_sends_checksums() {
     let cluster = TestCluster::start(1).await;
-    let aws = HttpServer::start(|request| std::future::ready(answer_as_aws(&request))).await;
+    let aws = HttpServer::start(|request| std::future::ready(mock_aws_response(&request))).await;
     let url = format!("http://127.0.0.1:{}", aws.port());
-    let token = cluster.scratch("token").display().to_string();
+    let token = cluster.scratch_path("token").display().to_string();
     std::fs::write(&token, "pod-token\n").expect("it is written");
     let web_identity = vec![
         ("AWS_WEB_IDENTITY_TOKEN_FILE", token.clone()),
@@ -179,8 +179,8 @@ async fn a_backup_uses_the_role_of_its_pod_and_sends_checksums() {
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token),
     ];
     for variables in [web_identity, pod_identity] {
-        let mut backup = command(&rollcall().display().to_string(), &["backup", "--out", "s3://locked/one"]);
+        let mut backup = command(&rollcall_binary().display().to_string(), &["backup", "--out", "s3://locked/one"]);
         backup.args(["--url", cluster.nodes[0].api().base()]).env_clear().env("AWS_ENDPOINT_URL", &url).envs(variables);
-        succeed(backup).await;
+        run_successfully(backup).await;
     }
 }

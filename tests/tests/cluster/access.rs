@@ -6,22 +6,22 @@ use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::{Packet, PacketId, QoS, Subscribe, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{delete, ended, greeted, is_let_in, put};
-use rollcall_tests::client::{Options, RawClient, Received, SOON};
+use rollcall_tests::access::{delete, wait_for_disconnect_event, connack_reason, wait_until_accepted, put};
+use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::text;
+use rollcall_tests::events::string_field;
 use rollcall_tests::patience::until;
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::PROFILE;
 
-async fn ended_as(cluster: &TestCluster, client_id: &str) -> String {
-    text(&ended(cluster, client_id).await, "reason").to_owned()
+async fn disconnect_reason(cluster: &TestCluster, client_id: &str) -> String {
+    string_field(&wait_for_disconnect_event(cluster, client_id).await, "reason").to_owned()
 }
 
 /// Whether a client that has just subscribed to it is refused, or closed soon after.
-async fn loses(client: &mut RawClient, filter: &str) -> bool {
+async fn is_subscription_denied(client: &mut RawClient, filter: &str) -> bool {
     let filters = vec![(filter.into(), SubscribeOptions::default())];
     let packet_id = PacketId::new(1).expect("not 0");
     let subscribe = Subscribe { packet_id, filters, properties: SubscribeProperties::default() };
@@ -31,83 +31,83 @@ async fn loses(client: &mut RawClient, filter: &str) -> bool {
             Received::Packet(Packet::SubAck(ack)) if ack.reasons == [ReasonCode::NotAuthorized] => return true,
             Received::Packet(Packet::Disconnect(_)) | Received::Closed => return true,
             Received::Packet(_) => {}
-            Received::Silence => return false,
+            Received::TimedOut => return false,
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_subscribes_just_when_that_is_forbidden_does_not_stay() {
+async fn subscribe_racing_with_deny_policy_is_refused_or_disconnected() {
     let cluster = PROFILE.start_with(3, &[]).await;
     // Connections are judged anew a tenth of a second after the change: some of these SUBSCRIBEs are under way then.
     for round in (0..40).step_by(PROFILE.size(2, 1)) {
         let name = format!("eager-{round}");
-        let mut client = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5(&name)).await;
+        let mut client = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5(&name)).await;
         let deny = json!({ "effect": "deny", "actions": ["sub"], "resources": ["secret/#"], "client_id": name });
         put(&cluster, &format!("policies/{name}"), deny).await;
         sleep(Duration::from_millis(70 + round)).await;
-        assert!(loses(&mut client, "secret/plan").await, "round {round}: it goes on listening");
+        assert!(is_subscription_denied(&mut client, "secret/plan").await, "round {round}: it goes on listening");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_policy_counts_for_the_next_client_of_the_node_that_took_it() {
+async fn new_policy_applies_to_next_connect_on_same_node() {
     let cluster = PROFILE.start_with(1, &["access.default=deny"]).await;
     for round in 0..PROFILE.size(40, 100) {
         let name = format!("next-{round}");
         let allow = json!({ "effect": "allow", "actions": ["connect"], "client_id": name });
         put(&cluster, &format!("policies/{name}"), allow).await;
-        assert_eq!(greeted(&cluster, 0, &Options::v5(&name)).await, ReasonCode::Success, "{name}");
+        assert_eq!(connack_reason(&cluster, 0, &ClientOptions::v5(&name)).await, ReasonCode::Success, "{name}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_names_a_user_shows_its_password_and_goes_when_it_changes() {
+async fn user_needs_password_and_is_disconnected_when_it_changes() {
     let cluster = PROFILE.start_with(3, &["access.anonymous=false"]).await;
     assert_eq!(put(&cluster, "users/eve", json!({ "password": "first" })).await, StatusCode::CREATED);
-    let right = Options::v5("device").user("eve", "first");
-    let wrong = Options::v5("device").user("eve", "second");
-    assert_eq!(greeted(&cluster, 1, &wrong).await, ReasonCode::BadUserNameOrPassword);
-    assert_eq!(greeted(&cluster, 1, &Options::v5("device").username("eve")).await, ReasonCode::BadUserNameOrPassword);
+    let right = ClientOptions::v5("device").credentials("eve", "first");
+    let wrong = ClientOptions::v5("device").credentials("eve", "second");
+    assert_eq!(connack_reason(&cluster, 1, &wrong).await, ReasonCode::BadUserNameOrPassword);
+    assert_eq!(connack_reason(&cluster, 1, &ClientOptions::v5("device").username("eve")).await, ReasonCode::BadUserNameOrPassword);
     assert_eq!(
-        greeted(&cluster, 1, &Options::v5("device").user("adam", "first")).await,
+        connack_reason(&cluster, 1, &ClientOptions::v5("device").credentials("adam", "first")).await,
         ReasonCode::BadUserNameOrPassword
     );
     let mut device = RawClient::connect(cluster.nodes[1].mqtt(), &right).await;
-    let mut older = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v311("older").user("eve", "first")).await;
+    let mut older = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v311("older").credentials("eve", "first")).await;
     assert_eq!(put(&cluster, "users/eve", json!({ "password": "second" })).await, StatusCode::NO_CONTENT);
     assert_eq!(
-        device.closed(PROFILE.revocation_deadline()).await.expect("it is told").reason,
+        device.wait_for_close(PROFILE.revocation_deadline()).await.expect("it is told").reason,
         ReasonCode::NotAuthorized
     );
-    assert!(older.closed(PROFILE.revocation_deadline()).await.is_none(), "3.1.1 has no words");
-    assert_eq!(ended_as(&cluster, "device").await, "not_authenticated");
-    assert_eq!(greeted(&cluster, 1, &right).await, ReasonCode::BadUserNameOrPassword);
-    assert_eq!(greeted(&cluster, 1, &wrong).await, ReasonCode::Success);
+    assert!(older.wait_for_close(PROFILE.revocation_deadline()).await.is_none(), "3.1.1 has no words");
+    assert_eq!(disconnect_reason(&cluster, "device").await, "not_authenticated");
+    assert_eq!(connack_reason(&cluster, 1, &right).await, ReasonCode::BadUserNameOrPassword);
+    assert_eq!(connack_reason(&cluster, 1, &wrong).await, ReasonCode::Success);
     let users = cluster.nodes[2].api().get("users").await.expect("the list");
     let eve = json!({ "username": "eve", "scram": false, "superuser": false, "hash": "argon2id" });
     assert_eq!(users, json!({ "items": [eve], "next": null }), "the hash itself is not shown");
     assert_eq!(delete(&cluster, "users/eve").await, StatusCode::NO_CONTENT);
-    assert_eq!(greeted(&cluster, 1, &wrong).await, ReasonCode::BadUserNameOrPassword);
+    assert_eq!(connack_reason(&cluster, 1, &wrong).await, ReasonCode::BadUserNameOrPassword);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn policies_say_who_may_connect_publish_and_subscribe() {
+async fn policies_control_connect_publish_and_subscribe() {
     let cluster = PROFILE.start_with(3, &["access.default=deny"]).await;
-    assert_eq!(greeted(&cluster, 1, &Options::v5("pump")).await, ReasonCode::NotAuthorized);
-    assert_eq!(ended_as(&cluster, "pump").await, "not_authorized");
+    assert_eq!(connack_reason(&cluster, 1, &ClientOptions::v5("pump")).await, ReasonCode::NotAuthorized);
+    assert_eq!(disconnect_reason(&cluster, "pump").await, "not_authorized");
     let everybody = json!({ "effect": "allow", "actions": ["connect"] });
     assert_eq!(put(&cluster, "policies/everybody", everybody).await, StatusCode::CREATED);
     let own = json!({ "effect": "allow", "actions": ["pub", "sub"], "resources": ["home/${ClientId}/#"] });
     assert_eq!(put(&cluster, "policies/own", own).await, StatusCode::CREATED);
-    is_let_in(&cluster, 1, &Options::v5("pump")).await;
-    let mut pump = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("pump")).await;
+    wait_until_accepted(&cluster, 1, &ClientOptions::v5("pump")).await;
+    let mut pump = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("pump")).await;
     assert_eq!(pump.subscribe("home/#", QoS::AtLeastOnce).await, ReasonCode::NotAuthorized);
     assert_eq!(pump.subscribe("home/pump/in", QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
     pump.publish("home/pump/in", b"hello", QoS::AtLeastOnce).await;
-    assert_eq!(pump.message(SOON).await.payload, "hello");
+    assert_eq!(pump.next_message(HANG_TIMEOUT).await.payload, "hello");
     pump.publish_without_waiting("home/other", b"no").await;
-    let refused = pump.wait_for("PUBACK", SOON, |packet| match packet {
+    let refused = pump.wait_for("PUBACK", HANG_TIMEOUT, |packet| match packet {
         Packet::PubAck(ack) => Some(ack.reason),
         _ => None,
     });
@@ -121,37 +121,37 @@ async fn policies_say_who_may_connect_publish_and_subscribe() {
         let told = told.expect("a decision");
         assert_eq!((&told["allowed"], &told["decided_by"]), (&json!(is_allowed), &json!(by)), "{question}");
     }
-    let will = greeted(&cluster, 1, &Options::v5("wilful").will("home/other", b"x")).await;
-    assert_eq!((will, &*ended_as(&cluster, "wilful").await), (ReasonCode::NotAuthorized, "bad_will_message"));
-    let mut older = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v311("older")).await;
+    let will = connack_reason(&cluster, 1, &ClientOptions::v5("wilful").will("home/other", b"x")).await;
+    assert_eq!((will, &*disconnect_reason(&cluster, "wilful").await), (ReasonCode::NotAuthorized, "bad_will_message"));
+    let mut older = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v311("older")).await;
     older.publish_without_waiting("home/other", b"no").await;
-    assert!(older.closed(SOON).await.is_none());
-    assert_eq!(ended_as(&cluster, "older").await, "not_authorized");
+    assert!(older.wait_for_close(HANG_TIMEOUT).await.is_none());
+    assert_eq!(disconnect_reason(&cluster, "older").await, "not_authorized");
     // What it follows is no longer its to follow.
     assert_eq!(delete(&cluster, "policies/own").await, StatusCode::NO_CONTENT);
-    assert_eq!(pump.closed(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    assert_eq!(pump.wait_for_close(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_block_rule_closes_whom_it_names_and_keeps_them_out_until_it_is_gone() {
+async fn block_rule_disconnects_and_refuses_clients_until_deleted() {
     let cluster = PROFILE.start(3).await;
-    let mut pump = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("pump-1").persistent()).await;
-    let mut valve = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("valve-1")).await;
+    let mut pump = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("pump-1").persistent()).await;
+    let mut valve = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("valve-1")).await;
     assert_eq!(put(&cluster, "block-rules/pumps", json!({ "client_id": "pump-*" })).await, StatusCode::CREATED);
-    assert_eq!(pump.closed(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    assert_eq!(pump.wait_for_close(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
     valve.ping().await;
     for version in [Version::V311, Version::V5] {
         // 3.1.1 has one code for both.
         let code = if version == Version::V5 { ReasonCode::Banned } else { ReasonCode::NotAuthorized };
         until("another node keeps pumps out", PROFILE.revocation_deadline(), || async {
-            let said = greeted(&cluster, 1, &Options::new(version, "pump-2")).await;
+            let said = connack_reason(&cluster, 1, &ClientOptions::new(version, "pump-2")).await;
             if said == code { Ok(()) } else { Err(format!("{said:?}")) }
         })
         .await;
     }
     assert_eq!(delete(&cluster, "block-rules/pumps").await, StatusCode::NO_CONTENT);
-    until("pumps may come again", SOON, || async {
-        let code = greeted(&cluster, 1, &Options::v5("pump-1")).await;
+    until("pumps may come again", HANG_TIMEOUT, || async {
+        let code = connack_reason(&cluster, 1, &ClientOptions::v5("pump-1")).await;
         if code == ReasonCode::Success { Ok(()) } else { Err(format!("{code:?}")) }
     })
     .await;
@@ -166,7 +166,7 @@ async fn a_block_rule_closes_whom_it_names_and_keeps_them_out_until_it_is_gone()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_stood_still_lets_in_a_user_that_was_entered_meanwhile() {
+async fn paused_node_accepts_user_created_during_pause() {
     let mut cluster = PROFILE.start(3).await;
     // The registry is there when all nodes have said that they know it.
     assert_eq!(put(&cluster, "users/old", json!({ "password": "old" })).await, StatusCode::CREATED);
@@ -178,11 +178,11 @@ async fn a_node_that_stood_still_lets_in_a_user_that_was_entered_meanwhile() {
     let answer = cluster.nodes[asked].api().request(Method::PUT, "/api/v1/users/new", Some(&user)).await;
     assert_eq!(answer.expect("an answer").status(), StatusCode::CREATED);
     // The CONNECT is in the node's socket before the node resumes.
-    let mut device = RawClient::tcp(cluster.nodes[paused].mqtt(), Version::V5).await.expect("a connection");
-    let connect = Options::v5("device").user("new", "new").packet();
+    let mut device = RawClient::open_tcp(cluster.nodes[paused].mqtt(), Version::V5).await.expect("a connection");
+    let connect = ClientOptions::v5("device").credentials("new", "new").to_packet();
     device.send(&Packet::Connect(Box::new(connect))).await.expect("CONNECT is sent");
     cluster.nodes[paused].resume();
-    let Received::Packet(Packet::ConnAck(greeting)) = device.receive(SOON).await else { panic!("no CONNACK") };
+    let Received::Packet(Packet::ConnAck(greeting)) = device.receive(HANG_TIMEOUT).await else { panic!("no CONNACK") };
     assert_eq!(greeting.reason, ReasonCode::Success);
     assert!(!device.is_closed_within(Duration::from_secs(1)).await, "it has shown the right password");
     device.ping().await;

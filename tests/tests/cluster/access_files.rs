@@ -6,108 +6,108 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{BCRYPT, PASSWORD, from_windows, greeted, is_let_in, is_warned, user};
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, with_windows_encoding, connack_reason, wait_until_accepted, wait_for_file_warnings, user_options};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::node::NodeSpec;
 use rollcall_tests::patience::until;
 
 use crate::PROFILE;
 
-fn lines(names: &[&str]) -> String {
-    names.iter().map(|name| format!("{name}:{BCRYPT}\n")).collect()
+fn users_file_text(names: &[&str]) -> String {
+    names.iter().map(|name| format!("{name}:{BCRYPT_HASH}\n")).collect()
 }
 
-fn file_of(spec: &NodeSpec) -> PathBuf {
+fn users_file_path(spec: &NodeSpec) -> PathBuf {
     spec.log.with_extension("users")
 }
 
 /// As Kubernetes changes a mounted Secret: a link is pointed to a new file.
-fn mount(path: &Path, names: &[&str]) {
+fn mount_users_file(path: &Path, names: &[&str]) {
     let file = path.with_extension(rand::random::<u64>().to_string());
     let link = path.with_extension("link");
-    fs::write(&file, lines(names))
+    fs::write(&file, users_file_text(names))
         .and_then(|()| symlink(&file, &link))
         .and_then(|()| fs::rename(&link, path))
         .expect("a file");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_user_deleted_from_one_node_s_file_is_gone_everywhere_and_no_stale_or_broken_file_changes_that() {
+async fn user_removal_reaches_all_nodes_despite_stale_or_invalid_files() {
     let mut cluster = PROFILE
-        .start_changed(3, &["access.anonymous=false"], |spec| {
-            mount(&file_of(spec), &["bob", "alice"]);
-            spec.settings.push(format!("access.users_file={}", file_of(spec).display()));
+        .start_customized(3, &["access.anonymous=false"], |spec| {
+            mount_users_file(&users_file_path(spec), &["bob", "alice"]);
+            spec.settings.push(format!("access.users_file={}", users_file_path(spec).display()));
         })
         .await;
-    let files: Vec<_> = cluster.nodes.iter().map(|node| file_of(&node.spec)).collect();
-    let mut alice = RawClient::connect(cluster.nodes[0].mqtt(), &user("alice")).await;
+    let files: Vec<_> = cluster.nodes.iter().map(|node| users_file_path(&node.spec)).collect();
+    let mut alice = RawClient::connect(cluster.nodes[0].mqtt(), &user_options("alice")).await;
     let mut bobs = Vec::new();
     for node in &cluster.nodes {
-        bobs.push(RawClient::connect(node.mqtt(), &Options::v5(&node.spec.name).user("bob", PASSWORD)).await);
+        bobs.push(RawClient::connect(node.mqtt(), &ClientOptions::v5(&node.spec.name).credentials("bob", PASSWORD)).await);
     }
     // The first line alone would be a good file, but without alice.
     let mut writer = File::create(&files[1]).expect("a file");
-    writer.write_all(lines(&["bob"]).as_bytes()).expect("a line");
-    is_warned(&cluster, &["still writing"]).await;
-    writer.write_all(&lines(&["alice"]).as_bytes()[..30]).expect("half a line");
+    writer.write_all(users_file_text(&["bob"]).as_bytes()).expect("a line");
+    wait_for_file_warnings(&cluster, &["still writing"]).await;
+    writer.write_all(&users_file_text(&["alice"]).as_bytes()[..30]).expect("half a line");
     drop(writer);
-    is_warned(&cluster, &["node-1.users: line 2"]).await;
+    wait_for_file_warnings(&cluster, &["node-1.users: line 2"]).await;
     fs::write(&files[1], "").expect("a file");
-    is_warned(&cluster, &["it is empty"]).await;
+    wait_for_file_warnings(&cluster, &["it is empty"]).await;
 
-    mount(&files[1], &["alice"]);
+    mount_users_file(&files[1], &["alice"]);
     for bob in &mut bobs {
-        bob.closed(PROFILE.revocation_deadline()).await;
+        bob.wait_for_close(PROFILE.revocation_deadline()).await;
     }
-    is_warned(&cluster, &["node-0 differs", "node-2 differs"]).await;
+    wait_for_file_warnings(&cluster, &["node-0 differs", "node-2 differs"]).await;
 
     // One stale file is edited, and the other is mounted anew by a node that restarts.
-    mount(&files[0], &["bob", "alice", "carol"]);
+    mount_users_file(&files[0], &["bob", "alice", "carol"]);
     cluster.nodes[2].kill();
-    mount(&files[2], &["bob", "alice"]);
+    mount_users_file(&files[2], &["bob", "alice"]);
     cluster.nodes[2].spawn();
-    cluster.ready(2).await;
+    cluster.wait_until_ready(2).await;
     fs::remove_file(&files[2]).expect("it was there");
-    is_warned(&cluster, &["node-0 differs", "No such file"]).await;
+    wait_for_file_warnings(&cluster, &["node-0 differs", "No such file"]).await;
     for node in 0..3 {
-        is_let_in(&cluster, node, &Options::v5("again").user("alice", PASSWORD)).await;
-        assert_eq!(greeted(&cluster, node, &user("bob")).await, ReasonCode::BadUserNameOrPassword);
+        wait_until_accepted(&cluster, node, &ClientOptions::v5("again").credentials("alice", PASSWORD)).await;
+        assert_eq!(connack_reason(&cluster, node, &user_options("bob")).await, ReasonCode::BadUserNameOrPassword);
     }
-    mount(&files[0], &["alice"]);
-    fs::write(&files[2], from_windows(&lines(&["alice"]))).expect("a file");
-    is_warned(&cluster, &[]).await;
+    mount_users_file(&files[0], &["alice"]);
+    fs::write(&files[2], with_windows_encoding(&users_file_text(&["alice"]))).expect("a file");
+    wait_for_file_warnings(&cluster, &[]).await;
 
     // A node that is up to date may go back to an earlier file.
-    mount(&files[2], &["bob", "alice"]);
-    is_let_in(&cluster, 0, &user("bob")).await;
+    mount_users_file(&files[2], &["bob", "alice"]);
+    wait_until_accepted(&cluster, 0, &user_options("bob")).await;
     alice.ping().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broken_file_stops_only_the_first_start_and_a_file_s_users_go_with_its_setting() {
-    let mut cluster = TestCluster::spawn_changed(1, &["access.anonymous=false"], |spec| {
-        fs::write(file_of(spec), "alice:hunter2\n").expect("a file");
-        spec.settings.push(format!("access.users_file={}", file_of(spec).display()));
+async fn invalid_users_file_fails_only_first_start_and_unsetting_it_removes_users() {
+    let mut cluster = TestCluster::spawn_customized(1, &["access.anonymous=false"], |spec| {
+        fs::write(users_file_path(spec), "alice:hunter2\n").expect("a file");
+        spec.settings.push(format!("access.users_file={}", users_file_path(spec).display()));
     });
-    let file = file_of(&cluster.nodes[0].spec);
+    let file = users_file_path(&cluster.nodes[0].spec);
     let node = &mut cluster.nodes[0];
-    assert!(!node.ended(SOON).await.success());
+    assert!(!node.wait_for_exit(HANG_TIMEOUT).await.success());
     assert!(!node.log_lines("node-0.users: line 1").is_empty() && node.log_lines("hunter2").is_empty());
-    mount(&file, &["alice"]);
+    mount_users_file(&file, &["alice"]);
     let is_logged = async |cluster: &TestCluster, part: &str| {
-        until(part, SOON, || async { cluster.nodes[0].log_lines(part).pop().ok_or_else(String::new) }).await
+        until(part, HANG_TIMEOUT, || async { cluster.nodes[0].log_lines(part).pop().ok_or_else(String::new) }).await
     };
     node.spawn();
     is_logged(&cluster, "now in force").await;
     cluster.nodes[0].kill();
     fs::write(&file, "alice").expect("a file");
     cluster.nodes[0].spawn();
-    cluster.ready(0).await;
-    is_let_in(&cluster, 0, &user("alice")).await;
+    cluster.wait_until_ready(0).await;
+    wait_until_accepted(&cluster, 0, &user_options("alice")).await;
     cluster.nodes[0].kill();
     cluster.nodes[0].spec.settings.pop();
     cluster.nodes[0].spawn();
     is_logged(&cluster, "no longer in force").await;
-    assert_eq!(greeted(&cluster, 0, &user("alice")).await, ReasonCode::BadUserNameOrPassword);
+    assert_eq!(connack_reason(&cluster, 0, &user_options("alice")).await, ReasonCode::BadUserNameOrPassword);
 }

@@ -6,22 +6,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use reqwest::StatusCode;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{PASSWORD, greeted, may_publish, user};
-use rollcall_tests::client::{Options, RawClient, SOON, publication};
-use rollcall_tests::receiver::{Call, Receiver};
+use rollcall_tests::access::{PASSWORD, connack_reason, may_publish, user_options};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::receiver::{WebhookCall, WebhookReceiver};
 use serde_json::{Value, json};
 
 use crate::PROFILE;
 
-fn body(call: &Call) -> Value {
+fn json_body(call: &WebhookCall) -> Value {
     serde_json::from_slice(&call.body).expect("JSON")
 }
 
-async fn topics_before_the_end(client: &mut RawClient) -> Vec<String> {
+async fn topics_before_marker(client: &mut RawClient) -> Vec<String> {
     client.messages_before(b"end").await.iter().map(|message| message.topic.to_string()).collect()
 }
 
-fn emqx_users(call: &Call) -> (StatusCode, String) {
+fn emqx_authn_response(call: &WebhookCall) -> (StatusCode, String) {
     let acl = json!([
         { "permission": "allow", "action": "all", "topic": "own/${username}" },
         { "permission": "deny", "action": "subscribe", "topic": "eq allow/#" },
@@ -39,17 +39,17 @@ fn emqx_users(call: &Call) -> (StatusCode, String) {
 }
 
 /// The first level of the topic is the answer.
-fn emqx_acl(call: &Call) -> (StatusCode, String) {
-    match body(call)["topic"].as_str().and_then(|topic| topic.split('/').next()) {
+fn emqx_authz_response(call: &WebhookCall) -> (StatusCode, String) {
+    match json_body(call)["topic"].as_str().and_then(|topic| topic.split('/').next()) {
         Some("broken") => (StatusCode::INTERNAL_SERVER_ERROR, String::new()),
         result => (StatusCode::OK, json!({ "result": result }).to_string()),
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_for_emqx_says_who_may_connect_publish_and_subscribe() {
-    let users = Receiver::answering(emqx_users).await;
-    let acl = Receiver::answering(emqx_acl).await;
+async fn emqx_http_backend_controls_connect_publish_and_subscribe() {
+    let users = WebhookReceiver::start_responding(emqx_authn_response).await;
+    let acl = WebhookReceiver::start_responding(emqx_authz_response).await;
     let settings = [
         "access.default=deny",
         "access.http.format=emqx",
@@ -62,22 +62,22 @@ async fn a_server_for_emqx_says_who_may_connect_publish_and_subscribe() {
     ];
     let cluster = PROFILE.start_with(1, &settings).await;
     for (options, code) in [
-        (user("brief").will("allow/will", b""), ReasonCode::Success),
-        (user("brief").will("deny/will", b""), ReasonCode::NotAuthorized),
-        (user("eve"), ReasonCode::BadUserNameOrPassword),
-        (user("stranger"), ReasonCode::NotAuthorized),
-        (user("late"), ReasonCode::NotAuthorized),
+        (user_options("brief").will("allow/will", b""), ReasonCode::Success),
+        (user_options("brief").will("deny/will", b""), ReasonCode::NotAuthorized),
+        (user_options("eve"), ReasonCode::BadUserNameOrPassword),
+        (user_options("stranger"), ReasonCode::NotAuthorized),
+        (user_options("late"), ReasonCode::NotAuthorized),
     ] {
-        assert_eq!(greeted(&cluster, 0, &options).await, code, "{}", options.client_id);
+        assert_eq!(connack_reason(&cluster, 0, &options).await, code, "{}", options.client_id);
     }
     assert_eq!(users.calls()[0].header("x-key"), "k3y");
-    let mut alice = RawClient::connect(cluster.nodes[0].mqtt(), &user("alice")).await;
+    let mut alice = RawClient::connect(cluster.nodes[0].mqtt(), &user_options("alice")).await;
     for (topic, may) in [("allow/a", true), ("deny/a", false), ("ignore/a", false), ("own/alice", true)].repeat(2) {
         assert_eq!(may_publish(&mut alice, topic).await, may, "{topic}");
     }
     assert_eq!(acl.calls().len(), 5, "two wills, and three topics once each");
     assert_eq!(
-        body(&acl.calls()[2]),
+        json_body(&acl.calls()[2]),
         json!({ "who": "alice@north", "topic": "allow/a", "action": "publish", "qos": "1" })
     );
     for (filter, may) in [
@@ -89,10 +89,10 @@ async fn a_server_for_emqx_says_who_may_connect_publish_and_subscribe() {
     ] {
         assert_eq!(!alice.subscribe(filter, QoS::AtMostOnce).await.is_error(), may, "{filter}");
     }
-    assert_eq!(alice.publish_with(publication("broken", "", QoS::AtLeastOnce)).await, ReasonCode::UnspecifiedError);
+    assert_eq!(alice.publish_with(new_publish("broken", "", QoS::AtLeastOnce)).await, ReasonCode::UnspecifiedError);
 
     // Neither a message whose answer is known nor the DISCONNECT overtakes one that waits.
-    let mut root = RawClient::connect(cluster.nodes[0].mqtt(), &user("root")).await;
+    let mut root = RawClient::connect(cluster.nodes[0].mqtt(), &user_options("root")).await;
     assert_eq!(root.subscribe("+/order/#", QoS::AtMostOnce).await, ReasonCode::Success);
     let topics: Vec<_> = (0..40).map(|number| format!("allow/order/{}", number * (number % 2))).collect();
     for topic in &topics {
@@ -100,15 +100,15 @@ async fn a_server_for_emqx_says_who_may_connect_publish_and_subscribe() {
     }
     alice.publish("allow/order", b"end", QoS::AtMostOnce).await;
     alice.disconnect().await;
-    assert_eq!(topics_before_the_end(&mut root).await, topics);
+    assert_eq!(topics_before_marker(&mut root).await, topics);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_for_go_auth_is_also_asked_about_each_delivery_and_its_failure_loses_no_queued_message() {
+async fn go_auth_backend_authorizes_each_delivery_and_its_outage_loses_no_queued_message() {
     let is_down = Arc::new(AtomicBool::new(false));
     let fails = is_down.clone();
-    let server = Receiver::answering(move |call| {
-        let asked = body(call);
+    let server = WebhookReceiver::start_responding(move |call| {
+        let asked = json_body(call);
         let is_ok = match (asked["acc"].as_u64(), asked["topic"].as_str()) {
             (Some(1), _) if fails.load(Ordering::SeqCst) => return (StatusCode::BAD_GATEWAY, String::new()),
             (Some(1), Some(topic)) => topic.starts_with("open/") && asked["username"] == asked["clientid"],
@@ -122,13 +122,13 @@ async fn a_server_for_go_auth_is_also_asked_about_each_delivery_and_its_failure_
         ["url", "superuser_url", "acl_url"].map(|key| format!("access.http.{key}={}", server.url));
     let settings = ["access.http.format=go-auth", "access.http.response=json", &user_url, &superuser_url, &acl_url];
     let cluster = PROFILE.start_with(1, &settings).await;
-    for options in [Options::v5("nobody"), user("eve").user("eve", "guess")] {
-        assert_eq!(greeted(&cluster, 0, &options).await, ReasonCode::BadUserNameOrPassword);
+    for options in [ClientOptions::v5("nobody"), user_options("eve").credentials("eve", "guess")] {
+        assert_eq!(connack_reason(&cluster, 0, &options).await, ReasonCode::BadUserNameOrPassword);
     }
-    let connect = async |options: Options| RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
-    let mut root = connect(user("root")).await;
-    let mut alice = connect(user("alice")).await;
-    let mut bob = connect(user("bob").persistent()).await;
+    let connect = async |options: ClientOptions| RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
+    let mut root = connect(user_options("root")).await;
+    let mut alice = connect(user_options("alice")).await;
+    let mut bob = connect(user_options("bob").persistent()).await;
     assert!(!may_publish(&mut alice, "open/0").await);
     root.retain("closed/retained", b"x").await;
     for client in [&mut alice, &mut bob] {
@@ -141,9 +141,9 @@ async fn a_server_for_go_auth_is_also_asked_about_each_delivery_and_its_failure_
         root.publish_without_waiting(topic, b"").await;
     }
     root.publish("open/last", b"end", QoS::AtLeastOnce).await;
-    assert_eq!(topics_before_the_end(&mut alice).await, topics);
+    assert_eq!(topics_before_marker(&mut alice).await, topics);
     is_down.store(true, Ordering::SeqCst);
-    connect(user("bob").persistent()).await.closed(SOON).await;
+    connect(user_options("bob").persistent()).await.wait_for_close(HANG_TIMEOUT).await;
     is_down.store(false, Ordering::SeqCst);
-    assert_eq!(topics_before_the_end(&mut connect(user("bob").persistent()).await).await, topics);
+    assert_eq!(topics_before_marker(&mut connect(user_options("bob").persistent()).await).await, topics);
 }

@@ -1,21 +1,21 @@
 //! What waits for sessions that are away comes completely, however much more it is than memory may hold.
 
-use rollcall_tests::backlog::Backlog;
+use rollcall_tests::backlog::BacklogScenario;
 
 use crate::PROFILE;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backlog_larger_than_memory_drains_completely_and_gives_the_disk_back() {
-    let backlog = Backlog {
+async fn backlog_larger_than_memory_drains_completely_and_frees_disk() {
+    let backlog = BacklogScenario {
         nodes: 3,
         sessions: PROFILE.size(16, 100),
         messages: PROFILE.size(40, 150),
-        payload: 8 << 10,
-        inbox_memory: PROFILE.size(1 << 20, 4 << 20),
+        payload_bytes: 8 << 10,
+        inbox_memory_bytes: PROFILE.size(1 << 20, 4 << 20),
     };
     let report = backlog.run(|_| {}).await;
     println!("{report}");
-    let queued = u64::from(backlog.sessions * backlog.messages) * backlog.payload as u64;
-    assert!(report.disk_full > queued, "all of it was on disk");
-    assert!(report.memory < 1 << 30);
+    let queued = u64::from(backlog.sessions * backlog.messages) * backlog.payload_bytes as u64;
+    assert!(report.disk_full_bytes > queued, "all of it was on disk");
+    assert!(report.peak_memory_bytes < 1 << 30);
 }

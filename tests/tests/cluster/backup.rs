@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 
 use reqwest::Method;
 use rollcall_proto::packet::{Connect, QoS};
-use rollcall_tests::binary::rollcall;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::binary::rollcall_binary;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::{assert_alternating, assert_gap_free};
 use rollcall_tests::external::command;
@@ -23,60 +23,60 @@ use tokio::task::JoinSet;
 
 use crate::PROFILE;
 
-const SESSIONS: usize = 12;
-const PUBLISHERS: usize = 4;
+const SESSION_COUNT: usize = 12;
+const PUBLISHER_COUNT: usize = 4;
 /// Before the backup begins.
-const MESSAGES: usize = PROFILE.size(100, 800);
+const MESSAGES_BEFORE_BACKUP: usize = PROFILE.size(100, 800);
 /// So that some are spilled.
-const PAYLOAD: usize = PROFILE.size(24 << 10, 4 << 10);
+const PAYLOAD_BYTES: usize = PROFILE.size(24 << 10, 4 << 10);
 
-fn away(index: usize) -> Options {
-    Options::v5(format!("away-{index}")).persistent()
+fn offline_session(index: usize) -> ClientOptions {
+    ClientOptions::v5(format!("away-{index}")).persistent()
 }
 
 /// Every second one publishes at QoS 2 and has an inbox of its own, from which its messages go on to others.
-fn publisher(index: usize) -> Options {
-    let options = Options::v5(format!("publisher-{index}"));
+fn publisher_options(index: usize) -> ClientOptions {
+    let options = ClientOptions::v5(format!("publisher-{index}"));
     if index.is_multiple_of(2) { options } else { options.persistent() }
 }
 
-fn qos(index: usize) -> QoS {
+fn publisher_qos(index: usize) -> QoS {
     if index.is_multiple_of(2) { QoS::AtLeastOnce } else { QoS::ExactlyOnce }
 }
 
 /// Publishers that go on until they are told to stop, and what was acknowledged to them.
 #[derive(Default)]
-struct Load {
+struct PublishLoad {
     /// Session and beginning of the payload.
     acknowledged: Arc<Mutex<Vec<(usize, String)>>>,
     /// The last value of the retained topic `count`.
-    counted: Arc<Mutex<usize>>,
+    last_retained_count: Arc<Mutex<usize>>,
     stop: Arc<AtomicBool>,
     tasks: JoinSet<RawClient>,
 }
 
-impl Load {
-    async fn begin(cluster: &TestCluster) -> Self {
-        let mut load = Load::default();
-        for index in 0..PUBLISHERS {
-            let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &publisher(index)).await;
+impl PublishLoad {
+    async fn start(cluster: &TestCluster) -> Self {
+        let mut load = PublishLoad::default();
+        for index in 0..PUBLISHER_COUNT {
+            let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &publisher_options(index)).await;
             let acknowledged = load.acknowledged.clone();
             let stop = load.stop.clone();
             load.tasks.spawn(async move {
                 let mut number = 0;
                 while !stop.load(Ordering::Relaxed) {
-                    let session = number % SESSIONS;
+                    let session = number % SESSION_COUNT;
                     let name = format!("{index}:{number:06}");
-                    let payload = format!("{name:<PAYLOAD$}");
-                    client.publish(&format!("to/{session}"), payload.as_bytes(), qos(index)).await;
+                    let payload = format!("{name:<PAYLOAD_BYTES$}");
+                    client.publish(&format!("to/{session}"), payload.as_bytes(), publisher_qos(index)).await;
                     acknowledged.lock().expect("nobody panics").push((session, name));
                     number += 1;
                 }
                 client
             });
         }
-        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("counter")).await;
-        let counted = load.counted.clone();
+        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("counter")).await;
+        let counted = load.last_retained_count.clone();
         let stop = load.stop.clone();
         load.tasks.spawn(async move {
             let mut number = 0;
@@ -95,55 +95,55 @@ impl Load {
     }
 
     /// Their connections stay.
-    async fn end(self) -> Vec<RawClient> {
+    async fn finish(self) -> Vec<RawClient> {
         self.stop.store(true, Ordering::Relaxed);
         self.tasks.join_all().await
     }
 }
 
-async fn run(arguments: &[&str], node: Option<&NodeSpec>) -> Output {
-    let mut command = command(&rollcall().display().to_string(), arguments);
+async fn run_rollcall(arguments: &[&str], node: Option<&NodeSpec>) -> Output {
+    let mut command = command(&rollcall_binary().display().to_string(), arguments);
     for setting in node.into_iter().flat_map(|node| &node.settings) {
         command.args(["--set", setting]);
     }
     command.output().await.expect("it runs")
 }
 
-fn said(output: &Output) -> String {
+fn combined_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
 async fn back_up(cluster: &TestCluster, asked: usize, file: &Path) -> Output {
-    run(&["backup", "--url", cluster.nodes[asked].api().base(), "--out", &file.display().to_string()], None).await
+    run_rollcall(&["backup", "--url", cluster.nodes[asked].api().base(), "--out", &file.display().to_string()], None).await
 }
 
 async fn restore(node: &NodeSpec, file: &Path) -> Output {
-    run(&["restore", &file.display().to_string()], Some(node)).await
+    run_rollcall(&["restore", &file.display().to_string()], Some(node)).await
 }
 
-fn wipe(cluster: &mut TestCluster) {
+fn wipe_disks(cluster: &mut TestCluster) {
     cluster.kill_all();
     for node in &cluster.nodes {
         std::fs::remove_dir_all(&node.spec.data_dir).expect("the disk is emptied");
     }
 }
 
-fn with_will() -> Connect {
-    let mut connect = Options::v5("mortal").will("wills/mortal", b"gone").packet();
+fn connect_packet_with_will() -> Connect {
+    let mut connect = ClientOptions::v5("mortal").will("wills/mortal", b"gone").to_packet();
     connect.will.as_mut().expect("a will").qos = QoS::AtLeastOnce;
     connect
 }
 
 /// Sessions that are away, and what else is to come back.
-async fn prepare(cluster: &TestCluster) {
-    for index in 0..SESSIONS {
-        let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &away(index)).await;
+async fn create_initial_state(cluster: &TestCluster) {
+    for index in 0..SESSION_COUNT {
+        let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &offline_session(index)).await;
         client.subscribe(&format!("to/{index}"), QoS::ExactlyOnce).await;
         client.disconnect().await;
     }
-    let mut heir = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("heir").persistent()).await;
+    let mut heir = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("heir").persistent()).await;
     heir.subscribe("wills/#", QoS::AtLeastOnce).await;
-    for index in 0..SESSIONS {
+    for index in 0..SESSION_COUNT {
         heir.retain(&format!("kept/{index}"), index.to_string().as_bytes()).await;
     }
     heir.disconnect().await;
@@ -153,12 +153,12 @@ async fn prepare(cluster: &TestCluster) {
 }
 
 /// The retained messages below `filter`.
-async fn retained(cluster: &TestCluster, filter: &str, count: usize) -> Vec<String> {
-    let mut client = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("reader")).await;
+async fn retained_payloads(cluster: &TestCluster, filter: &str, count: usize) -> Vec<String> {
+    let mut client = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("reader")).await;
     client.subscribe(filter, QoS::AtLeastOnce).await;
     let mut found = Vec::new();
     for _ in 0..count {
-        let message = client.message(SOON).await;
+        let message = client.next_message(HANG_TIMEOUT).await;
         found.push(String::from_utf8(message.payload.to_vec()).expect("text"));
     }
     found
@@ -167,16 +167,16 @@ async fn retained(cluster: &TestCluster, filter: &str, count: usize) -> Vec<Stri
 /// All that was acknowledged is there, each once and in its publisher's order, and so is what is published now.
 async fn assert_delivered(cluster: &TestCluster, acknowledged: &[(usize, String)]) {
     // It goes on with the numbers of its session.
-    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &publisher(1)).await;
-    for index in 0..SESSIONS {
+    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &publisher_options(1)).await;
+    for index in 0..SESSION_COUNT {
         publisher.publish(&format!("to/{index}"), b"last", QoS::ExactlyOnce).await;
         let (mut client, ack) =
-            RawClient::try_connect(cluster.nodes[index % 3].mqtt(), &away(index)).await.expect("a CONNACK");
+            RawClient::try_connect(cluster.nodes[index % 3].mqtt(), &offline_session(index)).await.expect("a CONNACK");
         assert!(ack.session_present, "away-{index}");
         let came = client.messages_before(b"last").await;
         let came: Vec<String> =
             came.iter().map(|message| String::from_utf8_lossy(&message.payload).trim_end().to_owned()).collect();
-        for number in 0..PUBLISHERS {
+        for number in 0..PUBLISHER_COUNT {
             let from: Vec<&String> = came.iter().filter(|name| name.starts_with(&format!("{number}:"))).collect();
             assert!(from.is_sorted_by(|one, next| one < next), "from {number} to {index}: {from:?}");
         }
@@ -187,18 +187,18 @@ async fn assert_delivered(cluster: &TestCluster, acknowledged: &[(usize, String)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn everything_acknowledged_before_a_backup_under_load_is_there_when_all_disks_are_wiped() {
+async fn backup_under_load_restores_everything_acknowledged_before_it() {
     let mut cluster = PROFILE.start_with(3, &["inbox.memory=1MiB", "inbox.max_messages=100000"]).await;
-    prepare(&cluster).await;
-    let mortal = RawClient::connect(cluster.nodes[1].mqtt(), with_will()).await;
-    let load = Load::begin(&cluster).await;
-    until("there is something to lose", 4 * SOON, || async {
+    create_initial_state(&cluster).await;
+    let mortal = RawClient::connect(cluster.nodes[1].mqtt(), connect_packet_with_will()).await;
+    let load = PublishLoad::start(&cluster).await;
+    until("there is something to lose", 4 * HANG_TIMEOUT, || async {
         let count = load.acknowledged().len();
-        if count >= MESSAGES { Ok(()) } else { Err(format!("{count} messages")) }
+        if count >= MESSAGES_BEFORE_BACKUP { Ok(()) } else { Err(format!("{count} messages")) }
     })
     .await;
     for node in &cluster.nodes {
-        until("the node has spilled messages", SOON, || async {
+        until("the node has spilled messages", HANG_TIMEOUT, || async {
             if node.api().metric("rollcall_inbox_spilled_total").await > 0.0 {
                 Ok(())
             } else {
@@ -209,34 +209,34 @@ async fn everything_acknowledged_before_a_backup_under_load_is_there_when_all_di
     }
     let told = cluster.nodes[0].api().events_after(0).await;
     let acknowledged = load.acknowledged();
-    let counted = *load.counted.lock().expect("nobody panics");
+    let counted = *load.last_retained_count.lock().expect("nobody panics");
 
-    let file = cluster.scratch("backup");
+    let file = cluster.scratch_path("backup");
     let output = back_up(&cluster, 1, &file).await;
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", combined_output(&output));
     assert!(load.acknowledged().len() > acknowledged.len(), "the load went on");
-    let connections = load.end().await;
-    wipe(&mut cluster);
+    let connections = load.finish().await;
+    wipe_disks(&mut cluster);
     drop((connections, mortal));
     let output = restore(&cluster.nodes[0].spec, &file).await;
-    assert!(output.status.success() && said(&output).contains("it is the whole cluster"), "{}", said(&output));
+    assert!(output.status.success() && combined_output(&output).contains("it is the whole cluster"), "{}", combined_output(&output));
     cluster.nodes[0].spawn();
-    cluster.ready(0).await;
+    cluster.wait_until_ready(0).await;
     for node in [1, 2] {
         cluster.nodes[node].spawn();
     }
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
 
     let limits = cluster.nodes[2].api().get("limits").await.expect("the limits");
     assert_eq!(limits, json!({"max_connections": 77, "max_connections_per_node": 66}));
-    let mut kept = retained(&cluster, "kept/#", SESSIONS).await;
+    let mut kept = retained_payloads(&cluster, "kept/#", SESSION_COUNT).await;
     kept.sort_by_key(|number| number.parse::<usize>().expect("a number"));
-    assert_eq!(kept, (0..SESSIONS).map(|number| number.to_string()).collect::<Vec<_>>());
-    let count: usize = retained(&cluster, "count", 1).await[0].parse().expect("a number");
+    assert_eq!(kept, (0..SESSION_COUNT).map(|number| number.to_string()).collect::<Vec<_>>());
+    let count: usize = retained_payloads(&cluster, "count", 1).await[0].parse().expect("a number");
     assert!(count >= counted, "{count} is older than {counted}, which was acknowledged");
     assert_delivered(&cluster, &acknowledged).await;
-    let mut heir = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("heir").persistent()).await;
-    assert_eq!(heir.message(SOON).await.payload, "gone", "the will of a client whose connection was lost");
+    let mut heir = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("heir").persistent()).await;
+    assert_eq!(heir.next_message(HANG_TIMEOUT).await.payload, "gone", "the will of a client whose connection was lost");
     let events: Vec<Value> = cluster.agreed_events().await;
     assert_eq!(events[..told.len()], told[..], "what was told stays told");
     assert_gap_free(&events);
@@ -244,28 +244,28 @@ async fn everything_acknowledged_before_a_backup_under_load_is_there_when_all_di
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_restored_is_refused_and_the_directory_stays_empty() {
+async fn invalid_restore_is_refused_and_leaves_directory_empty() {
     // No node has all groups.
     let mut cluster = PROFILE.start_with(3, &["cluster.replicas=1"]).await;
-    prepare(&cluster).await;
-    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &publisher(1)).await;
-    for index in 0..SESSIONS {
+    create_initial_state(&cluster).await;
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &publisher_options(1)).await;
+    for index in 0..SESSION_COUNT {
         publisher.publish(&format!("to/{index}"), b"waits", QoS::AtLeastOnce).await;
     }
-    let file = cluster.scratch("backup");
-    let bad = cluster.scratch("bad");
-    let output = back_up(&cluster, 0, &cluster.scratch("no/such/folder")).await;
-    assert!(!output.status.success() && said(&output).contains("in a directory that is there"), "{}", said(&output));
+    let file = cluster.scratch_path("backup");
+    let bad = cluster.scratch_path("bad");
+    let output = back_up(&cluster, 0, &cluster.scratch_path("no/such/folder")).await;
+    assert!(!output.status.success() && combined_output(&output).contains("in a directory that is there"), "{}", combined_output(&output));
     let output = back_up(&cluster, 0, &file).await;
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", combined_output(&output));
     let good = std::fs::read(&file).expect("the backup");
 
     let spec = cluster.nodes[0].spec.clone();
     let output = restore(&spec, &file).await;
-    assert!(said(&output).contains("in use by another process"), "{}", said(&output));
+    assert!(combined_output(&output).contains("in use by another process"), "{}", combined_output(&output));
     cluster.kill_all();
     let output = restore(&spec, &file).await;
-    assert!(said(&output).contains("holds a node's data already; empty it"), "{}", said(&output));
+    assert!(combined_output(&output).contains("holds a node's data already; empty it"), "{}", combined_output(&output));
     std::fs::remove_dir_all(&spec.data_dir).expect("the disk is emptied");
 
     // In the very last record: all else is on the disk by then.
@@ -284,37 +284,37 @@ async fn what_cannot_be_restored_is_refused_and_the_directory_stays_empty() {
     for (bytes, why) in cases {
         std::fs::write(&bad, bytes).expect("a file");
         let output = restore(&spec, &bad).await;
-        assert!(!output.status.success() && said(&output).contains(why), "{why}: {}", said(&output));
+        assert!(!output.status.success() && combined_output(&output).contains(why), "{why}: {}", combined_output(&output));
         let left = std::fs::read_dir(&spec.data_dir).into_iter().flatten();
         let mut left = left.map(|item| item.expect("an entry").file_name());
         assert!(left.all(|name| name == "lock"), "{why}: something is left");
     }
     let output = restore(&spec, &file).await;
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", combined_output(&output));
     cluster.nodes[0].spawn();
-    cluster.ready(0).await;
-    for index in 0..SESSIONS {
-        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &away(index)).await;
-        assert_eq!(client.message(SOON).await.payload, "waits", "away-{index}");
+    cluster.wait_until_ready(0).await;
+    for index in 0..SESSION_COUNT {
+        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &offline_session(index)).await;
+        assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "waits", "away-{index}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_goes_through_a_pipe_and_whoever_gets_half_of_it_can_tell() {
+async fn backup_and_restore_work_through_pipes_and_detect_truncation() {
     let mut cluster = PROFILE.start(1).await;
     assert!(cluster.ctl(0, &["limits", "--max-connections", "77"], "").await.status.success());
     let url = cluster.nodes[0].api().base().to_owned();
-    let backup = run(&["backup", "--url", &url, "--out", "-"], None).await;
+    let backup = run_rollcall(&["backup", "--url", &url, "--out", "-"], None).await;
     assert!(
         backup.status.success() && String::from_utf8_lossy(&backup.stderr).contains("is complete"),
         "{}",
-        said(&backup)
+        combined_output(&backup)
     );
     // A link: the device itself is nobody's to lose.
-    let device = cluster.scratch("device");
+    let device = cluster.scratch_path("device");
     std::os::unix::fs::symlink("/dev/null", &device).expect("a link");
-    let refused = run(&["backup", "--url", &url, "--out", &device.display().to_string()], None).await;
-    assert!(!refused.status.success() && device.is_symlink(), "{}", said(&refused));
+    let refused = run_rollcall(&["backup", "--url", &url, "--out", &device.display().to_string()], None).await;
+    assert!(!refused.status.success() && device.is_symlink(), "{}", combined_output(&refused));
 
     // The node dies while it sends.
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -326,7 +326,7 @@ async fn a_backup_goes_through_a_pipe_and_whoever_gets_half_of_it_can_tell() {
         let _ = socket.read(&mut [0; 4096]).expect("its head");
         socket.write_all(b"HTTP/1.1 200 OK\r\n\r\n").and_then(|()| socket.write_all(&sent)).expect("half of it");
     });
-    let broken_off = run(&["backup", "--url", &dying, "--out", "-"], None).await;
+    let broken_off = run_rollcall(&["backup", "--url", &dying, "--out", "-"], None).await;
     node.join().expect("it has died");
     assert!(!broken_off.status.success() && broken_off.stdout == half, "{:?}", broken_off.status);
     assert!(String::from_utf8_lossy(&broken_off.stderr).contains("not complete"));
@@ -335,16 +335,16 @@ async fn a_backup_goes_through_a_pipe_and_whoever_gets_half_of_it_can_tell() {
     let spec = cluster.nodes[0].spec.clone();
     std::fs::remove_dir_all(&spec.data_dir).expect("the disk is emptied");
     let refused = restore_from_pipe(&spec, &half).await;
-    assert!(!refused.status.success() && said(&refused).contains("before it is complete"), "{}", said(&refused));
+    assert!(!refused.status.success() && combined_output(&refused).contains("before it is complete"), "{}", combined_output(&refused));
     let restored = restore_from_pipe(&spec, &backup.stdout).await;
-    assert!(restored.status.success(), "{}", said(&restored));
+    assert!(restored.status.success(), "{}", combined_output(&restored));
     cluster.nodes[0].spawn();
-    cluster.ready(0).await;
+    cluster.wait_until_ready(0).await;
     assert_eq!(cluster.nodes[0].api().get("limits").await.expect("the limits")["max_connections"], 77);
 }
 
 async fn restore_from_pipe(node: &NodeSpec, backup: &[u8]) -> Output {
-    let mut command = command(&rollcall().display().to_string(), &["restore", "-"]);
+    let mut command = command(&rollcall_binary().display().to_string(), &["restore", "-"]);
     command.args(node.settings.iter().flat_map(|setting| ["--set", setting]));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut command = command.spawn().expect("it runs");

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use rollcall_proto::packet::{Packet, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, Received, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
@@ -14,7 +14,7 @@ use crate::PROFILE;
 const NO_CONNECT_TIMEOUT: [&str; 1] = ["session.connect_timeout=10m"];
 
 /// What a connected client sends, and what a 5.0 client is told in the DISCONNECT before it is closed.
-const AFTER_CONNECT: &[(&str, &[u8], &[ReasonCode])] = &[
+const INVALID_AFTER_CONNECT: &[(&str, &[u8], &[ReasonCode])] = &[
     ("packet type 0", &[0x00, 0x00], &[ReasonCode::MalformedPacket]),
     ("reserved flags of PINGREQ", &[0xC1, 0x00], &[ReasonCode::MalformedPacket]),
     ("reserved flags of SUBSCRIBE", &[0x80, 0x07, 0, 1, 0, 0, 1, b'a', 0], &[ReasonCode::MalformedPacket]),
@@ -67,7 +67,7 @@ const AFTER_CONNECT: &[(&str, &[u8], &[ReasonCode])] = &[
 ];
 
 /// What is sent instead of a CONNECT: the connection is closed.
-const BEFORE_CONNECT: &[(&str, &[u8])] = &[
+const INVALID_FIRST_PACKETS: &[(&str, &[u8])] = &[
     ("another protocol", b"GET / HTTP/1.1\r\n\r\n"),
     ("a PUBLISH first", &[0x30, 0x03, 0, 1, b'a']),
     ("a PINGREQ first", &[0xC0, 0x00]),
@@ -80,43 +80,43 @@ const BEFORE_CONNECT: &[(&str, &[u8])] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_malformed_packet_closes_its_own_connection_with_the_right_code() {
+async fn malformed_packet_closes_only_its_connection_with_reason_code() {
     let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
-    let mut bystander = RawClient::connect(address, &Options::v5("bystander")).await;
-    for (what, bytes, right) in AFTER_CONNECT {
-        let mut client = RawClient::connect(address, &Options::v5("clumsy")).await;
+    let mut bystander = RawClient::connect(address, &ClientOptions::v5("bystander")).await;
+    for (what, bytes, right) in INVALID_AFTER_CONNECT {
+        let mut client = RawClient::connect(address, &ClientOptions::v5("clumsy")).await;
         client.send_raw(bytes).await.expect("bytes are sent");
-        let goodbye = client.closed(SOON).await.unwrap_or_else(|| panic!("{what}: closed without DISCONNECT"));
+        let goodbye = client.wait_for_close(HANG_TIMEOUT).await.unwrap_or_else(|| panic!("{what}: closed without DISCONNECT"));
         assert!(right.contains(&goodbye.reason), "{what}: {:?} instead of one of {right:?}", goodbye.reason);
         bystander.ping().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_malformed_packet_of_a_3_x_client_closes_without_a_packet() {
+async fn malformed_v3_packet_closes_connection_without_response() {
     let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
-    let mut bystander = RawClient::connect(address, &Options::v311("bystander")).await;
-    for options in [Options::v31("clumsy"), Options::v311("clumsy")] {
+    let mut bystander = RawClient::connect(address, &ClientOptions::v311("bystander")).await;
+    for options in [ClientOptions::v31("clumsy"), ClientOptions::v311("clumsy")] {
         for bytes in [&[0x36, 0x06, 0, 1, b'a', 0, 1, b'x'][..], &[0xF0, 0x00], &[0x30, 0x03, 0, 1, b'+']] {
             let mut client = RawClient::connect(address, &options).await;
             client.send_raw(bytes).await.expect("bytes are sent");
-            assert_eq!(client.closed(SOON).await, None, "{:?} {bytes:?}", options.version);
+            assert_eq!(client.wait_for_close(HANG_TIMEOUT).await, None, "{:?} {bytes:?}", options.version);
             bystander.ping().await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_comes_instead_of_a_connect_is_closed() {
+async fn invalid_first_packet_closes_connection() {
     let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
-    let mut bystander = RawClient::connect(address, &Options::v5("bystander")).await;
-    for (what, bytes) in BEFORE_CONNECT {
-        let mut client = RawClient::tcp(address, Version::V311).await.expect("a TCP connection");
+    let mut bystander = RawClient::connect(address, &ClientOptions::v5("bystander")).await;
+    for (what, bytes) in INVALID_FIRST_PACKETS {
+        let mut client = RawClient::open_tcp(address, Version::V311).await.expect("a TCP connection");
         client.send_raw(bytes).await.expect("bytes are sent");
-        match client.receive(SOON).await {
+        match client.receive(HANG_TIMEOUT).await {
             Received::Closed => {}
             other => panic!("{what}: {other:?} instead of a closed connection"),
         }
@@ -125,7 +125,7 @@ async fn whatever_comes_instead_of_a_connect_is_closed() {
 }
 
 /// So many connections from another address of this machine.
-async fn silent_sockets(to: SocketAddr, count: usize) -> Vec<TcpStream> {
+async fn open_idle_sockets(to: SocketAddr, count: usize) -> Vec<TcpStream> {
     let mut silent = Vec::new();
     for _ in 0..count {
         let socket = TcpSocket::new_v4().expect("a socket");
@@ -136,43 +136,43 @@ async fn silent_sockets(to: SocketAddr, count: usize) -> Vec<TcpStream> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_sockets_from_one_address_leave_room_for_others() {
+async fn idle_sockets_from_one_address_do_not_block_other_clients() {
     let cluster = PROFILE
         .start_with(1, &["http.max_connections=8", "listeners.tcp.max_connections=8", NO_CONNECT_TIMEOUT[0]])
         .await;
     let node = &cluster.nodes[0];
-    let _http = silent_sockets(([127, 0, 0, 1], node.spec.http_port).into(), 8).await;
-    let _mqtt = silent_sockets(node.mqtt(), 8).await;
-    timeout(SOON, node.api().ready()).await.expect("HTTP answers in time").expect("it is ready");
-    RawClient::connect(node.mqtt(), &Options::v5("not-silent")).await.ping().await;
+    let _http = open_idle_sockets(([127, 0, 0, 1], node.spec.http_port).into(), 8).await;
+    let _mqtt = open_idle_sockets(node.mqtt(), 8).await;
+    timeout(HANG_TIMEOUT, node.api().check_ready()).await.expect("HTTP answers in time").expect("it is ready");
+    RawClient::connect(node.mqtt(), &ClientOptions::v5("not-silent")).await.ping().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unknown_protocol_name_or_level_is_refused_with_return_code_1() {
+async fn unknown_protocol_name_or_level_gets_return_code_1() {
     let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
     let address = cluster.nodes[0].mqtt();
     let name = [0x10, 0x0C, 0, 4, b'M', b'Q', b'T', b'X', 4, 2, 0, 0, 0, 0];
     let level = [0x10, 0x0D, 0, 4, b'M', b'Q', b'T', b'T', 6, 2, 0, 0, 0, 1, b'x'];
     for connect in [&name[..], &level] {
-        let mut client = RawClient::tcp(address, Version::V311).await.expect("a TCP connection");
+        let mut client = RawClient::open_tcp(address, Version::V311).await.expect("a TCP connection");
         client.send_raw(connect).await.expect("bytes are sent");
-        match client.receive(SOON).await {
+        match client.receive(HANG_TIMEOUT).await {
             Received::Packet(Packet::ConnAck(ack)) => assert_eq!(ack.reason, ReasonCode::UnsupportedProtocolVersion),
             other => panic!("{other:?} instead of a CONNACK"),
         }
-        client.closed(SOON).await;
+        client.wait_for_close(HANG_TIMEOUT).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_packet_that_arrives_byte_by_byte_is_understood() {
+async fn packet_sent_byte_by_byte_is_decoded() {
     let cluster = PROFILE.start_with(1, &NO_CONNECT_TIMEOUT).await;
-    let mut client = RawClient::tcp(cluster.nodes[0].mqtt(), Version::V311).await.expect("a TCP connection");
+    let mut client = RawClient::open_tcp(cluster.nodes[0].mqtt(), Version::V311).await.expect("a TCP connection");
     let connect_and_ping = b"\x10\x10\x00\x04MQTT\x04\x02\x00\x00\x00\x04slow\xC0\x00";
     for byte in connect_and_ping {
         client.send_raw(&[*byte]).await.expect("a byte is sent");
         tokio::task::yield_now().await;
     }
-    client.wait_for("CONNACK", SOON, |packet| matches!(packet, Packet::ConnAck(_)).then_some(())).await;
-    client.wait_for("PINGRESP", SOON, |packet| matches!(packet, Packet::PingResp).then_some(())).await;
+    client.wait_for("CONNACK", HANG_TIMEOUT, |packet| matches!(packet, Packet::ConnAck(_)).then_some(())).await;
+    client.wait_for("PINGRESP", HANG_TIMEOUT, |packet| matches!(packet, Packet::PingResp).then_some(())).await;
 }

@@ -5,12 +5,12 @@ use ring::digest::{SHA256, digest};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::access::{delete, put};
-use rollcall_tests::authority::Authority;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::authority::TestCa;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::profile::SHORT_LEASES;
-use rollcall_tests::receiver::Receiver;
+use rollcall_tests::receiver::WebhookReceiver;
 use rollcall_tests::{ports, tunnel};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -19,21 +19,21 @@ use serde_json::{Value, json};
 
 use crate::PROFILE;
 
-async fn greeted(cluster: &TestCluster, options: &Options) -> ReasonCode {
+async fn connack_reason(cluster: &TestCluster, options: &ClientOptions) -> ReasonCode {
     RawClient::try_connect(cluster.nodes[0].mqtt(), options).await.expect("a CONNACK").1.reason
 }
 
-async fn enter(cluster: &TestCluster, entries: &[(&str, Value)]) {
+async fn create_entries(cluster: &TestCluster, entries: &[(&str, Value)]) {
     for (path, body) in entries {
         assert_eq!(put(cluster, path, body.clone()).await, StatusCode::CREATED, "{path}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_may_do_what_its_groups_may_and_goes_when_it_is_disabled() {
+async fn client_gets_group_permissions_and_is_disconnected_when_disabled() {
     let cluster = PROFILE.start_with(2, &["access.default=deny", "access.sessions_per_client=2"]).await;
     let template = "plant/${client.attributes.floor}/${client.authenticationName}/#";
-    enter(
+    create_entries(
         &cluster,
         &[
             ("users/pump", json!({ "password": "p" })),
@@ -53,42 +53,42 @@ async fn a_client_may_do_what_its_groups_may_and_goes_when_it_is_disabled() {
         ],
     )
     .await;
-    let one = Options::v5("one").user("pump", "p");
-    let two = Options::v5("two").user("pump", "p");
+    let one = ClientOptions::v5("one").credentials("pump", "p");
+    let two = ClientOptions::v5("two").credentials("pump", "p");
     let mut pump = RawClient::connect(cluster.nodes[1].mqtt(), &one).await;
     assert_eq!(pump.subscribe("plant/3/Pump/x", QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
     assert_eq!(pump.subscribe("plant/3/fan/x", QoS::AtLeastOnce).await, ReasonCode::NotAuthorized);
     pump.publish("plant/3/Pump/x", b"on", QoS::AtLeastOnce).await;
-    assert_eq!(pump.message(SOON).await.payload, "on");
-    let mut fan = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("fan").user("fan", "p")).await;
+    assert_eq!(pump.next_message(HANG_TIMEOUT).await.payload, "on");
+    let mut fan = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("fan").credentials("fan", "p")).await;
     assert!(!fan.try_publish("plant/3/fan/x", b"on").await, "fans publish nothing");
 
     let _second = RawClient::connect(cluster.nodes[0].mqtt(), &two).await;
-    assert_eq!(greeted(&cluster, &Options::v5("three").user("pump", "p")).await, ReasonCode::QuotaExceeded);
+    assert_eq!(connack_reason(&cluster, &ClientOptions::v5("three").credentials("pump", "p")).await, ReasonCode::QuotaExceeded);
     assert_eq!(
-        greeted(&cluster, &Options::v5("one").user("fan", "p")).await,
+        connack_reason(&cluster, &ClientOptions::v5("one").credentials("fan", "p")).await,
         ReasonCode::NotAuthorized,
         "it is the pump's"
     );
 
     let told = cluster.ctl(1, &["clients", "disable", "PUMP"], "").await;
     assert!(told.status.success(), "{told:?}");
-    assert_eq!(pump.closed(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
-    assert_eq!(greeted(&cluster, &one).await, ReasonCode::BadUserNameOrPassword);
-    let away = Options::v5("away").user("fan", "p").persistent();
+    assert_eq!(pump.wait_for_close(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    assert_eq!(connack_reason(&cluster, &one).await, ReasonCode::BadUserNameOrPassword);
+    let away = ClientOptions::v5("away").credentials("fan", "p").persistent();
     RawClient::connect(cluster.nodes[0].mqtt(), &away).await.disconnect().await;
     assert_eq!(delete(&cluster, "clients/fan").await, StatusCode::NO_CONTENT);
     assert!(cluster.nodes[0].api().session("away").await.is_none(), "its sessions go with it");
-    assert_eq!(fan.closed(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    assert_eq!(fan.wait_for_close(PROFILE.revocation_deadline()).await.expect("it is told").reason, ReasonCode::NotAuthorized);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_shows_a_certificate_that_fits_its_name_or_has_its_thumbprint() {
+async fn client_certificate_must_match_name_or_thumbprint() {
     let folder = tempfile::tempdir().expect("a folder");
-    let authority = Authority::new(folder.path(), "server");
+    let authority = TestCa::new(folder.path(), "server");
     let server = authority.issue("127.0.0.1");
-    let own = Authority::new(folder.path(), "nobody").issue("self-made");
-    let address = std::net::SocketAddr::from(([127, 0, 0, 1], ports::consecutive(1)));
+    let own = TestCa::new(folder.path(), "nobody").issue("self-made");
+    let address = std::net::SocketAddr::from(([127, 0, 0, 1], ports::reserve_consecutive(1)));
     let [cert, key] = [&server.cert, &server.key].map(|file| file.display());
     let settings = [
         "access.anonymous=false",
@@ -99,17 +99,17 @@ async fn a_client_shows_a_certificate_that_fits_its_name_or_has_its_thumbprint()
         &format!("listeners.tls.tls.key={key}"),
     ];
     let cluster = PROFILE.start_with(1, &settings).await;
-    let client = authority.client(&TLS13, Some(&own));
+    let client = authority.client_config(&TLS13, Some(&own));
     let connects = async |name: &str| {
         let tunnel = tunnel::tls(address, client.clone()).await;
-        let answered = RawClient::try_connect(tunnel, &Options::v5("device").username(name)).await;
+        let answered = RawClient::try_connect(tunnel, &ClientOptions::v5("device").username(name)).await;
         answered.map(|answered| answered.1.reason).ok()
     };
     assert_eq!(connects("pump").await, None, "nobody has issued it");
     let der = CertificateDer::from_pem_file(&own.cert).expect("a certificate");
     let thumbprint: String = digest(&SHA256, &der).as_ref().iter().map(|byte| format!("{byte:02X}")).collect();
     let certificate = json!({ "validation_scheme": "ThumbprintMatch", "allowed_thumbprints": [thumbprint] });
-    enter(&cluster, &[("clients/pump", json!({ "certificate": certificate }))]).await;
+    create_entries(&cluster, &[("clients/pump", json!({ "certificate": certificate }))]).await;
     assert_eq!(connects("pump").await, Some(ReasonCode::Success));
     assert_eq!(connects("fan").await, Some(ReasonCode::BadUserNameOrPassword), "it is good for one name");
     let subject = json!({ "certificate": { "validation_scheme": "SubjectMatchesAuthenticationName" } });
@@ -118,9 +118,9 @@ async fn a_client_shows_a_certificate_that_fits_its_name_or_has_its_thumbprint()
 }
 
 /// A PUBLISH of 5.0 at QoS 0.
-pub const MESSAGE: [u8; 7] = [0x30, 5, 0, 1, b't', 0, b'x'];
+pub const QOS_0_PUBLISH: [u8; 7] = [0x30, 5, 0, 1, b't', 0, b'x'];
 
-const REASONS: [&str; 11] = [
+const AZURE_DISCONNECT_REASONS: [&str; 11] = [
     "ClientAuthenticationError",
     "ClientAuthorizationError",
     "ClientError",
@@ -134,9 +134,9 @@ const REASONS: [&str; 11] = [
     "ServerError",
 ];
 
-async fn provoke(cluster: &mut TestCluster, reason: &str) {
+async fn trigger_disconnect(cluster: &mut TestCluster, reason: &str) {
     let node = cluster.nodes[0].mqtt();
-    let options = Options::v5(reason).user("ann", "p");
+    let options = ClientOptions::v5(reason).credentials("ann", "p");
     if reason == "ServerError" {
         let follower = cluster.follower().await;
         let _lost = RawClient::connect(cluster.nodes[follower].mqtt(), &options).await;
@@ -147,24 +147,24 @@ async fn provoke(cluster: &mut TestCluster, reason: &str) {
     match reason {
         "ClientAuthenticationError" => {
             assert_eq!(put(cluster, "clients/ann", json!({ "state": "Disabled" })).await, StatusCode::NO_CONTENT);
-            client.closed(PROFILE.revocation_deadline()).await;
+            client.wait_for_close(PROFILE.revocation_deadline()).await;
             assert_eq!(put(cluster, "clients/ann", json!({})).await, StatusCode::NO_CONTENT);
         }
         "ClientAuthorizationError" => {
             client.subscribe("secret", QoS::AtMostOnce).await;
             let deny = json!({ "effect": "deny", "actions": ["sub"], "resources": ["secret"] });
             assert_eq!(put(cluster, "policies/secret", deny).await, StatusCode::CREATED);
-            client.closed(PROFILE.revocation_deadline()).await;
+            client.wait_for_close(PROFILE.revocation_deadline()).await;
         }
         "ClientError" => client.send_raw(&[0x36, 0x07, 0, 1, b'a', 0, 1, 0, b'x']).await.expect("a PUBLISH of QoS 3"),
         "ClientInitiatedDisconnect" => client.disconnect().await,
         "ConnectionLost" => drop(client),
         "IpForbidden" => {
             assert_eq!(put(cluster, "block-rules/here", json!({ "ip": "127.0.0.1" })).await, StatusCode::CREATED);
-            client.closed(PROFILE.revocation_deadline()).await;
+            client.wait_for_close(PROFILE.revocation_deadline()).await;
             assert_eq!(delete(cluster, "block-rules/here").await, StatusCode::NO_CONTENT);
             until("it may come again", PROFILE.revocation_deadline(), || async {
-                match greeted(cluster, &Options::v5("another")).await {
+                match connack_reason(cluster, &ClientOptions::v5("another")).await {
                     ReasonCode::Success => Ok(()),
                     other => Err(format!("{other:?}")),
                 }
@@ -173,19 +173,19 @@ async fn provoke(cluster: &mut TestCluster, reason: &str) {
         }
         "QuotaExceeded" => {
             // At once: the connection ends before they are all taken.
-            client.send_raw(&MESSAGE.repeat(200)).await.expect("messages are sent");
-            client.closed(SOON).await;
+            client.send_raw(&QOS_0_PUBLISH.repeat(200)).await.expect("messages are sent");
+            client.wait_for_close(HANG_TIMEOUT).await;
         }
         "ServerInitiatedDisconnect" => {
             cluster.nodes[0].api().kick(reason).await;
         }
         "SessionOverflow" => {
             client.subscribe("full", QoS::AtLeastOnce).await;
-            let mut publisher = RawClient::connect(node, &Options::v5("publisher")).await;
+            let mut publisher = RawClient::connect(node, &ClientOptions::v5("publisher")).await;
             for _ in 0..12 {
                 publisher.publish("full", b"x", QoS::AtLeastOnce).await;
             }
-            client.closed(SOON).await;
+            client.wait_for_close(HANG_TIMEOUT).await;
         }
         "SessionTakenOver" => drop(RawClient::connect(node, &options).await),
         other => panic!("nothing brings about {other}"),
@@ -193,7 +193,7 @@ async fn provoke(cluster: &mut TestCluster, reason: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_webhook_is_told_each_of_azure_s_reasons_by_its_cause() {
+async fn webhook_gets_every_azure_disconnection_reason() {
     let settings = [
         "inbox.max_messages=10",
         "inbox.overflow=end_session",
@@ -201,8 +201,8 @@ async fn a_webhook_is_told_each_of_azure_s_reasons_by_its_cause() {
         "listeners.tcp.publish_excess=disconnect",
     ];
     let mut cluster = PROFILE.start_with(3, &[&settings[..], &SHORT_LEASES].concat()).await;
-    let receiver = Receiver::start().await;
-    enter(
+    let receiver = WebhookReceiver::start().await;
+    create_entries(
         &cluster,
         &[
             ("sinks/hook", json!({ "type": "webhook", "url": receiver.url, "subject_begins_with": "clients/ann" })),
@@ -211,10 +211,10 @@ async fn a_webhook_is_told_each_of_azure_s_reasons_by_its_cause() {
         ],
     )
     .await;
-    for reason in REASONS {
-        provoke(&mut cluster, reason).await;
-        until(reason, 4 * SOON, || async {
-            let events = receiver.taken();
+    for reason in AZURE_DISCONNECT_REASONS {
+        trigger_disconnect(&mut cluster, reason).await;
+        until(reason, 4 * HANG_TIMEOUT, || async {
+            let events = receiver.accepted_events();
             let told = events.iter().find(|event| {
                 event["data"]["clientSessionName"] == reason && event["data"]["disconnectionReason"].is_string()
             });
@@ -225,7 +225,7 @@ async fn a_webhook_is_told_each_of_azure_s_reasons_by_its_cause() {
         })
         .await;
     }
-    let events = receiver.taken();
+    let events = receiver.accepted_events();
     let of_client: Vec<&Value> =
         events.iter().filter(|event| event["type"] == "Microsoft.EventGrid.MQTTClientCreatedOrUpdated").collect();
     let states: Vec<&Value> = of_client.iter().map(|event| &event["data"]["state"]).collect();

@@ -5,40 +5,40 @@ use std::process::Output;
 use reqwest::StatusCode;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::access::{delete, put};
-use rollcall_tests::binary::rollcall;
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::binary::rollcall_binary;
+use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::external::command;
 use rollcall_tests::patience::until;
 
 use crate::PROFILE;
 
-async fn run(arguments: &[&str]) -> Output {
-    command(&rollcall().display().to_string(), arguments).output().await.expect("it runs")
+async fn run_rollcall(arguments: &[&str]) -> Output {
+    command(&rollcall_binary().display().to_string(), arguments).output().await.expect("it runs")
 }
 
-fn complaint(output: &Output) -> String {
+fn failure_stderr(output: &Output) -> String {
     assert!(!output.status.success(), "{output:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_flag_is_told_by_its_name() {
+async fn error_names_missing_or_wrong_flag() {
     let cluster = PROFILE.start_with(1, &["http.token=adm1n-t0ken"]).await;
     let url = cluster.nodes[0].api().base().to_owned();
     let bare = url.trim_start_matches("http://");
     let token = ["--token", "adm1n-t0ken"];
-    let told = run(&[&["ctl", "--url", bare], &token[..], &["status"]].concat()).await;
+    let told = run_rollcall(&[&["ctl", "--url", bare], &token[..], &["status"]].concat()).await;
     assert!(told.status.success(), "an address without http:// will do: {told:?}");
-    let told = complaint(&run(&["ctl", "--url", &url, "status"]).await);
+    let told = failure_stderr(&run_rollcall(&["ctl", "--url", &url, "status"]).await);
     assert!(told.contains("give the node's http.token with --token"), "{told}");
-    let told = complaint(&run(&["ctl", "--url", &url, "--token", "wrong", "status"]).await);
+    let told = failure_stderr(&run_rollcall(&["ctl", "--url", &url, "--token", "wrong", "status"]).await);
     assert!(told.contains("is this the node's http.token"), "{told}");
-    let told = complaint(&run(&["ctl", "--url", "https://127.0.0.1:1", "--ca-file", "no-such-file", "status"]).await);
+    let told = failure_stderr(&run_rollcall(&["ctl", "--url", "https://127.0.0.1:1", "--ca-file", "no-such-file", "status"]).await);
     assert!(told.contains("--ca-file no-such-file"), "{told}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_and_networks_are_taken_as_people_write_them() {
+async fn ctl_accepts_utf16_csv_and_cidr_networks() {
     let cluster = PROFILE.start_with(1, &["access.anonymous=false"]).await;
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("users.csv");
@@ -48,7 +48,7 @@ async fn users_and_networks_are_taken_as_people_write_them() {
     let told = cluster.ctl(0, &["users", "import", &file.display().to_string()], "").await;
     assert!(told.status.success(), "{told:?}");
 
-    let eve = Options::v5("device").user("eve", "s3cret");
+    let eve = ClientOptions::v5("device").credentials("eve", "s3cret");
     let greeted = async |wanted| {
         until("the client is met as the rules say", PROFILE.revocation_deadline(), || async {
             let said = RawClient::try_connect(cluster.nodes[0].mqtt(), &eve).await.expect("a CONNACK").1.reason;

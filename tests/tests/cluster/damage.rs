@@ -4,23 +4,23 @@ use std::ops::Range;
 
 use rollcall_chaos::disk::damage;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::node::Node;
+use rollcall_tests::node::TestNode;
 use rollcall_tests::patience::until;
 
 use crate::PROFILE;
-use crate::disk_trouble::{TOPIC, assert_waiting, leave_a_session};
+use crate::disk_faults::{QUEUED_TOPIC, assert_queued, create_offline_session};
 
-async fn store(cluster: &TestCluster, node: usize, numbers: Range<u32>) {
-    let mut publisher = RawClient::connect(cluster.nodes[node].mqtt(), &Options::v5("publisher")).await;
+async fn publish_numbers(cluster: &TestCluster, node: usize, numbers: Range<u32>) {
+    let mut publisher = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5("publisher")).await;
     for number in numbers {
-        publisher.publish(TOPIC, &number.to_be_bytes(), QoS::AtLeastOnce).await;
+        publisher.publish(QUEUED_TOPIC, &number.to_be_bytes(), QoS::AtLeastOnce).await;
     }
 }
 
-async fn until_repaired(node: &Node) {
-    until("the node has repaired itself", SOON, || async {
+async fn wait_for_repair(node: &TestNode) {
+    until("the node has repaired itself", HANG_TIMEOUT, || async {
         let repairs = node.api().metric("rollcall_repairs_total").await;
         let damaged = node.api().metric("rollcall_damaged_parts").await;
         if repairs > 0.0 && damaged == 0.0 { Ok(()) } else { Err(format!("{repairs} repairs, {damaged} damaged")) }
@@ -29,82 +29,82 @@ async fn until_repaired(node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_a_shortened_log_waits_for_the_only_complete_one() {
+async fn node_with_truncated_log_waits_for_only_complete_replica() {
     let mut cluster = PROFILE.start(3).await;
-    leave_a_session(&cluster).await;
+    create_offline_session(&cluster).await;
     cluster.nodes[2].kill();
-    store(&cluster, 0, 0..200).await;
+    publish_numbers(&cluster, 0, 0..200).await;
     cluster.nodes[0].kill();
     cluster.nodes[1].kill();
     damage::truncate_log(&cluster.nodes[1].spec.data_dir).expect("a log");
     cluster.nodes[2].spawn();
     cluster.nodes[1].spawn();
-    until("the node notices", SOON, || async {
+    until("the node notices", HANG_TIMEOUT, || async {
         cluster.nodes[1].log_lines("is shorter than it was").pop().ok_or("not yet".to_owned())
     })
     .await;
     cluster.nodes[0].spawn();
-    cluster.all_ready().await;
-    until_repaired(&cluster.nodes[1]).await;
-    assert_waiting(&cluster, 1, &(0..200).collect::<Vec<_>>()).await;
+    cluster.wait_until_all_ready().await;
+    wait_for_repair(&cluster.nodes[1]).await;
+    assert_queued(&cluster, 1, &(0..200).collect::<Vec<_>>()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_on_a_restored_volume_notices_it_and_catches_up() {
+async fn node_on_restored_volume_detects_rollback_and_catches_up() {
     let mut cluster = PROFILE.start(3).await;
-    leave_a_session(&cluster).await;
+    create_offline_session(&cluster).await;
     let node = cluster.follower().await;
     let data_dir = cluster.nodes[node].spec.data_dir.clone();
-    let volume_snapshot = cluster.scratch("volume");
+    let volume_snapshot = cluster.scratch_path("volume");
     cluster.nodes[node].kill();
     damage::copy_replicated(&data_dir, &volume_snapshot).expect("a copy");
     cluster.nodes[node].spawn();
-    cluster.all_ready().await;
-    store(&cluster, node, 0..50).await;
-    cluster.same_position().await;
+    cluster.wait_until_all_ready().await;
+    publish_numbers(&cluster, node, 0..50).await;
+    cluster.wait_for_same_seq().await;
     cluster.nodes[node].kill();
     damage::copy_replicated(&volume_snapshot, &data_dir).expect("a copy");
     cluster.nodes[node].spawn();
-    cluster.all_ready().await;
-    until_repaired(&cluster.nodes[node]).await;
-    assert_waiting(&cluster, node, &(0..50).collect::<Vec<_>>()).await;
+    cluster.wait_until_all_ready().await;
+    wait_for_repair(&cluster.nodes[node]).await;
+    assert_queued(&cluster, node, &(0..50).collect::<Vec<_>>()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_peers_does_not_start_on_a_damaged_log_and_says_where() {
+async fn single_node_refuses_to_start_on_corrupt_log_and_names_file() {
     let mut cluster = PROFILE.start(1).await;
-    store(&cluster, 0, 0..1).await;
+    publish_numbers(&cluster, 0, 0..1).await;
     let node = &mut cluster.nodes[0];
     node.kill();
     assert!(damage::flip_bit(&node.spec.data_dir.join("raft-log")).expect("a log"));
     node.spawn();
-    assert!(!node.ended(SOON).await.success());
+    assert!(!node.wait_for_exit(HANG_TIMEOUT).await.success());
     assert!(node.log_tail(10).contains(".wal is damaged"), "{}", node.log_tail(10));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_files_of_a_running_leader_are_repaired_and_a_new_node_gets_its_data() {
+async fn running_leader_repairs_corrupt_files_and_new_node_gets_its_data() {
     let settings = ["cluster.snapshot_after=64KiB", "events.memory=100"];
     let mut cluster = PROFILE.start_with(3, &settings).await;
     let leader = cluster.leader().await;
-    let mut client = RawClient::connect(cluster.nodes[leader].mqtt(), &Options::v5("client")).await;
+    let mut client = RawClient::connect(cluster.nodes[leader].mqtt(), &ClientOptions::v5("client")).await;
     // Enough entries for the beginning of the log to be dropped.
     for number in 0..1_500 {
         client.subscribe(&format!("{number:0200}"), QoS::AtMostOnce).await;
     }
-    cluster.same_position().await;
-    for folder in damage::REPLICATED {
+    cluster.wait_for_same_seq().await;
+    for folder in damage::REPLICATED_DIRS {
         assert!(damage::flip_bit(&cluster.nodes[leader].spec.data_dir.join(folder)).expect("a file"), "{folder}");
     }
     cluster.join(&PROFILE.prepare(&settings));
-    cluster.all_ready().await;
-    until_repaired(&cluster.nodes[leader]).await;
+    cluster.wait_until_all_ready().await;
+    wait_for_repair(&cluster.nodes[leader]).await;
     for part in ["the write-ahead log", "the event log"] {
         assert!(cluster.nodes[leader].log_lines("has been repaired").iter().any(|line| line.contains(part)), "{part}");
     }
     // It starts from the repaired files.
     cluster.nodes[leader].kill();
     cluster.nodes[leader].spawn();
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
     assert_eq!(cluster.nodes[leader].log_lines("discarding"), [""; 0]);
 }

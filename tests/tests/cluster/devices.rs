@@ -8,12 +8,12 @@ use ring::hmac;
 use rollcall_proto::packet::{Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_tests::access::delete;
-use rollcall_tests::authority::Authority;
-use rollcall_tests::client::{Options, RawClient, SOON, publication};
-use rollcall_tests::events::{of_client, text};
-use rollcall_tests::fleet::{Device, Fleet, PRODUCT};
+use rollcall_tests::authority::TestCa;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::events::{events_of_client, string_field};
+use rollcall_tests::fleet::{FleetDevice, DeviceFleet, PRODUCT_KEY};
 use rollcall_tests::patience::until;
-use rollcall_tests::receiver::Receiver;
+use rollcall_tests::receiver::WebhookReceiver;
 use rollcall_tests::tunnel;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -25,52 +25,52 @@ use tokio::time::timeout;
 
 use crate::PROFILE;
 
-pub fn device(name: &str) -> Device {
-    Device(name.to_owned())
+pub fn device(name: &str) -> FleetDevice {
+    FleetDevice(name.to_owned())
 }
 
 /// The messages of a subscriber, until there are so many.
-async fn statuses(watcher: &mut RawClient, count: usize) -> Vec<Value> {
+async fn receive_statuses(watcher: &mut RawClient, count: usize) -> Vec<Value> {
     let mut told = Vec::new();
     while told.len() < count {
-        let message = watcher.message(SOON).await;
+        let message = watcher.next_message(HANG_TIMEOUT).await;
         told.push(serde_json::from_slice(&message.payload).expect("JSON"));
     }
     told
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_devices_with_one_identity_the_first_is_closed_and_its_status_is_told_in_order() {
+async fn second_connection_of_device_takes_over_and_statuses_stay_in_order() {
     let fleet = PROFILE.start_fleet().await;
     let pump = device("pump");
-    fleet.enter(std::slice::from_ref(&pump)).await;
-    let mut watcher = RawClient::connect(fleet.cluster.nodes[2].mqtt(), &Options::v5("watcher")).await;
+    fleet.register(std::slice::from_ref(&pump)).await;
+    let mut watcher = RawClient::connect(fleet.cluster.nodes[2].mqtt(), &ClientOptions::v5("watcher")).await;
     watcher.subscribe("/as/mqtt/status/+/+", QoS::AtLeastOnce).await;
-    let receiver = Receiver::start().await;
+    let receiver = WebhookReceiver::start().await;
     let sink = json!({ "type": "webhook", "url": receiver.url, "mode": "status" });
     assert_eq!(fleet.put("sinks/status", &sink).await, 201);
     let mut first = fleet.connect(0, &pump).await;
     let mut second = fleet.connect(1, &pump).await;
-    assert!(first.is_closed_within(SOON).await);
+    assert!(first.is_closed_within(HANG_TIMEOUT).await);
     // Also when it calls itself something else.
-    let third = RawClient::connect(fleet.mqtt(2), &pump.options_as("00:11:22")).await;
-    assert!(second.is_closed_within(SOON).await);
+    let third = RawClient::connect(fleet.mqtt(2), &pump.options_with_id("00:11:22")).await;
+    assert!(second.is_closed_within(HANG_TIMEOUT).await);
     third.disconnect().await;
 
-    let told = statuses(&mut watcher, 6).await;
-    let short: Vec<&str> = told.iter().map(|status| text(status, "status")).collect();
+    let told = receive_statuses(&mut watcher, 6).await;
+    let short: Vec<&str> = told.iter().map(|status| string_field(status, "status")).collect();
     assert_eq!(short, ["online", "offline", "online", "offline", "online", "offline"]);
     for pair in told.windows(2) {
-        assert!(text(&pair[0], "utcLastTime") <= text(&pair[1], "utcLastTime"), "{told:?}");
+        assert!(string_field(&pair[0], "utcLastTime") <= string_field(&pair[1], "utcLastTime"), "{told:?}");
         assert!(pair[0]["seq"].as_u64() < pair[1]["seq"].as_u64(), "{told:?}");
     }
-    assert_eq!((text(&told[0], "productKey"), text(&told[0], "deviceName")), (PRODUCT, "pump"));
+    assert_eq!((string_field(&told[0], "productKey"), string_field(&told[0], "deviceName")), (PRODUCT_KEY, "pump"));
     let codes: Vec<&Value> = told.iter().map(|status| &status["offlineReasonCode"]).collect();
     assert_eq!(codes, [&Value::Null, &json!(427), &Value::Null, &json!(427), &Value::Null, &json!(200)]);
     assert!(told.iter().all(|status| status["iotId"] == told[0]["iotId"] && status["iotId"].is_string()), "{told:?}");
-    assert_eq!(text(&told[0], "clientIp"), "127.0.0.1");
-    assert!(watcher.message_within(Duration::from_millis(300)).await.is_none(), "each once");
-    until("a sink has them too", SOON, || async {
+    assert_eq!(string_field(&told[0], "clientIp"), "127.0.0.1");
+    assert!(watcher.try_next_message(Duration::from_millis(300)).await.is_none(), "each once");
+    until("a sink has them too", HANG_TIMEOUT, || async {
         let calls = receiver.calls();
         let mut taken: Vec<Value> = calls.iter().filter_map(|call| serde_json::from_slice(&call.body).ok()).collect();
         // Those of one client id come in order.
@@ -81,26 +81,26 @@ async fn of_two_devices_with_one_identity_the_first_is_closed_and_its_status_is_
     let events = fleet.cluster.agreed_events().await;
     let ends = events
         .iter()
-        .filter(|event| text(event, "event") == "client.disconnected" && text(event, "username").contains("pump"));
-    let reasons: Vec<&str> = ends.map(|event| text(event, "reason")).collect();
+        .filter(|event| string_field(event, "event") == "client.disconnected" && string_field(event, "username").contains("pump"));
+    let reasons: Vec<&str> = ends.map(|event| string_field(event, "reason")).collect();
     assert_eq!(reasons, ["takeovered", "takeovered", "normal"]);
-    assert_eq!(of_client(&events, &format!("{PRODUCT}&pump")).len(), 4, "the id is what stands before the bar");
+    assert_eq!(events_of_client(&events, &format!("{PRODUCT_KEY}&pump")).len(), 4, "the id is what stands before the bar");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_device_does_what_its_topics_are_for_and_the_rest_is_taken_and_dropped() {
+async fn device_is_limited_to_own_topics_and_other_publishes_are_dropped() {
     let fleet = PROFILE.start_fleet().await;
     let pump = device("pump");
     let fan = device("fan");
-    fleet.enter(&[pump.clone(), fan.clone()]).await;
-    let mut everything = RawClient::connect(fleet.cluster.nodes[2].mqtt(), &Options::v5("everything")).await;
+    fleet.register(&[pump.clone(), fan.clone()]).await;
+    let mut everything = RawClient::connect(fleet.cluster.nodes[2].mqtt(), &ClientOptions::v5("everything")).await;
     everything.subscribe("#", QoS::AtLeastOnce).await;
     let mut client = fleet.connect(0, &pump).await;
-    let own = format!("/{PRODUCT}/pump/user/x");
-    let others = format!("/{PRODUCT}/fan/user/x");
+    let own = format!("/{PRODUCT_KEY}/pump/user/x");
+    let others = format!("/{PRODUCT_KEY}/fan/user/x");
     for (filter, expected) in [
         (own.as_str(), ReasonCode::GrantedQoS1),
-        (&format!("/sys/{PRODUCT}/pump/rrpc/request/+"), ReasonCode::GrantedQoS1),
+        (&format!("/sys/{PRODUCT_KEY}/pump/rrpc/request/+"), ReasonCode::GrantedQoS1),
         (&others, ReasonCode::UnspecifiedError),
         ("#", ReasonCode::UnspecifiedError),
         ("/as/mqtt/status/#", ReasonCode::UnspecifiedError),
@@ -108,19 +108,19 @@ async fn a_device_does_what_its_topics_are_for_and_the_rest_is_taken_and_dropped
     ] {
         assert_eq!(client.subscribe(filter, QoS::AtLeastOnce).await, expected, "{filter}");
     }
-    for topic in [others.as_str(), "elsewhere", &format!("/as/mqtt/status/{PRODUCT}/fan"), "$events/client_connected"] {
+    for topic in [others.as_str(), "elsewhere", &format!("/as/mqtt/status/{PRODUCT_KEY}/fan"), "$events/client_connected"] {
         client.publish(topic, b"no", QoS::AtLeastOnce).await;
         client.publish(topic, b"no", QoS::AtMostOnce).await;
     }
     client.publish(&own, &vec![b'x'; 300 << 10], QoS::AtLeastOnce).await;
-    client.publish_with(Publish { retain: true, ..publication(own.as_str(), "yes", QoS::AtLeastOnce) }).await;
-    assert_eq!(client.message(SOON).await.payload, "yes");
-    let message = everything.message(SOON).await;
+    client.publish_with(Publish { retain: true, ..new_publish(own.as_str(), "yes", QoS::AtLeastOnce) }).await;
+    assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "yes");
+    let message = everything.next_message(HANG_TIMEOUT).await;
     assert_eq!((&*message.topic, &*message.payload), (&*own, &b"yes"[..]), "nothing came before it");
-    let mut later = RawClient::connect(fleet.cluster.nodes[1].mqtt(), &Options::v5("later")).await;
+    let mut later = RawClient::connect(fleet.cluster.nodes[1].mqtt(), &ClientOptions::v5("later")).await;
     later.subscribe(&own, QoS::AtLeastOnce).await;
-    assert!(later.message_within(Duration::from_millis(300)).await.is_none(), "it is not retained");
-    until("it is in the log", SOON, || async {
+    assert!(later.try_next_message(Duration::from_millis(300)).await.is_none(), "it is not retained");
+    until("it is in the log", HANG_TIMEOUT, || async {
         let lines = fleet.cluster.nodes[0].log_lines("no authorization");
         if lines.is_empty() { Err("not yet".to_owned()) } else { Ok(()) }
     })
@@ -128,21 +128,21 @@ async fn a_device_does_what_its_topics_are_for_and_the_rest_is_taken_and_dropped
     // For its keep alive 3.1.1 has no word; for the version it has.
     let refused = RawClient::try_connect(fleet.mqtt(1), &fan.options().keep_alive(10)).await;
     assert!(refused.is_err(), "a keep alive below the range");
-    let five = Options { version: Version::V5, ..fan.options() };
+    let five = ClientOptions { version: Version::V5, ..fan.options() };
     let (_, ack) = RawClient::try_connect(fleet.mqtt(1), &five).await.expect("a CONNACK");
     assert_eq!(ack.reason, ReasonCode::UnsupportedProtocolVersion);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_device_that_is_disabled_or_has_another_secret_is_closed_at_once() {
+async fn device_is_disconnected_when_disabled_or_secret_changes() {
     let fleet = PROFILE.start_fleet().await;
     let pump = device("pump");
     let fan = device("fan");
-    fleet.enter(&[pump.clone(), fan.clone()]).await;
+    fleet.register(&[pump.clone(), fan.clone()]).await;
     let mut one = fleet.connect(1, &pump).await;
     let mut two = fleet.connect(2, &fan).await;
-    let path = |device: &Device| format!("products/{PRODUCT}/devices/{}", device.0);
-    until("its first connection is written down", SOON, || async {
+    let path = |device: &FleetDevice| format!("products/{PRODUCT_KEY}/devices/{}", device.0);
+    until("its first connection is written down", HANG_TIMEOUT, || async {
         let shown = fleet.api().get(&path(&pump)).await?;
         if shown["activated_at"].is_u64() && shown["online"] == true { Ok(()) } else { Err(shown.to_string()) }
     })
@@ -157,12 +157,12 @@ async fn a_device_that_is_disabled_or_has_another_secret_is_closed_at_once() {
         assert_eq!(ack.reason, ReasonCode::NotAuthorized);
     }
     assert_eq!(delete(&fleet.cluster, &path(&fan)).await, 204);
-    let imported = fleet.cluster.ctl(1, &["devices", "import", PRODUCT, "-"], "DeviceName\na/b\nvalve\n").await;
+    let imported = fleet.cluster.ctl(1, &["devices", "import", PRODUCT_KEY, "-"], "DeviceName\na/b\nvalve\n").await;
     let told = String::from_utf8_lossy(&imported.stdout).into_owned();
     assert!(!imported.status.success() && told.contains("line 2: a/b: ") && told.contains("\nvalve,"), "{told}");
     assert!(told.ends_with("devices: 1 created, 0 changed, 1 refused\n"), "{told}");
-    assert_eq!(delete(&fleet.cluster, &format!("products/{PRODUCT}/devices/valve")).await, 204);
-    let shown = fleet.api().get(&format!("products/{PRODUCT}/devices")).await.expect("a list");
+    assert_eq!(delete(&fleet.cluster, &format!("products/{PRODUCT_KEY}/devices/valve")).await, 204);
+    let shown = fleet.api().get(&format!("products/{PRODUCT_KEY}/devices")).await.expect("a list");
     assert!(
         shown["items"].as_array().is_some_and(|items| items.len() == 1) && !shown.to_string().contains("secret"),
         "{shown}"
@@ -170,16 +170,16 @@ async fn a_device_that_is_disabled_or_has_another_secret_is_closed_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_device_answers_a_call_wherever_it_is_and_one_that_is_silent_or_away_is_told_of() {
+async fn rrpc_reaches_device_on_any_node_and_reports_timeout_or_offline() {
     let fleet = PROFILE.start_fleet().await;
     let pump = device("pump");
     let fan = device("fan");
-    fleet.enter(&[pump.clone(), fan.clone()]).await;
+    fleet.register(&[pump.clone(), fan.clone()]).await;
     let mut client = fleet.connect(2, &pump).await;
-    client.subscribe(&format!("/sys/{PRODUCT}/pump/rrpc/request/+"), QoS::AtLeastOnce).await;
+    client.subscribe(&format!("/sys/{PRODUCT_KEY}/pump/rrpc/request/+"), QoS::AtLeastOnce).await;
     let api = fleet.api();
     let call = |name: &str, payload: &str, more: Value| {
-        let mut body = json!({ "product_key": PRODUCT, "device_name": name, "payload": payload });
+        let mut body = json!({ "product_key": PRODUCT_KEY, "device_name": name, "payload": payload });
         body.as_object_mut().expect("an object").extend(more.as_object().cloned().unwrap_or_default());
         let api = api.clone();
         async move {
@@ -188,10 +188,10 @@ async fn a_device_answers_a_call_wherever_it_is_and_one_that_is_silent_or_away_i
         }
     };
     let answering = async {
-        let request = client.message(SOON).await;
+        let request = client.next_message(HANG_TIMEOUT).await;
         let answer = request.topic.replace("/request/", "/response/");
         client.publish(&answer, &[b"re: ", &*request.payload].concat(), QoS::AtMostOnce).await;
-        let custom = client.message(SOON).await;
+        let custom = client.next_message(HANG_TIMEOUT).await;
         assert!(custom.topic.starts_with("/ext/rrpc/") && custom.topic.ends_with("/user/ask"), "{}", custom.topic);
         client.publish(&custom.topic, b"\xff", QoS::AtLeastOnce).await;
     };
@@ -208,30 +208,30 @@ async fn a_device_answers_a_call_wherever_it_is_and_one_that_is_silent_or_away_i
 }
 
 /// With more in its client id than the signature needs, as the platform's own software writes it.
-fn saying(options: Options, more: &str) -> Options {
-    Options { client_id: options.client_id.replace("timestamp", &format!("{more},timestamp")), ..options }
+fn with_client_id_parameters(options: ClientOptions, more: &str) -> ClientOptions {
+    ClientOptions { client_id: options.client_id.replace("timestamp", &format!("{more},timestamp")), ..options }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_device_hears_on_its_topics_without_subscribing_also_what_came_while_it_was_away() {
+async fn device_is_auto_subscribed_to_own_topics_including_while_offline() {
     let fleet = PROFILE.start_fleet().await;
     let pump = device("pump");
-    fleet.enter(std::slice::from_ref(&pump)).await;
-    let options = saying(pump.options(), "_ss=1,lan=JS|WX,ext=").persistent();
+    fleet.register(std::slice::from_ref(&pump)).await;
+    let options = with_client_id_parameters(pump.options(), "_ss=1,lan=JS|WX,ext=").persistent();
     let mut client = RawClient::connect(fleet.mqtt(0), &options).await;
-    let mut backend = RawClient::connect(fleet.cluster.nodes[2].mqtt(), &Options::v5("backend")).await;
+    let mut backend = RawClient::connect(fleet.cluster.nodes[2].mqtt(), &ClientOptions::v5("backend")).await;
     let set = "thing/service/property/set";
     let post = "thing/event/property/post";
     let [set, post] = [set, post].map(|topic| format!("/sys/{}/{topic}", pump.path()));
     backend.publish(&set, b"1", QoS::AtLeastOnce).await;
-    assert_eq!(client.message(SOON).await.payload, "1");
+    assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "1");
     backend.subscribe(&post, QoS::AtLeastOnce).await;
     client.publish(&post, br#"{"id":"7","params":{"level":1}}"#, QoS::AtLeastOnce).await;
-    let reply = client.message(SOON).await;
+    let reply = client.next_message(HANG_TIMEOUT).await;
     assert_eq!(*reply.topic, *format!("{post}_reply"), "its own post does not come back");
     let reply: Value = serde_json::from_slice(&reply.payload).expect("JSON");
     assert_eq!((&reply["code"], &reply["id"], &reply["data"]), (&json!(200), &json!("7"), &json!({})));
-    assert_eq!(*backend.message(SOON).await.topic, *post);
+    assert_eq!(*backend.next_message(HANG_TIMEOUT).await.topic, *post);
 
     let ntp = format!("/ext/ntp/{}", pump.path());
     assert_eq!(
@@ -239,42 +239,42 @@ async fn a_device_hears_on_its_topics_without_subscribing_also_what_came_while_i
         ReasonCode::GrantedQoS1
     );
     client.publish(&format!("{ntp}/request"), br#"{"deviceSendTime":"789"}"#, QoS::AtMostOnce).await;
-    let times = client.message(SOON).await;
+    let times = client.next_message(HANG_TIMEOUT).await;
     assert_eq!(*times.topic, *format!("{ntp}/response"));
     let times: Value = serde_json::from_slice(&times.payload).expect("JSON");
-    assert!(text(&times, "deviceSendTime") == "789" && text(&times, "serverSendTime") > "17", "{times}");
+    assert!(string_field(&times, "deviceSendTime") == "789" && string_field(&times, "serverSendTime") > "17", "{times}");
 
     client.disconnect().await;
     backend.publish(&set, b"2", QoS::AtLeastOnce).await;
     let mut client = RawClient::connect(fleet.mqtt(1), &options).await;
-    assert_eq!(client.message(SOON).await.payload, "2");
+    assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "2");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gateway_speaks_for_the_devices_that_it_has_logged_in() {
+async fn gateway_acts_for_its_logged_in_sub_devices() {
     let fleet = PROFILE.start_fleet().await;
     let hub = device("hub");
     let valve = device("valve");
-    fleet.enter(&[hub.clone(), valve.clone()]).await;
-    let mut backend = RawClient::connect(fleet.cluster.nodes[2].mqtt(), &Options::v5("backend")).await;
+    fleet.register(&[hub.clone(), valve.clone()]).await;
+    let mut backend = RawClient::connect(fleet.cluster.nodes[2].mqtt(), &ClientOptions::v5("backend")).await;
     backend.subscribe(&format!("/sys/{}/#", valve.path()), QoS::AtLeastOnce).await;
     let mut client = fleet.connect(0, &hub).await;
     let ask = async |client: &mut RawClient, topic: &str, params: Value| {
         let request = json!({ "id": "1", "params": params });
         client.publish(topic, request.to_string().as_bytes(), QoS::AtMostOnce).await;
-        let reply = client.message(SOON).await;
+        let reply = client.next_message(HANG_TIMEOUT).await;
         assert_eq!(*reply.topic, *format!("{topic}_reply"));
         let reply: Value = serde_json::from_slice(&reply.payload).expect("JSON");
         (reply["code"].as_u64().expect("a code"), reply["data"].clone())
     };
     let session = |step: &str| format!("/ext/session/{}/combine/{step}", hub.path());
-    let says = |name: &str, of: &Device| {
-        let sign = of.options_as("behind").password;
-        json!({ "productKey": PRODUCT, "deviceName": name, "clientId": "behind", "timestamp": 789, "signMethod": "hmacSha1", "sign": sign })
+    let says = |name: &str, of: &FleetDevice| {
+        let sign = of.options_with_id("behind").password;
+        json!({ "productKey": PRODUCT_KEY, "deviceName": name, "clientId": "behind", "timestamp": 789, "signMethod": "hmacSha1", "sign": sign })
     };
     let post = format!("/sys/{}/thing/event/property/post", valve.path());
     client.publish(&post, br#"{"id":"early"}"#, QoS::AtLeastOnce).await;
-    let error = client.message(SOON).await;
+    let error = client.next_message(HANG_TIMEOUT).await;
     assert_eq!(*error.topic, *format!("/ext/error/{}", hub.path()));
     assert_eq!(serde_json::from_slice::<Value>(&error.payload).expect("JSON")["code"], 520);
     assert_eq!(ask(&mut client, &session("login"), says("valve", &hub)).await.0, 6287);
@@ -284,24 +284,24 @@ async fn a_gateway_speaks_for_the_devices_that_it_has_logged_in() {
     let service = format!("/sys/{}/thing/service/+", valve.path());
     assert_eq!(client.subscribe(&service, QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
     assert_eq!(ask(&mut client, &post, json!({ "open": 1 })).await.0, 200);
-    let posted = backend.message(SOON).await;
+    let posted = backend.next_message(HANG_TIMEOUT).await;
     assert!(!posted.payload.starts_with(br#"{"id":"early"#), "the valve was not there yet: {posted:?}");
     let topology = format!("/sys/{}/thing/topo/get", hub.path());
     assert_eq!(
         ask(&mut client, &topology, json!({})).await.1,
-        json!([{ "deviceName": "valve", "productKey": PRODUCT }])
+        json!([{ "deviceName": "valve", "productKey": PRODUCT_KEY }])
     );
 
-    let name = json!({ "productKey": PRODUCT, "deviceName": "valve" });
+    let name = json!({ "productKey": PRODUCT_KEY, "deviceName": "valve" });
     assert_eq!(ask(&mut client, &session("logout"), name.clone()).await.0, 200);
     assert_eq!(ask(&mut client, &session("logout"), name).await.0, 520);
     assert_eq!(client.subscribe(&service, QoS::AtLeastOnce).await, ReasonCode::UnspecifiedError);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_device_reads_the_answer_over_http_in_the_spelling_that_its_parser_looks_for() {
+async fn bootstrap_response_has_header_case_that_c_sdk_requires() {
     let fleet = PROFILE.start_fleet().await;
-    let body = format!("productKey={PRODUCT}&deviceName=pump&clientId={PRODUCT}.pump&resources=mqtt");
+    let body = format!("productKey={PRODUCT_KEY}&deviceName=pump&clientId={PRODUCT_KEY}.pump&resources=mqtt");
     // The request of the platform's C SDK, version 4.
     let request = format!(
         "POST /auth/bootstrap HTTP/1.1\r\nHost: devices.example.org\r\n\
@@ -314,7 +314,7 @@ async fn a_device_reads_the_answer_over_http_in_the_spelling_that_its_parser_loo
     let mut answer = String::new();
     while !answer.ends_with("}") {
         let mut part = [0; 1024];
-        let read = timeout(SOON, stream.read(&mut part)).await.expect("an answer").expect("bytes");
+        let read = timeout(HANG_TIMEOUT, stream.read(&mut part)).await.expect("an answer").expect("bytes");
         assert!(read > 0, "{answer}");
         answer.push_str(std::str::from_utf8(&part[..read]).expect("text"));
     }
@@ -328,67 +328,67 @@ async fn a_device_reads_the_answer_over_http_in_the_spelling_that_its_parser_loo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_device_with_a_certificate_need_not_know_its_name() {
+async fn device_with_certificate_connects_without_its_name() {
     let folder = tempfile::tempdir().expect("a folder");
-    let authority = Authority::new(folder.path(), "server");
+    let authority = TestCa::new(folder.path(), "server");
     let server = authority.issue("node");
-    let own = Authority::new(folder.path(), "platform").issue("whatever");
+    let own = TestCa::new(folder.path(), "platform").issue("whatever");
     let fleet =
-        Fleet::start_changed(&["listeners.devices.type=tls", "listeners.devices.tls.client_auth=optional"], |spec| {
+        DeviceFleet::start_customized(&["listeners.devices.type=tls", "listeners.devices.tls.client_auth=optional"], |spec| {
             spec.settings.push(format!("listeners.devices.tls.cert={}", server.cert.display()));
             spec.settings.push(format!("listeners.devices.tls.key={}", server.key.display()));
         })
         .await;
     let pump = device("pump");
-    fleet.enter(&[pump.clone(), device("fan")]).await;
+    fleet.register(&[pump.clone(), device("fan")]).await;
     let certificate = CertificateDer::from_pem_file(&own.cert).expect("a certificate");
     let thumbprint: String = digest(&SHA256, &certificate).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     let certificate = json!({ "validation_scheme": "ThumbprintMatch", "allowed_thumbprints": [thumbprint] });
-    assert_eq!(fleet.put(&format!("clients/pump&{PRODUCT}"), &json!({ "certificate": certificate })).await, 201);
-    let config = authority.client(&TLS12, Some(&own));
+    assert_eq!(fleet.put(&format!("clients/pump&{PRODUCT_KEY}"), &json!({ "certificate": certificate })).await, 201);
+    let config = authority.client_config(&TLS12, Some(&own));
     let connects = async |node: usize, client_id: &str, username: &str| {
         let tunnel = tunnel::tls(fleet.mqtt(node), config.clone()).await;
-        let options = Options::v311(client_id).user(username, "").keep_alive(300);
+        let options = ClientOptions::v311(client_id).credentials(username, "").keep_alive(300);
         RawClient::try_connect(tunnel, &options).await.expect("a CONNACK")
     };
-    until("every node knows the certificate", SOON, || async {
+    until("every node knows the certificate", HANG_TIMEOUT, || async {
         let tunnel = tunnel::tls(fleet.mqtt(1), config.clone()).await;
-        let options = Options::v311(".|securemode=2|").user("", "").keep_alive(300);
+        let options = ClientOptions::v311(".|securemode=2|").credentials("", "").keep_alive(300);
         RawClient::try_connect(tunnel, &options).await.map(drop).map_err(|error| error.to_string())
     })
     .await;
     // As the platform's example in Java does, and its SDK in C once it knows its names.
     let (mut client, ack) = connects(1, ".|securemode=2|", "").await;
     assert_eq!(ack.reason, ReasonCode::Success);
-    let identity = client.message(SOON).await;
+    let identity = client.next_message(HANG_TIMEOUT).await;
     assert_eq!(&*identity.topic, "/ext/auth/identity/response");
     let identity: Value = serde_json::from_slice(&identity.payload).expect("JSON");
-    assert_eq!((text(&identity, "productKey"), text(&identity, "deviceName")), (PRODUCT, "pump"));
+    assert_eq!((string_field(&identity, "productKey"), string_field(&identity, "deviceName")), (PRODUCT_KEY, "pump"));
     let known =
-        format!("{PRODUCT}.pump|timestamp=2524608000000,_ss=1,_v=4.1.0,securemode=2,signmethod=hmacsha256,ext=3,|");
-    let (mut again, ack) = connects(1, &known, &format!("pump&{PRODUCT}")).await;
+        format!("{PRODUCT_KEY}.pump|timestamp=2524608000000,_ss=1,_v=4.1.0,securemode=2,signmethod=hmacsha256,ext=3,|");
+    let (mut again, ack) = connects(1, &known, &format!("pump&{PRODUCT_KEY}")).await;
     assert_eq!(ack.reason, ReasonCode::Success);
-    assert!(client.is_closed_within(SOON).await, "it is the same device");
+    assert!(client.is_closed_within(HANG_TIMEOUT).await, "it is the same device");
     assert_eq!(again.subscribe(&format!("/{}/user/x", pump.path()), QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
-    let (_, ack) = connects(1, &known, &format!("fan&{PRODUCT}")).await;
+    let (_, ack) = connects(1, &known, &format!("fan&{PRODUCT_KEY}")).await;
     assert_eq!(ack.reason, ReasonCode::NotAuthorized, "the certificate is another device's");
 }
 
 /// What the platform answers to a device that asks for its secret by that of the product.
-async fn asks_for_its_secret(fleet: &Fleet, device: &str, product_secret: &str) -> Value {
-    let content = format!("deviceName{device}productKey{PRODUCT}random1");
+async fn register_device(fleet: &DeviceFleet, device: &str, product_secret: &str) -> Value {
+    let content = format!("deviceName{device}productKey{PRODUCT_KEY}random1");
     let key = hmac::Key::new(hmac::HMAC_SHA256, product_secret.as_bytes());
     let sign: String = hmac::sign(&key, content.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    let body = format!("productKey={PRODUCT}&deviceName={device}&random=1&signMethod=hmacsha256&sign={sign}");
+    let body = format!("productKey={PRODUCT_KEY}&deviceName={device}&random=1&signMethod=hmacsha256&sign={sign}");
     let request = reqwest::Client::new().post(format!("http://{}/auth/register/device", fleet.http(0)));
     let answer = request.header("content-type", "application/x-www-form-urlencoded").body(body).send().await;
     serde_json::from_str(&answer.expect("an answer").text().await.expect("text")).expect("JSON")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secret_that_was_exchanged_never_comes_back_by_a_change_of_something_else() {
+async fn concurrent_product_update_never_restores_rotated_secret() {
     let fleet = PROFILE.start_fleet().await;
-    let path = format!("/api/v1/products/{PRODUCT}");
+    let path = format!("/api/v1/products/{PRODUCT_KEY}");
     for round in 0..20 {
         let secret = format!("secret-{round}");
         let other = json!({ "registration": "open" });
@@ -401,7 +401,7 @@ async fn a_secret_that_was_exchanged_never_comes_back_by_a_change_of_something_e
         let changed = changed.expect("an answer").status();
         assert!([StatusCode::NO_CONTENT, StatusCode::CONFLICT].contains(&changed), "{changed}");
         assert_eq!(exchanged.expect("an answer").status(), StatusCode::NO_CONTENT);
-        let told = asks_for_its_secret(&fleet, &format!("valve-{round}"), &secret).await;
+        let told = register_device(&fleet, &format!("valve-{round}"), &secret).await;
         assert_eq!(told["code"], 200, "round {round}: {told}");
     }
 }

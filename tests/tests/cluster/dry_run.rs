@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::access::{delete, is_let_in, put};
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::access::{delete, wait_until_accepted, put};
+use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use serde_json::{Value, json};
 
 use crate::PROFILE;
 
 /// How long a client that must stay connected is watched.
-const QUIET: Duration = Duration::from_secs(1);
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
-async fn told(cluster: &TestCluster, section: &str, name: &str, entry: Option<&Value>) -> Value {
+async fn dry_run(cluster: &TestCluster, section: &str, name: &str, entry: Option<&Value>) -> Value {
     let mut url = reqwest::Url::parse("http://node/").expect("a URL");
     url.query_pairs_mut().append_pair("section", section).append_pair("name", name);
     if let Some(entry) = entry {
@@ -24,16 +24,16 @@ async fn told(cluster: &TestCluster, section: &str, name: &str, entry: Option<&V
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whom_a_change_disconnects_is_told_before_and_nobody_else_goes() {
+async fn dry_run_predicts_exactly_which_clients_are_disconnected() {
     let cluster = PROFILE.start_with(2, &["access.default=deny"]).await;
     let everybody = json!({ "effect": "allow", "actions": ["connect", "pub", "sub"] });
     put(&cluster, "policies/everybody", everybody).await;
     put(&cluster, "users/ann", json!({ "password": "secret" })).await;
-    is_let_in(&cluster, 1, &Options::v5("ann").user("ann", "secret")).await;
+    wait_until_accepted(&cluster, 1, &ClientOptions::v5("ann").credentials("ann", "secret")).await;
     let mut clients = Vec::new();
     for number in 0..12 {
-        let options = Options::v5(format!("pump-{number}"));
-        let options = if number < 5 { options.user("ann", "secret") } else { options };
+        let options = ClientOptions::v5(format!("pump-{number}"));
+        let options = if number < 5 { options.credentials("ann", "secret") } else { options };
         let mut client = RawClient::connect(cluster.nodes[number % 2].mqtt(), &options).await;
         client.subscribe(if number < 3 { "secret/plan" } else { "open/plan" }, QoS::AtMostOnce).await;
         clients.push(client);
@@ -53,7 +53,7 @@ async fn whom_a_change_disconnects_is_told_before_and_nobody_else_goes() {
         ("policies", "closer", Some(elsewhere), 0),
         ("policies", "closer", Some(secret.clone()), 3),
     ] {
-        let told = told(&cluster, section, name, entry.as_ref()).await;
+        let told = dry_run(&cluster, section, name, entry.as_ref()).await;
         assert_eq!((&told["count"], &told["uncertain"]), (&json!(count), &json!(0)), "{section} {entry:?}: {told}");
         assert_eq!(told["examples"].as_array().map(Vec::len), Some(count.min(10)), "{told}");
     }
@@ -61,19 +61,19 @@ async fn whom_a_change_disconnects_is_told_before_and_nobody_else_goes() {
     put(&cluster, "policies/closer", secret).await;
     let mut gone = Vec::new();
     for (number, client) in clients.iter_mut().enumerate().take(4) {
-        if client.is_closed_within(if number < 3 { PROFILE.revocation_deadline() } else { QUIET }).await {
+        if client.is_closed_within(if number < 3 { PROFILE.revocation_deadline() } else { QUIET_PERIOD }).await {
             gone.push(number);
         }
     }
     assert_eq!(gone, [0, 1, 2]);
     delete(&cluster, "users/ann").await;
     assert!(
-        clients[4].is_closed_within(PROFILE.revocation_deadline()).await && !clients[5].is_closed_within(QUIET).await
+        clients[4].is_closed_within(PROFILE.revocation_deadline()).await && !clients[5].is_closed_within(QUIET_PERIOD).await
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entries_are_found_by_any_of_their_texts_page_by_page() {
+async fn registry_search_matches_any_field_across_pages() {
     let cluster = PROFILE.start(1).await;
     for name in ["a", "b", "c"] {
         put(&cluster, &format!("block-rules/{name}"), json!({ "client_id": format!("Valve-{name}") })).await;

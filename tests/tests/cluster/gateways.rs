@@ -3,46 +3,46 @@
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, SOON};
-use rollcall_tests::fleet::{Device, Fleet, PRODUCT};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::fleet::{FleetDevice, DeviceFleet, PRODUCT_KEY};
 use serde_json::{Value, json};
 
 use crate::PROFILE;
 use crate::devices::device;
 
 async fn next_json(client: &mut RawClient) -> (String, Value) {
-    let message = client.message(SOON).await;
+    let message = client.next_message(HANG_TIMEOUT).await;
     (message.topic.to_string(), serde_json::from_slice(&message.payload).expect("JSON"))
 }
 
 /// The code of the reply.
-async fn log_in(gateway: &mut RawClient, hub: &Device, sub_device: &Device) -> Value {
+async fn log_in_sub_device(gateway: &mut RawClient, hub: &FleetDevice, sub_device: &FleetDevice) -> Value {
     let params = json!({
-        "productKey": PRODUCT, "deviceName": sub_device.0, "clientId": "behind", "timestamp": 789, "signMethod": "hmacSha1",
-        "sign": sub_device.options_as("behind").password,
+        "productKey": PRODUCT_KEY, "deviceName": sub_device.0, "clientId": "behind", "timestamp": 789, "signMethod": "hmacSha1",
+        "sign": sub_device.options_with_id("behind").password,
     });
     let topic = format!("/ext/session/{}/combine/login", hub.path());
     gateway.publish(&topic, json!({ "id": "1", "params": params }).to_string().as_bytes(), QoS::AtMostOnce).await;
     next_json(gateway).await.1["code"].take()
 }
 
-async fn backend(fleet: &Fleet) -> RawClient {
-    RawClient::connect(fleet.cluster.nodes[0].mqtt(), &Options::v5("backend")).await
+async fn connect_backend(fleet: &DeviceFleet) -> RawClient {
+    RawClient::connect(fleet.cluster.nodes[0].mqtt(), &ClientOptions::v5("backend")).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_device_neither_reads_nor_writes_what_another_has_below_ext() {
+async fn device_cannot_access_ext_topics_of_another_device() {
     let fleet = PROFILE.start_fleet().await;
     let [pump, stranger] = ["pump", "stranger"].map(device);
-    fleet.enter(&[pump.clone(), stranger.clone()]).await;
-    let mut backend = backend(&fleet).await;
+    fleet.register(&[pump.clone(), stranger.clone()]).await;
+    let mut backend = connect_backend(&fleet).await;
     backend.subscribe("/ext/#", QoS::AtLeastOnce).await;
     let mut client = fleet.connect(0, &stranger).await;
     for filter in ["/ext/#", "/ext/session/#", "/ext/ntp/+/+/response", &format!("/ext/error/{}", pump.path())] {
         assert!(client.subscribe(filter, QoS::AtLeastOnce).await.is_error(), "{filter}");
     }
     assert_eq!(client.subscribe("/ext/rrpc/#", QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
-    let call = |device: &Device| format!("/ext/rrpc/id/{}/user/ask", device.path());
+    let call = |device: &FleetDevice| format!("/ext/rrpc/id/{}/user/ask", device.path());
     for topic in [format!("/ext/ntp/{}/response", pump.path()), call(&pump)] {
         client.publish(&topic, b"forged", QoS::AtLeastOnce).await;
     }
@@ -57,23 +57,23 @@ async fn a_device_neither_reads_nor_writes_what_another_has_below_ext() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gateway_obeys_the_denies_about_itself_and_about_its_devices() {
+async fn gateway_obeys_deny_rules_of_itself_and_its_sub_devices() {
     let fleet = PROFILE.start_fleet().await;
     let [hub, valve, blocked] = ["hub", "valve", "blocked"].map(device);
-    fleet.enter(&[hub.clone(), valve.clone(), blocked.clone()]).await;
+    fleet.register(&[hub.clone(), valve.clone(), blocked.clone()]).await;
     let topic = |last: &str| format!("/{}/user/{last}", valve.path());
     let deny = |last: &str| json!({ "effect": "deny", "actions": ["pub", "sub"], "resources": [topic(last)] });
     for (name, last) in [("hub", "a"), ("valve", "b")] {
         let mut policy = deny(last);
-        policy["username"] = json!(format!("{name}&{PRODUCT}"));
+        policy["username"] = json!(format!("{name}&{PRODUCT_KEY}"));
         fleet.put(&format!("policies/{name}"), &policy).await;
     }
-    fleet.put("block-rules/blocked", &json!({ "username": format!("blocked&{PRODUCT}") })).await;
-    let mut backend = backend(&fleet).await;
+    fleet.put("block-rules/blocked", &json!({ "username": format!("blocked&{PRODUCT_KEY}") })).await;
+    let mut backend = connect_backend(&fleet).await;
     backend.subscribe(&topic("#"), QoS::AtLeastOnce).await;
     let mut gateway = fleet.connect(0, &hub).await;
-    assert_eq!(log_in(&mut gateway, &hub, &valve).await, 200);
-    assert_eq!(log_in(&mut gateway, &hub, &blocked).await, 522);
+    assert_eq!(log_in_sub_device(&mut gateway, &hub, &valve).await, 200);
+    assert_eq!(log_in_sub_device(&mut gateway, &hub, &blocked).await, 522);
     for last in ["a", "b"] {
         assert!(gateway.subscribe(&topic(last), QoS::AtLeastOnce).await.is_error(), "{last}");
         gateway.publish(&topic(last), b"denied", QoS::AtLeastOnce).await;
@@ -83,18 +83,18 @@ async fn a_gateway_obeys_the_denies_about_itself_and_about_its_devices() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gateway_is_told_of_a_disabled_device_and_gets_nothing_more_for_it() {
+async fn disabled_sub_device_is_reported_to_gateway_and_gets_no_messages() {
     let fleet = PROFILE.start_fleet().await;
     let [hub, valve] = ["hub", "valve"].map(device);
-    fleet.enter(&[hub.clone(), valve.clone()]).await;
-    let mut backend = backend(&fleet).await;
+    fleet.register(&[hub.clone(), valve.clone()]).await;
+    let mut backend = connect_backend(&fleet).await;
     let mut gateway = fleet.connect(0, &hub).await;
-    assert_eq!(log_in(&mut gateway, &hub, &valve).await, 200);
-    let service = |device: &Device| format!("/sys/{}/thing/service/open", device.path());
+    assert_eq!(log_in_sub_device(&mut gateway, &hub, &valve).await, 200);
+    let service = |device: &FleetDevice| format!("/sys/{}/thing/service/open", device.path());
     for device in [&hub, &valve] {
         assert_eq!(gateway.subscribe(&service(device), QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
     }
-    let path = format!("/api/v1/products/{PRODUCT}/devices/valve");
+    let path = format!("/api/v1/products/{PRODUCT_KEY}/devices/valve");
     fleet.api().request(Method::PUT, &path, Some(&json!({ "state": "Disabled" }))).await.expect("an answer");
     backend.publish(&service(&valve), b"too late", QoS::AtLeastOnce).await;
     let (topic, error) = next_json(&mut gateway).await;

@@ -5,23 +5,23 @@ use futures_util::future::join_all;
 use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, SOON};
-use rollcall_tests::events::{number, short, text};
-use rollcall_tests::http::Api;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::events::{u64_field, event_summary, string_field};
+use rollcall_tests::http::ApiClient;
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
 
 use crate::PROFILE;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sessions_come_in_pages_each_with_its_seq() {
+async fn sessions_are_paginated_with_event_seq() {
     let cluster = PROFILE.start(3).await;
     let mut clients = Vec::new();
     for index in 0..25 {
-        let options = Options::v5(format!("paged-{index:02}")).persistent();
+        let options = ClientOptions::v5(format!("paged-{index:02}")).persistent();
         clients.push(RawClient::connect(cluster.nodes[index % 3].mqtt(), &options).await);
     }
-    RawClient::connect(cluster.nodes[0].mqtt(), &Options::v311("other")).await.disconnect().await;
+    RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v311("other")).await.disconnect().await;
     clients.remove(0).disconnect().await;
     // 26 clients have connected, and two have disconnected.
     cluster.nodes[0].api().wait_for_events(28).await;
@@ -33,10 +33,10 @@ async fn sessions_come_in_pages_each_with_its_seq() {
         let mut pages = 0;
         loop {
             let page = api.get(&format!("sessions?prefix=paged-&limit=10{cursor}")).await.expect("a page");
-            assert_eq!(number(&page, "seq"), head, "a quiet cluster's page is true at the last event");
+            assert_eq!(u64_field(&page, "seq"), head, "a quiet cluster's page is true at the last event");
             let items = page["items"].as_array().expect("items").clone();
             assert!(items.len() <= 10, "no page is longer than asked");
-            ids.extend(items.iter().map(|session| text(session, "clientid").to_owned()));
+            ids.extend(items.iter().map(|session| string_field(session, "clientid").to_owned()));
             pages += 1;
             match page["next"].as_str() {
                 Some(next) => cursor = format!("&cursor={}", rollcall_tests::http::percent_encoded(next)),
@@ -56,16 +56,16 @@ async fn sessions_come_in_pages_each_with_its_seq() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_session_is_told_alike_by_every_node() {
+async fn every_node_returns_same_session_details() {
     let cluster = PROFILE.start(3).await;
-    let mut client = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("a/strange id?").username("ann")).await;
+    let mut client = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("a/strange id?").username("ann")).await;
     client.subscribe("told/+", QoS::AtLeastOnce).await;
     cluster.agreed_events().await;
     let mut told = Vec::new();
     for node in &cluster.nodes {
         told.push(node.api().session("a/strange id?").await.expect("every node knows the session"));
     }
-    assert_eq!(text(&told[0], "clientid"), "a/strange id?");
+    assert_eq!(string_field(&told[0], "clientid"), "a/strange id?");
     assert_eq!(told[0]["online"], true);
     assert!(told[0].to_string().contains("told/+"), "its subscriptions are told: {}", told[0]);
     assert_eq!(told[0], told[1]);
@@ -74,72 +74,72 @@ async fn one_session_is_told_alike_by_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_are_read_from_a_place_and_followed_as_they_happen() {
+async fn events_can_be_read_from_offset_and_streamed_live() {
     let cluster = PROFILE.start(3).await;
-    RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("before")).await.disconnect().await;
+    RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("before")).await.disconnect().await;
     cluster.nodes[0].api().wait_for_events(2).await;
     let events = cluster.agreed_events().await;
     let api = cluster.nodes[1].api();
     let page = api.get("events?after=0&limit=1").await.expect("a page");
     assert_eq!(page["items"].as_array().map(Vec::len), Some(1), "no more than asked");
-    let rest = api.events_after(number(&events[0], "seq")).await;
+    let rest = api.events_after(u64_field(&events[0], "seq")).await;
     assert_eq!(rest, events[1..]);
 
-    let mut stream = follow(&api, 0).await;
+    let mut stream = open_event_stream(&api, 0).await;
     let mut followed = Vec::new();
     while followed.len() < events.len() {
-        followed.push(stream.event().await);
+        followed.push(stream.next_event().await);
     }
     assert_eq!(followed, events, "what was, comes first");
-    let client = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("while-followed")).await;
-    let live = stream.event().await;
-    assert_eq!((text(&live, "clientid"), short(&live).as_str()), ("while-followed", "client.connected"));
-    assert_eq!(number(&live, "seq"), number(events.last().expect("two events"), "seq") + 1);
+    let client = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("while-followed")).await;
+    let live = stream.next_event().await;
+    assert_eq!((string_field(&live, "clientid"), event_summary(&live).as_str()), ("while-followed", "client.connected"));
+    assert_eq!(u64_field(&live, "seq"), u64_field(events.last().expect("two events"), "seq") + 1);
     client.disconnect().await;
 }
 
 /// An event stream, event by event.
-struct Followed {
-    answer: reqwest::Response,
-    unread: String,
+struct EventStream {
+    response: reqwest::Response,
+    buffer: String,
 }
 
-async fn follow(api: &Api, after: u64) -> Followed {
+async fn open_event_stream(api: &ApiClient, after: u64) -> EventStream {
     let url = format!("{}/api/v1/events?after={after}", api.base());
     let request = reqwest::Client::new().get(url).header("accept", "text/event-stream");
-    let answer = request.send().await.expect("the stream opens");
-    assert_eq!(answer.status(), StatusCode::OK);
-    let kind = answer.headers()["content-type"].to_str().expect("a content type").to_owned();
+    let response = request.send().await.expect("the stream opens");
+    assert_eq!(response.status(), StatusCode::OK);
+    let kind = response.headers()["content-type"].to_str().expect("a content type").to_owned();
     assert!(kind.starts_with("text/event-stream"), "{kind}");
-    Followed { answer, unread: String::new() }
+    EventStream { response, buffer: String::new() }
 }
 
-impl Followed {
-    async fn event(&mut self) -> Value {
+impl EventStream {
+    async fn next_event(&mut self) -> Value {
         loop {
-            if let Some((block, rest)) = self.unread.split_once("\n\n") {
+            if let Some((block, rest)) = self.buffer.split_once("\n\n") {
                 let field = |name: &str| block.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
                 let found = field("data:").map(|data| serde_json::from_str::<Value>(data).expect("an event is JSON"));
                 let id = field("id:").map(str::to_owned);
-                self.unread = rest.to_owned();
+                self.buffer = rest.to_owned();
                 // A block without data is there to keep the connection alive.
                 let Some(event) = found else { continue };
-                assert_eq!(id, Some(number(&event, "seq").to_string()), "the id of each is its seq");
+                assert_eq!(id, Some(u64_field(&event, "seq").to_string()), "the id of each is its seq");
                 return event;
             }
-            let chunk = tokio::time::timeout(SOON, self.answer.chunk()).await.expect("the stream goes on");
+            let chunk = tokio::time::timeout(HANG_TIMEOUT, self.response.chunk()).await.expect("the stream goes on");
             let chunk = chunk.expect("the stream is whole").expect("the stream does not end");
-            self.unread.push_str(std::str::from_utf8(&chunk).expect("events are UTF-8"));
+            self.buffer.push_str(std::str::from_utf8(&chunk).expect("events are UTF-8"));
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_that_were_dropped_by_retention_are_gone_and_not_silently_skipped() {
+async fn reading_events_beyond_retention_returns_410() {
     let cluster = PROFILE.start_with(1, &["events.retention=1000"]).await;
     let clients = (0..50).map(async |number| {
         for _ in 0..20 {
-            RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5(format!("busy-{number}")))
+            RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5(format!("busy-{number}")))
                 .await
                 .disconnect()
                 .await;
@@ -147,7 +147,7 @@ async fn events_that_were_dropped_by_retention_are_gone_and_not_silently_skipped
     });
     join_all(clients).await;
     let api = cluster.nodes[0].api();
-    let head = until("all events are in the log", SOON, || async {
+    let head = until("all events are in the log", HANG_TIMEOUT, || async {
         let head = api.last_seq().await?;
         if head >= 2_000 { Ok(head) } else { Err(format!("{head} of 2000")) }
     })
@@ -166,7 +166,7 @@ async fn assert_problem(answer: reqwest::Response, status: StatusCode) {
     let kind = answer.headers().get("content-type").map(|kind| kind.to_str().unwrap_or_default().to_owned());
     assert_eq!(kind.as_deref(), Some("application/problem+json"));
     let body: Value = answer.json().await.expect("a problem is JSON");
-    assert!(!text(&body, "title").is_empty(), "a problem has a title: {body}");
+    assert!(!string_field(&body, "title").is_empty(), "a problem has a title: {body}");
     assert_eq!(body["status"], status.as_u16(), "{body}");
 }
 
@@ -201,18 +201,18 @@ async fn every_error_is_problem_json() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_limit_set_on_one_node_holds_on_all_at_once() {
+async fn limit_set_on_one_node_applies_to_all_immediately() {
     let cluster = PROFILE.start(3).await;
     let api = cluster.nodes[0].api();
-    let first = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("first")).await;
+    let first = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("first")).await;
     let limits = json!({"max_connections": 1});
     let answer = api.request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("an answer");
     assert!(answer.status().is_success(), "{}", answer.status());
-    let (_, ack) = RawClient::try_connect(cluster.nodes[1].mqtt(), &Options::v5("second")).await.expect("a CONNACK");
+    let (_, ack) = RawClient::try_connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("second")).await.expect("a CONNACK");
     assert_eq!(ack.reason, ReasonCode::QuotaExceeded);
     for node in &cluster.nodes {
         // A follower answers from its own copy, which may lag.
-        until("the node shows the limit", SOON, || async {
+        until("the node shows the limit", HANG_TIMEOUT, || async {
             let limits = node.api().get("limits").await?;
             if limits["max_connections"] == 1 { Ok(()) } else { Err(limits.to_string()) }
         })
@@ -221,19 +221,19 @@ async fn a_limit_set_on_one_node_holds_on_all_at_once() {
     let lifted = json!({"max_connections": null});
     let answer = api.request(Method::PUT, "/api/v1/limits", Some(&lifted)).await.expect("an answer");
     assert!(answer.status().is_success(), "{}", answer.status());
-    RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("third")).await.disconnect().await;
+    RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("third")).await.disconnect().await;
     first.disconnect().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_readiness_nodes_and_metrics_are_told() {
+async fn health_readiness_nodes_and_metrics_routes_report_state() {
     let mut cluster = PROFILE.start(3).await;
     let api = cluster.nodes[0].api();
-    let _client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("counted")).await;
+    let _client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("counted")).await;
     let healthy = api.request(Method::GET, "/healthz", None).await.expect("an answer");
     assert!(healthy.status().is_success());
     let nodes = api.get("nodes").await.expect("the nodes");
-    let mut names: Vec<&str> = nodes["items"].as_array().expect("items").iter().map(|n| text(n, "name")).collect();
+    let mut names: Vec<&str> = nodes["items"].as_array().expect("items").iter().map(|n| string_field(n, "name")).collect();
     names.sort_unstable();
     assert_eq!(names, ["node-0", "node-1", "node-2"], "{nodes}");
     let metrics = api.request(Method::GET, "/metrics", None).await.expect("an answer").text().await.expect("text");
@@ -244,7 +244,7 @@ async fn health_readiness_nodes_and_metrics_are_told() {
     // Two of three are gone: the third is alive, but may not serve once its lease has run out.
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
-    until("the node without a quorum says it is not ready", SOON, || async {
+    until("the node without a quorum says it is not ready", HANG_TIMEOUT, || async {
         let status = api.request(Method::GET, "/readyz", None).await?.status();
         if status == StatusCode::SERVICE_UNAVAILABLE { Ok(()) } else { Err(status.to_string()) }
     })

@@ -2,7 +2,7 @@
 
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
 use serde_json::{Value, json};
 
@@ -15,58 +15,58 @@ async fn publish(cluster: &TestCluster, node: usize, body: Value) -> (u16, Value
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_over_http_reaches_subscribers_on_every_node_or_one_client_wherever_it_is() {
+async fn http_publish_reaches_all_subscribers_or_one_client_on_any_node() {
     let mut cluster = PROFILE.start(3).await;
     let matched = (200, json!({ "matched": true }));
     let unmatched = (200, json!({ "matched": false }));
     assert_eq!(publish(&cluster, 0, json!({ "topic": "a/b", "payload": "nobody" })).await, unmatched);
     let mut clients = Vec::new();
     for index in 0..3 {
-        let mut client = RawClient::connect(cluster.nodes[index].mqtt(), &Options::v5(format!("live-{index}"))).await;
+        let mut client = RawClient::connect(cluster.nodes[index].mqtt(), &ClientOptions::v5(format!("live-{index}"))).await;
         client.subscribe("a/+", QoS::ExactlyOnce).await;
         clients.push(client);
     }
     let all = json!({ "topic": "a/b", "payload": "AP8=", "encoding": "base64", "qos": 2 });
     assert_eq!(publish(&cluster, 0, all).await, matched);
     for client in &mut clients {
-        let message = client.message(SOON).await;
+        let message = client.next_message(HANG_TIMEOUT).await;
         assert_eq!((&*message.payload, message.qos), (&[0, 255][..], QoS::ExactlyOnce));
     }
     let kept = json!({ "topic": "kept", "payload": "for later", "retain": true });
     assert_eq!(publish(&cluster, 2, kept).await, unmatched);
-    let away = Options::v5("away").persistent();
+    let away = ClientOptions::v5("away").persistent();
     let mut later = RawClient::connect(cluster.nodes[1].mqtt(), &away).await;
     later.subscribe("kept", QoS::AtLeastOnce).await;
-    assert_eq!(later.message(SOON).await.payload, "for later");
+    assert_eq!(later.next_message(HANG_TIMEOUT).await.payload, "for later");
 
     let only =
         |client_id: &str, qos: u8| json!({ "topic": "to/one", "payload": "psst", "client_id": client_id, "qos": qos });
     for (client_id, client) in [("live-1", 1), ("live-0", 0)] {
         for qos in [0, 1] {
             assert_eq!(publish(&cluster, 0, only(client_id, qos)).await, matched);
-            let message = clients[client].message(SOON).await;
+            let message = clients[client].next_message(HANG_TIMEOUT).await;
             assert_eq!((&*message.topic, &*message.payload, message.qos as u8), ("to/one", &b"psst"[..], qos));
         }
     }
     assert_eq!(publish(&cluster, 0, only("away", 1)).await, matched);
-    assert_eq!(later.message(SOON).await.payload, "psst", "out of its inbox");
+    assert_eq!(later.next_message(HANG_TIMEOUT).await.payload, "psst", "out of its inbox");
     later.disconnect().await;
-    cluster.same_position().await;
+    cluster.wait_for_same_seq().await;
     assert_eq!(publish(&cluster, 2, only("away", 0)).await, unmatched, "QoS 0 waits for nobody");
     assert_eq!(publish(&cluster, 2, only("away", 1)).await, matched);
     assert_eq!(publish(&cluster, 2, only("nobody", 1)).await.0, 404);
     for client in &mut clients {
         client.ping().await;
-        assert_eq!(client.messages_set_aside().count(), 0, "it was for another");
+        assert_eq!(client.buffered_messages().count(), 0, "it was for another");
     }
     // What was answered is on a majority of disks.
     cluster.nodes[2].kill();
     let mut back = RawClient::connect(cluster.nodes[0].mqtt(), &away).await;
-    assert_eq!(back.message(SOON).await.payload, "psst");
+    assert_eq!(back.next_message(HANG_TIMEOUT).await.payload, "psst");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_published_is_refused_with_its_reason() {
+async fn invalid_http_publish_is_rejected_with_reason() {
     let cluster = PROFILE.start_with(1, &["inbox.max_bytes=64KiB", "listeners.tcp.max_packet=64KiB"]).await;
     for (body, status, says) in [
         (json!({ "topic": "$events/client/connected" }), 422, "only the cluster itself"),

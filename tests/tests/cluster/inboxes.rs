@@ -7,46 +7,46 @@ use reqwest::Method;
 use rollcall_proto::packet::{Ack, Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, Received, SOON, publication};
+use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use serde_json::json;
 
 use crate::PROFILE;
 
-const QUIET: Duration = Duration::from_millis(500);
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
-fn ok(packet_id: PacketId) -> Ack {
+fn success_ack(packet_id: PacketId) -> Ack {
     Ack { packet_id, reason: ReasonCode::Success, properties: None }
 }
 
-fn persistent(version: Version, client_id: &str) -> Options {
-    Options::new(version, client_id).persistent()
+fn persistent_options(version: Version, client_id: &str) -> ClientOptions {
+    ClientOptions::new(version, client_id).persistent()
 }
 
 /// A PUBLISH that the test acknowledges itself, or not.
-async fn publish_packet(client: &mut RawClient) -> Publish {
+async fn receive_unacknowledged(client: &mut RawClient) -> Publish {
     client
-        .wait_for("PUBLISH", SOON, |packet| match packet {
+        .wait_for("PUBLISH", HANG_TIMEOUT, |packet| match packet {
             Packet::Publish(publish) => Some(publish.clone()),
             _ => None,
         })
         .await
 }
 
-async fn acknowledged(client: &mut RawClient, what: fn(&Packet) -> Option<PacketId>) -> PacketId {
-    client.wait_for("an acknowledgement", SOON, what).await
+async fn wait_for_ack(client: &mut RawClient, what: fn(&Packet) -> Option<PacketId>) -> PacketId {
+    client.wait_for("an acknowledgement", HANG_TIMEOUT, what).await
 }
 
-fn pubrec(packet: &Packet) -> Option<PacketId> {
+fn pubrec_id(packet: &Packet) -> Option<PacketId> {
     if let Packet::PubRec(ack) = packet { Some(ack.packet_id) } else { None }
 }
 
-fn pubrel(packet: &Packet) -> Option<PacketId> {
+fn pubrel_id(packet: &Packet) -> Option<PacketId> {
     if let Packet::PubRel(ack) = packet { Some(ack.packet_id) } else { None }
 }
 
-fn pubcomp(packet: &Packet) -> Option<PacketId> {
+fn pubcomp_id(packet: &Packet) -> Option<PacketId> {
     if let Packet::PubComp(ack) = packet { Some(ack.packet_id) } else { None }
 }
 
@@ -56,17 +56,17 @@ async fn assert_drained(cluster: &TestCluster, client: &mut RawClient) {
     let marker = json!({ "topic": "marker", "payload": "", "client_id": client.client_id(), "qos": 1 });
     let answer = node.api().request(Method::POST, "/api/v1/publish", Some(&marker)).await.expect("an answer");
     assert_eq!(answer.status(), 200);
-    assert_eq!(client.message_within(SOON).await.expect("the marker").topic, "marker");
+    assert_eq!(client.try_next_message(HANG_TIMEOUT).await.expect("the marker").topic, "marker");
 }
 
 /// Connects, subscribes and leaves.
-async fn leave_a_session(cluster: &TestCluster, node: usize, options: &Options, filter: &str, qos: QoS) {
+async fn create_offline_session(cluster: &TestCluster, node: usize, options: &ClientOptions, filter: &str, qos: QoS) {
     let mut client = RawClient::connect(cluster.nodes[node].mqtt(), options).await;
     client.subscribe(filter, qos).await;
     client.disconnect().await;
 }
 
-async fn resume(cluster: &TestCluster, node: usize, options: &Options) -> RawClient {
+async fn resume_session(cluster: &TestCluster, node: usize, options: &ClientOptions) -> RawClient {
     let (client, ack) = RawClient::try_connect(cluster.nodes[node].mqtt(), options).await.expect("a CONNACK");
     // 3.1 has no such flag.
     let present = ack.session_present || options.version == Version::V31;
@@ -75,91 +75,91 @@ async fn resume(cluster: &TestCluster, node: usize, options: &Options) -> RawCli
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_published_meanwhile_comes_on_any_node_in_order_and_at_its_qos() {
+async fn queued_messages_arrive_on_any_node_in_order_with_their_qos() {
     const MESSAGES: u32 = PROFILE.size(16, 50);
     let cluster = PROFILE.start(3).await;
     for (round, version) in [Version::V31, Version::V311, Version::V5].into_iter().enumerate() {
-        let away = persistent(version, &format!("away-{round}"));
-        leave_a_session(&cluster, round, &away, "meanwhile/#", QoS::ExactlyOnce).await;
-        let publisher = Options::v5(format!("publisher-{round}"));
+        let away = persistent_options(version, &format!("away-{round}"));
+        create_offline_session(&cluster, round, &away, "meanwhile/#", QoS::ExactlyOnce).await;
+        let publisher = ClientOptions::v5(format!("publisher-{round}"));
         let mut publisher = RawClient::connect(cluster.nodes[(round + 1) % 3].mqtt(), &publisher).await;
         for number in 0..MESSAGES {
             let qos = if number % 2 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
             publisher.publish("meanwhile/x", &number.to_be_bytes(), qos).await;
             publisher.publish("meanwhile/x", b"not kept", QoS::AtMostOnce).await;
         }
-        let mut client = resume(&cluster, (round + 2) % 3, &away).await;
+        let mut client = resume_session(&cluster, (round + 2) % 3, &away).await;
         for number in 0..MESSAGES {
-            let message = client.message(SOON).await;
+            let message = client.next_message(HANG_TIMEOUT).await;
             assert_eq!(message.payload, number.to_be_bytes()[..], "{version:?}");
             assert_eq!(message.qos, if number % 2 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce });
             assert!(!message.dup, "it was never sent before");
         }
         publisher.publish("meanwhile/x", b"and live", QoS::AtMostOnce).await;
-        assert_eq!(client.message(SOON).await.payload, "and live");
+        assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "and live");
         assert_drained(&cluster, &mut client).await;
         client.disconnect().await;
-        assert_drained(&cluster, &mut resume(&cluster, round, &away).await).await;
+        assert_drained(&cluster, &mut resume_session(&cluster, round, &away).await).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_not_acknowledged_comes_again_on_another_node_with_dup_and_its_packet_id() {
+async fn unacknowledged_message_is_resent_on_another_node_with_dup_and_same_packet_id() {
     let cluster = PROFILE.start(3).await;
-    let options = persistent(Version::V5, "forgetful");
+    let options = persistent_options(Version::V5, "forgetful");
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
     client.subscribe("again", QoS::ExactlyOnce).await;
-    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("publisher")).await;
+    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
     publisher.publish("again", b"one", QoS::AtLeastOnce).await;
     publisher.publish("again", b"two", QoS::ExactlyOnce).await;
-    let first = [publish_packet(&mut client).await, publish_packet(&mut client).await];
+    let first = [receive_unacknowledged(&mut client).await, receive_unacknowledged(&mut client).await];
     assert!(first.iter().all(|publish| !publish.dup));
     drop(client);
     // A takeover of a connection that still stands, and one after it was closed.
     for node in [1, 2] {
-        let mut client = resume(&cluster, node, &options).await;
+        let mut client = resume_session(&cluster, node, &options).await;
         for before in &first {
-            let again = publish_packet(&mut client).await;
+            let again = receive_unacknowledged(&mut client).await;
             assert_eq!((again.packet_id, &again.payload), (before.packet_id, &before.payload));
             assert!(again.dup, "[MQTT-3.3.1-1]");
         }
     }
-    let mut client = resume(&cluster, 0, &options).await;
-    assert_eq!(client.message(SOON).await.payload, "one");
-    assert_eq!(client.message(SOON).await.payload, "two");
+    let mut client = resume_session(&cluster, 0, &options).await;
+    assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "one");
+    assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "two");
     client.disconnect().await;
-    assert_drained(&cluster, &mut resume(&cluster, 1, &options).await).await;
+    assert_drained(&cluster, &mut resume_session(&cluster, 1, &options).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_qos_2_message_that_the_client_has_received_is_only_released_on_its_next_connection() {
+async fn only_pubrel_is_resent_after_pubrec() {
     let cluster = PROFILE.start(3).await;
-    let options = persistent(Version::V311, "halfway");
+    let options = persistent_options(Version::V311, "halfway");
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
     client.subscribe("halfway", QoS::ExactlyOnce).await;
-    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("publisher")).await;
+    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
     publisher.publish("halfway", b"once", QoS::ExactlyOnce).await;
-    let id = publish_packet(&mut client).await.packet_id.expect("a packet id");
-    client.send(&Packet::PubRec(ok(id))).await.expect("PUBREC is sent");
-    assert_eq!(acknowledged(&mut client, pubrel).await, id);
+    let id = receive_unacknowledged(&mut client).await.packet_id.expect("a packet id");
+    client.send(&Packet::PubRec(success_ack(id))).await.expect("PUBREC is sent");
+    assert_eq!(wait_for_ack(&mut client, pubrel_id).await, id);
     drop(client);
-    let mut client = resume(&cluster, 2, &options).await;
-    assert_eq!(acknowledged(&mut client, pubrel).await, id);
-    client.send(&Packet::PubComp(ok(id))).await.expect("PUBCOMP is sent");
+    let mut client = resume_session(&cluster, 2, &options).await;
+    assert_eq!(wait_for_ack(&mut client, pubrel_id).await, id);
+    client.send(&Packet::PubComp(success_ack(id))).await.expect("PUBCOMP is sent");
     assert_drained(&cluster, &mut client).await;
     client.disconnect().await;
-    assert_drained(&cluster, &mut resume(&cluster, 1, &options).await).await;
+    assert_drained(&cluster, &mut resume_session(&cluster, 1, &options).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_persistent_publishers_qos_2_message_is_published_once_however_often_it_is_sent() {
+async fn resent_qos_2_publish_of_persistent_session_is_delivered_once() {
     let mut cluster = PROFILE.start(3).await;
-    let options = persistent(Version::V5, "insistent");
-    let mut live = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("live")).await;
+    let options = persistent_options(Version::V5, "insistent");
+    let mut live = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("live")).await;
     live.subscribe("once", QoS::ExactlyOnce).await;
     for shard in 0..6 {
-        let kept = persistent(Version::V5, &format!("kept-{shard}"));
-        leave_a_session(&cluster, 1, &kept, "once", QoS::ExactlyOnce).await;
+        let kept = persistent_options(Version::V5, &format!("kept-{shard}"));
+        create_offline_session(&cluster, 1, &kept, "once", QoS::ExactlyOnce).await;
     }
     let id = PacketId::new(7).expect("not zero");
     let publish = |dup| {
@@ -175,105 +175,105 @@ async fn a_persistent_publishers_qos_2_message_is_published_once_however_often_i
     };
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
     publisher.send(&publish(false)).await.expect("PUBLISH is sent");
-    assert_eq!(acknowledged(&mut publisher, pubrec).await, id);
-    assert_eq!(live.message(SOON).await.payload, "once");
+    assert_eq!(wait_for_ack(&mut publisher, pubrec_id).await, id);
+    assert_eq!(live.next_message(HANG_TIMEOUT).await.payload, "once");
     // Its node dies with the handshake open.
     cluster.nodes[0].kill();
-    let mut publisher = resume(&cluster, 2, &options).await;
+    let mut publisher = resume_session(&cluster, 2, &options).await;
     publisher.send(&publish(true)).await.expect("PUBLISH is sent again");
-    assert_eq!(acknowledged(&mut publisher, pubrec).await, id);
-    publisher.send(&Packet::PubRel(ok(id))).await.expect("PUBREL is sent");
-    assert_eq!(acknowledged(&mut publisher, pubcomp).await, id);
+    assert_eq!(wait_for_ack(&mut publisher, pubrec_id).await, id);
+    publisher.send(&Packet::PubRel(success_ack(id))).await.expect("PUBREL is sent");
+    assert_eq!(wait_for_ack(&mut publisher, pubcomp_id).await, id);
     // The same packet id again is another message.
     publisher.send(&publish(false)).await.expect("PUBLISH is sent");
-    assert_eq!(acknowledged(&mut publisher, pubrec).await, id);
+    assert_eq!(wait_for_ack(&mut publisher, pubrec_id).await, id);
     for shard in 0..6 {
-        let mut kept = resume(&cluster, 1, &persistent(Version::V5, &format!("kept-{shard}"))).await;
-        assert_eq!(kept.message(SOON).await.payload, "once");
-        assert_eq!(kept.message(SOON).await.payload, "once");
+        let mut kept = resume_session(&cluster, 1, &persistent_options(Version::V5, &format!("kept-{shard}"))).await;
+        assert_eq!(kept.next_message(HANG_TIMEOUT).await.payload, "once");
+        assert_eq!(kept.next_message(HANG_TIMEOUT).await.payload, "once");
         assert_drained(&cluster, &mut kept).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queues_survive_the_death_of_a_node_and_of_all() {
+async fn inboxes_survive_failure_of_one_node_and_of_all() {
     const MESSAGES: u32 = 100;
     let mut cluster = PROFILE.start(3).await;
-    let sessions: Vec<Options> = (0..10).map(|n| persistent(Version::V5, &format!("asleep-{n}"))).collect();
+    let sessions: Vec<ClientOptions> = (0..10).map(|n| persistent_options(Version::V5, &format!("asleep-{n}"))).collect();
     for (n, options) in sessions.iter().enumerate() {
-        leave_a_session(&cluster, n % 3, options, "while/asleep", QoS::AtLeastOnce).await;
+        create_offline_session(&cluster, n % 3, options, "while/asleep", QoS::AtLeastOnce).await;
     }
-    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     publisher
-        .publish_all((0..MESSAGES).map(|number| publication("while/asleep", number.to_be_bytes(), QoS::AtLeastOnce)))
+        .publish_all((0..MESSAGES).map(|number| new_publish("while/asleep", number.to_be_bytes(), QoS::AtLeastOnce)))
         .await;
     cluster.nodes[0].kill();
-    let mut client = resume(&cluster, 1, &sessions[0]).await;
+    let mut client = resume_session(&cluster, 1, &sessions[0]).await;
     for number in 0..MESSAGES {
-        assert_eq!(client.message(SOON).await.payload, number.to_be_bytes()[..], "after one death");
+        assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, number.to_be_bytes()[..], "after one death");
     }
     client.disconnect().await;
     cluster.kill_all();
     cluster.nodes.iter_mut().for_each(|node| node.spawn());
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
     for (n, options) in sessions.iter().enumerate().skip(1) {
-        let mut client = resume(&cluster, n % 3, options).await;
+        let mut client = resume_session(&cluster, n % 3, options).await;
         for number in 0..MESSAGES {
-            assert_eq!(client.message(SOON).await.payload, number.to_be_bytes()[..], "after the death of all");
+            assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, number.to_be_bytes()[..], "after the death of all");
         }
         assert_drained(&cluster, &mut client).await;
     }
-    assert_drained(&cluster, &mut resume(&cluster, 2, &sessions[0]).await).await;
+    assert_drained(&cluster, &mut resume_session(&cluster, 2, &sessions[0]).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_inbox_gives_way_as_it_is_told_to() {
+async fn full_inbox_drops_according_to_overflow_policy() {
     for (policy, expected) in [("drop_oldest", 15..20), ("drop_newest", 0..5)] {
         let overflow = format!("inbox.overflow={policy}");
         let cluster = PROFILE.start_with(3, &["inbox.max_messages=5", &overflow]).await;
-        let options = persistent(Version::V5, "full");
-        leave_a_session(&cluster, 0, &options, "full", QoS::AtLeastOnce).await;
-        let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("publisher")).await;
+        let options = persistent_options(Version::V5, "full");
+        create_offline_session(&cluster, 0, &options, "full", QoS::AtLeastOnce).await;
+        let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
         for number in 0..20_u32 {
             publisher.publish("full", &number.to_be_bytes(), QoS::AtLeastOnce).await;
         }
-        let mut client = resume(&cluster, 2, &options).await;
+        let mut client = resume_session(&cluster, 2, &options).await;
         for number in expected {
-            assert_eq!(client.message(SOON).await.payload, u32::to_be_bytes(number)[..], "{policy}");
+            assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, u32::to_be_bytes(number)[..], "{policy}");
         }
         // A marker could be dropped, because the inbox is full until the acknowledgements are stored.
-        assert_eq!(client.message_within(QUIET).await, None);
+        assert_eq!(client.try_next_message(QUIET_PERIOD).await, None);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_whose_inbox_overflows_can_be_made_to_end() {
+async fn inbox_overflow_can_end_session() {
     let cluster = PROFILE.start_with(3, &["inbox.max_messages=5", "inbox.overflow=end_session"]).await;
-    let full = persistent(Version::V5, "full");
-    let spared = persistent(Version::V5, "spared");
-    leave_a_session(&cluster, 0, &full, "full", QoS::AtLeastOnce).await;
-    leave_a_session(&cluster, 1, &spared, "other", QoS::AtLeastOnce).await;
-    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("publisher")).await;
+    let full = persistent_options(Version::V5, "full");
+    let spared = persistent_options(Version::V5, "spared");
+    create_offline_session(&cluster, 0, &full, "full", QoS::AtLeastOnce).await;
+    create_offline_session(&cluster, 1, &spared, "other", QoS::AtLeastOnce).await;
+    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
     for _ in 0..6 {
         publisher.publish("full", b"x", QoS::AtLeastOnce).await;
     }
     let api = cluster.nodes[2].api();
-    until("the session has ended", SOON, || {
+    until("the session has ended", HANG_TIMEOUT, || {
         let api = api.clone();
         async move { if api.session("full").await.is_none() { Ok(()) } else { Err("it is there".to_owned()) } }
     })
     .await;
     let (_, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &full).await.expect("a CONNACK");
     assert!(!ack.session_present);
-    drop(resume(&cluster, 2, &spared).await);
+    drop(resume_session(&cluster, 2, &spared).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_expires_in_the_inbox_by_the_time_of_the_log() {
+async fn queued_message_expires_by_log_time() {
     let mut cluster = PROFILE.start(3).await;
-    let options = persistent(Version::V5, "late");
-    leave_a_session(&cluster, 0, &options, "late", QoS::AtLeastOnce).await;
-    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("publisher")).await;
+    let options = persistent_options(Version::V5, "late");
+    create_offline_session(&cluster, 0, &options, "late", QoS::AtLeastOnce).await;
+    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
     for (id, (seconds, payload)) in [(2, "gone"), (3600, "there")].into_iter().enumerate() {
         let properties = PublishProperties { message_expiry: Some(seconds), ..PublishProperties::default() };
         let publish = Publish {
@@ -289,21 +289,21 @@ async fn a_message_expires_in_the_inbox_by_the_time_of_the_log() {
     }
     for _ in 0..2 {
         let puback = |packet: &Packet| if let Packet::PubAck(ack) = packet { Some(ack.packet_id) } else { None };
-        acknowledged(&mut publisher, puback).await;
+        wait_for_ack(&mut publisher, puback).await;
     }
     cluster.kill_all();
     // The downtime is longer than the first message lives.
     tokio::time::sleep(Duration::from_millis(2_100)).await;
     cluster.nodes.iter_mut().for_each(|node| node.spawn());
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
     // The leader asks the others first.
-    until("the log's time has gone on", SOON, || async {
+    until("the log's time has gone on", HANG_TIMEOUT, || async {
         let is_told = cluster.nodes.iter().any(|node| !node.log_lines("the cluster was away for so long").is_empty());
         if is_told { Ok(()) } else { Err("it stands where it stood".to_owned()) }
     })
     .await;
-    let mut client = resume(&cluster, 2, &options).await;
-    let message = client.message(SOON).await;
+    let mut client = resume_session(&cluster, 2, &options).await;
+    let message = client.next_message(HANG_TIMEOUT).await;
     assert_eq!(message.payload, "there");
     let left = message.properties.and_then(|properties| properties.message_expiry).expect("an expiry");
     assert!((3_400..3_599).contains(&left), "{left} s are left");
@@ -311,29 +311,29 @@ async fn a_message_expires_in_the_inbox_by_the_time_of_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clean_start_finds_nothing_of_the_session_before() {
+async fn clean_start_discards_previous_inbox() {
     let cluster = PROFILE.start(3).await;
-    let options = persistent(Version::V5, "fresh");
-    leave_a_session(&cluster, 0, &options, "fresh", QoS::AtLeastOnce).await;
-    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("publisher")).await;
+    let options = persistent_options(Version::V5, "fresh");
+    create_offline_session(&cluster, 0, &options, "fresh", QoS::AtLeastOnce).await;
+    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
     publisher.publish("fresh", b"old", QoS::AtLeastOnce).await;
-    let clean = Options { clean_start: true, ..options.clone() };
+    let clean = ClientOptions { clean_start: true, ..options.clone() };
     let (mut client, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &clean).await.expect("a CONNACK");
     assert!(!ack.session_present);
     client.subscribe("fresh", QoS::AtLeastOnce).await;
     publisher.publish("fresh", b"new", QoS::AtLeastOnce).await;
-    assert_eq!(client.message(SOON).await.payload, "new");
+    assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "new");
     assert_drained(&cluster, &mut client).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_clients_with_full_queues_that_publish_at_each_other_do_not_lock_up() {
+async fn clients_with_full_inboxes_publishing_to_each_other_do_not_deadlock() {
     const MESSAGES: u32 = PROFILE.size(100, 300);
     let cluster = PROFILE.start_with(3, &["inbox.max_messages=10"]).await;
     let mut pair = Vec::new();
     for (me, other) in [("a", "b"), ("b", "a")] {
         let node = cluster.nodes[usize::from(me == "b")].mqtt();
-        let mut client = RawClient::connect(node, &persistent(Version::V5, me)).await;
+        let mut client = RawClient::connect(node, &persistent_options(Version::V5, me)).await;
         client.subscribe(&format!("to/{me}"), QoS::AtLeastOnce).await;
         pair.push((client, format!("to/{other}")));
     }
@@ -346,32 +346,32 @@ async fn two_clients_with_full_queues_that_publish_at_each_other_do_not_lock_up(
     let second = pair.pop().expect("two");
     let first = pair.pop().expect("two");
     let both = async { tokio::join!(flood(first), flood(second)) };
-    tokio::time::timeout(4 * SOON, both).await.expect("both come to their end");
+    tokio::time::timeout(4 * HANG_TIMEOUT, both).await.expect("both come to their end");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_message_is_skipped_while_an_old_one_blocks_the_packet_ids() {
+async fn no_message_is_skipped_while_packet_ids_are_exhausted() {
     const PACKET_IDS: u32 = 32_767;
     const MESSAGES: u32 = PACKET_IDS + 200;
     let cluster = PROFILE.start_with(1, &["inbox.max_messages=100000", "inbox.max_bytes=64MiB"]).await;
-    let away = persistent(Version::V311, "away");
-    leave_a_session(&cluster, 0, &away, "many", QoS::AtLeastOnce).await;
-    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v311("publisher")).await;
+    let away = persistent_options(Version::V311, "away");
+    create_offline_session(&cluster, 0, &away, "many", QoS::AtLeastOnce).await;
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v311("publisher")).await;
     for numbers in Vec::from_iter(0..MESSAGES).chunks(250) {
         for number in numbers {
             publisher.publish_without_waiting("many", &number.to_be_bytes()).await;
         }
         for _ in numbers {
-            assert!(matches!(publisher.receive(SOON).await, Received::Packet(Packet::PubAck(_))));
+            assert!(matches!(publisher.receive(HANG_TIMEOUT).await, Received::Packet(Packet::PubAck(_))));
         }
     }
-    let mut client = resume(&cluster, 0, &away).await;
-    let first = client.unacknowledged().await.packet_id.expect("a packet id");
+    let mut client = resume_session(&cluster, 0, &away).await;
+    let first = client.next_message_without_ack().await.packet_id.expect("a packet id");
     for number in 1..MESSAGES {
         if number == PACKET_IDS {
-            assert_eq!(client.message_within(QUIET).await, None, "all packet ids are in use");
-            client.send(&Packet::PubAck(ok(first))).await.expect("it is sent");
+            assert_eq!(client.try_next_message(QUIET_PERIOD).await, None, "all packet ids are in use");
+            client.send(&Packet::PubAck(success_ack(first))).await.expect("it is sent");
         }
-        assert_eq!(client.message(SOON).await.payload, number.to_be_bytes()[..], "message {number}");
+        assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, number.to_be_bytes()[..], "message {number}");
     }
 }

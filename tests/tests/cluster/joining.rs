@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use serde_json::Value;
@@ -15,10 +15,10 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::PROFILE;
 
 /// Long enough for replicas to move one at a time on a busy machine.
-const MOVED: Duration = Duration::from_secs(60);
+const REPLICA_MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// By group: the hashes that nodes tell at the same index, each with how many tell it, and how many hold the group.
-async fn agreement(cluster: &TestCluster) -> Result<(), String> {
+async fn check_replicas_agree(cluster: &TestCluster) -> Result<(), String> {
     let mut told: BTreeMap<String, Vec<(u64, String)>> = BTreeMap::new();
     for node in &cluster.nodes {
         let view = node.api().get("cluster?hash=true").await?;
@@ -44,10 +44,10 @@ async fn agreement(cluster: &TestCluster) -> Result<(), String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fourth_node_joins_under_load_and_every_group_is_equal_on_all_its_members() {
+async fn fourth_node_joins_under_load_and_all_replicas_agree() {
     let mut cluster = PROFILE.start(3).await;
     for index in 0..20 {
-        let options = Options::v5(format!("asleep-{index}")).persistent();
+        let options = ClientOptions::v5(format!("asleep-{index}")).persistent();
         let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &options).await;
         client.subscribe("load/#", QoS::AtLeastOnce).await;
         client.disconnect().await;
@@ -56,7 +56,7 @@ async fn a_fourth_node_joins_under_load_and_every_group_is_equal_on_all_its_memb
     let node = cluster.nodes[0].mqtt();
     let stopped = stop.clone();
     let publishing = tokio::spawn(async move {
-        let mut publisher = RawClient::connect(node, &Options::v5("publisher")).await;
+        let mut publisher = RawClient::connect(node, &ClientOptions::v5("publisher")).await;
         let mut count = 0_u32;
         let mut pace = interval(Duration::from_millis(50));
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -68,8 +68,8 @@ async fn a_fourth_node_joins_under_load_and_every_group_is_equal_on_all_its_memb
         count
     });
     cluster.join(&PROFILE.prepare(&["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"]));
-    cluster.ready(3).await;
-    until("the new node holds shards", MOVED, || {
+    cluster.wait_until_ready(3).await;
+    until("the new node holds shards", REPLICA_MOVE_TIMEOUT, || {
         let api = cluster.nodes[3].api();
         async move {
             let view = api.get("cluster").await?;
@@ -82,43 +82,43 @@ async fn a_fourth_node_joins_under_load_and_every_group_is_equal_on_all_its_memb
     stop.store(true, Ordering::Relaxed);
     let count = publishing.await.expect("the publisher ends well");
     let cluster = &cluster;
-    until("every group is equal on its members", MOVED, || agreement(cluster)).await;
+    until("every group is equal on its members", REPLICA_MOVE_TIMEOUT, || check_replicas_agree(cluster)).await;
     // A session is taken up there, wherever its inbox is.
-    let options = Options::v5("asleep-0").persistent();
+    let options = ClientOptions::v5("asleep-0").persistent();
     let (mut client, ack) = RawClient::try_connect(cluster.nodes[3].mqtt(), &options).await.expect("a CONNACK");
     assert!(ack.session_present);
     for number in 0..count {
-        assert_eq!(client.message(SOON).await.payload, number.to_be_bytes()[..]);
+        assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, number.to_be_bytes()[..]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_stays_connected_gets_its_messages_also_after_its_shard_has_moved_off_its_node() {
+async fn connected_client_keeps_receiving_after_its_shard_moves() {
     /// Enough for every shard at every node.
     const CLIENTS: usize = 60;
     let mut cluster = PROFILE.start(3).await;
     let mut clients = Vec::new();
     for index in 0..CLIENTS {
-        let options = Options::v5(format!("awake-{index}")).persistent();
+        let options = ClientOptions::v5(format!("awake-{index}")).persistent();
         let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &options).await;
         client.subscribe(&format!("awake/{index}"), QoS::AtLeastOnce).await;
         clients.push(client);
     }
     cluster.join(&PROFILE.prepare(&[]));
-    cluster.ready(3).await;
+    cluster.wait_until_ready(3).await;
     let moved = &cluster;
-    until("the new node holds shards, and the others let them go", MOVED, || agreement(moved)).await;
-    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("publisher")).await;
+    until("the new node holds shards, and the others let them go", REPLICA_MOVE_TIMEOUT, || check_replicas_agree(moved)).await;
+    let mut publisher = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("publisher")).await;
     for index in 0..CLIENTS {
         publisher.publish(&format!("awake/{index}"), b"still here", QoS::AtLeastOnce).await;
     }
     for (index, client) in clients.iter_mut().enumerate() {
-        assert_eq!(client.message(SOON).await.payload, "still here", "awake-{index}");
+        assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "still here", "awake-{index}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acknowledgements_do_not_wait_for_a_replica_that_has_moved_away() {
+async fn pubacks_do_not_wait_for_moved_replica() {
     // Longer than a client waits for its PUBACK.
     let mut cluster = PROFILE.start_with(3, &["cluster.claim_timeout=60s"]).await;
     let stop = Arc::new(AtomicBool::new(false));
@@ -126,7 +126,7 @@ async fn acknowledgements_do_not_wait_for_a_replica_that_has_moved_away() {
         let address = cluster.nodes[index].mqtt();
         let stop = stop.clone();
         tokio::spawn(async move {
-            let mut publisher = RawClient::connect(address, &Options::v5(format!("publisher-{index}"))).await;
+            let mut publisher = RawClient::connect(address, &ClientOptions::v5(format!("publisher-{index}"))).await;
             // These topics fall into all shards.
             for number in (0..64).cycle().take_while(|_| !stop.load(Ordering::Relaxed)) {
                 publisher.retain(&format!("state/{index}/{number}"), b"x").await;
@@ -135,8 +135,8 @@ async fn acknowledgements_do_not_wait_for_a_replica_that_has_moved_away() {
     };
     let publishers = [0, 1, 2].map(publish);
     cluster.join(&PROFILE.prepare(&[]));
-    cluster.all_ready().await;
-    until("the new node holds its share", MOVED, || async {
+    cluster.wait_until_all_ready().await;
+    until("the new node holds its share", REPLICA_MOVE_TIMEOUT, || async {
         let view = cluster.nodes[3].api().get("cluster").await?;
         let held = view["groups"].as_array().into_iter().flatten().filter(|group| group["held"] == true).count();
         // The roster, and a quarter of 24 replicas.

@@ -2,31 +2,31 @@
 
 use std::net::SocketAddr;
 
-use rollcall_tests::access::{BCRYPT, is_warned, may_publish, put, user};
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::access::{BCRYPT_HASH, wait_for_file_warnings, may_publish, put, user_options};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::import::{Machine, connects, free_address};
+use rollcall_tests::import::{LegacyHost, can_connect, free_address};
 use rollcall_tests::patience::until;
 use serde_json::json;
 
 use crate::PROFILE;
 
-fn second(cluster: &TestCluster, node: usize) -> SocketAddr {
+fn second_listener(cluster: &TestCluster, node: usize) -> SocketAddr {
     cluster.nodes[node].spec.setting("listeners.second.bind").and_then(|bind| bind.parse().ok()).expect("an address")
 }
 
-async fn start(count: u16, settings: &[&str]) -> TestCluster {
+async fn start_with_second_listener(count: u16, settings: &[&str]) -> TestCluster {
     PROFILE
-        .start_changed(count, settings, |spec| spec.settings.push(format!("listeners.second.bind={}", free_address())))
+        .start_customized(count, settings, |spec| spec.settings.push(format!("listeners.second.bind={}", free_address())))
         .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_listener_s_files_replace_the_shared_ones_and_changes_reach_every_node() {
-    let machine = Machine::new();
+async fn listener_files_override_shared_files_and_changes_reach_every_node() {
+    let machine = LegacyHost::new();
     for (file, text) in [
-        ("users", format!("ann:{BCRYPT}")),
-        ("own-users", format!("bob:{BCRYPT}")),
+        ("users", format!("ann:{BCRYPT_HASH}")),
+        ("own-users", format!("bob:{BCRYPT_HASH}")),
         ("acl", "pattern write shared".into()),
         ("own-acl", "pattern write own".into()),
     ] {
@@ -36,22 +36,22 @@ async fn a_listener_s_files_replace_the_shared_ones_and_changes_reach_every_node
     let files = keys.iter().zip(["users", "own-users", "acl", "own-acl"]);
     let mut settings: Vec<_> = files.map(|(key, file)| format!("{key}={}", machine.path(file).display())).collect();
     settings.push("access.anonymous=false".into());
-    let mut cluster = start(3, &settings.iter().map(String::as_str).collect::<Vec<_>>()).await;
+    let mut cluster = start_with_second_listener(3, &settings.iter().map(String::as_str).collect::<Vec<_>>()).await;
     let shared = cluster.nodes[1].mqtt();
-    let own = second(&cluster, 2);
+    let own = second_listener(&cluster, 2);
 
-    assert!(!connects(shared, &user("bob")).await);
-    assert!(!connects(own, &user("ann")).await);
-    let mut ann = RawClient::connect(shared, &user("ann")).await;
-    let mut bob = RawClient::connect(own, &user("bob")).await;
+    assert!(!can_connect(shared, &user_options("bob")).await);
+    assert!(!can_connect(own, &user_options("ann")).await);
+    let mut ann = RawClient::connect(shared, &user_options("ann")).await;
+    let mut bob = RawClient::connect(own, &user_options("bob")).await;
     assert_eq!([may_publish(&mut ann, "shared").await, may_publish(&mut ann, "own").await], [true, false]);
     assert_eq!([may_publish(&mut bob, "shared").await, may_publish(&mut bob, "own").await], [false, true]);
     let check = cluster.nodes[2].api().get("access/check?clientid=bob&action=pub&topic=own").await.unwrap();
     assert_eq!([&check["allowed"], &check["listener"]], [&json!(true), &json!("second")]);
     assert!(check["decided_by"].to_string().contains("listeners.second.acl_file"), "{check}");
 
-    machine.write("own-users", &format!("eve:{BCRYPT}"));
-    bob.closed(PROFILE.revocation_deadline()).await;
+    machine.write("own-users", &format!("eve:{BCRYPT_HASH}"));
+    bob.wait_for_close(PROFILE.revocation_deadline()).await;
     assert!(may_publish(&mut ann, "shared").await);
 
     // A file stays in force until no node has it.
@@ -59,36 +59,36 @@ async fn a_listener_s_files_replace_the_shared_ones_and_changes_reach_every_node
         cluster.nodes[index].kill();
         cluster.nodes[index].spec.settings.retain(|setting| !setting.starts_with("listeners.second.users_file"));
         cluster.nodes[index].spawn();
-        cluster.ready(index).await;
+        cluster.wait_until_ready(index).await;
         if index == 0 {
-            is_warned(&cluster, &["listeners.second.users_file is not set on node-0"]).await;
-            assert!(!connects(second(&cluster, 0), &user("ann")).await);
+            wait_for_file_warnings(&cluster, &["listeners.second.users_file is not set on node-0"]).await;
+            assert!(!can_connect(second_listener(&cluster, 0), &user_options("ann")).await);
         }
     }
-    until("the shared users count again", SOON, || async {
-        if connects(own, &user("ann")).await { Ok(()) } else { Err("ann is refused".into()) }
+    until("the shared users count again", HANG_TIMEOUT, || async {
+        if can_connect(own, &user_options("ann")).await { Ok(()) } else { Err("ann is refused".into()) }
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_policy_can_be_limited_to_listeners() {
-    let cluster = start(1, &[]).await;
-    let mut on_first = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("first")).await;
-    let mut on_second = RawClient::connect(second(&cluster, 0), &Options::v5("second")).await;
+async fn policy_can_be_limited_to_listeners() {
+    let cluster = start_with_second_listener(1, &[]).await;
+    let mut on_first = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("first")).await;
+    let mut on_second = RawClient::connect(second_listener(&cluster, 0), &ClientOptions::v5("second")).await;
     let policy = json!({ "effect": "deny", "actions": ["connect"], "listeners": ["second"] });
     assert!(put(&cluster, "policies/closed", policy).await.is_success());
-    on_second.closed(PROFILE.revocation_deadline()).await;
+    on_second.wait_for_close(PROFILE.revocation_deadline()).await;
     assert!(may_publish(&mut on_first, "a").await);
-    assert!(!connects(second(&cluster, 0), &Options::v5("second")).await);
+    assert!(!can_connect(second_listener(&cluster, 0), &ClientOptions::v5("second")).await);
 }
 
 #[tokio::test]
-async fn an_unknown_username_is_anonymous_refused_or_trusted() {
+async fn unknown_username_is_anonymous_refused_or_trusted() {
     for (setting, is_accepted, has_own_rights) in
         [("anonymous", true, false), ("refuse", false, false), ("trust", true, true)]
     {
-        let cluster = start(
+        let cluster = start_with_second_listener(
             1,
             &[
                 "access.anonymous=false",
@@ -99,24 +99,24 @@ async fn an_unknown_username_is_anonymous_refused_or_trusted() {
         .await;
         put(&cluster, "policies/a", json!({ "effect": "allow", "actions": ["pub"], "username": "eve" })).await;
         put(&cluster, "policies/b", json!({ "effect": "deny", "actions": ["pub"] })).await;
-        put(&cluster, "users/ann", json!({ "password_hash": BCRYPT })).await;
-        let address = second(&cluster, 0);
-        assert!(connects(address, &Options::v5("c")).await);
-        assert!(!connects(cluster.nodes[0].mqtt(), &Options::v5("c")).await);
-        assert!(!connects(address, &Options::v5("c").username("ann")).await, "a known user needs the password");
-        let (mut eve, answer) = RawClient::try_connect(address, &user("eve")).await.unwrap();
+        put(&cluster, "users/ann", json!({ "password_hash": BCRYPT_HASH })).await;
+        let address = second_listener(&cluster, 0);
+        assert!(can_connect(address, &ClientOptions::v5("c")).await);
+        assert!(!can_connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("c")).await);
+        assert!(!can_connect(address, &ClientOptions::v5("c").username("ann")).await, "a known user needs the password");
+        let (mut eve, answer) = RawClient::try_connect(address, &user_options("eve")).await.unwrap();
         assert_eq!(!answer.reason.is_error(), is_accepted, "{setting}");
         assert_eq!(is_accepted && may_publish(&mut eve, "a").await, has_own_rights, "{setting}");
     }
 }
 
 #[tokio::test]
-async fn the_username_can_replace_the_client_id() {
-    let cluster = start(1, &["listeners.second.client_id_from_username=true"]).await;
-    let address = second(&cluster, 0);
-    let mut older = RawClient::connect(address, &Options::v5("one").username("ann")).await;
+async fn username_can_replace_client_id() {
+    let cluster = start_with_second_listener(1, &["listeners.second.client_id_from_username=true"]).await;
+    let address = second_listener(&cluster, 0);
+    let mut older = RawClient::connect(address, &ClientOptions::v5("one").username("ann")).await;
     assert!(cluster.nodes[0].api().session("ann").await.is_some());
-    let _newer = RawClient::connect(address, &Options::v311("two").username("ann")).await;
-    older.closed(SOON).await;
-    assert!(!connects(address, &Options::v5("three")).await);
+    let _newer = RawClient::connect(address, &ClientOptions::v311("two").username("ann")).await;
+    older.wait_for_close(HANG_TIMEOUT).await;
+    assert!(!can_connect(address, &ClientOptions::v5("three")).await);
 }

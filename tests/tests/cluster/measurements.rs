@@ -3,43 +3,43 @@
 use std::time::{Duration, Instant};
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient, SOON};
-use rollcall_tests::footprint::wake_ups;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::footprint::wake_up_count;
 use rollcall_tests::patience::until;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 use crate::PROFILE;
-use crate::transports::{is_hung_up, with_listener};
+use crate::transports::{is_closed_by_peer, start_with_listener};
 
-const WATCHED: Duration = Duration::from_secs(2);
+const MEASUREMENT_WINDOW: Duration = Duration::from_secs(2);
 /// In a second, all threads together. It is about 20, and about 50 if tasks look for work every 100 ms.
-const MOST_WAKE_UPS: u64 = 35;
+const MAX_WAKE_UPS_PER_SECOND: u64 = 35;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_a_silent_client_seldom_wakes_up() {
+async fn idle_node_rarely_wakes_up() {
     let cluster = PROFILE.start(1).await;
     let node = &cluster.nodes[0];
-    let mut client = RawClient::connect(node.mqtt(), &Options::v5("sensor").persistent()).await;
+    let mut client = RawClient::connect(node.mqtt(), &ClientOptions::v5("sensor").persistent()).await;
     client.subscribe("commands/sensor", QoS::AtLeastOnce).await;
-    until("it sleeps", SOON * 3, || async {
-        let before = wake_ups(node.pid());
-        sleep(WATCHED).await;
+    until("it sleeps", HANG_TIMEOUT * 3, || async {
+        let before = wake_up_count(node.pid());
+        sleep(MEASUREMENT_WINDOW).await;
         // The count falls when a thread ends.
-        let each_second = wake_ups(node.pid()).checked_sub(before).ok_or("a thread has ended")? / WATCHED.as_secs();
-        if each_second <= MOST_WAKE_UPS { Ok(()) } else { Err(format!("it wakes up {each_second} times a second")) }
+        let each_second = wake_up_count(node.pid()).checked_sub(before).ok_or("a thread has ended")? / MEASUREMENT_WINDOW.as_secs();
+        if each_second <= MAX_WAKE_UPS_PER_SECOND { Ok(()) } else { Err(format!("it wakes up {each_second} times a second")) }
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_handshake_counts_as_time_that_the_connect_takes() {
-    const LIMIT: Duration = Duration::from_secs(4);
-    let (_cluster, address) = with_listener(&["listeners.other.type=ws", "session.connect_timeout=4s"]).await;
+async fn websocket_handshake_counts_toward_connect_timeout() {
+    const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+    let (_cluster, address) = start_with_listener(&["listeners.other.type=ws", "session.connect_timeout=4s"]).await;
     let started = Instant::now();
     let mut stream = TcpStream::connect(address).await.expect("a connection");
-    sleep(LIMIT * 3 / 4).await;
+    sleep(CONNECT_TIMEOUT * 3 / 4).await;
     let request = format!(
         "GET /mqtt HTTP/1.1\r\nHost: {address}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\
@@ -51,6 +51,6 @@ async fn the_handshake_counts_as_time_that_the_connect_takes() {
         answer.push(char::from(stream.read_u8().await.expect("an answer")));
     }
     assert!(answer.starts_with("HTTP/1.1 101"), "{answer}");
-    assert!(is_hung_up(&mut stream).await && started.elapsed() >= LIMIT, "not before its time");
-    assert!(started.elapsed() < LIMIT * 3 / 2, "{:?}", started.elapsed());
+    assert!(is_closed_by_peer(&mut stream).await && started.elapsed() >= CONNECT_TIMEOUT, "not before its time");
+    assert!(started.elapsed() < CONNECT_TIMEOUT * 3 / 2, "{:?}", started.elapsed());
 }

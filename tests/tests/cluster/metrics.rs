@@ -5,37 +5,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use reqwest::StatusCode;
 use rollcall_proto::packet::{QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_telemetry::{Kind, Metric, table};
+use rollcall_telemetry::{MetricKind, MetricSpec, table};
 use rollcall_tests::access::put;
-use rollcall_tests::authority::Authority;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::authority::TestCa;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
-use rollcall_tests::samples::{Sample, samples, sum};
+use rollcall_tests::samples::{MetricSample, fetch_samples, sum_samples};
 use serde_json::json;
 
 use crate::PROFILE;
 
-fn all() -> impl Iterator<Item = &'static Metric> {
+fn all_metrics() -> impl Iterator<Item = &'static MetricSpec> {
     table::SECTIONS.iter().flat_map(|(_, metrics)| *metrics)
 }
 
 /// The row of a sample, whose name may have what Prometheus adds for histograms.
-fn row_of(sample: &Sample) -> &'static Metric {
-    let is_of = |metric: &&Metric| match metric.kind {
-        Kind::Counter | Kind::Gauge => sample.name == metric.name,
-        Kind::Histogram(_) => {
+fn metric_of(sample: &MetricSample) -> &'static MetricSpec {
+    let is_of = |metric: &&MetricSpec| match metric.kind {
+        MetricKind::Counter | MetricKind::Gauge => sample.name == metric.name,
+        MetricKind::Histogram(_) => {
             let rest = sample.name.strip_prefix(metric.name);
             rest.is_some_and(|rest| ["_bucket", "_sum", "_count"].contains(&rest))
         }
     };
-    all().find(is_of).unwrap_or_else(|| panic!("{} is not in the table", sample.name))
+    all_metrics().find(is_of).unwrap_or_else(|| panic!("{} is not in the table", sample.name))
 }
 
 /// Nothing but what the table allows for its labels; where that follows from the cluster, these names.
-fn assert_in_bounds(sample: &Sample, names: &BTreeMap<&str, Vec<&str>>) {
-    let row = row_of(sample);
+fn assert_labels_are_bounded(sample: &MetricSample, names: &BTreeMap<&str, Vec<&str>>) {
+    let row = metric_of(sample);
     let labels: Vec<&str> = sample.labels.keys().map(String::as_str).filter(|name| *name != "le").collect();
     let expected: BTreeSet<&str> = row.labels.iter().map(|label| label.name).collect();
     assert_eq!(labels, expected.into_iter().collect::<Vec<_>>(), "{sample:?}");
@@ -45,48 +45,48 @@ fn assert_in_bounds(sample: &Sample, names: &BTreeMap<&str, Vec<&str>>) {
     }
 }
 
-async fn all_samples(cluster: &TestCluster) -> Vec<Vec<Sample>> {
+async fn scrape_all_nodes(cluster: &TestCluster) -> Vec<Vec<MetricSample>> {
     let mut all = Vec::new();
     for node in &cluster.nodes {
-        all.push(samples(&node.api()).await);
+        all.push(fetch_samples(&node.api()).await);
     }
     all
 }
 
 /// Clients whose every word is new, and some that are no clients.
-async fn odd_clients(cluster: &TestCluster) {
+async fn run_unusual_clients(cluster: &TestCluster) {
     for number in 0..30 {
         let node = cluster.nodes[number % 3].mqtt();
         let name = format!("odd \"{number}\" {{}}\\ ü{}", "x".repeat(number));
         let version = [Version::V311, Version::V5][number % 2];
-        let options = Options::new(version, name.clone()).username(&name).will(&format!("will/{name}"), b"gone");
+        let options = ClientOptions::new(version, name.clone()).username(&name).will(&format!("will/{name}"), b"gone");
         let mut client = RawClient::connect(node, &options).await;
         let topic = format!("odd/{name}/{number}");
         client.subscribe(&topic, QoS::AtLeastOnce).await;
         client.subscribe(&format!("$share/{number}/{topic}"), QoS::AtMostOnce).await;
         client.publish(&topic, name.as_bytes(), QoS::AtLeastOnce).await;
-        client.message(SOON).await;
+        client.next_message(HANG_TIMEOUT).await;
         match number % 4 {
             0 => client.disconnect().await,
             1 => client.disconnect_with(ReasonCode::DisconnectWithWill).await,
             2 => drop(client),
             _ => client.send_raw(&[0xF0, 0xFF, 0xFF, 0xFF, 0xFF]).await.expect("bytes are sent"),
         }
-        let mut stranger = RawClient::tcp(node, version).await.expect("a TCP connection");
+        let mut stranger = RawClient::open_tcp(node, version).await.expect("a TCP connection");
         stranger.send_raw(format!("GET /{number} HTTP/1.1\r\n\r\n").as_bytes()).await.expect("bytes are sent");
-        let too_long = Options::new(version, format!("{name}{}", "y".repeat(200)));
+        let too_long = ClientOptions::new(version, format!("{name}{}", "y".repeat(200)));
         assert!(RawClient::try_connect(node, &too_long).await.is_ok_and(|(_, ack)| ack.reason != ReasonCode::Success));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_export_the_table_and_nothing_else_and_odd_clients_add_no_series() {
+async fn nodes_export_exactly_the_metric_table_and_clients_add_no_series() {
     let folder = tempfile::tempdir().expect("a folder");
-    let identity = Authority::new(folder.path(), "ca").issue("node");
+    let identity = TestCa::new(folder.path(), "ca").issue("node");
     let cluster = PROFILE
-        .start_changed(3, &["limits.max_connections=1000"], |spec| {
+        .start_customized(3, &["limits.max_connections=1000"], |spec| {
             let tls = [
-                format!("type=tls\nbind=127.0.0.1:{}", ports::consecutive(1)),
+                format!("type=tls\nbind=127.0.0.1:{}", ports::reserve_consecutive(1)),
                 format!("tls.cert={}\ntls.key={}", identity.cert.display(), identity.key.display()),
             ];
             let settings = tls.iter().flat_map(|lines| lines.lines()).map(|line| format!("listeners.tls.{line}"));
@@ -105,23 +105,23 @@ async fn nodes_export_the_table_and_nothing_else_and_odd_clients_add_no_series()
     ]);
     let sink = json!({ "type": "topic", "topic": "news" });
     assert_eq!(put(&cluster, "sinks/news", sink).await, StatusCode::CREATED);
-    let before = until("everything in the table is exported by somebody", SOON, || async {
-        let samples = all_samples(&cluster).await;
-        let exported: BTreeSet<&str> = samples.iter().flatten().map(|sample| row_of(sample).name).collect();
-        let missing: Vec<&str> = all().map(|metric| metric.name).filter(|name| !exported.contains(name)).collect();
+    let before = until("everything in the table is exported by somebody", HANG_TIMEOUT, || async {
+        let samples = scrape_all_nodes(&cluster).await;
+        let exported: BTreeSet<&str> = samples.iter().flatten().map(|sample| metric_of(sample).name).collect();
+        let missing: Vec<&str> = all_metrics().map(|metric| metric.name).filter(|name| !exported.contains(name)).collect();
         if missing.is_empty() { Ok(samples) } else { Err(format!("{missing:?} are not")) }
     })
     .await;
-    before.iter().flatten().for_each(|sample| assert_in_bounds(sample, &names));
+    before.iter().flatten().for_each(|sample| assert_labels_are_bounded(sample, &names));
 
-    odd_clients(&cluster).await;
-    let after = all_samples(&cluster).await;
-    after.iter().flatten().for_each(|sample| assert_in_bounds(sample, &names));
+    run_unusual_clients(&cluster).await;
+    let after = scrape_all_nodes(&cluster).await;
+    after.iter().flatten().for_each(|sample| assert_labels_are_bounded(sample, &names));
     for (before, after) in before.iter().zip(&after) {
         // What tells of other nodes comes when they are first asked, and with the lead of a group.
-        let of_this_node = |sample: &&Sample| !sample.labels.contains_key("node");
-        let series = |samples: &[Sample]| -> BTreeSet<String> {
-            samples.iter().filter(of_this_node).map(Sample::series).collect()
+        let of_this_node = |sample: &&MetricSample| !sample.labels.contains_key("node");
+        let series = |samples: &[MetricSample]| -> BTreeSet<String> {
+            samples.iter().filter(of_this_node).map(MetricSample::series).collect()
         };
         let new: Vec<String> = series(after).difference(&series(before)).cloned().collect();
         assert!(new.is_empty(), "{new:?}");
@@ -129,21 +129,21 @@ async fn nodes_export_the_table_and_nothing_else_and_odd_clients_add_no_series()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_clients_do_is_counted_once() {
+async fn client_activity_is_counted_once() {
     const MESSAGES: usize = 300;
     let cluster = PROFILE.start(1).await;
     let node = cluster.nodes[0].mqtt();
     let api = cluster.nodes[0].api();
-    let mut subscriber = RawClient::connect(node, &Options::v5("subscriber")).await;
+    let mut subscriber = RawClient::connect(node, &ClientOptions::v5("subscriber")).await;
     subscriber.subscribe("t", QoS::AtLeastOnce).await;
-    let mut publisher = RawClient::connect(node, &Options::v5("publisher").persistent()).await;
+    let mut publisher = RawClient::connect(node, &ClientOptions::v5("publisher").persistent()).await;
     for _ in 0..MESSAGES {
         publisher.publish("t", b"12345", QoS::AtLeastOnce).await;
-        subscriber.message(SOON).await;
+        subscriber.next_message(HANG_TIMEOUT).await;
     }
     // The same client again: taken over, and resumed.
-    RawClient::connect(node, &Options::v5("publisher").persistent()).await.disconnect().await;
-    publisher.closed(SOON).await;
+    RawClient::connect(node, &ClientOptions::v5("publisher").persistent()).await.disconnect().await;
+    publisher.wait_for_close(HANG_TIMEOUT).await;
     let expected = [
         ("rollcall_client_connected_total", &[][..], 3),
         ("rollcall_client_disconnected_total", &[("reason", "takeovered")], 1),
@@ -164,18 +164,18 @@ async fn what_clients_do_is_counted_once() {
         ("rollcall_connect_seconds_count", &[], 3),
         ("rollcall_subscribe_seconds_count", &[], 1),
     ];
-    until("all is counted", SOON, || async {
-        let told = samples(&api).await;
+    until("all is counted", HANG_TIMEOUT, || async {
+        let told = fetch_samples(&api).await;
         let differs =
-            |(name, labels, value): &&(&str, &[(&str, &str)], usize)| sum(&told, name, labels) != *value as f64;
+            |(name, labels, value): &&(&str, &[(&str, &str)], usize)| sum_samples(&told, name, labels) != *value as f64;
         let wrong: Vec<_> =
-            expected.iter().filter(differs).map(|(name, labels, _)| (name, sum(&told, name, labels))).collect();
+            expected.iter().filter(differs).map(|(name, labels, _)| (name, sum_samples(&told, name, labels))).collect();
         if wrong.is_empty() { Ok(()) } else { Err(format!("{wrong:?}")) }
     })
     .await;
-    let told = samples(&api).await;
-    let timed = sum(&told, "rollcall_publish_deliver_seconds_count", &[("source", "client")]);
+    let told = fetch_samples(&api).await;
+    let timed = sum_samples(&told, "rollcall_publish_deliver_seconds_count", &[("source", "client")]);
     assert!((2.0..20.0).contains(&timed), "one message in 64 of each thread: {timed}");
-    assert!(sum(&told, "rollcall_log_sync_seconds_count", &[]) > 0.0);
-    assert!(sum(&told, "rollcall_raft_commit_seconds_count", &[("log", "roster")]) > 3.0);
+    assert!(sum_samples(&told, "rollcall_log_sync_seconds_count", &[]) > 0.0);
+    assert!(sum_samples(&told, "rollcall_raft_commit_seconds_count", &[("log", "roster")]) > 3.0);
 }

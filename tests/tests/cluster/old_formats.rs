@@ -6,8 +6,8 @@ use std::path::Path;
 
 use flate2::read::GzDecoder;
 use rollcall_proto::packet::{QoS, Version};
-use rollcall_tests::binary::workspace;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::binary::workspace_root;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::events::assert_gap_free;
 use rollcall_tests::node::NodeSpec;
@@ -17,42 +17,42 @@ use tar::Archive;
 use crate::PROFILE;
 
 /// Formats there have been.
-const FORMATS: u32 = 1;
+const LATEST_FORMAT: u32 = 1;
 /// Events in each of these logs, at least.
-const EVENTS: usize = 270;
+const MIN_EVENTS: usize = 270;
 
 fn unpack(format: u32, spec: &mut NodeSpec) {
-    let archive = workspace().join(format!("tests/data/format-{format}.tar.gz"));
+    let archive = workspace_root().join(format!("tests/data/format-{format}.tar.gz"));
     std::fs::create_dir_all(&spec.data_dir).expect("a folder");
     let file = File::open(archive).expect("the archive exists");
     Archive::new(GzDecoder::new(file)).unpack(&spec.data_dir).expect("the archive unpacks");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_data_directory_of_every_earlier_format_is_opened_and_has_all_that_was_acknowledged() {
-    let kept = std::fs::read_dir(workspace().join("tests/data")).expect("the folder").count();
-    assert_eq!(kept, FORMATS as usize, "one directory of each format");
-    for format in 1..=FORMATS {
+async fn every_earlier_data_format_opens_with_all_acknowledged_data() {
+    let kept = std::fs::read_dir(workspace_root().join("tests/data")).expect("the folder").count();
+    assert_eq!(kept, LATEST_FORMAT as usize, "one directory of each format");
+    for format in 1..=LATEST_FORMAT {
         let cluster =
-            PROFILE.start_changed(1, &["cluster.name=old", "cluster.shards=2"], |spec| unpack(format, spec)).await;
+            PROFILE.start_customized(1, &["cluster.name=old", "cluster.shards=2"], |spec| unpack(format, spec)).await;
         let node = &cluster.nodes[0];
         let limits = node.api().get("limits").await.expect("the limits");
         assert_eq!(limits["max_connections"], 1234);
         let events = node.api().events_after(0).await;
         assert_gap_free(&events);
-        assert!(events.len() >= EVENTS, "{} events", events.len());
+        assert!(events.len() >= MIN_EVENTS, "{} events", events.len());
 
-        let keeper = Options::new(Version::V5, "keeper").persistent();
+        let keeper = ClientOptions::new(Version::V5, "keeper").persistent();
         let (mut client, ack) = RawClient::try_connect(node.mqtt(), &keeper).await.expect("a CONNACK");
         assert!(ack.session_present);
         for (topic, payload) in [("old/one", "first"), ("old/two", "second")] {
-            let message = client.message(SOON).await;
+            let message = client.next_message(HANG_TIMEOUT).await;
             assert_eq!((&*message.topic, &*message.payload), (topic, payload.as_bytes()));
         }
         client.subscribe("kept/#", QoS::AtLeastOnce).await;
-        assert_eq!(client.message(SOON).await.payload, "retained");
+        assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "retained");
 
-        until("the level rises", SOON, || async {
+        until("the level rises", HANG_TIMEOUT, || async {
             let cluster = node.api().get("cluster").await?;
             (cluster["level"].as_u64() > Some(1)).then_some(()).ok_or(cluster["level"].to_string())
         })
@@ -61,15 +61,15 @@ async fn a_data_directory_of_every_earlier_format_is_opened_and_has_all_that_was
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_format_that_this_version_does_not_know_is_refused_untouched() {
+async fn unknown_data_format_is_refused_untouched() {
     let newer = |spec: &mut NodeSpec| {
-        unpack(FORMATS, spec);
+        unpack(LATEST_FORMAT, spec);
         let meta = spec.data_dir.join("meta");
         let text = std::fs::read_to_string(&meta).expect("meta").replace("data format 1", "data format 99");
         std::fs::write(&meta, text).expect("meta");
     };
-    let mut cluster = TestCluster::spawn_changed(1, &["cluster.name=old"], newer);
-    let status = cluster.nodes[0].ended(SOON).await;
+    let mut cluster = TestCluster::spawn_customized(1, &["cluster.name=old"], newer);
+    let status = cluster.nodes[0].wait_for_exit(HANG_TIMEOUT).await;
     assert!(!status.success());
     assert!(cluster.nodes[0].log_tail(20).contains("format"), "{}", cluster.nodes[0].log_tail(20));
     let wal = cluster.nodes[0].spec.data_dir.join("raft-log/00000000000000000001.wal");

@@ -1,14 +1,14 @@
 //! The OpenAPI document tells every route, and what it tells is what is answered.
 
 use reqwest::Method;
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
 use serde_json::{Value, json};
 
 use crate::PROFILE;
 
 /// What programs rely on; `{…}` as in the document.
-const ROUTES: &[(&str, &str)] = &[
+const REQUIRED_ROUTES: &[(&str, &str)] = &[
     ("get", "/healthz"),
     ("get", "/readyz"),
     ("get", "/metrics"),
@@ -71,7 +71,7 @@ const ROUTES: &[(&str, &str)] = &[
 ];
 
 /// What the routes that make something take.
-fn body_for(path: &str) -> Value {
+fn request_body_for(path: &str) -> Value {
     match path {
         "/api/v1/sessions" => json!({ "action": "disconnect", "clientids": ["nobody"] }),
         "/api/v1/import" => json!({ "items": [] }),
@@ -110,10 +110,10 @@ fn operations(document: &Value) -> Vec<(String, String, Value)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_route_is_in_the_document_and_answers_as_documented() {
+async fn every_route_is_documented_and_responds_as_documented() {
     let cluster = PROFILE.start_with(1, &["device_http.bind=127.0.0.1:0"]).await;
     let api = cluster.nodes[0].api();
-    let _client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("documented").persistent()).await;
+    let _client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("documented").persistent()).await;
     let document = api.get("openapi.json").await.expect("the document");
     assert!(document["openapi"].as_str().is_some_and(|version| version.starts_with("3.")), "{}", document["openapi"]);
     let mut operations = operations(&document);
@@ -125,15 +125,15 @@ async fn every_route_is_in_the_document_and_answers_as_documented() {
         let length = if removes { usize::MAX - path.len() } else { path.len() };
         (!makes, removes, path.contains("campaigns") == makes, length)
     });
-    for (method, path) in ROUTES {
+    for (method, path) in REQUIRED_ROUTES {
         assert!(operations.iter().any(|(m, p, _)| m == method && p == path), "{method} {path} is not documented");
     }
     for (method, path, operation) in operations {
-        answers_as_documented(&cluster, &method, &path, &operation).await;
+        assert_responds_as_documented(&cluster, &method, &path, &operation).await;
     }
 }
 
-async fn answers_as_documented(cluster: &TestCluster, method: &str, path: &str, operation: &Value) {
+async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path: &str, operation: &Value) {
     // Draining the only node would end the test.
     if path.contains("drain") {
         return;
@@ -151,7 +151,7 @@ async fn answers_as_documented(cluster: &TestCluster, method: &str, path: &str, 
     let concrete = concrete.replace("{sn}", "1b").replace("{switch}", "activate").replace("{change}", "activate");
     let has_body = ["/publish", "/replay", "/test", "/rrpc", "/v1/import"].iter().any(|end| path.ends_with(end))
         || (method, path) == ("post", "/api/v1/sessions");
-    let body = (method == "put" || has_body).then(|| body_for(path));
+    let body = (method == "put" || has_body).then(|| request_body_for(path));
     let verb = Method::from_bytes(method.to_uppercase().as_bytes()).expect("a method");
     let answer = cluster.nodes[0].api().request(verb, &concrete, body.as_ref()).await.expect("an answer");
     let status = answer.status();

@@ -6,7 +6,7 @@ use reqwest::Method;
 use rollcall_access::Account;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::PROFILE;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_token_opens_what_its_role_may_do_and_what_it_changes_is_noted_once() {
+async fn tokens_grant_only_their_role_and_changes_are_audited_once() {
     let tokens = ["http.token=adm1n", "http.viewer_token=v1ewer", "http.metrics_token=scr4per"];
     let cluster = PROFILE.start_with(1, &tokens).await;
     let node = &cluster.nodes[0];
@@ -32,7 +32,7 @@ async fn each_token_opens_what_its_role_may_do_and_what_it_changes_is_noted_once
     let mut expected = Vec::new();
     for (method, path, body, statuses) in requests {
         for ((token, status), role) in shown.iter().zip(statuses).zip(["none", "none", "metrics", "viewer", "admin"]) {
-            let api = token.map_or_else(|| node.api(), |token| node.api().showing(token));
+            let api = token.map_or_else(|| node.api(), |token| node.api().with_token(token));
             let answer = api.request(method.clone(), path, body).await.expect("an answer");
             assert_eq!(answer.status(), status, "{method} {path} with {token:?}");
             if status == 403 {
@@ -45,7 +45,7 @@ async fn each_token_opens_what_its_role_may_do_and_what_it_changes_is_noted_once
             }
         }
     }
-    let record = until("the record is written", SOON, || async {
+    let record = until("the record is written", HANG_TIMEOUT, || async {
         let lines = node.log_lines("\"audit\"");
         if lines.len() >= expected.len() { Ok(lines) } else { Err(lines.join("\n")) }
     });
@@ -61,60 +61,60 @@ async fn each_token_opens_what_its_role_may_do_and_what_it_changes_is_noted_once
     }
 }
 
-fn said(output: &Output) -> String {
+fn success_stdout(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-async fn greeted(cluster: &TestCluster, options: &Options) -> ReasonCode {
+async fn connack_reason(cluster: &TestCluster, options: &ClientOptions) -> ReasonCode {
     RawClient::try_connect(cluster.nodes[0].mqtt(), options).await.expect("a CONNACK").1.reason
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_policies_and_block_rules_are_entered_from_the_command_line() {
+async fn ctl_manages_users_policies_and_block_rules() {
     let cluster = PROFILE.start_with(1, &["access.anonymous=false", "access.default=deny"]).await;
     let ctl = async |arguments: &[&str], input: &str| cluster.ctl(0, arguments, input).await;
-    assert_eq!(said(&ctl(&["users", "set", "eve"], "first\n").await), "eve was created\n");
-    assert_eq!(said(&ctl(&["users", "set", "eve", "--scram"], "second\n").await), "eve was changed\n");
+    assert_eq!(success_stdout(&ctl(&["users", "set", "eve"], "first\n").await), "eve was created\n");
+    assert_eq!(success_stdout(&ctl(&["users", "set", "eve", "--scram"], "second\n").await), "eve was changed\n");
     let hashed = json!(Account::with_password("of pump 1", false).expect("a hash"));
     let hash = hashed["password_hash"].as_str().expect("a PHC string");
-    let file = cluster.scratch("users.csv");
+    let file = cluster.scratch_path("users.csv");
     std::fs::write(&file, format!("username,password\npump-1,{hash}\n\"pump-2\",\"a,b\"\n")).expect("a file");
     let path = file.display().to_string();
     assert_eq!(
-        said(&ctl(&["users", "import", &path], "").await),
+        success_stdout(&ctl(&["users", "import", &path], "").await),
         "2 users were imported\n  pump-1\n  pump-2\nline 1 was read as the names of the columns\n"
     );
-    assert_eq!(said(&ctl(&["users", "list"], "").await), "USERNAME\neve\npump-1\npump-2\n");
+    assert_eq!(success_stdout(&ctl(&["users", "list"], "").await), "USERNAME\neve\npump-1\npump-2\n");
     let refused = ctl(&["users", "import", "-"], "good,good\nbad,$argon2id$nonsense\n").await;
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(!refused.status.success() && why.contains("-, line 2: ") && why.contains("nothing was imported"), "{why}");
 
     let own =
         ["policies", "set", "own", "--effect", "allow", "--action", "connect,pub,sub", "--resource", "${Username}/#"];
-    assert_eq!(said(&ctl(&own, "").await), "own was created\n");
-    let policy = said(&ctl(&["policies", "show", "own", "--json"], "").await);
-    assert_eq!(said(&ctl(&["policies", "set", "copy", "--from", "-"], &policy).await), "copy was created\n");
-    let policies = said(&ctl(&["policies", "list"], "").await);
+    assert_eq!(success_stdout(&ctl(&own, "").await), "own was created\n");
+    let policy = success_stdout(&ctl(&["policies", "show", "own", "--json"], "").await);
+    assert_eq!(success_stdout(&ctl(&["policies", "set", "copy", "--from", "-"], &policy).await), "copy was created\n");
+    let policies = success_stdout(&ctl(&["policies", "list"], "").await);
     assert!(policies.contains("own   0         allow   connect, pub, sub  ${Username}/#"), "{policies}");
-    assert_eq!(said(&ctl(&["policies", "remove", "own"], "").await), "own was removed\n");
+    assert_eq!(success_stdout(&ctl(&["policies", "remove", "own"], "").await), "own was removed\n");
     for (user, password) in [("eve", "second"), ("pump-1", "of pump 1"), ("pump-2", "a,b")] {
-        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("device").user(user, password)).await;
+        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("device").credentials(user, password)).await;
         assert_eq!(client.subscribe(&format!("{user}/in"), QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
         let published = ctl(&["publish", &format!("{user}/in")], "hello").await;
-        assert_eq!((said(&published).as_str(), &*client.message(SOON).await.payload), ("published\n", &b"hello"[..]));
+        assert_eq!((success_stdout(&published).as_str(), &*client.next_message(HANG_TIMEOUT).await.payload), ("published\n", &b"hello"[..]));
     }
-    assert_eq!(greeted(&cluster, &Options::v5("device").user("eve", "first")).await, ReasonCode::BadUserNameOrPassword);
+    assert_eq!(connack_reason(&cluster, &ClientOptions::v5("device").credentials("eve", "first")).await, ReasonCode::BadUserNameOrPassword);
 
     let pumps = ["block-rules", "set", "pumps", "--username", "pump-*", "--lasts", "1h"];
-    assert_eq!(said(&ctl(&pumps, "").await), "pumps was created\n");
-    until("pumps are kept out", SOON, || async {
-        let code = greeted(&cluster, &Options::v5("device").user("pump-2", "a,b")).await;
+    assert_eq!(success_stdout(&ctl(&pumps, "").await), "pumps was created\n");
+    until("pumps are kept out", HANG_TIMEOUT, || async {
+        let code = connack_reason(&cluster, &ClientOptions::v5("device").credentials("pump-2", "a,b")).await;
         if code == ReasonCode::Banned { Ok(()) } else { Err(format!("{code:?}")) }
     })
     .await;
-    assert_eq!(said(&ctl(&["block-rules", "remove", "pumps"], "").await), "pumps was removed\n");
-    assert_eq!(said(&ctl(&["users", "remove", "eve"], "").await), "eve was removed\n");
+    assert_eq!(success_stdout(&ctl(&["block-rules", "remove", "pumps"], "").await), "pumps was removed\n");
+    assert_eq!(success_stdout(&ctl(&["users", "remove", "eve"], "").await), "eve was removed\n");
     let missing = ctl(&["users", "remove", "eve"], "").await;
     assert!(!missing.status.success() && String::from_utf8_lossy(&missing.stderr).contains("404"), "{missing:?}");
 }

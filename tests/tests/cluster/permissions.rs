@@ -2,26 +2,26 @@
 
 use reqwest::{Client, Method, StatusCode, header};
 use rollcall_proto::packet::QoS;
-use rollcall_tests::access::{BCRYPT, PASSWORD, delete, put, user};
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, delete, put, user_options};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
-use rollcall_tests::receiver::Receiver;
+use rollcall_tests::receiver::WebhookReceiver;
 use serde_json::json;
 use tokio::time::timeout;
 
 use crate::PROFILE;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn publishing_over_http_cannot_take_the_id_of_a_registered_client() {
-    let address = format!("127.0.0.1:{}", ports::consecutive(1));
+async fn http_publish_cannot_use_id_of_another_registered_client() {
+    let address = format!("127.0.0.1:{}", ports::reserve_consecutive(1));
     let settings = ["listeners.web.type=ws", "listeners.web.dialect=tencent", &format!("listeners.web.bind={address}")];
     let cluster = PROFILE.start_with(1, &settings).await;
     for name in ["pump", "eve"] {
-        put(&cluster, &format!("users/{name}"), json!({ "password_hash": BCRYPT })).await;
+        put(&cluster, &format!("users/{name}"), json!({ "password_hash": BCRYPT_HASH })).await;
     }
     put(&cluster, "clients/pump", json!({})).await;
-    let _pump = RawClient::connect(cluster.nodes[0].mqtt(), &user("pump")).await;
+    let _pump = RawClient::connect(cluster.nodes[0].mqtt(), &user_options("pump")).await;
     for (username, status) in [("eve", StatusCode::FORBIDDEN), ("pump", StatusCode::OK)] {
         let request = Client::new().post(format!("http://{address}/topics/state?client_id=pump"));
         assert_eq!(
@@ -33,7 +33,7 @@ async fn publishing_over_http_cannot_take_the_id_of_a_registered_client() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn system_topics_and_the_session_of_a_sink_cannot_be_reached_from_outside() {
+async fn system_topics_and_sink_sessions_cannot_be_reached_from_outside() {
     let cluster = PROFILE.start_with(1, &["listeners.tcp.dialect=tencent"]).await;
     let api = cluster.nodes[0].api();
     let post = async |path: &str, body| api.request(Method::POST, path, Some(&body)).await.expect("an answer");
@@ -41,10 +41,10 @@ async fn system_topics_and_the_session_of_a_sink_cannot_be_reached_from_outside(
         let forged = json!({ "topic": "$SYS/broker/uptime", "payload": "0" });
         assert!(post(path, forged).await.status().is_client_error(), "{path}");
     }
-    let receiver = Receiver::start().await;
+    let receiver = WebhookReceiver::start().await;
     put(&cluster, "sinks/hook", json!({ "type": "webhook", "url": receiver.url, "messages": ["wanted"] })).await;
     post("/api/v1/sinks/hook/pause", json!({})).await;
-    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("client")).await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("client")).await;
     client.publish("a/p2p/$sink/hook", b"forged", QoS::AtLeastOnce).await;
     client.publish("wanted", b"genuine", QoS::AtLeastOnce).await;
     assert_eq!(
@@ -56,15 +56,15 @@ async fn system_topics_and_the_session_of_a_sink_cannot_be_reached_from_outside(
     assert_eq!(answer.expect("an answer").status(), StatusCode::NOT_FOUND);
     post("/api/v1/sessions", json!({ "action": "forget", "clientids": ["$sink/hook"] })).await;
     post("/api/v1/sinks/hook/resume", json!({})).await;
-    let first = until("the sink gets a message", SOON, || async {
-        receiver.taken().into_iter().next().ok_or("none yet".to_owned())
+    let first = until("the sink gets a message", HANG_TIMEOUT, || async {
+        receiver.accepted_events().into_iter().next().ok_or("none yet".to_owned())
     });
     assert_eq!(first.await["subject"], "wanted");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rules_in_a_login_answer_deny_what_they_deny_in_emqx() {
-    let server = Receiver::answering(|call| {
+async fn acl_in_login_response_denies_as_in_emqx() {
+    let server = WebhookReceiver::start_responding(|call| {
         let topic = if String::from_utf8_lossy(&call.body).contains("nothing") { "#" } else { "s/+" };
         json!({ "result": "allow", "acl": [{ "permission": "deny", "action": "subscribe", "topic": topic }] })
             .to_string()
@@ -74,38 +74,38 @@ async fn rules_in_a_login_answer_deny_what_they_deny_in_emqx() {
     for (name, filter, is_denied) in
         [("nothing", "$events/#", true), ("nothing", "$SYS/#", true), ("some", "s/#", true), ("some", "t/#", false)]
     {
-        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &user(name)).await;
+        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &user_options(name)).await;
         assert_eq!(client.subscribe(filter, QoS::AtMostOnce).await.is_error(), is_denied, "{name}: {filter}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_viewer_sees_dead_letters_without_their_topics_and_payloads() {
+async fn viewer_sees_dead_letters_without_topics_and_payloads() {
     const PAYLOAD_BASE64: &str = "YSBmb3J0dW5l";
-    let receiver = Receiver::answering(|_| StatusCode::BAD_REQUEST).await;
+    let receiver = WebhookReceiver::start_responding(|_| StatusCode::BAD_REQUEST).await;
     let cluster = PROFILE.start_with(1, &["http.token=adm1n", "http.viewer_token=v1ewer"]).await;
-    let admin = cluster.nodes[0].api().showing("adm1n");
+    let admin = cluster.nodes[0].api().with_token("adm1n");
     let sink = json!({ "type": "webhook", "url": receiver.url, "messages": ["pay/#"] });
     admin.request(Method::PUT, "/api/v1/sinks/hook", Some(&sink)).await.expect("an answer");
-    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("client")).await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("client")).await;
     client.publish("pay/ann", b"a fortune", QoS::AtLeastOnce).await;
-    until("the admin sees the payload", SOON, || async {
+    until("the admin sees the payload", HANG_TIMEOUT, || async {
         let letters = admin.get("sinks/hook/dead-letters").await?.to_string();
         if letters.contains(PAYLOAD_BASE64) { Ok(()) } else { Err(letters) }
     })
     .await;
-    let letters = cluster.nodes[0].api().showing("v1ewer").get("sinks/hook/dead-letters").await.expect("a list");
+    let letters = cluster.nodes[0].api().with_token("v1ewer").get("sinks/hook/dead-letters").await.expect("a list");
     assert_eq!(letters["items"][0]["attempts"], 1);
     assert!(!letters.to_string().contains(PAYLOAD_BASE64) && !letters.to_string().contains("pay/ann"), "{letters}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_end_when_their_reader_signs_out_or_its_token_is_replaced() {
+async fn streams_end_on_sign_out_or_token_rotation() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("rollcall.toml");
     std::fs::write(&file, "http.operator_token = \"old\"").expect("it is written");
-    let cluster = PROFILE.start_changed(1, &["http.token=adm1n"], |spec| spec.file = Some(file.clone())).await;
-    let admin = cluster.nodes[0].api().showing("adm1n");
+    let cluster = PROFILE.start_customized(1, &["http.token=adm1n"], |spec| spec.file = Some(file.clone())).await;
+    let admin = cluster.nodes[0].api().with_token("adm1n");
     let signed_in = admin.request(Method::POST, "/api/v1/signin", None).await.expect("an answer");
     let cookie =
         signed_in.headers()[header::SET_COOKIE].to_str().expect("text").split(';').next().expect("a cookie").to_owned();
@@ -125,6 +125,6 @@ async fn streams_end_when_their_reader_signs_out_or_its_token_is_replaced() {
     admin.request(Method::POST, "/api/v1/reload", None).await.expect("an answer");
     for stream in streams {
         let url = stream.url().to_string();
-        assert!(timeout(SOON, stream.bytes()).await.is_ok(), "{url} goes on");
+        assert!(timeout(HANG_TIMEOUT, stream.bytes()).await.is_ok(), "{url} goes on");
     }
 }

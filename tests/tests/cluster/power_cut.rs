@@ -2,41 +2,41 @@
 
 use std::path::Path;
 
-use rollcall_chaos::disk::{Lost, PowerCut};
+use rollcall_chaos::disk::{DiscardedChanges, PowerCut};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::node::Node;
+use rollcall_tests::node::TestNode;
 
 use crate::PROFILE;
 
 /// Nodes whose disks lose at a power cut what was not synced; or, to show that these tests can fail, all there ever was.
-async fn start(count: u16, disks_sync: bool) -> TestCluster {
+async fn start_with_power_cut_layer(count: u16, disks_sync: bool) -> TestCluster {
     PROFILE
-        .start_changed(count, &[], |spec| {
-            let power = PowerCut::over(&spec.data_dir);
+        .start_customized(count, &[], |spec| {
+            let power = PowerCut::for_data_dir(&spec.data_dir);
             spec.env = if disks_sync { power.env() } else { power.env_ignoring_syncs() };
         })
         .await
 }
 
 /// Cuts the power of all nodes at one moment.
-fn cut_power(cluster: &mut TestCluster) -> Vec<Lost> {
+fn cut_power(cluster: &mut TestCluster) -> Vec<DiscardedChanges> {
     cluster.kill_all();
-    cluster.nodes.iter().map(|node: &Node| PowerCut::over(&node.spec.data_dir).cut()).collect()
+    cluster.nodes.iter().map(|node: &TestNode| PowerCut::for_data_dir(&node.spec.data_dir).cut()).collect()
 }
 
-fn persistent(index: usize) -> Options {
-    Options::v5(format!("kept-{index}")).persistent()
+fn persistent_options(index: usize) -> ClientOptions {
+    ClientOptions::v5(format!("kept-{index}")).persistent()
 }
 
 /// Subscribes persistently on each node; the clients stay connected as long as they are kept.
-async fn subscribe(cluster: &TestCluster, sessions: usize) -> Vec<RawClient> {
+async fn subscribe_sessions(cluster: &TestCluster, sessions: usize) -> Vec<RawClient> {
     let mut clients = Vec::new();
     for index in 0..sessions {
         let node = cluster.nodes[index % cluster.nodes.len()].mqtt();
-        let mut client = RawClient::connect(node, &persistent(index)).await;
+        let mut client = RawClient::connect(node, &persistent_options(index)).await;
         let granted = client.subscribe(&format!("kept/{index}"), QoS::AtLeastOnce).await;
         assert_eq!(granted, ReasonCode::GrantedQoS1);
         clients.push(client);
@@ -45,14 +45,14 @@ async fn subscribe(cluster: &TestCluster, sessions: usize) -> Vec<RawClient> {
 }
 
 /// Every session is resumed, with its subscription.
-async fn assert_kept(cluster: &TestCluster, sessions: usize) {
-    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
+async fn assert_subscriptions_survive(cluster: &TestCluster, sessions: usize) {
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     for index in 0..sessions {
         let node = cluster.nodes[(index + 1) % cluster.nodes.len()].mqtt();
-        let (mut client, ack) = RawClient::try_connect(node, &persistent(index)).await.expect("a CONNACK");
+        let (mut client, ack) = RawClient::try_connect(node, &persistent_options(index)).await.expect("a CONNACK");
         assert_eq!((ack.reason, ack.session_present), (ReasonCode::Success, true), "kept-{index}");
         publisher.publish(&format!("kept/{index}"), b"still subscribed", QoS::AtLeastOnce).await;
-        assert_eq!(client.message(SOON).await.payload, "still subscribed");
+        assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "still subscribed");
     }
 }
 
@@ -61,41 +61,41 @@ fn is_empty(dir: &Path) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_node_keeps_its_persistent_subscriptions_over_power_cuts() {
-    let mut cluster = start(1, true).await;
+async fn single_node_keeps_persistent_subscriptions_across_power_cuts() {
+    let mut cluster = start_with_power_cut_layer(1, true).await;
     for round in 1..=3 {
-        let clients = subscribe(&cluster, 10 * round).await;
+        let clients = subscribe_sessions(&cluster, 10 * round).await;
         let told = cluster.agreed_events().await;
         cut_power(&mut cluster);
         drop(clients);
         cluster.nodes[0].spawn();
-        cluster.all_ready().await;
+        cluster.wait_until_all_ready().await;
         assert_eq!(cluster.agreed_events().await[..told.len()], told[..], "what was told stays told");
-        assert_kept(&cluster, 10 * round).await;
+        assert_subscriptions_survive(&cluster, 10 * round).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_that_lose_power_at_once_keep_every_persistent_subscription() {
+async fn cluster_wide_power_cut_keeps_persistent_subscriptions() {
     const SESSIONS: usize = PROFILE.size(12, 30);
-    let mut cluster = start(3, true).await;
-    let clients = subscribe(&cluster, SESSIONS).await;
+    let mut cluster = start_with_power_cut_layer(3, true).await;
+    let clients = subscribe_sessions(&cluster, SESSIONS).await;
     let told = cluster.agreed_events().await;
     cut_power(&mut cluster);
     drop(clients);
-    cluster.nodes.iter_mut().for_each(Node::spawn);
-    cluster.all_ready().await;
+    cluster.nodes.iter_mut().for_each(TestNode::spawn);
+    cluster.wait_until_all_ready().await;
     assert_eq!(cluster.agreed_events().await[..told.len()], told[..], "what was told stays told");
-    assert_kept(&cluster, SESSIONS).await;
+    assert_subscriptions_survive(&cluster, SESSIONS).await;
 }
 
 /// The number of each message that waits for a session.
-async fn drained(cluster: &TestCluster, node: usize, index: usize) -> Vec<u32> {
-    let connected = RawClient::try_connect(cluster.nodes[node].mqtt(), &persistent(index)).await;
+async fn drain_inbox(cluster: &TestCluster, node: usize, index: usize) -> Vec<u32> {
+    let connected = RawClient::try_connect(cluster.nodes[node].mqtt(), &persistent_options(index)).await;
     let (mut client, _) = connected.expect("a CONNACK");
     client.subscribe("marker", QoS::AtLeastOnce).await;
     // At QoS 2 the marker follows the messages that the publisher's own shard still has to hand on.
-    let mut publisher = RawClient::connect(cluster.nodes[node].mqtt(), &Options::v5("publisher").persistent()).await;
+    let mut publisher = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5("publisher").persistent()).await;
     publisher.publish("marker", b"marker", QoS::ExactlyOnce).await;
     let messages = client.messages_before(b"marker").await;
     let numbers =
@@ -105,27 +105,27 @@ async fn drained(cluster: &TestCluster, node: usize, index: usize) -> Vec<u32> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_that_were_acknowledged_survive_repeated_power_cuts_of_all_nodes() {
+async fn acknowledged_messages_survive_repeated_cluster_wide_power_cuts() {
     const ROUNDS: u32 = PROFILE.size(2, 5);
     const MESSAGES: u32 = PROFILE.size(12, 30);
-    let mut cluster = start(3, true).await;
-    for client in subscribe(&cluster, 3).await {
+    let mut cluster = start_with_power_cut_layer(3, true).await;
+    for client in subscribe_sessions(&cluster, 3).await {
         client.disconnect().await;
     }
     for round in 0..ROUNDS {
         let node = round as usize % 3;
         let mut publisher =
-            RawClient::connect(cluster.nodes[node].mqtt(), &Options::v5("publisher").persistent()).await;
+            RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5("publisher").persistent()).await;
         for number in round * MESSAGES..(round + 1) * MESSAGES {
             let qos = if number % 2 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
             publisher.publish(&format!("kept/{}", number % 3), &number.to_be_bytes(), qos).await;
         }
         cut_power(&mut cluster);
-        cluster.nodes.iter_mut().for_each(Node::spawn);
-        cluster.all_ready().await;
+        cluster.nodes.iter_mut().for_each(TestNode::spawn);
+        cluster.wait_until_all_ready().await;
     }
     for index in 0..3 {
-        let mut came = drained(&cluster, (index + 1) % 3, index).await;
+        let mut came = drain_inbox(&cluster, (index + 1) % 3, index).await;
         // The order is promised for each QoS by itself: at QoS 2 the publisher's own shard comes first.
         came.sort_by_key(|number| number % 2);
         let (once, exactly): (Vec<u32>, Vec<u32>) =
@@ -135,29 +135,29 @@ async fn messages_that_were_acknowledged_survive_repeated_power_cuts_of_all_node
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_disks_that_do_not_sync_a_power_cut_takes_messages_that_were_acknowledged() {
-    let mut cluster = start(3, false).await;
-    for client in subscribe(&cluster, 1).await {
+async fn power_cut_loses_acknowledged_messages_if_disks_ignore_sync() {
+    let mut cluster = start_with_power_cut_layer(3, false).await;
+    for client in subscribe_sessions(&cluster, 1).await {
         client.disconnect().await;
     }
-    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     publisher.publish("kept/0", &7_u32.to_be_bytes(), QoS::AtLeastOnce).await;
     cut_power(&mut cluster);
-    cluster.nodes.iter_mut().for_each(Node::spawn);
-    cluster.all_ready().await;
-    assert!(drained(&cluster, 1, 0).await.is_empty(), "the other tests here could not fail");
+    cluster.nodes.iter_mut().for_each(TestNode::spawn);
+    cluster.wait_until_all_ready().await;
+    assert!(drain_inbox(&cluster, 1, 0).await.is_empty(), "the other tests here could not fail");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_a_disk_that_does_not_sync_a_power_cut_takes_the_subscription() {
-    let mut cluster = start(1, false).await;
-    let clients = subscribe(&cluster, 1).await;
+async fn power_cut_loses_subscription_if_disk_ignores_sync() {
+    let mut cluster = start_with_power_cut_layer(1, false).await;
+    let clients = subscribe_sessions(&cluster, 1).await;
     let lost = cut_power(&mut cluster);
     drop(clients);
-    assert!(lost[0].writes > 0 && lost[0].names > 0, "{lost:?}");
+    assert!(lost[0].writes > 0 && lost[0].dir_changes > 0, "{lost:?}");
     assert!(is_empty(&cluster.nodes[0].spec.data_dir), "the node had begun with nothing");
     cluster.nodes[0].spawn();
-    cluster.all_ready().await;
-    let (_, ack) = RawClient::try_connect(cluster.nodes[0].mqtt(), &persistent(0)).await.expect("a CONNACK");
+    cluster.wait_until_all_ready().await;
+    let (_, ack) = RawClient::try_connect(cluster.nodes[0].mqtt(), &persistent_options(0)).await.expect("a CONNACK");
     assert_eq!((ack.reason, ack.session_present), (ReasonCode::Success, false));
 }

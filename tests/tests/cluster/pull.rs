@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use reqwest::{Client, StatusCode};
 use rollcall_tests::access::put;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use serde_json::{Value, json};
@@ -14,23 +14,23 @@ use tokio::time::Instant;
 
 use crate::PROFILE;
 
-const CONNECTED: &str = "Microsoft.EventGrid.MQTTClientSessionConnected";
+const CONNECTED_EVENT_TYPE: &str = "Microsoft.EventGrid.MQTTClientSessionConnected";
 const KEY: &str = "key-of-the-back-end";
 
 /// What a node answers to an operation, by the requests that Azure's libraries send.
-async fn ask(cluster: &TestCluster, node: usize, operation: &str, body: Option<Value>) -> (StatusCode, Value) {
+async fn call_operation(cluster: &TestCluster, node: usize, operation: &str, body: Option<Value>) -> (StatusCode, Value) {
     let base = cluster.nodes[node].api().base().to_owned();
     let url = format!("{base}/topics/any/eventsubscriptions/backend:{operation}");
     let request = Client::new().post(url).header("authorization", format!("SharedAccessKey {KEY}"));
     let request = if let Some(body) = body { request.json(&body) } else { request };
-    let answer = request.timeout(4 * SOON).send().await.expect("an answer");
+    let answer = request.timeout(4 * HANG_TIMEOUT).send().await.expect("an answer");
     (answer.status(), answer.json().await.expect("JSON"))
 }
 
 /// The client id, how often its event was received, and the token of each.
-async fn receive(cluster: &TestCluster, node: usize, most: usize, seconds: u64) -> Vec<(String, u64, String)> {
-    let operation = format!("receive?api-version=2024-06-01&maxEvents={most}&maxWaitTime={seconds}");
-    let (status, told) = ask(cluster, node, &operation, None).await;
+async fn receive(cluster: &TestCluster, node: usize, max_events: usize, seconds: u64) -> Vec<(String, u64, String)> {
+    let operation = format!("receive?api-version=2024-06-01&maxEvents={max_events}&maxWaitTime={seconds}");
+    let (status, told) = call_operation(cluster, node, &operation, None).await;
     assert_eq!(status, StatusCode::OK, "{told}");
     let text = |value: &Value| value.as_str().expect("a text").to_owned();
     let events = told["value"].as_array().expect("a list").iter();
@@ -44,80 +44,80 @@ async fn receive(cluster: &TestCluster, node: usize, most: usize, seconds: u64) 
 }
 
 /// How many tokens were still valid.
-async fn settle(cluster: &TestCluster, node: usize, operation: &str, tokens: &[&String]) -> usize {
-    let (status, told) = ask(cluster, node, operation, Some(json!({ "lockTokens": tokens }))).await;
+async fn settle_tokens(cluster: &TestCluster, node: usize, operation: &str, tokens: &[&String]) -> usize {
+    let (status, told) = call_operation(cluster, node, operation, Some(json!({ "lockTokens": tokens }))).await;
     assert_eq!(status, StatusCode::OK, "{told}");
     let count = |field: &str| told[field].as_array().expect("a list").len();
     assert_eq!(count("succeededLockTokens") + count("failedLockTokens"), tokens.len(), "{told}");
     count("succeededLockTokens")
 }
 
-async fn connect(cluster: &TestCluster, node: usize, client_id: &str) {
-    RawClient::connect(cluster.nodes[node].mqtt(), &Options::v5(client_id)).await.disconnect().await;
+async fn connect_and_disconnect(cluster: &TestCluster, node: usize, client_id: &str) {
+    RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(client_id)).await.disconnect().await;
 }
 
-fn names(received: &[(String, u64, String)]) -> Vec<(&str, u64)> {
+fn ids_and_delivery_counts(received: &[(String, u64, String)]) -> Vec<(&str, u64)> {
     received.iter().map(|(name, count, _)| (name.as_str(), *count)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_consumers_have_acknowledged_or_locked_outlives_the_node_that_they_asked() {
+async fn acknowledgements_and_locks_survive_leader_failure() {
     let mut cluster = PROFILE.start(3).await;
-    let sink = json!({ "type": "pull", "secret": KEY, "types": [CONNECTED] });
+    let sink = json!({ "type": "pull", "secret": KEY, "types": [CONNECTED_EVENT_TYPE] });
     assert_eq!(put(&cluster, "sinks/backend", sink).await, StatusCode::CREATED);
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
     for client_id in ["a", "b", "c", "d"] {
-        connect(&cluster, others[0], client_id).await;
+        connect_and_disconnect(&cluster, others[0], client_id).await;
     }
     let received = receive(&cluster, leader, 3, 10).await;
-    assert_eq!(names(&received), [("a", 1), ("b", 1), ("c", 1)]);
+    assert_eq!(ids_and_delivery_counts(&received), [("a", 1), ("b", 1), ("c", 1)]);
     let [a, b, c] = [0, 1, 2].map(|place| &received[place].2);
-    assert_eq!(settle(&cluster, leader, "acknowledge", &[a]).await, 1);
-    assert_eq!(settle(&cluster, leader, "release", &[b]).await, 1);
+    assert_eq!(settle_tokens(&cluster, leader, "acknowledge", &[a]).await, 1);
+    assert_eq!(settle_tokens(&cluster, leader, "release", &[b]).await, 1);
     cluster.nodes[leader].kill();
 
-    let renewed = until("another node leads", 4 * SOON, || async {
-        let (status, told) = ask(&cluster, others[0], "renewLock", Some(json!({ "lockTokens": [c] }))).await;
+    let renewed = until("another node leads", 4 * HANG_TIMEOUT, || async {
+        let (status, told) = call_operation(&cluster, others[0], "renewLock", Some(json!({ "lockTokens": [c] }))).await;
         if status.is_success() { Ok(told) } else { Err(told.to_string()) }
     })
     .await;
     assert_eq!(renewed["succeededLockTokens"], json!([c]));
     let rest = receive(&cluster, others[1], 10, 10).await;
-    assert_eq!(names(&rest), [("b", 2), ("d", 1)]);
-    assert_eq!(settle(&cluster, others[0], "acknowledge", &[b, &rest[0].2, &rest[1].2]).await, 2, "one is outdated");
+    assert_eq!(ids_and_delivery_counts(&rest), [("b", 2), ("d", 1)]);
+    assert_eq!(settle_tokens(&cluster, others[0], "acknowledge", &[b, &rest[0].2, &rest[1].2]).await, 2, "one is outdated");
     assert_eq!(
-        settle(&cluster, others[1], "acknowledge", &[a, c]).await,
+        settle_tokens(&cluster, others[1], "acknowledge", &[a, c]).await,
         1,
         "the first one has been acknowledged before"
     );
     assert!(receive(&cluster, others[0], 10, 1).await.is_empty());
-    assert_eq!(progress(&cluster, others[0]).await, [0, 0, 0]);
+    assert_eq!(sink_counts(&cluster, others[0]).await, [0, 0, 0]);
 }
 
 /// Events that the sink has not reached, that are received and not acknowledged, and that were given up.
-async fn progress(cluster: &TestCluster, node: usize) -> [u64; 3] {
+async fn sink_counts(cluster: &TestCluster, node: usize) -> [u64; 3] {
     let shown = cluster.nodes[node].api().get("sinks/backend").await.expect("the sink");
     ["lag", "waiting", "dead_letters"].map(|field| shown[field].as_u64().expect("a number"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_event_comes_again_when_its_lock_has_expired_until_it_is_a_dead_letter() {
+async fn event_is_redelivered_after_lock_expiry_until_dead_lettered() {
     let cluster = PROFILE.start_with(1, &["sinks.lock=4s", "sinks.attempts=2"]).await;
-    let sink = json!({ "type": "pull", "secret": KEY, "types": [CONNECTED] });
+    let sink = json!({ "type": "pull", "secret": KEY, "types": [CONNECTED_EVENT_TYPE] });
     assert_eq!(put(&cluster, "sinks/backend", sink).await, StatusCode::CREATED);
-    connect(&cluster, 0, "device").await;
+    connect_and_disconnect(&cluster, 0, "device").await;
     let first = receive(&cluster, 0, 1, 10).await;
     assert!(receive(&cluster, 0, 1, 1).await.is_empty(), "the event is locked");
     let renewed_at = Instant::now();
-    assert_eq!(settle(&cluster, 0, "renewLock", &[&first[0].2]).await, 1);
+    assert_eq!(settle_tokens(&cluster, 0, "renewLock", &[&first[0].2]).await, 1);
     let second = receive(&cluster, 0, 1, 30).await;
     assert!(renewed_at.elapsed() >= Duration::from_millis(3_950), "{:?}", renewed_at.elapsed());
-    assert_eq!((names(&second), progress(&cluster, 0).await), (vec![("device", 2)], [0, 1, 0]));
-    assert_eq!(settle(&cluster, 0, "acknowledge", &[&first[0].2]).await, 0, "it came too late");
-    until("the event is a dead letter", SOON, || async {
+    assert_eq!((ids_and_delivery_counts(&second), sink_counts(&cluster, 0).await), (vec![("device", 2)], [0, 1, 0]));
+    assert_eq!(settle_tokens(&cluster, 0, "acknowledge", &[&first[0].2]).await, 0, "it came too late");
+    until("the event is a dead letter", HANG_TIMEOUT, || async {
         assert!(receive(&cluster, 0, 1, 1).await.is_empty(), "there is no third attempt");
-        let progress = progress(&cluster, 0).await;
+        let progress = sink_counts(&cluster, 0).await;
         if progress == [0, 0, 1] { Ok(()) } else { Err(format!("{progress:?}")) }
     })
     .await;
@@ -126,22 +126,22 @@ async fn an_event_comes_again_when_its_lock_has_expired_until_it_is_a_dead_lette
     for _ in 0..2 {
         assert!(cluster.ctl(0, &["sinks", "retry", "backend"], "").await.status.success());
         let again = receive(&cluster, 0, 1, 10).await;
-        assert_eq!(names(&again), [("device", 1)]);
-        assert_eq!(settle(&cluster, 0, "reject", &[&again[0].2]).await, 1);
-        assert_eq!(progress(&cluster, 0).await, [0, 0, 1]);
+        assert_eq!(ids_and_delivery_counts(&again), [("device", 1)]);
+        assert_eq!(settle_tokens(&cluster, 0, "reject", &[&again[0].2]).await, 1);
+        assert_eq!(sink_counts(&cluster, 0).await, [0, 0, 1]);
     }
     assert!(cluster.ctl(0, &["sinks", "retry", "backend"], "").await.status.success());
     let again = receive(&cluster, 0, 1, 10).await;
-    assert_eq!(settle(&cluster, 0, "acknowledge", &[&again[0].2]).await, 1);
-    assert_eq!(progress(&cluster, 0).await, [0, 0, 0]);
+    assert_eq!(settle_tokens(&cluster, 0, "acknowledge", &[&again[0].2]).await, 1);
+    assert_eq!(sink_counts(&cluster, 0).await, [0, 0, 0]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_consumers_share_the_events_and_each_gets_its_own() {
+async fn concurrent_consumers_each_get_distinct_events() {
     const CONSUMERS: usize = 12;
     const CLIENTS: usize = 40;
     let cluster = PROFILE.start(2).await;
-    let made = cluster.ctl(0, &["sinks", "set", "backend", "--pull", "--only", CONNECTED], &format!("{KEY}\n")).await;
+    let made = cluster.ctl(0, &["sinks", "set", "backend", "--pull", "--only", CONNECTED_EVENT_TYPE], &format!("{KEY}\n")).await;
     assert!(made.status.success(), "{made:?}");
     let cluster = &cluster;
     let count = &AtomicUsize::new(0);
@@ -150,7 +150,7 @@ async fn many_consumers_share_the_events_and_each_gets_its_own() {
         while count.load(Ordering::Relaxed) < CLIENTS {
             let received = receive(cluster, consumer % 2, 7, 1).await;
             let tokens: Vec<&String> = received.iter().map(|(_, _, token)| token).collect();
-            assert_eq!(settle(cluster, (consumer + 1) % 2, "acknowledge", &tokens).await, tokens.len());
+            assert_eq!(settle_tokens(cluster, (consumer + 1) % 2, "acknowledge", &tokens).await, tokens.len());
             count.fetch_add(received.len(), Ordering::Relaxed);
             all.extend(received.into_iter().map(|(name, _, _)| name));
         }
@@ -158,7 +158,7 @@ async fn many_consumers_share_the_events_and_each_gets_its_own() {
     }));
     let devices = async {
         for device in 0..CLIENTS {
-            connect(cluster, device % 2, &format!("device-{device:02}")).await;
+            connect_and_disconnect(cluster, device % 2, &format!("device-{device:02}")).await;
         }
     };
     let (received, ()) = tokio::join!(consumers, devices);
@@ -168,17 +168,17 @@ async fn many_consumers_share_the_events_and_each_gets_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_key_and_bad_requests_are_refused_as_azure_s_libraries_read_it() {
+async fn wrong_key_and_bad_requests_get_azure_error_format() {
     let cluster = PROFILE.start_with(1, &["http.token=of-the-operator"]).await;
     let api = cluster.nodes[0].api();
-    let operator = api.clone().showing("of-the-operator");
+    let operator = api.clone().with_token("of-the-operator");
     for (name, kind) in [("backend", json!({ "type": "pull", "secret": KEY })), ("audit", json!({ "type": "file" }))] {
         let made = operator.request(reqwest::Method::PUT, &format!("/api/v1/sinks/{name}"), Some(&kind)).await;
         assert_eq!(made.expect("an answer").status(), StatusCode::CREATED);
     }
     let refused = async |subscription: &str, key: &str, body: &'static str| {
         let url = format!("{}/topics/any/eventsubscriptions/{subscription}", api.base());
-        let request = Client::new().post(url).header("authorization", key).body(body).timeout(SOON);
+        let request = Client::new().post(url).header("authorization", key).body(body).timeout(HANG_TIMEOUT);
         let answer = request.send().await.expect("an answer");
         let status = answer.status();
         let told = answer.json::<Value>().await.expect("JSON");

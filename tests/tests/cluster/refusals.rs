@@ -3,22 +3,22 @@
 
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, Received, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{number, text};
+use rollcall_tests::events::{u64_field, string_field};
 use serde_json::Value;
 
 use crate::PROFILE;
 
-const BOTH: [Version; 2] = [Version::V311, Version::V5];
-const CLEAN: u8 = 0x02;
-const WITH_WILL: u8 = 0x04;
+const STRICT_VERSIONS: [Version; 2] = [Version::V311, Version::V5];
+const CLEAN_FLAG: u8 = 0x02;
+const WILL_FLAG: u8 = 0x04;
 
 /// A CONNECT that may be wrong; `will` is its topic.
-fn connect(version: Version, flags: u8, client_id: &str, will: Option<&str>) -> Vec<u8> {
+fn connect_bytes(version: Version, flags: u8, client_id: &str, will: Option<&str>) -> Vec<u8> {
     let text = |text: &str| [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat();
     let no_properties: &[u8] = if version == Version::V5 { &[0] } else { &[] };
-    let flags = if will.is_some() { flags | WITH_WILL } else { flags };
+    let flags = if will.is_some() { flags | WILL_FLAG } else { flags };
     let mut body = [&text("MQTT"), &[version.level(), flags, 0, 0][..], no_properties, &text(client_id)].concat();
     if let Some(topic) = will {
         body = [&body, no_properties, &text(topic), &text("gone")].concat();
@@ -30,48 +30,48 @@ fn connect(version: Version, flags: u8, client_id: &str, will: Option<&str>) -> 
     [&[0x10], &length[..], &body].concat()
 }
 
-async fn raw(cluster: &TestCluster, version: Version, bytes: &[u8]) -> RawClient {
-    let mut client = RawClient::tcp(cluster.nodes[1].mqtt(), version).await.expect("a TCP connection");
+async fn send_first_bytes(cluster: &TestCluster, version: Version, bytes: &[u8]) -> RawClient {
+    let mut client = RawClient::open_tcp(cluster.nodes[1].mqtt(), version).await.expect("a TCP connection");
     client.send_raw(bytes).await.expect("bytes are sent");
     client
 }
 
 /// The CONNACK's code before the connection closes; `None` without one.
-async fn refused(mut client: RawClient) -> Option<ReasonCode> {
-    let code = match client.receive(SOON).await {
+async fn refusal_code(mut client: RawClient) -> Option<ReasonCode> {
+    let code = match client.receive(HANG_TIMEOUT).await {
         Received::Packet(Packet::ConnAck(ack)) => ack.reason,
         Received::Closed => return None,
         other => panic!("{other:?} instead of a refusal"),
     };
-    assert!(matches!(client.receive(SOON).await, Received::Closed), "after {code:?}");
+    assert!(matches!(client.receive(HANG_TIMEOUT).await, Received::Closed), "after {code:?}");
     Some(code)
 }
 
-async fn watcher(cluster: &TestCluster) -> RawClient {
-    let mut watcher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("watcher")).await;
+async fn subscribe_to_disconnects(cluster: &TestCluster) -> RawClient {
+    let mut watcher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("watcher")).await;
     watcher.subscribe("$events/client_disconnected", QoS::AtLeastOnce).await;
     watcher
 }
 
 /// The next event; `node` of it is the one that refused.
-async fn told(cluster: &TestCluster, watcher: &mut RawClient, reason: &str) -> Value {
-    let event: Value = serde_json::from_slice(&watcher.message(SOON).await.payload).expect("JSON");
-    assert_eq!(text(&event, "reason"), reason, "{event}");
-    assert_eq!(text(&event, "node"), cluster.nodes[1].event_name(), "{event}");
+async fn expect_disconnected_event(cluster: &TestCluster, watcher: &mut RawClient, reason: &str) -> Value {
+    let event: Value = serde_json::from_slice(&watcher.next_message(HANG_TIMEOUT).await.payload).expect("JSON");
+    assert_eq!(string_field(&event, "reason"), reason, "{event}");
+    assert_eq!(string_field(&event, "node"), cluster.nodes[1].event_name(), "{event}");
     event
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_is_refused_is_told_why_and_a_subscriber_elsewhere_as_well() {
+async fn refused_client_gets_reason_code_and_event_is_published() {
     let cluster = PROFILE.start(2).await;
-    let mut watcher = watcher(&cluster).await;
+    let mut watcher = subscribe_to_disconnects(&cluster).await;
     let too_long = "x".repeat(129);
     let cases = [
-        (CLEAN, &*too_long, None, "client_id_too_long", [Some(ReasonCode::ClientIdentifierNotValid); 2]),
-        (CLEAN, "a\u{1}b", None, "client_id_invalid", [Some(ReasonCode::ClientIdentifierNotValid); 2]),
-        (CLEAN, "wild", Some("a/#"), "bad_will_message", [None, Some(ReasonCode::TopicNameInvalid)]),
+        (CLEAN_FLAG, &*too_long, None, "client_id_too_long", [Some(ReasonCode::ClientIdentifierNotValid); 2]),
+        (CLEAN_FLAG, "a\u{1}b", None, "client_id_invalid", [Some(ReasonCode::ClientIdentifierNotValid); 2]),
+        (CLEAN_FLAG, "wild", Some("a/#"), "bad_will_message", [None, Some(ReasonCode::TopicNameInvalid)]),
         (
-            CLEAN,
+            CLEAN_FLAG,
             "forger",
             Some("$events/x"),
             "bad_will_message",
@@ -79,93 +79,93 @@ async fn a_client_that_is_refused_is_told_why_and_a_subscriber_elsewhere_as_well
         ),
     ];
     for (flags, id, will, reason, codes) in cases {
-        for (version, code) in BOTH.into_iter().zip(codes) {
-            let client = raw(&cluster, version, &connect(version, flags, id, will)).await;
-            assert_eq!(refused(client).await, code, "{version:?} {reason}");
-            let event = told(&cluster, &mut watcher, reason).await;
-            assert_eq!((text(&event, "clientid"), number(&event, "epoch")), (id, 0), "{event}");
+        for (version, code) in STRICT_VERSIONS.into_iter().zip(codes) {
+            let client = send_first_bytes(&cluster, version, &connect_bytes(version, flags, id, will)).await;
+            assert_eq!(refusal_code(client).await, code, "{version:?} {reason}");
+            let event = expect_disconnected_event(&cluster, &mut watcher, reason).await;
+            assert_eq!((string_field(&event, "clientid"), u64_field(&event, "epoch")), (id, 0), "{event}");
             assert!(event["peername"].is_string() && event["sockname"].is_string(), "{event}");
         }
     }
-    let longest = Options::v5("ä".repeat(128));
-    RawClient::connect(cluster.nodes[1].mqtt(), &longest).await.disconnect().await;
-    told(&cluster, &mut watcher, "normal").await;
+    let max_length_id = ClientOptions::v5("ä".repeat(128));
+    RawClient::connect(cluster.nodes[1].mqtt(), &max_length_id).await.disconnect().await;
+    expect_disconnected_event(&cluster, &mut watcher, "normal").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_a_client_has_to_name_itself_it_is_refused_without_a_name() {
+async fn empty_client_id_is_refused_when_id_is_required() {
     let cluster = PROFILE.start_with(2, &["listeners.tcp.client_id_required=true"]).await;
-    let mut watcher = watcher(&cluster).await;
-    for version in BOTH {
-        let client = raw(&cluster, version, &connect(version, CLEAN, "", None)).await;
-        assert_eq!(refused(client).await, Some(ReasonCode::ClientIdentifierNotValid), "{version:?}");
-        assert_eq!(text(&told(&cluster, &mut watcher, "client_id_required").await, "clientid"), "");
+    let mut watcher = subscribe_to_disconnects(&cluster).await;
+    for version in STRICT_VERSIONS {
+        let client = send_first_bytes(&cluster, version, &connect_bytes(version, CLEAN_FLAG, "", None)).await;
+        assert_eq!(refusal_code(client).await, Some(ReasonCode::ClientIdentifierNotValid), "{version:?}");
+        assert_eq!(string_field(&expect_disconnected_event(&cluster, &mut watcher, "client_id_required").await, "clientid"), "");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_of_3_1_1_that_is_to_last_needs_a_name() {
+async fn persistent_3_1_1_session_needs_client_id() {
     let cluster = PROFILE.start(2).await;
-    let mut watcher = watcher(&cluster).await;
-    let client = raw(&cluster, Version::V311, &connect(Version::V311, 0, "", None)).await;
-    assert_eq!(refused(client).await, Some(ReasonCode::ClientIdentifierNotValid));
-    told(&cluster, &mut watcher, "client_id_required").await;
+    let mut watcher = subscribe_to_disconnects(&cluster).await;
+    let client = send_first_bytes(&cluster, Version::V311, &connect_bytes(Version::V311, 0, "", None)).await;
+    assert_eq!(refusal_code(client).await, Some(ReasonCode::ClientIdentifierNotValid));
+    expect_disconnected_event(&cluster, &mut watcher, "client_id_required").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ping_before_the_connect_and_what_is_no_connect_are_told_and_silence_is_not() {
+async fn invalid_first_packet_causes_event_but_silent_socket_does_not() {
     let cluster = PROFILE.start(2).await;
-    let mut watcher = watcher(&cluster).await;
-    drop(RawClient::tcp(cluster.nodes[1].mqtt(), Version::V5).await.expect("a TCP connection"));
-    for version in BOTH {
-        let client = raw(&cluster, version, &[0xC0, 0x00]).await;
-        assert_eq!(refused(client).await, None);
-        told(&cluster, &mut watcher, "ping_without_connect").await;
-        let client = raw(&cluster, version, b"GET / HTTP/1.1\r\n\r\n").await;
-        assert_eq!(refused(client).await, None);
-        let event = told(&cluster, &mut watcher, "tcp_closed").await;
-        assert!(!text(&event, "detail").is_empty(), "{event}");
+    let mut watcher = subscribe_to_disconnects(&cluster).await;
+    drop(RawClient::open_tcp(cluster.nodes[1].mqtt(), Version::V5).await.expect("a TCP connection"));
+    for version in STRICT_VERSIONS {
+        let client = send_first_bytes(&cluster, version, &[0xC0, 0x00]).await;
+        assert_eq!(refusal_code(client).await, None);
+        expect_disconnected_event(&cluster, &mut watcher, "ping_without_connect").await;
+        let client = send_first_bytes(&cluster, version, b"GET / HTTP/1.1\r\n\r\n").await;
+        assert_eq!(refusal_code(client).await, None);
+        let event = expect_disconnected_event(&cluster, &mut watcher, "tcp_closed").await;
+        assert!(!string_field(&event, "detail").is_empty(), "{event}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_anonymous_clients_everyone_is_refused_and_told_of() {
+async fn anonymous_clients_are_refused_and_reported_when_disabled() {
     let cluster = PROFILE.start_with(2, &["access.anonymous=false"]).await;
     let api = cluster.nodes[0].api();
-    for version in BOTH {
-        let client = raw(&cluster, version, &connect(version, CLEAN, "anybody", None)).await;
-        assert_eq!(refused(client).await, Some(ReasonCode::BadUserNameOrPassword), "{version:?}");
+    for version in STRICT_VERSIONS {
+        let client = send_first_bytes(&cluster, version, &connect_bytes(version, CLEAN_FLAG, "anybody", None)).await;
+        assert_eq!(refusal_code(client).await, Some(ReasonCode::BadUserNameOrPassword), "{version:?}");
     }
-    let told = rollcall_tests::patience::until("both are told of", SOON, || async {
+    let told = rollcall_tests::patience::until("both are told of", HANG_TIMEOUT, || async {
         let events = api.events_after(0).await;
         if events.len() == 2 { Ok(events) } else { Err(format!("{events:?}")) }
     })
     .await;
-    assert!(told.iter().all(|event| text(event, "reason") == "not_authenticated"), "{told:?}");
+    assert!(told.iter().all(|event| string_field(event, "reason") == "not_authenticated"), "{told:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_publishes_an_event_is_told_it_may_not_or_thrown_out() {
-    const FORGED: &str = "$events/client_connected";
+async fn publish_to_events_topic_is_refused_or_disconnects() {
+    const FORGED_TOPIC: &str = "$events/client_connected";
     let cluster = PROFILE.start(2).await;
-    let mut watcher = watcher(&cluster).await;
+    let mut watcher = subscribe_to_disconnects(&cluster).await;
     for (version, qos) in
         [(Version::V311, QoS::AtMostOnce), (Version::V311, QoS::AtLeastOnce), (Version::V5, QoS::AtMostOnce)]
     {
-        let mut forger = RawClient::connect(cluster.nodes[1].mqtt(), &Options::new(version, "forger")).await;
+        let mut forger = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::new(version, "forger")).await;
         if qos == QoS::AtMostOnce {
-            forger.publish(FORGED, b"{}", qos).await;
+            forger.publish(FORGED_TOPIC, b"{}", qos).await;
         } else {
-            forger.publish_without_waiting(FORGED, b"{}").await;
+            forger.publish_without_waiting(FORGED_TOPIC, b"{}").await;
         }
-        let goodbye = forger.closed(SOON).await.map(|goodbye| goodbye.reason);
+        let goodbye = forger.wait_for_close(HANG_TIMEOUT).await.map(|goodbye| goodbye.reason);
         assert_eq!(goodbye, (version == Version::V5).then_some(ReasonCode::NotAuthorized));
-        assert_eq!(text(&told(&cluster, &mut watcher, "not_authorized").await, "clientid"), "forger");
+        assert_eq!(string_field(&expect_disconnected_event(&cluster, &mut watcher, "not_authorized").await, "clientid"), "forger");
     }
     // Where there is a word for it, the connection goes on.
-    let mut forger = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("forger")).await;
-    forger.publish_without_waiting(FORGED, b"{}").await;
-    let code = forger.wait_for("PUBACK", SOON, |packet| match packet {
+    let mut forger = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("forger")).await;
+    forger.publish_without_waiting(FORGED_TOPIC, b"{}").await;
+    let code = forger.wait_for("PUBACK", HANG_TIMEOUT, |packet| match packet {
         Packet::PubAck(ack) => Some(ack.reason),
         _ => None,
     });
@@ -174,57 +174,57 @@ async fn who_publishes_an_event_is_told_it_may_not_or_thrown_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_protocol_error_after_the_connect_is_told_with_a_detail() {
+async fn protocol_error_after_connect_is_reported_with_detail() {
     let cluster = PROFILE.start(2).await;
-    let mut watcher = watcher(&cluster).await;
-    for version in BOTH {
-        let mut client = RawClient::connect(cluster.nodes[1].mqtt(), &Options::new(version, "clumsy")).await;
+    let mut watcher = subscribe_to_disconnects(&cluster).await;
+    for version in STRICT_VERSIONS {
+        let mut client = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::new(version, "clumsy")).await;
         client.send_raw(&[0x36, 0x07, 0, 1, b'a', 0, 1, 0, b'x']).await.expect("a PUBLISH of QoS 3 is sent");
-        let goodbye = client.closed(SOON).await.map(|goodbye| goodbye.reason);
+        let goodbye = client.wait_for_close(HANG_TIMEOUT).await.map(|goodbye| goodbye.reason);
         assert_eq!(goodbye, (version == Version::V5).then_some(ReasonCode::MalformedPacket));
-        let event = told(&cluster, &mut watcher, "tcp_closed").await;
-        assert!(!text(&event, "detail").is_empty() && number(&event, "epoch") > 0, "{event}");
+        let event = expect_disconnected_event(&cluster, &mut watcher, "tcp_closed").await;
+        assert!(!string_field(&event, "detail").is_empty() && u64_field(&event, "epoch") > 0, "{event}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flood_of_refusals_makes_a_bounded_number_of_events() {
+async fn refusal_events_are_rate_limited() {
     let cluster = PROFILE.start_with(2, &["events.refusal_burst=20", "events.refusal_rate=1"]).await;
     for _ in 0..100 {
-        assert_eq!(refused(raw(&cluster, Version::V5, &[0xC0, 0x00]).await).await, None);
+        assert_eq!(refusal_code(send_first_bytes(&cluster, Version::V5, &[0xC0, 0x00]).await).await, None);
     }
-    let mut last = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("last")).await;
+    let mut last = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("last")).await;
     last.ping().await;
-    cluster.same_position().await;
+    cluster.wait_for_same_seq().await;
     let events = cluster.nodes[0].api().events_after(0).await;
     let refusals = events.iter().filter(|event| event["reason"] == "ping_without_connect").count();
     assert!((1..=40).contains(&refusals), "{refusals} events");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_publish_that_is_too_large_ends_the_connection_or_by_setting_is_dropped() {
+async fn oversized_publish_closes_connection_or_is_dropped_if_configured() {
     let limit = "listeners.tcp.max_packet=4KiB";
     let large = vec![b'x'; 100 << 10];
     let cluster = PROFILE.start_with(1, &[limit]).await;
-    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("client")).await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("client")).await;
     client.publish_without_waiting("t", &large).await;
-    assert_eq!(client.closed(SOON).await.map(|goodbye| goodbye.reason), Some(ReasonCode::PacketTooLarge));
+    assert_eq!(client.wait_for_close(HANG_TIMEOUT).await.map(|goodbye| goodbye.reason), Some(ReasonCode::PacketTooLarge));
 
     let cluster = PROFILE.start_with(1, &[limit, "listeners.tcp.oversize=drop"]).await;
-    for version in BOTH {
-        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::new(version, "client")).await;
+    for version in STRICT_VERSIONS {
+        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::new(version, "client")).await;
         client.subscribe("t", QoS::ExactlyOnce).await;
         client.publish("t", &large, QoS::AtMostOnce).await;
         client.publish_without_waiting("t", &large).await;
-        let answer = client.wait_for("PUBACK", SOON, |packet| match packet {
+        let answer = client.wait_for("PUBACK", HANG_TIMEOUT, |packet| match packet {
             Packet::PubAck(ack) => Some(ack.reason),
             _ => None,
         });
         let expected = if version == Version::V5 { ReasonCode::QuotaExceeded } else { ReasonCode::Success };
         assert_eq!(answer.await, expected, "{version:?}");
         client.publish("t", b"small", QoS::ExactlyOnce).await;
-        assert_eq!(&client.message(SOON).await.payload[..], b"small", "nothing large came before it");
+        assert_eq!(&client.next_message(HANG_TIMEOUT).await.payload[..], b"small", "nothing large came before it");
         client.send_raw(&[0x82, 0xFF, 0x7F]).await.expect("a large SUBSCRIBE is begun");
-        client.closed(SOON).await;
+        client.wait_for_close(HANG_TIMEOUT).await;
     }
 }

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::{ConnAck, Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, Received, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::http::Api;
+use rollcall_tests::http::ApiClient;
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
 use serde_json::{Value, json};
@@ -21,23 +21,23 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::PROFILE;
-use crate::clients::MESSAGE;
+use crate::clients::QOS_0_PUBLISH;
 
 /// One node with a file that changes, and a client that is there all the time.
-struct Live {
+struct ReloadFixture {
     cluster: TestCluster,
     file: PathBuf,
     values: BTreeMap<String, String>,
-    api: Api,
+    api: ApiClient,
     /// The keys that were seen to act.
-    seen: BTreeSet<String>,
+    tested_keys: BTreeSet<String>,
     witness: RawClient,
 }
 
-impl Live {
+impl ReloadFixture {
     async fn start(settings: &[&str]) -> Self {
         let cluster = PROFILE
-            .start_changed(1, settings, |spec| {
+            .start_customized(1, settings, |spec| {
                 let file = spec.data_dir.with_extension("toml");
                 std::fs::write(&file, "http.open = true\n").expect("the file is written");
                 spec.file = Some(file);
@@ -45,13 +45,13 @@ impl Live {
             })
             .await;
         let file = cluster.nodes[0].spec.file.clone().expect("it has a file");
-        let witness = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("witness")).await;
+        let witness = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("witness")).await;
         let api = cluster.nodes[0].api();
         let values = BTreeMap::from([("http.open".into(), "true".into())]);
-        Self { cluster, file, values, api, seen: BTreeSet::new(), witness }
+        Self { cluster, file, values, api, tested_keys: BTreeSet::new(), witness }
     }
 
-    fn write(&self) {
+    fn write_file(&self) {
         let text: String = self.values.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
         std::fs::write(&self.file, text).expect("the file is written");
     }
@@ -65,20 +65,20 @@ impl Live {
     /// Sets keys to values as TOML has them; each is told to be in force.
     async fn set(&mut self, wanted: &[(&str, &str)]) {
         self.values.extend(wanted.iter().map(|(key, value)| (key.to_string(), value.to_string())));
-        self.seen.extend(wanted.iter().map(|(key, _)| key.to_string()));
-        self.take_up(wanted.iter().map(|(key, _)| *key).collect()).await;
+        self.tested_keys.extend(wanted.iter().map(|(key, _)| key.to_string()));
+        self.assert_applied(wanted.iter().map(|(key, _)| *key).collect()).await;
     }
 
-    async fn take_up(&self, mut keys: Vec<&str>) {
+    async fn assert_applied(&self, mut keys: Vec<&str>) {
         keys.sort_unstable();
-        self.write();
+        self.write_file();
         let expected = json!({ "applied": keys, "needs_restart": [], "only_seeds": [] });
         assert_eq!(self.reload().await, (StatusCode::OK, expected));
     }
 
     async fn unset(&mut self, keys: &[&str]) {
         self.values.retain(|key, _| !keys.contains(&&**key));
-        self.take_up(keys.to_vec()).await;
+        self.assert_applied(keys.to_vec()).await;
     }
 
     fn mqtt(&self) -> SocketAddr {
@@ -86,25 +86,25 @@ impl Live {
     }
 
     /// What a new client of 5.0 is told; its keep alive is 60 s.
-    async fn answer(&self, client_id: &str) -> ConnAck {
-        let connect = Options::v5(client_id).keep_alive(60);
+    async fn connack(&self, client_id: &str) -> ConnAck {
+        let connect = ClientOptions::v5(client_id).keep_alive(60);
         RawClient::try_connect(self.mqtt(), &connect).await.expect("a CONNACK").1
     }
 
-    async fn client(&self) -> RawClient {
-        RawClient::connect(self.mqtt(), &Options::v5("client")).await
+    async fn connect_client(&self) -> RawClient {
+        RawClient::connect(self.mqtt(), &ClientOptions::v5("client")).await
     }
 }
 
 /// The keys that the reference says a running node takes up, of one listener.
-fn documented() -> BTreeSet<String> {
+fn documented_reloadable_keys() -> BTreeSet<String> {
     let reference = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
     let reference = std::fs::read_to_string(reference).expect("the reference is there");
     let rows = reference.lines().filter(|line| line.contains(" | reload | "));
     rows.filter_map(|row| row.split('`').nth(1)).map(|key| key.replace("NAME", "tcp")).collect()
 }
 
-async fn what_a_connack_tells(live: &mut Live) {
+async fn check_connack_keys(fixture: &mut ReloadFixture) {
     type Seen = fn(&ConnAck) -> bool;
     let cases: [(&str, &str, Seen); 12] = [
         ("listeners.tcp.max_qos", "1", |ack| ack.properties.maximum_qos == Some(QoS::AtLeastOnce)),
@@ -124,17 +124,17 @@ async fn what_a_connack_tells(live: &mut Live) {
     ];
     for (key, value, is_seen) in cases {
         let client_id = if key.ends_with("required") { "" } else { "a-client" };
-        let before = live.answer(client_id).await;
+        let before = fixture.connack(client_id).await;
         assert!(!is_seen(&before), "{key} has not changed yet, and {before:?}");
-        live.set(&[(key, value)]).await;
-        let after = live.answer(client_id).await;
+        fixture.set(&[(key, value)]).await;
+        let after = fixture.connack(client_id).await;
         assert!(is_seen(&after), "{key} = {value}, and {after:?}");
-        live.unset(&[key]).await;
+        fixture.unset(&[key]).await;
     }
 }
 
 /// With it go the defaults that are others for its devices.
-async fn whose_clients_they_are(live: &mut Live) {
+async fn check_dialect_key(fixture: &mut ReloadFixture) {
     let key = "listeners.tcp.dialect";
     let others = [
         "client_id_max_length",
@@ -148,96 +148,96 @@ async fn whose_clients_they_are(live: &mut Live) {
     ];
     let others = others.map(|leaf| format!("listeners.tcp.{leaf}"));
     let all = || others.iter().map(String::as_str).chain([key]).collect::<Vec<_>>();
-    live.values.insert(key.to_owned(), "\"alibaba\"".to_owned());
-    live.seen.insert(key.to_owned());
-    live.take_up(all()).await;
-    assert_eq!(live.answer("a-client").await.reason, ReasonCode::UnsupportedProtocolVersion);
-    live.values.remove(key);
-    live.take_up(all()).await;
-    assert_eq!(live.answer("a-client").await.reason, ReasonCode::Success);
+    fixture.values.insert(key.to_owned(), "\"alibaba\"".to_owned());
+    fixture.tested_keys.insert(key.to_owned());
+    fixture.assert_applied(all()).await;
+    assert_eq!(fixture.connack("a-client").await.reason, ReasonCode::UnsupportedProtocolVersion);
+    fixture.values.remove(key);
+    fixture.assert_applied(all()).await;
+    assert_eq!(fixture.connack("a-client").await.reason, ReasonCode::Success);
 }
 
-async fn what_a_connection_may_do(live: &mut Live) {
-    live.set(&[("listeners.tcp.max_filter_bytes", "\"1KiB\"")]).await;
-    assert_eq!(live.client().await.subscribe(&"x".repeat(200), QoS::AtLeastOnce).await, ReasonCode::QuotaExceeded);
-    live.unset(&["listeners.tcp.max_filter_bytes"]).await;
-    live.set(&[("listeners.tcp.max_filters", "1")]).await;
-    let mut client = live.client().await;
+async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
+    fixture.set(&[("listeners.tcp.max_filter_bytes", "\"1KiB\"")]).await;
+    assert_eq!(fixture.connect_client().await.subscribe(&"x".repeat(200), QoS::AtLeastOnce).await, ReasonCode::QuotaExceeded);
+    fixture.unset(&["listeners.tcp.max_filter_bytes"]).await;
+    fixture.set(&[("listeners.tcp.max_filters", "1")]).await;
+    let mut client = fixture.connect_client().await;
     assert_eq!(client.subscribe("one", QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
     assert_eq!(client.subscribe("two", QoS::AtLeastOnce).await, ReasonCode::QuotaExceeded);
-    live.set(&[("listeners.tcp.max_topic_levels", "2")]).await;
-    assert_eq!(live.client().await.subscribe("a/b/c", QoS::AtLeastOnce).await, ReasonCode::TopicFilterInvalid);
-    live.unset(&["listeners.tcp.max_filters", "listeners.tcp.max_topic_levels"]).await;
+    fixture.set(&[("listeners.tcp.max_topic_levels", "2")]).await;
+    assert_eq!(fixture.connect_client().await.subscribe("a/b/c", QoS::AtLeastOnce).await, ReasonCode::TopicFilterInvalid);
+    fixture.unset(&["listeners.tcp.max_filters", "listeners.tcp.max_topic_levels"]).await;
 
-    live.set(&[("listeners.tcp.max_packet", "\"1KiB\""), ("listeners.tcp.oversize", "\"drop\"")]).await;
-    let mut client = live.client().await;
+    fixture.set(&[("listeners.tcp.max_packet", "\"1KiB\""), ("listeners.tcp.oversize", "\"drop\"")]).await;
+    let mut client = fixture.connect_client().await;
     assert!(!client.try_publish("t", &[0; 4 << 10]).await, "it is not taken");
     client.ping().await;
     client.disconnect().await;
-    live.unset(&["listeners.tcp.max_packet", "listeners.tcp.oversize"]).await;
+    fixture.unset(&["listeners.tcp.max_packet", "listeners.tcp.oversize"]).await;
 
-    live.set(&[("listeners.tcp.keep_alive_grace", "\"+30s\"")]).await;
-    let mut silent = RawClient::connect(live.mqtt(), &Options::v5("silent").keep_alive(1)).await;
+    fixture.set(&[("listeners.tcp.keep_alive_grace", "\"+30s\"")]).await;
+    let mut silent = RawClient::connect(fixture.mqtt(), &ClientOptions::v5("silent").keep_alive(1)).await;
     assert!(!silent.is_closed_within(Duration::from_secs(3)).await, "it would be closed after 1.5 s");
 
-    live.set(&[("session.connect_timeout", "\"500ms\"")]).await;
-    let mut mute = RawClient::tcp(live.mqtt(), Version::V5).await.expect("a connection");
+    fixture.set(&[("session.connect_timeout", "\"500ms\"")]).await;
+    let mut mute = RawClient::open_tcp(fixture.mqtt(), Version::V5).await.expect("a connection");
     assert!(mute.is_closed_within(PROFILE.deadline(Duration::from_secs(5))).await, "it would be closed after 10 s");
-    live.unset(&["session.connect_timeout"]).await;
+    fixture.unset(&["session.connect_timeout"]).await;
 
-    live.set(&[("session.expiry_max", "\"1s\"")]).await;
-    let stay = [Options::v311("stays-3").persistent(), Options::v5("stays-5").persistent()];
+    fixture.set(&[("session.expiry_max", "\"1s\"")]).await;
+    let stay = [ClientOptions::v311("stays-3").persistent(), ClientOptions::v5("stays-5").persistent()];
     for options in &stay {
-        RawClient::connect(live.mqtt(), options).await.disconnect().await;
+        RawClient::connect(fixture.mqtt(), options).await.disconnect().await;
     }
     // This will is published when its session ends, which is after the other two have ended.
-    live.witness.subscribe("expired", QoS::AtMostOnce).await;
-    let marker = Options::v5("marker").persistent().will("expired", b"").will_delay(3_600);
-    drop(RawClient::connect(live.mqtt(), &marker).await);
-    assert_eq!(live.witness.message(2 * SOON).await.topic, "expired");
+    fixture.witness.subscribe("expired", QoS::AtMostOnce).await;
+    let marker = ClientOptions::v5("marker").persistent().will("expired", b"").will_delay(3_600);
+    drop(RawClient::connect(fixture.mqtt(), &marker).await);
+    assert_eq!(fixture.witness.next_message(2 * HANG_TIMEOUT).await.topic, "expired");
     for options in &stay {
-        let (client, ack) = RawClient::try_connect(live.mqtt(), options).await.expect("a CONNACK");
+        let (client, ack) = RawClient::try_connect(fixture.mqtt(), options).await.expect("a CONNACK");
         assert!(!ack.session_present, "it was to last for ever, and may last a second");
         client.disconnect().await;
     }
 
-    live.set(&[("session.topic_aliases_sent", "0")]).await;
-    let mut connect = Options::v5("aliases").packet();
+    fixture.set(&[("session.topic_aliases_sent", "0")]).await;
+    let mut connect = ClientOptions::v5("aliases").to_packet();
     connect.properties.topic_alias_maximum = Some(10);
-    let mut client = RawClient::connect(live.mqtt(), connect).await;
+    let mut client = RawClient::connect(fixture.mqtt(), connect).await;
     client.subscribe("t", QoS::AtMostOnce).await;
     client.publish("t", b"x", QoS::AtMostOnce).await;
-    let message = client.message(SOON).await;
+    let message = client.next_message(HANG_TIMEOUT).await;
     assert!(message.properties.is_none_or(|properties| properties.topic_alias.is_none()));
-    live.witness.subscribe("t", QoS::AtMostOnce).await;
+    fixture.witness.subscribe("t", QoS::AtMostOnce).await;
 
     // The witness is there.
     client.disconnect().await;
     silent.disconnect().await;
-    until("the clients are gone", SOON, || async {
-        let sessions = live.cluster.nodes[0].api().sessions("").await;
+    until("the clients are gone", HANG_TIMEOUT, || async {
+        let sessions = fixture.cluster.nodes[0].api().sessions("").await;
         let online = sessions.iter().filter(|session| session["online"] == true).count();
         if online == 1 { Ok(()) } else { Err(online.to_string()) }
     })
     .await;
-    live.set(&[("listeners.tcp.max_connections", "1")]).await;
-    let refused = RawClient::try_connect(live.mqtt(), &Options::v5("second")).await;
+    fixture.set(&[("listeners.tcp.max_connections", "1")]).await;
+    let refused = RawClient::try_connect(fixture.mqtt(), &ClientOptions::v5("second")).await;
     assert!(refused.is_err(), "it is closed on accept");
-    live.unset(&["listeners.tcp.max_connections"]).await;
+    fixture.unset(&["listeners.tcp.max_connections"]).await;
 }
 
 /// Causes 50 refusals, and counts their events once there are `at_least` of them.
-async fn refusals(live: &mut Live, at_least: usize) -> usize {
-    let api = live.cluster.nodes[0].api();
+async fn count_refusal_events(fixture: &mut ReloadFixture, at_least: usize) -> usize {
+    let api = fixture.cluster.nodes[0].api();
     let before = api.last_seq().await.expect("a position");
     for _ in 0..50 {
-        let mut client = RawClient::tcp(live.mqtt(), Version::V5).await.expect("a connection");
+        let mut client = RawClient::open_tcp(fixture.mqtt(), Version::V5).await.expect("a connection");
         client.send_raw(&[0xC0, 0x00]).await.expect("a PINGREQ is sent");
-        client.closed(SOON).await;
+        client.wait_for_close(HANG_TIMEOUT).await;
     }
     // This client's events follow those of the refusals in the log.
-    live.client().await.disconnect().await;
-    until("the refusals are in the log", SOON, || async {
+    fixture.connect_client().await.disconnect().await;
+    until("the refusals are in the log", HANG_TIMEOUT, || async {
         let events = api.events_after(before).await;
         let count = events.iter().filter(|event| event["reason"] == "ping_without_connect").count();
         if count >= at_least { Ok(count) } else { Err(format!("{count} events")) }
@@ -246,46 +246,46 @@ async fn refusals(live: &mut Live, at_least: usize) -> usize {
 }
 
 /// Who names a user need not show its password where nobody looks at passwords.
-async fn who_looks_at_passwords(live: &mut Live) {
+async fn check_authentication_keys(fixture: &mut ReloadFixture) {
     let user = json!({ "password": "secret" });
-    let entered = live.cluster.nodes[0].api().request(Method::PUT, "/api/v1/users/eve", Some(&user)).await;
+    let entered = fixture.cluster.nodes[0].api().request(Method::PUT, "/api/v1/users/eve", Some(&user)).await;
     assert_eq!(entered.expect("an answer").status(), StatusCode::CREATED);
-    let named = Options::v5("named").username("eve");
-    let answer = async |live: &Live| RawClient::try_connect(live.mqtt(), &named).await.expect("a CONNACK").1.reason;
-    assert_eq!(answer(live).await, ReasonCode::BadUserNameOrPassword);
-    live.set(&[("listeners.tcp.authentication", "[\"jwt\"]")]).await;
-    assert_eq!(answer(live).await, ReasonCode::Success);
-    live.unset(&["listeners.tcp.authentication"]).await;
+    let named = ClientOptions::v5("named").username("eve");
+    let answer = async |fixture: &ReloadFixture| RawClient::try_connect(fixture.mqtt(), &named).await.expect("a CONNACK").1.reason;
+    assert_eq!(answer(fixture).await, ReasonCode::BadUserNameOrPassword);
+    fixture.set(&[("listeners.tcp.authentication", "[\"jwt\"]")]).await;
+    assert_eq!(answer(fixture).await, ReasonCode::Success);
+    fixture.unset(&["listeners.tcp.authentication"]).await;
 
-    let entered = live.cluster.nodes[0].api().request(Method::PUT, "/api/v1/clients/eve", Some(&json!({}))).await;
+    let entered = fixture.cluster.nodes[0].api().request(Method::PUT, "/api/v1/clients/eve", Some(&json!({}))).await;
     assert_eq!(entered.expect("an answer").status(), StatusCode::CREATED);
-    let eve = |client_id: &str| Options::v5(client_id).user("eve", "secret");
-    let _first = RawClient::connect(live.mqtt(), &eve("first")).await;
+    let eve = |client_id: &str| ClientOptions::v5(client_id).credentials("eve", "secret");
+    let _first = RawClient::connect(fixture.mqtt(), &eve("first")).await;
     let second =
-        async |live: &Live| RawClient::try_connect(live.mqtt(), &eve("second")).await.expect("a CONNACK").1.reason;
-    assert_eq!(second(live).await, ReasonCode::QuotaExceeded);
-    live.set(&[("access.sessions_per_client", "2")]).await;
-    assert_eq!(second(live).await, ReasonCode::Success);
+        async |fixture: &ReloadFixture| RawClient::try_connect(fixture.mqtt(), &eve("second")).await.expect("a CONNACK").1.reason;
+    assert_eq!(second(fixture).await, ReasonCode::QuotaExceeded);
+    fixture.set(&[("access.sessions_per_client", "2")]).await;
+    assert_eq!(second(fixture).await, ReasonCode::Success);
 }
 
 /// Clients that come or publish faster than they may.
-async fn how_fast_clients_may_be(live: &mut Live) {
+async fn check_rate_limit_keys(fixture: &mut ReloadFixture) {
     for key in ["node.connect_rate", "listeners.tcp.connect_rate"] {
-        live.set(&[(key, "1")]).await;
+        fixture.set(&[(key, "1")]).await;
         let mut codes = Vec::new();
         for _ in 0..10 {
-            codes.push(live.answer("client").await.reason);
+            codes.push(fixture.connack("client").await.reason);
         }
         assert_eq!(codes[0], ReasonCode::Success, "{key}");
         assert!(codes.contains(&ReasonCode::ConnectionRateExceeded), "{key}: {codes:?}");
-        live.unset(&[key]).await;
+        fixture.unset(&[key]).await;
     }
     let rates = ["publish_rate", "publish_bytes"].map(|key| [format!("node.{key}"), format!("listeners.tcp.{key}")]);
     let own = ["publish_rate", "publish_bytes"].map(|key| format!("listeners.tcp.client_{key}"));
     for key in rates.iter().flatten().chain(&own) {
         let (limit, size) = if key.ends_with("bytes") { ("\"1KiB\"", 200) } else { ("5", 1) };
-        live.set(&[(key, limit)]).await;
-        let mut client = live.client().await;
+        fixture.set(&[(key, limit)]).await;
+        let mut client = fixture.connect_client().await;
         let began = Instant::now();
         for _ in 0..8 {
             client.publish("t", &vec![0; size], QoS::AtMostOnce).await;
@@ -293,108 +293,108 @@ async fn how_fast_clients_may_be(live: &mut Live) {
         client.ping().await;
         let took = began.elapsed();
         assert!(took >= Duration::from_millis(400), "{key}: {took:?} for three more than there may be in a second");
-        live.unset(&[key]).await;
+        fixture.unset(&[key]).await;
     }
     let own = ("listeners.tcp.client_publish_rate", "5");
-    live.set(&[own, ("listeners.tcp.publish_excess", "\"disconnect\"")]).await;
-    let mut watcher = RawClient::connect(live.mqtt(), &Options::v5("watcher")).await;
+    fixture.set(&[own, ("listeners.tcp.publish_excess", "\"disconnect\"")]).await;
+    let mut watcher = RawClient::connect(fixture.mqtt(), &ClientOptions::v5("watcher")).await;
     watcher.subscribe("t", QoS::AtMostOnce).await;
-    let mut client = live.client().await;
-    client.send_raw(&MESSAGE.repeat(8)).await.expect("messages are sent");
-    assert_eq!(client.closed(SOON).await.expect("it is told").reason, ReasonCode::QuotaExceeded);
+    let mut client = fixture.connect_client().await;
+    client.send_raw(&QOS_0_PUBLISH.repeat(8)).await.expect("messages are sent");
+    assert_eq!(client.wait_for_close(HANG_TIMEOUT).await.expect("it is told").reason, ReasonCode::QuotaExceeded);
     for _ in 0..5 {
-        watcher.message(SOON).await;
+        watcher.next_message(HANG_TIMEOUT).await;
     }
-    assert!(watcher.message_within(Duration::from_millis(200)).await.is_none(), "one beyond the limit was routed");
-    live.unset(&[own.0, "listeners.tcp.publish_excess"]).await;
+    assert!(watcher.try_next_message(Duration::from_millis(200)).await.is_none(), "one beyond the limit was routed");
+    fixture.unset(&[own.0, "listeners.tcp.publish_excess"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_key_that_may_change_does_and_no_connection_is_dropped() {
-    let [ws, proxied] = [0, 1].map(|more| SocketAddr::from(([127, 0, 0, 1], ports::consecutive(2) + more)));
+async fn every_reloadable_key_takes_effect_without_dropping_connections() {
+    let [ws, proxied] = [0, 1].map(|more| SocketAddr::from(([127, 0, 0, 1], ports::reserve_consecutive(2) + more)));
     let binds = [format!("listeners.ws.bind={ws}"), format!("listeners.proxied.bind={proxied}")];
-    let mutual = access::MutualTls::new();
+    let mutual = access::MutualTlsListener::new();
     let settings =
         ["listeners.ws.type=ws".to_owned()].into_iter().chain(binds).chain(mutual.settings()).collect::<Vec<_>>();
-    let mut live = Live::start(&settings.iter().map(String::as_str).collect::<Vec<_>>()).await;
-    what_a_connack_tells(&mut live).await;
-    window::messages_in_flight(&mut live).await;
-    whose_clients_they_are(&mut live).await;
-    what_a_connection_may_do(&mut live).await;
-    who_looks_at_passwords(&mut live).await;
-    access::what_becomes_of_a_forbidden_will(&mut live).await;
-    access::which_api_keys_are_valid(&mut live).await;
-    access::who_needs_credentials(&mut live).await;
-    access::what_a_certificate_proves(&mut live, &mutual).await;
-    how_fast_clients_may_be(&mut live).await;
+    let mut fixture = ReloadFixture::start(&settings.iter().map(String::as_str).collect::<Vec<_>>()).await;
+    check_connack_keys(&mut fixture).await;
+    window::check_max_inflight_key(&mut fixture).await;
+    check_dialect_key(&mut fixture).await;
+    check_connection_limit_keys(&mut fixture).await;
+    check_authentication_keys(&mut fixture).await;
+    access::check_forbidden_will_key(&mut fixture).await;
+    access::check_api_keys_file_key(&mut fixture).await;
+    access::check_anonymous_access_keys(&mut fixture).await;
+    access::check_client_certificate_keys(&mut fixture, &mutual).await;
+    check_rate_limit_keys(&mut fixture).await;
 
-    live.set(&[("events.refusal_burst", "5"), ("events.refusal_rate", "1")]).await;
-    let few = refusals(&mut live, 1).await;
+    fixture.set(&[("events.refusal_burst", "5"), ("events.refusal_rate", "1")]).await;
+    let few = count_refusal_events(&mut fixture, 1).await;
     assert!((1..=25).contains(&few), "{few} events of 50");
-    live.set(&[("events.refusal_rate", "1000000")]).await;
-    let all = refusals(&mut live, 50).await;
+    fixture.set(&[("events.refusal_rate", "1000000")]).await;
+    let all = count_refusal_events(&mut fixture, 50).await;
     assert_eq!(all, 50, "as many as are refused");
 
-    assert!(upgraded(ws, "/mqtt").await && !upgraded(ws, "/elsewhere").await);
-    live.set(&[("listeners.ws.path", "\"/elsewhere\"")]).await;
-    assert!(!upgraded(ws, "/mqtt").await && upgraded(ws, "/elsewhere").await);
+    assert!(accepts_websocket_upgrade(ws, "/mqtt").await && !accepts_websocket_upgrade(ws, "/elsewhere").await);
+    fixture.set(&[("listeners.ws.path", "\"/elsewhere\"")]).await;
+    assert!(!accepts_websocket_upgrade(ws, "/mqtt").await && accepts_websocket_upgrade(ws, "/elsewhere").await);
 
     let both =
         [("listeners.proxied.proxy_protocol", "\"v1\""), ("listeners.proxied.trusted_proxies", "[\"127.0.0.1\"]")];
-    live.set(&both).await;
-    assert!(is_welcome_behind_a_proxy(proxied).await);
-    live.set(&[("listeners.proxied.trusted_proxies", "[\"10.0.0.0/8\"]")]).await;
-    assert!(!is_welcome_behind_a_proxy(proxied).await);
+    fixture.set(&both).await;
+    assert!(accepts_proxied_client(proxied).await);
+    fixture.set(&[("listeners.proxied.trusted_proxies", "[\"10.0.0.0/8\"]")]).await;
+    assert!(!accepts_proxied_client(proxied).await);
 
-    who_may_ask_over_http(&mut live).await;
+    check_http_token_keys(&mut fixture).await;
 
-    live.set(&[("drain.rate", "1"), ("drain.timeout", "\"3s\"")]).await;
-    let seen = live
-        .seen
+    fixture.set(&[("drain.rate", "1"), ("drain.timeout", "\"3s\"")]).await;
+    let seen = fixture
+        .tested_keys
         .iter()
         .map(|key| key.replace(".ws.", ".tcp.").replace(".proxied.", ".tcp.").replace(".mutual.", ".tcp."));
     assert_eq!(
         seen.collect::<BTreeSet<_>>(),
-        documented(),
+        documented_reloadable_keys(),
         "the keys that the reference says change, and those seen to"
     );
-    live.witness.ping().await;
-    drains_slowly_and_not_for_long(live).await;
+    fixture.witness.ping().await;
+    check_drain_keys(fixture).await;
 }
 
 /// The node's HTTP can be reached by others.
-async fn who_may_ask_over_http(live: &mut Live) {
-    let node = &live.cluster.nodes[0];
+async fn check_http_token_keys(fixture: &mut ReloadFixture) {
+    let node = &fixture.cluster.nodes[0];
     let nobody = node.api();
-    let [admin, viewer, metrics] = ["a", "v", "m"].map(|token| node.api().showing(token));
-    live.set(&[("http.token", "\"a\""), ("http.viewer_token", "\"v\""), ("http.metrics_token", "\"m\"")]).await;
+    let [admin, viewer, metrics] = ["a", "v", "m"].map(|token| node.api().with_token(token));
+    fixture.set(&[("http.token", "\"a\""), ("http.viewer_token", "\"v\""), ("http.metrics_token", "\"m\"")]).await;
     assert!(nobody.get("cluster").await.is_err_and(|error| error.contains("401")));
     assert!(metrics.get("cluster").await.is_err_and(|error| error.contains("403")));
     assert!(viewer.get("cluster").await.is_ok());
-    live.api = admin.clone();
-    who_may_sign_in(live).await;
-    live.unset(&["http.viewer_token", "http.metrics_token"]).await;
+    fixture.api = admin.clone();
+    check_sign_in_keys(fixture).await;
+    fixture.unset(&["http.viewer_token", "http.metrics_token"]).await;
     assert!(viewer.get("cluster").await.is_err_and(|error| error.contains("401")));
     // What makes it open must be said before it is.
-    live.unset(&["http.open"]).await;
-    live.values.remove("http.token");
-    live.write();
-    let (status, problem) = live.reload().await;
+    fixture.unset(&["http.open"]).await;
+    fixture.values.remove("http.token");
+    fixture.write_file();
+    let (status, problem) = fixture.reload().await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{problem}");
     assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains("http.open = true")), "{problem}");
     assert!(nobody.get("cluster").await.is_err(), "nothing was changed");
-    live.values.insert("http.open".into(), "true".into());
-    live.seen.insert("http.open".into());
-    live.write();
-    live.cluster.nodes[0].hang_up();
-    until("the token is gone", SOON, || async { nobody.get("cluster").await.map(drop) }).await;
-    live.api = nobody;
+    fixture.values.insert("http.open".into(), "true".into());
+    fixture.tested_keys.insert("http.open".into());
+    fixture.write_file();
+    fixture.cluster.nodes[0].send_sighup();
+    until("the token is gone", HANG_TIMEOUT, || async { nobody.get("cluster").await.map(drop) }).await;
+    fixture.api = nobody;
 }
 
 /// An administrator asks, as `live` does.
-async fn who_may_sign_in(live: &mut Live) {
-    let operator = live.cluster.nodes[0].api().showing("o");
-    live.set(&[("http.operator_token", "\"o\""), ("http.session", "\"1h\"")]).await;
+async fn check_sign_in_keys(fixture: &mut ReloadFixture) {
+    let operator = fixture.cluster.nodes[0].api().with_token("o");
+    fixture.set(&[("http.operator_token", "\"o\""), ("http.session", "\"1h\"")]).await;
     assert!(operator.get("retained").await.is_ok());
     let answer = operator.request(Method::POST, "/api/v1/signin", None).await.expect("an answer");
     let cookie = answer.headers()["set-cookie"].to_str().expect("text").to_owned();
@@ -411,32 +411,32 @@ async fn who_may_sign_in(live: &mut Live) {
         ("http.oidc.viewers", "[\"staff\"]"),
         ("http.oidc.ca", "\"ca.pem\""),
     ];
-    live.set(&provider).await;
+    fixture.set(&provider).await;
     assert_eq!(operator.get("signin").await.expect("an answer")["provider"], "login.example.org");
-    live.unset(&provider.map(|(key, _)| key)).await;
+    fixture.unset(&provider.map(|(key, _)| key)).await;
     assert!(operator.get("signin").await.expect("an answer")["provider"].is_null());
-    live.unset(&["http.operator_token", "http.session"]).await;
+    fixture.unset(&["http.operator_token", "http.session"]).await;
 }
 
 /// One client in a second would be too few for eleven: they are told in time all the same, and not at once.
-async fn drains_slowly_and_not_for_long(mut live: Live) {
+async fn check_drain_keys(mut fixture: ReloadFixture) {
     let mut clients = Vec::new();
     for number in 0..10 {
-        clients.push(RawClient::connect(live.mqtt(), &Options::v5(format!("drained-{number}"))).await);
+        clients.push(RawClient::connect(fixture.mqtt(), &ClientOptions::v5(format!("drained-{number}"))).await);
     }
     let began = Instant::now();
-    live.cluster.nodes[0].terminate();
-    assert!(live.cluster.nodes[0].ended(SOON).await.success());
+    fixture.cluster.nodes[0].terminate();
+    assert!(fixture.cluster.nodes[0].wait_for_exit(HANG_TIMEOUT).await.success());
     let took = began.elapsed();
     assert!((Duration::from_millis(1_500)..PROFILE.deadline(Duration::from_secs(8))).contains(&took), "{took:?}");
-    let mut told = usize::from(live.witness.closed(SOON).await.is_some());
+    let mut told = usize::from(fixture.witness.wait_for_close(HANG_TIMEOUT).await.is_some());
     for client in &mut clients {
-        told += usize::from(client.closed(SOON).await.is_some());
+        told += usize::from(client.wait_for_close(HANG_TIMEOUT).await.is_some());
     }
     assert_eq!(told, 11, "each is told");
 }
 
-async fn upgraded(ws: SocketAddr, path: &str) -> bool {
+async fn accepts_websocket_upgrade(ws: SocketAddr, path: &str) -> bool {
     let mut stream = TcpStream::connect(ws).await.expect("a connection");
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: {ws}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
@@ -447,22 +447,22 @@ async fn upgraded(ws: SocketAddr, path: &str) -> bool {
     stream.read_exact(&mut status).await.is_ok() && status.ends_with(b" 101")
 }
 
-async fn is_welcome_behind_a_proxy(address: SocketAddr) -> bool {
-    let mut client = RawClient::tcp(address, Version::V5).await.expect("a connection");
+async fn accepts_proxied_client(address: SocketAddr) -> bool {
+    let mut client = RawClient::open_tcp(address, Version::V5).await.expect("a connection");
     let header = b"PROXY TCP4 192.0.2.7 192.0.2.8 40000 1883\r\n";
     // It may be closed by then.
     let _ = client.send_raw(header).await;
-    let _ = client.send(&Packet::Connect(Box::new(Options::v5("device").packet()))).await;
-    matches!(client.receive(SOON).await, Received::Packet(Packet::ConnAck(ack)) if ack.reason == ReasonCode::Success)
+    let _ = client.send(&Packet::Connect(Box::new(ClientOptions::v5("device").to_packet()))).await;
+    matches!(client.receive(HANG_TIMEOUT).await, Received::Packet(Packet::ConnAck(ack)) if ack.reason == ReasonCode::Success)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_wrong_value_and_nothing_is_changed_and_what_needs_a_restart_is_told() {
-    let mut live = Live::start(&[]).await;
-    let set = |live: &mut Live, values: &[(&str, &str)]| {
-        live.values.retain(|key, _| key == "http.open");
-        live.values.extend(values.iter().map(|(key, value)| (key.to_string(), value.to_string())));
-        live.write();
+async fn invalid_reload_changes_nothing_and_restart_only_keys_are_reported() {
+    let mut fixture = ReloadFixture::start(&[]).await;
+    let set = |fixture: &mut ReloadFixture, values: &[(&str, &str)]| {
+        fixture.values.retain(|key, _| key == "http.open");
+        fixture.values.extend(values.iter().map(|(key, value)| (key.to_string(), value.to_string())));
+        fixture.write_file();
     };
     let max_qos = ("listeners.tcp.max_qos", "1");
     for (wrong, says) in [
@@ -471,19 +471,19 @@ async fn one_wrong_value_and_nothing_is_changed_and_what_needs_a_restart_is_told
         (("listeners.tcp.max_packet", "\"8MiB\""), "inbox.max_bytes"),
         (("this is", "not TOML"), "TOML"),
     ] {
-        set(&mut live, &[max_qos, wrong]);
-        let (status, problem) = live.reload().await;
+        set(&mut fixture, &[max_qos, wrong]);
+        let (status, problem) = fixture.reload().await;
         assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{problem}");
         assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains(says)), "{problem}");
-        assert_eq!(live.answer("client").await.properties.maximum_qos, None, "nothing was changed by {wrong:?}");
+        assert_eq!(fixture.connack("client").await.properties.maximum_qos, None, "nothing was changed by {wrong:?}");
     }
     // What can be changed contradicts what is in force and cannot.
-    set(&mut live, &[max_qos, ("inbox.max_bytes", "\"16MiB\""), ("listeners.tcp.max_packet", "\"8MiB\"")]);
-    let (status, problem) = live.reload().await;
+    set(&mut fixture, &[max_qos, ("inbox.max_bytes", "\"16MiB\""), ("listeners.tcp.max_packet", "\"8MiB\"")]);
+    let (status, problem) = fixture.reload().await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{problem}");
 
     set(
-        &mut live,
+        &mut fixture,
         &[
             max_qos,
             ("limits.max_connections", "5"),
@@ -491,12 +491,12 @@ async fn one_wrong_value_and_nothing_is_changed_and_what_needs_a_restart_is_told
             ("listeners.new.bind", "\"127.0.0.1:1\""),
         ],
     );
-    let (status, told) = live.reload().await;
+    let (status, told) = fixture.reload().await;
     assert_eq!(status, StatusCode::OK, "{told}");
     assert_eq!(told["applied"], json!(["listeners.tcp.max_qos"]));
     assert_eq!(told["only_seeds"], json!(["limits.max_connections"]));
     let restart = told["needs_restart"].as_array().expect("a list");
     assert!(restart.contains(&json!("inbox.max_messages")) && restart.contains(&json!("listeners.new.bind")), "{told}");
-    assert_eq!(live.answer("client").await.properties.maximum_qos, Some(QoS::AtLeastOnce));
-    live.witness.ping().await;
+    assert_eq!(fixture.connack("client").await.properties.maximum_qos, Some(QoS::AtLeastOnce));
+    fixture.witness.ping().await;
 }

@@ -6,61 +6,61 @@ use bytes::Bytes;
 use reqwest::Method;
 use rollcall_proto::packet::{Packet, Publish, QoS, RetainHandling, SubscribeOptions, Version};
 use rollcall_proto::properties::SubscribeProperties;
-use rollcall_tests::client::{Options, RawClient, Received, SOON, publication};
+use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT, new_publish};
 use serde_json::{Value, json};
 
 use crate::PROFILE;
 
-const QUIET: Duration = Duration::from_millis(500);
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
 fn retained(topic: &str, payload: &str) -> Publish {
-    Publish { retain: true, ..publication(topic, payload, QoS::AtLeastOnce) }
+    Publish { retain: true, ..new_publish(topic, payload, QoS::AtLeastOnce) }
 }
 
-async fn assert_quiet(client: &mut RawClient) {
-    match client.receive(QUIET).await {
-        Received::Silence => {}
+async fn assert_no_packet(client: &mut RawClient) {
+    match client.receive(QUIET_PERIOD).await {
+        Received::TimedOut => {}
         other => panic!("{other:?} came where nothing is due"),
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_subscribes_anywhere_after_the_puback_gets_the_retained_message() {
+async fn subscriber_on_any_node_gets_retained_message_after_puback() {
     let cluster = PROFILE.start(3).await;
-    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     for round in 0..PROFILE.size(21, 60) {
         let topic = format!("state/{}", round % 7);
         let payload = round.to_string();
         publisher.retain(&topic, payload.as_bytes()).await;
         let version = [Version::V31, Version::V311, Version::V5][round % 3];
-        let subscriber = Options::new(version, format!("subscriber-{round}"));
+        let subscriber = ClientOptions::new(version, format!("subscriber-{round}"));
         let mut subscriber = RawClient::connect(cluster.nodes[round % 3].mqtt(), &subscriber).await;
         subscriber.subscribe(&topic, QoS::AtLeastOnce).await;
-        let message = subscriber.message(SOON).await;
+        let message = subscriber.next_message(HANG_TIMEOUT).await;
         assert_eq!((&message.payload[..], message.retain), (payload.as_bytes(), true));
         subscriber.disconnect().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retained_messages_survive_a_power_cut_and_come_to_wildcards_until_they_are_removed() {
+async fn retained_messages_survive_restart_and_match_wildcards_until_deleted() {
     const TOPICS: usize = 200;
     let mut cluster = PROFILE.start(3).await;
-    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     publisher
         .publish_all((0..TOPICS).map(|number| retained(&format!("kept/{number}/state"), &number.to_string())))
         .await;
     publisher.retain("kept/0/state", b"").await;
     cluster.kill_all();
     cluster.nodes.iter_mut().for_each(|node| node.spawn());
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
     // To a clean session and, by its inbox, to a persistent one.
-    for (node, options) in [(1, Options::v5("clean")), (2, Options::v311("durable").persistent())] {
+    for (node, options) in [(1, ClientOptions::v5("clean")), (2, ClientOptions::v311("durable").persistent())] {
         let mut subscriber = RawClient::connect(cluster.nodes[node].mqtt(), &options).await;
         subscriber.subscribe("kept/+/state", QoS::AtLeastOnce).await;
         let mut found = Vec::new();
         for _ in 1..TOPICS {
-            let message = subscriber.message(SOON).await;
+            let message = subscriber.next_message(HANG_TIMEOUT).await;
             assert!(message.retain);
             let payload = String::from_utf8(message.payload.to_vec()).expect("a number");
             assert_eq!(&*message.topic, format!("kept/{payload}/state"));
@@ -68,21 +68,21 @@ async fn retained_messages_survive_a_power_cut_and_come_to_wildcards_until_they_
         }
         found.sort_unstable();
         assert_eq!(found, (1..TOPICS).collect::<Vec<_>>());
-        assert_quiet(&mut subscriber).await;
+        assert_no_packet(&mut subscriber).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_persistent_session_gets_all_that_is_retained_although_its_inbox_holds_far_less() {
+async fn persistent_session_gets_more_retained_messages_than_inbox_holds() {
     const TOPICS: usize = 600;
     let cluster = PROFILE.start_with(3, &["inbox.max_messages=50"]).await;
-    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     publisher.publish_all((0..TOPICS).map(|number| retained(&format!("many/{number}"), "kept"))).await;
-    let options = Options::v311("durable").persistent();
+    let options = ClientOptions::v311("durable").persistent();
     let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &options).await;
     subscriber.subscribe("many/+", QoS::AtLeastOnce).await;
     let mut found = Vec::new();
-    while let Some(message) = subscriber.message_within(if found.len() < TOPICS { SOON } else { QUIET }).await {
+    while let Some(message) = subscriber.try_next_message(if found.len() < TOPICS { HANG_TIMEOUT } else { QUIET_PERIOD }).await {
         found.push(message.topic.to_string());
     }
     let came = found.len();
@@ -92,29 +92,29 @@ async fn a_persistent_session_gets_all_that_is_retained_although_its_inbox_holds
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscription_says_whether_it_wants_what_is_retained() {
+async fn retain_handling_option_controls_retained_delivery() {
     let cluster = PROFILE.start(3).await;
-    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     publisher.retain("wanted", b"now").await;
-    let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("subscriber")).await;
+    let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("subscriber")).await;
     let options = |retain_handling| SubscribeOptions { qos: QoS::AtLeastOnce, retain_handling, ..Default::default() };
     subscriber.subscribe_with(&[("wanted", options(RetainHandling::DoNotSend))], SubscribeProperties::default()).await;
-    assert_quiet(&mut subscriber).await;
+    assert_no_packet(&mut subscriber).await;
     subscriber.subscribe_with(&[("wanted", options(RetainHandling::SendIfNew))], SubscribeProperties::default()).await;
-    assert_quiet(&mut subscriber).await;
+    assert_no_packet(&mut subscriber).await;
     subscriber.subscribe_with(&[("wanted", options(RetainHandling::Send))], SubscribeProperties::default()).await;
-    assert_eq!(subscriber.message(SOON).await.payload, "now");
+    assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.payload, "now");
     subscriber.subscribe_with(&[("+", options(RetainHandling::SendIfNew))], SubscribeProperties::default()).await;
-    assert_eq!(subscriber.message(SOON).await.payload, "now");
-    assert_quiet(&mut subscriber).await;
+    assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.payload, "now");
+    assert_no_packet(&mut subscriber).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_later_message_of_a_publisher_overtakes_its_retained_one() {
+async fn later_message_does_not_overtake_retained_message() {
     let cluster = PROFILE.start(3).await;
-    let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("subscriber")).await;
+    let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("subscriber")).await;
     subscriber.subscribe("order", QoS::AtMostOnce).await;
-    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     for number in 0..100_u32 {
         let publish = Publish {
             dup: false,
@@ -128,17 +128,17 @@ async fn no_later_message_of_a_publisher_overtakes_its_retained_one() {
         publisher.send(&Packet::Publish(publish)).await.expect("PUBLISH is sent");
     }
     for number in 0..100_u32 {
-        let message = subscriber.message(SOON).await;
+        let message = subscriber.next_message(HANG_TIMEOUT).await;
         assert_eq!(message.payload, number.to_be_bytes()[..]);
         assert!(!message.retain, "a live message is as published only for those who ask [MQTT-3.3.1-12]");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operator_sees_everything_that_is_retained_in_order_and_clears_it_by_filter() {
+async fn api_lists_retained_messages_in_order_and_deletes_by_filter() {
     const TOPICS: usize = 300;
     let cluster = PROFILE.start(3).await;
-    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     let mut expected: Vec<String> = (0..TOPICS).map(|number| format!("room/{number}/state")).collect();
     publisher.publish_all(expected.iter().map(|topic| retained(topic, topic))).await;
     publisher.retain("roof", b"\xff\x00").await;
@@ -161,12 +161,12 @@ async fn an_operator_sees_everything_that_is_retained_in_order_and_clears_it_by_
     is_told("payload", json!("/wA="));
     is_told("encoding", json!("base64"));
 
-    let mut subscriber = RawClient::connect(cluster.nodes[2].mqtt(), &Options::v5("subscriber")).await;
+    let mut subscriber = RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("subscriber")).await;
     subscriber.subscribe("room/7/state", QoS::AtLeastOnce).await;
-    assert!(subscriber.message(SOON).await.retain);
+    assert!(subscriber.next_message(HANG_TIMEOUT).await.retain);
     let cleared = api.request(Method::DELETE, "/api/v1/retained?filter=room/%23", None).await.expect("an answer");
     assert_eq!(cleared.json::<Value>().await.expect("JSON"), json!({ "cleared": TOPICS, "more": false }));
-    assert_eq!(subscriber.message(SOON).await.payload, b""[..], "it is told");
+    assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.payload, b""[..], "it is told");
     let rest = cluster.nodes[2].api().get("retained").await.expect("a page");
     assert_eq!(rest["items"].as_array().map(Vec::len), Some(1), "{rest}");
     for (method, query) in [(Method::DELETE, ""), (Method::GET, "?filter=a/%23/b"), (Method::GET, "?filter=$share/a/b")]

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::patience::until;
 
 use crate::PROFILE;
@@ -15,56 +15,56 @@ const TOPIC: &str = "while/we/restart";
 const MIN_MESSAGES: u32 = 50;
 
 /// Publishes number after number, each until some node has acknowledged it; how many those were.
-async fn publish_on_any(nodes: Vec<SocketAddr>, over: Arc<AtomicBool>) -> u32 {
+async fn publish_with_failover(nodes: Vec<SocketAddr>, is_done: Arc<AtomicBool>) -> u32 {
     let mut number: u32 = 0;
     let mut nodes = nodes.into_iter().cycle();
     loop {
-        let mut client = until("a node accepts the publisher", 2 * SOON, || {
+        let mut client = until("a node accepts the publisher", 2 * HANG_TIMEOUT, || {
             let node = nodes.next().expect("the cycle is endless");
             async move {
-                let connected = RawClient::try_connect(node, &Options::v5("publisher").persistent()).await;
+                let connected = RawClient::try_connect(node, &ClientOptions::v5("publisher").persistent()).await;
                 let (client, ack) = connected.map_err(|error| error.to_string())?;
                 if ack.reason == ReasonCode::Success { Ok(client) } else { Err(format!("{ack:?}")) }
             }
         })
         .await;
-        while (number < MIN_MESSAGES || !over.load(Ordering::Relaxed))
+        while (number < MIN_MESSAGES || !is_done.load(Ordering::Relaxed))
             && client.try_publish(TOPIC, &number.to_be_bytes()).await
         {
             number += 1;
         }
-        if number >= MIN_MESSAGES && over.load(Ordering::Relaxed) {
+        if number >= MIN_MESSAGES && is_done.load(Ordering::Relaxed) {
             return number;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_is_away_through_a_rolling_restart_gets_everything_on_another_node() {
+async fn offline_session_gets_all_messages_after_rolling_restart() {
     let mut cluster = PROFILE.start_with(3, &["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"]).await;
-    let away = Options::v5("away").persistent();
+    let away = ClientOptions::v5("away").persistent();
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &away).await;
     client.subscribe(TOPIC, QoS::AtLeastOnce).await;
     client.disconnect().await;
-    let over = Arc::new(AtomicBool::new(false));
+    let is_done = Arc::new(AtomicBool::new(false));
     let nodes = cluster.nodes.iter().map(|node| node.mqtt()).collect();
-    let publishing = tokio::spawn(publish_on_any(nodes, over.clone()));
+    let publishing = tokio::spawn(publish_with_failover(nodes, is_done.clone()));
     for node in 0..3 {
-        let mut there = RawClient::connect(cluster.nodes[node].mqtt(), &Options::v5(format!("there-{node}"))).await;
+        let mut there = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(format!("there-{node}"))).await;
         cluster.nodes[node].terminate();
-        let told = there.closed(2 * SOON).await.expect("a DISCONNECT");
+        let told = there.wait_for_close(2 * HANG_TIMEOUT).await.expect("a DISCONNECT");
         assert!([ReasonCode::UseAnotherServer, ReasonCode::ServerShuttingDown].contains(&told.reason), "{told:?}");
-        assert!(cluster.nodes[node].ended(2 * SOON).await.success(), "node-{node} drains cleanly");
+        assert!(cluster.nodes[node].wait_for_exit(2 * HANG_TIMEOUT).await.success(), "node-{node} drains cleanly");
         cluster.nodes[node].spawn();
-        cluster.all_ready().await;
+        cluster.wait_until_all_ready().await;
     }
-    over.store(true, Ordering::Relaxed);
+    is_done.store(true, Ordering::Relaxed);
     let acknowledged = publishing.await.expect("the publisher ends");
     let (mut client, ack) = RawClient::try_connect(cluster.nodes[2].mqtt(), &away).await.expect("a CONNACK");
     assert!(ack.session_present);
     let mut expected = 0;
     while expected < acknowledged {
-        let number = u32::from_be_bytes(client.message(SOON).await.payload[..].try_into().expect("a number"));
+        let number = u32::from_be_bytes(client.next_message(HANG_TIMEOUT).await.payload[..].try_into().expect("a number"));
         // What was published again because its PUBACK was lost comes twice.
         assert!(number <= expected, "{expected} is missing: {number} came");
         expected = expected.max(number + 1);
@@ -72,17 +72,17 @@ async fn a_client_that_is_away_through_a_rolling_restart_gets_everything_on_anot
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_waits_for_the_lease_of_a_node_that_has_stopped() {
+async fn subscribe_does_not_wait_for_lease_of_stopped_node() {
     // The route lease is longer than the claim timeout, so a SUBSCRIBE that waited for it would be refused.
     let leases =
         ["cluster.claim_timeout=10s", "cluster.route_lease=20s", "cluster.lease=30s", "cluster.node_timeout=40s"];
     let mut cluster = PROFILE.start_with(3, &leases).await;
     for node in 1..3 {
         cluster.nodes[node].terminate();
-        assert!(cluster.nodes[node].ended(2 * SOON).await.success(), "node-{node} drains cleanly");
-        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("client")).await;
+        assert!(cluster.nodes[node].wait_for_exit(2 * HANG_TIMEOUT).await.success(), "node-{node} drains cleanly");
+        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("client")).await;
         assert_eq!(client.subscribe(&format!("after/{node}"), QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
         cluster.nodes[node].spawn();
-        cluster.all_ready().await;
+        cluster.wait_until_all_ready().await;
     }
 }

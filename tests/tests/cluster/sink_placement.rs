@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::StatusCode;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{PATIENCE, set_sink, sink_when};
+use rollcall_tests::forwarding::{SINK_TIMEOUT, set_sink, wait_for_sink};
 use rollcall_tests::patience::until;
-use rollcall_tests::receiver::Receiver;
+use rollcall_tests::receiver::WebhookReceiver;
 use serde_json::json;
 
-const SINKS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+const SINK_NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 /// Waits until the API shows these loads. Then publishes a message, and checks which nodes write it to their files.
-async fn expect_loads(cluster: &TestCluster, round: &str, expected: &[(usize, usize)]) {
+async fn expect_sinks_per_node(cluster: &TestCluster, round: &str, expected: &[(usize, usize)]) {
     let expected: BTreeMap<_, _> =
         expected.iter().map(|(node, load)| (cluster.nodes[*node].spec.name.clone(), *load)).collect();
-    until("the sinks are spread evenly", PATIENCE, || async {
+    until("the sinks are spread evenly", SINK_TIMEOUT, || async {
         let mut loads = BTreeMap::new();
         for sink in cluster.nodes[0].api().get("sinks").await?["items"].as_array().into_iter().flatten() {
             *loads.entry(sink["node"].as_str().unwrap_or_default().to_owned()).or_insert(0) += 1;
@@ -25,13 +25,13 @@ async fn expect_loads(cluster: &TestCluster, round: &str, expected: &[(usize, us
         (loads == expected).then_some(()).ok_or(format!("{loads:?}"))
     })
     .await;
-    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("pump")).await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump")).await;
     client.publish("m", round.as_bytes(), QoS::AtLeastOnce).await;
-    until("each sink has the message once", PATIENCE, || async {
+    until("each sink has the message once", SINK_TIMEOUT, || async {
         let mut loads = BTreeMap::new();
         let mut served = BTreeSet::new();
         for node in &cluster.nodes {
-            for sink in SINKS {
+            for sink in SINK_NAMES {
                 let file = node.spec.data_dir.join(format!("sinks/{sink}.ndjson"));
                 if std::fs::read_to_string(file).is_ok_and(|text| text.contains(round)) {
                     *loads.entry(node.spec.name.clone()).or_insert(0) += 1;
@@ -39,37 +39,37 @@ async fn expect_loads(cluster: &TestCluster, round: &str, expected: &[(usize, us
                 }
             }
         }
-        (loads == expected && served.len() == SINKS.len()).then_some(()).ok_or(format!("{loads:?}"))
+        (loads == expected && served.len() == SINK_NAMES.len()).then_some(()).ok_or(format!("{loads:?}"))
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn six_sinks_are_spread_over_three_nodes_and_leave_one_that_dies_or_drains() {
+async fn sinks_are_spread_over_nodes_and_move_on_failure_or_drain() {
     let mut cluster = TestCluster::start(3).await;
-    for name in SINKS {
+    for name in SINK_NAMES {
         set_sink(&cluster, name, json!({ "type": "file", "mode": "json", "messages": ["m"] })).await;
     }
-    expect_loads(&cluster, "at first", &[(0, 2), (1, 2), (2, 2)]).await;
+    expect_sinks_per_node(&cluster, "at first", &[(0, 2), (1, 2), (2, 2)]).await;
     cluster.nodes[2].kill();
-    expect_loads(&cluster, "after a crash", &[(0, 3), (1, 3)]).await;
+    expect_sinks_per_node(&cluster, "after a crash", &[(0, 3), (1, 3)]).await;
     cluster.nodes[2].spawn();
-    cluster.ready(2).await;
-    expect_loads(&cluster, "after its return", &[(0, 2), (1, 2), (2, 2)]).await;
+    cluster.wait_until_ready(2).await;
+    expect_sinks_per_node(&cluster, "after its return", &[(0, 2), (1, 2), (2, 2)]).await;
     cluster.nodes[1].terminate();
-    cluster.nodes[1].ended(PATIENCE).await;
-    expect_loads(&cluster, "after a drain", &[(0, 3), (2, 3)]).await;
+    cluster.nodes[1].wait_for_exit(SINK_TIMEOUT).await;
+    expect_sinks_per_node(&cluster, "after a drain", &[(0, 3), (2, 3)]).await;
 }
 
 #[tokio::test]
-async fn a_sink_that_stands_still_because_its_dead_letters_are_full_says_so() {
+async fn sink_blocked_by_full_dead_letters_reports_error() {
     let cluster = TestCluster::start_with(1, &["sinks.dead_letters=0"]).await;
-    let receiver = Receiver::answering(|_| StatusCode::BAD_REQUEST).await;
+    let receiver = WebhookReceiver::start_responding(|_| StatusCode::BAD_REQUEST).await;
     set_sink(&cluster, "full", json!({ "type": "webhook", "url": receiver.url, "messages": ["m"] })).await;
-    RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("pump"))
+    RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump"))
         .await
         .publish("m", b"bad", QoS::AtLeastOnce)
         .await;
-    sink_when(&cluster, "full", |sink| sink["position"]["error"].to_string().contains("sinks.dead_letters")).await;
+    wait_for_sink(&cluster, "full", |sink| sink["position"]["error"].to_string().contains("sinks.dead_letters")).await;
     assert_eq!(cluster.nodes[0].api().metric("rollcall_sink_failing{sink=\"full\"}").await, 1.0);
 }

@@ -10,53 +10,53 @@ use std::time::{Duration, Instant};
 use reqwest::StatusCode;
 use rollcall_proto::packet::QoS;
 use rollcall_tests::access::{delete, put};
-use rollcall_tests::authority::Authority;
-use rollcall_tests::binary::rollcall;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::authority::TestCa;
+use rollcall_tests::binary::rollcall_binary;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::number;
+use rollcall_tests::events::u64_field;
 use rollcall_tests::external::command;
 use rollcall_tests::patience::until;
-use rollcall_tests::receiver::Receiver;
+use rollcall_tests::receiver::WebhookReceiver;
 use rollcall_tests::tunnel;
 use serde_json::{Value, json};
 
 use crate::PROFILE;
 
-const CONNECTED: &str = "Microsoft.EventGrid.MQTTClientSessionConnected";
-const DISCONNECTED: &str = "Microsoft.EventGrid.MQTTClientSessionDisconnected";
+const CONNECTED_EVENT_TYPE: &str = "Microsoft.EventGrid.MQTTClientSessionConnected";
+const DISCONNECTED_EVENT_TYPE: &str = "Microsoft.EventGrid.MQTTClientSessionDisconnected";
 
 /// What its data says of whom, and how often it was connected.
-fn told(event: &Value) -> (String, String, u64) {
+fn summarize_event(event: &Value) -> (String, String, u64) {
     let kind = event["type"].as_str().expect("a type").rsplit("Session").next().unwrap_or_default();
     let data = &event["data"];
-    (kind.to_owned(), data["clientSessionName"].as_str().unwrap_or_default().to_owned(), number(data, "sequenceNumber"))
+    (kind.to_owned(), data["clientSessionName"].as_str().unwrap_or_default().to_owned(), u64_field(data, "sequenceNumber"))
 }
 
-async fn come_and_go(cluster: &TestCluster, node: usize, client_id: &str, times: usize) {
+async fn connect_and_disconnect(cluster: &TestCluster, node: usize, client_id: &str, times: usize) {
     for _ in 0..times {
-        RawClient::connect(cluster.nodes[node].mqtt(), &Options::v5(client_id)).await.disconnect().await;
+        RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(client_id)).await.disconnect().await;
     }
 }
 
 /// Waits until so many events were taken.
-async fn taken(receiver: &Receiver, count: usize) -> Vec<Value> {
-    until("all events arrive", 6 * SOON, || async {
-        let taken = receiver.taken();
+async fn wait_for_events(receiver: &WebhookReceiver, count: usize) -> Vec<Value> {
+    until("all events arrive", 6 * HANG_TIMEOUT, || async {
+        let taken = receiver.accepted_events();
         if taken.len() >= count { Ok(taken) } else { Err(format!("{} of {count}", taken.len())) }
     })
     .await
 }
 
-async fn position(cluster: &TestCluster, name: &str) -> Value {
+async fn get_sink(cluster: &TestCluster, name: &str) -> Value {
     cluster.nodes[0].api().get(&format!("sinks/{name}")).await.expect("the sink")
 }
 
 /// Whether a file, or one in that folder, has these words.
-fn has(path: &Path, text: &str) -> bool {
+fn contains_text(path: &Path, text: &str) -> bool {
     if path.is_dir() {
         let entries = std::fs::read_dir(path).expect("a folder").map(|entry| entry.expect("an entry").path());
-        return entries.into_iter().any(|path| has(&path, text));
+        return entries.into_iter().any(|path| contains_text(&path, text));
     }
     // One may be gone by now.
     let bytes = std::fs::read(path).unwrap_or_default();
@@ -64,54 +64,54 @@ fn has(path: &Path, text: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn secrets_of_sinks_are_nowhere_in_clear_once_the_nodes_have_a_key() {
+async fn sink_secrets_are_encrypted_once_key_is_configured() {
     let mut cluster = PROFILE.start(1).await;
-    let receiver = Receiver::start().await;
+    let receiver = WebhookReceiver::start().await;
     let sink = |bearer: &str| json!({ "type": "webhook", "url": receiver.url, "headers": { "authorization": bearer } });
     assert_eq!(put(&cluster, "sinks/before", sink("Bearer bef0re-hush")).await, StatusCode::CREATED);
-    assert!(has(&cluster.nodes[0].spec.data_dir, "bef0re-hush"), "without a key it is kept as it was entered");
+    assert!(contains_text(&cluster.nodes[0].spec.data_dir, "bef0re-hush"), "without a key it is kept as it was entered");
 
     cluster.nodes[0].terminate();
-    cluster.nodes[0].ended(6 * SOON).await;
+    cluster.nodes[0].wait_for_exit(6 * HANG_TIMEOUT).await;
     let key = format!("node.secrets_key={}", "k".repeat(32));
     cluster.nodes[0].spec.settings.push(key);
     cluster.nodes[0].spawn();
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
     assert_eq!(put(&cluster, "sinks/after", sink("Bearer aft3r-hush")).await, StatusCode::CREATED);
-    come_and_go(&cluster, 0, "device", 1).await;
-    taken(&receiver, 4).await;
+    connect_and_disconnect(&cluster, 0, "device", 1).await;
+    wait_for_events(&receiver, 4).await;
     let shown = receiver.calls().iter().map(|call| call.header("authorization").to_owned()).collect::<BTreeSet<_>>();
     assert_eq!(shown, ["Bearer aft3r-hush", "Bearer bef0re-hush"].map(str::to_owned).into(), "both are used as before");
-    assert!(!has(&cluster.nodes[0].spec.data_dir, "aft3r-hush"));
-    let backup = cluster.scratch("backup");
+    assert!(!contains_text(&cluster.nodes[0].spec.data_dir, "aft3r-hush"));
+    let backup = cluster.scratch_path("backup");
     let told = backup_into(&cluster, &backup).await;
-    assert!(told.status.success() && !has(&backup, "hush"), "{told:?}");
+    assert!(told.status.success() && !contains_text(&backup, "hush"), "{told:?}");
 }
 
 async fn backup_into(cluster: &TestCluster, file: &Path) -> Output {
     let api = cluster.nodes[0].api();
     let arguments = ["backup", "--url", api.base(), "--out", &file.display().to_string()];
-    command(&rollcall().display().to_string(), &arguments).output().await.expect("it runs")
+    command(&rollcall_binary().display().to_string(), &arguments).output().await.expect("it runs")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_webhook_gets_each_event_in_the_shape_and_order_that_consumers_know() {
+async fn webhook_gets_events_in_azure_format_and_order() {
     let cluster = PROFILE.start(3).await;
-    let structured = Receiver::start().await;
-    let batch = Receiver::start().await;
+    let structured = WebhookReceiver::start().await;
+    let batch = WebhookReceiver::start().await;
     let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
-    let sink = json!({ "type": "webhook", "url": structured.url, "types": [CONNECTED, DISCONNECTED], "secret": secret,
+    let sink = json!({ "type": "webhook", "url": structured.url, "types": [CONNECTED_EVENT_TYPE, DISCONNECTED_EVENT_TYPE], "secret": secret,
                        "validation": "required", "headers": { "authorization": "Bearer of-news" } });
     assert_eq!(put(&cluster, "sinks/presence", sink).await, StatusCode::CREATED);
     let sink = json!({ "type": "webhook", "url": batch.url, "mode": "batch", "client_id_prefix": "device" });
     assert_eq!(put(&cluster, "sinks/all", sink).await, StatusCode::CREATED);
-    come_and_go(&cluster, 1, "device", 20).await;
-    let events = taken(&structured, 40).await;
+    connect_and_disconnect(&cluster, 1, "device", 20).await;
+    let events = wait_for_events(&structured, 40).await;
     let expected: Vec<_> = (1..=20)
         .flat_map(|epoch| ["Connected", "Disconnected"].map(|kind| (kind.to_owned(), "device".to_owned(), epoch)))
         .collect();
-    assert_eq!(events.iter().map(told).collect::<Vec<_>>(), expected);
-    assert_eq!(taken(&batch, 40).await, events, "in whatever form they come");
+    assert_eq!(events.iter().map(summarize_event).collect::<Vec<_>>(), expected);
+    assert_eq!(wait_for_events(&batch, 40).await, events, "in whatever form they come");
     let call = &structured.calls()[0];
     assert_eq!(call.header("content-type"), "application/cloudevents+json; charset=utf-8");
     assert_eq!(
@@ -119,13 +119,13 @@ async fn a_webhook_gets_each_event_in_the_shape_and_order_that_consumers_know() 
         (events[0]["id"].as_str().expect("an id"), "Bearer of-news")
     );
     assert!(call.header("webhook-signature").starts_with("v1,") && !call.header("webhook-timestamp").is_empty());
-    let shown = position(&cluster, "presence").await;
+    let shown = get_sink(&cluster, "presence").await;
     assert!(!shown.to_string().contains("MfKQ") && !shown.to_string().contains("of-news"), "{shown}");
     let caught_up = || async {
-        let shown = position(&cluster, "presence").await;
+        let shown = get_sink(&cluster, "presence").await;
         if shown["lag"] == 0 { Ok(()) } else { Err(shown.to_string()) }
     };
-    until("the position follows", SOON, caught_up).await;
+    until("the position follows", HANG_TIMEOUT, caught_up).await;
     assert_eq!(delete(&cluster, "sinks/presence").await, StatusCode::NO_CONTENT);
     assert_eq!(
         put(&cluster, "sinks/bad", json!({ "type": "webhook", "url": "nowhere" })).await,
@@ -134,23 +134,23 @@ async fn a_webhook_gets_each_event_in_the_shape_and_order_that_consumers_know() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_not_taken_is_sent_again_as_documented_and_then_kept_as_a_dead_letter() {
+async fn failed_delivery_is_retried_on_schedule_then_dead_lettered() {
     let cluster = PROFILE.start_with(1, &["sinks.retry=100ms,300ms", "sinks.attempts=4"]).await;
     let mended = Arc::new(AtomicBool::new(false));
     let is_mended = Arc::clone(&mended);
-    let receiver = Receiver::answering(move |call| match call.header("ce-subject") {
+    let receiver = WebhookReceiver::start_responding(move |call| match call.header("ce-subject") {
         _ if is_mended.load(Ordering::Relaxed) => StatusCode::OK,
         subject if subject.contains("poison") => StatusCode::INTERNAL_SERVER_ERROR,
         subject if subject.contains("nonsense") => StatusCode::BAD_REQUEST,
         _ => StatusCode::NO_CONTENT,
     })
     .await;
-    let sink = json!({ "type": "webhook", "url": receiver.url, "mode": "binary", "types": [CONNECTED] });
+    let sink = json!({ "type": "webhook", "url": receiver.url, "mode": "binary", "types": [CONNECTED_EVENT_TYPE] });
     assert_eq!(put(&cluster, "sinks/hook", sink).await, StatusCode::CREATED);
     for client_id in ["poison", "nonsense", "good"] {
-        come_and_go(&cluster, 0, client_id, 2).await;
+        connect_and_disconnect(&cluster, 0, client_id, 2).await;
     }
-    let dead = until("three are given up", 2 * SOON, || async {
+    let dead = until("three are given up", 2 * HANG_TIMEOUT, || async {
         let dead = cluster.nodes[0].api().get("sinks/hook/dead-letters").await?;
         let count = dead["items"].as_array().map_or(0, Vec::len);
         if count == 4 { Ok(dead) } else { Err(dead.to_string()) }
@@ -173,13 +173,13 @@ async fn what_is_not_taken_is_sent_again_as_documented_and_then_kept_as_a_dead_l
     let before = calls.len();
     let told = cluster.ctl(0, &["sinks", "retry", "hook"], "").await;
     assert_eq!(String::from_utf8_lossy(&told.stdout), "4 events will be sent again\n", "{told:?}");
-    until("they arrive", SOON, || async {
+    until("they arrive", HANG_TIMEOUT, || async {
         let calls = receiver.calls();
         if calls.len() == before + 4 { Ok(()) } else { Err(format!("{} calls", calls.len())) }
     })
     .await;
-    let shown = until("nothing waits", SOON, || async {
-        let shown = position(&cluster, "hook").await;
+    let shown = until("nothing waits", HANG_TIMEOUT, || async {
+        let shown = get_sink(&cluster, "hook").await;
         if shown["waiting"] == 0 && shown["dead_letters"] == 0 { Ok(shown) } else { Err(shown.to_string()) }
     })
     .await;
@@ -187,15 +187,15 @@ async fn what_is_not_taken_is_sent_again_as_documented_and_then_kept_as_a_dead_l
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sink_misses_nothing_when_the_node_that_gives_dies() {
+async fn sink_misses_no_event_across_leader_failure() {
     let mut cluster = PROFILE.start_with(3, &["sinks.retry=50ms"]).await;
     let count = AtomicUsize::new(0);
-    let receiver = Receiver::answering(move |_| match count.fetch_add(1, Ordering::Relaxed) % 7 {
+    let receiver = WebhookReceiver::start_responding(move |_| match count.fetch_add(1, Ordering::Relaxed) % 7 {
         3 => StatusCode::TOO_MANY_REQUESTS,
         _ => StatusCode::OK,
     })
     .await;
-    let sink = json!({ "type": "webhook", "url": receiver.url, "mode": "batch", "types": [CONNECTED, DISCONNECTED] });
+    let sink = json!({ "type": "webhook", "url": receiver.url, "mode": "batch", "types": [CONNECTED_EVENT_TYPE, DISCONNECTED_EVENT_TYPE] });
     assert_eq!(put(&cluster, "sinks/hook", sink).await, StatusCode::CREATED);
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
@@ -204,8 +204,8 @@ async fn a_sink_misses_nothing_when_the_node_that_gives_dies() {
             cluster.nodes[leader].kill();
         }
         let survivor = cluster.nodes[others[round % 2]].mqtt();
-        let options = Options::v5(format!("device-{}", round % 5));
-        until("it comes back", 6 * SOON, || async {
+        let options = ClientOptions::v5(format!("device-{}", round % 5));
+        until("it comes back", 6 * HANG_TIMEOUT, || async {
             let came = RawClient::try_connect(survivor, &options).await.map_err(|error| error.to_string())?;
             if came.1.reason.is_error() {
                 return Err(format!("{:?}", came.1.reason));
@@ -217,17 +217,17 @@ async fn a_sink_misses_nothing_when_the_node_that_gives_dies() {
     }
     let log = cluster.nodes[others[0]].api().events_after(0).await;
     let wanted = log.iter().filter(|event| event["clientid"].as_str().is_some_and(|id| id.starts_with("device-")));
-    let wanted: Vec<u64> = wanted.map(|event| number(event, "seq")).collect();
+    let wanted: Vec<u64> = wanted.map(|event| u64_field(event, "seq")).collect();
     let seq = |event: &Value| event["sequence"].as_str().and_then(|seq| seq.parse::<u64>().ok()).expect("a sequence");
-    let events = until("every event has arrived", 6 * SOON, || async {
-        let events = receiver.taken();
+    let events = until("every event has arrived", 6 * HANG_TIMEOUT, || async {
+        let events = receiver.accepted_events();
         let missing = wanted.iter().filter(|wanted| !events.iter().any(|event| seq(event) == **wanted)).count();
         if missing == 0 { Ok(events) } else { Err(format!("{missing} are missing")) }
     })
     .await;
     let mut last = BTreeMap::new();
     for event in &events {
-        let (_, client_id, _) = told(event);
+        let (_, client_id, _) = summarize_event(event);
         let before = last.entry(client_id.clone()).or_insert(0);
         let is_new = seq(event) > *before;
         assert!(
@@ -239,8 +239,8 @@ async fn a_sink_misses_nothing_when_the_node_that_gives_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_go_to_topics_and_files_too_as_a_file_of_sinks_says() {
-    let cluster = PROFILE.start_changed(1, &[], |spec| {
+async fn topic_and_file_sinks_are_loaded_from_sinks_file() {
+    let cluster = PROFILE.start_customized(1, &[], |spec| {
         let file = spec.data_dir.with_extension("sinks.toml");
         let sinks = "[presence]\ntype = \"topic\"\ntopic = \"presence/${ClientId}\"\nretain = true\nmode = \"native\"\n\
                      types = [\"Microsoft.EventGrid.MQTTClientSessionConnected\"]\n\n[audit]\ntype = \"file\"\n";
@@ -248,19 +248,19 @@ async fn events_go_to_topics_and_files_too_as_a_file_of_sinks_says() {
         spec.settings.push(format!("sinks.file={}", file.display()));
     })
     .await;
-    until("the sinks are entered", 2 * SOON, || async {
+    until("the sinks are entered", 2 * HANG_TIMEOUT, || async {
         let sinks = cluster.nodes[0].api().get("sinks").await?;
         if sinks["items"].as_array().map_or(0, Vec::len) == 2 { Ok(()) } else { Err(sinks.to_string()) }
     })
     .await;
-    come_and_go(&cluster, 0, "pump/7", 1).await;
-    let mut watcher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("watcher")).await;
+    connect_and_disconnect(&cluster, 0, "pump/7", 1).await;
+    let mut watcher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("watcher")).await;
     watcher.subscribe("presence/pump%2F7", QoS::AtLeastOnce).await;
-    let message = watcher.message(SOON).await;
+    let message = watcher.next_message(HANG_TIMEOUT).await;
     let event: Value = serde_json::from_slice(&message.payload).expect("JSON");
     assert_eq!((&event["event"], &event["clientid"]), (&json!("client.connected"), &json!("pump/7")));
     let file = cluster.nodes[0].spec.data_dir.join("sinks/audit.ndjson");
-    let lines = until("the file has it", SOON, || async {
+    let lines = until("the file has it", HANG_TIMEOUT, || async {
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         if text.contains("Disconnected") { Ok(text) } else { Err(text) }
     })
@@ -270,40 +270,40 @@ async fn events_go_to_topics_and_files_too_as_a_file_of_sinks_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_go_to_a_webhook_that_asks_for_them_also_when_it_comes_later() {
+async fn messages_reach_webhook_after_it_recovers() {
     let cluster = PROFILE.start_with(2, &["sinks.retry=100ms"]).await;
     let listens = Arc::new(AtomicBool::new(false));
     let is_there = Arc::clone(&listens);
-    let receiver = Receiver::answering(move |_| match is_there.load(Ordering::Relaxed) {
+    let receiver = WebhookReceiver::start_responding(move |_| match is_there.load(Ordering::Relaxed) {
         true => StatusCode::OK,
         false => StatusCode::SERVICE_UNAVAILABLE,
     })
     .await;
     let sink = json!({ "type": "webhook", "url": receiver.url, "messages": ["plant/#"], "enrichments": { "by": "${client.sessionName}" } });
     assert_eq!(put(&cluster, "sinks/messages", sink).await, StatusCode::CREATED);
-    until("it is subscribed", SOON, || async {
+    until("it is subscribed", HANG_TIMEOUT, || async {
         let session = cluster.nodes[1].api().session("$sink/messages").await;
         let is_subscribed = session.as_ref().is_some_and(|session| session["subscriptions"][0]["filter"] == "plant/#");
         if is_subscribed { Ok(()) } else { Err(format!("{session:?}")) }
     })
     .await;
-    let mut pump = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("pump")).await;
+    let mut pump = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("pump")).await;
     pump.publish("plant/1", br#"{"on":true}"#, QoS::AtLeastOnce).await;
     pump.publish("plant/2", &[0, 255], QoS::AtLeastOnce).await;
-    until("it was tried", SOON, || async { if receiver.calls().is_empty() { Err(String::new()) } else { Ok(()) } })
+    until("it was tried", HANG_TIMEOUT, || async { if receiver.calls().is_empty() { Err(String::new()) } else { Ok(()) } })
         .await;
     // QoS 0 only waits while a node serves the sink.
     pump.publish("plant/3", b"3", QoS::AtMostOnce).await;
     pump.publish("elsewhere", b"no", QoS::AtLeastOnce).await;
     listens.store(true, Ordering::Relaxed);
-    let mut events = taken(&receiver, 3).await;
+    let mut events = wait_for_events(&receiver, 3).await;
     events.sort_by_key(|event| event["subject"].to_string());
     let told = |event: &Value| (event["type"].clone(), event["subject"].clone(), event["by"].clone());
     let expected = |topic: &str| (json!("MQTT.EventPublished"), json!(topic), json!("pump"));
     assert_eq!(events.iter().map(told).collect::<Vec<_>>(), ["plant/1", "plant/2", "plant/3"].map(expected));
     assert_eq!((&events[0]["data"], &events[1]["data_base64"]), (&json!({ "on": true }), &json!("AP8=")));
     assert_eq!(delete(&cluster, "sinks/messages").await, StatusCode::NO_CONTENT);
-    until("its session is gone", SOON, || async {
+    until("its session is gone", HANG_TIMEOUT, || async {
         match cluster.nodes[1].api().session("$sink/messages").await {
             None => Ok(()),
             Some(session) => Err(session.to_string()),
@@ -313,30 +313,30 @@ async fn messages_go_to_a_webhook_that_asks_for_them_also_when_it_comes_later() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_webhook_is_called_as_often_as_it_allows_and_over_tls_by_who_knows_its_authority() {
+async fn webhook_respects_allowed_rate_and_verifies_tls_ca() {
     let cluster = PROFILE.start(1).await;
     let folder = tempfile::tempdir().expect("a folder");
-    let authority = Authority::new(folder.path(), "backend");
-    let receiver = Receiver::allowing(300).await;
-    let stranger = Receiver::start().await;
-    let plain = |receiver: &Receiver| receiver.url.split('/').nth(2).and_then(|address| address.parse().ok());
+    let authority = TestCa::new(folder.path(), "backend");
+    let receiver = WebhookReceiver::start_with_rate(300).await;
+    let stranger = WebhookReceiver::start().await;
+    let plain = |receiver: &WebhookReceiver| receiver.url.split('/').nth(2).and_then(|address| address.parse().ok());
     let server = authority.issue("server");
-    let encrypted = tunnel::behind_tls(plain(&receiver).expect("an address"), &server).await;
-    let unknown = tunnel::behind_tls(plain(&stranger).expect("an address"), &server).await;
-    let ca = std::fs::read_to_string(authority.file("backend")).expect("its certificate");
-    let sink = |address, ca: Option<&str>| json!({ "type": "webhook", "url": format!("https://{address}/"), "ca": ca, "types": [CONNECTED] });
+    let encrypted = tunnel::terminate_tls(plain(&receiver).expect("an address"), &server).await;
+    let unknown = tunnel::terminate_tls(plain(&stranger).expect("an address"), &server).await;
+    let ca = std::fs::read_to_string(authority.certificate_path("backend")).expect("its certificate");
+    let sink = |address, ca: Option<&str>| json!({ "type": "webhook", "url": format!("https://{address}/"), "ca": ca, "types": [CONNECTED_EVENT_TYPE] });
     assert_eq!(put(&cluster, "sinks/known", sink(encrypted, Some(&ca))).await, StatusCode::CREATED);
     assert_eq!(put(&cluster, "sinks/unknown", sink(unknown, None)).await, StatusCode::CREATED);
     let started = Instant::now();
     for number in 0..6 {
-        come_and_go(&cluster, 0, &format!("device-{number}"), 1).await;
+        connect_and_disconnect(&cluster, 0, &format!("device-{number}"), 1).await;
     }
-    taken(&receiver, 6).await;
+    wait_for_events(&receiver, 6).await;
     let calls = receiver.calls();
     let took = calls[5].at - started;
     assert!(took >= Duration::from_millis(900), "{took:?} for six of 300 in a minute");
-    let told = until("nobody vouches for the other", SOON, || async {
-        let shown = position(&cluster, "unknown").await;
+    let told = until("nobody vouches for the other", HANG_TIMEOUT, || async {
+        let shown = get_sink(&cluster, "unknown").await;
         shown["position"]["error"].as_str().map(str::to_owned).ok_or_else(|| shown.to_string())
     })
     .await;

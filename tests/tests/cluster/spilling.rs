@@ -2,39 +2,39 @@
 
 use bytes::Bytes;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient, SOON, publication};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
 use rollcall_tests::patience::until;
 
 use crate::PROFILE;
 
 const MESSAGES: u32 = 600;
 const SESSIONS: usize = 6;
-const PAYLOAD: usize = 8 << 10;
+const PAYLOAD_BYTES: usize = 8 << 10;
 
-fn asleep(index: usize) -> Options {
-    Options::v5(format!("asleep-{index}")).persistent()
+fn offline_session(index: usize) -> ClientOptions {
+    ClientOptions::v5(format!("asleep-{index}")).persistent()
 }
 
 fn payload(number: u32) -> Bytes {
-    let mut bytes = vec![number as u8; PAYLOAD];
+    let mut bytes = vec![number as u8; PAYLOAD_BYTES];
     bytes[..4].copy_from_slice(&number.to_be_bytes());
     bytes.into()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_spilled_comes_back_whatever_becomes_of_the_files_of_a_node_that_died() {
+async fn spilled_messages_survive_loss_or_truncation_of_spill_files() {
     let settings = ["inbox.memory=1MiB", "inbox.max_messages=10000", "inbox.max_bytes=1GiB"];
     let mut cluster = PROFILE.start_with(3, &settings).await;
     for index in 0..SESSIONS {
-        let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &asleep(index)).await;
+        let mut client = RawClient::connect(cluster.nodes[index % 3].mqtt(), &offline_session(index)).await;
         client.subscribe(&format!("to/{index}"), QoS::AtLeastOnce).await;
         client.disconnect().await;
     }
-    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("publisher")).await;
-    let message = |number| publication(format!("to/{}", number as usize % SESSIONS), payload(number), QoS::AtLeastOnce);
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
+    let message = |number| new_publish(format!("to/{}", number as usize % SESSIONS), payload(number), QoS::AtLeastOnce);
     publisher.publish_all((0..MESSAGES).map(message)).await;
     for node in 0..3 {
-        until(&format!("node-{node} has spilled messages"), SOON, || async {
+        until(&format!("node-{node} has spilled messages"), HANG_TIMEOUT, || async {
             let spilled = cluster.nodes[node].api().metric("rollcall_inbox_spilled_total").await;
             if spilled > 0.0 { Ok(()) } else { Err("not yet".to_owned()) }
         })
@@ -47,28 +47,28 @@ async fn what_is_spilled_comes_back_whatever_becomes_of_the_files_of_a_node_that
         if node == 1 {
             std::fs::remove_dir_all(&bodies).expect("the folder goes");
         } else {
-            cut_short(&bodies);
+            truncate_files(&bodies);
         }
         cluster.nodes[node].spawn();
-        cluster.all_ready().await;
+        cluster.wait_until_all_ready().await;
     }
     for index in 0..SESSIONS {
         let node = cluster.nodes[1 + index % 2].mqtt();
-        let (mut client, ack) = RawClient::try_connect(node, &asleep(index)).await.expect("a CONNACK");
+        let (mut client, ack) = RawClient::try_connect(node, &offline_session(index)).await.expect("a CONNACK");
         assert!(ack.session_present);
         for number in (0..MESSAGES).filter(|number| *number as usize % SESSIONS == index) {
-            assert_eq!(client.message(SOON).await.payload, payload(number), "{number} to {index}");
+            assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, payload(number), "{number} to {index}");
         }
         client.disconnect().await;
     }
 }
 
 /// Every file below it to half its length.
-fn cut_short(dir: &std::path::Path) {
+fn truncate_files(dir: &std::path::Path) {
     for item in std::fs::read_dir(dir).expect("a folder") {
         let path = item.expect("an entry").path();
         if path.is_dir() {
-            cut_short(&path);
+            truncate_files(&path);
         } else {
             let file = std::fs::File::options().write(true).open(&path).expect("a file");
             file.set_len(file.metadata().expect("its size").len() / 2).expect("it is cut");

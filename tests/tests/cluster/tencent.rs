@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use rollcall_proto::packet::QoS;
 use rollcall_tests::access::put;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::ports;
 use serde_json::json;
@@ -12,11 +12,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::PROFILE;
-use crate::transports::websocket;
+use crate::transports::connect_websocket;
 
 /// Three nodes, each with a WebSocket listener more.
-async fn cluster() -> (TestCluster, [SocketAddr; 3]) {
-    let first = ports::consecutive(3);
+async fn start_tencent_cluster() -> (TestCluster, [SocketAddr; 3]) {
+    let first = ports::reserve_consecutive(3);
     let addresses = [0, 1, 2].map(|index| SocketAddr::from(([127, 0, 0, 1], first + index)));
     let settings = [
         "access.anonymous=false",
@@ -26,7 +26,7 @@ async fn cluster() -> (TestCluster, [SocketAddr; 3]) {
         "listeners.other.max_packet=64KiB",
     ];
     let cluster = PROFILE
-        .start_changed(3, &settings, |spec| {
+        .start_customized(3, &settings, |spec| {
             let index: usize = spec.name.trim_start_matches("node-").parse().expect("a number");
             spec.settings.push(format!("listeners.other.bind={}", addresses[index]));
         })
@@ -35,56 +35,56 @@ async fn cluster() -> (TestCluster, [SocketAddr; 3]) {
     (cluster, addresses)
 }
 
-fn options(client_id: &str) -> Options {
-    Options::v5(client_id).user("user0", "secret0")
+fn client_options(client_id: &str) -> ClientOptions {
+    ClientOptions::v5(client_id).credentials("user0", "secret0")
 }
 
-async fn heard_nothing(client: &mut RawClient) {
+async fn assert_no_message(client: &mut RawClient) {
     client.ping().await;
-    assert_eq!(client.messages_set_aside().count(), 0);
+    assert_eq!(client.buffered_messages().count(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_point_to_point_message_reaches_its_client_on_any_node_and_nobody_else() {
-    let (cluster, _) = cluster().await;
-    let mut nosy = RawClient::connect(cluster.nodes[0].mqtt(), &options("nosy")).await;
+async fn point_to_point_message_reaches_only_its_client_on_any_node() {
+    let (cluster, _) = start_tencent_cluster().await;
+    let mut nosy = RawClient::connect(cluster.nodes[0].mqtt(), &client_options("nosy")).await;
     nosy.subscribe("home/#", QoS::ExactlyOnce).await;
-    let mut here = RawClient::connect(cluster.nodes[0].mqtt(), &options("here")).await;
-    let mut there = RawClient::connect(cluster.nodes[1].mqtt(), &options("there")).await;
+    let mut here = RawClient::connect(cluster.nodes[0].mqtt(), &client_options("here")).await;
+    let mut there = RawClient::connect(cluster.nodes[1].mqtt(), &client_options("there")).await;
     // It would match, too: the message still comes once.
     there.subscribe("home/p2p/there", QoS::ExactlyOnce).await;
-    let away = options("away").persistent();
+    let away = client_options("away").persistent();
     RawClient::connect(cluster.nodes[2].mqtt(), &away).await.disconnect().await;
-    cluster.same_position().await;
+    cluster.wait_for_same_seq().await;
 
     // The QoS 2 messages of a persistent session take a way of their own.
-    for publisher in [options("clean"), options("kept").persistent()] {
+    for publisher in [client_options("clean"), client_options("kept").persistent()] {
         let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &publisher).await;
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
             for (name, client) in [("here", &mut here), ("there", &mut there)] {
                 publisher.publish(&format!("home/p2p/{name}"), b"psst", qos).await;
-                let message = client.message(SOON).await;
+                let message = client.next_message(HANG_TIMEOUT).await;
                 assert_eq!((&*message.topic, message.qos), (&*format!("home/p2p/{name}"), qos));
-                heard_nothing(client).await;
+                assert_no_message(client).await;
             }
         }
         publisher.publish("home/p2p/away", b"later", QoS::ExactlyOnce).await;
         publisher.publish("home/p2p/nobody", b"lost", QoS::ExactlyOnce).await;
         publisher.retain("home/p2p/here", b"not kept").await;
-        assert!(!here.message(SOON).await.retain);
+        assert!(!here.next_message(HANG_TIMEOUT).await.retain);
     }
     here.subscribe("home/p2p/here", QoS::AtLeastOnce).await;
-    heard_nothing(&mut here).await;
-    heard_nothing(&mut nosy).await;
+    assert_no_message(&mut here).await;
+    assert_no_message(&mut nosy).await;
     let mut back = RawClient::connect(cluster.nodes[1].mqtt(), &away).await;
     for _ in 0..2 {
-        assert_eq!(back.message(SOON).await.payload, "later");
+        assert_eq!(back.next_message(HANG_TIMEOUT).await.payload, "later");
     }
-    heard_nothing(&mut back).await;
+    assert_no_message(&mut back).await;
 }
 
 /// What `curl --request POST -H "Authorization: …" --data "…" URL` sends, the example of the platform's documentation.
-async fn curl(address: SocketAddr, version: &str, path: &str, credentials: &str) -> String {
+async fn post_like_curl(address: SocketAddr, version: &str, path: &str, credentials: &str) -> String {
     let body = r#"{ "message": "Hello, world" }"#;
     let request = format!(
         "POST {path} HTTP/{version}\r\nHost: {address}\r\nUser-Agent: curl/7.88.1\r\nAccept: */*\r\n\
@@ -95,35 +95,35 @@ async fn curl(address: SocketAddr, version: &str, path: &str, credentials: &str)
     let mut stream = TcpStream::connect(address).await.expect("a connection");
     stream.write_all(request.as_bytes()).await.expect("it is sent");
     let mut answer = String::new();
-    tokio::time::timeout(SOON, stream.read_to_string(&mut answer)).await.expect("in time").expect("text");
+    tokio::time::timeout(HANG_TIMEOUT, stream.read_to_string(&mut answer)).await.expect("in time").expect("text");
     answer
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_over_http_is_judged_and_delivered_as_one_over_mqtt() {
+async fn http_publish_is_authorized_and_delivered_like_mqtt_publish() {
     const USER0: &str = "dXNlcjA6c2VjcmV0MA==";
-    let (cluster, addresses) = cluster().await;
+    let (cluster, addresses) = start_tencent_cluster().await;
     let deny = json!({ "effect": "deny", "actions": ["pub"], "resources": ["secret/#"], "username": "user0" });
     put(&cluster, "policies/secret", deny).await;
-    let mut device = RawClient::connect(cluster.nodes[1].mqtt(), &options("curl-x")).await;
+    let mut device = RawClient::connect(cluster.nodes[1].mqtt(), &client_options("curl-x")).await;
     device.subscribe("home/#", QoS::ExactlyOnce).await;
     let status = |answer: &str| answer.split(' ').nth(1).map(str::to_owned).unwrap_or_default();
 
     let first = "/topics/home%2Froom?qos=1&client_id=curl-x&retained=true&ContentType=application/json\
                  &MessageExpiryInterval=3600&UserProp.1.Key=sampleKey&UserProp.1.Value=sampleValue";
     for version in ["1.0", "1.1"] {
-        let answer = curl(addresses[0], version, first, USER0).await;
+        let answer = post_like_curl(addresses[0], version, first, USER0).await;
         assert!(status(&answer) == "200" && answer.contains("x-message-id: "), "{answer}");
-        let message = device.message(SOON).await;
+        let message = device.next_message(HANG_TIMEOUT).await;
         let properties = message.properties.expect("some");
         assert_eq!((&*message.topic, &*message.payload), ("home/room", &br#"{ "message": "Hello, world" }"#[..]));
         assert_eq!(properties.user, [("sampleKey", "sampleValue")].into());
         assert!(properties.content_type.as_deref() == Some("application/json") && properties.message_expiry.is_some());
     }
     device.subscribe("home/room", QoS::AtLeastOnce).await;
-    assert!(device.message(SOON).await.retain, "it was kept");
-    let alone = curl(addresses[2], "1.1", "/topics/any/p2p/curl-x", USER0).await;
-    assert_eq!((status(&alone), &*device.message(SOON).await.topic), ("200".to_owned(), "any/p2p/curl-x"));
+    assert!(device.next_message(HANG_TIMEOUT).await.retain, "it was kept");
+    let alone = post_like_curl(addresses[2], "1.1", "/topics/any/p2p/curl-x", USER0).await;
+    assert_eq!((status(&alone), &*device.next_message(HANG_TIMEOUT).await.topic), ("200".to_owned(), "any/p2p/curl-x"));
 
     for (path, credentials, expected) in [
         ("/topics/home", "dXNlcjA6d3Jvbmc=", "401"),
@@ -134,8 +134,8 @@ async fn a_message_over_http_is_judged_and_delivered_as_one_over_mqtt() {
         ("/topics/home%2F%23", USER0, "400"),
         ("/other", USER0, "404"),
     ] {
-        assert_eq!(status(&curl(addresses[1], "1.1", path, credentials).await), expected, "{path}");
+        assert_eq!(status(&post_like_curl(addresses[1], "1.1", path, credentials).await), expected, "{path}");
     }
-    heard_nothing(&mut device).await;
-    websocket(addresses[1], "/mqtt", Some("mqtt")).await.expect("MQTT is at the same port");
+    assert_no_message(&mut device).await;
+    connect_websocket(addresses[1], "/mqtt", Some("mqtt")).await.expect("MQTT is at the same port");
 }

@@ -11,21 +11,21 @@ use reqwest::StatusCode;
 use rollcall_proto::packet::{Publish, QoS};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_tests::access::put;
-use rollcall_tests::client::{Options, RawClient, SOON, publication};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 use rollcall_tests::profile::SHORT_LEASES;
-use rollcall_tests::receiver::{Call, Consent, Receiver};
+use rollcall_tests::receiver::{WebhookCall, ValidationPolicy, WebhookReceiver};
 use serde_json::{Value, json};
 
 use crate::PROFILE;
 
-const CONNECTED: &str = "Microsoft.EventGrid.MQTTClientSessionConnected";
+const CONNECTED_EVENT_TYPE: &str = "Microsoft.EventGrid.MQTTClientSessionConnected";
 /// What Azure calls itself. Functions with its trigger allow nobody else.
-const AZURE: &str = "eventgrid.azure.net";
+const AZURE_ORIGIN: &str = "eventgrid.azure.net";
 
-async fn until_subscribed(cluster: &TestCluster, sink: &str) {
-    until("the sink has a session", SOON, || async {
+async fn wait_for_sink_subscription(cluster: &TestCluster, sink: &str) {
+    until("the sink has a session", HANG_TIMEOUT, || async {
         let session = cluster.nodes[0].api().session(&format!("$sink/{sink}")).await;
         let filters = session.as_ref().and_then(|session| session["subscriptions"].as_array()).map_or(0, Vec::len);
         if filters > 0 { Ok(()) } else { Err(format!("{session:?}")) }
@@ -34,37 +34,37 @@ async fn until_subscribed(cluster: &TestCluster, sink: &str) {
 }
 
 /// The numbers of the messages that a webhook has accepted, in the order in which they came.
-type Accepted = Arc<Mutex<Vec<usize>>>;
+type AcceptedNumbers = Arc<Mutex<Vec<usize>>>;
 
 /// Each once, in the order in which they came first.
-fn numbers(accepted: &Accepted) -> Vec<usize> {
+fn distinct_numbers(accepted: &AcceptedNumbers) -> Vec<usize> {
     let mut seen = BTreeSet::new();
     let accepted = accepted.lock().unwrap_or_else(PoisonError::into_inner);
     accepted.iter().copied().filter(|number| seen.insert(*number)).collect()
 }
 
 /// A webhook that answers `refusal` while `poison` is among the messages.
-async fn refusing(rate: usize, refusal: StatusCode, poison: &Arc<AtomicUsize>) -> (Receiver, Accepted) {
-    let accepted = Accepted::default();
+async fn start_rejecting_webhook(rate: usize, refusal: StatusCode, poison: &Arc<AtomicUsize>) -> (WebhookReceiver, AcceptedNumbers) {
+    let accepted = AcceptedNumbers::default();
     let poison = Arc::clone(poison);
-    let book = Arc::clone(&accepted);
-    let judge = move |call: &Call| {
-        let numbers: Vec<usize> = call.events().iter().map(number).collect();
+    let recorded = Arc::clone(&accepted);
+    let respond = move |call: &WebhookCall| {
+        let numbers: Vec<usize> = call.events().iter().map(message_number).collect();
         if numbers.contains(&poison.load(Ordering::Relaxed)) {
             return refusal;
         }
-        book.lock().unwrap_or_else(PoisonError::into_inner).extend(numbers);
+        recorded.lock().unwrap_or_else(PoisonError::into_inner).extend(numbers);
         StatusCode::OK
     };
-    (Receiver::with(Consent::Rate(rate as u32), judge).await, accepted)
+    (WebhookReceiver::start_with(ValidationPolicy::AllowWithRate(rate as u32), respond).await, accepted)
 }
 
-fn number(event: &Value) -> usize {
+fn message_number(event: &Value) -> usize {
     event["subject"].as_str().and_then(|topic| topic.rsplit('/').next()?.parse().ok()).expect("a number")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_message_that_is_never_accepted_costs_no_other_though_the_node_that_sends_them_dies() {
+async fn poison_message_loses_no_other_message_across_leader_failure() {
     // `ROLLCALL_MESSAGES=10000` takes a minute.
     let messages =
         std::env::var("ROLLCALL_MESSAGES").map_or(PROFILE.size(300, 600), |count| count.parse().expect("a number"));
@@ -74,33 +74,33 @@ async fn one_message_that_is_never_accepted_costs_no_other_though_the_node_that_
     // So slow that the node dies half-way.
     let rate = messages * 60 / (2 + messages / 400);
     let refused = Arc::new(AtomicUsize::new(poison));
-    let (single, of_single) = refusing(rate, StatusCode::INTERNAL_SERVER_ERROR, &refused).await;
-    let (batch, of_batch) = refusing(rate / 25, StatusCode::PAYLOAD_TOO_LARGE, &refused).await;
+    let (single, of_single) = start_rejecting_webhook(rate, StatusCode::INTERNAL_SERVER_ERROR, &refused).await;
+    let (batch, of_batch) = start_rejecting_webhook(rate / 25, StatusCode::PAYLOAD_TOO_LARGE, &refused).await;
     for (name, mode, receiver) in [("single", "structured", &single), ("batch", "batch", &batch)] {
         let sink = json!({ "type": "webhook", "url": receiver.url, "mode": mode, "messages": ["plant/#"] });
         assert_eq!(put(&cluster, &format!("sinks/{name}"), sink).await, StatusCode::CREATED);
-        until_subscribed(&cluster, name).await;
+        wait_for_sink_subscription(&cluster, name).await;
     }
     let leader = cluster.leader().await;
     let survivor = cluster.others(leader)[0];
-    let mut pump = RawClient::connect(cluster.nodes[survivor].mqtt(), &Options::v5("pump")).await;
-    let message = |number| publication(format!("plant/{number}"), "on", QoS::AtLeastOnce);
+    let mut pump = RawClient::connect(cluster.nodes[survivor].mqtt(), &ClientOptions::v5("pump")).await;
+    let message = |number| new_publish(format!("plant/{number}"), "on", QoS::AtLeastOnce);
     // The rest is published after the kill, so the node dies before the poison message however slow this test runs.
     pump.publish_all((0..poison).map(message)).await;
-    until("some have arrived", 2 * SOON, || async {
-        let came = [&of_single, &of_batch].map(|accepted| numbers(accepted).len());
+    until("some have arrived", 2 * HANG_TIMEOUT, || async {
+        let came = [&of_single, &of_batch].map(|accepted| distinct_numbers(accepted).len());
         if came.iter().all(|came| *came >= messages / 6) { Ok(()) } else { Err(format!("{came:?}")) }
     })
     .await;
     cluster.nodes[leader].kill();
     pump.publish_all((poison..messages).map(message)).await;
     for (name, accepted, outcome) in [("single", &of_single, "500"), ("batch", &of_batch, "413")] {
-        until("all others arrive", 6 * SOON + Duration::from_millis(5 * messages as u64), || async {
-            let came = numbers(accepted).len();
+        until("all others arrive", 6 * HANG_TIMEOUT + Duration::from_millis(5 * messages as u64), || async {
+            let came = distinct_numbers(accepted).len();
             if came == messages - 1 { Ok(()) } else { Err(format!("{name}: {came}")) }
         })
         .await;
-        assert!(numbers(accepted).into_iter().eq((0..messages).filter(|number| *number != poison)), "{name}: in order");
+        assert!(distinct_numbers(accepted).into_iter().eq((0..messages).filter(|number| *number != poison)), "{name}: in order");
         let dead = cluster.nodes[survivor].api().get(&format!("sinks/{name}/dead-letters")).await.expect("a list");
         let dead = dead["items"].as_array().expect("a list");
         assert_eq!(dead.len(), 1, "{dead:?}");
@@ -111,33 +111,33 @@ async fn one_message_that_is_never_accepted_costs_no_other_though_the_node_that_
     refused.store(usize::MAX, Ordering::Relaxed);
     let told = cluster.ctl(survivor, &["sinks", "retry", "single"], "").await;
     assert!(told.status.success(), "{told:?}");
-    until("it arrives when it is sent again", 2 * SOON, || async {
+    until("it arrives when it is sent again", 2 * HANG_TIMEOUT, || async {
         let sink = cluster.nodes[survivor].api().get("sinks/single").await?;
-        let is_there = numbers(&of_single).last() == Some(&poison) && sink["dead_letters"] == 0 && sink["waiting"] == 0;
+        let is_there = distinct_numbers(&of_single).last() == Some(&poison) && sink["dead_letters"] == 0 && sink["waiting"] == 0;
         if is_there { Ok(()) } else { Err(sink.to_string()) }
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_webhook_that_is_busy_gets_nothing_until_the_time_that_it_has_said() {
+async fn webhook_retry_after_pauses_all_deliveries() {
     let cluster = PROFILE.start_with(1, &["sinks.retry=10ms"]).await;
     let is_first = AtomicBool::new(true);
-    let receiver = Receiver::answering(move |_| match is_first.swap(false, Ordering::Relaxed) {
+    let receiver = WebhookReceiver::start_responding(move |_| match is_first.swap(false, Ordering::Relaxed) {
         true => (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "3")]).into_response(),
         false => StatusCode::OK.into_response(),
     })
     .await;
-    let sink = json!({ "type": "webhook", "url": receiver.url, "types": [CONNECTED] });
+    let sink = json!({ "type": "webhook", "url": receiver.url, "types": [CONNECTED_EVENT_TYPE] });
     assert_eq!(put(&cluster, "sinks/busy", sink).await, StatusCode::CREATED);
-    let _first = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("first")).await;
-    until("the sink has seen the refusal", SOON, || async {
+    let _first = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("first")).await;
+    until("the sink has seen the refusal", HANG_TIMEOUT, || async {
         let sink = cluster.nodes[0].api().get("sinks/busy").await?;
         if sink["position"]["error"].is_string() || receiver.calls().len() > 1 { Ok(()) } else { Err(sink.to_string()) }
     })
     .await;
-    let _second = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("second")).await;
-    let calls = until("both arrive", SOON, || async {
+    let _second = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("second")).await;
+    let calls = until("both arrive", HANG_TIMEOUT, || async {
         let calls = receiver.calls();
         if calls.len() == 3 { Ok(calls) } else { Err(format!("{calls:?}")) }
     })
@@ -147,7 +147,7 @@ async fn a_webhook_that_is_busy_gets_nothing_until_the_time_that_it_has_said() {
 }
 
 /// As Azure Functions answer that have a trigger for Event Grid: see `HttpRequestProcessor` in Azure's SDK for .NET.
-fn function(call: &Call) -> Response {
+fn azure_function_response(call: &WebhookCall) -> Response {
     let code = || call.events()[0]["data"]["validationCode"].clone();
     match call.header("aeg-event-type") {
         "SubscriptionValidation" => Json(json!({ "validationResponse": code() })).into_response(),
@@ -157,8 +157,8 @@ fn function(call: &Call) -> Response {
 }
 
 /// The first request that brings an event.
-async fn notification(receiver: &Receiver) -> Call {
-    until("an event arrives", 2 * SOON, || async {
+async fn wait_for_notification(receiver: &WebhookReceiver) -> WebhookCall {
+    until("an event arrives", 2 * HANG_TIMEOUT, || async {
         let calls = receiver.calls();
         let call = calls.iter().find(|call| call.header("aeg-event-type") == "Notification");
         call.cloned().ok_or_else(|| format!("{calls:?}"))
@@ -167,71 +167,71 @@ async fn notification(receiver: &Receiver) -> Call {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_function_for_event_grid_permits_the_cluster_to_call_it_and_knows_its_requests() {
+async fn azure_function_passes_validation_and_gets_event_grid_headers() {
     let cluster = PROFILE.start(1).await;
-    let start = async || Receiver::with(Consent::Only(AZURE), function).await;
+    let start = async || WebhookReceiver::start_with(ValidationPolicy::AllowOnly(AZURE_ORIGIN), azure_function_response).await;
     let grid = start().await;
     let cloud = start().await;
     let messages = start().await;
-    let sink = |receiver: &Receiver, more: Value| {
+    let sink = |receiver: &WebhookReceiver, more: Value| {
         let mut sink = json!({ "type": "webhook", "url": receiver.url, "validation": "required" });
         sink.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
         sink
     };
     let entered = [
-        ("sinks/grid", sink(&grid, json!({ "mode": "eventgrid", "types": [CONNECTED] }))),
-        ("sinks/cloud", sink(&cloud, json!({ "origin": AZURE, "types": [CONNECTED] }))),
-        ("sinks/messages", sink(&messages, json!({ "origin": AZURE, "messages": ["plant/#"] }))),
+        ("sinks/grid", sink(&grid, json!({ "mode": "eventgrid", "types": [CONNECTED_EVENT_TYPE] }))),
+        ("sinks/cloud", sink(&cloud, json!({ "origin": AZURE_ORIGIN, "types": [CONNECTED_EVENT_TYPE] }))),
+        ("sinks/messages", sink(&messages, json!({ "origin": AZURE_ORIGIN, "messages": ["plant/#"] }))),
     ];
     for (path, sink) in entered {
         assert_eq!(put(&cluster, path, sink).await, StatusCode::CREATED);
     }
-    until_subscribed(&cluster, "messages").await;
-    let mut pump = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("pump")).await;
+    wait_for_sink_subscription(&cluster, "messages").await;
+    let mut pump = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump")).await;
     pump.publish("plant/1", b"on", QoS::AtLeastOnce).await;
 
-    let call = notification(&grid).await;
-    let headers = |call: &Call| {
+    let call = wait_for_notification(&grid).await;
+    let headers = |call: &WebhookCall| {
         let names = ["subscription-name", "delivery-count", "data-version", "metadata-version"];
         names.map(|name| call.header(&format!("aeg-{name}")).to_owned())
     };
     assert_eq!(headers(&call), ["grid", "0", "1", "1"]);
     assert_eq!(call.header("content-type"), "application/json; charset=utf-8");
-    assert_eq!((&call.events()[0]["eventType"], &call.events()[0]["dataVersion"]), (&json!(CONNECTED), &json!("1")));
+    assert_eq!((&call.events()[0]["eventType"], &call.events()[0]["dataVersion"]), (&json!(CONNECTED_EVENT_TYPE), &json!("1")));
     assert_eq!(grid.calls()[0].events()[0]["eventType"], "Microsoft.EventGrid.SubscriptionValidationEvent");
-    for (name, receiver, kind) in [("cloud", &cloud, CONNECTED), ("messages", &messages, "MQTT.EventPublished")] {
-        let call = notification(receiver).await;
+    for (name, receiver, kind) in [("cloud", &cloud, CONNECTED_EVENT_TYPE), ("messages", &messages, "MQTT.EventPublished")] {
+        let call = wait_for_notification(receiver).await;
         assert_eq!(headers(&call), [name, "0", "", "1"]);
-        assert_eq!((call.header("webhook-request-origin"), &call.events()[0]["type"]), (AZURE, &json!(kind)));
+        assert_eq!((call.header("webhook-request-origin"), &call.events()[0]["type"]), (AZURE_ORIGIN, &json!(kind)));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_webhook_that_must_permit_it_is_called_when_somebody_has_opened_the_link_that_it_got() {
+async fn webhook_is_called_only_after_validation_link_is_opened() {
     let cluster = PROFILE.start_with(1, &["http.token=hush"]).await;
-    let grid = Receiver::start().await;
-    let messages = Receiver::with(Consent::Silent, |_| StatusCode::OK).await;
-    let api = cluster.nodes[0].api().showing("hush");
+    let grid = WebhookReceiver::start().await;
+    let messages = WebhookReceiver::start_with(ValidationPolicy::NoHeaders, |_| StatusCode::OK).await;
+    let api = cluster.nodes[0].api().with_token("hush");
     let enter = async |path: &str, sink: Value| {
         let answer = api.request(reqwest::Method::PUT, &format!("/api/v1/{path}"), Some(&sink)).await;
         assert_eq!(answer.expect("an answer").status(), StatusCode::CREATED);
     };
-    let required = |receiver: &Receiver| json!({ "type": "webhook", "url": receiver.url, "validation": "required" });
+    let required = |receiver: &WebhookReceiver| json!({ "type": "webhook", "url": receiver.url, "validation": "required" });
     let mut sink = required(&grid);
     sink["mode"] = json!("eventgrid");
-    sink["types"] = json!([CONNECTED]);
+    sink["types"] = json!([CONNECTED_EVENT_TYPE]);
     enter("sinks/grid", sink).await;
     let mut sink = required(&messages);
     sink["messages"] = json!(["plant/#"]);
     enter("sinks/messages", sink).await;
-    let links = until("both are asked", SOON, || async {
+    let links = until("both are asked", HANG_TIMEOUT, || async {
         let asked = grid.calls().first().map(|call| call.events()[0]["data"]["validationUrl"].clone());
-        let header = messages.asked().first().and_then(|asked| asked.get("webhook-request-callback").cloned());
+        let header = messages.validation_requests().first().and_then(|asked| asked.get("webhook-request-callback").cloned());
         let links = asked.as_ref().and_then(Value::as_str).zip(header.as_ref().and_then(|link| link.to_str().ok()));
         links.map(|(grid, messages)| [grid.to_owned(), messages.to_owned()]).ok_or_else(|| format!("{asked:?}"))
     })
     .await;
-    let mut pump = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("pump")).await;
+    let mut pump = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump")).await;
     pump.publish("plant/1", b"on", QoS::AtLeastOnce).await;
     let wrong = reqwest::get(format!("{}0", links[0])).await.expect("an answer");
     assert_eq!(wrong.status(), StatusCode::NOT_FOUND);
@@ -239,24 +239,24 @@ async fn a_webhook_that_must_permit_it_is_called_when_somebody_has_opened_the_li
     for link in links {
         assert_eq!(reqwest::get(link).await.expect("an answer").status(), StatusCode::OK);
     }
-    notification(&grid).await;
-    notification(&messages).await;
+    wait_for_notification(&grid).await;
+    wait_for_notification(&messages).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_content_type_that_no_header_can_have_does_not_stop_a_sink() {
+async fn invalid_content_type_does_not_block_sink() {
     let cluster = PROFILE.start(1).await;
-    let receiver = Receiver::start().await;
+    let receiver = WebhookReceiver::start().await;
     let sink = json!({ "type": "webhook", "url": receiver.url, "mode": "binary", "messages": ["plant/#"] });
     assert_eq!(put(&cluster, "sinks/binary", sink).await, StatusCode::CREATED);
-    until_subscribed(&cluster, "binary").await;
-    let mut pump = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("pump")).await;
+    wait_for_sink_subscription(&cluster, "binary").await;
+    let mut pump = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump")).await;
     for kind in ["text/plain\r\nx: y", "text/plain"] {
         let properties = PublishProperties { content_type: Some(kind.into()), ..PublishProperties::default() };
-        let message = publication("plant/1", "42", QoS::AtLeastOnce);
+        let message = new_publish("plant/1", "42", QoS::AtLeastOnce);
         pump.publish_with(Publish { properties: Some(Box::new(properties)), ..message }).await;
     }
-    let calls = until("both arrive", SOON, || async {
+    let calls = until("both arrive", HANG_TIMEOUT, || async {
         let calls = receiver.calls();
         if calls.len() == 2 { Ok(calls) } else { Err(format!("{calls:?}")) }
     })

@@ -1,43 +1,43 @@
 //! Voters and replicas are spread over zones, and health tells when they cannot be.
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::patience::until;
 
 use crate::PROFILE;
-use crate::disk_trouble::{TOPIC, assert_waiting, leave_a_session};
+use crate::disk_faults::{QUEUED_TOPIC, assert_queued, create_offline_session};
 
 /// `node-N` is in the zone that the Nth letter names.
-async fn start_in(zones: &str) -> TestCluster {
+async fn start_in_zones(zones: &str) -> TestCluster {
     let zone_of = |name: &str| name.strip_prefix("node-")?.parse().ok().and_then(|index| zones.chars().nth(index));
     PROFILE
-        .start_changed(zones.len() as u16, &[], |spec| {
+        .start_customized(zones.len() as u16, &[], |spec| {
             spec.settings.push(format!("node.zone={}", zone_of(&spec.name).expect("a zone")));
         })
         .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn six_nodes_in_three_zones_survive_the_loss_of_one() {
-    let mut cluster = start_in("aabbcc").await;
+async fn six_nodes_in_three_zones_survive_loss_of_one_zone() {
+    let mut cluster = start_in_zones("aabbcc").await;
     let view = cluster.nodes[0].api().get("cluster").await.expect("the cluster");
     assert_eq!(view["health"]["state"], "serving", "{view}");
-    leave_a_session(&cluster).await;
-    let mut publisher = RawClient::connect(cluster.nodes[5].mqtt(), &Options::v5("publisher")).await;
-    publisher.publish(TOPIC, &0_u32.to_be_bytes(), QoS::AtLeastOnce).await;
+    create_offline_session(&cluster).await;
+    let mut publisher = RawClient::connect(cluster.nodes[5].mqtt(), &ClientOptions::v5("publisher")).await;
+    publisher.publish(QUEUED_TOPIC, &0_u32.to_be_bytes(), QoS::AtLeastOnce).await;
     cluster.nodes[..2].iter_mut().for_each(|node| node.kill());
     // These topics fall into all shards.
     for number in 0..64 {
         publisher.retain(&format!("state/{number}"), b"x").await;
     }
-    assert_waiting(&cluster, 3, &[0]).await;
+    assert_queued(&cluster, 3, &[0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_names_the_zone_that_a_majority_depends_on() {
-    let cluster = start_in("aab").await;
-    let warnings = until("there is a warning", SOON, || async {
+async fn health_names_zone_that_quorum_depends_on() {
+    let cluster = start_in_zones("aab").await;
+    let warnings = until("there is a warning", HANG_TIMEOUT, || async {
         let warnings = cluster.nodes[2].api().get("cluster").await?["warnings"].to_string();
         if warnings.contains("zone_at_risk") { Ok(warnings) } else { Err(warnings) }
     })

@@ -3,47 +3,47 @@
 use rollcall_proto::packet::{Auth, Packet, Version};
 use rollcall_proto::properties::AuthProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{RawClient, Received, SOON};
-use rollcall_tests::scram::{self, Exchange};
+use rollcall_tests::client::{RawClient, Received, HANG_TIMEOUT};
+use rollcall_tests::scram::{self, ScramClient};
 
-use crate::broker::{Broker, PASSWORD, USER};
-use crate::bytes::encoded;
+use crate::broker::{Broker, SCRAM_PASSWORD, SCRAM_USER};
+use crate::bytes::encode_packets;
 
 crate::cases![
-    an_authentication_method_that_is_not_known_is_refused,
-    without_a_method_the_connack_names_none_and_no_auth_comes,
-    an_auth_without_a_method_in_the_connect_ends_the_connection,
-    a_client_is_known_by_steps_that_all_name_its_method,
-    who_does_not_know_the_password_is_refused_before_and_after_the_connack,
+    unknown_auth_method_is_refused,
+    no_auth_is_sent_without_auth_method,
+    auth_without_method_in_connect_disconnects,
+    every_auth_step_names_the_method,
+    wrong_password_fails_auth_and_reauth,
 ];
 
 /// [MQTT-4.12.0-1], [MQTT-3.1.4-2], [MQTT-3.2.2-7], [MQTT-3.2.2-8]
-async fn an_authentication_method_that_is_not_known_is_refused(broker: Broker) {
+async fn unknown_auth_method_is_refused(broker: Broker) {
     for data in [None, Some(bytes::Bytes::from_static(b"data"))] {
-        let mut connect = broker.v5("asks");
+        let mut connect = broker.clean_v5("asks");
         connect.properties.authentication_method = Some("PLAIN".into());
         connect.properties.authentication_data = data;
-        let bytes = encoded(&[Packet::Connect(Box::new(connect))], Version::V5);
-        let told = broker.refused(Version::V5, &bytes).await.map(|connack| connack.reason);
+        let bytes = encode_packets(&[Packet::Connect(Box::new(connect))], Version::V5);
+        let told = broker.expect_refusal(Version::V5, &bytes).await.map(|connack| connack.reason);
         assert!(matches!(told, Some(ReasonCode::BadAuthenticationMethod | ReasonCode::NotAuthorized)), "{told:?}");
     }
 }
 
 /// [MQTT-4.12.0-6]
-async fn without_a_method_the_connack_names_none_and_no_auth_comes(broker: Broker) {
-    let mut connect = broker.v5("asks");
+async fn no_auth_is_sent_without_auth_method(broker: Broker) {
+    let mut connect = broker.clean_v5("asks");
     connect.username = Some("user".into());
     connect.password = Some(bytes::Bytes::from_static(b"password"));
-    let (mut client, connack) = broker.open(connect).await;
+    let (mut client, connack) = broker.try_connect(connect).await;
     assert_eq!(connack.properties.authentication_method, None);
     assert_eq!(connack.properties.authentication_data, None);
     client.ping().await;
     let told = client.receive(std::time::Duration::ZERO).await;
-    assert!(matches!(told, rollcall_tests::client::Received::Silence), "{told:?}");
+    assert!(matches!(told, rollcall_tests::client::Received::TimedOut), "{told:?}");
 }
 
 /// [MQTT-4.12.0-7], [MQTT-4.13.1-1]
-async fn an_auth_without_a_method_in_the_connect_ends_the_connection(broker: Broker) {
+async fn auth_without_method_in_connect_disconnects(broker: Broker) {
     let method = Some("SCRAM-SHA-256".into());
     for (reason, authentication_method) in [
         (ReasonCode::Success, None),
@@ -51,83 +51,83 @@ async fn an_auth_without_a_method_in_the_connect_ends_the_connection(broker: Bro
         (ReasonCode::ContinueAuthentication, method),
     ] {
         let properties = AuthProperties { authentication_method, ..AuthProperties::default() };
-        let mut client = broker.connect(broker.v5("asks")).await;
+        let mut client = broker.connect(broker.clean_v5("asks")).await;
         client.send(&Packet::Auth(Box::new(Auth { reason, properties }))).await.expect("AUTH is sent");
-        let told = client.closed(SOON).await.map(|disconnect| disconnect.reason);
+        let told = client.wait_for_close(HANG_TIMEOUT).await.map(|disconnect| disconnect.reason);
         assert_eq!(told, Some(ReasonCode::ProtocolError), "{reason:?}");
     }
 }
 
-fn auth(reason: ReasonCode, data: bytes::Bytes) -> Packet {
+fn auth_packet(reason: ReasonCode, data: bytes::Bytes) -> Packet {
     let properties = AuthProperties {
-        authentication_method: Some(scram::METHOD.into()),
+        authentication_method: Some(scram::AUTH_METHOD.into()),
         authentication_data: Some(data),
         ..AuthProperties::default()
     };
     Packet::Auth(Box::new(Auth { reason, properties }))
 }
 
-async fn answer(client: &mut RawClient) -> Auth {
-    match client.receive(SOON).await {
+async fn receive_auth(client: &mut RawClient) -> Auth {
+    match client.receive(HANG_TIMEOUT).await {
         Received::Packet(Packet::Auth(auth)) => *auth,
         other => panic!("{other:?} instead of an AUTH"),
     }
 }
 
 /// Up to the client's last word; the client, and what it must be told if the password is right.
-async fn steps(broker: &Broker, name: &str, password: &str) -> (RawClient, bytes::Bytes) {
-    let exchange = Exchange::new(USER, password);
-    let mut connect = broker.v5(name);
-    connect.properties.authentication_method = Some(scram::METHOD.into());
-    connect.properties.authentication_data = Some(exchange.first());
-    let mut client = broker.tcp(Version::V5).await;
+async fn send_scram_proof(broker: &Broker, name: &str, password: &str) -> (RawClient, bytes::Bytes) {
+    let exchange = ScramClient::new(SCRAM_USER, password);
+    let mut connect = broker.clean_v5(name);
+    connect.properties.authentication_method = Some(scram::AUTH_METHOD.into());
+    connect.properties.authentication_data = Some(exchange.client_first());
+    let mut client = broker.open_tcp(Version::V5).await;
     client.send(&Packet::Connect(Box::new(connect))).await.expect("CONNECT is sent");
-    let challenge = answer(&mut client).await;
+    let challenge = receive_auth(&mut client).await;
     // [MQTT-4.12.0-2], [MQTT-4.12.0-5]
     assert_eq!(challenge.reason, ReasonCode::ContinueAuthentication);
-    assert_eq!(challenge.properties.authentication_method.as_deref(), Some(scram::METHOD));
-    let last = exchange.last(&challenge.properties.authentication_data.expect("a challenge"));
-    client.send(&auth(ReasonCode::ContinueAuthentication, last.proof)).await.expect("AUTH is sent");
-    (client, last.expected)
+    assert_eq!(challenge.properties.authentication_method.as_deref(), Some(scram::AUTH_METHOD));
+    let last = exchange.client_final(&challenge.properties.authentication_data.expect("a challenge"));
+    client.send(&auth_packet(ReasonCode::ContinueAuthentication, last.proof)).await.expect("AUTH is sent");
+    (client, last.expected_server_final)
 }
 
 /// [MQTT-4.12.0-2], [MQTT-4.12.0-5], [MQTT-3.15.2-1]
-async fn a_client_is_known_by_steps_that_all_name_its_method(broker: Broker) {
-    let (mut client, expected) = steps(&broker, "knows", PASSWORD).await;
-    let connack = match client.receive(SOON).await {
+async fn every_auth_step_names_the_method(broker: Broker) {
+    let (mut client, expected) = send_scram_proof(&broker, "knows", SCRAM_PASSWORD).await;
+    let connack = match client.receive(HANG_TIMEOUT).await {
         Received::Packet(Packet::ConnAck(connack)) => *connack,
         other => panic!("{other:?} instead of a CONNACK"),
     };
     assert_eq!(connack.reason, ReasonCode::Success);
-    assert_eq!(connack.properties.authentication_method.as_deref(), Some(scram::METHOD));
+    assert_eq!(connack.properties.authentication_method.as_deref(), Some(scram::AUTH_METHOD));
     assert_eq!(connack.properties.authentication_data, Some(expected));
-    let exchange = Exchange::new(USER, PASSWORD);
-    client.send(&auth(ReasonCode::ReAuthenticate, exchange.first())).await.expect("AUTH is sent");
-    let challenge = answer(&mut client).await;
-    let last = exchange.last(&challenge.properties.authentication_data.expect("a challenge"));
-    client.send(&auth(ReasonCode::ContinueAuthentication, last.proof)).await.expect("AUTH is sent");
-    let done = answer(&mut client).await;
+    let exchange = ScramClient::new(SCRAM_USER, SCRAM_PASSWORD);
+    client.send(&auth_packet(ReasonCode::ReAuthenticate, exchange.client_first())).await.expect("AUTH is sent");
+    let challenge = receive_auth(&mut client).await;
+    let last = exchange.client_final(&challenge.properties.authentication_data.expect("a challenge"));
+    client.send(&auth_packet(ReasonCode::ContinueAuthentication, last.proof)).await.expect("AUTH is sent");
+    let done = receive_auth(&mut client).await;
     assert_eq!(
         (done.reason, done.properties.authentication_method.as_deref()),
-        (ReasonCode::Success, Some(scram::METHOD))
+        (ReasonCode::Success, Some(scram::AUTH_METHOD))
     );
     client.ping().await;
 }
 
 /// [MQTT-4.12.0-4], [MQTT-4.12.1-2]
-async fn who_does_not_know_the_password_is_refused_before_and_after_the_connack(broker: Broker) {
-    let (mut client, _) = steps(&broker, "guesses", "wrong").await;
-    let told = client.receive(SOON).await;
+async fn wrong_password_fails_auth_and_reauth(broker: Broker) {
+    let (mut client, _) = send_scram_proof(&broker, "guesses", "wrong").await;
+    let told = client.receive(HANG_TIMEOUT).await;
     assert!(matches!(&told, Received::Packet(Packet::ConnAck(ack)) if ack.reason.is_error()), "{told:?}");
-    assert!(matches!(client.receive(SOON).await, Received::Closed));
+    assert!(matches!(client.receive(HANG_TIMEOUT).await, Received::Closed));
 
-    let (mut client, _) = steps(&broker, "forgets", PASSWORD).await;
-    let told = client.receive(SOON).await;
+    let (mut client, _) = send_scram_proof(&broker, "forgets", SCRAM_PASSWORD).await;
+    let told = client.receive(HANG_TIMEOUT).await;
     assert!(matches!(&told, Received::Packet(Packet::ConnAck(ack)) if ack.reason == ReasonCode::Success), "{told:?}");
-    let exchange = Exchange::new(USER, "wrong");
-    client.send(&auth(ReasonCode::ReAuthenticate, exchange.first())).await.expect("AUTH is sent");
-    let challenge = answer(&mut client).await;
-    let last = exchange.last(&challenge.properties.authentication_data.expect("a challenge"));
-    client.send(&auth(ReasonCode::ContinueAuthentication, last.proof)).await.expect("AUTH is sent");
-    assert_eq!(client.closed(SOON).await.expect("it is told").reason, ReasonCode::NotAuthorized);
+    let exchange = ScramClient::new(SCRAM_USER, "wrong");
+    client.send(&auth_packet(ReasonCode::ReAuthenticate, exchange.client_first())).await.expect("AUTH is sent");
+    let challenge = receive_auth(&mut client).await;
+    let last = exchange.client_final(&challenge.properties.authentication_data.expect("a challenge"));
+    client.send(&auth_packet(ReasonCode::ContinueAuthentication, last.proof)).await.expect("AUTH is sent");
+    assert_eq!(client.wait_for_close(HANG_TIMEOUT).await.expect("it is told").reason, ReasonCode::NotAuthorized);
 }

@@ -10,25 +10,25 @@ use bytestring::ByteString;
 use reqwest::Method;
 use rollcall::{Builder, ClusterHandle, NodeHandle};
 use rollcall_proto::packet::{ConnAck, Connect, Packet, Version};
-use rollcall_tests::client::{Options, RawClient, Received, SOON};
-use rollcall_tests::http::Api;
+use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT};
+use rollcall_tests::http::ApiClient;
 use rollcall_tests::ports;
-use rollcall_tests::profile::Profile;
+use rollcall_tests::profile::TestProfile;
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-pub const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
+pub const ALL_VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
 /// Those that are told apart from 3.1 by being strict.
-pub const STRICT: [Version; 2] = [Version::V311, Version::V5];
+pub const STRICT_VERSIONS: [Version; 2] = [Version::V311, Version::V5];
 
 /// One that may authenticate by SCRAM-SHA-256.
-pub const USER: &str = "conformance";
-pub const PASSWORD: &str = "pencil";
+pub const SCRAM_USER: &str = "conformance";
+pub const SCRAM_PASSWORD: &str = "pencil";
 
 /// What one case is, and what it is called.
 #[derive(Clone)]
-pub struct Case {
+pub struct ConformanceCase {
     pub name: &'static str,
     pub run: fn(Broker) -> Pin<Box<dyn Future<Output = ()>>>,
 }
@@ -37,27 +37,27 @@ pub struct Case {
 #[macro_export]
 macro_rules! cases {
     ($($name:ident),+ $(,)?) => {
-        pub fn cases() -> Vec<$crate::broker::Case> {
-            vec![$($crate::broker::Case { name: stringify!($name), run: |broker| Box::pin($name(broker)) }),+]
+        pub fn cases() -> Vec<$crate::broker::ConformanceCase> {
+            vec![$($crate::broker::ConformanceCase { name: stringify!($name), run: |broker| Box::pin($name(broker)) }),+]
         }
     };
 }
 
 /// What listeners there are on each node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Listener {
+pub enum ListenerPreset {
     /// Everything at its default.
-    Open,
+    Default,
     /// QoS 1 at most, nothing retained, keep alives of a minute at most.
-    Narrow,
+    Restricted,
     /// Packets of 1 KiB, client ids of 23 digits and letters.
-    Small,
+    SmallLimits,
 }
 
-const LISTENERS: [Listener; 3] = [Listener::Open, Listener::Narrow, Listener::Small];
+const LISTENERS: [ListenerPreset; 3] = [ListenerPreset::Default, ListenerPreset::Restricted, ListenerPreset::SmallLimits];
 
-const NARROW: [(&str, &str); 3] = [("max_qos", "1"), ("retain", "false"), ("keep_alive_max", "60s")];
-const SMALL: [(&str, &str); 3] =
+const RESTRICTED_SETTINGS: [(&str, &str); 3] = [("max_qos", "1"), ("retain", "false"), ("keep_alive_max", "60s")];
+const SMALL_LIMITS_SETTINGS: [(&str, &str); 3] =
     [("max_packet", "1KiB"), ("client_id_policy", "alphanumeric"), ("client_id_max_length", "23")];
 /// The configured name of each of [`LISTENERS`].
 const LISTENER_NAMES: [&str; LISTENERS.len()] = ["tcp", "narrow", "small"];
@@ -65,21 +65,21 @@ const LISTENER_NAMES: [&str; LISTENERS.len()] = ["tcp", "narrow", "small"];
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A cluster in this process that all cases share.
-pub struct Stage {
+pub struct SharedCluster {
     _cluster: ClusterHandle,
     _data_dir: TempDir,
     /// The addresses of each node, by listener.
     addresses: Arc<Vec<[SocketAddr; LISTENERS.len()]>>,
 }
 
-impl Stage {
+impl SharedCluster {
     pub async fn start(count: u16) -> Self {
         let data_dir = tempfile::tempdir().expect("a temporary directory");
-        let starting = builder().start_cluster_with(count.into(), data_dir.path(), |_, node| with_reserved_ports(node));
+        let starting = node_builder().start_cluster_with(count.into(), data_dir.path(), |_, node| with_reserved_ports(node));
         let cluster = timeout(START_TIMEOUT, starting).await.expect("the nodes get ready").expect("the nodes start");
-        let api = Api::new(cluster.nodes[0].http_address().port());
-        let user = json!({ "password": PASSWORD, "scram": true });
-        let entered = api.request(Method::PUT, &format!("/api/v1/users/{USER}"), Some(&user)).await;
+        let api = ApiClient::new(cluster.nodes[0].http_address().port());
+        let user = json!({ "password": SCRAM_PASSWORD, "scram": true });
+        let entered = api.request(Method::PUT, &format!("/api/v1/users/{SCRAM_USER}"), Some(&user)).await;
         assert!(entered.expect("an answer").status().is_success());
         let of_node = |node: &NodeHandle| LISTENER_NAMES.map(|name| node.listener_address(name).expect("a listener"));
         let addresses = Arc::new(cluster.nodes.iter().map(of_node).collect());
@@ -88,19 +88,19 @@ impl Stage {
 
     /// For the case with this number.
     pub fn broker(&self, case: usize) -> Broker {
-        let next = Arc::new(AtomicUsize::new(case));
-        Broker { addresses: self.addresses.clone(), listener: Listener::Open, case, next }
+        let next_node = Arc::new(AtomicUsize::new(case));
+        Broker { addresses: self.addresses.clone(), listener: ListenerPreset::Default, case, next_node }
     }
 }
 
-fn builder() -> Builder {
+fn node_builder() -> Builder {
     let mut builder = rollcall::builder();
     // The connect timeout must not close a connection that the broker should have closed for its bytes.
-    for setting in Profile::Functional.prepare(&["session.connect_timeout=10m"]) {
+    for setting in TestProfile::Functional.prepare(&["session.connect_timeout=10m"]) {
         let (key, value) = setting.split_once('=').expect("key=value");
         builder = builder.set(key, value);
     }
-    for (name, settings) in [("narrow", NARROW), ("small", SMALL)] {
+    for (name, settings) in [("narrow", RESTRICTED_SETTINGS), ("small", SMALL_LIMITS_SETTINGS)] {
         for (key, value) in settings {
             builder = builder.set(&format!("listeners.{name}.{key}"), value);
         }
@@ -112,32 +112,32 @@ fn builder() -> Builder {
 fn with_reserved_ports(node: Builder) -> Builder {
     let listeners = LISTENER_NAMES.map(|name| format!("listeners.{name}.bind"));
     let keys = listeners.iter().map(String::as_str).chain(["http.bind", "cluster.rpc_bind"]);
-    keys.fold(node, |node, key| node.set(key, format!("127.0.0.1:{}", ports::consecutive(1))))
+    keys.fold(node, |node, key| node.set(key, format!("127.0.0.1:{}", ports::reserve_consecutive(1))))
 }
 
 /// The way of one case into the cluster. Its client ids and topics are its own.
 #[derive(Clone)]
 pub struct Broker {
     addresses: Arc<Vec<[SocketAddr; LISTENERS.len()]>>,
-    listener: Listener,
+    listener: ListenerPreset,
     case: usize,
-    next: Arc<AtomicUsize>,
+    next_node: Arc<AtomicUsize>,
 }
 
 impl Broker {
     /// The same nodes by another listener.
-    pub fn by(&self, listener: Listener) -> Self {
+    pub fn with_listener(&self, listener: ListenerPreset) -> Self {
         Self { listener, ..self.clone() }
     }
 
     /// The next connection's address: that of the node behind the last one's.
-    pub fn address(&self) -> SocketAddr {
-        let node = self.next.fetch_add(1, Ordering::Relaxed) % self.addresses.len();
+    pub fn next_address(&self) -> SocketAddr {
+        let node = self.next_node.fetch_add(1, Ordering::Relaxed) % self.addresses.len();
         self.addresses[node][self.listener as usize]
     }
 
     /// A client id of this case, of digits and letters.
-    pub fn id(&self, name: &str) -> String {
+    pub fn client_id(&self, name: &str) -> String {
         format!("c{}{name}", self.case)
     }
 
@@ -147,46 +147,46 @@ impl Broker {
     }
 
     /// The CONNECT of a clean session of this case.
-    pub fn who(&self, version: Version, name: &str) -> Connect {
-        Options::new(version, self.id(name)).packet()
+    pub fn clean_session(&self, version: Version, name: &str) -> Connect {
+        ClientOptions::new(version, self.client_id(name)).to_packet()
     }
 
     /// The CONNECT of a session of this case that is resumed if there is one, and outlives its connections.
-    pub fn stays(&self, version: Version, name: &str) -> Connect {
-        Options::new(version, self.id(name)).persistent().packet()
+    pub fn persistent_session(&self, version: Version, name: &str) -> Connect {
+        ClientOptions::new(version, self.client_id(name)).persistent().to_packet()
     }
 
-    pub fn v5(&self, name: &str) -> Connect {
-        self.who(Version::V5, name)
+    pub fn clean_v5(&self, name: &str) -> Connect {
+        self.clean_session(Version::V5, name)
     }
 
     /// A TCP connection on which nothing has been sent.
-    pub async fn tcp(&self, version: Version) -> RawClient {
-        RawClient::tcp(self.address(), version).await.expect("a TCP connection")
+    pub async fn open_tcp(&self, version: Version) -> RawClient {
+        RawClient::open_tcp(self.next_address(), version).await.expect("a TCP connection")
     }
 
     /// Connects, and panics unless that is granted.
     pub async fn connect(&self, connect: impl Into<Connect>) -> RawClient {
-        RawClient::connect(self.address(), connect).await
+        RawClient::connect(self.next_address(), connect).await
     }
 
     /// Connects, whatever the answer.
-    pub async fn open(&self, connect: impl Into<Connect>) -> (RawClient, ConnAck) {
-        RawClient::try_connect(self.address(), connect).await.expect("a CONNACK")
+    pub async fn try_connect(&self, connect: impl Into<Connect>) -> (RawClient, ConnAck) {
+        RawClient::try_connect(self.next_address(), connect).await.expect("a CONNACK")
     }
 
     /// Sends the bytes as the first of a connection, and waits for its end; the CONNACK that came before, if one did.
     /// Panics if any other packet came, or a CONNACK that accepts.
-    pub async fn refused(&self, version: Version, bytes: &[u8]) -> Option<ConnAck> {
-        let mut client = self.tcp(version).await;
+    pub async fn expect_refusal(&self, version: Version, bytes: &[u8]) -> Option<ConnAck> {
+        let mut client = self.open_tcp(version).await;
         client.send_raw(bytes).await.expect("bytes are sent");
-        let told = match client.receive(SOON).await {
+        let told = match client.receive(HANG_TIMEOUT).await {
             Received::Closed => return None,
             Received::Packet(Packet::ConnAck(told)) => *told,
             other => panic!("{other:?} instead of a refusal of {bytes:02X?}"),
         };
         assert!(told.reason.is_error(), "accepted: {bytes:02X?}");
-        match client.receive(SOON).await {
+        match client.receive(HANG_TIMEOUT).await {
             Received::Closed => Some(told),
             other => panic!("{other:?} behind a refusal of {bytes:02X?}"),
         }

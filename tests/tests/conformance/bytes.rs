@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use rollcall_proto::codec;
 use rollcall_proto::packet::{Packet, Version};
-use rollcall_tests::client::SOON;
+use rollcall_tests::client::HANG_TIMEOUT;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -24,20 +24,20 @@ pub fn packet(first: u8, parts: &[&[u8]]) -> Vec<u8> {
 }
 
 /// A string, or binary data, with its length before it.
-pub fn field(content: impl AsRef<[u8]>) -> Vec<u8> {
+pub fn length_prefixed(content: impl AsRef<[u8]>) -> Vec<u8> {
     let content = content.as_ref();
     [&(content.len() as u16).to_be_bytes()[..], content].concat()
 }
 
 /// A CONNECT without keep alive and properties, and with these fields in its payload.
-pub fn connect(level: u8, flags: u8, fields: &[&[u8]]) -> Vec<u8> {
+pub fn connect_bytes(level: u8, flags: u8, fields: &[&[u8]]) -> Vec<u8> {
     let name: &[u8] = if level == 3 { b"MQIsdp" } else { b"MQTT" };
     let properties: &[u8] = if level == 5 { &[0] } else { &[] };
-    packet(0x10, &[&field(name), &[level, flags, 0, 0], properties, &fields.concat()])
+    packet(0x10, &[&length_prefixed(name), &[level, flags, 0, 0], properties, &fields.concat()])
 }
 
 /// These packets, one behind the other.
-pub fn encoded(packets: &[Packet], version: Version) -> BytesMut {
+pub fn encode_packets(packets: &[Packet], version: Version) -> BytesMut {
     let mut bytes = BytesMut::new();
     for packet in packets {
         codec::encode(packet, version, &mut bytes).expect("a packet that can be encoded");
@@ -46,45 +46,45 @@ pub fn encoded(packets: &[Packet], version: Version) -> BytesMut {
 }
 
 /// A connection that is read and written as bytes.
-pub struct Raw(TcpStream);
+pub struct ByteConnection(TcpStream);
 
-impl Raw {
+impl ByteConnection {
     pub async fn open(broker: &Broker) -> Self {
-        let stream = TcpStream::connect(broker.address()).await.expect("a TCP connection");
+        let stream = TcpStream::connect(broker.next_address()).await.expect("a TCP connection");
         stream.set_nodelay(true).expect("bytes leave one by one");
-        Raw(stream)
+        ByteConnection(stream)
     }
 
-    pub async fn says(&mut self, bytes: &[u8]) {
+    pub async fn send(&mut self, bytes: &[u8]) {
         self.0.write_all(bytes).await.expect("bytes are sent");
     }
 
     /// The next bytes are these.
-    pub async fn hears(&mut self, expected: &[u8]) {
-        let heard = self.next(expected.len()).await;
+    pub async fn expect_bytes(&mut self, expected: &[u8]) {
+        let heard = self.read_bytes(expected.len()).await;
         assert_eq!(heard, expected, "{heard:02X?} instead of {expected:02X?}");
     }
 
     /// One whole packet of less than 128 bytes behind its header.
-    pub async fn hears_packet(&mut self) -> Vec<u8> {
-        let mut bytes = self.next(2).await;
+    pub async fn read_packet(&mut self) -> Vec<u8> {
+        let mut bytes = self.read_bytes(2).await;
         assert!(bytes[1] < 128, "a packet longer than this test knows: {bytes:02X?}");
-        let body = self.next(usize::from(bytes[1])).await;
+        let body = self.read_bytes(usize::from(bytes[1])).await;
         bytes.extend(body);
         bytes
     }
 
     /// So many packets, or those that come before the connection ends.
-    pub async fn hears_up_to(&mut self, count: usize) -> Vec<Vec<u8>> {
+    pub async fn read_packets(&mut self, count: usize) -> Vec<Vec<u8>> {
         let mut packets = Vec::new();
         while packets.len() < count {
             let mut packet = vec![0; 2];
-            let read = timeout(SOON, self.0.read_exact(&mut packet)).await.expect("bytes come in time");
+            let read = timeout(HANG_TIMEOUT, self.0.read_exact(&mut packet)).await.expect("bytes come in time");
             if read.is_err() {
                 break;
             }
             assert!(packet[1] < 128, "a packet longer than this test knows: {packet:02X?}");
-            let body = self.next(usize::from(packet[1])).await;
+            let body = self.read_bytes(usize::from(packet[1])).await;
             packet.extend(body);
             packets.push(packet);
         }
@@ -92,11 +92,11 @@ impl Raw {
     }
 
     /// Everything up to the end of the connection, cut into packets.
-    pub async fn hears_all(mut self) -> Vec<Vec<u8>> {
+    pub async fn read_until_closed(mut self) -> Vec<Vec<u8>> {
         let mut bytes = Vec::new();
         // A connection that is reset behind its last byte has ended, too.
         let ended =
-            timeout(SOON, async { while self.0.read_buf(&mut bytes).await.is_ok_and(|read| read > 0) {} }).await;
+            timeout(HANG_TIMEOUT, async { while self.0.read_buf(&mut bytes).await.is_ok_and(|read| read > 0) {} }).await;
         ended.expect("the connection ends");
         let mut packets = Vec::new();
         while let [_, length, ..] = bytes[..] {
@@ -109,14 +109,14 @@ impl Raw {
     }
 
     /// The connection ends, and nothing comes before that.
-    pub async fn ends(self) {
-        let heard = self.hears_all().await;
+    pub async fn expect_close(self) {
+        let heard = self.read_until_closed().await;
         assert!(heard.is_empty(), "{heard:02X?} instead of the end");
     }
 
-    async fn next(&mut self, count: usize) -> Vec<u8> {
+    async fn read_bytes(&mut self, count: usize) -> Vec<u8> {
         let mut bytes = vec![0; count];
-        let read = timeout(SOON, self.0.read_exact(&mut bytes)).await;
+        let read = timeout(HANG_TIMEOUT, self.0.read_exact(&mut bytes)).await;
         read.expect("bytes come in time").expect("the connection stands");
         bytes
     }

@@ -3,111 +3,111 @@
 use rollcall_proto::packet::{Connect, Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, SOON, ack, publication};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, ack, new_publish};
 use tokio::time::Instant;
 
 use crate::broker::Broker;
-use crate::sessions::{leave_a_session, resume};
+use crate::sessions::{create_offline_session, resume_session};
 
 crate::cases![
-    a_message_that_has_expired_is_not_delivered_and_another_says_what_is_left,
-    a_retained_message_expires_too,
-    a_message_that_was_sent_once_does_not_expire,
-    a_qos_2_exchange_goes_on_though_the_message_has_expired,
-    a_session_is_discarded_when_its_expiry_has_passed,
-    a_session_lasts_as_long_as_its_connection,
+    queued_message_expiry_counts_down,
+    retained_message_expires,
+    in_flight_message_does_not_expire,
+    inbound_qos_2_completes_after_expiry,
+    expired_session_is_discarded,
+    connected_session_does_not_expire,
 ];
 
 /// Seconds after which something expires within a case. A busy machine gets the steps before that done in time.
-const SHORT: u32 = 4;
+const SHORT_EXPIRY_SECS: u32 = 4;
 /// What does not expire within a case.
-const LONG: u32 = 1_000;
+const LONG_EXPIRY_SECS: u32 = 1_000;
 
-fn expiring(topic: &str, payload: &str, qos: QoS, seconds: u32) -> Publish {
+fn expiring_message(topic: &str, payload: &str, qos: QoS, seconds: u32) -> Publish {
     let properties = PublishProperties { message_expiry: Some(seconds), ..PublishProperties::default() };
-    Publish { properties: Some(Box::new(properties)), ..publication(topic, payload, qos) }
+    Publish { properties: Some(Box::new(properties)), ..new_publish(topic, payload, qos) }
 }
 
-/// Waits until more than [`SHORT`] has passed on the broker's own clock, which it shows by publishing a delayed will.
-async fn outlast_short(broker: &Broker) {
+/// Waits until more than [`SHORT_EXPIRY_SECS`] has passed on the broker's own clock, which it shows by publishing a delayed will.
+async fn wait_past_short_expiry(broker: &Broker) {
     let topic = broker.topic("timer");
-    let mut watcher = broker.connect(broker.v5("watcher")).await;
+    let mut watcher = broker.connect(broker.clean_v5("watcher")).await;
     watcher.subscribe(&topic, QoS::AtMostOnce).await;
-    let timer = Options::v5(broker.id("timer")).persistent().will(&topic, b"").will_delay(SHORT + 1);
+    let timer = ClientOptions::v5(broker.client_id("timer")).persistent().will(&topic, b"").will_delay(SHORT_EXPIRY_SECS + 1);
     drop(broker.connect(&timer).await);
-    watcher.message(SOON).await;
+    watcher.next_message(HANG_TIMEOUT).await;
 }
 
-fn left(message: &Publish) -> Option<u32> {
+fn remaining_expiry(message: &Publish) -> Option<u32> {
     message.properties.as_ref().and_then(|properties| properties.message_expiry)
 }
 
 /// [MQTT-3.3.2-5], [MQTT-3.3.2-6]
-async fn a_message_that_has_expired_is_not_delivered_and_another_says_what_is_left(broker: Broker) {
+async fn queued_message_expiry_counts_down(broker: Broker) {
     let topic = broker.topic("expires");
-    let v5 = broker.stays(Version::V5, "v5");
-    let v311 = broker.stays(Version::V311, "v311");
+    let v5 = broker.persistent_session(Version::V5, "v5");
+    let v311 = broker.persistent_session(Version::V311, "v311");
     for stays in [&v5, &v311] {
-        leave_a_session(&broker, stays, &topic).await;
+        create_offline_session(&broker, stays, &topic).await;
     }
-    let mut live = broker.connect(broker.v5("live")).await;
+    let mut live = broker.connect(broker.clean_v5("live")).await;
     live.subscribe(&topic, QoS::ExactlyOnce).await;
-    let mut publisher = broker.connect(broker.v5("publisher")).await;
+    let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
     let published = Instant::now();
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
-        publisher.publish_with(expiring(&topic, "short", qos, SHORT)).await;
-        publisher.publish_with(expiring(&topic, "long", qos, LONG)).await;
+        publisher.publish_with(expiring_message(&topic, "short", qos, SHORT_EXPIRY_SECS)).await;
+        publisher.publish_with(expiring_message(&topic, "long", qos, LONG_EXPIRY_SECS)).await;
     }
-    publisher.publish_with(publication(topic.clone(), "end", QoS::AtLeastOnce)).await;
+    publisher.publish_with(new_publish(topic.clone(), "end", QoS::AtLeastOnce)).await;
     assert_eq!(live.messages_before(b"end").await.len(), 4, "who is there gets them all");
-    outlast_short(&broker).await;
+    wait_past_short_expiry(&broker).await;
     for stays in [&v5, &v311] {
-        let came = resume(&broker, stays).await.messages_before(b"end").await;
+        let came = resume_session(&broker, stays).await.messages_before(b"end").await;
         assert!(came.iter().all(|message| message.payload == "long"), "{came:?}");
         assert_eq!(came.len(), 2);
         for message in came.iter().filter(|_| stays.version == Version::V5) {
             let waited = published.elapsed().as_secs() as u32;
-            let left = left(message).expect("an expiry");
-            assert!((LONG - waited - 1..LONG).contains(&left), "{left} of {LONG} seconds after {waited}");
+            let left = remaining_expiry(message).expect("an expiry");
+            assert!((LONG_EXPIRY_SECS - waited - 1..LONG_EXPIRY_SECS).contains(&left), "{left} of {LONG_EXPIRY_SECS} seconds after {waited}");
         }
     }
 }
 
 /// [MQTT-3.3.2-5], [MQTT-3.3.2-6]
-async fn a_retained_message_expires_too(broker: Broker) {
+async fn retained_message_expires(broker: Broker) {
     let [short, long, end] = ["short", "long", "z"].map(|rest| broker.topic(rest));
-    let mut publisher = broker.connect(broker.v5("publisher")).await;
-    for (topic, seconds) in [(&short, SHORT), (&long, LONG), (&end, LONG)] {
+    let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
+    for (topic, seconds) in [(&short, SHORT_EXPIRY_SECS), (&long, LONG_EXPIRY_SECS), (&end, LONG_EXPIRY_SECS)] {
         let payload = if topic == &end { "end" } else { "x" };
-        let message = Publish { retain: true, ..expiring(topic, payload, QoS::AtLeastOnce, seconds) };
+        let message = Publish { retain: true, ..expiring_message(topic, payload, QoS::AtLeastOnce, seconds) };
         publisher.publish_with(message).await;
     }
-    outlast_short(&broker).await;
-    let mut client = broker.connect(broker.v5("client")).await;
+    wait_past_short_expiry(&broker).await;
+    let mut client = broker.connect(broker.clean_v5("client")).await;
     for topic in [&short, &long, &end] {
         client.subscribe(topic, QoS::AtMostOnce).await;
     }
     let came = client.messages_before(b"end").await;
     let [message] = &came[..] else { panic!("{came:?}") };
     assert_eq!(message.topic, long);
-    assert!(left(message).is_some_and(|left| left < LONG), "{message:?}");
+    assert!(remaining_expiry(message).is_some_and(|left| left < LONG_EXPIRY_SECS), "{message:?}");
 }
 
 /// [MQTT-4.3.3-7]
-async fn a_message_that_was_sent_once_does_not_expire(broker: Broker) {
+async fn in_flight_message_does_not_expire(broker: Broker) {
     let topic = broker.topic("sent");
-    let stays = broker.stays(Version::V5, "stays");
-    leave_a_session(&broker, &stays, &topic).await;
-    let mut publisher = broker.connect(broker.v5("publisher")).await;
-    publisher.publish_with(expiring(&topic, "sent", QoS::ExactlyOnce, SHORT)).await;
-    let mut client = resume(&broker, &stays).await;
-    let id = client.unacknowledged().await.packet_id;
-    outlast_short(&broker).await;
+    let stays = broker.persistent_session(Version::V5, "stays");
+    create_offline_session(&broker, &stays, &topic).await;
+    let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
+    publisher.publish_with(expiring_message(&topic, "sent", QoS::ExactlyOnce, SHORT_EXPIRY_SECS)).await;
+    let mut client = resume_session(&broker, &stays).await;
+    let id = client.next_message_without_ack().await.packet_id;
+    wait_past_short_expiry(&broker).await;
     // Its client comes back for it, and then acknowledges it after it would have expired.
     client.ping().await;
     drop(client);
-    let mut client = resume(&broker, &stays).await;
-    let again = client.unacknowledged().await;
+    let mut client = resume_session(&broker, &stays).await;
+    let again = client.next_message_without_ack().await;
     assert_eq!((again.packet_id, &again.payload[..], again.dup), (id, &b"sent"[..], true));
     let id = id.expect("a packet identifier");
     client.send(&Packet::PubRec(ack(id))).await.expect("PUBREC is sent");
@@ -117,15 +117,15 @@ async fn a_message_that_was_sent_once_does_not_expire(broker: Broker) {
 }
 
 /// [MQTT-4.3.3-13]
-async fn a_qos_2_exchange_goes_on_though_the_message_has_expired(broker: Broker) {
+async fn inbound_qos_2_completes_after_expiry(broker: Broker) {
     let topic = broker.topic("exchange");
-    for who in [broker.v5("clean"), broker.stays(Version::V5, "stays")] {
+    for who in [broker.clean_v5("clean"), broker.persistent_session(Version::V5, "stays")] {
         let mut publisher = broker.connect(who).await;
         let id = PacketId::new(9).expect("not zero");
-        let message = Publish { packet_id: Some(id), ..expiring(&topic, "x", QoS::ExactlyOnce, SHORT) };
+        let message = Publish { packet_id: Some(id), ..expiring_message(&topic, "x", QoS::ExactlyOnce, SHORT_EXPIRY_SECS) };
         publisher.send(&Packet::Publish(message.clone())).await.expect("PUBLISH is sent");
         publisher.pubrec(id).await;
-        outlast_short(&broker).await;
+        wait_past_short_expiry(&broker).await;
         publisher.send(&Packet::Publish(Publish { dup: true, ..message })).await.expect("PUBLISH is sent again");
         publisher.pubrec(id).await;
         publisher.send(&Packet::PubRel(ack(id))).await.expect("PUBREL is sent");
@@ -133,48 +133,48 @@ async fn a_qos_2_exchange_goes_on_though_the_message_has_expired(broker: Broker)
     }
 }
 
-fn lasting(connect: Connect, seconds: u32) -> Connect {
+fn with_session_expiry(connect: Connect, seconds: u32) -> Connect {
     let mut connect = connect;
     connect.properties.session_expiry = Some(seconds);
     connect
 }
 
-async fn is_present(broker: &Broker, connect: Connect) -> bool {
-    let (client, connack) = broker.open(connect).await;
+async fn is_session_present(broker: &Broker, connect: Connect) -> bool {
+    let (client, connack) = broker.try_connect(connect).await;
     client.disconnect().await;
     connack.session_present
 }
 
 /// [MQTT-3.1.2-23], [MQTT-4.1.0-2]
-async fn a_session_is_discarded_when_its_expiry_has_passed(broker: Broker) {
-    let short = lasting(broker.stays(Version::V5, "short"), SHORT);
-    let broken = lasting(broker.stays(Version::V5, "broken"), SHORT);
-    let long = lasting(broker.stays(Version::V5, "long"), LONG);
+async fn expired_session_is_discarded(broker: Broker) {
+    let short = with_session_expiry(broker.persistent_session(Version::V5, "short"), SHORT_EXPIRY_SECS);
+    let broken = with_session_expiry(broker.persistent_session(Version::V5, "broken"), SHORT_EXPIRY_SECS);
+    let long = with_session_expiry(broker.persistent_session(Version::V5, "long"), LONG_EXPIRY_SECS);
     for stays in [&short, &long] {
-        leave_a_session(&broker, stays, &broker.topic("session")).await;
+        create_offline_session(&broker, stays, &broker.topic("session")).await;
     }
     drop(broker.connect(broken.clone()).await);
-    assert!(is_present(&broker, long.clone()).await);
-    outlast_short(&broker).await;
-    assert!(!is_present(&broker, short).await, "its time is over");
-    assert!(!is_present(&broker, broken).await, "its time is over, too");
-    assert!(is_present(&broker, long).await);
+    assert!(is_session_present(&broker, long.clone()).await);
+    wait_past_short_expiry(&broker).await;
+    assert!(!is_session_present(&broker, short).await, "its time is over");
+    assert!(!is_session_present(&broker, broken).await, "its time is over, too");
+    assert!(is_session_present(&broker, long).await);
 }
 
 /// [MQTT-4.1.0-1], [MQTT-4.1.0-2/3.1.1]
-async fn a_session_lasts_as_long_as_its_connection(broker: Broker) {
+async fn connected_session_does_not_expire(broker: Broker) {
     let topic = broker.topic("lasts");
     let mut clients: Vec<RawClient> = Vec::new();
     for who in
-        [broker.v5("none"), lasting(broker.stays(Version::V5, "short"), SHORT), broker.who(Version::V311, "clean")]
+        [broker.clean_v5("none"), with_session_expiry(broker.persistent_session(Version::V5, "short"), SHORT_EXPIRY_SECS), broker.clean_session(Version::V311, "clean")]
     {
         let mut client = broker.connect(who).await;
         client.subscribe(&topic, QoS::AtLeastOnce).await;
         clients.push(client);
     }
-    outlast_short(&broker).await;
-    broker.connect(broker.v5("publisher")).await.publish(&topic, b"still", QoS::AtLeastOnce).await;
+    wait_past_short_expiry(&broker).await;
+    broker.connect(broker.clean_v5("publisher")).await.publish(&topic, b"still", QoS::AtLeastOnce).await;
     for client in &mut clients {
-        assert_eq!(client.message(SOON).await.payload, "still");
+        assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "still");
     }
 }

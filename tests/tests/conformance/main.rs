@@ -44,44 +44,44 @@ use std::sync::{Arc, OnceLock};
 use libtest_mimic::{Arguments, Trial};
 use tokio::runtime::Builder;
 
-use broker::{Case, Stage};
+use broker::{ConformanceCase, SharedCluster};
 
 /// Cases that run at the same time, unless `--test-threads` says otherwise: most of them wait most of the time.
-const AT_ONCE: usize = 16;
+const DEFAULT_TEST_THREADS: usize = 16;
 
 /// A cluster under test. Its first case starts it, so that listing or filtering cases costs nothing.
-struct Target {
+struct TargetCluster {
     name: &'static str,
     nodes: u16,
-    stage: OnceLock<Stage>,
+    cluster: OnceLock<SharedCluster>,
 }
 
-static PANICKED: AtomicBool = AtomicBool::new(false);
+static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 
 fn main() -> ExitCode {
     record_panics();
     if std::env::var_os("RUST_LOG").is_some() {
-        rollcall_telemetry::start_logging(None);
+        rollcall_telemetry::init_logging(None);
     }
     let mut arguments = Arguments::from_args();
-    arguments.test_threads.get_or_insert(AT_ONCE);
+    arguments.test_threads.get_or_insert(DEFAULT_TEST_THREADS);
     let runtime = Arc::new(Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime"));
     let targets = [("one_node", 1), ("three_nodes", 3)]
-        .map(|(name, nodes)| Arc::new(Target { name, nodes, stage: OnceLock::new() }));
+        .map(|(name, nodes)| Arc::new(TargetCluster { name, nodes, cluster: OnceLock::new() }));
     let mut trials = Vec::new();
     for (number, case) in cases().into_iter().enumerate() {
         for target in &targets {
             let target = target.clone();
             let runtime = runtime.clone();
             trials.push(Trial::test(format!("{}::{}", target.name, case.name), move || {
-                let stage = target.stage.get_or_init(|| runtime.block_on(Stage::start(target.nodes)));
-                runtime.block_on((case.run)(stage.broker(number)));
+                let cluster = target.cluster.get_or_init(|| runtime.block_on(SharedCluster::start(target.nodes)));
+                runtime.block_on((case.run)(cluster.broker(number)));
                 Ok(())
             }));
         }
     }
     let conclusion = libtest_mimic::run(&arguments, trials);
-    assert!(conclusion.has_failed() || !PANICKED.load(Ordering::Relaxed), "a node has panicked");
+    assert!(conclusion.has_failed() || !HAS_PANICKED.load(Ordering::Relaxed), "a node has panicked");
     conclusion.exit_code()
 }
 
@@ -89,12 +89,12 @@ fn main() -> ExitCode {
 fn record_panics() {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        PANICKED.store(true, Ordering::Relaxed);
+        HAS_PANICKED.store(true, Ordering::Relaxed);
         default_hook(panic);
     }));
 }
 
-fn cases() -> Vec<Case> {
+fn cases() -> Vec<ConformanceCase> {
     [
         auth::cases(),
         connect::cases(),

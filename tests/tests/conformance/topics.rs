@@ -2,25 +2,25 @@
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::SOON;
+use rollcall_tests::client::HANG_TIMEOUT;
 
-use crate::broker::{Broker, VERSIONS};
-use crate::bytes::{field, packet};
-use crate::malformed::{MALFORMED, ends_the_connection, none};
+use crate::broker::{Broker, ALL_VERSIONS};
+use crate::bytes::{length_prefixed, packet};
+use crate::malformed::{MALFORMED_PACKET, assert_disconnects, no_properties};
 
 crate::cases![
-    a_filter_matches_the_topics_it_should_and_no_others,
-    a_filter_that_is_none_ends_the_connection,
-    a_leading_wildcard_does_not_match_a_dollar_topic,
-    nothing_is_normalised_in_matching,
-    topics_and_filters_may_have_65535_bytes,
+    filters_match_expected_topics,
+    invalid_filter_disconnects,
+    leading_wildcard_skips_dollar_topics,
+    matching_does_not_normalize,
+    topics_may_have_65535_bytes,
 ];
 
 /// [MQTT-3.3.2-3], [MQTT-3.3.2-3/3.1.1]
-async fn a_filter_matches_the_topics_it_should_and_no_others(broker: Broker) {
+async fn filters_match_expected_topics(broker: Broker) {
     const TOPICS: [&str; 9] = ["a", "a/", "a/b", "a/b/c", "a//c", "/a", "b", "b/a", "a/b/c/d"];
-    let mut publisher = broker.connect(broker.v5("publisher")).await;
-    for (version, (filter, expected)) in VERSIONS.into_iter().cycle().zip([
+    let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
+    for (version, (filter, expected)) in ALL_VERSIONS.into_iter().cycle().zip([
         ("a", &["a"][..]),
         ("a/", &["a/"]),
         ("a/b", &["a/b"]),
@@ -35,7 +35,7 @@ async fn a_filter_matches_the_topics_it_should_and_no_others(broker: Broker) {
         ("+/b/#", &["a/b", "a/b/c", "a/b/c/d"]),
         ("a/+/#", &["a/", "a/b", "a/b/c", "a//c", "a/b/c/d"]),
     ]) {
-        let mut client = broker.connect(broker.who(version, "client")).await;
+        let mut client = broker.connect(broker.clean_session(version, "client")).await;
         client.subscribe(&broker.topic(filter), QoS::AtMostOnce).await;
         client.subscribe(&broker.topic("the/end"), QoS::AtMostOnce).await;
         for topic in TOPICS {
@@ -51,16 +51,16 @@ async fn a_filter_matches_the_topics_it_should_and_no_others(broker: Broker) {
 
 /// [MQTT-4.7.1-1], [MQTT-4.7.1-2], [MQTT-4.7.3-1], [MQTT-4.13.1-1], [MQTT-4.7.1-2/3.1.1], [MQTT-4.7.1-3/3.1.1], [MQTT-4.7.3-1/3.1.1],
 /// [MQTT-4.8.0-1/3.1.1]
-async fn a_filter_that_is_none_ends_the_connection(broker: Broker) {
+async fn invalid_filter_disconnects(broker: Broker) {
     let wrong = ["", "a#", "a/#/b", "#/", "##", "a/b#", "+#", "a+", "+a/b", "a/++/b", "a/+b"];
-    for (version, wrong) in VERSIONS.into_iter().cycle().zip(wrong) {
-        let subscribe = packet(0x82, &[&[0, 1], none(version), &field(wrong), &[0]]);
-        let unsubscribe = packet(0xA2, &[&[0, 1], none(version), &field(wrong)]);
+    for (version, wrong) in ALL_VERSIONS.into_iter().cycle().zip(wrong) {
+        let subscribe = packet(0x82, &[&[0, 1], no_properties(version), &length_prefixed(wrong), &[0]]);
+        let unsubscribe = packet(0xA2, &[&[0, 1], no_properties(version), &length_prefixed(wrong)]);
         for bytes in [subscribe, unsubscribe] {
-            ends_the_connection(&broker, version, &bytes, MALFORMED).await;
+            assert_disconnects(&broker, version, &bytes, MALFORMED_PACKET).await;
         }
     }
-    let mut client = broker.connect(broker.v5("client")).await;
+    let mut client = broker.connect(broker.clean_v5("client")).await;
     for right in ["#", "+", "+/#", "+/+", "/+", "a/+/b", "/"] {
         let right = broker.topic(right);
         assert_eq!(client.subscribe(&right, QoS::AtMostOnce).await, ReasonCode::Success, "{right}");
@@ -68,10 +68,10 @@ async fn a_filter_that_is_none_ends_the_connection(broker: Broker) {
 }
 
 /// [MQTT-4.7.2-1], [MQTT-4.7.2-1/3.1.1]
-async fn a_leading_wildcard_does_not_match_a_dollar_topic(broker: Broker) {
+async fn leading_wildcard_skips_dollar_topics(broker: Broker) {
     // Under a name of its own in the second level: the first is anybody's.
-    let own = broker.id("dollar");
-    for version in VERSIONS {
+    let own = broker.client_id("dollar");
+    for version in ALL_VERSIONS {
         for (filter, expected) in [
             (format!("+/{own}"), vec!["t"]),
             (format!("+/{own}/#"), vec!["t"]),
@@ -79,10 +79,10 @@ async fn a_leading_wildcard_does_not_match_a_dollar_topic(broker: Broker) {
             (format!("$x/{own}/#"), vec!["$x"]),
             (format!("$x/+/{own}"), vec![]),
         ] {
-            let mut client = broker.connect(broker.who(version, "client")).await;
+            let mut client = broker.connect(broker.clean_session(version, "client")).await;
             client.subscribe(&filter, QoS::AtMostOnce).await;
             client.subscribe(&broker.topic("end"), QoS::AtMostOnce).await;
-            let mut publisher = broker.connect(broker.v5("publisher")).await;
+            let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
             for first in ["$x", "t"] {
                 publisher.publish(&format!("{first}/{own}"), first.as_bytes(), QoS::AtMostOnce).await;
             }
@@ -94,19 +94,19 @@ async fn a_leading_wildcard_does_not_match_a_dollar_topic(broker: Broker) {
 }
 
 /// [MQTT-4.7.3-4], [MQTT-4.7.3-4/3.1.1]
-async fn nothing_is_normalised_in_matching(broker: Broker) {
+async fn matching_does_not_normalize(broker: Broker) {
     // Composed and decomposed, cases, spaces, a character without a meaning, and slashes.
-    const ALIKE: [&str; 12] =
+    const SIMILAR_TOPICS: [&str; 12] =
         ["\u{E9}", "e\u{301}", "E\u{301}", "e", "E", " e", "e ", "e/", "/e", "//e", "e\u{FFFE}", "e\u{200B}"];
     let mut clients = Vec::new();
-    for (version, (number, name)) in VERSIONS.into_iter().cycle().zip(ALIKE.iter().enumerate()) {
-        let mut client = broker.connect(broker.who(version, &format!("client{number}"))).await;
+    for (version, (number, name)) in ALL_VERSIONS.into_iter().cycle().zip(SIMILAR_TOPICS.iter().enumerate()) {
+        let mut client = broker.connect(broker.clean_session(version, &format!("client{number}"))).await;
         client.subscribe(&broker.topic(name), QoS::AtMostOnce).await;
         client.subscribe(&broker.topic("end"), QoS::AtMostOnce).await;
         clients.push((name, client));
     }
-    let mut publisher = broker.connect(broker.v5("publisher")).await;
-    for name in ALIKE {
+    let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
+    for name in SIMILAR_TOPICS {
         publisher.publish(&broker.topic(name), name.as_bytes(), QoS::AtMostOnce).await;
     }
     publisher.publish(&broker.topic("end"), b"end", QoS::AtMostOnce).await;
@@ -117,17 +117,17 @@ async fn nothing_is_normalised_in_matching(broker: Broker) {
 }
 
 /// [MQTT-4.7.3-3], [MQTT-4.7.3-3/3.1.1]
-async fn topics_and_filters_may_have_65535_bytes(broker: Broker) {
-    for version in VERSIONS {
+async fn topics_may_have_65535_bytes(broker: Broker) {
+    for version in ALL_VERSIONS {
         let start = broker.topic(version.name());
-        let longest = format!("{start}/{}", "x".repeat(65_535 - start.len() - 1));
-        let mut client = broker.connect(broker.who(version, "client")).await;
-        client.subscribe(&longest, QoS::AtMostOnce).await;
-        client.publish(&longest, b"long", QoS::AtLeastOnce).await;
-        let message = client.message(SOON).await;
-        assert_eq!((&*message.topic, &message.payload[..]), (&*longest, &b"long"[..]));
+        let max_length_topic = format!("{start}/{}", "x".repeat(65_535 - start.len() - 1));
+        let mut client = broker.connect(broker.clean_session(version, "client")).await;
+        client.subscribe(&max_length_topic, QoS::AtMostOnce).await;
+        client.publish(&max_length_topic, b"long", QoS::AtLeastOnce).await;
+        let message = client.next_message(HANG_TIMEOUT).await;
+        assert_eq!((&*message.topic, &message.payload[..]), (&*max_length_topic, &b"long"[..]));
         // A longer one has no length that could be written; with the greatest length and too few bytes it is cut off.
-        let cut = packet(0x30, &[&field(&longest)[..1_000]]);
-        ends_the_connection(&broker, version, &cut, &[ReasonCode::MalformedPacket]).await;
+        let cut = packet(0x30, &[&length_prefixed(&max_length_topic)[..1_000]]);
+        assert_disconnects(&broker, version, &cut, &[ReasonCode::MalformedPacket]).await;
     }
 }

@@ -2,24 +2,24 @@
 
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{SOON, ack};
+use rollcall_tests::client::{HANG_TIMEOUT, ack};
 
-use crate::broker::{Broker, VERSIONS};
+use crate::broker::{Broker, ALL_VERSIONS};
 
 crate::cases![
-    the_subscription_with_exactly_that_filter_is_deleted,
-    behind_its_unsuback_nothing_is_added,
-    an_unsuback_comes_also_when_nothing_was_deleted,
-    many_filters_in_one_unsubscribe_are_as_many_requests,
-    a_delivery_that_has_begun_is_completed,
+    unsubscribe_deletes_only_exact_filter,
+    nothing_is_delivered_after_unsuback,
+    unknown_filter_gets_unsuback,
+    each_filter_is_unsubscribed,
+    in_flight_delivery_survives_unsubscribe,
 ];
 
 /// [MQTT-3.10.4-1], [MQTT-3.10.4-1/3.1.1]
-async fn the_subscription_with_exactly_that_filter_is_deleted(broker: Broker) {
+async fn unsubscribe_deletes_only_exact_filter(broker: Broker) {
     let [topic, plus, hash] = ["a/b", "a/+", "a/#"].map(|rest| broker.topic(rest));
-    for version in VERSIONS {
-        let mut client = broker.connect(broker.who(version, "client")).await;
-        let mut publisher = broker.connect(broker.v5("publisher")).await;
+    for version in ALL_VERSIONS {
+        let mut client = broker.connect(broker.clean_session(version, "client")).await;
+        let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
         for (filter, qos) in [(&topic, QoS::AtMostOnce), (&plus, QoS::AtLeastOnce), (&hash, QoS::ExactlyOnce)] {
             client.subscribe(filter, qos).await;
         }
@@ -37,7 +37,7 @@ async fn the_subscription_with_exactly_that_filter_is_deleted(broker: Broker) {
             }
             publisher.publish(&topic, b"x", QoS::ExactlyOnce).await;
             let Some(left) = left else { continue };
-            assert_eq!(client.message(SOON).await.qos, left, "{version:?} after {gone:?}");
+            assert_eq!(client.next_message(HANG_TIMEOUT).await.qos, left, "{version:?} after {gone:?}");
         }
         client.subscribe(&broker.topic("end"), QoS::ExactlyOnce).await;
         publisher.publish(&broker.topic("end"), b"end", QoS::ExactlyOnce).await;
@@ -46,18 +46,18 @@ async fn the_subscription_with_exactly_that_filter_is_deleted(broker: Broker) {
 }
 
 /// [MQTT-3.10.4-2], [MQTT-3.10.4-2/3.1.1]
-async fn behind_its_unsuback_nothing_is_added(broker: Broker) {
-    for version in VERSIONS {
+async fn nothing_is_delivered_after_unsuback(broker: Broker) {
+    for version in ALL_VERSIONS {
         let topic = broker.topic("topic");
         let end = broker.topic("end");
-        for who in [broker.who(version, "clean"), broker.stays(version, &format!("stays{}", version.level()))] {
+        for who in [broker.clean_session(version, "clean"), broker.persistent_session(version, &format!("stays{}", version.level()))] {
             let mut client = broker.connect(who).await;
             client.subscribe(&end, QoS::AtLeastOnce).await;
             for _ in 0..5 {
                 client.subscribe(&topic, QoS::AtLeastOnce).await;
                 client.unsubscribe(&topic).await;
                 // On another node, where there are more.
-                let mut publisher = broker.connect(broker.v5("publisher")).await;
+                let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
                 for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
                     publisher.publish(&topic, b"late", qos).await;
                 }
@@ -69,9 +69,9 @@ async fn behind_its_unsuback_nothing_is_added(broker: Broker) {
 }
 
 /// [MQTT-3.10.4-4], [MQTT-3.10.4-5], [MQTT-3.11.3-2], [MQTT-3.10.4-4/3.1.1], [MQTT-3.10.4-5/3.1.1]
-async fn an_unsuback_comes_also_when_nothing_was_deleted(broker: Broker) {
-    for version in VERSIONS {
-        let mut client = broker.connect(broker.who(version, "client")).await;
+async fn unknown_filter_gets_unsuback(broker: Broker) {
+    for version in ALL_VERSIONS {
+        let mut client = broker.connect(broker.clean_session(version, "client")).await;
         let unsuback = client.unsubscribe_from(&[&broker.topic("never")]).await;
         let expected = Vec::from_iter((version == Version::V5).then_some(ReasonCode::NoSubscriptionExisted));
         assert_eq!(unsuback.reasons, expected);
@@ -79,10 +79,10 @@ async fn an_unsuback_comes_also_when_nothing_was_deleted(broker: Broker) {
 }
 
 /// [MQTT-3.10.4-6], [MQTT-3.11.3-1], [MQTT-3.11.3-2], [MQTT-3.10.4-6/3.1.1]
-async fn many_filters_in_one_unsubscribe_are_as_many_requests(broker: Broker) {
+async fn each_filter_is_unsubscribed(broker: Broker) {
     let [a, b, never, kept] = ["a", "b", "never", "kept"].map(|rest| broker.topic(rest));
-    for version in VERSIONS {
-        let mut client = broker.connect(broker.who(version, "client")).await;
+    for version in ALL_VERSIONS {
+        let mut client = broker.connect(broker.clean_session(version, "client")).await;
         for filter in [&a, &b, &kept] {
             client.subscribe(filter, QoS::AtLeastOnce).await;
         }
@@ -91,7 +91,7 @@ async fn many_filters_in_one_unsubscribe_are_as_many_requests(broker: Broker) {
             let expected = [ReasonCode::Success, ReasonCode::Success, ReasonCode::NoSubscriptionExisted];
             assert_eq!(unsuback.reasons, expected);
         }
-        let mut publisher = broker.connect(broker.v5("publisher")).await;
+        let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
         for topic in [&a, &b] {
             publisher.publish(topic, b"x", QoS::AtLeastOnce).await;
         }
@@ -101,15 +101,15 @@ async fn many_filters_in_one_unsubscribe_are_as_many_requests(broker: Broker) {
 }
 
 /// [MQTT-3.10.4-3], [MQTT-3.10.4-3/3.1.1]
-async fn a_delivery_that_has_begun_is_completed(broker: Broker) {
-    for version in VERSIONS {
+async fn in_flight_delivery_survives_unsubscribe(broker: Broker) {
+    for version in ALL_VERSIONS {
         let topic = broker.topic(version.name());
-        for who in [broker.who(version, "clean"), broker.stays(version, &format!("stays{}", version.level()))] {
+        for who in [broker.clean_session(version, "clean"), broker.persistent_session(version, &format!("stays{}", version.level()))] {
             let mut client = broker.connect(who).await;
             client.subscribe(&topic, QoS::ExactlyOnce).await;
-            let mut publisher = broker.connect(broker.v5("publisher")).await;
+            let mut publisher = broker.connect(broker.clean_v5("publisher")).await;
             publisher.publish(&topic, b"begun", QoS::ExactlyOnce).await;
-            let id = client.unacknowledged().await.packet_id.expect("a packet identifier");
+            let id = client.next_message_without_ack().await.packet_id.expect("a packet identifier");
             client.unsubscribe(&topic).await;
             client.send(&Packet::PubRec(ack(id))).await.expect("PUBREC is sent");
             assert_eq!(client.pubrel(id).await, ack(id), "{version:?}");

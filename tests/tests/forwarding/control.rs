@@ -1,21 +1,21 @@
 //! What all kinds of sinks have in common: pause, lag, replay, limits, and errors for bad definitions.
 
 use reqwest::Method;
-use rollcall_tests::client::SOON;
+use rollcall_tests::client::HANG_TIMEOUT;
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::{ask, set_sink, sink_when};
+use rollcall_tests::forwarding::{sink_request, set_sink, wait_for_sink};
 use rollcall_tests::patience::until;
-use rollcall_tests::receiver::Receiver;
+use rollcall_tests::receiver::WebhookReceiver;
 use serde_json::{Value, json};
 
-use crate::{ctl, publish, text_of};
+use crate::{ctl_sinks, publish, read_or_empty};
 
 /// Waits until the lines of a sink's file have these values in one field.
-async fn has_written(cluster: &TestCluster, name: &str, field: &str, expected: Value) {
+async fn wait_for_file_values(cluster: &TestCluster, name: &str, field: &str, expected: Value) {
     let file = cluster.nodes[0].spec.data_dir.join(format!("sinks/{name}.ndjson"));
-    until(&format!("{name} has {expected}"), SOON, || async {
+    until(&format!("{name} has {expected}"), HANG_TIMEOUT, || async {
         let value = |line| serde_json::from_str::<Value>(line).unwrap_or_default()[field].clone();
-        let text = text_of(&file);
+        let text = read_or_empty(&file);
         let found: Value = text.lines().map(value).collect();
         (found == expected).then_some(()).ok_or(found.to_string())
     })
@@ -23,41 +23,41 @@ async fn has_written(cluster: &TestCluster, name: &str, field: &str, expected: V
 }
 
 #[tokio::test]
-async fn a_paused_sink_shows_its_lag_and_goes_on_where_it_was_and_what_is_kept_can_be_replayed() {
+async fn paused_sink_reports_lag_resumes_and_can_replay() {
     let cluster = TestCluster::start_with(1, &["inbox.max_messages=2", "sinks.max_messages=4"]).await;
-    ctl(&cluster, &["set", "log", "--file", "--messages", "a/#", "--mode", "json", "--keep", "2"], "").await;
-    ctl(&cluster, &["pause", "log"], "").await;
-    let shown = ctl(&cluster, &["show", "log", "--json"], "").await;
-    ctl(&cluster, &["set", "log", "--from", "-"], &shown.replace("a/#", "a/+")).await;
+    ctl_sinks(&cluster, &["set", "log", "--file", "--messages", "a/#", "--mode", "json", "--keep", "2"], "").await;
+    ctl_sinks(&cluster, &["pause", "log"], "").await;
+    let shown = ctl_sinks(&cluster, &["show", "log", "--json"], "").await;
+    ctl_sinks(&cluster, &["set", "log", "--from", "-"], &shown.replace("a/#", "a/+")).await;
     publish(&cluster, &[("a/1", b"0"), ("a/1", b"1"), ("a/1", b"[\n2]"), ("a/1", b"three"), ("a/1", b"4")]).await;
     let sink =
-        sink_when(&cluster, "log", |sink| sink["position"]["missed"] == 1 && sink["lag_seconds"].as_u64() > Some(0))
+        wait_for_sink(&cluster, "log", |sink| sink["position"]["missed"] == 1 && sink["lag_seconds"].as_u64() > Some(0))
             .await;
     assert_eq!((&sink["paused"], &sink["lag"]), (&json!(true), &json!(4)));
     for (metric, expected) in [("lag_events", 4.0), ("queue_ratio", 1.0), ("paused", 1.0), ("missed_events", 1.0)] {
         assert_eq!(cluster.nodes[0].api().metric(&format!("rollcall_sink_{metric}{{sink=\"log\"}}")).await, expected);
     }
 
-    ctl(&cluster, &["resume", "log"], "").await;
-    has_written(&cluster, "log", "data", json!([1, [2], "three", 4])).await;
-    sink_when(&cluster, "log", |sink| sink["position"]["inbox"]["after"] == 5 && sink["lag"] == 0).await;
-    let too_far = ask(&cluster, Method::POST, "log/replay", json!({ "after": 2 })).await;
+    ctl_sinks(&cluster, &["resume", "log"], "").await;
+    wait_for_file_values(&cluster, "log", "data", json!([1, [2], "three", 4])).await;
+    wait_for_sink(&cluster, "log", |sink| sink["position"]["inbox"]["after"] == 5 && sink["lag"] == 0).await;
+    let too_far = sink_request(&cluster, Method::POST, "log/replay", json!({ "after": 2 })).await;
     assert!(too_far.expect_err("it is gone").contains("from 3 to 5"));
-    ctl(&cluster, &["replay", "log", "--after", "4"], "").await;
-    has_written(&cluster, "log", "data", json!([1, [2], "three", 4, 4])).await;
-    ctl(&cluster, &["test", "log", "--payload", "hello"], "").await;
-    has_written(&cluster, "log", "data", json!([1, [2], "three", 4, 4, "hello"])).await;
+    ctl_sinks(&cluster, &["replay", "log", "--after", "4"], "").await;
+    wait_for_file_values(&cluster, "log", "data", json!([1, [2], "three", 4, 4])).await;
+    ctl_sinks(&cluster, &["test", "log", "--payload", "hello"], "").await;
+    wait_for_file_values(&cluster, "log", "data", json!([1, [2], "three", 4, 4, "hello"])).await;
 }
 
 #[tokio::test]
-async fn what_is_published_right_after_a_change_goes_to_the_new_address() {
+async fn message_published_right_after_update_goes_to_new_url() {
     let cluster = TestCluster::start(1).await;
     let mut receivers = Vec::new();
     for _ in 0..5 {
-        let receiver = Receiver::start().await;
+        let receiver = WebhookReceiver::start().await;
         set_sink(&cluster, "moving", json!({ "type": "webhook", "url": receiver.url, "messages": ["a"] })).await;
         publish(&cluster, &[("a", b"1")]).await;
-        until("the new address has it", SOON, || async {
+        until("the new address has it", HANG_TIMEOUT, || async {
             receiver.calls().iter().any(|call| !call.body.is_empty()).then_some(()).ok_or("nothing yet".to_owned())
         })
         .await;
@@ -67,18 +67,18 @@ async fn what_is_published_right_after_a_change_goes_to_the_new_address() {
 }
 
 #[tokio::test]
-async fn events_are_replayed_from_the_log_and_a_bad_definition_is_refused_with_its_reason() {
+async fn events_are_replayed_and_invalid_definitions_are_rejected() {
     let cluster = TestCluster::start(1).await;
     set_sink(&cluster, "audit", json!({ "type": "file", "mode": "native" })).await;
     publish(&cluster, &[]).await;
-    sink_when(&cluster, "audit", |sink| sink["position"]["after"] == 2).await;
-    ctl(&cluster, &["replay", "audit", "--after", "1"], "").await;
-    has_written(&cluster, "audit", "seq", json!([1, 2, 2])).await;
+    wait_for_sink(&cluster, "audit", |sink| sink["position"]["after"] == 2).await;
+    ctl_sinks(&cluster, &["replay", "audit", "--after", "1"], "").await;
+    wait_for_file_values(&cluster, "audit", "seq", json!([1, 2, 2])).await;
     // Before the position is stored the next time.
     set_sink(&cluster, "audit", json!({ "type": "file", "mode": "json" })).await;
-    sink_when(&cluster, "audit", |sink| sink["position"]["after"] == 2).await;
+    wait_for_sink(&cluster, "audit", |sink| sink["position"]["after"] == 2).await;
     publish(&cluster, &[]).await;
-    has_written(&cluster, "audit", "seq", json!([1, 2, 2, 3, 4])).await;
+    wait_for_file_values(&cluster, "audit", "seq", json!([1, 2, 2, 3, 4])).await;
 
     for (sink, why) in [
         (json!({ "type": "kafka", "url": "127.0.0.1:1", "topic": "t" }), "kafka://HOST:PORT"),
@@ -94,7 +94,7 @@ async fn events_are_replayed_from_the_log_and_a_bad_definition_is_refused_with_i
         (json!({ "type": "bridge", "url": "mqtt://a:hunter2@127.0.0.1:1", "topics": ["a"] }), "without a user"),
         (json!({ "type": "bridge", "url": "mqtt://127.0.0.1:1", "topics": ["a up"] }), "in, out or both"),
     ] {
-        let refusal = ask(&cluster, Method::PUT, "bad", sink).await.expect_err(why);
+        let refusal = sink_request(&cluster, Method::PUT, "bad", sink).await.expect_err(why);
         assert!(refusal.contains(why) && !refusal.contains("hunter2"), "{refusal}");
     }
 }

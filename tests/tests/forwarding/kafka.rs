@@ -4,31 +4,31 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rollcall_proto::packet::QoS;
-use rollcall_tests::authority::Authority;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::authority::TestCa;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{Running, clients_folder, command, succeed};
-use rollcall_tests::forwarding::{Kafka, Numbered, PATIENCE, kill_node_of_sink, set_sink, sink_when};
+use rollcall_tests::external::{RunningProgram, clients_dir, command, run_successfully};
+use rollcall_tests::forwarding::{TestKafka, NumberedLoad, SINK_TIMEOUT, kill_node_of_sink, set_sink, wait_for_sink};
 use rollcall_tests::patience::until;
-use rollcall_tests::receiver::Receiver;
+use rollcall_tests::receiver::WebhookReceiver;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 
-use crate::{ctl, publish, size, test_delivery, text_of, with};
+use crate::{ctl_sinks, publish, env_or, test_delivery, read_or_empty, merge_json};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn while_nodes_are_killed_no_message_is_lost_and_each_key_stays_in_order() {
-    let (mut cluster, kafka) = tokio::join!(TestCluster::start(3), Kafka::start());
-    let topic = kafka.topic("meters").await;
-    ctl(
+async fn node_kills_lose_no_message_and_keep_order_per_key() {
+    let (mut cluster, kafka) = tokio::join!(TestCluster::start(3), TestKafka::start());
+    let topic = kafka.create_topic("meters").await;
+    ctl_sinks(
         &cluster,
         &["set", "kafka", "--kafka", &kafka.url(), "--topic", &topic, "--messages", "meters/#", "--mode", "raw"],
         "",
     )
     .await;
-    let kills = size("KILLS", 1) as u32;
-    let every = Duration::from_secs(size("KILL_SECONDS", 3));
-    let load = Numbered { messages: size("MESSAGES", 10_000), lasting: every * (kills + 1) };
+    let kills = env_or("KILLS", 1) as u32;
+    let every = Duration::from_secs(env_or("KILL_SECONDS", 3));
+    let load = NumberedLoad { messages: env_or("MESSAGES", 10_000), duration: every * (kills + 1) };
     let began = Instant::now();
     let publishing = load.publish(&cluster);
     for kill in 1..=kills {
@@ -36,9 +36,9 @@ async fn while_nodes_are_killed_no_message_is_lost_and_each_key_stays_in_order()
         kill_node_of_sink(&mut cluster, "kafka").await;
     }
     publishing.await.expect("all are acknowledged");
-    sink_when(&cluster, "kafka", |sink| sink["position"]["inbox"]["after"].as_u64() >= Some(load.messages)).await;
-    let all = || async { load.judge(&kafka.read(&topic, &["-f", "%k %s\n"]).await) };
-    let duplicates = until("all have arrived", PATIENCE, all).await;
+    wait_for_sink(&cluster, "kafka", |sink| sink["position"]["inbox"]["after"].as_u64() >= Some(load.messages)).await;
+    let all = || async { load.verify(&kafka.read(&topic, &["-f", "%k %s\n"]).await) };
+    let duplicates = until("all have arrived", SINK_TIMEOUT, all).await;
     println!(
         "{} messages, {kills} kills in {:.0?}: none missing, in order, {duplicates} duplicates",
         load.messages,
@@ -49,18 +49,18 @@ async fn while_nodes_are_killed_no_message_is_lost_and_each_key_stays_in_order()
 }
 
 #[tokio::test]
-async fn records_have_their_format_headers_and_partition_with_each_compression() {
-    let (cluster, kafka) = tokio::join!(TestCluster::start(1), Kafka::start());
+async fn records_have_expected_format_headers_and_partition_with_each_compression() {
+    let (cluster, kafka) = tokio::join!(TestCluster::start(1), TestKafka::start());
     let mut topics = Vec::new();
     for (mode, compression) in [("raw", "gzip"), ("json", "snappy"), ("structured", "zstd"), ("binary", "none")] {
-        let topic = kafka.topic(&format!("hall_1.{mode}")).await;
+        let topic = kafka.create_topic(&format!("hall_1.{mode}")).await;
         let template = topic.replace("hall_1", "${Topic.2}");
         let sink =
             json!({ "type": "kafka", "url": kafka.url(), "topic": template, "mode": mode, "compression": compression });
-        set_sink(&cluster, mode, with(&sink, json!({ "messages": ["plant/#"] }))).await;
+        set_sink(&cluster, mode, merge_json(&sink, json!({ "messages": ["plant/#"] }))).await;
         topics.push(topic);
     }
-    let events = kafka.topic("events").await;
+    let events = kafka.create_topic("events").await;
     set_sink(
         &cluster,
         "events",
@@ -72,30 +72,30 @@ async fn records_have_their_format_headers_and_partition_with_each_compression()
     let payload =
         |record: &Value| serde_json::from_str::<Value>(record["payload"].as_str().expect("text")).expect("JSON");
     kafka.write(&topics[0], "pump:of another producer\n", &[]).await;
-    let both = kafka.records(&topics[0], 2).await;
+    let both = kafka.wait_for_records(&topics[0], 2).await;
     assert_eq!(both[0]["partition"], both[1]["partition"]);
     let raw = both.iter().find(|record| record["payload"] == "[1.10]").expect("the payload as it is");
     let headers = ["mqtt_topic", "mqtt_qos", "mqtt_client_id", "rollcall_position"].map(|name| &raw["headers"][name]);
     assert_eq!((&raw["key"], json!(headers)), (&json!("pump"), json!(["plant/hall 1", "1", "pump", "2"])));
-    let json = payload(&kafka.records(&topics[1], 1).await[0]);
+    let json = payload(&kafka.wait_for_records(&topics[1], 1).await[0]);
     assert_eq!((&json["data"], &json["time"]), (&json!([1.1]), &raw["headers"]["mqtt_time"]));
-    assert_eq!(payload(&kafka.records(&topics[2], 1).await[0])["subject"], "plant/hall 1");
-    assert_eq!(kafka.records(&topics[3], 1).await[0]["headers"]["ce_type"], "MQTT.EventPublished");
-    assert_eq!(payload(&kafka.records(&events, 2).await[0])["type"], "Microsoft.EventGrid.MQTTClientSessionConnected");
-    sink_when(&cluster, "raw", |sink| sink["dead_letters"] == 1).await;
+    assert_eq!(payload(&kafka.wait_for_records(&topics[2], 1).await[0])["subject"], "plant/hall 1");
+    assert_eq!(kafka.wait_for_records(&topics[3], 1).await[0]["headers"]["ce_type"], "MQTT.EventPublished");
+    assert_eq!(payload(&kafka.wait_for_records(&events, 2).await[0])["type"], "Microsoft.EventGrid.MQTTClientSessionConnected");
+    wait_for_sink(&cluster, "raw", |sink| sink["dead_letters"] == 1).await;
 }
 
 #[tokio::test]
-async fn a_source_publishes_every_record_although_its_node_dies_and_none_goes_back_to_its_topic() {
-    let (mut cluster, kafka) = tokio::join!(TestCluster::start(3), Kafka::start());
-    let topic = kafka.topic("commands").await;
-    let device = Options::v5("device").persistent();
+async fn source_publishes_every_record_across_node_failure_without_looping() {
+    let (mut cluster, kafka) = tokio::join!(TestCluster::start(3), TestKafka::start());
+    let topic = kafka.create_topic("commands").await;
+    let device = ClientOptions::v5("device").persistent();
     kafka.write(&topic, "a:too early\n", &[]).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &device).await;
     client.subscribe("commands/+", QoS::AtLeastOnce).await;
     client.disconnect().await;
     set_sink(&cluster, "back", json!({ "type": "kafka", "url": kafka.url(), "topic": topic, "messages": ["#"] })).await;
-    ctl(
+    ctl_sinks(
         &cluster,
         &["set", "source", "--kafka-source", &kafka.url(), "--topics", &topic, "--topic", "commands/${Key}"],
         "",
@@ -104,52 +104,52 @@ async fn a_source_publishes_every_record_although_its_node_dies_and_none_goes_ba
     let offsets = |sink: &Value| -> Vec<u64> {
         sink["position"]["offsets"].as_object().into_iter().flatten().filter_map(|(_, next)| next.as_u64()).collect()
     };
-    sink_when(&cluster, "source", |sink| offsets(sink).len() == Kafka::PARTITIONS as usize).await;
+    wait_for_sink(&cluster, "source", |sink| offsets(sink).len() == TestKafka::PARTITIONS as usize).await;
 
     let lines = |from| (from..from + 50).map(|n| format!("a:{n}\nb:{n}\nc:{n}\n")).collect::<String>();
     kafka.write(&topic, &(lines(0) + "#:no topic\n"), &["-z", "gzip", "-H", "unit=bar"]).await;
     kill_node_of_sink(&mut cluster, "source").await;
     kafka.write(&topic, &lines(50), &["-z", "lz4", "-H", "unit=bar"]).await;
-    sink_when(&cluster, "source", |sink| offsets(sink).iter().sum::<u64>() == 302 && sink["dead_letters"] == 1).await;
+    wait_for_sink(&cluster, "source", |sink| offsets(sink).iter().sum::<u64>() == 302 && sink["dead_letters"] == 1).await;
     publish(&cluster, &[("commands/end", b"end")]).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &device).await;
     let messages = client.messages_before(b"end").await;
     let got: Vec<_> = messages.iter().map(|one| format!("{} {}", one.topic, one.payload.escape_ascii())).collect();
-    Numbered { messages: 300, lasting: Duration::ZERO }.judge(&got).expect("all of them");
+    NumberedLoad { messages: 300, duration: Duration::ZERO }.verify(&got).expect("all of them");
     assert!(messages[0].properties.as_ref().expect("properties").user.get("unit") == Some("bar"));
 
     // Only the client's own message has gone to Kafka.
-    let records = kafka.records(&topic, 303).await;
+    let records = kafka.wait_for_records(&topic, 303).await;
     let early = records.iter().find(|record| record["payload"] == "too early").expect("it is there");
-    ctl(&cluster, &["replay", "source", "--offset", &format!("{topic}/{}=0", early["partition"])], "").await;
+    ctl_sinks(&cluster, &["replay", "source", "--offset", &format!("{topic}/{}=0", early["partition"])], "").await;
     client.messages_before(b"too early").await;
 }
 
 #[tokio::test]
-async fn a_sink_signs_in_over_tls_with_each_mechanism_and_waits_while_its_password_is_wrong() {
-    let (cluster, kafka) = tokio::join!(TestCluster::start(1), Kafka::small());
-    let topic = kafka.topic("secure").await;
+async fn sink_authenticates_with_each_sasl_mechanism_and_retries_wrong_password() {
+    let (cluster, kafka) = tokio::join!(TestCluster::start(1), TestKafka::start_builtin());
+    let topic = kafka.create_topic("secure").await;
     let folder = tempfile::tempdir().expect("a folder");
-    let authority = Authority::new(folder.path(), "ca");
+    let authority = TestCa::new(folder.path(), "ca");
     let issued = authority.issue("kafka");
     let mut guard = command("python3", &[]);
-    guard.arg(clients_folder().join("kafka_sign_in.py")).arg(&kafka.address).args([&issued.cert, &issued.key]);
-    let mut guard = Running::start(guard);
-    let address = guard.line(SOON).await;
+    guard.arg(clients_dir().join("kafka_sign_in.py")).arg(&kafka.address).args([&issued.cert, &issued.key]);
+    let mut guard = RunningProgram::start(guard);
+    let address = guard.next_line(HANG_TIMEOUT).await;
     // Another client shows that the guard speaks the protocol.
     let mut kcat =
-        command("kcat", &["-L", "-b", &address, &format!("-Xssl.ca.location={}", authority.file("ca").display())]);
+        command("kcat", &["-L", "-b", &address, &format!("-Xssl.ca.location={}", authority.certificate_path("ca").display())]);
     kcat.args([
         "-Xsecurity.protocol=sasl_ssl",
         "-Xsasl.mechanism=SCRAM-SHA-512",
         "-Xsasl.username=ann",
         "-Xsasl.password=right",
     ]);
-    succeed(kcat).await;
+    run_successfully(kcat).await;
 
-    let provider = Receiver::answering(|_| r#"{"access_token":"right"}"#).await;
+    let provider = WebhookReceiver::start_responding(|_| r#"{"access_token":"right"}"#).await;
     let sink = json!({ "type": "kafka", "url": format!("kafkas://{address}"), "topic": topic, "messages": ["a"] });
-    let sink = with(&sink, json!({ "ca": text_of(authority.file("ca")), "username": "ann", "secret": "right" }));
+    let sink = merge_json(&sink, json!({ "ca": read_or_empty(authority.certificate_path("ca")), "username": "ann", "secret": "right" }));
     for change in [
         json!({ "sasl": "plain" }),
         json!({ "sasl": "scram-sha-256" }),
@@ -158,7 +158,7 @@ async fn a_sink_signs_in_over_tls_with_each_mechanism_and_waits_while_its_passwo
         json!({ "sasl": "oauthbearer", "username": null, "secret": "pooled", "sasl_extensions": { "logicalCluster": "lkc-1" } }),
         json!({ "sasl": "oauthbearer", "secret": "x", "token_url": provider.url, "scope": "kafka" }),
     ] {
-        set_sink(&cluster, "secure", with(&sink, change.clone())).await;
+        set_sink(&cluster, "secure", merge_json(&sink, change.clone())).await;
         assert_eq!(test_delivery(&cluster, "secure").await, Ok(()), "{change}");
     }
     let asked = &provider.calls()[0];
@@ -167,13 +167,13 @@ async fn a_sink_signs_in_over_tls_with_each_mechanism_and_waits_while_its_passwo
         ("Basic YW5uOng=", &b"grant_type=client_credentials&scope=kafka"[..])
     );
 
-    set_sink(&cluster, "secure", with(&sink, json!({ "sasl": "plain", "secret": "hunter2" }))).await;
+    set_sink(&cluster, "secure", merge_json(&sink, json!({ "sasl": "plain", "secret": "hunter2" }))).await;
     publish(&cluster, &[("a", b"waits")]).await;
     let failing =
-        sink_when(&cluster, "secure", |sink| sink["last_error"].to_string().contains("SASL authentication error"))
+        wait_for_sink(&cluster, "secure", |sink| sink["last_error"].to_string().contains("SASL authentication error"))
             .await;
     assert!(!failing.to_string().contains("hunter2") && cluster.nodes[0].log_lines("hunter2").is_empty());
-    set_sink(&cluster, "secure", with(&sink, json!({ "sasl": "plain" }))).await;
-    let keys: BTreeSet<_> = kafka.records(&topic, 7).await.iter().map(|record| record["key"].to_string()).collect();
+    set_sink(&cluster, "secure", merge_json(&sink, json!({ "sasl": "plain" }))).await;
+    let keys: BTreeSet<_> = kafka.wait_for_records(&topic, 7).await.iter().map(|record| record["key"].to_string()).collect();
     assert_eq!(keys.len(), 2, "those of the tests, and the one that has waited");
 }

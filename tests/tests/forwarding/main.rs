@@ -14,31 +14,31 @@ use std::path::Path;
 
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::client::{ClientOptions, RawClient};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::forwarding::ask;
+use rollcall_tests::forwarding::sink_request;
 use serde_json::{Value, json};
 
 /// The size of a run: from this variable, or else that of the short form.
-fn size(variable: &str, short: u64) -> u64 {
-    std::env::var(variable).map_or(short, |value| value.parse().expect("a number"))
+fn env_or(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |value| value.parse().expect("a number"))
 }
 
-fn text_of(file: impl AsRef<Path>) -> String {
+fn read_or_empty(file: impl AsRef<Path>) -> String {
     std::fs::read_to_string(file).unwrap_or_default()
 }
 
 /// The fields of both.
-fn with(base: &Value, more: Value) -> Value {
+fn merge_json(base: &Value, more: Value) -> Value {
     [base, &more].into_iter().flat_map(|fields| fields.as_object().expect("an object").clone()).collect()
 }
 
 async fn test_delivery(cluster: &TestCluster, name: &str) -> Result<(), String> {
-    ask(cluster, Method::POST, &format!("{name}/test"), json!({})).await
+    sink_request(cluster, Method::POST, &format!("{name}/test"), json!({})).await
 }
 
 /// Runs `rollcall ctl sinks`, and returns what it prints.
-async fn ctl(cluster: &TestCluster, arguments: &[&str], input: &str) -> String {
+async fn ctl_sinks(cluster: &TestCluster, arguments: &[&str], input: &str) -> String {
     let output = cluster.ctl(0, &[&["sinks"], arguments].concat(), input).await;
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
@@ -46,7 +46,7 @@ async fn ctl(cluster: &TestCluster, arguments: &[&str], input: &str) -> String {
 
 /// At QoS 1, as the client `pump`.
 async fn publish(cluster: &TestCluster, messages: &[(&str, &[u8])]) {
-    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v5("pump")).await;
+    let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump")).await;
     for (topic, payload) in messages {
         client.publish(topic, payload, QoS::AtLeastOnce).await;
     }

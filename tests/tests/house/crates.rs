@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use rollcall_tests::binary::workspace;
+use rollcall_tests::binary::workspace_root;
 use serde_json::Value;
 
 /// For each crate, packages that must not be among its dependencies, direct or not. A trailing `*` matches any rest.
-const FORBIDDEN: &[(&str, &[&str])] = &[
+const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("rollcall-proto", &["rollcall-*", "tokio", "tonic"]),
     ("rollcall-state", &["rollcall-storage", "rollcall-platform", "openraft", "rand", "tokio", "tonic"]),
     ("rollcall-storage", &["rollcall-proto", "openraft", "tokio"]),
@@ -21,8 +21,8 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("rollcall-chaos", &["rollcall-proto", "rollcall-storage", "rollcall-util", "rollcall-platform"]),
 ];
 
-fn cargo(arguments: &[&str]) -> String {
-    let output = Command::new(env!("CARGO")).current_dir(workspace()).args(arguments).arg("--offline").output();
+fn run_cargo(arguments: &[&str]) -> String {
+    let output = Command::new(env!("CARGO")).current_dir(workspace_root()).args(arguments).arg("--offline").output();
     let output = output.expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("cargo prints UTF-8")
@@ -30,26 +30,26 @@ fn cargo(arguments: &[&str]) -> String {
 
 /// The names of all packages that a build of `package` alone links.
 fn dependencies(package: &str, flags: &[&str]) -> BTreeSet<String> {
-    let tree = cargo(&[&["tree", "--package", package, "--edges", "normal", "--prefix", "none"], flags].concat());
+    let tree = run_cargo(&[&["tree", "--package", package, "--edges", "normal", "--prefix", "none"], flags].concat());
     tree.lines().skip(1).filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
 }
 
-fn matches(pattern: &str, name: &str) -> bool {
+fn matches_pattern(pattern: &str, name: &str) -> bool {
     pattern.strip_suffix('*').map_or(pattern == name, |prefix| name.starts_with(prefix))
 }
 
 #[test]
-fn no_crate_depends_on_what_belongs_above_it() {
-    for (package, patterns) in FORBIDDEN {
+fn no_crate_depends_on_higher_layer() {
+    for (package, patterns) in FORBIDDEN_DEPENDENCIES {
         let all = dependencies(package, &[]);
         assert!(!all.is_empty(), "{package}");
-        let found: Vec<_> = all.iter().filter(|name| patterns.iter().any(|pattern| matches(pattern, name))).collect();
+        let found: Vec<_> = all.iter().filter(|name| patterns.iter().any(|pattern| matches_pattern(pattern, name))).collect();
         assert!(found.is_empty(), "{package} depends on {found:?}");
     }
 }
 
 #[test]
-fn optional_dependencies_come_only_with_the_default_features() {
+fn optional_dependencies_come_only_with_default_features() {
     let with_features = dependencies("rollcall", &[]);
     let without_features = dependencies("rollcall", &["--no-default-features"]);
     for name in ["ratatui", "rdkafka", "rusty-s3", "tokio-postgres"] {
@@ -59,7 +59,7 @@ fn optional_dependencies_come_only_with_the_default_features() {
 
 #[test]
 fn cargo_test_covers_every_crate() {
-    let metadata: Value = serde_json::from_str(&cargo(&["metadata", "--no-deps", "--format-version", "1"])).unwrap();
+    let metadata: Value = serde_json::from_str(&run_cargo(&["metadata", "--no-deps", "--format-version", "1"])).unwrap();
     let ids = |key: &str| metadata[key].as_array().unwrap().iter().map(Value::to_string).collect::<BTreeSet<_>>();
     assert_eq!(ids("workspace_members"), ids("workspace_default_members"));
 }

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use rollcall_config::{Effective, Sources};
-use rollcall_tests::binary::{files, source, workspace};
+use rollcall_config::{EffectiveConfig, ConfigSources};
+use rollcall_tests::binary::{matching_files, read_source, workspace_root};
 
 /// Other people's programs, and what every shell has.
-const KNOWN: &[&str] = &[
+const KNOWN_PROGRAMS: &[&str] = &[
     ".",
     "apt",
     "base64",
@@ -46,27 +46,27 @@ const KNOWN: &[&str] = &[
 ];
 
 /// All that people read, except what is generated from a table and has no commands.
-fn documents() -> Vec<PathBuf> {
+fn document_paths() -> Vec<PathBuf> {
     let mut documents: Vec<PathBuf> =
         ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "helm/rollcall/README.md"]
             .map(Into::into)
             .into();
-    for folder in ["docs", "docs/design"] {
-        let others = std::fs::read_dir(workspace().join(folder)).expect("the documents");
-        let others = others.map(|item| Path::new(folder).join(item.expect("one of them").file_name()));
+    for dir in ["docs", "docs/design"] {
+        let others = std::fs::read_dir(workspace_root().join(dir)).expect("the documents");
+        let others = others.map(|item| Path::new(dir).join(item.expect("one of them").file_name()));
         documents.extend(others.filter(|path| path.extension().is_some_and(|extension| extension == "md")));
     }
     documents
 }
 
 /// What stands between fences, with its language.
-fn snippets(text: &str) -> Vec<(&str, &str)> {
+fn fenced_blocks(text: &str) -> Vec<(&str, &str)> {
     let fenced = text.split("\n```").skip(1).step_by(2);
     fenced.filter_map(|snippet| snippet.split_once('\n')).filter(|(language, _)| !language.is_empty()).collect()
 }
 
 /// Without what a command is given to read, from `<<'END'` to a line `END`.
-fn without_input(text: &str) -> String {
+fn strip_heredocs(text: &str) -> String {
     let mut end = None;
     let mut commands = String::new();
     for line in text.lines() {
@@ -83,8 +83,8 @@ fn without_input(text: &str) -> String {
 }
 
 /// The commands in some lines for a shell, each as its words. What is a variable stays as it is.
-fn commands(text: &str) -> Vec<Vec<String>> {
-    let text = without_input(&text.replace("\\\n", " "));
+fn parse_commands(text: &str) -> Vec<Vec<String>> {
+    let text = strip_heredocs(&text.replace("\\\n", " "));
     let mut commands = Vec::new();
     let mut command = Vec::new();
     let mut word = String::new();
@@ -130,7 +130,7 @@ fn commands(text: &str) -> Vec<Vec<String>> {
 }
 
 #[test]
-fn a_shell_s_lines_come_to_these_commands() {
+fn shell_text_is_split_into_commands() {
     let text = "A=1 rollcall x --set \\\n  'a b' # more\n(cd proto && code=$(rollcall code) )\necho hi | rollcall y > file\n\
                 cat >>file <<'END'\nkey = 1\nEND\n";
     let expected = [
@@ -141,23 +141,23 @@ fn a_shell_s_lines_come_to_these_commands() {
         &["rollcall", "y"],
         &["cat"],
     ];
-    assert_eq!(commands(text), expected);
+    assert_eq!(parse_commands(text), expected);
 }
 
-fn is_there(path: impl AsRef<Path>) -> Option<String> {
+fn missing_path_error(path: impl AsRef<Path>) -> Option<String> {
     // `cargo xtask` makes a venv only in the suite that needs it.
     let checked: std::path::PathBuf = path.as_ref().iter().take_while(|part| *part != ".venv").collect();
-    (!workspace().join(checked).exists()).then(|| format!("there is no {}", path.as_ref().display()))
+    (!workspace_root().join(checked).exists()).then(|| format!("there is no {}", path.as_ref().display()))
 }
 
 /// What is wrong with a command; `None`: it could be run.
-fn complaint(command: &[String]) -> Option<String> {
+fn command_error(command: &[String]) -> Option<String> {
     let after = |flag: &str| command.iter().skip_while(|word| *word != flag).nth(1);
     let behind = || command.iter().skip_while(|word| *word != "--").skip(1).cloned();
     let ours = |words: &mut dyn Iterator<Item = String>| {
-        rollcall_cli::complaint(&std::iter::once("rollcall".to_owned()).chain(words).collect::<Vec<_>>())
+        rollcall_cli::usage_error(&std::iter::once("rollcall".to_owned()).chain(words).collect::<Vec<_>>())
     };
-    let chaos = |part: Option<String>| is_there(format!("chaos/src/{}.rs", part.unwrap_or_default()));
+    let chaos = |part: Option<String>| missing_path_error(format!("chaos/src/{}.rs", part.unwrap_or_default()));
     let program = command[0].as_str();
     match (program, command.get(1).map(String::as_str)) {
         ("rollcall" | "target/release/rollcall", _) => ours(&mut command.iter().skip(1).cloned()),
@@ -167,23 +167,23 @@ fn complaint(command: &[String]) -> Option<String> {
         ("cargo", Some("run")) => match (after("-p").map(String::as_str), after("--bin")) {
             (Some("rollcall-chaos"), _) => chaos(behind().next()),
             (Some("rollcall-tests"), Some(bin)) => {
-                let file = is_there(format!("tests/src/bin/{bin}.rs"));
-                file.and_then(|_| is_there(format!("tests/src/bin/{bin}/main.rs")))
+                let file = missing_path_error(format!("tests/src/bin/{bin}.rs"));
+                file.and_then(|_| missing_path_error(format!("tests/src/bin/{bin}/main.rs")))
             }
             (None, None) => ours(&mut behind()),
             other => Some(format!("{other:?}")),
         },
-        ("cargo", Some("bench")) => after("--bench").and_then(|bench| is_there(format!("cluster/benches/{bench}.rs"))),
+        ("cargo", Some("bench")) => after("--bench").and_then(|bench| missing_path_error(format!("cluster/benches/{bench}.rs"))),
         ("cargo", _) => None,
-        ("python3", Some(script)) => is_there(script),
+        ("python3", Some(script)) => missing_path_error(script),
         ("curl", _) => {
             let route = command.iter().find_map(|word| word.split_once("://")?.1.split_once('/')).map(|(_, path)| path);
             let route = format!("/{}", route.unwrap_or_default().split('?').next().unwrap_or_default());
             // Listeners of the dialect `tencent` take messages there.
             (!is_route(&route) && !route.starts_with("/topics/")).then(|| format!("{route} is not served"))
         }
-        _ if program.contains('/') => is_there(program),
-        _ => (!KNOWN.contains(&program)).then(|| "nobody knows this program".to_owned()),
+        _ if program.contains('/') => missing_path_error(program),
+        _ => (!KNOWN_PROGRAMS.contains(&program)).then(|| "nobody knows this program".to_owned()),
     }
 }
 
@@ -198,33 +198,33 @@ fn is_route(path: &str) -> bool {
 }
 
 /// Between backticks in a sentence, as `rollcall ctl nodes`; what is left out there is not judged.
-fn mentioned(text: &str) -> Vec<String> {
+fn inline_commands(text: &str) -> Vec<String> {
     let prose: String = text.split("\n```").step_by(2).collect();
     let quoted = prose.split('`').skip(1).step_by(2).map(|code| code.split_whitespace().collect::<Vec<_>>().join(" "));
     quoted.filter(|code| code.starts_with("rollcall ") && !code.contains('…')).collect()
 }
 
 #[test]
-fn every_command_in_a_document_could_be_run() {
-    let mut complaints = Vec::new();
+fn every_documented_command_is_valid() {
+    let mut errors = Vec::new();
     let mut seen = 0;
-    for document in documents() {
-        let text = source(&document);
+    for document in document_paths() {
+        let text = read_source(&document);
         let scripts =
-            snippets(&text).into_iter().filter(|(language, _)| *language == "sh").map(|(_, lines)| lines.to_owned());
-        for command in scripts.chain(mentioned(&text)).flat_map(|lines| commands(&lines)) {
+            fenced_blocks(&text).into_iter().filter(|(language, _)| *language == "sh").map(|(_, lines)| lines.to_owned());
+        for command in scripts.chain(inline_commands(&text)).flat_map(|lines| parse_commands(&lines)) {
             seen += 1;
-            if let Some(why) = complaint(&command) {
-                complaints.push(format!("{}: {}: {why}", document.display(), command.join(" ")));
+            if let Some(reason) = command_error(&command) {
+                errors.push(format!("{}: {}: {reason}", document.display(), command.join(" ")));
             }
         }
     }
-    assert!(complaints.is_empty(), "{}", complaints.join("\n"));
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
     assert!(seen > 80, "{seen} commands alone");
 }
 
 /// The files that a text names between backticks, whole or by the end of their path.
-fn named_files(text: &str) -> impl Iterator<Item = &str> {
+fn source_file_names(text: &str) -> impl Iterator<Item = &str> {
     let quoted = text.split('`').skip(1).step_by(2);
     quoted.filter(|name| {
         [".rs", ".ts", ".tsx", ".c", ".proto"].iter().any(|ending| name.ends_with(ending)) && !name.contains(' ')
@@ -232,11 +232,11 @@ fn named_files(text: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn every_source_file_that_a_document_names_is_there() {
-    let files = files("*");
+fn every_source_file_named_in_documents_exists() {
+    let files = matching_files("*");
     let mut seen = 0;
-    for document in documents() {
-        for name in named_files(&source(&document)) {
+    for document in document_paths() {
+        for name in source_file_names(&read_source(&document)) {
             let is_there = files.iter().any(|file| file.ends_with(name));
             assert!(is_there, "{}: there is no {name}", document.display());
             seen += 1;
@@ -246,16 +246,16 @@ fn every_source_file_that_a_document_names_is_there() {
 }
 
 #[test]
-fn every_configuration_in_a_document_is_taken() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn every_documented_configuration_is_accepted() {
+    let dir = tempfile::tempdir().expect("a folder");
     let mut seen = 0;
-    for document in documents() {
-        for (language, text) in snippets(&source(&document)) {
+    for document in document_paths() {
+        for (language, text) in fenced_blocks(&read_source(&document)) {
             match language {
                 "toml" => {
-                    let file = folder.path().join("rollcall.toml");
+                    let file = dir.path().join("rollcall.toml");
                     std::fs::write(&file, text).expect("it is written");
-                    let taken = Effective::load(&Sources { file: Some(file), ..Sources::default() });
+                    let taken = EffectiveConfig::load(&ConfigSources { file: Some(file), ..ConfigSources::default() });
                     assert!(taken.is_ok(), "{}: {}", document.display(), taken.expect_err("it is refused"));
                     seen += 1;
                 }
@@ -268,17 +268,17 @@ fn every_configuration_in_a_document_is_taken() {
 }
 
 /// As a heading is named in links.
-fn anchor(heading: &str) -> String {
+fn heading_anchor(heading: &str) -> String {
     let plain = heading.trim_start_matches('#').trim().to_lowercase();
     let kept = plain.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
     kept.map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
 #[test]
-fn every_link_in_a_document_leads_somewhere() {
+fn every_link_in_documents_resolves() {
     let mut seen = 0;
-    for document in &documents() {
-        let text = source(document);
+    for document in &document_paths() {
+        let text = read_source(document);
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             if link.contains("://") || link.contains(' ') {
                 continue;
@@ -286,9 +286,9 @@ fn every_link_in_a_document_leads_somewhere() {
             let (file, place) = link.split_once('#').unwrap_or((link, ""));
             let target =
                 if file.is_empty() { document.clone() } else { document.parent().expect("a folder").join(file) };
-            assert!(workspace().join(&target).exists(), "{}: {link} leads nowhere", document.display());
-            let headings = if place.is_empty() { String::new() } else { source(&target) };
-            let is_there = headings.lines().any(|line| line.starts_with('#') && anchor(line) == place);
+            assert!(workspace_root().join(&target).exists(), "{}: {link} leads nowhere", document.display());
+            let headings = if place.is_empty() { String::new() } else { read_source(&target) };
+            let is_there = headings.lines().any(|line| line.starts_with('#') && heading_anchor(line) == place);
             assert!(place.is_empty() || is_there, "{}: {link} has no such heading", document.display());
             seen += 1;
         }

@@ -7,11 +7,11 @@ mod sleeps;
 
 use std::path::{Path, PathBuf};
 
-use rollcall_tests::binary::{source, sources, workspace};
+use rollcall_tests::binary::{read_source, rust_files, workspace_root};
 use rollcall_tests::clauses;
 
 /// Files, or folders with everything in them, whose code is a function of its arguments alone.
-const PURE: &[&str] = &[
+const PURE_PATHS: &[&str] = &[
     "proto/src/codec.rs",
     "proto/src/codec",
     "proto/src/packet.rs",
@@ -25,7 +25,7 @@ const PURE: &[&str] = &[
 ];
 
 /// What pure code never names: runtimes, Raft, transports, stores, clocks, chance, files, sockets, threads.
-const IMPURE: &[&str] = &[
+const IMPURE_NAMES: &[&str] = &[
     "tokio",
     "openraft",
     "tonic",
@@ -44,23 +44,23 @@ const IMPURE: &[&str] = &[
 ];
 
 /// The code of a file: without comments, and without the test module at its end.
-fn code(text: &str) -> String {
+fn production_code(text: &str) -> String {
     let tested = text.split("#[cfg(test)]").next().unwrap_or_default();
     tested.lines().map(|line| line.split("//").next().unwrap_or_default()).collect::<Vec<_>>().join("\n")
 }
 
 /// The names in a piece of code.
-fn names(code: &str) -> impl Iterator<Item = &str> {
+fn identifiers(code: &str) -> impl Iterator<Item = &str> {
     code.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|name| !name.is_empty())
 }
 
 /// What a piece of code names although a pure one must not; a path such as `std::fs` counts by its parts.
-fn impurities(code: &str) -> Vec<&'static str> {
+fn impure_names_in(code: &str) -> Vec<&'static str> {
     let paths = code.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':').filter(|path| path.contains("::"));
     let parts: Vec<&str> = paths.flat_map(|path| path.split("::")).collect();
     let imported: Vec<&str> =
-        code.lines().filter(|line| line.trim_start().starts_with("use ")).flat_map(names).collect();
-    IMPURE.iter().filter(|bad| parts.contains(bad) || imported.contains(bad)).copied().collect()
+        code.lines().filter(|line| line.trim_start().starts_with("use ")).flat_map(identifiers).collect();
+    IMPURE_NAMES.iter().filter(|bad| parts.contains(bad) || imported.contains(bad)).copied().collect()
 }
 
 fn is_test(path: &Path) -> bool {
@@ -69,48 +69,48 @@ fn is_test(path: &Path) -> bool {
 }
 
 #[test]
-fn pure_modules_name_no_runtime_raft_storage_clock_or_chance() {
-    let all = sources();
-    for pure in PURE {
+fn pure_modules_use_no_runtime_storage_clock_or_randomness() {
+    let all = rust_files();
+    for pure in PURE_PATHS {
         let ours: Vec<&PathBuf> = all.iter().filter(|path| path.starts_with(pure) && !is_test(path)).collect();
         assert!(!ours.is_empty(), "{pure} has moved: say here what became of it");
         for path in ours {
-            let found = impurities(&code(&source(path)));
+            let found = impure_names_in(&production_code(&read_source(path)));
             assert!(found.is_empty(), "{} names {found:?}", path.display());
         }
     }
 }
 
 #[test]
-fn an_impure_line_would_be_found() {
-    assert_eq!(impurities("use std::time::Instant;"), ["Instant"]);
-    assert_eq!(impurities("use std::{collections::HashMap, time::SystemTime};"), ["SystemTime"]);
-    assert_eq!(impurities("let now = std::time::SystemTime::now();"), ["SystemTime"]);
-    assert_eq!(impurities("tokio::spawn(work());"), ["tokio"]);
-    assert_eq!(impurities("let x = rand::random::<u8>();"), ["rand"]);
-    assert_eq!(impurities("std::fs::read(path)?;"), ["fs"]);
-    assert!(impurities(&code("// tokio::spawn would be wrong here\nlet net = 3;")).is_empty());
-    assert!(impurities(&code("fn f() {}\n#[cfg(test)]\nmod tests { use std::time::Instant; }")).is_empty());
+fn impure_code_is_detected() {
+    assert_eq!(impure_names_in("use std::time::Instant;"), ["Instant"]);
+    assert_eq!(impure_names_in("use std::{collections::HashMap, time::SystemTime};"), ["SystemTime"]);
+    assert_eq!(impure_names_in("let now = std::time::SystemTime::now();"), ["SystemTime"]);
+    assert_eq!(impure_names_in("tokio::spawn(work());"), ["tokio"]);
+    assert_eq!(impure_names_in("let x = rand::random::<u8>();"), ["rand"]);
+    assert_eq!(impure_names_in("std::fs::read(path)?;"), ["fs"]);
+    assert!(impure_names_in(&production_code("// tokio::spawn would be wrong here\nlet net = 3;")).is_empty());
+    assert!(impure_names_in(&production_code("fn f() {}\n#[cfg(test)]\nmod tests { use std::time::Instant; }")).is_empty());
 }
 
 #[test]
-fn one_file_alone_names_sled() {
+fn only_one_file_uses_sled() {
     let without_comment = |line: &str| line.split("//").next().unwrap_or_default().contains("sled::");
-    let names_it = |path: &PathBuf| !is_test(path) && source(path).lines().any(without_comment);
-    let found: Vec<PathBuf> = sources().into_iter().filter(names_it).collect();
+    let names_it = |path: &PathBuf| !is_test(path) && read_source(path).lines().any(without_comment);
+    let found: Vec<PathBuf> = rust_files().into_iter().filter(names_it).collect();
     assert_eq!(found, [PathBuf::from("storage/src/bodies.rs")]);
 }
 
 #[test]
-fn no_channel_is_unbounded_and_nothing_is_left_for_later() {
+fn no_unbounded_channels_todos_or_ignored_tests() {
     // Put together here so that this file does not find itself.
     let later = ["TODO", "FIXME"].map(|word| format!("{word}:"));
     let ignored = ["#[", "ignore"].concat();
-    for path in sources() {
-        let text = source(&path);
+    for path in rust_files() {
+        let text = read_source(&path);
         if !is_test(&path) {
-            let code = code(&text);
-            assert!(!names(&code).any(|name| name.contains("unbounded")), "{}: an unbounded queue", path.display());
+            let code = production_code(&text);
+            assert!(!identifiers(&code).any(|name| name.contains("unbounded")), "{}: an unbounded queue", path.display());
         }
         for left in later.iter().chain([&ignored]) {
             assert!(!text.contains(left.as_str()), "{}: {left}", path.display());
@@ -119,15 +119,15 @@ fn no_channel_is_unbounded_and_nothing_is_left_for_later() {
 }
 
 #[test]
-fn every_statement_of_mqtt_has_a_test_or_a_reason_and_every_test_carries_statements_that_exist() {
-    let complaints = clauses::complaints(&clauses::clauses(), &clauses::carried());
-    assert!(complaints.is_empty(), "{}", complaints.join("\n"));
+fn every_mqtt_clause_has_a_test_or_reason_and_cited_clauses_exist() {
+    let errors = clauses::coverage_errors(&clauses::load_clauses(), &clauses::find_tests_by_clause());
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 
 #[test]
-fn the_conformance_document_is_up_to_date() {
-    let path = workspace().join("docs/conformance.md");
-    let document = clauses::document(&clauses::clauses(), &clauses::carried());
+fn conformance_document_is_up_to_date() {
+    let path = workspace_root().join("docs/conformance.md");
+    let document = clauses::render_document(&clauses::load_clauses(), &clauses::find_tests_by_clause());
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&path, &document).expect("docs/conformance.md is written");
     }
@@ -137,12 +137,12 @@ fn the_conformance_document_is_up_to_date() {
 
 /// What protects nobody must not be in the list of what does.
 #[test]
-fn each_test_that_the_security_document_names_is_there() {
-    let document = source(Path::new("docs/security.md"));
+fn every_test_named_in_security_document_exists() {
+    let document = read_source(Path::new("docs/security.md"));
     let named: Vec<&str> =
         document.split('`').skip(1).step_by(2).filter(|name| name.matches('_').count() >= 4).collect();
     assert!(named.len() > 20, "{named:?}");
-    let sources: String = sources().iter().map(|path| source(path)).collect();
+    let sources: String = rust_files().iter().map(|path| read_source(path)).collect();
     let missing: Vec<_> = named.iter().filter(|name| !sources.contains(&format!("fn {name}("))).collect();
     assert!(missing.is_empty(), "no test is called {missing:?}");
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use rollcall_tests::binary::{source, sources};
+use rollcall_tests::binary::{read_source, rust_files};
 
 /// The sleeps that remain, by file. Each is an input of its test, such as the length of an outage, or a window of observation.
 /// None stands for "the broker should be done by now".
-const ALLOWED: &[(&str, usize)] = &[
+const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     // The window in which a second notification would arrive.
     ("alerts/notifications.rs", 1),
     // The offset that aims a SUBSCRIBE at a race.
@@ -37,13 +37,13 @@ fn count_sleeps(text: &str) -> usize {
 #[test]
 fn integration_tests_sleep_only_where_time_is_an_input() {
     let mut found = BTreeMap::new();
-    for path in sources() {
+    for path in rust_files() {
         let Ok(name) = path.strip_prefix("tests/tests") else { continue };
-        let count = count_sleeps(&source(&path));
+        let count = count_sleeps(&read_source(&path));
         if count > 0 {
             found.insert(name.to_owned(), count);
         }
     }
-    let allowed: BTreeMap<PathBuf, usize> = ALLOWED.iter().map(|(name, count)| (name.into(), *count)).collect();
+    let allowed: BTreeMap<PathBuf, usize> = ALLOWED_SLEEPS.iter().map(|(name, count)| (name.into(), *count)).collect();
     assert_eq!(found, allowed, "wait for a condition with `until`, or for a marker message");
 }

@@ -7,14 +7,14 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{BCRYPT, PASSWORD, from_windows, is_warned, may_publish, user};
-use rollcall_tests::bench::Broker;
-use rollcall_tests::client::{Options, RawClient};
+use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, with_windows_encoding, wait_for_file_warnings, may_publish, user_options};
+use rollcall_tests::bench::BenchBroker;
+use rollcall_tests::client::{ClientOptions, RawClient};
 
 use crate::PROFILE;
 use crate::access_hashes::mosquitto_passwd;
 
-const ACL: &str = "\
+const ACL_FILE: &str = "\
 # For clients without a username.
 topic read public/#
 topic read $end
@@ -61,16 +61,16 @@ const TOPICS: [&str; 16] = [
 ];
 
 /// Everything that each client could publish, and all that it got through `#`.
-async fn observe(broker: SocketAddr) -> BTreeSet<String> {
+async fn observe_permissions(broker: SocketAddr) -> BTreeSet<String> {
     let mut seen = BTreeSet::new();
-    let mut admin = RawClient::connect(broker, &user("admin")).await;
+    let mut admin = RawClient::connect(broker, &user_options("admin")).await;
     let publish_all = async |admin: &mut RawClient| {
         for topic in TOPICS.into_iter().chain(["$end"]) {
             admin.retain(topic, topic.as_bytes()).await;
         }
     };
     let all =
-        [user("alice"), user("bob"), user("a*"), Options::v5("nobody"), Options::v5("a+").user("alice", PASSWORD)];
+        [user_options("alice"), user_options("bob"), user_options("a*"), ClientOptions::v5("nobody"), ClientOptions::v5("a+").credentials("alice", PASSWORD)];
     let all = all.map(|options| if options.client_id == "bob" { options } else { options.persistent() });
     for options in &all {
         let mut client = RawClient::connect(broker, &options.clone().will("other", b"gone")).await;
@@ -106,17 +106,17 @@ async fn observe(broker: SocketAddr) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_acl_file_means_what_it_means_to_mosquitto() {
+async fn acl_file_grants_same_permissions_as_in_mosquitto() {
     let folder = tempfile::tempdir().expect("a folder");
     let [users, acl] = ["passwd", "acl"].map(|name| folder.path().join(name));
     mosquitto_passwd(&users, &["admin", "alice", "bob", "a*"]).await;
-    fs::write(&acl, ACL).expect("a file");
+    fs::write(&acl, ACL_FILE).expect("a file");
     for path in [folder.path(), &users, &acl] {
         fs::set_permissions(path, Permissions::from_mode(0o755)).expect("Mosquitto's own user may read it");
     }
     let users_at = users.display();
     let acl_at = acl.display();
-    let mosquitto = Broker::mosquitto(&[
+    let mosquitto = BenchBroker::mosquitto(&[
         &format!("password_file {users_at}"),
         &format!("acl_file {acl_at}"),
         "set_tcp_nodelay true",
@@ -124,25 +124,25 @@ async fn an_acl_file_means_what_it_means_to_mosquitto() {
         "max_queued_messages 1000",
     ])
     .await;
-    let expected = observe(mosquitto.node(0)).await;
+    let expected = observe_permissions(mosquitto.node(0)).await;
     assert!(expected.contains("alice reads queued plant/x") && !expected.contains("alice reads live plant/secret"));
     for path in [&users, &acl] {
-        fs::write(path, from_windows(&fs::read_to_string(path).expect("text"))).expect("a file");
+        fs::write(path, with_windows_encoding(&fs::read_to_string(path).expect("text"))).expect("a file");
     }
     let settings =
         [&format!("access.users_file={users_at}"), &format!("access.acl_file={acl_at}"), "access.forbidden=drop"];
     let cluster = PROFILE.start_with(1, &settings).await;
-    assert_eq!(observe(cluster.nodes[0].mqtt()).await, expected);
+    assert_eq!(observe_permissions(cluster.nodes[0].mqtt()).await, expected);
 
     // Our own formats take their place, also for a client that is connected.
-    let mut bob = RawClient::connect(cluster.nodes[0].mqtt(), &user("bob")).await;
+    let mut bob = RawClient::connect(cluster.nodes[0].mqtt(), &user_options("bob")).await;
     bob.subscribe("quiet", QoS::AtMostOnce).await;
     fs::write(&acl, "[policies.none]\neffect = 'deny'\nactions = ['write']\n").expect("a file");
-    is_warned(&cluster, &["acl: line 3"]).await;
-    fs::write(&acl, from_windows("[policies.none]\neffect = 'deny'\nactions = ['pub', 'sub']\n")).expect("a file");
-    bob.closed(PROFILE.revocation_deadline()).await;
-    let mut alice = RawClient::connect(cluster.nodes[0].mqtt(), &user("alice")).await;
-    fs::write(&users, format!("[users.root]\npassword_hash = '{BCRYPT}'\nsuperuser = true\n")).expect("a file");
-    alice.closed(PROFILE.revocation_deadline()).await;
-    assert!(may_publish(&mut RawClient::connect(cluster.nodes[0].mqtt(), &user("root")).await, "other").await);
+    wait_for_file_warnings(&cluster, &["acl: line 3"]).await;
+    fs::write(&acl, with_windows_encoding("[policies.none]\neffect = 'deny'\nactions = ['pub', 'sub']\n")).expect("a file");
+    bob.wait_for_close(PROFILE.revocation_deadline()).await;
+    let mut alice = RawClient::connect(cluster.nodes[0].mqtt(), &user_options("alice")).await;
+    fs::write(&users, format!("[users.root]\npassword_hash = '{BCRYPT_HASH}'\nsuperuser = true\n")).expect("a file");
+    alice.wait_for_close(PROFILE.revocation_deadline()).await;
+    assert!(may_publish(&mut RawClient::connect(cluster.nodes[0].mqtt(), &user_options("root")).await, "other").await);
 }

@@ -4,69 +4,69 @@ use std::path::Path;
 
 use reqwest::StatusCode;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::access::{BCRYPT, PASSWORD, greeted, may_publish, put, user};
-use rollcall_tests::client::{RawClient, SOON};
-use rollcall_tests::external::{command, succeed};
+use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, connack_reason, may_publish, put, user_options};
+use rollcall_tests::client::{RawClient, HANG_TIMEOUT};
+use rollcall_tests::external::{command, run_successfully};
 use rollcall_tests::patience::until;
 use serde_json::json;
 
 use crate::PROFILE;
 
 /// Hashes of [`PASSWORD`], made with Python's `crypt` and `hashlib`.
-const OTHERS: [(&str, &str); 4] = [
-    ("bcrypt", BCRYPT),
+const FOREIGN_HASHES: [(&str, &str); 4] = [
+    ("bcrypt", BCRYPT_HASH),
     ("pbkdf2", "$pbkdf2-sha1$50$MDEyMzQ1Njc4OWFi$mvZVljbdoHSHDi+H9IwCBHUc3rcyRbvJExzU7Ebxc9o="),
     ("prefix", "$salted-sha256$prefix$MDEyMzQ1Njc4OWFi$RgCpPhX53yNZ+wGzcwg/Xmzyrysio9O9VHtNfCJTgis"),
     ("suffix", "$salted-md5$suffix$MDEyMzQ1Njc4OWFi$FT/cZfyhhlQ1ARSfeBSiRw=="),
 ];
-const EMQX: &str = "user_id,password_hash,salt,is_superuser\n\
+const EMQX_USERS_CSV: &str = "user_id,password_hash,salt,is_superuser\n\
                     root,354419ffb41f54259c90c15b4f8201301a2c6ed9343133b3ec39ce52a4574a96,0123456789ab,true\n";
 
 /// The users get `$7$` and `$6$` in turn.
 pub async fn mosquitto_passwd(file: &Path, names: &[&str]) {
     std::fs::write(file, "").expect("a file");
     for (name, hash) in names.iter().zip(["sha512-pbkdf2", "sha512"].into_iter().cycle()) {
-        succeed(command("mosquitto_passwd", &["-H", hash, "-b", &file.display().to_string(), name, PASSWORD])).await;
+        run_successfully(command("mosquitto_passwd", &["-H", hash, "-b", &file.display().to_string(), name, PASSWORD])).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hashes_of_other_brokers_stay_valid_and_are_replaced_without_disconnecting_anybody() {
+async fn foreign_hashes_stay_valid_and_are_rehashed_without_disconnecting() {
     let cluster = PROFILE.start_with(1, &["access.anonymous=false", "access.rehash=true"]).await;
-    let file = cluster.scratch("passwd");
+    let file = cluster.scratch_path("passwd");
     mosquitto_passwd(&file, &["seven", "six"]).await;
     let enter = async || {
-        for (name, hash) in OTHERS {
+        for (name, hash) in FOREIGN_HASHES {
             assert!(put(&cluster, &format!("users/{name}"), json!({ "password_hash": hash })).await.is_success());
         }
         assert!(cluster.ctl(0, &["users", "import", &file.display().to_string()], "").await.status.success());
         assert!(
-            cluster.ctl(0, &["users", "import", "-", "--hash=sha256", "--salt=suffix"], EMQX).await.status.success()
+            cluster.ctl(0, &["users", "import", "-", "--hash=sha256", "--salt=suffix"], EMQX_USERS_CSV).await.status.success()
         );
     };
     enter().await;
-    let dear = json!({ "password_hash": BCRYPT.replace("$04$", "$31$") });
-    assert_eq!(put(&cluster, "users/dear", dear).await, StatusCode::UNPROCESSABLE_ENTITY);
+    let too_costly = json!({ "password_hash": BCRYPT_HASH.replace("$04$", "$31$") });
+    assert_eq!(put(&cluster, "users/dear", too_costly).await, StatusCode::UNPROCESSABLE_ENTITY);
     let is_replaced = async |name: &str| {
         let shown = cluster.nodes[0].api().get(&format!("users/{name}")).await?;
         if shown["hash"] == "argon2id" { Ok(()) } else { Err(shown.to_string()) }
     };
     let mut clients = Vec::new();
     for name in ["bcrypt", "pbkdf2", "prefix", "suffix", "seven", "six", "root"] {
-        assert_eq!(greeted(&cluster, 0, &user(name).user(name, "Secret")).await, ReasonCode::BadUserNameOrPassword);
+        assert_eq!(connack_reason(&cluster, 0, &user_options(name).credentials(name, "Secret")).await, ReasonCode::BadUserNameOrPassword);
         assert!(is_replaced(name).await.is_err());
-        clients.push((name, RawClient::connect(cluster.nodes[0].mqtt(), &user(name)).await));
-        until("the hash is replaced", SOON, || is_replaced(name)).await;
+        clients.push((name, RawClient::connect(cluster.nodes[0].mqtt(), &user_options(name)).await));
+        until("the hash is replaced", HANG_TIMEOUT, || is_replaced(name)).await;
     }
     enter().await;
     put(&cluster, "policies/silence", json!({ "effect": "deny", "actions": ["pub"] })).await;
-    put(&cluster, "users/pbkdf2", json!({ "password_hash": OTHERS[1].1, "superuser": true })).await;
+    put(&cluster, "users/pbkdf2", json!({ "password_hash": FOREIGN_HASHES[1].1, "superuser": true })).await;
     put(&cluster, "users/bcrypt", json!({ "password": "another" })).await;
-    clients.remove(0).1.closed(PROFILE.revocation_deadline()).await;
+    clients.remove(0).1.wait_for_close(PROFILE.revocation_deadline()).await;
     for (name, mut client) in clients {
         client.ping().await;
         assert_eq!(may_publish(&mut client, "t").await, ["root", "pbkdf2"].contains(&name), "{name}");
         assert_eq!(is_replaced(name).await, Ok(()));
-        assert_eq!(greeted(&cluster, 0, &user(name)).await, ReasonCode::Success);
+        assert_eq!(connack_reason(&cluster, 0, &user_options(name)).await, ReasonCode::Success);
     }
 }

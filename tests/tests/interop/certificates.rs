@@ -6,14 +6,14 @@ mod lifecycle;
 use std::path::Path;
 use std::process::Command;
 
-use rollcall_tests::authority::{Authority, Issued};
-use rollcall_tests::client::SOON;
+use rollcall_tests::authority::{TestCa, IssuedCertificate};
+use rollcall_tests::client::HANG_TIMEOUT;
 use rollcall_tests::patience::until;
 use rollcall_tests::ports;
 use rustls::version::TLS13;
 use serde_json::json;
 
-use lifecycle::{connects, lives, pem, trust, with_registry};
+use lifecycle::{try_connect_device, check_certificate_lifecycle, read_pem, register_ca, start_with_certificate_registry};
 
 /// The serial number as OpenSSL prints it, in lowercase.
 fn serial_number(file: &Path) -> String {
@@ -27,16 +27,16 @@ fn serial_number(file: &Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_from_openssl_is_seen_activated_and_revoked() {
+async fn openssl_certificate_is_registered_activated_and_revoked() {
     let folder = tempfile::tempdir().expect("a folder");
-    let server = Authority::new(folder.path(), "server");
-    let (cluster, addresses) = with_registry(&server.issue("node")).await;
-    let (authority, prove, device) = by_openssl(folder.path());
-    lives(&cluster, addresses, &server, &authority, prove, &device).await;
+    let server = TestCa::new(folder.path(), "server");
+    let (cluster, addresses) = start_with_certificate_registry(&server.issue("node")).await;
+    let (authority, prove, device) = create_openssl_pki(folder.path());
+    check_certificate_lifecycle(&cluster, addresses, &server, &authority, prove, &device).await;
 }
 
 /// An authority, what it signs a code with, and a device.
-fn by_openssl(folder: &Path) -> (std::path::PathBuf, impl FnOnce(&str) -> String + use<>, Issued) {
+fn create_openssl_pki(folder: &Path) -> (std::path::PathBuf, impl FnOnce(&str) -> String + use<>, IssuedCertificate) {
     let folder = folder.to_owned();
     let run = {
         let folder = folder.clone();
@@ -57,23 +57,23 @@ fn by_openssl(folder: &Path) -> (std::path::PathBuf, impl FnOnce(&str) -> String
         run(&format!(
             "x509 -req -in {file}.csr -CA root.pem -CAkey root.key -CAcreateserial -copy_extensions copy -days 1 -out {file}.pem"
         ));
-        Issued { cert: folder.join(format!("{file}.pem")), key: folder.join(format!("{file}.key")) }
+        IssuedCertificate { cert: folder.join(format!("{file}.pem")), key: folder.join(format!("{file}.key")) }
     };
     let device = issue("VIN-1234-5678", "device");
     let authority = device.cert.with_file_name("root.pem");
-    (authority, move |code: &str| pem(&issue(code, "proof").cert), device)
+    (authority, move |code: &str| read_pem(&issue(code, "proof").cert), device)
 }
 
 /// `openssl ocsp` over what `openssl ca` would write; killed when dropped.
-struct Responder(std::process::Child);
+struct OpensslOcspProcess(std::process::Child);
 
-impl Drop for Responder {
+impl Drop for OpensslOcspProcess {
     fn drop(&mut self) {
         let _ = self.0.kill().and_then(|()| self.0.wait());
     }
 }
 
-impl Responder {
+impl OpensslOcspProcess {
     /// `revoked`: whether the certificate is.
     async fn start(folder: &Path, port: u16, device: &Path, revoked: bool) -> Self {
         let sn = serial_number(device).to_uppercase();
@@ -87,9 +87,9 @@ impl Responder {
         command.args(["-rsigner", "root.pem", "-rkey", "root.key"]).current_dir(folder);
         let output = std::fs::File::create(&log).expect("a file");
         let errors = output.try_clone().expect("it has another handle");
-        let child = Responder(command.stdout(output).stderr(errors).spawn().expect("openssl must be installed"));
+        let child = OpensslOcspProcess(command.stdout(output).stderr(errors).spawn().expect("openssl must be installed"));
         // Who only connects to see whether it listens is its last client.
-        until("the responder listens", SOON, || async {
+        until("the responder listens", HANG_TIMEOUT, || async {
             let told = std::fs::read_to_string(&log).unwrap_or_default();
             if told.contains("ACCEPT") { Ok(()) } else { Err(told) }
         })
@@ -99,13 +99,13 @@ impl Responder {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_responder_that_a_certificate_names_is_asked_whether_it_was_revoked() {
+async fn ocsp_responder_named_in_certificate_is_queried() {
     let folder = tempfile::tempdir().expect("a folder");
-    let server = Authority::new(folder.path(), "server");
-    let (cluster, addresses) = with_registry(&server.issue("node")).await;
-    let (authority, prove, _) = by_openssl(folder.path());
-    trust(&cluster, &authority, prove, true).await;
-    let port = ports::consecutive(1);
+    let server = TestCa::new(folder.path(), "server");
+    let (cluster, addresses) = start_with_certificate_registry(&server.issue("node")).await;
+    let (authority, prove, _) = create_openssl_pki(folder.path());
+    register_ca(&cluster, &authority, prove, true).await;
+    let port = ports::reserve_consecutive(1);
     let issue = |name: &str| {
         let run = |arguments: &str| {
             let output = Command::new("openssl").args(arguments.split(' ')).current_dir(folder.path()).output();
@@ -117,22 +117,22 @@ async fn the_responder_that_a_certificate_names_is_asked_whether_it_was_revoked(
         run(&format!(
             "x509 -req -in {name}.csr -CA root.pem -CAkey root.key -CAcreateserial -copy_extensions copy -days 1 -out {name}.pem"
         ));
-        Issued { cert: folder.path().join(format!("{name}.pem")), key: folder.path().join(format!("{name}.key")) }
+        IssuedCertificate { cert: folder.path().join(format!("{name}.pem")), key: folder.path().join(format!("{name}.key")) }
     };
     let [good, revoked, unasked] = ["good", "revoked", "unasked"].map(issue);
-    let client = |device: &Issued| server.client(&TLS13, Some(device));
-    connects(addresses[0], &client(&unasked), "unasked").await.expect("nobody can say that it was revoked");
-    let responder = Responder::start(folder.path(), port, &good.cert, false).await;
-    connects(addresses[0], &client(&good), "good").await.expect("it was not");
+    let client = |device: &IssuedCertificate| server.client_config(&TLS13, Some(device));
+    try_connect_device(addresses[0], &client(&unasked), "unasked").await.expect("nobody can say that it was revoked");
+    let responder = OpensslOcspProcess::start(folder.path(), port, &good.cert, false).await;
+    try_connect_device(addresses[0], &client(&good), "good").await.expect("it was not");
     drop(responder);
-    let _responder = Responder::start(folder.path(), port, &revoked.cert, true).await;
-    assert!(connects(addresses[1], &client(&revoked), "revoked").await.is_err());
-    let event = until("it is told", SOON, || async {
+    let _responder = OpensslOcspProcess::start(folder.path(), port, &revoked.cert, true).await;
+    assert!(try_connect_device(addresses[1], &client(&revoked), "revoked").await.is_err());
+    let event = until("it is told", HANG_TIMEOUT, || async {
         let events = cluster.nodes[0].api().events_after(0).await;
         let found = events.iter().rfind(|event| event["event"] == "certificate.rejected").cloned();
         found.ok_or_else(|| format!("{events:?}"))
     })
     .await;
     assert_eq!((&event["status"], &event["commonName"]), (&json!("revoked"), &json!("revoked")));
-    connects(addresses[0], &client(&good), "good").await.expect("the answer counts for a while");
+    try_connect_device(addresses[0], &client(&good), "good").await.expect("the answer counts for a while");
 }

@@ -6,133 +6,133 @@ use std::time::Duration;
 use rollcall_chaos::disk::SmallDisk;
 use rollcall_proto::packet::{Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, Received, SOON, publication};
+use rollcall_tests::client::{ClientOptions, RawClient, Received, HANG_TIMEOUT, new_publish};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::events::{of_client, short};
+use rollcall_tests::events::{events_of_client, event_summary};
 use rollcall_tests::patience::until;
 
 use crate::PROFILE;
 
-const MIB: u32 = 128;
+const DISK_SIZE_MIB: u32 = 128;
 const PAYLOAD: &[u8] = &[b'z'; 100_000];
 /// More than any of the disks holds.
-const MESSAGES: usize = 2_000;
-const ROOM_AGAIN: Duration = Duration::from_secs(40);
+const MAX_MESSAGES: usize = 2_000;
+const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(40);
 
-fn retained(number: usize, payload: &[u8]) -> Publish {
-    Publish { retain: true, ..publication(format!("r/{number:05}"), payload, QoS::AtLeastOnce) }
+fn retained_message(number: usize, payload: &[u8]) -> Publish {
+    Publish { retain: true, ..new_publish(format!("r/{number:05}"), payload, QoS::AtLeastOnce) }
 }
 
 /// What a client does that has nothing to do with it.
-async fn others_are_served(cluster: &TestCluster, round: usize) {
+async fn assert_other_clients_are_served(cluster: &TestCluster, round: usize) {
     let node = cluster.nodes[round % 3].mqtt();
-    let options = Options::new([Version::V5, Version::V311][round % 2], format!("other-{round}")).persistent();
+    let options = ClientOptions::new([Version::V5, Version::V311][round % 2], format!("other-{round}")).persistent();
     let mut client = RawClient::connect(node, &options).await;
     client.subscribe("live", QoS::AtMostOnce).await;
     client.publish("live", b"to all", QoS::AtMostOnce).await;
-    assert_eq!(client.message(SOON).await.payload, "to all");
+    assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "to all");
     client.disconnect().await;
 }
 
 /// At QoS 0 nobody can be told that a message cannot be kept.
-async fn what_cannot_be_kept_reaches_whoever_listens(cluster: &TestCluster) {
-    let mut listener = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v5("listener")).await;
+async fn assert_qos_0_is_still_delivered(cluster: &TestCluster) {
+    let mut listener = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("listener")).await;
     listener.subscribe("shown", QoS::AtMostOnce).await;
-    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &Options::v311("at-most-once")).await;
-    let shown = Publish { retain: true, ..publication("shown", "now", QoS::AtMostOnce) };
+    let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v311("at-most-once")).await;
+    let shown = Publish { retain: true, ..new_publish("shown", "now", QoS::AtMostOnce) };
     publisher.publish_with(shown).await;
-    assert_eq!(listener.message(SOON).await.payload, "now");
+    assert_eq!(listener.next_message(HANG_TIMEOUT).await.payload, "now");
 }
 
 /// What its client had published before waits for room, and will not get any.
-async fn a_disconnect_counts(cluster: &TestCluster) {
-    let options = Options::v311("leaver").will("left", b"without a word");
+async fn assert_disconnect_is_processed(cluster: &TestCluster) {
+    let options = ClientOptions::v311("leaver").will("left", b"without a word");
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
     client.publish_without_waiting("stored", b"for later").await;
     client.send_raw(&[0xE0, 0]).await.expect("DISCONNECT is sent");
     RawClient::connect(cluster.nodes[1].mqtt(), &options).await.disconnect().await;
-    let events = until("both have ended", SOON, || async {
-        let events = of_client(&cluster.nodes[1].api().events_after(0).await, "leaver");
+    let events = until("both have ended", HANG_TIMEOUT, || async {
+        let events = events_of_client(&cluster.nodes[1].api().events_after(0).await, "leaver");
         if events.len() == 4 { Ok(events) } else { Err(format!("{events:?}")) }
     })
     .await;
     let ends = ["client.connected", "client.disconnected(normal)"];
-    assert_eq!(events.iter().map(short).collect::<Vec<_>>(), [ends, ends].concat());
+    assert_eq!(events.iter().map(event_summary).collect::<Vec<_>>(), [ends, ends].concat());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_fills_all_disks_is_refused_before_they_are_full_and_nobody_else_is() {
+async fn client_filling_disks_is_refused_while_others_are_served() {
     let disks = Mutex::new(Vec::new());
     let mut cluster = PROFILE
-        .start_changed(3, &["inbox.memory=32MiB"], |spec| {
+        .start_customized(3, &["inbox.memory=32MiB"], |spec| {
             disks
                 .lock()
                 .expect("nobody panicked")
-                .push(SmallDisk::mount(&spec.data_dir, MIB).expect("mounting a small disk needs root"));
+                .push(SmallDisk::mount(&spec.data_dir, DISK_SIZE_MIB).expect("mounting a small disk needs root"));
         })
         .await;
     // They go before the folder that they are in.
     let disks = disks.into_inner().expect("nobody panicked");
-    let asleep = Options::v5("asleep").persistent();
+    let asleep = ClientOptions::v5("asleep").persistent();
     let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &asleep).await;
     subscriber.subscribe("stored", QoS::AtLeastOnce).await;
     subscriber.disconnect().await;
-    let filler = Options::v5("filler");
+    let filler = ClientOptions::v5("filler");
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &filler).await;
     let mut kept = Vec::new();
-    for number in 0..MESSAGES {
-        match client.publish_with(retained(number, PAYLOAD)).await {
+    for number in 0..MAX_MESSAGES {
+        match client.publish_with(retained_message(number, PAYLOAD)).await {
             ReasonCode::Success | ReasonCode::NoMatchingSubscribers => kept.push(number),
             ReasonCode::QuotaExceeded => break,
             other => panic!("message {number}: {other:?}"),
         }
         if number % 100 == 0 {
-            others_are_served(&cluster, number / 100).await;
+            assert_other_clients_are_served(&cluster, number / 100).await;
         }
     }
-    assert!((100..MESSAGES).contains(&kept.len()), "{} were kept", kept.len());
+    assert!((100..MAX_MESSAGES).contains(&kept.len()), "{} were kept", kept.len());
     assert!(cluster.nodes[0].api().metric("rollcall_messages_dropped_total{reason=\"disk_low\"}").await > 0.0);
     // Others fill one of the disks as well, so that no snapshot makes enough room.
     disks[2].fill(8 << 20);
-    until("the node sees that its disk is low", SOON, || async {
+    until("the node sees that its disk is low", HANG_TIMEOUT, || async {
         if cluster.nodes[2].api().metric("rollcall_disk_low").await > 0.0 { Ok(()) } else { Err("not yet".to_owned()) }
     })
     .await;
     for node in &cluster.nodes {
-        until("the node refuses what it would have to store", SOON, || async {
-            let mut probe = RawClient::connect(node.mqtt(), &Options::v5("probe")).await;
-            let reason = probe.publish_with(publication("stored", "probe", QoS::AtLeastOnce)).await;
+        until("the node refuses what it would have to store", HANG_TIMEOUT, || async {
+            let mut probe = RawClient::connect(node.mqtt(), &ClientOptions::v5("probe")).await;
+            let reason = probe.publish_with(new_publish("stored", "probe", QoS::AtLeastOnce)).await;
             if reason == ReasonCode::QuotaExceeded { Ok(()) } else { Err(format!("{reason:?}")) }
         })
         .await;
     }
-    let stored = client.publish_with(publication("stored", "for later", QoS::AtLeastOnce)).await;
+    let stored = client.publish_with(new_publish("stored", "for later", QoS::AtLeastOnce)).await;
     assert_eq!(stored, ReasonCode::QuotaExceeded);
     // A 3.1.1 client cannot be told: it waits.
-    let mut held = RawClient::connect(cluster.nodes[1].mqtt(), &Options::v311("held")).await;
+    let mut held = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v311("held")).await;
     held.publish_without_waiting("stored", b"for later").await;
-    assert!(matches!(held.receive(Duration::from_secs(1)).await, Received::Silence));
-    a_disconnect_counts(&cluster).await;
-    what_cannot_be_kept_reaches_whoever_listens(&cluster).await;
+    assert!(matches!(held.receive(Duration::from_secs(1)).await, Received::TimedOut));
+    assert_disconnect_is_processed(&cluster).await;
+    assert_qos_0_is_still_delivered(&cluster).await;
     for round in 0..6 {
-        others_are_served(&cluster, round).await;
+        assert_other_clients_are_served(&cluster, round).await;
     }
 
     cluster.kill_all();
     cluster.nodes.iter_mut().for_each(|node| node.spawn());
-    cluster.all_ready().await;
-    disks[2].empty();
+    cluster.wait_until_all_ready().await;
+    disks[2].remove_filler();
     let mut client = RawClient::connect(cluster.nodes[1].mqtt(), &filler).await;
     for number in &kept {
-        client.publish_with(retained(*number, b"")).await;
+        client.publish_with(retained_message(*number, b"")).await;
     }
     let client = tokio::sync::Mutex::new(client);
-    until("there is room again", ROOM_AGAIN, || async {
-        match client.lock().await.publish_with(retained(0, PAYLOAD)).await {
+    until("there is room again", SPACE_RECLAIM_TIMEOUT, || async {
+        match client.lock().await.publish_with(retained_message(0, PAYLOAD)).await {
             ReasonCode::QuotaExceeded => Err("it is refused".to_owned()),
             _ => Ok(()),
         }
     })
     .await;
-    others_are_served(&cluster, 7).await;
+    assert_other_clients_are_served(&cluster, 7).await;
 }

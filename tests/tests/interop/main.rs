@@ -7,6 +7,6 @@ mod full_disk;
 mod import;
 mod tour;
 
-use rollcall_tests::profile::Profile;
+use rollcall_tests::profile::TestProfile;
 
-const PROFILE: Profile = Profile::Functional;
+const PROFILE: TestProfile = TestProfile::Functional;

@@ -5,13 +5,13 @@ use std::path::Path;
 
 use rollcall_proto::packet::{Packet, PacketId, QoS};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_tests::client::{Options, RawClient, SOON, ack};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, ack};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{command, succeed};
+use rollcall_tests::external::{command, run_successfully};
 use rollcall_tests::patience::until;
 use serde_json::Value;
 
-use crate::{files_ending_with, read_json, released};
+use crate::{files_ending_with, read_json, released_path};
 
 /// The stored roster names these ports.
 const RPC_PORTS: [u16; 3] = [21_200, 21_201, 21_202];
@@ -22,23 +22,23 @@ const WEBHOOK_PORT: u16 = 21_999;
 const VOLATILE_FIELDS: [&str; 5] = ["position", "lag_seconds", "waiting", "dead_letters", "last_error"];
 
 /// Whether `new` has every field of `old` with the same value, and every item of its lists.
-fn contains(new: &Value, old: &Value) -> bool {
+fn is_superset(new: &Value, old: &Value) -> bool {
     match (new, old) {
         (Value::Object(_), Value::Object(fields)) => {
             fields.iter().all(|(name, old)| match (name.as_str(), new[name].as_u64().zip(old.as_u64())) {
                 // A session's date is computed from log time at each request, so it may shift a little.
                 ("disconnected_at", Some((new, old))) => new.abs_diff(old) < 1_000,
-                (name, _) => VOLATILE_FIELDS.contains(&name) || contains(&new[name], old),
+                (name, _) => VOLATILE_FIELDS.contains(&name) || is_superset(&new[name], old),
             })
         }
-        (Value::Array(new), Value::Array(old)) => old.iter().all(|old| new.iter().any(|new| contains(new, old))),
+        (Value::Array(new), Value::Array(old)) => old.iter().all(|old| new.iter().any(|new| is_superset(new, old))),
         _ => new == old,
     }
 }
 
-async fn start_on(folder: &Path) -> TestCluster {
+async fn start_on_data_dirs(folder: &Path) -> TestCluster {
     let addresses = RPC_PORTS.map(|port| format!("127.0.0.1:{port}"));
-    TestCluster::start_changed(3, &[], |spec| {
+    TestCluster::start_customized(3, &[], |spec| {
         let index: usize = spec.name.trim_start_matches("node-").parse().expect("a node's number");
         spec.data_dir = folder.join(&spec.name);
         spec.settings.push(format!("node.data_dir={}", spec.data_dir.display()));
@@ -48,16 +48,16 @@ async fn start_on(folder: &Path) -> TestCluster {
     .await
 }
 
-async fn resume(node: SocketAddr, client_id: &str) -> RawClient {
-    let options = Options::v5(client_id).persistent();
+async fn resume_session(node: SocketAddr, client_id: &str) -> RawClient {
+    let options = ClientOptions::v5(client_id).persistent();
     let (client, connack) = RawClient::try_connect(node, &options).await.expect("a CONNACK");
     assert!(connack.session_present, "{client_id}: {connack:?}");
     client
 }
 
 /// Takes the messages that wait for a session, and returns their payloads.
-async fn queued(node: SocketAddr, client_id: &str) -> Vec<String> {
-    let mut client = resume(node, client_id).await;
+async fn drain_queued_payloads(node: SocketAddr, client_id: &str) -> Vec<String> {
+    let mut client = resume_session(node, client_id).await;
     client.subscribe("marker", QoS::AtLeastOnce).await;
     client.publish("marker", b"marker", QoS::AtLeastOnce).await;
     let messages = client.messages_before(b"marker").await;
@@ -73,17 +73,17 @@ async fn assert_messages_are_kept(cluster: &TestCluster, lists: &Value) {
 
     // Every third of these sessions has subscribed at QoS 0, so nothing waits for it.
     for number in (0..20).filter(|number| number % 3 != 0) {
-        let payloads = queued(node, &format!("keep-{number:02}")).await;
+        let payloads = drain_queued_payloads(node, &format!("keep-{number:02}")).await;
         let expected: Vec<String> = (number % 5..300).step_by(5).map(|message| format!("message {message}")).collect();
         assert_eq!(payloads, expected, "keep-{number:02}");
     }
     if lists["sessions?limit=100"].to_string().contains("member-0") {
-        let mut jobs = queued(node, "member-0").await;
-        jobs.extend(queued(node, "member-1").await);
+        let mut jobs = drain_queued_payloads(node, "member-0").await;
+        jobs.extend(drain_queued_payloads(node, "member-1").await);
         assert_eq!(jobs.len(), 40, "{jobs:?}");
     }
 
-    let mut writer = resume(node, "writer").await;
+    let mut writer = resume_session(node, "writer").await;
     for id in [292, 294, 296, 298, 300].into_iter().filter_map(PacketId::new) {
         writer.send(&Packet::PubRel(ack(id))).await.expect("PUBREL is sent");
         assert_eq!(writer.pubcomp(id).await.reason, ReasonCode::Success, "the QoS 2 exchange {id:?} is still open");
@@ -91,8 +91,8 @@ async fn assert_messages_are_kept(cluster: &TestCluster, lists: &Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_released_data_directory_is_opened_with_all_its_contents() {
-    for archive in files_ending_with(&released(""), ".tar.xz") {
+async fn every_released_data_directory_opens_with_all_contents() {
+    for archive in files_ending_with(&released_path(""), ".tar.xz") {
         println!("{}", archive.display());
         for port in RPC_PORTS.into_iter().chain([WEBHOOK_PORT]) {
             TcpListener::bind(("127.0.0.1", port)).unwrap_or_else(|error| panic!("port {port} must be free: {error}"));
@@ -100,18 +100,18 @@ async fn every_released_data_directory_is_opened_with_all_its_contents() {
         let folder = tempfile::tempdir().expect("a folder");
         let mut tar = command("tar", &["-xJf"]);
         tar.arg(&archive).arg("-C").arg(folder.path());
-        succeed(tar).await;
+        run_successfully(tar).await;
 
-        let cluster = start_on(folder.path()).await;
+        let cluster = start_on_data_dirs(folder.path()).await;
         let lists = read_json(&archive.with_extension("").with_extension("json"));
         let api = cluster.nodes[0].api();
         for (path, old) in lists.as_object().expect("lists by their paths") {
             // A page's `seq` is the end of the event log, which grows when the sinks reconnect.
             let mut old = old.clone();
             old.as_object_mut().expect("a page").remove("seq");
-            until(&format!("{path} is as before"), SOON, || async {
+            until(&format!("{path} is as before"), HANG_TIMEOUT, || async {
                 let new = api.get(path).await?;
-                if contains(&new, &old) { Ok(()) } else { Err(format!("{new}\ninstead of\n{old}")) }
+                if is_superset(&new, &old) { Ok(()) } else { Err(format!("{new}\ninstead of\n{old}")) }
             })
             .await;
         }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use rollcall_tests::binary::{rollcall, workspace};
+use rollcall_tests::binary::{rollcall_binary, workspace_root};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{command, succeed};
+use rollcall_tests::external::{command, run_successfully};
 use serde_json::Value;
 
-use crate::{files_ending_with, read_json, read_text, released};
+use crate::{files_ending_with, read_json, read_text, released_path};
 
 /// Deeper than any schema that does not refer to itself.
 const MAX_SCHEMA_DEPTH: usize = 24;
@@ -19,8 +19,8 @@ fn assert_none_removed(old: &BTreeSet<String>, new: &BTreeSet<String>) {
     assert!(removed.is_empty(), "released, but no longer offered: {removed:#?}");
 }
 
-async fn run(arguments: &[&str]) -> String {
-    let output = succeed(command(&rollcall().display().to_string(), arguments)).await;
+async fn run_rollcall(arguments: &[&str]) -> String {
+    let output = run_successfully(command(&rollcall_binary().display().to_string(), arguments)).await;
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
@@ -77,7 +77,7 @@ fn http_interface(document: &Value) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn every_released_route_parameter_and_field_exists() {
-    let old = read_json(&released("openapi.json"));
+    let old = read_json(&released_path("openapi.json"));
     let cluster = TestCluster::start(1).await;
     let new = cluster.nodes[0].api().get("openapi.json").await.expect("the OpenAPI document");
     assert_none_removed(&with_corrections(http_interface(&old)), &http_interface(&new));
@@ -95,15 +95,15 @@ fn with_corrections(mut released: BTreeSet<String>) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn every_released_configuration_key_is_accepted() {
-    run(&["config", "--config", &released("config.toml").display().to_string()]).await;
-    let new = serde_json::from_str(&run(&["config", "--schema"]).await).expect("a JSON Schema");
-    assert_none_removed(&schema_fields(&read_json(&released("config.schema.json"))), &schema_fields(&new));
+    run_rollcall(&["config", "--config", &released_path("config.toml").display().to_string()]).await;
+    let new = serde_json::from_str(&run_rollcall(&["config", "--schema"]).await).expect("a JSON Schema");
+    assert_none_removed(&schema_fields(&read_json(&released_path("config.schema.json"))), &schema_fields(&new));
 }
 
 #[test]
 fn every_released_event_field_exists() {
-    let old = read_json(&released("events.schema.json"));
-    let new = read_json(&workspace().join("docs/events.schema.json"));
+    let old = read_json(&released_path("events.schema.json"));
+    let new = read_json(&workspace_root().join("docs/events.schema.json"));
     assert_none_removed(&schema_fields(&old), &schema_fields(&new));
 }
 
@@ -115,12 +115,12 @@ fn every_released_metric_keeps_its_type_unit_and_labels() {
         rows.map(|row| row.join(" | ")).collect()
     };
     // A test of `cluster` checks that nodes export the table from which this document is generated.
-    let new = read_text(&workspace().join("docs/metrics.md"));
-    assert_none_removed(&metrics(read_text(&released("metrics.md.txt"))), &metrics(new));
+    let new = read_text(&workspace_root().join("docs/metrics.md"));
+    assert_none_removed(&metrics(read_text(&released_path("metrics.md.txt"))), &metrics(new));
 }
 
 /// The subcommands and flags in a help text.
-fn options(command: &str, help: &str) -> BTreeSet<String> {
+fn parse_help(command: &str, help: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut section = "";
     for line in help.lines().filter(|line| !line.is_empty()) {
@@ -142,10 +142,10 @@ fn options(command: &str, help: &str) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn every_released_command_and_flag_exists() {
-    for file in files_ending_with(&released("help"), ".txt") {
+    for file in files_ending_with(&released_path("help"), ".txt") {
         let name = file.file_stem().and_then(|stem| stem.to_str()).expect("a file name");
         let mut arguments: Vec<&str> = name.splitn(2, '-').filter(|word| *word != "rollcall").collect();
         arguments.push("--help");
-        assert_none_removed(&options(name, &read_text(&file)), &options(name, &run(&arguments).await));
+        assert_none_removed(&parse_help(name, &read_text(&file)), &parse_help(name, &run_rollcall(&arguments).await));
     }
 }

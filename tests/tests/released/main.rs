@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-fn released(name: &str) -> PathBuf {
+fn released_path(name: &str) -> PathBuf {
     let folder = std::env::var_os("ROLLCALL_RELEASED");
     Path::new(&folder.expect("set ROLLCALL_RELEASED to the folder with the files of the releases")).join(name)
 }

@@ -10,47 +10,47 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::error::Result;
-use crate::process::{Log, nice_command};
+use crate::process::{JobLog, nice_command};
 
 /// Every crate except this one, which is already running.
 const PACKAGES: [&str; 4] = ["--locked", "--workspace", "--exclude", "xtask"];
 const TOOLS_FEATURE: &str = "--features=rollcall-tests/tools";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Profile {
+pub enum BuildProfile {
     Dev,
     Release,
 }
 
 /// Something that cargo must build before a step starts. The variants are in build order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Target {
+pub enum BuildTarget {
     /// The `rollcall` binary.
-    Broker(Profile),
+    Broker(BuildProfile),
     /// The `rollcall-chaos` binary.
-    Chaos(Profile),
+    Chaos(BuildProfile),
     /// An integration test, by name.
     Test(&'static str),
     /// A program in `tests/src/bin`.
-    Tool(&'static str, Profile),
+    Tool(&'static str, BuildProfile),
     /// The unit tests of all libraries.
-    UnitTests(Profile),
+    UnitTests(BuildProfile),
     /// Everything that `cargo test` runs.
     DefaultTests,
     /// Every target, including those that `cargo test` leaves out.
     Everything,
 }
 
-impl Target {
+impl BuildTarget {
     fn stage_name(self) -> &'static str {
         match self {
-            Self::Broker(Profile::Dev) | Self::Chaos(Profile::Dev) => "build/programs",
-            Self::Broker(Profile::Release) | Self::Chaos(Profile::Release) => "build/release-programs",
+            Self::Broker(BuildProfile::Dev) | Self::Chaos(BuildProfile::Dev) => "build/programs",
+            Self::Broker(BuildProfile::Release) | Self::Chaos(BuildProfile::Release) => "build/release-programs",
             Self::Test(_) => "build/suites",
-            Self::Tool(_, Profile::Dev) => "build/tools",
-            Self::Tool(_, Profile::Release) => "build/release-tools",
-            Self::UnitTests(Profile::Dev) | Self::DefaultTests => "build/tests",
-            Self::UnitTests(Profile::Release) => "build/release-tests",
+            Self::Tool(_, BuildProfile::Dev) => "build/tools",
+            Self::Tool(_, BuildProfile::Release) => "build/release-tools",
+            Self::UnitTests(BuildProfile::Dev) | Self::DefaultTests => "build/tests",
+            Self::UnitTests(BuildProfile::Release) => "build/release-tests",
             Self::Everything => "build/rest",
         }
     }
@@ -58,13 +58,13 @@ impl Target {
 
 /// Targets that are built together.
 #[derive(Debug)]
-pub struct Stage {
+pub struct BuildStage {
     pub name: &'static str,
-    pub targets: Vec<Target>,
+    pub targets: Vec<BuildTarget>,
 }
 
-impl Stage {
-    pub fn plan(targets: &BTreeSet<Target>) -> Vec<Self> {
+impl BuildStage {
+    pub fn plan(targets: &BTreeSet<BuildTarget>) -> Vec<Self> {
         let mut stages: Vec<Self> = Vec::new();
         for &target in targets {
             let name = target.stage_name();
@@ -81,20 +81,20 @@ impl Stage {
         let mut arguments = Vec::new();
         for &target in &self.targets {
             match target {
-                Target::Broker(profile) => arguments.extend(binary_arguments("rollcall", profile)),
-                Target::Chaos(profile) => arguments.extend(binary_arguments("rollcall-chaos", profile)),
-                Target::Test(name) => arguments.push(vec!["--test", name]),
-                Target::Tool(name, profile) => {
+                BuildTarget::Broker(profile) => arguments.extend(binary_arguments("rollcall", profile)),
+                BuildTarget::Chaos(profile) => arguments.extend(binary_arguments("rollcall-chaos", profile)),
+                BuildTarget::Test(name) => arguments.push(vec!["--test", name]),
+                BuildTarget::Tool(name, profile) => {
                     arguments.push(vec![TOOLS_FEATURE]);
                     arguments.extend(binary_arguments(name, profile));
                 }
-                Target::UnitTests(_) if self.targets.contains(&Target::DefaultTests) => {}
-                Target::UnitTests(Profile::Dev) => return vec![vec!["test", "--no-run", "--lib"]],
-                Target::UnitTests(Profile::Release) => return vec![vec!["test", "--no-run", "--lib", "--release"]],
-                Target::DefaultTests => return vec![vec!["test", "--no-run"]],
+                BuildTarget::UnitTests(_) if self.targets.contains(&BuildTarget::DefaultTests) => {}
+                BuildTarget::UnitTests(BuildProfile::Dev) => return vec![vec!["test", "--no-run", "--lib"]],
+                BuildTarget::UnitTests(BuildProfile::Release) => return vec![vec!["test", "--no-run", "--lib", "--release"]],
+                BuildTarget::DefaultTests => return vec![vec!["test", "--no-run"]],
                 // Separate calls: `--tests` makes cargo ignore `--test`, which selects the targets with `test = false`, and the
                 // feature would recompile every integration test.
-                Target::Everything => {
+                BuildTarget::Everything => {
                     return vec![
                         vec!["build", "--tests"],
                         vec!["build", "--test", "*", "--bench", "*", "--examples"],
@@ -109,11 +109,11 @@ impl Stage {
     }
 }
 
-fn binary_arguments(name: &'static str, profile: Profile) -> [Vec<&'static str>; 2] {
+fn binary_arguments(name: &'static str, profile: BuildProfile) -> [Vec<&'static str>; 2] {
     let profile_flag = match profile {
         // Selecting examples enables the features of the dev-dependencies, as in `cargo test`.
-        Profile::Dev => "--examples",
-        Profile::Release => "--release",
+        BuildProfile::Dev => "--examples",
+        BuildProfile::Release => "--release",
     };
     [vec!["--bin", name], vec![profile_flag]]
 }
@@ -130,13 +130,13 @@ pub enum ExecutableKind {
 pub struct Executable {
     pub name: String,
     pub kind: ExecutableKind,
-    pub profile: Profile,
+    pub profile: BuildProfile,
     pub path: PathBuf,
     pub package_dir: PathBuf,
 }
 
 impl Executable {
-    fn from_message(message: &Value, profile: Profile) -> Option<Self> {
+    fn from_message(message: &Value, profile: BuildProfile) -> Option<Self> {
         let is_test = message["profile"]["test"].as_bool()?;
         let kind = match message["target"]["kind"][0].as_str()? {
             "bin" if !is_test => ExecutableKind::Binary,
@@ -171,10 +171,10 @@ impl Cargo<'_> {
         cargo
     }
 
-    pub fn build(self, stage: &Stage, niceness: u8, log: &Log) -> Result<Vec<Executable>> {
+    pub fn build(self, stage: &BuildStage, niceness: u8, log: &JobLog) -> Result<Vec<Executable>> {
         let mut executables = Vec::new();
         for arguments in stage.invocations() {
-            let profile = if arguments.contains(&"--release") { Profile::Release } else { Profile::Dev };
+            let profile = if arguments.contains(&"--release") { BuildProfile::Release } else { BuildProfile::Dev };
             let mut cargo = self.command(niceness);
             cargo.args(arguments).args(PACKAGES).arg("--message-format=json-render-diagnostics");
             for line in log.capture(&mut cargo)?.lines().filter(|line| line.starts_with('{')) {
@@ -189,19 +189,19 @@ impl Cargo<'_> {
 mod tests {
     use super::*;
 
-    fn invocations(targets: &[Target]) -> Vec<String> {
-        let stages = Stage::plan(&targets.iter().copied().collect());
-        stages.iter().flat_map(Stage::invocations).map(|arguments| arguments.join(" ")).collect()
+    fn invocations(targets: &[BuildTarget]) -> Vec<String> {
+        let stages = BuildStage::plan(&targets.iter().copied().collect());
+        stages.iter().flat_map(BuildStage::invocations).map(|arguments| arguments.join(" ")).collect()
     }
 
     #[test]
     fn programs_are_built_first_and_in_one_call() {
         let targets = [
-            Target::DefaultTests,
-            Target::UnitTests(Profile::Dev),
-            Target::Test("alerts"),
-            Target::Chaos(Profile::Dev),
-            Target::Broker(Profile::Dev),
+            BuildTarget::DefaultTests,
+            BuildTarget::UnitTests(BuildProfile::Dev),
+            BuildTarget::Test("alerts"),
+            BuildTarget::Chaos(BuildProfile::Dev),
+            BuildTarget::Broker(BuildProfile::Dev),
         ];
         let expected = ["build --bin rollcall --bin rollcall-chaos --examples", "build --test alerts", "test --no-run"];
         assert_eq!(invocations(&targets), expected);
@@ -209,7 +209,7 @@ mod tests {
 
     #[test]
     fn profiles_are_built_separately() {
-        let targets = [Target::Tool("budget", Profile::Dev), Target::Tool("fuzz", Profile::Release)];
+        let targets = [BuildTarget::Tool("budget", BuildProfile::Dev), BuildTarget::Tool("fuzz", BuildProfile::Release)];
         let expected = [
             "build --bin budget --examples --features=rollcall-tests/tools",
             "build --bin fuzz --features=rollcall-tests/tools --release",

@@ -1,7 +1,7 @@
 //! The command line.
 
 use crate::error::UsageError;
-use crate::step::Form;
+use crate::step::SuiteForm;
 use crate::suites::SUITES;
 
 const USAGE: &str = "\
@@ -27,7 +27,7 @@ Suites:
 ";
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub enum CliAction {
     #[default]
     Run,
     List,
@@ -35,9 +35,9 @@ pub enum Action {
 }
 
 #[derive(Debug, Default)]
-pub struct Options {
-    pub action: Action,
-    pub form: Form,
+pub struct XtaskOptions {
+    pub action: CliAction,
+    pub form: SuiteForm,
     pub serial: bool,
     pub upgrade_from: Option<String>,
     /// Suites, steps (`suite/step`) or `ci`.
@@ -46,14 +46,14 @@ pub struct Options {
     pub step_arguments: Vec<String>,
 }
 
-impl Options {
+impl XtaskOptions {
     pub fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Self, UsageError> {
         let mut options = Self::default();
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
-                "-h" | "--help" => return Ok(Self { action: Action::Help, ..options }),
-                "--list" => options.action = Action::List,
-                "--long" => options.form = Form::Long,
+                "-h" | "--help" => return Ok(Self { action: CliAction::Help, ..options }),
+                "--list" => options.action = CliAction::List,
+                "--long" => options.form = SuiteForm::Long,
                 "--serial" => options.serial = true,
                 "--from" => options.upgrade_from = Some(arguments.next().ok_or(UsageError::MissingValue("--from"))?),
                 "--" => options.step_arguments.extend(arguments.by_ref()),
@@ -80,14 +80,14 @@ pub fn help() -> String {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Options, UsageError> {
-        Options::parse(line.split_whitespace().map(str::to_owned))
+    fn parse(line: &str) -> Result<XtaskOptions, UsageError> {
+        XtaskOptions::parse(line.split_whitespace().map(str::to_owned))
     }
 
     #[test]
     fn options_after_the_separator_belong_to_the_step() {
         let options = parse("chaos/run -- --long --seed 7").unwrap();
-        assert_eq!(options.form, Form::Short);
+        assert_eq!(options.form, SuiteForm::Short);
         assert_eq!(options.step_arguments, ["--long", "--seed", "7"]);
     }
 

@@ -4,11 +4,11 @@ use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::cargo::{Cargo, Executable, ExecutableKind, Profile, Target};
-use crate::cli::Options;
+use crate::cargo::{Cargo, Executable, ExecutableKind, BuildProfile, BuildTarget};
+use crate::cli::XtaskOptions;
 use crate::error::{Error, Result, WithPath};
-use crate::process::{self, Log};
-use crate::step::{Load, Step};
+use crate::process::{self, JobLog};
+use crate::step::{CpuLoad, Step};
 use crate::workspace::Workspace;
 
 const BROKER_VARIABLE: &str = "ROLLCALL_BIN";
@@ -20,21 +20,21 @@ pub fn broker_override() -> Option<PathBuf> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum User {
+pub enum RunAs {
     Current,
     Root,
 }
 
-pub struct Context<'a> {
+pub struct StepContext<'a> {
     pub workspace: &'a Workspace,
-    pub options: &'a Options,
+    pub options: &'a XtaskOptions,
     pub step: &'a Step,
     pub cargo: Cargo<'a>,
     pub executables: &'a [Executable],
-    pub log: &'a Log,
+    pub log: &'a JobLog,
 }
 
-impl Context<'_> {
+impl StepContext<'_> {
     /// Resolves a path relative to the repository.
     pub fn path(&self, relative: &str) -> PathBuf {
         self.workspace.root.join(relative)
@@ -47,14 +47,14 @@ impl Context<'_> {
 
     /// Creates a command that runs in the repository, with `ROLLCALL_BIN` set if the step builds the broker.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        self.command_as(User::Current, program)
+        self.command_as(RunAs::Current, program)
     }
 
-    pub fn command_as(&self, user: User, program: impl AsRef<OsStr>) -> Command {
+    pub fn command_as(&self, user: RunAs, program: impl AsRef<OsStr>) -> Command {
         let root = &self.workspace.root;
         let mut command = match user {
-            User::Current => process::nice_command(self.niceness(), program, root),
-            User::Root => process::root_command(program, root),
+            RunAs::Current => process::nice_command(self.niceness(), program, root),
+            RunAs::Root => process::root_command(program, root),
         };
         if let Ok(broker) = self.broker() {
             command.env(BROKER_VARIABLE, broker);
@@ -76,24 +76,24 @@ impl Context<'_> {
         self.run(command.args(&self.options.step_arguments))
     }
 
-    /// The broker binary under test. The step must list [`Target::Broker`].
+    /// The broker binary under test. The step must list [`BuildTarget::Broker`].
     pub fn broker(&self) -> Result<PathBuf> {
         if let Some(path) = broker_override() {
             return path.canonicalize().with_path(&path);
         }
-        let is_release = self.step.targets.contains(&Target::Broker(Profile::Release));
-        self.binary("rollcall", if is_release { Profile::Release } else { Profile::Dev })
+        let is_release = self.step.targets.contains(&BuildTarget::Broker(BuildProfile::Release));
+        self.binary("rollcall", if is_release { BuildProfile::Release } else { BuildProfile::Dev })
     }
 
-    pub fn binary(&self, name: &str, profile: Profile) -> Result<PathBuf> {
+    pub fn binary(&self, name: &str, profile: BuildProfile) -> Result<PathBuf> {
         Ok(self.executable(name, ExecutableKind::Binary, profile)?.path.clone())
     }
 
-    /// Creates the command for an integration test. The step must list [`Target::Test`].
+    /// Creates the command for an integration test. The step must list [`BuildTarget::Test`].
     ///
     /// Fails if no test matches `filters`, because the test binary would report success.
-    pub fn integration_test(&self, user: User, name: &str, filters: &[&str]) -> Result<Command> {
-        let executable = self.executable(name, ExecutableKind::IntegrationTest, Profile::Dev)?;
+    pub fn integration_test(&self, user: RunAs, name: &str, filters: &[&str]) -> Result<Command> {
+        let executable = self.executable(name, ExecutableKind::IntegrationTest, BuildProfile::Dev)?;
         if !self.has_tests(executable, filters)? {
             return Err(self.no_tests(filters));
         }
@@ -101,18 +101,18 @@ impl Context<'_> {
     }
 
     /// Creates the command for the first library that has matching unit tests. The step must list
-    /// [`Target::UnitTests`].
-    pub fn unit_test(&self, profile: Profile, filter: &str) -> Result<Command> {
+    /// [`BuildTarget::UnitTests`].
+    pub fn unit_test(&self, profile: BuildProfile, filter: &str) -> Result<Command> {
         for executable in self.executables {
             let is_candidate = executable.kind == ExecutableKind::UnitTests && executable.profile == profile;
             if is_candidate && self.has_tests(executable, &[filter])? {
-                return Ok(self.test_command(User::Current, executable, &[filter]));
+                return Ok(self.test_command(RunAs::Current, executable, &[filter]));
             }
         }
         Err(self.no_tests(&[filter]))
     }
 
-    fn test_command(&self, user: User, executable: &Executable, filters: &[&str]) -> Command {
+    fn test_command(&self, user: RunAs, executable: &Executable, filters: &[&str]) -> Command {
         let mut command = self.command_as(user, &executable.path);
         command.current_dir(&executable.package_dir).env("CARGO_MANIFEST_DIR", &executable.package_dir);
         // A filter from the user replaces the step's, since the test binary runs whatever matches any filter.
@@ -123,7 +123,7 @@ impl Context<'_> {
     }
 
     fn has_tests(&self, executable: &Executable, filters: &[&str]) -> Result<bool> {
-        let mut list = self.test_command(User::Current, executable, filters);
+        let mut list = self.test_command(RunAs::Current, executable, filters);
         list.arg("--list").args(&self.options.step_arguments);
         Ok(self.log.capture(&mut list)?.lines().any(|line| line.ends_with(": test")))
     }
@@ -133,7 +133,7 @@ impl Context<'_> {
         Error::NoTests(filters.chain(self.options.step_arguments.iter().cloned()).collect())
     }
 
-    fn executable(&self, name: &str, kind: ExecutableKind, profile: Profile) -> Result<&Executable> {
+    fn executable(&self, name: &str, kind: ExecutableKind, profile: BuildProfile) -> Result<&Executable> {
         self.executables
             .iter()
             .find(|executable| executable.name == name && executable.kind == kind && executable.profile == profile)
@@ -141,6 +141,6 @@ impl Context<'_> {
     }
 
     fn niceness(&self) -> u8 {
-        if self.step.load == Load::Background { BACKGROUND_NICENESS } else { 0 }
+        if self.step.load == CpuLoad::Background { BACKGROUND_NICENESS } else { 0 }
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::error::{Result, WithPath};
-use crate::process::{Log, command, require_program, root_command};
+use crate::process::{JobLog, command, require_program, root_command};
 use crate::workspace::remove_dir;
 
 /// Debian packages that start a service of the same name. The tests start their own instances.
@@ -36,7 +36,7 @@ pub enum Requirement {
 }
 
 /// Installs all requirements, and returns those that failed. The log has the reasons.
-pub fn install_all(root: &Path, log: &Log, requirements: &BTreeSet<Requirement>) -> BTreeSet<Requirement> {
+pub fn install_all(root: &Path, log: &JobLog, requirements: &BTreeSet<Requirement>) -> BTreeSet<Requirement> {
     // One apt call for all packages is much faster than one for each step. If it fails, the loop below finds out
     // which steps are affected.
     let debian_packages = requirements.iter().flat_map(|requirement| match requirement {
@@ -63,7 +63,7 @@ pub fn install_all(root: &Path, log: &Log, requirements: &BTreeSet<Requirement>)
     failed
 }
 
-pub fn debian(root: &Path, log: &Log, packages: &[&str]) -> Result {
+pub fn debian(root: &Path, log: &JobLog, packages: &[&str]) -> Result {
     if packages.is_empty() {
         return Ok(());
     }
@@ -93,7 +93,7 @@ pub fn debian(root: &Path, log: &Log, packages: &[&str]) -> Result {
     Ok(())
 }
 
-fn pip(directory: &Path, log: &Log) -> Result {
+fn pip(directory: &Path, log: &JobLog) -> Result {
     let requirements = directory.join("requirements.txt");
     let venv = directory.join(".venv");
     install_once(&venv, &fs::read(&requirements).with_path(&requirements)?, || {
@@ -106,7 +106,7 @@ fn pip(directory: &Path, log: &Log) -> Result {
     })
 }
 
-pub fn npm(directory: &Path, log: &Log) -> Result {
+pub fn npm(directory: &Path, log: &JobLog) -> Result {
     let lock_file = directory.join("package-lock.json");
     install_once(&directory.join("node_modules"), &fs::read(&lock_file).with_path(&lock_file)?, || {
         require_program("npm", "install Node.js 20 or later")?;
@@ -114,7 +114,7 @@ pub fn npm(directory: &Path, log: &Log) -> Result {
     })
 }
 
-fn conda(root: &Path, log: &Log, prefix: &Path, packages: &[&str]) -> Result {
+fn conda(root: &Path, log: &JobLog, prefix: &Path, packages: &[&str]) -> Result {
     install_once(prefix, packages.join(" ").as_bytes(), || {
         require_program("micromamba", "see https://mamba.readthedocs.io")?;
         let mut micromamba = command("micromamba", root);

@@ -17,7 +17,7 @@ mod workspace;
 
 use std::process::ExitCode;
 
-use crate::cli::{Action, Options};
+use crate::cli::{CliAction, XtaskOptions};
 use crate::error::Error;
 use crate::workspace::Workspace;
 
@@ -36,15 +36,15 @@ fn main() -> ExitCode {
 }
 
 fn run() -> Result<(), Error> {
-    let options = Options::parse(std::env::args().skip(1))?;
+    let options = XtaskOptions::parse(std::env::args().skip(1))?;
     match options.action {
-        Action::Help => print!("{}", cli::help()),
-        Action::List => {
+        CliAction::Help => print!("{}", cli::help()),
+        CliAction::List => {
             for selected in suites::select(&options)? {
                 println!("{}", selected.name);
             }
         }
-        Action::Run => {
+        CliAction::Run => {
             let steps = suites::select(&options)?;
             scheduler::run(&Workspace::locate()?, &options, &steps)?;
         }

@@ -65,13 +65,13 @@ pub fn require_program(program: &'static str, hint: &'static str) -> Result {
 
 /// Runs commands, and receives their output.
 #[derive(Debug)]
-pub struct Log {
+pub struct JobLog {
     /// `None` is the terminal.
     file: Option<File>,
     timeout: Option<Duration>,
 }
 
-impl Log {
+impl JobLog {
     pub fn terminal() -> Self {
         Self { file: None, timeout: None }
     }
@@ -161,14 +161,14 @@ mod tests {
 
     #[test]
     fn hung_command_is_killed_at_the_timeout() {
-        let log = Log { file: None, timeout: Some(Duration::ZERO) };
+        let log = JobLog { file: None, timeout: Some(Duration::ZERO) };
         let result = log.run(command("sleep", Path::new(".")).arg("600"));
         assert!(matches!(result, Err(Error::Timeout { .. })), "{result:?}");
     }
 
     #[test]
     fn exit_code_fails_the_command() {
-        let result = Log::terminal().run(&mut command("false", Path::new(".")));
+        let result = JobLog::terminal().run(&mut command("false", Path::new(".")));
         assert!(matches!(result, Err(Error::Exit { .. })), "{result:?}");
     }
 }

@@ -6,14 +6,14 @@ use crate::error::{Error, Result};
 use crate::workspace::Workspace;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+enum JobOutcome {
     Passed,
     Failed,
     /// An installation or a build that the step needs has failed. This counts as a failure.
     Blocked,
 }
 
-impl Outcome {
+impl JobOutcome {
     fn label(self) -> &'static str {
         match self {
             Self::Passed => "ok",
@@ -24,22 +24,22 @@ impl Outcome {
 }
 
 #[derive(Debug)]
-struct Row {
+struct JobRow {
     job: String,
     /// Since the start of the run.
     start: Duration,
     duration: Duration,
-    outcome: Outcome,
+    outcome: JobOutcome,
 }
 
 #[derive(Debug)]
-pub struct Report<'a> {
+pub struct JobReport<'a> {
     workspace: &'a Workspace,
     started: Instant,
-    rows: Vec<Row>,
+    rows: Vec<JobRow>,
 }
 
-impl<'a> Report<'a> {
+impl<'a> JobReport<'a> {
     pub fn new(workspace: &'a Workspace) -> Self {
         Self { workspace, started: Instant::now(), rows: Vec::new() }
     }
@@ -62,11 +62,11 @@ impl<'a> Report<'a> {
         if let Err(error) = result {
             println!("error: {error}");
         }
-        self.record(job, duration, if result.is_ok() { Outcome::Passed } else { Outcome::Failed });
+        self.record(job, duration, if result.is_ok() { JobOutcome::Passed } else { JobOutcome::Failed });
     }
 
     pub fn blocked(&mut self, job: &str) {
-        self.record(job, Duration::ZERO, Outcome::Blocked);
+        self.record(job, Duration::ZERO, JobOutcome::Blocked);
     }
 
     /// Prints the table of times, and fails unless every job passed.
@@ -74,25 +74,25 @@ impl<'a> Report<'a> {
         self.rows.sort_by_key(|row| row.start);
         println!("\n{:<28}{:>7}{:>10}  result", "step", "start", "duration");
         for row in &self.rows {
-            println!("{:<28}{:>7}{:>10}  {}", row.job, minutes(row.start), minutes(row.duration), row.outcome.label());
+            println!("{:<28}{:>7}{:>10}  {}", row.job, format_minutes(row.start), format_minutes(row.duration), row.outcome.label());
         }
-        println!("{:<28}{:>17}", "total", minutes(self.started.elapsed()));
-        let failed = self.rows.into_iter().filter(|row| row.outcome != Outcome::Passed);
+        println!("{:<28}{:>17}", "total", format_minutes(self.started.elapsed()));
+        let failed = self.rows.into_iter().filter(|row| row.outcome != JobOutcome::Passed);
         let failed: Vec<_> = failed.map(|row| row.job).collect();
         if failed.is_empty() { Ok(()) } else { Err(Error::StepsFailed(failed)) }
     }
 
-    fn record(&mut self, job: &str, duration: Duration, outcome: Outcome) {
-        self.progress(&format!("{job} {} after {}", outcome.label(), minutes(duration)));
+    fn record(&mut self, job: &str, duration: Duration, outcome: JobOutcome) {
+        self.progress(&format!("{job} {} after {}", outcome.label(), format_minutes(duration)));
         let start = self.started.elapsed().saturating_sub(duration);
-        self.rows.push(Row { job: job.to_owned(), start, duration, outcome });
+        self.rows.push(JobRow { job: job.to_owned(), start, duration, outcome });
     }
 
     fn progress(&self, text: &str) {
-        println!("[{:>5}] {text}", minutes(self.started.elapsed()));
+        println!("[{:>5}] {text}", format_minutes(self.started.elapsed()));
     }
 }
 
-fn minutes(duration: Duration) -> String {
+fn format_minutes(duration: Duration) -> String {
     format!("{}:{:02}", duration.as_secs() / 60, duration.as_secs() % 60)
 }

@@ -2,7 +2,7 @@
 //!
 //! One thread installs packages while another compiles. No step starts before all installations are finished: some
 //! steps mount an overlay of the root file system, which must not change below them. After that, a step starts as
-//! soon as its targets are built and its [`Load`] fits.
+//! soon as its targets are built and its [`CpuLoad`] fits.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,14 +10,14 @@ use std::sync::mpsc::{self, Sender};
 use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
-use crate::cargo::{Cargo, Executable, Stage, Target};
-use crate::cli::Options;
-use crate::context::{Context, broker_override};
+use crate::cargo::{Cargo, Executable, BuildStage, BuildTarget};
+use crate::cli::XtaskOptions;
+use crate::context::{StepContext, broker_override};
 use crate::error::{Error, Result};
 use crate::install::{self, Requirement};
-use crate::process::Log;
-use crate::report::Report;
-use crate::step::{Form, Load};
+use crate::process::JobLog;
+use crate::report::JobReport;
+use crate::step::{SuiteForm, CpuLoad};
 use crate::suites::SelectedStep;
 use crate::workspace::Workspace;
 
@@ -29,22 +29,22 @@ const BUILD_NICENESS: u8 = 10;
 /// Catches a command that hangs. Long forms have no limit.
 const SHORT_FORM_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-enum Event<'a> {
-    BuildStarted(&'a Stage),
+enum SchedulerEvent<'a> {
+    BuildStarted(&'a BuildStage),
     Installed { failed: BTreeSet<Requirement>, duration: Duration, result: Result },
-    Built { stage: &'a Stage, duration: Duration, result: Result<Vec<Executable>> },
+    Built { stage: &'a BuildStage, duration: Duration, result: Result<Vec<Executable>> },
     Finished { selected: &'a SelectedStep, duration: Duration, result: Result },
 }
 
-pub fn run(workspace: &Workspace, options: &Options, steps: &[SelectedStep]) -> Result {
+pub fn run(workspace: &Workspace, options: &XtaskOptions, steps: &[SelectedStep]) -> Result {
     let requirements = steps.iter().flat_map(|selected| &selected.step.requirements).copied().collect();
     let mut targets: BTreeSet<_> = steps.iter().flat_map(|selected| &selected.step.targets).copied().collect();
     if broker_override().is_some() {
-        targets.retain(|target| !matches!(target, Target::Broker(_)));
+        targets.retain(|target| !matches!(target, BuildTarget::Broker(_)));
     }
-    let stages = Stage::plan(&targets);
-    let cargo = Cargo { root: &workspace.root, clippy: targets.contains(&Target::Everything) };
-    let is_measured = options.form == Form::Long || steps.iter().any(|selected| selected.is_benchmark);
+    let stages = BuildStage::plan(&targets);
+    let cargo = Cargo { root: &workspace.root, clippy: targets.contains(&BuildTarget::Everything) };
+    let is_measured = options.form == SuiteForm::Long || steps.iter().any(|selected| selected.is_benchmark);
     let mut scheduler = Scheduler {
         workspace,
         options,
@@ -52,7 +52,7 @@ pub fn run(workspace: &Workspace, options: &Options, steps: &[SelectedStep]) -> 
         serial: options.serial || is_measured,
         print_logs: is_measured || steps.len() == 1,
         slots: SLOTS_PER_CORE * thread::available_parallelism().map_or(1, usize::from),
-        report: Report::new(workspace),
+        report: JobReport::new(workspace),
         pending: steps.iter().collect(),
         running: Vec::new(),
         failed_requirements: None,
@@ -76,18 +76,18 @@ pub fn run(workspace: &Workspace, options: &Options, steps: &[SelectedStep]) -> 
 
 struct Scheduler<'a> {
     workspace: &'a Workspace,
-    options: &'a Options,
+    options: &'a XtaskOptions,
     cargo: Cargo<'a>,
     serial: bool,
     print_logs: bool,
     slots: usize,
-    report: Report<'a>,
+    report: JobReport<'a>,
     pending: Vec<&'a SelectedStep>,
     running: Vec<&'a SelectedStep>,
     /// `None` while the installation is running.
     failed_requirements: Option<BTreeSet<Requirement>>,
-    unbuilt: BTreeSet<Target>,
-    failed_targets: BTreeSet<Target>,
+    unbuilt: BTreeSet<BuildTarget>,
+    failed_targets: BTreeSet<BuildTarget>,
     executables: Vec<Executable>,
 }
 
@@ -100,7 +100,7 @@ impl<'a> Scheduler<'a> {
     fn spawn_installer<'scope>(
         &self,
         scope: &'scope Scope<'scope, 'a>,
-        events: Sender<Event<'a>>,
+        events: Sender<SchedulerEvent<'a>>,
         requirements: BTreeSet<Requirement>,
     ) {
         let workspace = self.workspace;
@@ -110,32 +110,32 @@ impl<'a> Scheduler<'a> {
                 failed = install::install_all(&workspace.root, log, &requirements);
                 if failed.is_empty() { Ok(()) } else { Err(Error::Install(failed.iter().copied().collect())) }
             });
-            send(&events, Event::Installed { failed, duration, result });
+            send(&events, SchedulerEvent::Installed { failed, duration, result });
         });
     }
 
-    fn spawn_builder<'scope>(&self, scope: &'scope Scope<'scope, 'a>, events: Sender<Event<'a>>, stages: &'a [Stage]) {
+    fn spawn_builder<'scope>(&self, scope: &'scope Scope<'scope, 'a>, events: Sender<SchedulerEvent<'a>>, stages: &'a [BuildStage]) {
         let workspace = self.workspace;
         let cargo = self.cargo;
         scope.spawn(move || {
             for (index, stage) in stages.iter().enumerate() {
-                send(&events, Event::BuildStarted(stage));
+                send(&events, SchedulerEvent::BuildStarted(stage));
                 // Nearly every step waits for the first stage.
                 let niceness = if index == 0 { 0 } else { BUILD_NICENESS };
                 let (duration, result) = run_job(workspace, stage.name, None, |log| cargo.build(stage, niceness, log));
-                send(&events, Event::Built { stage, duration, result });
+                send(&events, SchedulerEvent::Built { stage, duration, result });
             }
         });
     }
 
-    fn handle(&mut self, event: Event<'a>) {
+    fn handle(&mut self, event: SchedulerEvent<'a>) {
         match event {
-            Event::BuildStarted(stage) => self.report.started(stage.name),
-            Event::Installed { failed, duration, result } => {
+            SchedulerEvent::BuildStarted(stage) => self.report.started(stage.name),
+            SchedulerEvent::Installed { failed, duration, result } => {
                 self.failed_requirements = Some(failed);
                 self.report.finished(INSTALL_JOB, duration, &result, false);
             }
-            Event::Built { stage, duration, result } => {
+            SchedulerEvent::Built { stage, duration, result } => {
                 self.unbuilt.retain(|target| !stage.targets.contains(target));
                 if result.is_err() {
                     self.failed_targets.extend(&stage.targets);
@@ -143,14 +143,14 @@ impl<'a> Scheduler<'a> {
                 let result = result.map(|executables| self.executables.extend(executables));
                 self.report.finished(stage.name, duration, &result, false);
             }
-            Event::Finished { selected, duration, result } => {
+            SchedulerEvent::Finished { selected, duration, result } => {
                 self.running.retain(|running| running.name != selected.name);
                 self.report.finished(&selected.name, duration, &result, self.print_logs);
             }
         }
     }
 
-    fn start_steps<'scope>(&mut self, scope: &'scope Scope<'scope, 'a>, events: &Sender<Event<'a>>) {
+    fn start_steps<'scope>(&mut self, scope: &'scope Scope<'scope, 'a>, events: &Sender<SchedulerEvent<'a>>) {
         let Some(failed_requirements) = self.failed_requirements.clone() else { return };
         for selected in std::mem::take(&mut self.pending) {
             let step = &selected.step;
@@ -172,7 +172,7 @@ impl<'a> Scheduler<'a> {
         }
         let step = &selected.step;
         // `cargo test` would hold its slots while it waits for the build lock.
-        let is_built = if step.targets.contains(&Target::DefaultTests) {
+        let is_built = if step.targets.contains(&BuildTarget::DefaultTests) {
             self.unbuilt.is_empty()
         } else {
             !step.targets.iter().any(|target| self.unbuilt.contains(target))
@@ -184,35 +184,35 @@ impl<'a> Scheduler<'a> {
     fn start_step<'scope>(
         &mut self,
         scope: &'scope Scope<'scope, 'a>,
-        events: Sender<Event<'a>>,
+        events: Sender<SchedulerEvent<'a>>,
         selected: &'a SelectedStep,
     ) {
         self.report.started(&selected.name);
         self.running.push(selected);
         let Self { workspace, options, cargo, .. } = *self;
         let executables = self.executables.clone();
-        let timeout = (options.form == Form::Short && !selected.is_benchmark).then_some(SHORT_FORM_TIMEOUT);
+        let timeout = (options.form == SuiteForm::Short && !selected.is_benchmark).then_some(SHORT_FORM_TIMEOUT);
         scope.spawn(move || {
             let step = &selected.step;
             let (duration, result) = run_job(workspace, &selected.name, timeout, |log| {
-                (step.action)(&Context { workspace, options, step, cargo, executables: &executables, log })
+                (step.action)(&StepContext { workspace, options, step, cargo, executables: &executables, log })
             });
-            send(&events, Event::Finished { selected, duration, result });
+            send(&events, SchedulerEvent::Finished { selected, duration, result });
         });
     }
 }
 
 /// Returns whether a step with `load` may start while the `running` steps use some of the machine's `slots`.
-fn fits(load: Load, running: &[Load], slots: usize) -> bool {
-    let weight = |load: Load| match load {
-        Load::Background => 0,
-        Load::Light => 1,
-        Load::Heavy => SLOTS_PER_CORE,
-        Load::Full => slots,
+fn fits(load: CpuLoad, running: &[CpuLoad], slots: usize) -> bool {
+    let weight = |load: CpuLoad| match load {
+        CpuLoad::Background => 0,
+        CpuLoad::Light => 1,
+        CpuLoad::Heavy => SLOTS_PER_CORE,
+        CpuLoad::Full => slots,
     };
     match load {
-        Load::Background => !running.contains(&Load::Background),
-        Load::Light | Load::Heavy | Load::Full => {
+        CpuLoad::Background => !running.contains(&CpuLoad::Background),
+        CpuLoad::Light | CpuLoad::Heavy | CpuLoad::Full => {
             running.iter().copied().map(weight).sum::<usize>() + weight(load) <= slots
         }
     }
@@ -223,15 +223,15 @@ fn run_job<T>(
     workspace: &Workspace,
     job: &str,
     timeout: Option<Duration>,
-    work: impl FnOnce(&Log) -> Result<T>,
+    work: impl FnOnce(&JobLog) -> Result<T>,
 ) -> (Duration, Result<T>) {
     let started = Instant::now();
-    let result = Log::create(&workspace.log_path(job), timeout)
+    let result = JobLog::create(&workspace.log_path(job), timeout)
         .and_then(|log| catch_unwind(AssertUnwindSafe(|| work(&log))).unwrap_or(Err(Error::Panicked)));
     (started.elapsed(), result)
 }
 
-fn send<'a>(events: &Sender<Event<'a>>, event: Event<'a>) {
+fn send<'a>(events: &Sender<SchedulerEvent<'a>>, event: SchedulerEvent<'a>) {
     events.send(event).expect("the scheduler receives events until all jobs have finished");
 }
 
@@ -241,22 +241,22 @@ mod tests {
 
     #[test]
     fn steps_share_the_slots() {
-        assert!(fits(Load::Light, &[Load::Heavy, Load::Light], 4));
-        assert!(!fits(Load::Heavy, &[Load::Heavy, Load::Light], 4));
+        assert!(fits(CpuLoad::Light, &[CpuLoad::Heavy, CpuLoad::Light], 4));
+        assert!(!fits(CpuLoad::Heavy, &[CpuLoad::Heavy, CpuLoad::Light], 4));
     }
 
     #[test]
     fn full_step_runs_only_with_a_background_step() {
-        assert!(fits(Load::Full, &[Load::Background], 4));
-        assert!(fits(Load::Background, &[Load::Full], 4));
-        assert!(!fits(Load::Full, &[Load::Light], 4));
-        assert!(!fits(Load::Light, &[Load::Full], 4));
-        assert!(!fits(Load::Background, &[Load::Background], 4));
+        assert!(fits(CpuLoad::Full, &[CpuLoad::Background], 4));
+        assert!(fits(CpuLoad::Background, &[CpuLoad::Full], 4));
+        assert!(!fits(CpuLoad::Full, &[CpuLoad::Light], 4));
+        assert!(!fits(CpuLoad::Light, &[CpuLoad::Full], 4));
+        assert!(!fits(CpuLoad::Background, &[CpuLoad::Background], 4));
     }
 
     #[test]
     fn every_load_fits_on_one_idle_core() {
-        for load in [Load::Light, Load::Heavy, Load::Full, Load::Background] {
+        for load in [CpuLoad::Light, CpuLoad::Heavy, CpuLoad::Full, CpuLoad::Background] {
             assert!(fits(load, &[], SLOTS_PER_CORE));
         }
     }

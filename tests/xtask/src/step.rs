@@ -1,19 +1,19 @@
 //! The unit of work: a check with its own log and result.
 
-use crate::cargo::{Profile, Target};
-use crate::context::Context;
+use crate::cargo::{BuildProfile, BuildTarget};
+use crate::context::StepContext;
 use crate::error::Result;
 use crate::install::Requirement;
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub enum SuiteForm {
     /// For every change. It asserts no speed, so it passes on a busy machine.
     #[default]
     Short,
     Long,
 }
 
-impl Form {
+impl SuiteForm {
     pub fn pick<T>(self, short: T, long: T) -> T {
         match self {
             Self::Short => short,
@@ -21,14 +21,14 @@ impl Form {
         }
     }
 
-    pub fn profile(self) -> Profile {
-        self.pick(Profile::Dev, Profile::Release)
+    pub fn profile(self) -> BuildProfile {
+        self.pick(BuildProfile::Dev, BuildProfile::Release)
     }
 }
 
 /// How much of the machine a step uses. This decides which steps run at the same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Load {
+pub enum CpuLoad {
     /// Mostly waits for timers.
     Light,
     /// Keeps about one core busy.
@@ -39,35 +39,35 @@ pub enum Load {
     Background,
 }
 
-type Action = Box<dyn Fn(&Context<'_>) -> Result + Sync>;
+type StepAction = Box<dyn Fn(&StepContext<'_>) -> Result + Sync>;
 
 /// A check. It must not use fixed ports outside of its own network namespace, because short steps run concurrently.
 pub struct Step {
     pub name: &'static str,
-    pub load: Load,
+    pub load: CpuLoad,
     pub requirements: Vec<Requirement>,
-    pub targets: Vec<Target>,
-    pub action: Action,
+    pub targets: Vec<BuildTarget>,
+    pub action: StepAction,
 }
 
 impl Step {
-    pub fn new(name: &'static str, load: Load, action: impl Fn(&Context<'_>) -> Result + Sync + 'static) -> Self {
+    pub fn new(name: &'static str, load: CpuLoad, action: impl Fn(&StepContext<'_>) -> Result + Sync + 'static) -> Self {
         Self { name, load, requirements: Vec::new(), targets: Vec::new(), action: Box::new(action) }
     }
 
     /// Creates a step that runs a program of `tests/src/bin` against the broker.
     pub fn tool(
         name: &'static str,
-        load: Load,
+        load: CpuLoad,
         tool: &'static str,
-        profile: Profile,
+        profile: BuildProfile,
         arguments: &[&'static str],
     ) -> Self {
         let arguments = arguments.to_vec();
         let step = Self::new(name, load, move |context| {
             context.run_main(context.command(context.binary(tool, profile)?).args(&arguments))
         });
-        step.builds(&[Target::Broker(profile), Target::Tool(tool, profile)])
+        step.builds(&[BuildTarget::Broker(profile), BuildTarget::Tool(tool, profile)])
     }
 
     pub fn installs(mut self, requirements: &[Requirement]) -> Self {
@@ -75,7 +75,7 @@ impl Step {
         self
     }
 
-    pub fn builds(mut self, targets: &[Target]) -> Self {
+    pub fn builds(mut self, targets: &[BuildTarget]) -> Self {
         self.targets.extend(targets);
         self
     }

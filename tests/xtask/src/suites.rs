@@ -16,16 +16,16 @@ mod recovery;
 mod test;
 mod upgrade;
 
-use crate::cli::Options;
+use crate::cli::XtaskOptions;
 use crate::error::UsageError;
-use crate::step::{Form, Step};
+use crate::step::{SuiteForm, Step};
 
 pub struct Suite {
     pub name: &'static str,
     pub about: &'static str,
     /// What the long form adds.
     pub about_long: &'static str,
-    steps: fn(Form) -> Vec<Step>,
+    steps: fn(SuiteForm) -> Vec<Step>,
 }
 
 /// Steps that are ready start in this order. Chaos comes early because two of its steps need all cores, and the other
@@ -62,7 +62,7 @@ impl SelectedStep {
     }
 }
 
-pub fn select(options: &Options) -> Result<Vec<SelectedStep>, UsageError> {
+pub fn select(options: &XtaskOptions) -> Result<Vec<SelectedStep>, UsageError> {
     let mut steps = Vec::new();
     for suite in SUITES {
         for step in (suite.steps)(options.form) {
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     fn names(line: &str) -> Result<Vec<String>, UsageError> {
-        let options = Options::parse(line.split_whitespace().map(str::to_owned))?;
+        let options = XtaskOptions::parse(line.split_whitespace().map(str::to_owned))?;
         Ok(select(&options)?.into_iter().map(|step| step.name).collect())
     }
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::error::{Result, WithPath};
-use crate::process::{self, Log};
+use crate::process::{self, JobLog};
 
 #[derive(Debug)]
 pub struct Workspace {
@@ -18,7 +18,7 @@ impl Workspace {
         let root = root.canonicalize().with_path(&root)?;
         let mut cargo = process::command("cargo", &root);
         cargo.args(["metadata", "--no-deps", "--format-version=1"]);
-        let metadata: serde_json::Value = serde_json::from_str(&Log::terminal().capture(&mut cargo)?)?;
+        let metadata: serde_json::Value = serde_json::from_str(&JobLog::terminal().capture(&mut cargo)?)?;
         let target_dir: PathBuf = serde_json::from_value(metadata["target_directory"].clone())?;
         Ok(Self { root, output_dir: target_dir.join("xtask") })
     }

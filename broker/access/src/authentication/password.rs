@@ -17,17 +17,17 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
-use super::scram::Verifier;
-use crate::buckets::{Buckets, Rate};
+use super::scram::ScramVerifier;
+use crate::buckets::{SourceRateLimiter, BucketRate};
 use crate::certificate::fingerprint;
 use crate::{Refusal, hash};
 
 /// Right passwords that are remembered, so that they need no hashing the next time. When there are more, all are
 /// forgotten.
-const SEEN: usize = 1 << 20;
+const MAX_CACHED_PASSWORDS: usize = 1 << 20;
 
 /// A hash that no password fits.
-static NOBODY: LazyLock<String> = LazyLock::new(|| {
+static DUMMY_HASH: LazyLock<String> = LazyLock::new(|| {
     let account = Account::with_password(&rand::random::<u128>().to_string(), false);
     account.map(|account| account.password_hash).unwrap_or_default()
 });
@@ -40,7 +40,7 @@ pub struct Account {
     password_hash: String,
     /// For clients that authenticate by SCRAM-SHA-256.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) scram: Option<Verifier>,
+    pub(super) scram: Option<ScramVerifier>,
     /// No policy about topics applies to this user.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub superuser: bool,
@@ -58,7 +58,7 @@ impl Account {
         let password_hash = Argon2::default().hash_password(password.as_bytes())?.to_string();
         Ok(Account {
             password_hash,
-            scram: scram.then(|| Verifier::with_password(password)),
+            scram: scram.then(|| ScramVerifier::with_password(password)),
             superuser: false,
             replaced: None,
         })
@@ -77,7 +77,7 @@ impl Account {
 
     /// Whether nodes below the feature level `MIGRATION` could not read it.
     pub fn needs_migration_level(&self) -> bool {
-        self.superuser || self.replaced.is_some() || !hash::is_own(&self.password_hash)
+        self.superuser || self.replaced.is_some() || !hash::is_argon2id(&self.password_hash)
     }
 
     /// `stored`: an account as it is in the registry.
@@ -90,15 +90,15 @@ impl Account {
         self.replaced.as_ref().is_some_and(|replaced| *replaced == fingerprint(earlier.password_hash.as_bytes()))
     }
 
-    pub fn has_password_of(&self, earlier: &Account) -> bool {
+    pub fn has_same_password(&self, earlier: &Account) -> bool {
         self.has_replaced(earlier)
             || self.password_hash == earlier.password_hash && self.has_scram() == earlier.has_scram()
     }
 
     /// The same account with an argon2id hash. This takes a while.
-    fn rehashed(self, password: &[u8]) -> Result<Self, Error> {
+    fn into_rehashed(self, password: &[u8]) -> Result<Self, Error> {
         // The fingerprint is of no use for guessing only because the old salt is gone.
-        let replaced = hash::has_good_salt(&self.password_hash).then(|| fingerprint(self.password_hash.as_bytes()));
+        let replaced = hash::has_strong_salt(&self.password_hash).then(|| fingerprint(self.password_hash.as_bytes()));
         Ok(Account { password_hash: Argon2::default().hash_password(password)?.to_string(), replaced, ..self })
     }
 
@@ -107,39 +107,39 @@ impl Account {
     }
 }
 
-pub struct Passwords {
+pub struct PasswordVerifier {
     /// Random for each run, so that what is remembered is of no use outside this process.
-    key: [u8; 32],
-    seen: Mutex<HashSet<[u8; 32]>>,
+    cache_secret: [u8; 32],
+    verified: Mutex<HashSet<[u8; 32]>>,
     /// As many hashes at once as half of the processors.
-    hashing: Semaphore,
+    hash_permits: Semaphore,
     waiting: AtomicUsize,
-    most_waiting: usize,
+    max_waiting: usize,
     /// Wrong passwords from each address.
-    wrong: Buckets,
+    failed_logins: SourceRateLimiter,
 }
 
-impl Passwords {
-    pub fn new(config: &config::Access) -> Self {
+impl PasswordVerifier {
+    pub fn new(config: &config::AccessSection) -> Self {
         let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
-        Passwords {
-            key: rand::random(),
-            seen: Mutex::default(),
-            hashing: Semaphore::new(processors.div_ceil(2)),
+        PasswordVerifier {
+            cache_secret: rand::random(),
+            verified: Mutex::default(),
+            hash_permits: Semaphore::new(processors.div_ceil(2)),
             waiting: AtomicUsize::new(0),
-            most_waiting: config.passwords_waiting,
-            wrong: Buckets::of_sources(Rate { burst: config.wrong_burst, per_second: config.wrong_rate }),
+            max_waiting: config.max_pending_password_checks,
+            failed_logins: SourceRateLimiter::per_source_only(BucketRate { burst: config.failed_login_burst, per_second: config.failed_login_rate }),
         }
     }
 
     /// Whether this password was right for this account before.
-    fn has_seen(&self, account: &[u8], password: &[u8]) -> bool {
-        self.seen.lock().contains(&self.mark(account, password))
+    fn is_cached(&self, account: &[u8], password: &[u8]) -> bool {
+        self.verified.lock().contains(&self.cache_key(account, password))
     }
 
-    fn mark(&self, account: &[u8], password: &[u8]) -> [u8; 32] {
+    fn cache_key(&self, account: &[u8], password: &[u8]) -> [u8; 32] {
         let length = (account.len() as u64).to_le_bytes();
-        let digest = Sha256::new().chain_update(self.key).chain_update(length).chain_update(account);
+        let digest = Sha256::new().chain_update(self.cache_secret).chain_update(length).chain_update(account);
         digest.chain_update(password).finalize().into()
     }
 
@@ -148,74 +148,74 @@ impl Passwords {
     /// # Errors
     /// [`Refusal::NotAuthenticated`]; [`Refusal::Unchecked`] after too many wrong passwords; [`Refusal::Busy`]
     pub async fn check(&self, account: &[u8], password: &[u8], source: IpAddr) -> Result<(), Refusal> {
-        if self.has_seen(account, password) {
+        if self.is_cached(account, password) {
             return Ok(());
         }
         let Ok(Account { password_hash, .. }) = serde_json::from_slice(account) else {
             tracing::error!("a user's entry cannot be read: set the password again");
             return Err(Refusal::NotAuthenticated);
         };
-        self.hash(password_hash, password.to_vec(), source).await?;
-        self.remember(account, password);
+        self.verify_hash(password_hash, password.to_vec(), source).await?;
+        self.insert_into_cache(account, password);
         Ok(())
     }
 
-    fn remember(&self, account: &[u8], password: &[u8]) {
-        let mark = self.mark(account, password);
-        let mut seen = self.seen.lock();
-        if seen.len() >= SEEN {
-            seen.clear();
+    fn insert_into_cache(&self, account: &[u8], password: &[u8]) {
+        let cache_key = self.cache_key(account, password);
+        let mut verified = self.verified.lock();
+        if verified.len() >= MAX_CACHED_PASSWORDS {
+            verified.clear();
         }
-        seen.insert(mark);
+        verified.insert(cache_key);
     }
 
     /// The account with an argon2id hash of its password, as it is stored. The password counts as checked for it.
     pub async fn rehash(&self, account: Account, password: Vec<u8>) -> Option<Vec<u8>> {
-        let _turn = self.hashing.acquire().await.ok()?;
-        let (account, password) = spawn_blocking(move || (account.rehashed(&password), password)).await.ok()?;
+        let _permit = self.hash_permits.acquire().await.ok()?;
+        let (account, password) = spawn_blocking(move || (account.into_rehashed(&password), password)).await.ok()?;
         let stored = serde_json::to_vec(&account.ok()?).ok()?;
-        self.remember(&stored, &password);
+        self.insert_into_cache(&stored, &password);
         Some(stored)
     }
 
     /// Whether this address may try another password. Methods without hashing ask for this themselves.
-    pub fn may_try(&self, source: IpAddr) -> bool {
-        self.wrong.has_one(source, boottime())
+    pub fn allows_attempt(&self, source: IpAddr) -> bool {
+        self.failed_logins.has_token(source, boottime())
     }
 
-    pub fn was_wrong(&self, source: IpAddr) {
-        self.wrong.admit(source, boottime());
+    pub fn record_failure(&self, source: IpAddr) {
+        self.failed_logins.try_acquire(source, boottime());
     }
 
     /// For a user that does not exist: always wrong, and takes as long as for one that does.
     ///
     /// # Errors
     /// Those of [`Self::check`].
-    pub async fn check_nobody(&self, password: Vec<u8>, source: IpAddr) -> Result<(), Refusal> {
-        self.hash(NOBODY.clone(), password, source).await
+    pub async fn check_unknown_user(&self, password: Vec<u8>, source: IpAddr) -> Result<(), Refusal> {
+        self.verify_hash(DUMMY_HASH.clone(), password, source).await
     }
 
-    async fn hash(&self, password_hash: String, password: Vec<u8>, source: IpAddr) -> Result<(), Refusal> {
-        if !self.may_try(source) {
+    async fn verify_hash(&self, password_hash: String, password: Vec<u8>, source: IpAddr) -> Result<(), Refusal> {
+        if !self.allows_attempt(source) {
             return Err(Refusal::Unchecked);
         }
-        let _waiting = Waiting::enter(&self.waiting, self.most_waiting).ok_or(Refusal::Busy)?;
+        let _waiting = WaitingGuard::try_new(&self.waiting, self.max_waiting).ok_or(Refusal::Busy)?;
         // Never closed.
-        let Ok(_turn) = self.hashing.acquire().await else { return Err(Refusal::Busy) };
+        let Ok(_permit) = self.hash_permits.acquire().await else { return Err(Refusal::Busy) };
         // While this one waited, others from the same address may have been wrong.
-        if !self.may_try(source) {
+        if !self.allows_attempt(source) {
             return Err(Refusal::Unchecked);
         }
         let hashed = spawn_blocking(move || {
-            let is_right = hash::verify(&password_hash, &password);
-            if !is_right && !hash::is_own(&password_hash) {
+            let is_valid = hash::verify(&password_hash, &password);
+            if !is_valid && !hash::is_argon2id(&password_hash) {
                 // A quick refusal would show that this user exists.
-                std::hint::black_box(hash::verify(&NOBODY, &password));
+                std::hint::black_box(hash::verify(&DUMMY_HASH, &password));
             }
-            is_right
+            is_valid
         });
         if !matches!(hashed.await, Ok(true)) {
-            self.was_wrong(source);
+            self.record_failure(source);
             return Err(Refusal::NotAuthenticated);
         }
         Ok(())
@@ -223,16 +223,16 @@ impl Passwords {
 }
 
 /// A password that waits for its turn, or is being hashed.
-struct Waiting<'a>(&'a AtomicUsize);
+struct WaitingGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Waiting<'a> {
-    fn enter(count: &'a AtomicUsize, most: usize) -> Option<Self> {
-        let entered = Waiting(count);
-        (count.fetch_add(1, Ordering::Relaxed) < most).then_some(entered)
+impl<'a> WaitingGuard<'a> {
+    fn try_new(count: &'a AtomicUsize, max_waiting: usize) -> Option<Self> {
+        let guard = WaitingGuard(count);
+        (count.fetch_add(1, Ordering::Relaxed) < max_waiting).then_some(guard)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitingGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -243,22 +243,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_right_password_is_hashed_once_and_a_source_of_wrong_ones_has_to_wait() {
-        let sources = config::Sources {
+    async fn valid_password_is_cached_and_failing_source_is_rate_limited() {
+        let sources = config::ConfigSources {
             set: vec!["access.wrong_burst=3".into(), "access.wrong_rate=1".into()],
-            ..config::Sources::default()
+            ..config::ConfigSources::default()
         };
-        let passwords = Passwords::new(&config::Effective::load(&sources).expect("it is good").config.access);
+        let passwords = PasswordVerifier::new(&config::EffectiveConfig::load(&sources).expect("it is good").config.access);
         let account = serde_json::to_vec(&Account::with_password("right", false).expect("a hash")).expect("JSON");
-        let home = IpAddr::from([10, 0, 0, 1]);
-        let away = IpAddr::from([10, 0, 0, 2]);
-        assert!(!passwords.has_seen(&account, b"right"));
-        while passwords.wrong.has_one(away, boottime()) {
-            let wrong = passwords.check(&account, b"wrong", away).await;
-            assert_eq!(wrong, Err(Refusal::NotAuthenticated));
+        let trusted_source = IpAddr::from([10, 0, 0, 1]);
+        let failing_source = IpAddr::from([10, 0, 0, 2]);
+        assert!(!passwords.is_cached(&account, b"right"));
+        while passwords.failed_logins.has_token(failing_source, boottime()) {
+            let result = passwords.check(&account, b"wrong", failing_source).await;
+            assert_eq!(result, Err(Refusal::NotAuthenticated));
         }
-        assert_eq!(passwords.check(&account, b"right", away).await, Err(Refusal::Unchecked), "it may be right");
-        assert_eq!(passwords.check(&account, b"right", home).await, Ok(()));
-        assert!(passwords.has_seen(&account, b"right") && !passwords.has_seen(&account, b"wrong"));
+        assert_eq!(passwords.check(&account, b"right", failing_source).await, Err(Refusal::Unchecked), "it may be right");
+        assert_eq!(passwords.check(&account, b"right", trusted_source).await, Ok(()));
+        assert!(passwords.is_cached(&account, b"right") && !passwords.is_cached(&account, b"wrong"));
     }
 }

@@ -6,14 +6,14 @@ use bytes::Bytes;
 use rollcall_cluster::Cluster;
 use tokio::sync::mpsc;
 
-use super::password::{Account, Passwords};
-use crate::registry::parsed;
-use crate::{USERS, hash};
+use super::password::{Account, PasswordVerifier};
+use crate::registry::parse_value;
+use crate::{USERS_SECTION, hash};
 
 /// Logins that wait for their turn. Further users keep their hashes until they log in again.
-const MOST_WAITING: usize = 1_024;
+const MAX_QUEUED_LOGINS: usize = 1_024;
 
-struct Login {
+struct RehashJob {
     cluster: Cluster,
     username: String,
     stored: Bytes,
@@ -21,48 +21,48 @@ struct Login {
     password: Vec<u8>,
 }
 
-pub struct Rehasher {
-    passwords: Arc<Passwords>,
+pub struct PasswordRehasher {
+    passwords: Arc<PasswordVerifier>,
     /// Its task starts with the first login.
-    queue: OnceLock<mpsc::Sender<Login>>,
+    queue: OnceLock<mpsc::Sender<RehashJob>>,
 }
 
-impl Rehasher {
-    pub fn new(passwords: Arc<Passwords>) -> Self {
-        Rehasher { passwords, queue: OnceLock::new() }
+impl PasswordRehasher {
+    pub fn new(passwords: Arc<PasswordVerifier>) -> Self {
+        PasswordRehasher { passwords, queue: OnceLock::new() }
     }
 
-    fn start(&self, cluster: &Cluster) -> mpsc::Sender<Login> {
-        let (queue, mut logins) = mpsc::channel(MOST_WAITING);
+    fn start(&self, cluster: &Cluster) -> mpsc::Sender<RehashJob> {
+        let (queue, mut jobs) = mpsc::channel(MAX_QUEUED_LOGINS);
         let passwords = self.passwords.clone();
         cluster.supervisor().spawn("rehash", async move {
-            while let Some(login) = logins.recv().await {
-                replace(login, &passwords).await;
+            while let Some(job) = jobs.recv().await {
+                replace_hash(job, &passwords).await;
             }
         });
         queue
     }
 
     /// The password was right for the account that is `stored`.
-    pub fn logged_in(&self, cluster: &Cluster, username: &str, stored: &Bytes, password: &[u8]) {
-        let foreign = parsed::<Account>(stored).filter(|account| !hash::is_own(account.password_hash()));
+    pub fn on_login(&self, cluster: &Cluster, username: &str, stored: &Bytes, password: &[u8]) {
+        let foreign = parse_value::<Account>(stored).filter(|account| !hash::is_argon2id(account.password_hash()));
         if let Some(account) = foreign
-            && let Ok(place) = self.queue.get_or_init(|| self.start(cluster)).try_reserve()
+            && let Ok(permit) = self.queue.get_or_init(|| self.start(cluster)).try_reserve()
         {
             let cluster = cluster.clone();
             let username = username.to_owned();
-            place.send(Login { cluster, username, stored: stored.clone(), account, password: password.to_vec() });
+            permit.send(RehashJob { cluster, username, stored: stored.clone(), account, password: password.to_vec() });
         }
     }
 }
 
-async fn replace(Login { cluster, username, stored, account, password }: Login, passwords: &Passwords) {
+async fn replace_hash(RehashJob { cluster, username, stored, account, password }: RehashJob, passwords: &PasswordVerifier) {
     // The user has changed meanwhile, or comes from a file.
-    if cluster.roster().entry(USERS, &username) != Some(&stored) {
+    if cluster.roster().registry_entry(USERS_SECTION, &username) != Some(&stored) {
         return;
     }
     let Some(rehashed) = passwords.rehash(account, password).await else { return };
-    match cluster.exchange(USERS, &username, Some(stored), Some(rehashed.into())).await {
+    match cluster.compare_and_swap(USERS_SECTION, &username, Some(stored), Some(rehashed.into())).await {
         Ok(_) => tracing::info!(username, "the hash of a password was replaced by argon2id"),
         Err(error) => tracing::debug!(username, %error, "the hash of a password stays until the next login"),
     }

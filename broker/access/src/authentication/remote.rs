@@ -1,6 +1,6 @@
 //! The operator's own HTTP server, which is asked who a client is.
 
-mod foreign;
+mod compat;
 pub mod permissions;
 mod server;
 mod template;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rollcall_config as config;
-use rollcall_config::access::{GoAuthResponse, HttpFormat, HttpMethod};
+use rollcall_config::access::{GoAuthResponseMode, HttpFormat, HttpMethod};
 use rollcall_outbound::SecretUrl;
 use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
@@ -19,17 +19,17 @@ use serde_json::Map;
 use sha2::{Digest as _, Sha256};
 use ureq::http::Request;
 
-use crate::{Attributes, Policy, Proof, Refusal};
-use server::Server;
-use template::{Settings, Template};
+use crate::{ClientAttributes, Policy, Proof, Refusal};
+use server::AuthServerClient;
+use template::{RequestTemplateConfig, RequestTemplate};
 
-const URL: &str = "access.http.url";
+const URL_CONFIG_KEY: &str = "access.http.url";
 /// Answers that are cached. When there are more, the cache is emptied.
-const MOST: usize = 1 << 16;
+const MAX_CACHED_LOGINS: usize = 1 << 16;
 
 /// The body of a request in our own format, as JSON.
 #[derive(Clone, Debug, Serialize)]
-pub struct Question {
+pub struct HttpLoginRequest {
     pub client_id: String,
     pub username: Option<String>,
     /// Bytes that are not UTF-8 are replaced.
@@ -45,13 +45,13 @@ pub struct Question {
 
 /// The body of a response.
 #[derive(Clone, Debug, Deserialize)]
-struct Answer {
-    result: Verdict,
+struct HttpLoginResponse {
+    result: LoginVerdict,
     /// Replaces the username that the client has given.
     username: Option<String>,
     /// The values of `${Claim.…}` in policies.
     #[serde(default)]
-    attributes: Attributes,
+    attributes: ClientAttributes,
     #[serde(default)]
     policies: Vec<Policy>,
     /// Milliseconds since 1970.
@@ -60,35 +60,35 @@ struct Answer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Verdict {
+enum LoginVerdict {
     Allow,
     Deny,
     /// The next method decides.
     Ignore,
 }
 
-type Decision = Result<Option<Proof>, Refusal>;
+type HttpLoginResult = Result<Option<Proof>, Refusal>;
 
-enum Format {
-    Own { url: SecretUrl, token: Option<config::Secret> },
-    Emqx(Template),
-    GoAuth { user: Template, superuser: Option<Template>, response: GoAuthResponse },
+enum RequestFormat {
+    Native { url: SecretUrl, token: Option<config::SecretString> },
+    Emqx(RequestTemplate),
+    GoAuth { user: RequestTemplate, superuser: Option<RequestTemplate>, response: GoAuthResponseMode },
 }
 
-impl Format {
-    fn new(config: &config::Authenticator, url: &SecretUrl) -> Result<Self, String> {
-        let settings = Settings {
-            key: URL,
+impl RequestFormat {
+    fn new(config: &config::HttpAuthSection, url: &SecretUrl) -> Result<Self, String> {
+        let settings = RequestTemplateConfig {
+            config_key: URL_CONFIG_KEY,
             url: url.expose(),
             method: config.method,
             headers: &config.headers,
             body: &config.body,
             token: config.token.as_ref(),
-            usual: &["username", "password", "clientid"],
-            special: &["password"],
+            default_fields: &["username", "password", "clientid"],
+            extra_placeholders: &["password"],
         };
         if config.format != HttpFormat::GoAuth
-            && (config.superuser_url.is_some() || config.response != GoAuthResponse::Status)
+            && (config.superuser_url.is_some() || config.response_mode != GoAuthResponseMode::Status)
         {
             return Err("access.http.superuser_url and response need access.http.format = go-auth".into());
         }
@@ -97,50 +97,50 @@ impl Format {
             HttpFormat::Rollcall if has_template => {
                 Err("access.http.method, headers and body need access.http.format = emqx or go-auth".into())
             }
-            HttpFormat::Rollcall => Ok(Format::Own { url: url.clone(), token: config.token.clone() }),
-            HttpFormat::Emqx => Template::new(settings).map(Format::Emqx),
+            HttpFormat::Rollcall => Ok(RequestFormat::Native { url: url.clone(), token: config.token.clone() }),
+            HttpFormat::Emqx => RequestTemplate::new(settings).map(RequestFormat::Emqx),
             HttpFormat::GoAuth => {
                 let superuser = config.superuser_url.as_ref().map(|url| {
-                    Template::new(Settings {
-                        key: "access.http.superuser_url",
+                    RequestTemplate::new(RequestTemplateConfig {
+                        config_key: "access.http.superuser_url",
                         url: url.expose(),
                         body: &[],
-                        usual: &["username"],
+                        default_fields: &["username"],
                         ..settings
                     })
                 });
-                Ok(Format::GoAuth {
-                    user: Template::new(settings)?,
+                Ok(RequestFormat::GoAuth {
+                    user: RequestTemplate::new(settings)?,
                     superuser: superuser.transpose()?,
-                    response: config.response,
+                    response: config.response_mode,
                 })
             }
         }
     }
 }
 
-pub struct Remote {
-    server: Server,
-    format: Format,
-    keep: Duration,
+pub struct HttpAuthenticator {
+    server: AuthServerClient,
+    format: RequestFormat,
+    cache_ttl: Duration,
     /// Random for each run: the cache holds keyed hashes, and no passwords.
-    key: [u8; 32],
-    known: Mutex<HashMap<[u8; 32], (Instant, Decision)>>,
+    cache_secret: [u8; 32],
+    cache: Mutex<HashMap<[u8; 32], (Instant, HttpLoginResult)>>,
 }
 
-impl Remote {
+impl HttpAuthenticator {
     /// `None` if no URL is configured.
     ///
     /// # Errors
     /// What is wrong with the settings.
-    pub fn new(config: &config::Authenticator) -> Result<Option<Self>, String> {
+    pub fn new(config: &config::HttpAuthSection) -> Result<Option<Self>, String> {
         let Some(url) = &config.url else { return Ok(None) };
-        Ok(Some(Remote {
-            server: Server::new(config, config.format == HttpFormat::Rollcall),
-            format: Format::new(config, url)?,
-            keep: config.cache,
-            key: rand::random(),
-            known: Mutex::default(),
+        Ok(Some(HttpAuthenticator {
+            server: AuthServerClient::new(config, config.format == HttpFormat::Rollcall),
+            format: RequestFormat::new(config, url)?,
+            cache_ttl: config.cache_ttl,
+            cache_secret: rand::random(),
+            cache: Mutex::default(),
         }))
     }
 
@@ -148,34 +148,34 @@ impl Remote {
     ///
     /// # Errors
     /// [`Refusal::NotAuthenticated`]; [`Refusal::Busy`] if the server does not answer.
-    pub async fn judge(&self, question: Question) -> Decision {
-        let key = self.digest(&question);
-        if let Some((at, decision)) = self.known.lock().get(&key)
-            && at.elapsed() < self.keep
+    pub async fn authenticate(&self, login: HttpLoginRequest) -> HttpLoginResult {
+        let key = self.cache_key(&login);
+        if let Some((cached_at, decision)) = self.cache.lock().get(&key)
+            && cached_at.elapsed() < self.cache_ttl
         {
             return decision.clone();
         }
         let decision = match &self.format {
-            Format::Own { url, token } => self.ask_own(url, token.as_ref(), &question).await,
-            Format::Emqx(template) => self.ask_emqx(template, &question).await,
-            Format::GoAuth { user, superuser, response } => {
-                self.ask_go_auth(user, superuser.as_ref(), *response, &question).await
+            RequestFormat::Native { url, token } => self.request_native(url, token.as_ref(), &login).await,
+            RequestFormat::Emqx(template) => self.request_emqx(template, &login).await,
+            RequestFormat::GoAuth { user, superuser, response } => {
+                self.request_go_auth(user, superuser.as_ref(), *response, &login).await
             }
         };
         if matches!(decision, Err(Refusal::Busy)) {
             return decision;
         }
-        let mut known = self.known.lock();
-        if known.len() >= MOST {
-            known.clear();
+        let mut cache = self.cache.lock();
+        if cache.len() >= MAX_CACHED_LOGINS {
+            cache.clear();
         }
-        known.insert(key, (Instant::now(), decision.clone()));
+        cache.insert(key, (Instant::now(), decision.clone()));
         decision
     }
 
-    fn digest(&self, question: &Question) -> [u8; 32] {
-        let mut digest = Sha256::new_with_prefix(self.key);
-        let Question { client_id, username, password, address, subject, .. } = question;
+    fn cache_key(&self, login: &HttpLoginRequest) -> [u8; 32] {
+        let mut digest = Sha256::new_with_prefix(self.cache_secret);
+        let HttpLoginRequest { client_id, username, password, address, subject, .. } = login;
         for part in
             [Some(client_id), username.as_ref(), password.as_ref(), subject.as_ref(), Some(&address.to_string())]
         {
@@ -187,59 +187,59 @@ impl Remote {
         digest.finalize().into()
     }
 
-    async fn ask_own(&self, url: &SecretUrl, token: Option<&config::Secret>, question: &Question) -> Decision {
+    async fn request_native(&self, url: &SecretUrl, token: Option<&config::SecretString>, login: &HttpLoginRequest) -> HttpLoginResult {
         let mut request = Request::post(url.expose()).header("content-type", "application/json");
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {}", &**token));
         }
-        let request = request.body(serde_json::to_vec(question).unwrap_or_default());
-        let request = request.map_err(|error| self.server.failed(&format!("{URL}: {error}")))?;
-        let asking = self.server.ask(URL, request, |reply| match reply.status {
+        let request = request.body(serde_json::to_vec(login).unwrap_or_default());
+        let request = request.map_err(|error| self.server.record_failure(&format!("{URL_CONFIG_KEY}: {error}")))?;
+        let pending = self.server.request(URL_CONFIG_KEY, request, |reply| match reply.status {
             200 => serde_json::from_slice(&reply.body)
                 .map(Some)
                 .map_err(|error| format!("the answer is not understood: {error}")),
             status @ 400..500 => {
-                self.server.log_client_error(URL, &format!("it answers {status}"));
+                self.server.log_client_error(URL_CONFIG_KEY, &format!("it answers {status}"));
                 Ok(None)
             }
             status => Err(format!("it answers {status}")),
         });
-        decide(asking.await?.ok_or(Refusal::NotAuthenticated)?)
+        to_login_result(pending.await?.ok_or(Refusal::NotAuthenticated)?)
     }
 
-    async fn ask_emqx(&self, template: &Template, question: &Question) -> Decision {
-        match self.server.ask(URL, question.request(template)?, |reply| foreign::emqx(&reply)).await? {
-            (Some(true), fields) => question.allowed(template, foreign::proof(fields)),
+    async fn request_emqx(&self, template: &RequestTemplate, login: &HttpLoginRequest) -> HttpLoginResult {
+        match self.server.request(URL_CONFIG_KEY, login.to_http_request(template)?, |reply| compat::parse_emqx_response(&reply)).await? {
+            (Some(true), fields) => login.accept_proof(template, compat::build_proof(fields)),
             (Some(false), _) => Err(Refusal::NotAuthenticated),
             (None, _) => Ok(None),
         }
     }
 
-    async fn ask_go_auth(
+    async fn request_go_auth(
         &self,
-        user: &Template,
-        superuser: Option<&Template>,
-        response: GoAuthResponse,
-        question: &Question,
-    ) -> Decision {
-        let read = |reply| foreign::go_auth(&reply, response);
+        user: &RequestTemplate,
+        superuser: Option<&RequestTemplate>,
+        response: GoAuthResponseMode,
+        login: &HttpLoginRequest,
+    ) -> HttpLoginResult {
+        let read = |reply| compat::parse_go_auth_response(&reply, response);
         // These servers are never asked without both.
-        let has_both = question.username.is_some() && question.password.is_some();
-        if !has_both || !self.server.ask(URL, question.request(user)?, read).await? {
+        let has_both = login.username.is_some() && login.password.is_some();
+        if !has_both || !self.server.request(URL_CONFIG_KEY, login.to_http_request(user)?, read).await? {
             return Err(Refusal::NotAuthenticated);
         }
         let is_superuser = match superuser.filter(|_| user.uses("username")) {
-            Some(template) => self.server.ask(template.key, question.request(template)?, read).await?,
+            Some(template) => self.server.request(template.config_key, login.to_http_request(template)?, read).await?,
             None => false,
         };
-        question.allowed(user, foreign::proof(Map::new()).map(|proof| Proof { is_superuser, ..proof }))
+        login.accept_proof(user, compat::build_proof(Map::new()).map(|proof| Proof { is_superuser, ..proof }))
     }
 }
 
-impl Question {
-    fn request(&self, template: &Template) -> Result<Request<Vec<u8>>, Refusal> {
+impl HttpLoginRequest {
+    fn to_http_request(&self, template: &RequestTemplate) -> Result<Request<Vec<u8>>, Refusal> {
         let address = self.address.to_canonical().to_string();
-        let request = template.request(&|name| match name {
+        let request = template.render(&|name| match name {
             "clientid" => Some(self.client_id.as_str()),
             "username" => self.username.as_deref(),
             "password" => self.password.as_deref(),
@@ -252,24 +252,24 @@ impl Question {
     }
 
     /// The server vouches for the username only if it was told it.
-    fn allowed(&self, template: &Template, proof: Result<Proof, String>) -> Decision {
+    fn accept_proof(&self, template: &RequestTemplate, proof: Result<Proof, String>) -> HttpLoginResult {
         let proof = proof.map_err(|error| {
             tracing::warn!(error, "a client is refused: what the server of access.http says about it cannot be used");
             Refusal::NotAuthenticated
         })?;
-        if proof.expires_at.is_some_and(|at| at <= wall_ms()) {
+        if proof.expires_at.is_some_and(|expires_at_ms| expires_at_ms <= wall_ms()) {
             return Err(Refusal::Expired);
         }
         Ok(Some(Proof { username: self.username.clone().filter(|_| template.uses("username")), ..proof }))
     }
 }
 
-fn decide(answer: Answer) -> Decision {
-    match answer.result {
-        Verdict::Ignore => Ok(None),
-        Verdict::Deny => Err(Refusal::NotAuthenticated),
-        Verdict::Allow => {
-            if let Err(error) = answer.policies.iter().try_for_each(Policy::check) {
+fn to_login_result(response: HttpLoginResponse) -> HttpLoginResult {
+    match response.result {
+        LoginVerdict::Ignore => Ok(None),
+        LoginVerdict::Deny => Err(Refusal::NotAuthenticated),
+        LoginVerdict::Allow => {
+            if let Err(error) = response.policies.iter().try_for_each(Policy::check) {
                 tracing::warn!(
                     error,
                     "a client is refused: the server of access.http gave it policies that cannot be used"
@@ -277,12 +277,12 @@ fn decide(answer: Answer) -> Decision {
                 return Err(Refusal::NotAuthenticated);
             }
             let attributes =
-                answer.attributes.into_iter().map(|(name, word)| (format!("Claim.{name}"), word)).collect();
+                response.attributes.into_iter().map(|(name, value)| (format!("Claim.{name}"), value)).collect();
             Ok(Some(Proof {
-                username: answer.username,
+                username: response.username,
                 attributes,
-                policies: answer.policies.into(),
-                expires_at: answer.expires_at,
+                policies: response.policies.into(),
+                expires_at: response.expires_at,
                 ..Proof::of_bearer()
             }))
         }
@@ -299,11 +299,11 @@ mod tests {
     use super::*;
 
     /// Answers by the username; counts what it is asked.
-    fn server() -> (String, Arc<AtomicUsize>) {
+    fn start_mock_server() -> (String, Arc<AtomicUsize>) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let url = format!("http://{}/", listener.local_addr().expect("an address"));
-        let asked = Arc::new(AtomicUsize::new(0));
-        let counter = asked.clone();
+        let request_count = Arc::new(AtomicUsize::new(0));
+        let counter = request_count.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 let mut stream = stream.expect("a client");
@@ -324,12 +324,12 @@ mod tests {
                 stream.write_all((head + body).as_bytes()).expect("an answer");
             }
         });
-        (url, asked)
+        (url, request_count)
     }
 
-    fn question(username: &str) -> Question {
+    fn login_request(username: &str) -> HttpLoginRequest {
         let username = Some(username.to_owned());
-        Question {
+        HttpLoginRequest {
             client_id: "c".into(),
             username,
             password: None,
@@ -340,23 +340,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_is_asked_once_for_a_while_and_left_alone_when_it_fails() {
-        let (url, asked) = server();
+    async fn responses_are_cached_and_failures_open_the_circuit_breaker() {
+        let (url, request_count) = start_mock_server();
         let set = ["timeout=5s", "cache=1m", "pause=1m", &format!("url={url}")].map(|key| format!("access.http.{key}"));
-        let sources = config::Sources { set: set.into(), ..config::Sources::default() };
-        let config = config::Effective::load(&sources).expect("it is good").config.access.http;
-        let remote = Remote::new(&config).expect("good settings").expect("a URL");
+        let sources = config::ConfigSources { set: set.into(), ..config::ConfigSources::default() };
+        let config = config::EffectiveConfig::load(&sources).expect("it is good").config.access.http;
+        let remote = HttpAuthenticator::new(&config).expect("good settings").expect("a URL");
         for _ in 0..3 {
-            let proof = remote.judge(question("good")).await.expect("an answer").expect("it is known");
+            let proof = remote.authenticate(login_request("good")).await.expect("an answer").expect("it is known");
             assert_eq!(proof.attributes["Claim.site"], "a");
-            assert_eq!(remote.judge(question("bad")).await.err(), Some(Refusal::NotAuthenticated));
-            assert!(remote.judge(question("other")).await.expect("an answer").is_none());
+            assert_eq!(remote.authenticate(login_request("bad")).await.err(), Some(Refusal::NotAuthenticated));
+            assert!(remote.authenticate(login_request("other")).await.expect("an answer").is_none());
         }
-        assert_eq!(asked.load(Ordering::SeqCst), 3);
+        assert_eq!(request_count.load(Ordering::SeqCst), 3);
         for _ in 0..10 {
-            assert_eq!(remote.judge(question("broken")).await.err(), Some(Refusal::Busy));
+            assert_eq!(remote.authenticate(login_request("broken")).await.err(), Some(Refusal::Busy));
         }
-        assert_eq!(asked.load(Ordering::SeqCst), 3 + server::FAILURES as usize);
-        assert!(remote.judge(question("good")).await.is_ok(), "what is known is known");
+        assert_eq!(request_count.load(Ordering::SeqCst), 3 + server::MAX_CONSECUTIVE_FAILURES as usize);
+        assert!(remote.authenticate(login_request("good")).await.is_ok(), "what is known is known");
     }
 }

@@ -15,45 +15,45 @@ use subtle::ConstantTimeEq as _;
 use super::password::Account;
 use crate::Refusal;
 
-pub const METHOD: &str = "SCRAM-SHA-256";
+pub const METHOD_NAME: &str = "SCRAM-SHA-256";
 
 /// The minimum of RFC 7677, as small devices have to compute as many.
-const ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("not zero");
+const PBKDF2_ITERATIONS: NonZeroU32 = NonZeroU32::new(4096).expect("not zero");
 /// Bytes of a salt and of a nonce.
-const RANDOM: usize = 18;
+const RANDOM_BYTES: usize = 18;
 
 /// What the client's first message may begin with [RFC 5802 §7], and the same in base64, as the second one repeats it:
 /// the client has no channel binding, or it has and believes that the server has none, which is true.
-const HEADERS: [(&str, &str); 2] = [("n,,", "biws"), ("y,,", "eSws")];
+const GS2_HEADERS: [(&str, &str); 2] = [("n,,", "biws"), ("y,,", "eSws")];
 
-type Digest = [u8; 32];
+type Sha256Digest = [u8; 32];
 
 /// What is stored of a password for this method, in base64. Guessing the password from it is faster than from an argon2
 /// hash, so it is only stored for users that need it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Verifier {
+pub struct ScramVerifier {
     salt: String,
     iterations: NonZeroU32,
     stored_key: String,
     server_key: String,
 }
 
-impl Verifier {
+impl ScramVerifier {
     pub fn with_password(password: &str) -> Self {
-        let salt: [u8; RANDOM] = rand::random();
-        let mut salted: Digest = [0; 32];
-        pbkdf2::derive(PBKDF2_HMAC_SHA256, ITERATIONS, &salt, password.as_bytes(), &mut salted);
-        Verifier {
+        let salt: [u8; RANDOM_BYTES] = rand::random();
+        let mut salted: Sha256Digest = [0; 32];
+        pbkdf2::derive(PBKDF2_HMAC_SHA256, PBKDF2_ITERATIONS, &salt, password.as_bytes(), &mut salted);
+        ScramVerifier {
             salt: BASE64_STANDARD.encode(salt),
-            iterations: ITERATIONS,
-            stored_key: BASE64_STANDARD.encode(digest(&SHA256, &sign(&salted, b"Client Key"))),
-            server_key: BASE64_STANDARD.encode(sign(&salted, b"Server Key")),
+            iterations: PBKDF2_ITERATIONS,
+            stored_key: BASE64_STANDARD.encode(digest(&SHA256, &hmac_sha256(&salted, b"Client Key"))),
+            server_key: BASE64_STANDARD.encode(hmac_sha256(&salted, b"Server Key")),
         }
     }
 }
 
-fn sign(key: &[u8], text: &[u8]) -> Digest {
+fn hmac_sha256(key: &[u8], text: &[u8]) -> Sha256Digest {
     let signed = hmac::sign(&hmac::Key::new(HMAC_SHA256, key), text);
     let mut out = [0; 32];
     out.copy_from_slice(signed.as_ref());
@@ -62,10 +62,10 @@ fn sign(key: &[u8], text: &[u8]) -> Digest {
 
 /// The state after the first message of each side.
 #[derive(Debug)]
-pub struct Exchange {
+pub struct ScramExchange {
     username: String,
     /// `None` for an unknown user. The client only learns that at the end.
-    account: Option<(Bytes, Verifier)>,
+    account: Option<(Bytes, ScramVerifier)>,
     /// The header of the client's first message, in base64.
     header: &'static str,
     client_first: String,
@@ -80,11 +80,11 @@ pub struct Exchange {
 pub fn begin(
     data: &[u8],
     account: impl FnOnce(&str) -> Option<Bytes>,
-    unknown: &[u8],
-) -> Result<(Exchange, Bytes), Refusal> {
+    dummy_salt_key: &[u8],
+) -> Result<(ScramExchange, Bytes), Refusal> {
     let text = std::str::from_utf8(data).map_err(|_| Refusal::NotAuthenticated)?;
-    let begun = HEADERS.into_iter().find_map(|(plain, header)| Some((header, text.strip_prefix(plain)?)));
-    let (header, client_first) = begun.ok_or(Refusal::NotAuthenticated)?;
+    let parsed = GS2_HEADERS.into_iter().find_map(|(plain, header)| Some((header, text.strip_prefix(plain)?)));
+    let (header, client_first) = parsed.ok_or(Refusal::NotAuthenticated)?;
     let attribute = |name: &str| client_first.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
     let (Some(username), Some(nonce)) = (attribute("n"), attribute("r")) else {
         return Err(Refusal::NotAuthenticated);
@@ -95,18 +95,18 @@ pub fn begin(
         Some((account, scram?))
     });
     // Also computed for users that exist, so that both take the same time.
-    let made_up = BASE64_STANDARD.encode(&sign(unknown, username.as_bytes())[..RANDOM]);
+    let dummy_salt = BASE64_STANDARD.encode(&hmac_sha256(dummy_salt_key, username.as_bytes())[..RANDOM_BYTES]);
     let (salt, iterations) = match &account {
         Some((_, verifier)) => (verifier.salt.clone(), verifier.iterations),
-        None => (made_up, ITERATIONS),
+        None => (dummy_salt, PBKDF2_ITERATIONS),
     };
-    let own: [u8; RANDOM] = rand::random();
-    let server_first = format!("r={nonce}{},s={salt},i={iterations}", BASE64_STANDARD.encode(own));
-    let answer = Bytes::from(server_first.clone());
-    Ok((Exchange { username, account, header, client_first: client_first.to_owned(), server_first }, answer))
+    let server_nonce: [u8; RANDOM_BYTES] = rand::random();
+    let server_first = format!("r={nonce}{},s={salt},i={iterations}", BASE64_STANDARD.encode(server_nonce));
+    let challenge = Bytes::from(server_first.clone());
+    Ok((ScramExchange { username, account, header, client_first: client_first.to_owned(), server_first }, challenge))
 }
 
-impl Exchange {
+impl ScramExchange {
     /// Checks the client's second message. Returns the username, its account and the answer.
     ///
     /// # Errors
@@ -115,20 +115,20 @@ impl Exchange {
         let text = std::str::from_utf8(data).map_err(|_| Refusal::NotAuthenticated)?;
         let (without_proof, proof) = text.rsplit_once(",p=").ok_or(Refusal::NotAuthenticated)?;
         let nonce = self.server_first.split(',').next().unwrap_or_default();
-        let is_answer = without_proof == format!("c={},{nonce}", self.header);
-        let (Some((account, verifier)), true) = (self.account, is_answer) else {
+        let matches_challenge = without_proof == format!("c={},{nonce}", self.header);
+        let (Some((account, verifier)), true) = (self.account, matches_challenge) else {
             return Err(Refusal::NotAuthenticated);
         };
         let decoded = |text: &str| BASE64_STANDARD.decode(text).map_err(|_| Refusal::NotAuthenticated);
         let proof = decoded(proof)?;
         let stored = decoded(&verifier.stored_key)?;
         let signed = format!("{},{},{without_proof}", self.client_first, self.server_first);
-        let signature = sign(&stored, signed.as_bytes());
+        let signature = hmac_sha256(&stored, signed.as_bytes());
         let client_key: Vec<u8> = signature.iter().zip(&proof).map(|(one, other)| one ^ other).collect();
         if proof.len() != signature.len() || !bool::from(digest(&SHA256, &client_key).as_ref().ct_eq(&stored)) {
             return Err(Refusal::NotAuthenticated);
         }
-        let answer = BASE64_STANDARD.encode(sign(&decoded(&verifier.server_key)?, signed.as_bytes()));
-        Ok((self.username, account, format!("v={answer}").into()))
+        let server_signature = BASE64_STANDARD.encode(hmac_sha256(&decoded(&verifier.server_key)?, signed.as_bytes()));
+        Ok((self.username, account, format!("v={server_signature}").into()))
     }
 }

@@ -13,32 +13,32 @@ use rollcall_util::clock::wall_ms;
 
 use crate::{Proof, Refusal};
 
-const PREFIX: &str = "SharedAccessSignature ";
+const SAS_PREFIX: &str = "SharedAccessSignature ";
 
 /// The configured keys. Two are valid at the same time, so that devices can move from one to the other. Each is also
 /// there as the text that it is written as: not every key is base64, and devices may have been given keys that were
 /// derived from the text.
-pub struct Signatures(Vec<hmac::Key>);
+pub struct SasVerifier(Vec<hmac::Key>);
 
-impl Signatures {
+impl SasVerifier {
     /// `None` if no key is configured.
-    pub fn new(config: &config::Sas) -> Option<Self> {
-        let keys = [&config.key, &config.second_key].into_iter().flatten();
+    pub fn new(config: &config::SasSection) -> Option<Self> {
+        let keys = [&config.key, &config.secondary_key].into_iter().flatten();
         let keys =
             keys.flat_map(|key| BASE64_STANDARD.decode(&**key).ok().into_iter().chain([key.as_bytes().to_vec()]));
         let keys: Vec<_> = keys.map(|key| hmac::Key::new(HMAC_SHA256, &key)).collect();
-        (!keys.is_empty()).then_some(Signatures(keys))
+        (!keys.is_empty()).then_some(SasVerifier(keys))
     }
 
     pub fn find<'a>(&self, password: Option<&'a [u8]>) -> Option<&'a str> {
-        std::str::from_utf8(password?).ok()?.strip_prefix(PREFIX)
+        std::str::from_utf8(password?).ok()?.strip_prefix(SAS_PREFIX)
     }
 
     /// The last part of the resource must be the client id.
     ///
     /// # Errors
     /// [`Refusal::Expired`], [`Refusal::NotAuthenticated`]
-    pub fn judge(&self, signature: &str, client_id: &str) -> Result<Proof, Refusal> {
+    pub fn verify(&self, signature: &str, client_id: &str) -> Result<Proof, Refusal> {
         let part = |name: &str| signature.split('&').find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
         let resource = part("sr");
         let signed = part("sig");
@@ -47,16 +47,16 @@ impl Signatures {
             return Err(Refusal::NotAuthenticated);
         };
         let decoded = |text| percent_decode_str(text).decode_utf8().map_err(|_| Refusal::NotAuthenticated);
-        let named = decoded(resource)?;
+        let decoded_resource = decoded(resource)?;
         let signed = decoded(signed)?;
         let signed = BASE64_STANDARD.decode(signed.as_bytes()).map_err(|_| Refusal::NotAuthenticated)?;
         let expires_at = expiry.parse::<u64>().map_err(|_| Refusal::NotAuthenticated)?.saturating_mul(1000);
         let text = format!("{resource}\n{expiry}");
-        let is_good = |key: &hmac::Key| {
-            let own = hmac::Key::new(HMAC_SHA256, hmac::sign(key, client_id.as_bytes()).as_ref());
-            hmac::verify(&own, text.as_bytes(), &signed).is_ok()
+        let is_signed_with = |key: &hmac::Key| {
+            let device_key = hmac::Key::new(HMAC_SHA256, hmac::sign(key, client_id.as_bytes()).as_ref());
+            hmac::verify(&device_key, text.as_bytes(), &signed).is_ok()
         };
-        if named.rsplit('/').next() != Some(client_id) || !self.0.iter().any(is_good) {
+        if decoded_resource.rsplit('/').next() != Some(client_id) || !self.0.iter().any(is_signed_with) {
             return Err(Refusal::NotAuthenticated);
         }
         if expires_at <= wall_ms() {
@@ -72,49 +72,49 @@ mod tests {
 
     /// As a device does it.
     fn token(key: &str, device: &str, expiry: u64) -> String {
-        let own = hmac::sign(&hmac::Key::new(HMAC_SHA256, key.as_bytes()), device.as_bytes());
+        let device_key = hmac::sign(&hmac::Key::new(HMAC_SHA256, key.as_bytes()), device.as_bytes());
         let resource = format!("hub.example%2Fdevices%2F{device}");
-        let signed = hmac::sign(&hmac::Key::new(HMAC_SHA256, own.as_ref()), format!("{resource}\n{expiry}").as_bytes());
+        let signed = hmac::sign(&hmac::Key::new(HMAC_SHA256, device_key.as_ref()), format!("{resource}\n{expiry}").as_bytes());
         let signed = BASE64_STANDARD.encode(signed).replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
-        format!("{PREFIX}sr={resource}&sig={signed}&se={expiry}")
+        format!("{SAS_PREFIX}sr={resource}&sig={signed}&se={expiry}")
     }
 
     /// The group key, the registration id and the derived key are those of Azure's documentation. `azure-iot-device`
     /// 2.14.0 has made the signatures with that derived key, for its hub and for its provisioning service.
     #[test]
-    fn devices_of_an_azure_enrollment_group_are_known_by_the_key_of_their_group() {
-        const GROUP: &str = "8isrFI1sGsIlvvFSSFRiMfCNzv21fjbE/+ah/lSh3lF8e2YG1Te7w1KpZhJFFXJrqYKi9yegxkqIChbqOS9Egw==";
-        const DEVICE: &str = "sn-007-888-abc-mac-a1-b2-c3-d4-e5-f6";
-        let signatures = Signatures::new(&config::Sas { key: Some(GROUP.into()), second_key: None }).expect("keys");
+    fn azure_enrollment_group_signatures_are_accepted() {
+        const GROUP_KEY: &str = "8isrFI1sGsIlvvFSSFRiMfCNzv21fjbE/+ah/lSh3lF8e2YG1Te7w1KpZhJFFXJrqYKi9yegxkqIChbqOS9Egw==";
+        const DEVICE_ID: &str = "sn-007-888-abc-mac-a1-b2-c3-d4-e5-f6";
+        let signatures = SasVerifier::new(&config::SasSection { key: Some(GROUP_KEY.into()), secondary_key: None }).expect("keys");
         for (path, signed) in [
             ("hub.example.org%2Fdevices", "Zy%2FXRGvpHw663iVAEhheMUrQc563g7OwdZ66g9oSOlk%3D"),
             ("0ne00000000%2Fregistrations", "%2B3SFx%2Fv7pYFHK4paMCpw4h%2FLmOO0MCuVj%2BYXXq2wLzE%3D"),
         ] {
-            let signature = format!("sr={path}%2F{DEVICE}&sig={signed}&se=4000000000");
-            assert!(signatures.judge(&signature, DEVICE).is_ok(), "{path}");
+            let signature = format!("sr={path}%2F{DEVICE_ID}&sig={signed}&se=4000000000");
+            assert!(signatures.verify(&signature, DEVICE_ID).is_ok(), "{path}");
         }
         // What was derived from the text of the key stays good.
-        let earlier = token(GROUP, DEVICE, 4_000_000_000);
-        assert!(signatures.judge(signatures.find(Some(earlier.as_bytes())).expect("a signature"), DEVICE).is_ok());
+        let earlier = token(GROUP_KEY, DEVICE_ID, 4_000_000_000);
+        assert!(signatures.verify(signatures.find(Some(earlier.as_bytes())).expect("a signature"), DEVICE_ID).is_ok());
     }
 
     #[test]
-    fn a_device_signs_with_the_key_that_follows_from_its_name() {
-        let config = config::Sas { key: Some("new".into()), second_key: Some("old".into()) };
-        let signatures = Signatures::new(&config).expect("keys");
-        let judge = |token: &str, client: &str| {
-            signatures.judge(signatures.find(Some(token.as_bytes())).expect("a signature"), client)
+    fn signature_must_use_the_key_derived_from_the_client_id() {
+        let config = config::SasSection { key: Some("new".into()), secondary_key: Some("old".into()) };
+        let signatures = SasVerifier::new(&config).expect("keys");
+        let verify = |token: &str, client: &str| {
+            signatures.verify(signatures.find(Some(token.as_bytes())).expect("a signature"), client)
         };
-        const LATER: u64 = 4_000_000_000;
+        const FUTURE_EXPIRY_SECS: u64 = 4_000_000_000;
         for key in ["new", "old"] {
-            let proof = judge(&token(key, "pump", LATER), "pump").expect("it is good");
-            assert_eq!((proof.username.as_deref(), proof.expires_at), (Some("pump"), Some(LATER * 1000)));
+            let proof = verify(&token(key, "pump", FUTURE_EXPIRY_SECS), "pump").expect("it is good");
+            assert_eq!((proof.username.as_deref(), proof.expires_at), (Some("pump"), Some(FUTURE_EXPIRY_SECS * 1000)));
         }
-        assert_eq!(judge(&token("new", "pump", LATER), "valve").err(), Some(Refusal::NotAuthenticated));
-        assert_eq!(judge(&token("other", "pump", LATER), "pump").err(), Some(Refusal::NotAuthenticated));
-        assert_eq!(judge(&token("new", "pump", 1_000_000_000), "pump").err(), Some(Refusal::Expired));
+        assert_eq!(verify(&token("new", "pump", FUTURE_EXPIRY_SECS), "valve").err(), Some(Refusal::NotAuthenticated));
+        assert_eq!(verify(&token("other", "pump", FUTURE_EXPIRY_SECS), "pump").err(), Some(Refusal::NotAuthenticated));
+        assert_eq!(verify(&token("new", "pump", 1_000_000_000), "pump").err(), Some(Refusal::Expired));
         let longer = token("new", "pump", 1_000_000_000).replace("se=1000000000", "se=4000000000");
-        assert_eq!(judge(&longer, "pump").err(), Some(Refusal::NotAuthenticated), "the expiry is signed");
-        assert!(signatures.find(Some(b"password")).is_none() && Signatures::new(&config::Sas::default()).is_none());
+        assert_eq!(verify(&longer, "pump").err(), Some(Refusal::NotAuthenticated), "the expiry is signed");
+        assert!(signatures.find(Some(b"password")).is_none() && SasVerifier::new(&config::SasSection::default()).is_none());
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header};
-use rollcall_config::{self as config, JwtFrom};
+use rollcall_config::{self as config, JwtLocation};
 use rollcall_outbound::web::WebError;
 use rollcall_outbound::{SecretUrl, web};
 use rollcall_util::clock::wall_ms;
@@ -16,11 +16,11 @@ use serde_json::{Map, Value};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::keys::{EDWARDS, ELLIPTIC, HMAC, Key, KeySet, RSA};
-use crate::{Attributes, Policy, Proof, Refusal};
+use crate::keys::{EDDSA_ALGORITHMS, ECDSA_ALGORITHMS, HMAC_ALGORITHMS, VerificationKey, JsonWebKeySet, RSA_ALGORITHMS};
+use crate::{ClientAttributes, Policy, Proof, Refusal};
 
 #[derive(Debug, thiserror::Error)]
-pub enum TokenError {
+pub enum JwtKeyError {
     #[error("{path} cannot be read: {source}", path = .path.display())]
     File { path: PathBuf, source: std::io::Error },
     #[error("{path} holds no public key (PEM: RSA, EC or Ed25519)", path = .path.display())]
@@ -31,43 +31,43 @@ pub enum TokenError {
     )]
     PrivateKey { path: PathBuf },
     #[error("{from} has no set of JSON Web Keys: {source}")]
-    Keys { from: SecretUrl, source: serde_json::Error },
+    InvalidKeySet { from: SecretUrl, source: serde_json::Error },
     #[error("{from} has no JSON Web Key that can be used, only {unusable}")]
-    NoKey { from: SecretUrl, unusable: String },
+    NoUsableKey { from: SecretUrl, unusable: String },
     #[error(transparent)]
     Web(#[from] WebError),
 }
 
 #[derive(Default)]
-struct Keys {
-    usable: Vec<Key>,
+struct LoadedKeys {
+    usable: Vec<VerificationKey>,
     /// Those of the set that were skipped, by id and type. Newer types come into use while others still sign.
     skipped: Vec<String>,
 }
 
-pub struct Tokens {
-    config: config::Jwt,
-    keys: ArcSwap<Keys>,
+pub struct JwtVerifier {
+    config: config::JwtSection,
+    keys: ArcSwap<LoadedKeys>,
 }
 
-impl Tokens {
+impl JwtVerifier {
     /// `None` if no key is configured.
     ///
     /// # Errors
-    /// [`TokenError`] if a file cannot be used. A URL is not waited for: tokens with its keys are refused until it answers.
-    pub fn new(config: &config::Jwt) -> Result<Option<Arc<Self>>, TokenError> {
+    /// [`JwtKeyError`] if a file cannot be used. A URL is not waited for: tokens with its keys are refused until it answers.
+    pub fn new(config: &config::JwtSection) -> Result<Option<Arc<Self>>, JwtKeyError> {
         if config.secret.is_none() && config.public_key.is_none() && config.jwks.is_none() {
             return Ok(None);
         }
         let is_remote = config.jwks.as_ref().is_some_and(|from| web::is_url(from.expose()));
-        let at_once = config::Jwt { jwks: config.jwks.clone().filter(|_| !is_remote), ..config.clone() };
-        let tokens = Tokens { config: config.clone(), keys: ArcSwap::default() };
-        tokens.replace_keys(keys_of(&at_once)?);
+        let local_only = config::JwtSection { jwks: config.jwks.clone().filter(|_| !is_remote), ..config.clone() };
+        let tokens = JwtVerifier { config: config.clone(), keys: ArcSwap::default() };
+        tokens.replace_keys(load_keys(&local_only)?);
         Ok(Some(Arc::new(tokens)))
     }
 
     /// Returns whether it has logged that other keys are skipped now than before.
-    fn replace_keys(&self, keys: Keys) -> bool {
+    fn replace_keys(&self, keys: LoadedKeys) -> bool {
         let is_new = !keys.skipped.is_empty() && keys.skipped != self.keys.load().skipped;
         if is_new {
             let skipped = keys.skipped.join(", ");
@@ -78,21 +78,21 @@ impl Tokens {
     }
 
     /// Reads the keys again and again. Returns at once if they come from neither a file nor a URL.
-    pub async fn keep_fresh(self: Arc<Self>) {
+    pub async fn refresh_keys_periodically(self: Arc<Self>) {
         if self.config.public_key.is_none() && self.config.jwks.is_none() {
             return;
         }
         loop {
             let config = self.config.clone();
-            let read = spawn_blocking(move || keys_of(&config)).await.map_err(|error| error.to_string());
+            let read = spawn_blocking(move || load_keys(&config)).await.map_err(|error| error.to_string());
             let wait = match read.and_then(|keys| keys.map_err(|error| error.to_string())) {
                 Ok(keys) => {
                     self.replace_keys(keys);
-                    self.config.refresh
+                    self.config.refresh_interval
                 }
                 Err(error) => {
                     tracing::error!(error, "the keys for tokens could not be read: the earlier ones stay in use");
-                    RETRY.min(self.config.refresh)
+                    KEY_RETRY_INTERVAL.min(self.config.refresh_interval)
                 }
             };
             sleep(wait).await;
@@ -101,50 +101,50 @@ impl Tokens {
 
     /// The token in a CONNECT, if there is one.
     pub fn find<'a>(&self, username: Option<&'a str>, password: Option<&'a [u8]>) -> Option<&'a str> {
-        let shown = match self.config.from {
-            JwtFrom::Username => username,
-            JwtFrom::Password => password.and_then(|password| std::str::from_utf8(password).ok()),
+        let candidate = match self.config.from {
+            JwtLocation::Username => username,
+            JwtLocation::Password => password.and_then(|password| std::str::from_utf8(password).ok()),
         };
-        shown.filter(|text| is_token(text))
+        candidate.filter(|text| is_token(text))
     }
 
     /// Whether the username is a token, and so a secret.
     pub fn is_in_username(&self, username: Option<&str>) -> bool {
-        self.config.from == JwtFrom::Username && username.is_some_and(is_token)
+        self.config.from == JwtLocation::Username && username.is_some_and(is_token)
     }
 
     /// # Errors
     /// [`Refusal::Expired`], [`Refusal::NotAuthenticated`]
-    pub fn judge(&self, token: &str, client_id: &str) -> Result<Proof, Refusal> {
-        let claims = self.claims(token)?;
+    pub fn verify(&self, token: &str, client_id: &str) -> Result<Proof, Refusal> {
+        let claims = self.decode_claims(token)?;
         let text = |name: &Option<String>| name.as_ref().and_then(|name| claims.get(name)).and_then(Value::as_str);
-        if self.config.client_id.is_some() && text(&self.config.client_id) != Some(client_id) {
+        if self.config.client_id_claim.is_some() && text(&self.config.client_id_claim) != Some(client_id) {
             tracing::debug!(client_id, "a token belongs to another client");
             return Err(Refusal::NotAuthenticated);
         }
         let leeway = self.config.leeway.as_secs() * 1000;
         let expires_at = claims.get("exp").and_then(Value::as_f64).map(|seconds| (seconds * 1000.0) as u64 + leeway);
         // The library counts whole seconds: whose connection has just ended could come back with the same token.
-        if expires_at.is_some_and(|at| at <= wall_ms()) {
+        if expires_at.is_some_and(|expires_at_ms| expires_at_ms <= wall_ms()) {
             return Err(Refusal::Expired);
         }
         let policies = match claims.get("policies") {
-            Some(policies) => own_policies(policies)?,
+            Some(policies) => parse_policies_claim(policies)?,
             None => Vec::new(),
         };
         Ok(Proof {
-            username: text(&self.config.username).map(str::to_owned),
-            attributes: attributes(&claims),
+            username: text(&self.config.username_claim).map(str::to_owned),
+            attributes: claim_attributes(&claims),
             policies: policies.into(),
             expires_at,
             ..Proof::of_bearer()
         })
     }
 
-    fn claims(&self, token: &str) -> Result<Map<String, Value>, Refusal> {
+    fn decode_claims(&self, token: &str) -> Result<Map<String, Value>, Refusal> {
         let header = decode_header(token).map_err(|_| Refusal::NotAuthenticated)?;
         let keys = self.keys.load();
-        let fits = |key: &&Key| key.fits(&header);
+        let fits = |key: &&VerificationKey| key.matches_header(&header);
         let mut refusal = Refusal::NotAuthenticated;
         for key in keys.usable.iter().filter(fits) {
             match decode(token, &key.key, &self.validation(key.algorithms)) {
@@ -176,56 +176,56 @@ impl Tokens {
 }
 
 /// How long to wait after keys could not be read.
-const RETRY: Duration = Duration::from_secs(5);
+const KEY_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Whether the text has three parts, of which the first is a JSON object in base64.
 fn is_token(text: &str) -> bool {
     text.starts_with("eyJ") && text.bytes().filter(|byte| *byte == b'.').count() == 2
 }
 
-fn keys_of(config: &config::Jwt) -> Result<Keys, TokenError> {
-    let mut keys = Keys::default();
+fn load_keys(config: &config::JwtSection) -> Result<LoadedKeys, JwtKeyError> {
+    let mut keys = LoadedKeys::default();
     if let Some(secret) = &config.secret {
-        keys.usable.push(Key { id: None, algorithms: HMAC, key: DecodingKey::from_secret(secret.as_bytes()) });
+        keys.usable.push(VerificationKey { id: None, algorithms: HMAC_ALGORITHMS, key: DecodingKey::from_secret(secret.as_bytes()) });
     }
     if let Some(path) = &config.public_key {
-        let pem = read(path)?;
+        let pem = read_key_file(path)?;
         if String::from_utf8_lossy(&pem).contains("PRIVATE KEY-----") {
-            return Err(TokenError::PrivateKey { path: path.clone() });
+            return Err(JwtKeyError::PrivateKey { path: path.clone() });
         }
         let known = [
-            (RSA, DecodingKey::from_rsa_pem(&pem)),
-            (ELLIPTIC, DecodingKey::from_ec_pem(&pem)),
-            (EDWARDS, DecodingKey::from_ed_pem(&pem)),
+            (RSA_ALGORITHMS, DecodingKey::from_rsa_pem(&pem)),
+            (ECDSA_ALGORITHMS, DecodingKey::from_ec_pem(&pem)),
+            (EDDSA_ALGORITHMS, DecodingKey::from_ed_pem(&pem)),
         ];
-        let found = known.into_iter().find_map(|(algorithms, key)| Some(Key { id: None, algorithms, key: key.ok()? }));
-        keys.usable.push(found.ok_or_else(|| TokenError::PublicKey { path: path.clone() })?);
+        let found = known.into_iter().find_map(|(algorithms, key)| Some(VerificationKey { id: None, algorithms, key: key.ok()? }));
+        keys.usable.push(found.ok_or_else(|| JwtKeyError::PublicKey { path: path.clone() })?);
     }
     if let Some(from) = &config.jwks {
-        let text = if web::is_url(from.expose()) { web::get(from)? } else { read(Path::new(from.expose()))? };
-        let set: KeySet =
-            serde_json::from_slice(&text).map_err(|source| TokenError::Keys { from: from.clone(), source })?;
+        let text = if web::is_url(from.expose()) { web::get(from)? } else { read_key_file(Path::new(from.expose()))? };
+        let set: JsonWebKeySet =
+            serde_json::from_slice(&text).map_err(|source| JwtKeyError::InvalidKeySet { from: from.clone(), source })?;
         let before = keys.usable.len();
         for jwk in set.keys {
-            let name = Key::name(&jwk);
-            match Key::read(jwk) {
+            let name = VerificationKey::describe_jwk(&jwk);
+            match VerificationKey::from_jwk(jwk) {
                 Some(key) => keys.usable.push(key),
                 None => keys.skipped.push(name),
             }
         }
         if keys.usable.len() == before && !keys.skipped.is_empty() {
-            return Err(TokenError::NoKey { from: from.clone(), unusable: keys.skipped.join(", ") });
+            return Err(JwtKeyError::NoUsableKey { from: from.clone(), unusable: keys.skipped.join(", ") });
         }
     }
     Ok(keys)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, TokenError> {
-    text::read(path).map(String::into_bytes).map_err(|source| TokenError::File { path: path.into(), source })
+fn read_key_file(path: &Path) -> Result<Vec<u8>, JwtKeyError> {
+    text::read(path).map(String::into_bytes).map_err(|source| JwtKeyError::File { path: path.into(), source })
 }
 
 /// The values of `${Claim.…}` in policies: claims that are neither lists nor objects.
-fn attributes(claims: &Map<String, Value>) -> Attributes {
+fn claim_attributes(claims: &Map<String, Value>) -> ClientAttributes {
     let words = claims.iter().filter_map(|(name, value)| {
         let word = match value {
             Value::String(text) => text.clone(),
@@ -239,7 +239,7 @@ fn attributes(claims: &Map<String, Value>) -> Attributes {
 }
 
 /// A token whose policies cannot be read is refused, because they may deny something.
-fn own_policies(claim: &Value) -> Result<Vec<Policy>, Refusal> {
+fn parse_policies_claim(claim: &Value) -> Result<Vec<Policy>, Refusal> {
     let policies: Result<Vec<Policy>, _> = serde_json::from_value(claim.clone());
     let policies = policies.map_err(|error| error.to_string());
     let checked = policies.and_then(|policies| policies.iter().try_for_each(Policy::check).map(|()| policies));
@@ -256,93 +256,93 @@ mod tests {
 
     use super::*;
 
-    fn config() -> config::Jwt {
-        let username = Some("sub".to_owned());
-        let refresh = Duration::from_secs(300);
+    fn config() -> config::JwtSection {
+        let username_claim = Some("sub".to_owned());
+        let refresh_interval = Duration::from_secs(300);
         let leeway = Duration::from_secs(60);
-        let from = JwtFrom::Password;
+        let from = JwtLocation::Password;
         let secret = Some("secret".into());
-        config::Jwt {
+        config::JwtSection {
             secret,
             from,
-            refresh,
+            refresh_interval,
             leeway,
-            username,
+            username_claim,
             public_key: None,
             jwks: None,
             issuer: None,
             audience: None,
-            client_id: None,
+            client_id_claim: None,
         }
     }
 
-    fn tokens(config: config::Jwt) -> Arc<Tokens> {
-        Tokens::new(&config).expect("good keys").expect("some")
+    fn tokens(config: config::JwtSection) -> Arc<JwtVerifier> {
+        JwtVerifier::new(&config).expect("good keys").expect("some")
     }
 
-    fn signed(claims: &Value) -> String {
+    fn sign_token(claims: &Value) -> String {
         encode(&Header::default(), claims, &EncodingKey::from_secret(b"secret")).expect("a token")
     }
 
     #[test]
-    fn a_token_says_who_bears_it_until_when_and_what_it_may_do() {
+    fn token_supplies_username_expiry_attributes_and_policies() {
         let claims = json!({
             "sub": "eve", "exp": 4_000_000_000_u64, "tenant": 7, "groups": ["a"],
             "policies": [{ "effect": "allow", "actions": ["pub"], "resources": ["${Claim.tenant}/#"] }],
         });
-        let proof = tokens(config()).judge(&signed(&claims), "c").expect("it is good");
+        let proof = tokens(config()).verify(&sign_token(&claims), "c").expect("it is good");
         assert_eq!((proof.username.as_deref(), proof.expires_at), (Some("eve"), Some(4_000_000_060_000)));
         assert_eq!((&*proof.attributes["Claim.tenant"], proof.policies.len()), ("7", 1));
         assert!(!proof.attributes.contains_key("Claim.groups"));
     }
 
     #[test]
-    fn what_is_not_good_is_refused_and_what_was_good_has_expired() {
-        let strict = config::Jwt {
+    fn invalid_and_expired_tokens_are_rejected() {
+        let strict = config::JwtSection {
             issuer: Some("us".into()),
             audience: Some("broker".into()),
-            client_id: Some("client".into()),
+            client_id_claim: Some("client".into()),
             ..config()
         };
         let good = json!({ "iss": "us", "aud": "broker", "client": "c" });
-        assert!(tokens(strict.clone()).judge(&signed(&good), "c").is_ok());
+        assert!(tokens(strict.clone()).verify(&sign_token(&good), "c").is_ok());
         for (name, value) in
             [("iss", json!("them")), ("aud", json!("web")), ("client", json!("d")), ("nbf", json!(4e9))]
         {
             let mut claims = good.clone();
             claims[name] = value;
             assert_eq!(
-                tokens(strict.clone()).judge(&signed(&claims), "c").err(),
+                tokens(strict.clone()).verify(&sign_token(&claims), "c").err(),
                 Some(Refusal::NotAuthenticated),
                 "{name}"
             );
         }
-        assert!(tokens(strict).judge(&signed(&json!({})), "c").is_err(), "it must say what is asked for");
-        let old = signed(&json!({ "exp": 1_000_000_000 }));
-        assert_eq!(tokens(config()).judge(&old, "c").err(), Some(Refusal::Expired));
-        let forged = format!("{}x", signed(&json!({})));
-        assert_eq!(tokens(config()).judge(&forged, "c").err(), Some(Refusal::NotAuthenticated));
-        let unreadable = signed(&json!({ "policies": [{ "effect": "deny" }] }));
-        assert_eq!(tokens(config()).judge(&unreadable, "c").err(), Some(Refusal::NotAuthenticated));
+        assert!(tokens(strict).verify(&sign_token(&json!({})), "c").is_err(), "it must say what is asked for");
+        let old = sign_token(&json!({ "exp": 1_000_000_000 }));
+        assert_eq!(tokens(config()).verify(&old, "c").err(), Some(Refusal::Expired));
+        let forged = format!("{}x", sign_token(&json!({})));
+        assert_eq!(tokens(config()).verify(&forged, "c").err(), Some(Refusal::NotAuthenticated));
+        let unreadable = sign_token(&json!({ "policies": [{ "effect": "deny" }] }));
+        assert_eq!(tokens(config()).verify(&unreadable, "c").err(), Some(Refusal::NotAuthenticated));
     }
 
     #[test]
-    fn a_public_key_is_no_secret_to_sign_with() {
+    fn public_key_is_not_accepted_as_hmac_secret() {
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), key.public_key_pem()).expect("it is written");
-        let public = config::Jwt { secret: None, public_key: Some(file.path().into()), ..config() };
+        let public = config::JwtSection { secret: None, public_key: Some(file.path().into()), ..config() };
         let tokens = tokens(public);
         let header = Header::new(Algorithm::ES256);
         let signer = EncodingKey::from_ec_der(key.serialized_der());
         let good = encode(&header, &json!({ "sub": "eve" }), &signer).expect("a token");
-        assert!(tokens.judge(&good, "c").is_ok());
+        assert!(tokens.verify(&good, "c").is_ok());
         let forger = EncodingKey::from_secret(key.public_key_pem().as_bytes());
         let forged = encode(&Header::default(), &json!({ "sub": "eve" }), &forger).expect("a token");
-        assert_eq!(tokens.judge(&forged, "c").err(), Some(Refusal::NotAuthenticated));
+        assert_eq!(tokens.verify(&forged, "c").err(), Some(Refusal::NotAuthenticated));
     }
     #[test]
-    fn clocks_may_differ_by_the_leeway_and_no_more() {
+    fn clock_skew_is_tolerated_up_to_the_leeway() {
         let now = wall_ms() / 1000;
         for (claims, refusal) in [
             (json!({ "exp": now - 30 }), None),
@@ -350,31 +350,31 @@ mod tests {
             (json!({ "nbf": now + 30 }), None),
             (json!({ "nbf": now + 90 }), Some(Refusal::NotAuthenticated)),
         ] {
-            assert_eq!(tokens(config()).judge(&signed(&claims), "c").err(), refusal, "{claims}");
+            assert_eq!(tokens(config()).verify(&sign_token(&claims), "c").err(), refusal, "{claims}");
         }
-        let exact = config::Jwt { leeway: Duration::ZERO, ..config() };
-        assert_eq!(tokens(exact).judge(&signed(&json!({ "exp": now })), "c").err(), Some(Refusal::Expired));
+        let exact = config::JwtSection { leeway: Duration::ZERO, ..config() };
+        assert_eq!(tokens(exact).verify(&sign_token(&json!({ "exp": now })), "c").err(), Some(Refusal::Expired));
     }
 
     #[test]
-    fn a_key_of_an_unknown_type_spoils_no_other_and_is_logged_once() {
+    fn unsupported_key_is_skipped_and_logged_once() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let write = |keys: Value| std::fs::write(file.path(), json!({ "keys": keys }).to_string()).expect("written");
-        let of_set = config::Jwt { secret: None, jwks: Some(file.path().display().to_string().into()), ..config() };
+        let of_set = config::JwtSection { secret: None, jwks: Some(file.path().display().to_string().into()), ..config() };
         // "secret" in base64url. The others are as of RFC 9964, RFC 8037 and a provider that signs by secp256k1.
         let known = json!({ "kty": "oct", "kid": "old", "k": "c2VjcmV0" });
         let newest = json!({ "kty": "AKP", "kid": "new", "alg": "ML-DSA-65", "pub": "AAAA" });
         let agreement = json!({ "kty": "OKP", "crv": "X25519", "x": "AAAA" });
         write(json!([newest, known, agreement]));
         let tokens = tokens(of_set.clone());
-        assert!(tokens.judge(&signed(&json!({ "sub": "eve" })), "c").is_ok());
+        assert!(tokens.verify(&sign_token(&json!({ "sub": "eve" })), "c").is_ok());
         assert_eq!(tokens.keys.load().skipped, ["kid=new kty=AKP alg=ML-DSA-65", "kty=OKP crv=X25519"]);
-        let read = || tokens.replace_keys(keys_of(&of_set).expect("one is known"));
+        let read = || tokens.replace_keys(load_keys(&of_set).expect("one is known"));
         assert!(!read(), "it was logged at the first time");
         write(json!([known, { "kty": "EC", "crv": "secp256k1", "x": "AAAA", "y": "AAAA" }]));
         assert!(read() && !read());
         write(json!([newest]));
-        let none = keys_of(&of_set).err().expect("there is no key").to_string();
+        let none = load_keys(&of_set).err().expect("there is no key").to_string();
         assert!(none.ends_with("only kid=new kty=AKP alg=ML-DSA-65"), "{none}");
     }
 }

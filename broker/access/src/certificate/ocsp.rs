@@ -18,14 +18,14 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 use x509_parser::verify::verify_signature;
 use x509_parser::x509::AlgorithmIdentifier;
 
-use super::{Responder, Shown, parse};
+use super::{OcspResponder, PeerCertificate, parse};
 
 /// Authorities are identified by this hash, the only one that all responders know.
-const SHA1: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.14.3.2.26");
+const SHA1_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.14.3.2.26");
 /// Answers that are cached. When there are more, the cache is emptied.
-const MOST: usize = 100_000;
+const MAX_CACHED_RESPONSES: usize = 100_000;
 /// How long an answer is valid that does not say so itself.
-const LASTING: Duration = Duration::from_secs(300);
+const DEFAULT_RESPONSE_TTL: Duration = Duration::from_secs(300);
 
 #[derive(Debug, thiserror::Error)]
 pub enum OcspError {
@@ -34,70 +34,70 @@ pub enum OcspError {
     #[error("the responder's answer is not understood: {0}")]
     Der(#[from] DerError),
     #[error("the responder does not answer the question")]
-    NoAnswer,
+    NoStatus,
     #[error("the answer is not signed by the certificate's authority, or by whom it has asked to")]
     Unsigned,
     #[error("the certificate's authority is not known")]
     NoIssuer,
     #[error("the question was dropped")]
-    Dropped,
+    Cancelled,
 }
 
-pub struct Responders {
-    pub mode: config::Ocsp,
+pub struct OcspClient {
+    pub mode: config::OcspMode,
     agent: Agent,
     /// By fingerprint: whether it is revoked, and until when the answer is valid.
-    known: Mutex<HashMap<String, (bool, Instant)>>,
+    cache: Mutex<HashMap<String, (bool, Instant)>>,
 }
 
-impl Responders {
-    pub fn new(config: &config::Access) -> Self {
-        Responders { mode: config.ocsp, agent: web::agent(config.ocsp_timeout), known: Mutex::default() }
+impl OcspClient {
+    pub fn new(config: &config::AccessSection) -> Self {
+        OcspClient { mode: config.ocsp, agent: web::agent(config.ocsp_timeout), cache: Mutex::default() }
     }
 
     /// Whether it is revoked.
     ///
     /// # Errors
     /// [`OcspError`]: there is no valid answer.
-    pub async fn ask(&self, shown: &Shown, responder: &Responder, issuer: Vec<u8>) -> Result<bool, OcspError> {
-        if let Some((revoked, until)) = self.known.lock().get(&shown.fingerprint)
+    pub async fn is_revoked(&self, certificate: &PeerCertificate, responder: &OcspResponder, issuer: Vec<u8>) -> Result<bool, OcspError> {
+        if let Some((revoked, until)) = self.cache.lock().get(&certificate.fingerprint)
             && Instant::now() < *until
         {
             return Ok(*revoked);
         }
         let agent = self.agent.clone();
         let url = responder.url.clone();
-        let sn = shown.sn.clone();
-        let asked = spawn_blocking(move || ask(&agent, &url, &sn, &issuer)).await;
-        let (revoked, lasts) = asked.unwrap_or(Err(OcspError::Dropped))?;
-        let mut known = self.known.lock();
-        if known.len() >= MOST {
-            known.clear();
+        let sn = certificate.sn.clone();
+        let result = spawn_blocking(move || request_status(&agent, &url, &sn, &issuer)).await;
+        let (revoked, ttl) = result.unwrap_or(Err(OcspError::Cancelled))?;
+        let mut cache = self.cache.lock();
+        if cache.len() >= MAX_CACHED_RESPONSES {
+            cache.clear();
         }
-        known.insert(shown.fingerprint.clone(), (revoked, Instant::now() + lasts));
+        cache.insert(certificate.fingerprint.clone(), (revoked, Instant::now() + ttl));
         Ok(revoked)
     }
 }
 
-fn ask(agent: &Agent, url: &str, sn: &str, issuer: &[u8]) -> Result<(bool, Duration), OcspError> {
+fn request_status(agent: &Agent, url: &str, sn: &str, issuer: &[u8]) -> Result<(bool, Duration), OcspError> {
     let issuer = parse(issuer).map_err(|_| OcspError::NoIssuer)?;
-    let question = question(sn, &issuer)?;
+    let cert_id = build_cert_id(sn, &issuer)?;
     let request = OcspRequest {
         tbs_request: TbsRequest {
-            request_list: vec![Request { req_cert: question.clone(), single_request_extensions: None }],
+            request_list: vec![Request { req_cert: cert_id.clone(), single_request_extensions: None }],
             ..TbsRequest::default()
         },
         optional_signature: None,
     };
     let request = agent.post(url).header("content-type", "application/ocsp-request").send(request.to_der()?);
-    read(&web::read(&url.into(), request)?, &question, &issuer)
+    parse_response(&web::read_ok_body(&url.into(), request)?, &cert_id, &issuer)
 }
 
-fn question(sn: &str, issuer: &X509Certificate<'_>) -> Result<CertId, OcspError> {
+fn build_cert_id(sn: &str, issuer: &X509Certificate<'_>) -> Result<CertId, OcspError> {
     let hash = |bytes: &[u8]| OctetString::new(digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref());
     let serial = (0..sn.len()).step_by(2).filter_map(|at| u8::from_str_radix(sn.get(at..at + 2)?, 16).ok());
     Ok(CertId {
-        hash_algorithm: AlgorithmIdentifierOwned { oid: SHA1, parameters: None },
+        hash_algorithm: AlgorithmIdentifierOwned { oid: SHA1_OID, parameters: None },
         issuer_name_hash: hash(issuer.subject().as_raw())?,
         issuer_key_hash: hash(&issuer.public_key().subject_public_key.data)?,
         serial_number: SerialNumber::new(&serial.collect::<Vec<u8>>())?,
@@ -105,48 +105,48 @@ fn question(sn: &str, issuer: &X509Certificate<'_>) -> Result<CertId, OcspError>
 }
 
 /// Whether the certificate is revoked, and how long this answer is valid.
-fn read(answer: &[u8], question: &CertId, issuer: &X509Certificate<'_>) -> Result<(bool, Duration), OcspError> {
-    let answer = OcspResponse::from_der(answer)?.response_bytes.ok_or(OcspError::NoAnswer)?;
-    let answer = BasicOcspResponse::from_der(answer.response.as_bytes())?;
-    if !is_signed(&answer, issuer)? {
+fn parse_response(ocsp_response: &[u8], cert_id: &CertId, issuer: &X509Certificate<'_>) -> Result<(bool, Duration), OcspError> {
+    let ocsp_response = OcspResponse::from_der(ocsp_response)?.response_bytes.ok_or(OcspError::NoStatus)?;
+    let ocsp_response = BasicOcspResponse::from_der(ocsp_response.response.as_bytes())?;
+    if !is_signed(&ocsp_response, issuer)? {
         return Err(OcspError::Unsigned);
     }
-    let about = |serial: &SerialNumber| *serial == question.serial_number;
-    let mut responses = answer.tbs_response_data.responses.iter();
-    let response = responses.find(|one| about(&one.cert_id.serial_number)).ok_or(OcspError::NoAnswer)?;
+    let is_requested = |serial: &SerialNumber| *serial == cert_id.serial_number;
+    let mut responses = ocsp_response.tbs_response_data.responses.iter();
+    let response = responses.find(|single| is_requested(&single.cert_id.serial_number)).ok_or(OcspError::NoStatus)?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let lasts = response.next_update.map(|until| until.0.to_unix_duration().saturating_sub(now));
-    if lasts.is_some_and(|lasts| lasts.is_zero()) {
-        return Err(OcspError::NoAnswer);
+    let ttl = response.next_update.map(|until| until.0.to_unix_duration().saturating_sub(now));
+    if ttl.is_some_and(|ttl| ttl.is_zero()) {
+        return Err(OcspError::NoStatus);
     }
     match response.cert_status {
-        CertStatus::Good(_) => Ok((false, lasts.unwrap_or(LASTING).min(LASTING))),
-        CertStatus::Revoked(_) => Ok((true, lasts.unwrap_or(LASTING))),
-        CertStatus::Unknown(_) => Err(OcspError::NoAnswer),
+        CertStatus::Good(_) => Ok((false, ttl.unwrap_or(DEFAULT_RESPONSE_TTL).min(DEFAULT_RESPONSE_TTL))),
+        CertStatus::Revoked(_) => Ok((true, ttl.unwrap_or(DEFAULT_RESPONSE_TTL))),
+        CertStatus::Unknown(_) => Err(OcspError::NoStatus),
     }
 }
 
 /// Whether the answer is signed by the authority, or by a certificate that it has issued for this purpose.
-fn is_signed(answer: &BasicOcspResponse, issuer: &X509Certificate<'_>) -> Result<bool, OcspError> {
-    let signed = answer.tbs_response_data.to_der()?;
-    let algorithm = answer.signature_algorithm.to_der()?;
-    let signature = answer.signature.to_der()?;
+fn is_signed(ocsp_response: &BasicOcspResponse, issuer: &X509Certificate<'_>) -> Result<bool, OcspError> {
+    let signed = ocsp_response.tbs_response_data.to_der()?;
+    let algorithm = ocsp_response.signature_algorithm.to_der()?;
+    let signature = ocsp_response.signature.to_der()?;
     let (Ok((_, algorithm)), Ok((_, signature))) =
         (AlgorithmIdentifier::from_der(&algorithm), x509_parser::asn1_rs::BitString::from_der(&signature))
     else {
         return Ok(false);
     };
-    let is_by =
+    let is_signed_by =
         |signer: &X509Certificate<'_>| verify_signature(signer.public_key(), &algorithm, &signature, &signed).is_ok();
-    if is_by(issuer) {
+    if is_signed_by(issuer) {
         return Ok(true);
     }
-    for delegate in answer.certs.iter().flatten() {
+    for delegate in ocsp_response.certs.iter().flatten() {
         let delegate = delegate.to_der()?;
         let Ok(delegate) = parse(&delegate) else { continue };
         let purposes = delegate.extended_key_usage().ok().flatten();
-        let is_meant = purposes.is_some_and(|purposes| purposes.value.ocsp_signing) && delegate.validity().is_valid();
-        if is_meant && delegate.verify_signature(Some(issuer.public_key())).is_ok() && is_by(&delegate) {
+        let may_sign = purposes.is_some_and(|purposes| purposes.value.ocsp_signing) && delegate.validity().is_valid();
+        if may_sign && delegate.verify_signature(Some(issuer.public_key())).is_ok() && is_signed_by(&delegate) {
             return Ok(true);
         }
     }

@@ -10,35 +10,35 @@ use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 
-use super::{Authority, Status, from_pem, parse, revoked};
-use crate::CA_CERTIFICATES;
-use crate::registry::entries;
+use super::{CaCertificateEntry, CertificateStatus, from_pem, parse, parse_revoked_serials};
+use crate::CA_CERTIFICATES_SECTION;
+use crate::registry::parse_section;
 
 /// One active authority.
-pub struct Trusted {
+pub struct TrustedAuthority {
     pub certificate: Vec<u8>,
     pub automatic_activation: bool,
     /// Serial numbers.
-    pub revoked: HashSet<String>,
+    pub revoked_serials: HashSet<String>,
 }
 
 /// All active authorities of the registry, by serial number.
 #[derive(Default)]
-pub struct Trust {
-    pub by_sn: HashMap<String, Trusted>,
+pub struct TrustStore {
+    pub by_sn: HashMap<String, TrustedAuthority>,
     /// `None` if there are no authorities.
     pub verifier: Option<Arc<dyn ClientCertVerifier>>,
 }
 
-impl Trust {
+impl TrustStore {
     pub fn new(roster: &Roster) -> Self {
-        let mut trust = Trust::default();
+        let mut trust = TrustStore::default();
         let mut roots = RootCertStore::empty();
-        for (sn, authority) in entries::<Authority>(roster, CA_CERTIFICATES) {
-            if authority.status != Status::Active {
+        for (sn, authority) in parse_section::<CaCertificateEntry>(roster, CA_CERTIFICATES_SECTION) {
+            if authority.status != CertificateStatus::Active {
                 continue;
             }
-            match Trusted::new(&authority, &mut roots) {
+            match TrustedAuthority::new(&authority, &mut roots) {
                 Ok(trusted) => drop(trust.by_sn.insert(sn, trusted)),
                 Err(error) => tracing::error!(sn, error, "an authority in the registry cannot be used: enter it again"),
             }
@@ -54,7 +54,7 @@ impl Trust {
     }
 
     /// The authority that has signed the certificate, or one of those that were sent with it.
-    pub fn issuer_of(&self, device: &[u8], issuers: &[CertificateDer<'_>]) -> Option<(&String, &Trusted)> {
+    pub fn issuer_of(&self, device: &[u8], issuers: &[CertificateDer<'_>]) -> Option<(&String, &TrustedAuthority)> {
         let chain = std::iter::once(device).chain(issuers.iter().map(AsRef::as_ref));
         let chain: Vec<_> = chain.filter_map(|der| parse(der).ok()).collect();
         self.by_sn.iter().find(|(_, trusted)| {
@@ -67,16 +67,16 @@ impl Trust {
     }
 }
 
-impl Trusted {
-    fn new(authority: &Authority, roots: &mut RootCertStore) -> Result<Self, String> {
+impl TrustedAuthority {
+    fn new(authority: &CaCertificateEntry, roots: &mut RootCertStore) -> Result<Self, String> {
         let der = from_pem(&authority.certificate).map_err(|error| error.to_string())?;
         let parsed = parse(&der).map_err(|error| error.to_string())?;
-        let revoked = match &authority.crl {
-            Some(crl) => revoked(crl, &parsed)?,
+        let revoked_serials = match &authority.crl {
+            Some(crl) => parse_revoked_serials(crl, &parsed)?,
             None => HashSet::new(),
         };
         roots.add(der.clone()).map_err(|error| error.to_string())?;
         let automatic_activation = authority.automatic_activation;
-        Ok(Trusted { certificate: der.to_vec(), automatic_activation, revoked })
+        Ok(TrustedAuthority { certificate: der.to_vec(), automatic_activation, revoked_serials })
     }
 }

@@ -1,45 +1,45 @@
 //! Whether the certificate that a client shows is good, by the authorities and certificates in the registry.
 
-use rollcall_cluster::Refused;
+use rollcall_cluster::OperationError;
 use rollcall_config as config;
-use rollcall_proto::schema::roster::{Certificate, CertificateRejected, CertificateStep, Expected, Register};
+use rollcall_proto::schema::roster::{CertificateEvent, CertificateRejected, CertificateStep, ExpectedValue, SetRegistryEntry};
 use rollcall_util::clock::wall_ms;
 use rustls::CertificateError as Invalid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::ocsp::OcspError;
-use super::{Device, Shown, Source, Status};
-use crate::registry::parsed;
-use crate::{DEVICE_CERTIFICATES, Directory, Refusal};
+use super::{DeviceCertificateEntry, PeerCertificate, RegistrationSource, CertificateStatus};
+use crate::registry::parse_value;
+use crate::{DEVICE_CERTIFICATES_SECTION, AccessDirectory, Refusal};
 
 /// The verdict about a certificate.
 #[derive(Clone, Debug)]
-pub enum Judged {
-    Good(Shown),
+pub enum CertificateVerdict {
+    Accepted(PeerCertificate),
     /// Its authority is known, but the certificate itself is not yet. It has to be registered with this status.
-    New(Shown, Status),
-    Rejected(Rejected),
+    Unregistered(PeerCertificate, CertificateStatus),
+    Rejected(RejectedCertificate),
 }
 
 /// A certificate that was not accepted, and why.
 #[derive(Clone, Debug)]
-pub struct Rejected {
-    pub shown: Shown,
-    pub status: Status,
+pub struct RejectedCertificate {
+    pub peer_certificate: PeerCertificate,
+    pub status: CertificateStatus,
     pub detail: String,
 }
 
-impl Rejected {
-    pub fn event(&self, peername: String) -> CertificateRejected {
-        let certificate = self.shown.described(CertificateStep::Rejected, self.status, &self.detail);
+impl RejectedCertificate {
+    pub fn to_event(&self, peername: String) -> CertificateRejected {
+        let certificate = self.peer_certificate.to_event_certificate(CertificateStep::Rejected, self.status, &self.detail);
         CertificateRejected { certificate: Some(certificate), peername }
     }
 }
 
-impl Shown {
+impl PeerCertificate {
     /// What an event about this certificate says.
-    pub fn described(&self, step: CertificateStep, status: Status, detail: &str) -> Certificate {
-        Certificate {
+    pub fn to_event_certificate(&self, step: CertificateStep, status: CertificateStatus, detail: &str) -> CertificateEvent {
+        CertificateEvent {
             step: step.into(),
             ca_sn: self.ca_sn.clone(),
             sn: self.sn.clone(),
@@ -51,158 +51,158 @@ impl Shown {
     }
 }
 
-impl Directory {
+impl AccessDirectory {
     /// Whether the handshake may go on, and the verdict about the certificate. A new certificate always passes the
     /// handshake, in which the device has to prove that it has the private key; it may be refused afterwards.
-    pub fn judge(
+    pub fn verify_certificate(
         &self,
         device: &CertificateDer<'_>,
         issuers: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> (Result<(), rustls::Error>, Option<Judged>) {
-        let Ok(mut shown) = Shown::of(device, issuers) else { return (Err(invalid(Invalid::BadEncoding)), None) };
-        shown.is_registered = true;
-        let trust = self.trust();
+    ) -> (Result<(), rustls::Error>, Option<CertificateVerdict>) {
+        let Ok(mut peer_certificate) = PeerCertificate::from_chain(device, issuers) else { return (Err(invalid_certificate(Invalid::BadEncoding)), None) };
+        peer_certificate.is_registered = true;
+        let trust = self.trust_store();
         let found = trust.issuer_of(device, issuers);
         if let Some((sn, _)) = found {
-            shown.issued_by(sn);
+            peer_certificate.set_issuer(sn);
         }
-        let unknown = || invalid(Invalid::UnknownIssuer);
+        let unknown = || invalid_certificate(Invalid::UnknownIssuer);
         let verified = trust.verifier.as_ref().ok_or_else(unknown);
         let verified = verified.and_then(|verifier| verifier.verify_client_cert(device, issuers, now));
         let authority = match verified.and_then(|_| found.ok_or_else(unknown)) {
             Ok((_, authority)) => authority,
-            Err(_) if self.client_with_thumbprint(&shown.fingerprint).is_some() => {
-                shown.is_registered = false;
-                shown.is_by_thumbprint = true;
-                return (Ok(()), Some(Judged::Good(shown)));
+            Err(_) if self.client_with_thumbprint(&peer_certificate.fingerprint).is_some() => {
+                peer_certificate.is_registered = false;
+                peer_certificate.is_trusted_by_thumbprint = true;
+                return (Ok(()), Some(CertificateVerdict::Accepted(peer_certificate)));
             }
             Err(error) => {
-                let rejected = Rejected { shown, status: Status::Inactive, detail: describe(&error) };
-                return (Err(error), Some(Judged::Rejected(rejected)));
+                let rejected = RejectedCertificate { peer_certificate, status: CertificateStatus::Inactive, detail: describe_tls_error(&error) };
+                return (Err(error), Some(CertificateVerdict::Rejected(rejected)));
             }
         };
-        let rejected = |shown, status, detail: &str| {
-            let is_revoked = status == Status::Revoked;
-            let why = if is_revoked { Invalid::Revoked } else { Invalid::ApplicationVerificationFailure };
-            (Err(invalid(why)), Some(Judged::Rejected(Rejected { shown, status, detail: detail.into() })))
+        let rejected = |peer_certificate, status, detail: &str| {
+            let is_revoked = status == CertificateStatus::Revoked;
+            let reason = if is_revoked { Invalid::Revoked } else { Invalid::ApplicationVerificationFailure };
+            (Err(invalid_certificate(reason)), Some(CertificateVerdict::Rejected(RejectedCertificate { peer_certificate, status, detail: detail.into() })))
         };
-        if authority.revoked.contains(&shown.sn) {
-            return rejected(shown, Status::Revoked, "on its authority's list");
+        if authority.revoked_serials.contains(&peer_certificate.sn) {
+            return rejected(peer_certificate, CertificateStatus::Revoked, "on its authority's list");
         }
-        match self.device(&shown.sn) {
-            Some(device) if device.fingerprint != shown.fingerprint => {
-                rejected(shown, Status::Inactive, "another certificate has its serial number")
+        match self.device_certificate(&peer_certificate.sn) {
+            Some(device) if device.fingerprint != peer_certificate.fingerprint => {
+                rejected(peer_certificate, CertificateStatus::Inactive, "another certificate has its serial number")
             }
-            Some(Device { status: Status::Active, .. }) => (Ok(()), Some(Judged::Good(shown))),
-            Some(Device { status, .. }) => rejected(shown, status, ""),
-            None if authority.automatic_activation => (Ok(()), Some(Judged::New(shown, Status::Active))),
-            None => (Ok(()), Some(Judged::New(shown, Status::PendingActivation))),
+            Some(DeviceCertificateEntry { status: CertificateStatus::Active, .. }) => (Ok(()), Some(CertificateVerdict::Accepted(peer_certificate))),
+            Some(DeviceCertificateEntry { status, .. }) => rejected(peer_certificate, status, ""),
+            None if authority.automatic_activation => (Ok(()), Some(CertificateVerdict::Unregistered(peer_certificate, CertificateStatus::Active))),
+            None => (Ok(()), Some(CertificateVerdict::Unregistered(peer_certificate, CertificateStatus::PendingActivation))),
         }
     }
 
-    fn device(&self, sn: &str) -> Option<Device> {
-        parsed(self.cluster.get()?.roster().entry(DEVICE_CERTIFICATES, sn)?)
+    fn device_certificate(&self, sn: &str) -> Option<DeviceCertificateEntry> {
+        parse_value(self.cluster.get()?.roster().registry_entry(DEVICE_CERTIFICATES_SECTION, sn)?)
     }
 
     /// After the handshake: registers a new certificate, and asks whether an accepted one was revoked.
     ///
     /// # Errors
     /// [`Rejected`]; the caller makes the event about it.
-    pub async fn welcome(&self, judged: Judged, peername: &str) -> Result<Shown, Box<Rejected>> {
-        let (shown, status) = match judged {
-            Judged::Good(shown) => return self.unrevoked(shown).await,
-            Judged::Rejected(rejected) => return Err(Box::new(rejected)),
-            Judged::New(shown, status) => (shown, status),
+    pub async fn complete_verification(&self, verdict: CertificateVerdict, peername: &str) -> Result<PeerCertificate, Box<RejectedCertificate>> {
+        let (peer_certificate, status) = match verdict {
+            CertificateVerdict::Accepted(peer_certificate) => return self.check_ocsp(peer_certificate).await,
+            CertificateVerdict::Rejected(rejected) => return Err(Box::new(rejected)),
+            CertificateVerdict::Unregistered(peer_certificate, status) => (peer_certificate, status),
         };
-        let rejected = |shown, status, detail: &str| Err(Box::new(Rejected { shown, status, detail: detail.into() }));
+        let rejected = |peer_certificate, status, detail: &str| Err(Box::new(RejectedCertificate { peer_certificate, status, detail: detail.into() }));
         let Some(cluster) = self.cluster.get() else {
-            return rejected(shown, Status::Inactive, "the node is starting");
+            return rejected(peer_certificate, CertificateStatus::Inactive, "the node is starting");
         };
-        let device = Device {
-            fingerprint: shown.fingerprint.clone(),
-            ca_sn: shown.ca_sn.clone(),
-            common_name: shown.common_name.clone(),
-            expires_at: shown.expires_at,
+        let device = DeviceCertificateEntry {
+            fingerprint: peer_certificate.fingerprint.clone(),
+            ca_sn: peer_certificate.ca_sn.clone(),
+            common_name: peer_certificate.common_name.clone(),
+            expires_at: peer_certificate.expires_at,
             client_id: None,
             status,
-            source: Source::Jitp,
+            source: RegistrationSource::Jitp,
         };
-        let status = match cluster.register(registration(&shown, &device, peername)).await {
+        let status = match cluster.register(registration_command(&peer_certificate, &device, peername)).await {
             Ok(_) => status,
             // It was registered in the meantime, by another node or by an operator.
-            Err(Refused::Now(_)) => self.device(&shown.sn).map_or(Status::Inactive, |device| device.status),
-            Err(error @ (Refused::Unavailable(_) | Refused::Unreachable(_))) => {
-                return rejected(shown, Status::Inactive, &error.to_string());
+            Err(OperationError::Rejected(_)) => self.device_certificate(&peer_certificate.sn).map_or(CertificateStatus::Inactive, |device| device.status),
+            Err(error @ (OperationError::Unavailable(_) | OperationError::Unreachable(_))) => {
+                return rejected(peer_certificate, CertificateStatus::Inactive, &error.to_string());
             }
         };
-        if status == Status::Active { self.unrevoked(shown).await } else { rejected(shown, status, "") }
+        if status == CertificateStatus::Active { self.check_ocsp(peer_certificate).await } else { rejected(peer_certificate, status, "") }
     }
 
     /// Refuses a certificate that was revoked, according to the OCSP responder that it names.
-    async fn unrevoked(&self, shown: Shown) -> Result<Shown, Box<Rejected>> {
-        let (Some(responder), Some(responders)) = (&shown.responder, self.responders.as_ref()) else {
-            return Ok(shown);
+    async fn check_ocsp(&self, peer_certificate: PeerCertificate) -> Result<PeerCertificate, Box<RejectedCertificate>> {
+        let (Some(responder), Some(ocsp_client)) = (&peer_certificate.responder, self.ocsp_client.as_ref()) else {
+            return Ok(peer_certificate);
         };
         let issuer = responder.issuer.clone();
-        let issuer = issuer.or_else(|| Some(self.trust().by_sn.get(&shown.ca_sn)?.certificate.clone()));
-        let asked = match issuer {
-            Some(issuer) => responders.ask(&shown, responder, issuer).await,
+        let issuer = issuer.or_else(|| Some(self.trust_store().by_sn.get(&peer_certificate.ca_sn)?.certificate.clone()));
+        let is_revoked = match issuer {
+            Some(issuer) => ocsp_client.is_revoked(&peer_certificate, responder, issuer).await,
             None => Err(OcspError::NoIssuer),
         };
-        let (status, detail) = match asked {
-            Ok(false) => return Ok(shown),
-            Ok(true) => (Status::Revoked, "by its authority's responder".to_owned()),
-            Err(error) if responders.mode == config::Ocsp::Required => (Status::Inactive, error.to_string()),
+        let (status, detail) = match is_revoked {
+            Ok(false) => return Ok(peer_certificate),
+            Ok(true) => (CertificateStatus::Revoked, "by its authority's responder".to_owned()),
+            Err(error) if ocsp_client.mode == config::OcspMode::Required => (CertificateStatus::Inactive, error.to_string()),
             Err(error) => {
-                tracing::warn!(sn = shown.sn, %error, "a certificate is accepted although its authority cannot say whether it was revoked");
-                return Ok(shown);
+                tracing::warn!(sn = peer_certificate.sn, %error, "a certificate is accepted although its authority cannot say whether it was revoked");
+                return Ok(peer_certificate);
             }
         };
-        Err(Box::new(Rejected { shown, status, detail }))
+        Err(Box::new(RejectedCertificate { peer_certificate, status, detail }))
     }
 
     /// Whether a connected client may go on using this certificate.
     ///
     /// # Errors
     /// [`Refusal::NotAuthenticated`]
-    pub fn stands(&self, shown: &Shown, client_id: &str) -> Result<(), Refusal> {
-        if shown.expires_at <= wall_ms() {
+    pub fn revalidate_certificate(&self, peer_certificate: &PeerCertificate, client_id: &str) -> Result<(), Refusal> {
+        if peer_certificate.expires_at <= wall_ms() {
             return Err(Refusal::Expired);
         }
-        if !shown.is_registered {
+        if !peer_certificate.is_registered {
             return Ok(());
         }
-        let trust = self.trust();
+        let trust = self.trust_store();
         // `ca_sn` is the authority by which it was accepted, which may be any in the chain.
-        let is_trusted = trust.by_sn.get(&shown.ca_sn).is_some_and(|trusted| !trusted.revoked.contains(&shown.sn));
-        let device = self.device(&shown.sn).filter(|device| device.fingerprint == shown.fingerprint);
-        let is_good = device.is_some_and(|device| {
-            device.status == Status::Active && device.client_id.is_none_or(|bound| bound == client_id)
+        let is_trusted = trust.by_sn.get(&peer_certificate.ca_sn).is_some_and(|trusted| !trusted.revoked_serials.contains(&peer_certificate.sn));
+        let device = self.device_certificate(&peer_certificate.sn).filter(|device| device.fingerprint == peer_certificate.fingerprint);
+        let is_active = device.is_some_and(|device| {
+            device.status == CertificateStatus::Active && device.client_id.is_none_or(|bound| bound == client_id)
         });
-        if is_trusted && is_good { Ok(()) } else { Err(Refusal::NotAuthenticated) }
+        if is_trusted && is_active { Ok(()) } else { Err(Refusal::NotAuthenticated) }
     }
 }
 
 /// The command that registers a certificate, with its event. It fails if there is one with this serial number already.
-pub fn registration(shown: &Shown, device: &Device, peername: &str) -> Register {
-    Register {
-        section: DEVICE_CERTIFICATES.into(),
-        name: shown.sn.clone(),
+pub fn registration_command(peer_certificate: &PeerCertificate, device: &DeviceCertificateEntry, peername: &str) -> SetRegistryEntry {
+    SetRegistryEntry {
+        section: DEVICE_CERTIFICATES_SECTION.into(),
+        name: peer_certificate.sn.clone(),
         // Plain strings and numbers: it cannot fail.
         value: serde_json::to_vec(device).ok().map(Into::into),
-        expected: Some(Expected { value: None }),
-        certificate: Some(shown.described(CertificateStep::Registered, device.status, "")),
+        expected: Some(ExpectedValue { value: None }),
+        certificate: Some(peer_certificate.to_event_certificate(CertificateStep::Registered, device.status, "")),
         peername: peername.into(),
-        ..Register::default()
+        ..SetRegistryEntry::default()
     }
 }
 
-fn invalid(why: Invalid) -> rustls::Error {
-    rustls::Error::InvalidCertificate(why)
+fn invalid_certificate(reason: Invalid) -> rustls::Error {
+    rustls::Error::InvalidCertificate(reason)
 }
 
-fn describe(error: &rustls::Error) -> String {
+fn describe_tls_error(error: &rustls::Error) -> String {
     match error {
         rustls::Error::InvalidCertificate(Invalid::Expired | Invalid::ExpiredContext { .. }) => "expired".into(),
         rustls::Error::InvalidCertificate(Invalid::UnknownIssuer) => "unknown issuer".into(),
@@ -212,17 +212,17 @@ fn describe(error: &rustls::Error) -> String {
 }
 
 /// The verdict where the listener has a `client_ca` of its own: the registry is not asked.
-pub fn judged_by_file(
+pub fn verdict_from_listener_ca(
     device: &CertificateDer<'_>,
     issuers: &[CertificateDer<'_>],
     verified: &Result<(), rustls::Error>,
-) -> Option<Judged> {
-    let shown = Shown::of(device, issuers).ok()?;
+) -> Option<CertificateVerdict> {
+    let peer_certificate = PeerCertificate::from_chain(device, issuers).ok()?;
     Some(match verified {
-        Ok(()) => Judged::Good(shown),
+        Ok(()) => CertificateVerdict::Accepted(peer_certificate),
         Err(rustls::Error::InvalidCertificate(Invalid::Revoked)) => {
-            Judged::Rejected(Rejected { shown, status: Status::Revoked, detail: "on its authority's list".into() })
+            CertificateVerdict::Rejected(RejectedCertificate { peer_certificate, status: CertificateStatus::Revoked, detail: "on its authority's list".into() })
         }
-        Err(error) => Judged::Rejected(Rejected { shown, status: Status::Inactive, detail: describe(error) }),
+        Err(error) => CertificateVerdict::Rejected(RejectedCertificate { peer_certificate, status: CertificateStatus::Inactive, detail: describe_tls_error(error) }),
     })
 }

@@ -4,13 +4,13 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use crate::DeviceRegistry;
-use crate::client::key_of;
-use crate::who::Named;
+use crate::client::client_key;
+use crate::principal::RuleSubject;
 
 /// What has changed since the last time that connections were looked at.
 #[derive(Debug, Default)]
-pub struct Changes {
-    pub(super) everybody: bool,
+pub struct AccessChanges {
+    pub(super) affects_all: bool,
     pub(super) users: HashSet<Arc<str>>,
     /// Client ids.
     pub(super) clients: HashSet<Arc<str>>,
@@ -22,18 +22,18 @@ pub struct Changes {
     pub(super) devices: HashSet<String>,
 }
 
-impl Changes {
-    pub fn concern_all(&self) -> bool {
-        self.everybody
+impl AccessChanges {
+    pub fn affects_all_clients(&self) -> bool {
+        self.affects_all
     }
 
     /// Whether anybody has to be looked up by username.
-    pub fn concern_users(&self) -> bool {
+    pub fn affects_any_user(&self) -> bool {
         !self.users.is_empty() || !self.registered.is_empty()
     }
 
-    pub fn concern_user(&self, username: &str) -> bool {
-        self.users.contains(username) || !self.registered.is_empty() && self.registered.contains(&*key_of(username))
+    pub fn affects_user(&self, username: &str) -> bool {
+        self.users.contains(username) || !self.registered.is_empty() && self.registered.contains(&*client_key(username))
     }
 
     pub fn clients(&self) -> impl Iterator<Item = &Arc<str>> {
@@ -44,13 +44,13 @@ impl Changes {
         self.devices.iter()
     }
 
-    pub fn concern_certificate(&self, sn: &str) -> bool {
+    pub fn affects_certificate(&self, sn: &str) -> bool {
         self.certificates.contains(sn)
     }
 
-    pub(super) fn are_none(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         let names = [&self.users, &self.clients, &self.registered, &self.certificates];
-        !self.everybody && self.devices.is_empty() && names.iter().all(|names| names.is_empty())
+        !self.affects_all && self.devices.is_empty() && names.iter().all(|names| names.is_empty())
     }
 
     /// Adds the gateways that act for any of the users and devices.
@@ -61,11 +61,11 @@ impl Changes {
     }
 
     /// Adds the client that a rule names, now or before it changed. `None` if the rule may concern anybody.
-    pub(super) fn add(&mut self, named: Option<Named<'_>>) {
-        match named {
-            Some(Named::User(name)) => drop(self.users.insert(name.into())),
-            Some(Named::Client(name)) => drop(self.clients.insert(name.into())),
-            None => self.everybody = true,
+    pub(super) fn add_subject(&mut self, subject: Option<RuleSubject<'_>>) {
+        match subject {
+            Some(RuleSubject::User(name)) => drop(self.users.insert(name.into())),
+            Some(RuleSubject::Client(name)) => drop(self.clients.insert(name.into())),
+            None => self.affects_all = true,
         }
     }
 }

@@ -8,18 +8,18 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use toml::Spanned;
 
-use super::id::FileKind;
+use super::id::AccessFileKind;
 use crate::{Account, LineError, Policy, hash, mosquitto};
 
-pub struct Content {
+pub struct FileContent {
     /// The same for files that differ only in their encoding, their line ends or blanks around lines.
     pub version: u64,
     /// JSON: a list of names with their accounts or policies.
     pub entries: Bytes,
-    /// See [`logins`].
-    pub logins: BTreeSet<u64>,
+    /// See [`login_hashes`].
+    pub login_hashes: BTreeSet<u64>,
     /// When the file was written, in milliseconds since 1970.
-    pub modified: u64,
+    pub modified_at_ms: u64,
 }
 
 #[derive(Deserialize)]
@@ -34,68 +34,68 @@ struct AclFile {
     policies: BTreeMap<String, Spanned<Policy>>,
 }
 
-impl Content {
-    pub fn parse(kind: FileKind, text: &str, modified: u64) -> Result<Self, String> {
+impl FileContent {
+    pub fn parse(kind: AccessFileKind, text: &str, modified_at_ms: u64) -> Result<Self, String> {
         if text.trim().is_empty() {
             return Err("it is empty, as if it were half written; if that is meant, put a comment into it".into());
         }
-        let first = mosquitto::lines(text).next().map(|(_, line)| line).unwrap_or_default();
+        let first = mosquitto::content_lines(text).next().map(|(_, line)| line).unwrap_or_default();
         let is_toml = ["[users", "[policies"].iter().any(|table| first.starts_with(table));
         let entries = match (kind, is_toml) {
-            (FileKind::Users, false) => json(mosquitto::users(text)),
-            (FileKind::Users, true) => json(own_users(text)),
-            (FileKind::Acl, false) => json(mosquitto::policies(text)),
-            (FileKind::Acl, true) => {
-                json(table(text).and_then(|AclFile { policies }| checked(text, policies, Policy::check)))
+            (AccessFileKind::Users, false) => to_json(mosquitto::parse_password_file(text)),
+            (AccessFileKind::Users, true) => to_json(parse_toml_users(text)),
+            (AccessFileKind::Acl, false) => to_json(mosquitto::parse_acl_file(text)),
+            (AccessFileKind::Acl, true) => {
+                to_json(parse_toml(text).and_then(|AclFile { policies }| check_entries(text, policies, Policy::check)))
             }
         }?;
-        let version = mark(text.lines().map(str::trim_ascii).filter(|line| !line.is_empty()));
-        Ok(Content { version, logins: logins(kind, &entries), entries, modified })
+        let version = hash_lines(text.lines().map(str::trim_ascii).filter(|line| !line.is_empty()));
+        Ok(FileContent { version, login_hashes: login_hashes(kind, &entries), entries, modified_at_ms })
     }
 }
 
 /// A mark for each user together with its hash.
-pub fn logins(kind: FileKind, entries: &[u8]) -> BTreeSet<u64> {
+pub fn login_hashes(kind: AccessFileKind, entries: &[u8]) -> BTreeSet<u64> {
     let users: Vec<(String, Account)> = match kind {
-        FileKind::Users => serde_json::from_slice(entries).unwrap_or_default(),
-        FileKind::Acl => Vec::new(),
+        AccessFileKind::Users => serde_json::from_slice(entries).unwrap_or_default(),
+        AccessFileKind::Acl => Vec::new(),
     };
-    users.iter().map(|(name, account)| mark([name.as_str(), account.password_hash()])).collect()
+    users.iter().map(|(name, account)| hash_lines([name.as_str(), account.password_hash()])).collect()
 }
 
-fn mark<'a>(lines: impl IntoIterator<Item = &'a str>) -> u64 {
+fn hash_lines<'a>(lines: impl IntoIterator<Item = &'a str>) -> u64 {
     let digest = lines.into_iter().fold(Sha256::new(), |digest, line| digest.chain_update(line).chain_update("\n"));
     digest.finalize().first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
-fn json(entries: Result<impl Serialize, LineError>) -> Result<Bytes, String> {
+fn to_json(entries: Result<impl Serialize, LineError>) -> Result<Bytes, String> {
     let entries = entries.map_err(|error| error.to_string())?;
     serde_json::to_vec(&entries).map(Bytes::from).map_err(|error| error.to_string())
 }
 
-fn own_users(text: &str) -> Result<Vec<(String, Account)>, LineError> {
+fn parse_toml_users(text: &str) -> Result<Vec<(String, Account)>, LineError> {
     // The parser's own message may quote a hash.
     let form = "each user is a table [users.NAME] with password_hash = \"…\", and maybe superuser = true";
-    let UsersFile { users } = table(text).map_err(|error| LineError { why: form.into(), ..error })?;
-    checked(text, users, |account| hash::check(account.password_hash()))
+    let UsersFile { users } = parse_toml(text).map_err(|error| LineError { reason: form.into(), ..error })?;
+    check_entries(text, users, |account| hash::check(account.password_hash()))
 }
 
-fn table<T: DeserializeOwned>(text: &str) -> Result<T, LineError> {
-    toml::from_str(text).map_err(|error| at(text, error.span().unwrap_or_default().start, error.message().into()))
+fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, LineError> {
+    toml::from_str(text).map_err(|error| error_at(text, error.span().unwrap_or_default().start, error.message().into()))
 }
 
-fn checked<T>(
+fn check_entries<T>(
     text: &str,
     entries: BTreeMap<String, Spanned<T>>,
     check: impl Fn(&T) -> Result<(), String>,
 ) -> Result<Vec<(String, T)>, LineError> {
     let each = |(name, entry): (String, Spanned<T>)| match check(entry.get_ref()) {
         Ok(()) => Ok((name, entry.into_inner())),
-        Err(why) => Err(at(text, entry.span().start, format!("{name}: {why}"))),
+        Err(why) => Err(error_at(text, entry.span().start, format!("{name}: {why}"))),
     };
     entries.into_iter().map(each).collect()
 }
 
-fn at(text: &str, offset: usize, why: String) -> LineError {
-    LineError { line: 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count(), why }
+fn error_at(text: &str, offset: usize, reason: String) -> LineError {
+    LineError { line: 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count(), reason }
 }

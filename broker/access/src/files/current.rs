@@ -8,49 +8,49 @@ use parking_lot::Mutex;
 use rollcall_cluster::Cluster;
 use rollcall_state::roster::Roster;
 
-use super::id::{FileId, FileKind, PolicyFile};
-use super::stored::{FILES, entries_of, stored_files};
-use crate::registry::entry;
+use super::id::{AccessFileId, AccessFileKind, PolicyFile};
+use super::stored::{FILES_SECTION, entries_of, stored_files};
+use crate::registry::parse_entry;
 use crate::{Account, Policy};
 
 /// Accounts as the registry would store them, by username.
-type Accounts = HashMap<String, Bytes>;
+type AccountsByUsername = HashMap<String, Bytes>;
 
 #[derive(Default)]
-struct Users {
+struct FileUsers {
     /// Those of `access.users_file`.
-    shared: Accounts,
-    by_listener: HashMap<String, Accounts>,
+    shared: AccountsByUsername,
+    by_listener: HashMap<String, AccountsByUsername>,
 }
 
 #[derive(Default)]
-pub struct Current {
+pub struct ActiveFiles {
     /// The entries of this node's configured files; `None` for one that could not be read since the node's start. They count
     /// while the registry holds none: at the first start, and beside nodes of earlier versions.
-    own: Mutex<BTreeMap<FileId, Option<Bytes>>>,
+    local: Mutex<BTreeMap<AccessFileId, Option<Bytes>>>,
     /// `None` until they are needed, and after a change.
-    users: Mutex<Option<Users>>,
+    users: Mutex<Option<FileUsers>>,
 }
 
-impl Current {
+impl ActiveFiles {
     /// `None` if the file cannot be used.
-    pub(super) fn set_own(&self, id: &FileId, entries: Option<Bytes>) {
-        self.own.lock().insert(id.clone(), entries);
+    pub(super) fn set_local(&self, id: &AccessFileId, entries: Option<Bytes>) {
+        self.local.lock().insert(id.clone(), entries);
     }
 
-    pub(super) fn is_configured(&self, id: &FileId) -> bool {
-        self.own.lock().contains_key(id)
+    pub(super) fn is_configured(&self, id: &AccessFileId) -> bool {
+        self.local.lock().contains_key(id)
     }
 
-    pub fn changed(&self) {
+    pub fn invalidate(&self) {
         *self.users.lock() = None;
     }
 
     /// Whether a file is in the configuration of which nothing is known. Nobody can be judged then.
     pub fn is_incomplete(&self, cluster: &Cluster) -> bool {
-        let unread = |(id, entries): (&FileId, &Option<Bytes>)| entries.is_none().then(|| id.to_string());
-        let keys: Vec<_> = self.own.lock().iter().filter_map(unread).collect();
-        keys.iter().any(|key| cluster.roster().entry(FILES, key).is_none())
+        let unread = |(id, entries): (&AccessFileId, &Option<Bytes>)| entries.is_none().then(|| id.to_string());
+        let keys: Vec<_> = self.local.lock().iter().filter_map(unread).collect();
+        keys.iter().any(|key| cluster.roster().registry_entry(FILES_SECTION, key).is_none())
     }
 
     pub fn account(&self, cluster: &Cluster, listener: &str, username: &str) -> Option<Bytes> {
@@ -59,11 +59,11 @@ impl Current {
         users.by_listener.get(listener).unwrap_or(&users.shared).get(username).cloned()
     }
 
-    fn read_users(&self, cluster: &Cluster) -> Users {
-        let files = self.files(&cluster.roster(), FileKind::Users);
-        let mut users = Users::default();
+    fn read_users(&self, cluster: &Cluster) -> FileUsers {
+        let files = self.files(&cluster.roster(), AccessFileKind::Users);
+        let mut users = FileUsers::default();
         for (id, entries) in files {
-            let listed = entries.and_then(|entries| entry::<Vec<(String, Account)>>(FILES, &id.to_string(), &entries));
+            let listed = entries.and_then(|entries| parse_entry::<Vec<(String, Account)>>(FILES_SECTION, &id.to_string(), &entries));
             let stored = |(name, account)| Some((name, serde_json::to_vec(&account).ok()?.into()));
             let accounts = listed.into_iter().flatten().filter_map(stored).collect();
             match id.listener {
@@ -75,11 +75,11 @@ impl Current {
     }
 
     pub fn policies(&self, roster: &Roster) -> Vec<(String, Policy)> {
-        let files = self.files(roster, FileKind::Acl);
+        let files = self.files(roster, AccessFileKind::Acl);
         let replaced_on: Vec<_> = files.iter().filter_map(|(id, _)| id.listener.clone()).collect();
         let mut policies = Vec::new();
         for (id, entries) in files {
-            let listed = entries.and_then(|entries| entry::<Vec<(String, Policy)>>(FILES, &id.to_string(), &entries));
+            let listed = entries.and_then(|entries| parse_entry::<Vec<(String, Policy)>>(FILES_SECTION, &id.to_string(), &entries));
             let file = Arc::new(PolicyFile { id, replaced_on: replaced_on.clone() });
             let with_file = |(name, policy)| (name, Policy { file: Some(file.clone()), ..policy });
             policies.extend(listed.into_iter().flatten().map(with_file));
@@ -88,12 +88,12 @@ impl Current {
     }
 
     /// The files of one kind that are in force, with their entries.
-    fn files(&self, roster: &Roster, kind: FileKind) -> Vec<(FileId, Option<Bytes>)> {
-        let own = self.own.lock();
-        let ids: BTreeSet<_> = own.keys().cloned().chain(stored_files(roster)).filter(|id| id.kind == kind).collect();
-        let with_entries = |id: FileId| {
-            let stored = roster.entry(FILES, &id.to_string()).map(entries_of);
-            let entries = stored.or_else(|| own.get(&id)?.clone());
+    fn files(&self, roster: &Roster, kind: AccessFileKind) -> Vec<(AccessFileId, Option<Bytes>)> {
+        let local = self.local.lock();
+        let ids: BTreeSet<_> = local.keys().cloned().chain(stored_files(roster)).filter(|id| id.kind == kind).collect();
+        let with_entries = |id: AccessFileId| {
+            let stored = roster.registry_entry(FILES_SECTION, &id.to_string()).map(entries_of);
+            let entries = stored.or_else(|| local.get(&id)?.clone());
             (id, entries)
         };
         ids.into_iter().map(with_entries).collect()

@@ -9,35 +9,35 @@ use rollcall_platform::WriteWatcher;
 use rollcall_util::clock::wall_ms;
 use rollcall_util::text;
 
-use super::content::Content;
-use super::id::FileKind;
+use super::content::FileContent;
+use super::id::AccessFileKind;
 
 /// The content is one entry of the replicated log. This is enough for about 60,000 users.
-const MOST_MIB: u64 = 8;
+const MAX_FILE_MIB: u64 = 8;
 
 /// Changes with the file, also where Kubernetes points a link to another one: inode, size and time of the last change.
 /// `None` if the file is missing.
-type Stamp = Option<(u64, u64, i64, i64)>;
+type FileStamp = Option<(u64, u64, i64, i64)>;
 
-pub struct Source {
-    kind: FileKind,
+pub struct FilePoller {
+    kind: AccessFileKind,
     path: PathBuf,
     /// At the last look.
-    stamp: Stamp,
+    stamp: FileStamp,
     is_read: bool,
     /// The first lines of a file look like a whole one, so it is not read while a program is writing it.
     writers: WriteWatcher,
 }
 
-impl Source {
-    pub fn new(kind: FileKind, path: PathBuf) -> Self {
-        let mut source = Source { kind, path, stamp: None, is_read: false, writers: WriteWatcher::default() };
+impl FilePoller {
+    pub fn new(kind: AccessFileKind, path: PathBuf) -> Self {
+        let mut source = FilePoller { kind, path, stamp: None, is_read: false, writers: WriteWatcher::default() };
         source.has_changed();
         source
     }
 
     /// What the file says, once after each change, and only when it was the same at the look before.
-    pub fn look(&mut self) -> Option<Result<Content, String>> {
+    pub fn poll(&mut self) -> Option<Result<FileContent, String>> {
         if self.has_changed() || self.is_read {
             return None;
         }
@@ -47,7 +47,7 @@ impl Source {
             self.is_read = true;
             self.read()
         };
-        (!self.has_changed()).then(|| read.map_err(|why| format!("{}: {why}", self.path.display())))
+        (!self.has_changed()).then(|| read.map_err(|error| format!("{}: {error}", self.path.display())))
     }
 
     fn has_changed(&mut self) -> bool {
@@ -62,16 +62,16 @@ impl Source {
         true
     }
 
-    fn read(&mut self) -> Result<Content, String> {
+    fn read(&mut self) -> Result<FileContent, String> {
         let file = fs::metadata(&self.path).map_err(|error| error.to_string())?;
-        if !file.is_file() || file.len() > MOST_MIB << 20 {
-            return Err(format!("it must be a file of at most {MOST_MIB} MiB"));
+        if !file.is_file() || file.len() > MAX_FILE_MIB << 20 {
+            return Err(format!("it must be a file of at most {MAX_FILE_MIB} MiB"));
         }
         let bytes = fs::read(&self.path);
         // Such an error may pass by itself, as when the node has too many open files.
         self.is_read = bytes.is_ok();
-        let text = text::decoded(&bytes.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
+        let text = text::decode(&bytes.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
         let modified = file.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
-        Content::parse(self.kind, &text, wall_ms().min(modified.as_millis() as u64))
+        FileContent::parse(self.kind, &text, wall_ms().min(modified.as_millis() as u64))
     }
 }

@@ -6,22 +6,22 @@ use bytes::Bytes;
 use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 
-use super::content::{Content, logins};
-use super::id::{FileId, FileKind};
-use crate::registry::parsed;
+use super::content::{FileContent, login_hashes};
+use super::id::{AccessFileId, AccessFileKind};
+use crate::registry::parse_value;
 
-/// By the file's key: a [`History`] as one line of JSON, and then the entries.
-pub const FILES: &str = "access-files";
-/// By `KEY/NODE`: a [`Report`].
-pub const REPORTS: &str = "access-file-reports";
+/// By the file's key: a [`FileHistory`] as one line of JSON, and then the entries.
+pub const FILES_SECTION: &str = "access-files";
+/// By `KEY/NODE`: a [`FileReport`].
+pub const REPORTS_SECTION: &str = "access-file-reports";
 
 /// Earlier versions that are remembered.
-const MOST_EARLIER: usize = 1_000;
+const MAX_EARLIER_VERSIONS: usize = 1_000;
 /// Removed users and passwords that are remembered.
-const MOST_REMOVED: usize = 10_000;
+const MAX_REMOVED_LOGINS: usize = 10_000;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct History {
+pub struct FileHistory {
     /// Counts the changes; 0 while there is no content.
     pub generation: u64,
     pub version: u64,
@@ -36,7 +36,7 @@ pub struct History {
 
 /// What one node has on its disk.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct FileReport {
     /// The version of the last file that could be used.
     pub version: Option<u64>,
     /// The generation that was in force when the node got this version.
@@ -45,76 +45,76 @@ pub struct Report {
     pub error: Option<String>,
 }
 
-/// The entries in a value of [`FILES`].
+/// The entries in a value of [`FILES_SECTION`].
 pub fn entries_of(value: &Bytes) -> Bytes {
     value.slice(value.iter().position(|byte| *byte == b'\n').unwrap_or(0)..)
 }
 
-impl History {
-    pub fn of(value: Option<&Bytes>) -> Self {
+impl FileHistory {
+    pub fn from_entry(value: Option<&Bytes>) -> Self {
         let line = value.and_then(|value| value.split(|byte| *byte == b'\n').next());
         line.and_then(|line| serde_json::from_slice(line).ok()).unwrap_or_default()
     }
 
     /// Whether a file is a later one, where its node cannot say so because it has not had the content that is in force.
-    pub fn is_before(&self, file: &Content) -> bool {
-        file.modified >= self.modified
+    pub fn is_older_than(&self, file: &FileContent) -> bool {
+        file.modified_at_ms >= self.modified
             && !self.earlier.contains(&file.version)
-            && !self.removed.iter().any(|login| file.logins.contains(login))
+            && !self.removed.iter().any(|login| file.login_hashes.contains(login))
     }
 
     /// The value that puts `file` in the place of `before`, which has this history.
-    pub fn followed_by(&self, kind: FileKind, before: Option<&Bytes>, file: &Content, node: &str) -> Bytes {
-        let had = before.map(|value| logins(kind, &entries_of(value))).unwrap_or_default();
-        let removed = had.iter().chain(&self.removed).filter(|login| !file.logins.contains(login));
-        let next = History {
+    pub fn next_entry(&self, kind: AccessFileKind, before: Option<&Bytes>, file: &FileContent, node: &str) -> Bytes {
+        let previous_logins = before.map(|value| login_hashes(kind, &entries_of(value))).unwrap_or_default();
+        let removed = previous_logins.iter().chain(&self.removed).filter(|login| !file.login_hashes.contains(login));
+        let next = FileHistory {
             generation: self.generation + 1,
             version: file.version,
             node: node.to_owned(),
-            modified: file.modified,
+            modified: file.modified_at_ms,
             earlier: before
                 .map(|_| &self.version)
                 .into_iter()
                 .chain(&self.earlier)
                 .copied()
-                .take(MOST_EARLIER)
+                .take(MAX_EARLIER_VERSIONS)
                 .collect(),
-            removed: removed.copied().take(MOST_REMOVED).collect(),
+            removed: removed.copied().take(MAX_REMOVED_LOGINS).collect(),
         };
         [&serde_json::to_vec(&next).unwrap_or_default()[..], b"\n", &file.entries].concat().into()
     }
 }
 
-pub fn report_name(id: &FileId, node: &str) -> String {
+pub fn report_name(id: &AccessFileId, node: &str) -> String {
     format!("{id}/{node}")
 }
 
 /// The files whose content is in the registry.
-pub fn stored_files(roster: &Roster) -> impl Iterator<Item = FileId> {
-    roster.entries(FILES, None).filter_map(|(key, _)| FileId::parse(key))
+pub fn stored_files(roster: &Roster) -> impl Iterator<Item = AccessFileId> {
+    roster.registry_entries(FILES_SECTION, None).filter_map(|(key, _)| AccessFileId::parse(key))
 }
 
 /// The files that are in the registry, or that some node has reported.
-pub fn known_files(roster: &Roster) -> BTreeSet<FileId> {
-    let reported = roster.entries(REPORTS, None).filter_map(|(name, _)| FileId::parse(name.split_once('/')?.0));
+pub fn known_files(roster: &Roster) -> BTreeSet<AccessFileId> {
+    let reported = roster.registry_entries(REPORTS_SECTION, None).filter_map(|(name, _)| AccessFileId::parse(name.split_once('/')?.0));
     stored_files(roster).chain(reported).collect()
 }
 
 /// The names of all nodes with their reports. A node without this file in its configuration has none.
-pub fn reports<'a>(roster: &'a Roster, id: &FileId) -> impl Iterator<Item = (&'a str, Option<Report>)> {
+pub fn reports<'a>(roster: &'a Roster, id: &AccessFileId) -> impl Iterator<Item = (&'a str, Option<FileReport>)> {
     roster
         .nodes()
-        .map(move |node| (node.name.as_str(), roster.entry(REPORTS, &report_name(id, &node.name)).and_then(parsed)))
+        .map(move |node| (node.name.as_str(), roster.registry_entry(REPORTS_SECTION, &report_name(id, &node.name)).and_then(parse_value)))
 }
 
 /// A sentence for each file of each node that is not the one in force.
-pub fn complaints(roster: &Roster) -> Vec<String> {
-    let mut found = Vec::new();
+pub fn file_warnings(roster: &Roster) -> Vec<String> {
+    let mut warnings = Vec::new();
     for id in known_files(roster) {
         let key = id.to_string();
-        let History { generation, version, node: origin, .. } = History::of(roster.entry(FILES, &key));
-        found.extend(reports(roster, &id).filter_map(|(node, report)| match report {
-            Some(Report { error: Some(error), .. }) => {
+        let FileHistory { generation, version, node: origin, .. } = FileHistory::from_entry(roster.registry_entry(FILES_SECTION, &key));
+        warnings.extend(reports(roster, &id).filter_map(|(node, report)| match report {
+            Some(FileReport { error: Some(error), .. }) => {
                 let outcome = if generation == 0 { "this node refuses all clients" } else { "changes nothing" };
                 Some(format!("{key} of {node} cannot be used, and {outcome}: {error}"))
             }
@@ -125,5 +125,5 @@ pub fn complaints(roster: &Roster) -> Vec<String> {
             None => Some(format!("{key} is not set on {node}, but the file of {origin} is in force there too")),
         }));
     }
-    found
+    warnings
 }

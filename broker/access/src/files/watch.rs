@@ -4,77 +4,77 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rollcall_cluster::{Cluster, Refused};
+use rollcall_cluster::{Cluster, OperationError};
 use rollcall_config::Config;
 use rollcall_state::roster::level::MIGRATION;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::content::Content;
-use super::id::FileId;
-use super::source::Source;
-use super::stored::{FILES, History, REPORTS, Report, known_files, report_name, reports};
-use crate::Directory;
-use crate::registry::parsed;
+use super::content::FileContent;
+use super::id::AccessFileId;
+use super::source::FilePoller;
+use super::stored::{FILES_SECTION, FileHistory, REPORTS_SECTION, FileReport, known_files, report_name, reports};
+use crate::AccessDirectory;
+use crate::registry::parse_value;
 
 /// The pause between two looks at a file. A change is read at the second look after it.
-const LOOK_AGAIN: Duration = Duration::from_millis(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
 
 #[derive(Debug, thiserror::Error)]
-#[error("{key}: {why}")]
-pub struct FileError {
+#[error("{key}: {reason}")]
+pub struct AccessFileError {
     key: String,
-    why: String,
+    reason: String,
 }
 
-pub struct Watcher {
-    id: FileId,
+pub struct AccessFileWatcher {
+    id: AccessFileId,
     /// The same as text.
     key: String,
-    directory: Arc<Directory>,
+    directory: Arc<AccessDirectory>,
     /// `None` while [`Self::run`] has it.
-    source: Option<Source>,
+    poller: Option<FilePoller>,
     /// The last content that could be used.
-    file: Option<Content>,
+    file: Option<FileContent>,
     error: Option<String>,
     /// The last generation that this node's file was changed to. While that is in force, any further change follows it.
-    followed: Option<u64>,
+    followed_generation: Option<u64>,
     /// Whether `file` has been in force. If it is so again later, that does not show that this node has kept up.
-    was_in_force: bool,
+    was_active: bool,
     /// The entry of the registry at the last look, and its history.
     stored: Option<Bytes>,
-    history: History,
+    history: FileHistory,
 }
 
-impl Watcher {
+impl AccessFileWatcher {
     /// Reads all configured files for the first time.
     ///
     /// # Errors
     /// If a file cannot be used at a node's very first start. Later the cluster has the last good content, and a broken file
     /// must not keep its nodes from restarting.
-    pub fn all(config: &Config, directory: &Arc<Directory>) -> Result<Vec<Self>, FileError> {
+    pub fn for_configured_files(config: &Config, directory: &Arc<AccessDirectory>) -> Result<Vec<Self>, AccessFileError> {
         let has_run = || std::fs::read_dir(&config.node.data_dir).is_ok_and(|mut files| files.next().is_some());
         let mut watchers = Vec::new();
-        for (id, path) in FileId::configured(config) {
-            directory.files.set_own(&id, None);
-            let mut source = Source::new(id.kind, path);
-            let read = match source.look() {
-                Some(Err(why)) if !has_run() => return Err(FileError { key: id.to_string(), why }),
+        for (id, path) in AccessFileId::configured(config) {
+            directory.files.set_local(&id, None);
+            let mut poller = FilePoller::new(id.kind, path);
+            let read = match poller.poll() {
+                Some(Err(reason)) if !has_run() => return Err(AccessFileError { key: id.to_string(), reason }),
                 read => read,
             };
-            let mut watcher = Watcher {
+            let mut watcher = AccessFileWatcher {
                 key: id.to_string(),
                 id,
                 directory: directory.clone(),
-                source: Some(source),
+                poller: Some(poller),
                 file: None,
                 error: None,
-                followed: None,
-                was_in_force: false,
+                followed_generation: None,
+                was_active: false,
                 stored: None,
-                history: History::default(),
+                history: FileHistory::default(),
             };
-            watcher.take(read);
+            watcher.apply_poll_result(read);
             watchers.push(watcher);
         }
         Ok(watchers)
@@ -82,21 +82,21 @@ impl Watcher {
 
     /// Runs as long as the node does.
     pub async fn run(mut self, cluster: Cluster) {
-        let Some(mut source) = self.source.take() else { return };
+        let Some(mut poller) = self.poller.take() else { return };
         loop {
-            let may_share = is_in_touch(&cluster) && cluster.roster().level() >= MIGRATION;
-            if may_share && let Err(error) = self.share(&cluster).await {
+            let may_sync = is_connected_to_cluster(&cluster) && cluster.roster().level() >= MIGRATION;
+            if may_sync && let Err(error) = self.sync_with_registry(&cluster).await {
                 tracing::debug!(key = self.key, %error, "could not share this file with the cluster; trying again");
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
             // This fails only when the node stops.
-            let Ok((read, kept)) = spawn_blocking(move || (source.look(), source)).await else { return };
-            source = kept;
-            self.take(read);
+            let Ok((read, returned_poller)) = spawn_blocking(move || (poller.poll(), poller)).await else { return };
+            poller = returned_poller;
+            self.apply_poll_result(read);
         }
     }
 
-    fn take(&mut self, read: Option<Result<Content, String>>) {
+    fn apply_poll_result(&mut self, read: Option<Result<FileContent, String>>) {
         match read {
             None => {}
             Some(Err(error)) => {
@@ -110,61 +110,61 @@ impl Watcher {
                 if self.file.as_ref().is_some_and(|before| before.version == file.version) {
                     return;
                 }
-                self.directory.files.set_own(&self.id, Some(file.entries.clone()));
+                self.directory.files.set_local(&self.id, Some(file.entries.clone()));
                 if self.stored.is_none() {
-                    self.directory.files_changed();
+                    self.directory.on_files_changed();
                 }
                 self.file = Some(file);
-                self.was_in_force = false;
+                self.was_active = false;
             }
         }
     }
 
-    async fn share(&mut self, cluster: &Cluster) -> Result<(), Refused> {
-        self.look_at_registry(cluster);
-        self.report(cluster).await?;
+    async fn sync_with_registry(&mut self, cluster: &Cluster) -> Result<(), OperationError> {
+        self.refresh_from_registry(cluster);
+        self.publish_report(cluster).await?;
         // With a shared disk, another node has often been faster.
-        self.look_at_registry(cluster);
+        self.refresh_from_registry(cluster);
         let Some(file) = self.file.as_ref().filter(|file| self.may_replace(cluster, file)) else { return Ok(()) };
-        let value = self.history.followed_by(self.id.kind, self.stored.as_ref(), file, &cluster.config().node_name);
-        let exchanged = cluster.exchange(FILES, &self.key, self.stored.clone(), Some(value)).await;
-        self.look_at_registry(cluster);
+        let value = self.history.next_entry(self.id.kind, self.stored.as_ref(), file, &cluster.config().node_name);
+        let exchanged = cluster.compare_and_swap(FILES_SECTION, &self.key, self.stored.clone(), Some(value)).await;
+        self.refresh_from_registry(cluster);
         exchanged.map(|_| tracing::info!(key = self.key, "this node's file is now in force on all nodes"))
     }
 
-    fn look_at_registry(&mut self, cluster: &Cluster) {
-        let stored = cluster.roster().entry(FILES, &self.key).cloned();
+    fn refresh_from_registry(&mut self, cluster: &Cluster) {
+        let stored = cluster.roster().registry_entry(FILES_SECTION, &self.key).cloned();
         // Comparing the bytes would take long. The old ones are still held here, so new ones have another address.
         if stored.as_deref().map(<[u8]>::as_ptr) != self.stored.as_deref().map(<[u8]>::as_ptr) {
-            self.history = History::of(stored.as_ref());
+            self.history = FileHistory::from_entry(stored.as_ref());
             self.stored = stored;
         }
-        if !self.was_in_force && self.file.as_ref().is_some_and(|file| file.version == self.history.version) {
-            self.followed = Some(self.history.generation);
-            self.was_in_force = true;
+        if !self.was_active && self.file.as_ref().is_some_and(|file| file.version == self.history.version) {
+            self.followed_generation = Some(self.history.generation);
+            self.was_active = true;
         }
     }
 
-    fn may_replace(&self, cluster: &Cluster, file: &Content) -> bool {
-        let History { generation, version, .. } = self.history;
+    fn may_replace(&self, cluster: &Cluster, file: &FileContent) -> bool {
+        let FileHistory { generation, version, .. } = self.history;
         let all_have_changed_to_it = || {
-            let has_changed = |report: Report| report.version == Some(file.version) && report.since == generation;
+            let has_changed = |report: FileReport| report.version == Some(file.version) && report.since == generation;
             reports(&cluster.roster(), &self.id).filter_map(|(_, report)| report).all(has_changed)
         };
-        let is_later = || self.followed == Some(generation) || self.history.is_before(file) || all_have_changed_to_it();
-        generation == 0 || file.version != version && !self.was_in_force && is_later()
+        let is_later = || self.followed_generation == Some(generation) || self.history.is_older_than(file) || all_have_changed_to_it();
+        generation == 0 || file.version != version && !self.was_active && is_later()
     }
 
-    async fn report(&self, cluster: &Cluster) -> Result<(), Refused> {
+    async fn publish_report(&self, cluster: &Cluster) -> Result<(), OperationError> {
         let name = report_name(&self.id, &cluster.config().node_name);
-        let before = cluster.roster().entry(REPORTS, &name).cloned();
-        let known = before.as_ref().and_then(parsed::<Report>);
+        let before = cluster.roster().registry_entry(REPORTS_SECTION, &name).cloned();
+        let known = before.as_ref().and_then(parse_value::<FileReport>);
         let version = self.file.as_ref().map(|file| file.version).or(known.as_ref().and_then(|known| known.version));
         let same = known.as_ref().filter(|known| known.version == version);
         let since = same.map_or(self.history.generation, |known| known.since);
-        let report = Report { version, since, error: self.error.clone() };
+        let report = FileReport { version, since, error: self.error.clone() };
         if known.as_ref() != Some(&report) {
-            cluster.exchange(REPORTS, &name, before, serde_json::to_vec(&report).ok().map(Bytes::from)).await?;
+            cluster.compare_and_swap(REPORTS_SECTION, &name, before, serde_json::to_vec(&report).ok().map(Bytes::from)).await?;
         }
         Ok(())
     }
@@ -174,44 +174,44 @@ impl Watcher {
 ///
 /// # Errors
 /// The first one that cannot be used.
-pub fn check(config: &Config) -> Result<(), FileError> {
-    for (id, path) in FileId::configured(config) {
-        if let Some(Err(why)) = Source::new(id.kind, path).look() {
-            return Err(FileError { key: id.to_string(), why });
+pub fn check_files(config: &Config) -> Result<(), AccessFileError> {
+    for (id, path) in AccessFileId::configured(config) {
+        if let Some(Err(reason)) = FilePoller::new(id.kind, path).poll() {
+            return Err(AccessFileError { key: id.to_string(), reason });
         }
     }
     Ok(())
 }
 
 /// Withdraws this node's reports about files that it no longer has. Once no node has a file, its content is no longer in force.
-pub async fn withdraw_unconfigured(directory: Arc<Directory>, cluster: Cluster) {
-    while !is_in_touch(&cluster) {
-        sleep(LOOK_AGAIN).await;
+pub async fn withdraw_unconfigured(directory: Arc<AccessDirectory>, cluster: Cluster) {
+    while !is_connected_to_cluster(&cluster) {
+        sleep(POLL_INTERVAL).await;
     }
     let mut files = known_files(&cluster.roster());
     files.retain(|id| !directory.files.is_configured(id));
     for id in files {
-        while !is_in_touch(&cluster) || withdraw(&cluster, &id).await.is_err() {
-            sleep(LOOK_AGAIN).await;
+        while !is_connected_to_cluster(&cluster) || withdraw(&cluster, &id).await.is_err() {
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-async fn withdraw(cluster: &Cluster, id: &FileId) -> Result<(), Refused> {
+async fn withdraw(cluster: &Cluster, id: &AccessFileId) -> Result<(), OperationError> {
     let name = report_name(id, &cluster.config().node_name);
-    let report = cluster.roster().entry(REPORTS, &name).cloned();
+    let report = cluster.roster().registry_entry(REPORTS_SECTION, &name).cloned();
     if report.is_some() {
-        cluster.exchange(REPORTS, &name, report, None).await?;
+        cluster.compare_and_swap(REPORTS_SECTION, &name, report, None).await?;
     }
     let key = id.to_string();
-    let stored = cluster.roster().entry(FILES, &key).cloned();
+    let stored = cluster.roster().registry_entry(FILES_SECTION, &key).cloned();
     if stored.is_some() && reports(&cluster.roster(), id).all(|(_, report)| report.is_none()) {
-        cluster.exchange(FILES, &key, stored, None).await?;
+        cluster.compare_and_swap(FILES_SECTION, &key, stored, None).await?;
         tracing::info!(key, "no node has this file any more: its content is no longer in force");
     }
     Ok(())
 }
 
-fn is_in_touch(cluster: &Cluster) -> bool {
+fn is_connected_to_cluster(cluster: &Cluster) -> bool {
     cluster.readiness().is_ok() && cluster.leases().may_route()
 }

@@ -21,7 +21,7 @@ use crate::auth::role::Role;
 
 /// A request that may have changed something.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct Change {
+#[schema(as = Change)] pub struct AuditEntry {
     /// In milliseconds since 1970.
     pub time: u64,
     /// The name of the person, or the configuration key of the token. Null if nobody has to sign in.
@@ -38,18 +38,18 @@ pub struct Change {
     pub method: String,
     pub path: String,
     /// What was asked for, in words.
-    pub what: String,
+    #[serde(rename = "what")] pub description: String,
     /// The HTTP status of the answer. Null if the caller did not wait for it: the change may have been made.
     pub status: Option<u16>,
 }
 
 /// At how many bytes a new file is begun.
-const FULL: u64 = 2 << 20;
+const MAX_FILE_BYTES: u64 = 2 << 20;
 /// Changes that may wait for the disk. Further ones are only in the log.
-const MOST_WAITING: usize = 1_000;
+const MAX_PENDING_ENTRIES: usize = 1_000;
 
-pub struct Journal {
-    node: String,
+pub struct AuditJournal {
+    node_name: String,
     /// Whether the node has opened its disk. Before that, the directory may belong to another process.
     is_open: AtomicBool,
     admins: Arc<JournalFile>,
@@ -62,19 +62,19 @@ pub struct Journal {
 struct JournalFile {
     path: PathBuf,
     /// Lines that are not written yet.
-    waiting: Mutex<VecDeque<String>>,
+    pending_lines: Mutex<VecDeque<String>>,
     /// Held while the files are used.
-    files: Mutex<()>,
+    io_lock: Mutex<()>,
 }
 
-impl Journal {
-    pub fn new(config: &config::Node) -> Arc<Self> {
+impl AuditJournal {
+    pub fn new(config: &config::NodeSection) -> Arc<Self> {
         let file = |name: &str| {
             let path = config.data_dir.join("audit").join(name);
-            Arc::new(JournalFile { path, waiting: Mutex::default(), files: Mutex::default() })
+            Arc::new(JournalFile { path, pending_lines: Mutex::default(), io_lock: Mutex::default() })
         };
         Arc::new(Self {
-            node: config.name.clone(),
+            node_name: config.name.clone(),
             is_open: AtomicBool::new(false),
             admins: file("changes.ndjson"),
             operators: file("operators.ndjson"),
@@ -82,8 +82,8 @@ impl Journal {
         })
     }
 
-    pub fn node(&self) -> &str {
-        &self.node
+    pub fn node_name(&self) -> &str {
+        &self.node_name
     }
 
     pub fn open(&self) {
@@ -91,25 +91,25 @@ impl Journal {
     }
 
     /// Returns at once: the disk may be slow.
-    pub fn note(&self, change: &Change) {
-        let is_refused = change.status.is_some_and(|status| (400..500).contains(&status));
-        let file = match change.role.filter(|_| !is_refused) {
+    pub fn append(&self, entry: &AuditEntry) {
+        let is_refused = entry.status.is_some_and(|status| (400..500).contains(&status));
+        let file = match entry.role.filter(|_| !is_refused) {
             Some(Role::Admin) => self.admins.clone(),
             Some(Role::Operator) => self.operators.clone(),
             Some(Role::Viewer | Role::Metrics) | None => self.others.clone(),
         };
-        let mut waiting = file.waiting.lock();
-        if waiting.len() >= MOST_WAITING {
+        let mut pending_lines = file.pending_lines.lock();
+        if pending_lines.len() >= MAX_PENDING_ENTRIES {
             tracing::warn!("the disk is too slow for the list of changes: this one is only in the log");
             return;
         }
-        waiting.extend(serde_json::to_string(change));
-        drop(waiting);
+        pending_lines.extend(serde_json::to_string(entry));
+        drop(pending_lines);
         if !self.is_open.load(Ordering::Relaxed) {
             return;
         }
         let write = move || {
-            if let Err(error) = file.write() {
+            if let Err(error) = file.flush() {
                 tracing::warn!(%error, file = %file.path.display(), "a change is missing from the list of changes");
             }
         };
@@ -122,79 +122,79 @@ impl Journal {
 
     /// The newest changes that were made before `before` (in milliseconds since 1970) and contain `search`, in lower case. This
     /// blocks.
-    pub fn newest(&self, most: usize, before: Option<u64>, search: &str) -> io::Result<Vec<Change>> {
-        let is_wanted = |change: &Change| before.is_none_or(|before| change.time < before) && change.contains(search);
+    pub fn read_newest(&self, max_entries: usize, before_ms: Option<u64>, search: &str) -> io::Result<Vec<AuditEntry>> {
+        let is_wanted = |entry: &AuditEntry| before_ms.is_none_or(|before_ms| entry.time < before_ms) && entry.contains(search);
         let mut found = Vec::new();
         for file in [&self.admins, &self.operators, &self.others] {
             if self.is_open.load(Ordering::Relaxed) {
-                file.write()?;
+                file.flush()?;
             }
-            let [newer, older] = file.read()?;
+            let [newer, older] = file.read_both()?;
             let lines = newer.rsplit(|byte| *byte == b'\n').chain(older.rsplit(|byte| *byte == b'\n'));
             // The last line may be damaged after a power cut.
-            let changes = lines.filter_map(|line| serde_json::from_slice::<Change>(line).ok());
-            found.extend(changes.filter(is_wanted).take(most));
+            let changes = lines.filter_map(|line| serde_json::from_slice::<AuditEntry>(line).ok());
+            found.extend(changes.filter(is_wanted).take(max_entries));
         }
-        found.sort_by_key(|change| Reverse(change.time));
-        found.truncate(most);
+        found.sort_by_key(|entry| Reverse(entry.time));
+        found.truncate(max_entries);
         Ok(found)
     }
 }
 
 impl JournalFile {
     /// Writes what waits.
-    fn write(&self) -> io::Result<()> {
-        let _files = self.files.lock();
-        let lines: String = self.waiting.lock().drain(..).map(|line| line + "\n").collect();
+    fn flush(&self) -> io::Result<()> {
+        let _io_guard = self.io_lock.lock();
+        let lines: String = self.pending_lines.lock().drain(..).map(|line| line + "\n").collect();
         if lines.is_empty() {
             return Ok(());
         }
-        if fs::metadata(&self.path).is_ok_and(|file| file.len() >= FULL) {
-            fs::rename(&self.path, self.older())?;
+        if fs::metadata(&self.path).is_ok_and(|file| file.len() >= MAX_FILE_BYTES) {
+            fs::rename(&self.path, self.rotated_path())?;
         }
-        if let Some(folder) = self.path.parent() {
-            fs::create_dir_all(folder)?;
+        if let Some(dir) = self.path.parent() {
+            fs::create_dir_all(dir)?;
         }
         OpenOptions::new().create(true).append(true).open(&self.path)?.write_all(lines.as_bytes())
     }
 
-    fn older(&self) -> PathBuf {
+    fn rotated_path(&self) -> PathBuf {
         self.path.with_extension("ndjson.1")
     }
 
     /// The content of the file, and of its predecessor.
-    fn read(&self) -> io::Result<[Vec<u8>; 2]> {
-        let _files = self.files.lock();
+    fn read_both(&self) -> io::Result<[Vec<u8>; 2]> {
+        let _io_guard = self.io_lock.lock();
         let read = |path: &Path| match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             read => read,
         };
-        Ok([read(&self.path)?, read(&self.older())?])
+        Ok([read(&self.path)?, read(&self.rotated_path())?])
     }
 }
 
-impl Change {
+impl AuditEntry {
     fn contains(&self, search: &str) -> bool {
         let role = self.role.map(|role| role.to_string());
         let optional = [&self.user, &self.address, &self.forwarded_for, &role].into_iter().flatten();
-        optional.chain([&self.node, &self.path, &self.what]).any(|text| text.to_lowercase().contains(search))
+        optional.chain([&self.node, &self.path, &self.description]).any(|text| text.to_lowercase().contains(search))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rollcall_config::{Effective, Sources};
+    use rollcall_config::{EffectiveConfig, ConfigSources};
 
-    fn change(time: u64, user: &str) -> Change {
+    fn entry(time: u64, user: &str) -> AuditEntry {
         let path = "/api/v1/users/Eve".into();
-        let what = "save the user Eve".into();
+        let description = "save the user Eve".into();
         let node = "node-0".into();
         let method = "PUT".into();
         let address = None;
         let forwarded_for = None;
         let role = None;
-        Change {
+        AuditEntry {
             time,
             user: Some(user.into()),
             role,
@@ -203,52 +203,52 @@ mod tests {
             node,
             method,
             path,
-            what,
+            description,
             status: Some(204),
         }
     }
 
     #[test]
-    fn neither_lower_roles_nor_refused_requests_push_out_what_an_admin_has_changed() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let set = vec![format!("node.data_dir={}", folder.path().display())];
+    fn lower_roles_and_rejected_requests_do_not_evict_admin_entries() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let set = vec![format!("node.data_dir={}", dir.path().display())];
         let journal =
-            Journal::new(&Effective::load(&Sources { set, ..Sources::default() }).expect("it is good").config.node);
+            AuditJournal::new(&EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).expect("it is good").config.node);
         journal.open();
-        journal.note(&Change { role: Some(Role::Admin), ..change(1, "ann") });
+        journal.append(&AuditEntry { role: Some(Role::Admin), ..entry(1, "ann") });
         let long = "x".repeat(100_000);
         for (role, status) in [(Role::Viewer, 204), (Role::Operator, 204), (Role::Admin, 404)] {
-            (0..50).for_each(|_| journal.note(&Change { role: Some(role), status: Some(status), ..change(2, &long) }));
+            (0..50).for_each(|_| journal.append(&AuditEntry { role: Some(role), status: Some(status), ..entry(2, &long) }));
         }
-        assert_eq!(journal.newest(5, None, "ann").expect("it is read").len(), 1);
+        assert_eq!(journal.read_newest(5, None, "ann").expect("it is read").len(), 1);
     }
 
     #[test]
-    fn the_newest_changes_survive_a_restart_and_the_files_do_not_grow_for_ever() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let set = vec![format!("node.data_dir={}", folder.path().display())];
-        let config = Effective::load(&Sources { set, ..Sources::default() }).expect("it is good").config;
+    fn newest_entries_survive_restart_and_file_size_is_bounded() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let set = vec![format!("node.data_dir={}", dir.path().display())];
+        let config = EffectiveConfig::load(&ConfigSources { set, ..ConfigSources::default() }).expect("it is good").config;
         let open = || {
-            let journal = Journal::new(&config.node);
+            let journal = AuditJournal::new(&config.node);
             journal.open();
             journal
         };
         let journal = open();
         let long = "x".repeat(2_000);
         for time in 0..3_000 {
-            journal.note(&change(time, &long));
+            journal.append(&entry(time, &long));
         }
-        journal.note(&change(3_000, "ann"));
+        journal.append(&entry(3_000, "ann"));
         let journal = open();
-        let found = journal.newest(2, None, "").expect("it is read");
-        assert_eq!(found.iter().map(|change| change.time).collect::<Vec<_>>(), [3_000, 2_999]);
-        assert_eq!(journal.newest(5, None, "ann").expect("it is read").len(), 1);
-        assert_eq!(journal.newest(5, None, "user eve").expect("it is read").len(), 5);
-        assert_eq!(journal.newest(1, Some(2_000), "").expect("it is read")[0].time, 1_999);
-        let sizes = fs::read_dir(folder.path().join("audit"))
+        let found = journal.read_newest(2, None, "").expect("it is read");
+        assert_eq!(found.iter().map(|entry| entry.time).collect::<Vec<_>>(), [3_000, 2_999]);
+        assert_eq!(journal.read_newest(5, None, "ann").expect("it is read").len(), 1);
+        assert_eq!(journal.read_newest(5, None, "user eve").expect("it is read").len(), 5);
+        assert_eq!(journal.read_newest(1, Some(2_000), "").expect("it is read")[0].time, 1_999);
+        let sizes = fs::read_dir(dir.path().join("audit"))
             .expect("a folder")
             .map(|file| file.and_then(|file| file.metadata()).expect("a file").len());
         let sizes: Vec<u64> = sizes.collect();
-        assert!(sizes.len() == 2 && sizes.iter().sum::<u64>() < 2 * FULL + 10_000, "{sizes:?}");
+        assert!(sizes.len() == 2 && sizes.iter().sum::<u64>() < 2 * MAX_FILE_BYTES + 10_000, "{sizes:?}");
     }
 }

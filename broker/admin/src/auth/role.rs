@@ -3,7 +3,7 @@
 use std::fmt;
 
 use axum::http::Method;
-use rollcall_config::Oidc;
+use rollcall_config::OidcSection;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -28,14 +28,14 @@ impl Role {
     }
 
     /// The highest role that any of a person's groups has.
-    pub(crate) fn of_groups(config: &Oidc, groups: &[String]) -> Option<Self> {
+    pub(crate) fn from_groups(config: &OidcSection, groups: &[String]) -> Option<Self> {
         let roles =
             [(&config.admins, Role::Admin), (&config.operators, Role::Operator), (&config.viewers, Role::Viewer)];
         roles.into_iter().find(|(members, _)| groups.iter().any(|group| members.contains(group))).map(|(_, role)| role)
     }
 
     /// The configuration key of its token.
-    pub(crate) fn key(self) -> &'static str {
+    pub(crate) fn token_config_key(self) -> &'static str {
         match self {
             Role::Metrics => "http.metrics_token",
             Role::Viewer => "http.viewer_token",
@@ -57,10 +57,10 @@ impl fmt::Display for Role {
 }
 
 /// Whether the path belongs to EMQX's API. API keys are valid there, and nowhere else.
-pub fn is_emqx(path: &str) -> bool {
+pub fn is_emqx_path(path: &str) -> bool {
     path.starts_with("/api/v5/")
 }
 
-pub fn is_harmless(method: &Method) -> bool {
+pub fn is_safe_method(method: &Method) -> bool {
     method == Method::GET || method == Method::HEAD
 }

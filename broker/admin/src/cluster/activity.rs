@@ -5,14 +5,14 @@ use std::time::Duration;
 use axum::{Json, extract::State};
 use rollcall_config::parse_duration;
 use rollcall_proto::schema::node::ActivitySample;
-use rollcall_telemetry::activity::{EVERY, finest, thinned};
+use rollcall_telemetry::activity::{SAMPLE_INTERVAL, finest_step_ms, downsample};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::extract::QueryOf;
+use crate::extract::ApiQuery;
 use crate::problem::Problem;
 use crate::state::AdminState;
-use crate::warnings::ago;
+use crate::warnings::wall_ms_ago;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -33,7 +33,7 @@ pub struct ActivityQuery {
 
 impl ActivityQuery {
     /// After which time, and one sample for how many milliseconds; 0 stands for all recent samples.
-    fn range(&self, recent: Duration) -> Result<(u64, u64), Problem> {
+    fn resolve_range(&self, recent: Duration) -> Result<(u64, u64), Problem> {
         let duration = |name: &str, text: &Option<String>| match text {
             Some(text) => parse_duration(text).map(Some).ok_or_else(|| {
                 Problem::bad_request(format!("{name}={text}: a whole number and a unit, such as 15m, 6h or 30d"))
@@ -42,8 +42,8 @@ impl ActivityQuery {
         };
         let span = duration("span", &self.span)?;
         let step = duration("step", &self.step)?;
-        let after = span.map_or(0, ago).max(self.after);
-        let step = step.map_or(0, |step| step.as_millis() as u64).max(span.map_or(0, |span| finest(span, recent)));
+        let after = span.map_or(0, wall_ms_ago).max(self.after);
+        let step = step.map_or(0, |step| step.as_millis() as u64).max(span.map_or(0, |span| finest_step_ms(span, recent)));
         Ok((after, step))
     }
 }
@@ -89,20 +89,20 @@ impl ActivityView {
     fn new((node, samples): (String, Option<Vec<ActivitySample>>), step: u64, last: usize) -> Self {
         let answers = samples.is_some();
         let samples = samples.unwrap_or_default();
-        let mut samples = if step == 0 { samples } else { thinned(&samples, step) };
+        let mut samples = if step == 0 { samples } else { downsample(&samples, step) };
         samples.drain(..samples.len().saturating_sub(last));
-        let each = |field: fn(&ActivitySample) -> u64| samples.iter().map(field).collect();
+        let series = |field: fn(&ActivitySample) -> u64| samples.iter().map(field).collect();
         ActivityView {
             node,
             answers,
-            at: each(|sample| sample.at),
-            connections: each(|sample| sample.connections),
-            messages_received: each(|sample| sample.messages_received),
-            messages_sent: each(|sample| sample.messages_sent),
-            bytes_received: each(|sample| sample.bytes_received),
-            bytes_sent: each(|sample| sample.bytes_sent),
-            cpu: each(|sample| sample.cpu),
-            memory: each(|sample| sample.memory),
+            at: series(|sample| sample.time_ms),
+            connections: series(|sample| sample.connections),
+            messages_received: series(|sample| sample.messages_received),
+            messages_sent: series(|sample| sample.messages_sent),
+            bytes_received: series(|sample| sample.bytes_received),
+            bytes_sent: series(|sample| sample.bytes_sent),
+            cpu: series(|sample| sample.cpu_time_ms),
+            memory: series(|sample| sample.resident_bytes),
         }
     }
 }
@@ -111,20 +111,20 @@ impl ActivityView {
 ///
 /// Without parameters, these are the recent ones, taken every 5 s. With `span` or `step`, they go back up to 30 days.
 #[utoipa::path(
-    get, path = "/api/v1/activity", tag = "cluster", params(ActivityQuery),
+    get, operation_id = "activity", path = "/api/v1/activity", tag = "cluster", params(ActivityQuery),
     responses(
         (status = 200, description = "The samples of each node", body = ActivityList),
         (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn activity(
+pub async fn list_activity(
     State(state): State<AdminState>,
-    QueryOf(query): QueryOf<ActivityQuery>,
+    ApiQuery(query): ApiQuery<ActivityQuery>,
 ) -> Result<Json<ActivityList>, Problem> {
-    let (after, step) = query.range(state.history)?;
+    let (after, step) = query.resolve_range(state.history)?;
     let nodes = state.cluster()?.activity(after, step).await;
     let last = query.last.unwrap_or(usize::MAX);
     let items = nodes.into_iter().map(|node| ActivityView::new(node, step, last)).collect();
-    Ok(Json(ActivityList { items, next: None, step: step.max(EVERY.as_millis() as u64) }))
+    Ok(Json(ActivityList { items, next: None, step: step.max(SAMPLE_INTERVAL.as_millis() as u64) }))
 }

@@ -15,32 +15,32 @@ use crate::problem::Problem;
 use crate::state::AdminState;
 
 /// Pieces, mostly of up to 256 KiB, that may wait for a slow client.
-const AHEAD: usize = 4;
+const MAX_BUFFERED_CHUNKS: usize = 4;
 
 /// Returns a backup of the whole cluster as it is now: a file for `rollcall restore`.
 ///
 /// The end of the file shows whether it is complete. `rollcall backup` and `rollcall restore` check this.
 #[utoipa::path(
-    get, path = "/api/v1/backup", tag = "cluster",
+    get, operation_id = "backup", path = "/api/v1/backup", tag = "cluster",
     responses(
         (status = 200, description = "The content of the file", body = String, content_type = "application/octet-stream"),
         (status = 409, description = "This node is sending a backup already", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting, or a Raft group has no leader", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn backup(State(state): State<AdminState>) -> Result<Response, Problem> {
+pub async fn download_backup(State(state): State<AdminState>) -> Result<Response, Problem> {
     let busy =
         |_| Problem::conflict("this node is already sending a backup: wait until it is done, or ask another node");
-    let permit = state.backups.clone().try_acquire_owned().map_err(busy)?;
+    let permit = state.backup_permits.clone().try_acquire_owned().map_err(busy)?;
     let backup = state.cluster()?.backup().await.map_err(|cause| Problem::unavailable(cause.to_string()))?;
-    let (to, pieces) = mpsc::channel(AHEAD);
+    let (sender, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     tokio::spawn(async move {
-        backup.send(to).await;
+        backup.send(sender).await;
         drop(permit);
     });
-    let pieces = stream::unfold(pieces, |mut pieces| async move {
-        let piece = pieces.recv().await?;
-        Some((Ok::<_, Infallible>(piece), pieces))
+    let chunks = stream::unfold(chunks, |mut chunks| async move {
+        let chunk = chunks.recv().await?;
+        Some((Ok::<_, Infallible>(chunk), chunks))
     });
-    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(pieces)).into_response())
+    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(chunks)).into_response())
 }

@@ -1,11 +1,11 @@
 //! What became of changes that were not yet decided when their callers got an answer.
 
 use axum::{Json, extract::State};
-use rollcall_cluster::Decision;
+use rollcall_cluster::ChangeStatus;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::extract::PathOf;
+use crate::extract::ApiPath;
 use crate::problem::Problem;
 use crate::state::AdminState;
 
@@ -31,17 +31,17 @@ pub struct ChangeView {
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn change(State(state): State<AdminState>, PathOf(change): PathOf<u32>) -> Result<Json<ChangeView>, Problem> {
-    let none = || {
-        let why = "this node knows no such change: ask the node that gave the number. If that node was restarted since, check \
+pub async fn change(State(state): State<AdminState>, ApiPath(change): ApiPath<u32>) -> Result<Json<ChangeView>, Problem> {
+    let not_found = || {
+        let reason = "this node knows no such change: ask the node that gave the number. If that node was restarted since, check \
                    whether the change was made";
-        Problem::not_found(why)
+        Problem::not_found(reason)
     };
-    let (state, detail) = match state.cluster()?.decision(change).ok_or_else(none)? {
-        Decision::Open => ("undecided", "the cluster may still make the change".into()),
-        Decision::Made => ("made", "the change was made".into()),
-        Decision::NotMade(why) => ("not_made", format!("the change was not made, and will not be: {why}")),
-        Decision::Unknown => (
+    let (state, detail) = match state.cluster()?.change_status(change).ok_or_else(not_found)? {
+        ChangeStatus::Pending => ("undecided", "the cluster may still make the change".into()),
+        ChangeStatus::Applied => ("made", "the change was made".into()),
+        ChangeStatus::Rejected(reason) => ("not_made", format!("the change was not made, and will not be: {reason}")),
+        ChangeStatus::Unknown => (
             "unknown",
             "this node was declared down before it learned the outcome: check whether the change was made".into(),
         ),

@@ -2,18 +2,18 @@
 
 use axum::{Json, extract::State, http::StatusCode};
 use rollcall_cluster::Cluster;
-use rollcall_cluster::balance::Move;
+use rollcall_cluster::balance::ConnectionMove;
 use rollcall_config::Changes;
 use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::{Node, NodeState};
+use rollcall_proto::schema::roster::{NodeRecord, NodeState};
 use rollcall_state::roster::Roster;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::extract::PathOf;
+use crate::extract::ApiPath;
 use crate::problem::Problem;
 use crate::state::AdminState;
-use crate::warnings::ago;
+use crate::warnings::wall_ms_ago;
 
 /// All nodes.
 #[derive(Debug, Serialize, ToSchema)]
@@ -58,14 +58,14 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    fn new(cluster: &Cluster, node: &Node) -> Self {
+    fn new(cluster: &Cluster, node: &NodeRecord) -> Self {
         let silence = cluster.silence_of(node.id());
         Self {
             name: node.name.clone(),
             id: format!("{:016x}", node.id),
             state: state_name(node.state()),
-            since: node.since,
-            silent_since: silence.map(ago),
+            since: node.state_since_ms,
+            silent_since: silence.map(wall_ms_ago),
             epoch: node.epoch,
             connections: node.connections,
             leaving: node.leaving,
@@ -89,13 +89,13 @@ fn state_name(state: NodeState) -> &'static str {
 
 /// Lists the nodes and their states.
 #[utoipa::path(
-    get, path = "/api/v1/nodes", tag = "cluster",
+    get, operation_id = "nodes", path = "/api/v1/nodes", tag = "cluster",
     responses(
         (status = 200, description = "The nodes", body = NodeList),
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn nodes(State(state): State<AdminState>) -> Result<Json<NodeList>, Problem> {
+pub async fn list_nodes(State(state): State<AdminState>) -> Result<Json<NodeList>, Problem> {
     let cluster = state.cluster()?;
     let roster = cluster.roster();
     let mut items: Vec<NodeView> = roster.nodes().map(|node| NodeView::new(cluster, node)).collect();
@@ -108,7 +108,7 @@ pub async fn nodes(State(state): State<AdminState>) -> Result<Json<NodeList>, Pr
 /// The node accepts no new connections, sends its clients to other nodes at `drain.rate`, and then ends its process. It
 /// stays a member of the cluster. `state` and `connections` of the node show the progress.
 #[utoipa::path(
-    post, path = "/api/v1/nodes/{name}/drain", tag = "cluster", params(("name" = String, Path, description = "The node")),
+    post, operation_id = "drain", path = "/api/v1/nodes/{name}/drain", tag = "cluster", params(("name" = String, Path, description = "The node")),
     responses(
         (status = 202, description = "The node was asked to drain", body = NodeView),
         (status = 404, description = "There is no such node", body = Problem, content_type = "application/problem+json"),
@@ -116,14 +116,14 @@ pub async fn nodes(State(state): State<AdminState>) -> Result<Json<NodeList>, Pr
         (status = 503, description = "The node cannot be reached", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn drain(
+pub async fn drain_node(
     State(state): State<AdminState>,
-    PathOf(name): PathOf<String>,
+    ApiPath(name): ApiPath<String>,
 ) -> Result<(StatusCode, Json<NodeView>), Problem> {
     let cluster = state.cluster()?;
-    let id = id_of(&cluster.roster(), &name)?;
-    cluster.drain(id).await?;
-    Ok((StatusCode::ACCEPTED, view(cluster, id, &name)?))
+    let id = node_id_by_name(&cluster.roster(), &name)?;
+    cluster.request_drain(id).await?;
+    Ok((StatusCode::ACCEPTED, node_view(cluster, id, &name)?))
 }
 
 /// Removes a node from the cluster for good.
@@ -131,7 +131,7 @@ pub async fn drain(
 /// Its replicas move to other nodes; if it is up, it drains; then it is no longer a member, and its data cannot be used
 /// again. Refused if the remaining nodes would have no majority. The node is gone once it is no longer listed.
 #[utoipa::path(
-    delete, path = "/api/v1/nodes/{name}", tag = "cluster", params(("name" = String, Path, description = "The node")),
+    delete, operation_id = "remove", path = "/api/v1/nodes/{name}", tag = "cluster", params(("name" = String, Path, description = "The node")),
     responses(
         (status = 202, description = "The node has begun to leave the cluster", body = NodeView),
         (status = 404, description = "There is no such node", body = Problem, content_type = "application/problem+json"),
@@ -139,14 +139,14 @@ pub async fn drain(
         (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn remove(
+pub async fn remove_node(
     State(state): State<AdminState>,
-    PathOf(name): PathOf<String>,
+    ApiPath(name): ApiPath<String>,
 ) -> Result<(StatusCode, Json<NodeView>), Problem> {
     let cluster = state.cluster()?;
-    let id = id_of(&cluster.roster(), &name)?;
-    cluster.remove(id).await?;
-    Ok((StatusCode::ACCEPTED, view(cluster, id, &name)?))
+    let id = node_id_by_name(&cluster.roster(), &name)?;
+    cluster.remove_node(id).await?;
+    Ok((StatusCode::ACCEPTED, node_view(cluster, id, &name)?))
 }
 
 /// Clients that are moved from one node to another.
@@ -162,7 +162,7 @@ pub struct MoveView {
 
 /// The moves that have begun.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Rebalancing {
+#[schema(as = Rebalancing)] pub struct RebalanceResponse {
     /// Empty if the clients are spread evenly.
     moves: Vec<MoveView>,
 }
@@ -174,41 +174,41 @@ pub struct Rebalancing {
 #[utoipa::path(
     post, path = "/api/v1/rebalance", tag = "cluster",
     responses(
-        (status = 202, description = "Clients are being moved", body = Rebalancing),
+        (status = 202, description = "Clients are being moved", body = RebalanceResponse),
         (status = 503, description = "A node cannot be reached", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn rebalance(State(state): State<AdminState>) -> Result<(StatusCode, Json<Rebalancing>), Problem> {
+pub async fn rebalance(State(state): State<AdminState>) -> Result<(StatusCode, Json<RebalanceResponse>), Problem> {
     let cluster = state.cluster()?;
     let moves = cluster.rebalance().await?;
     let roster = cluster.roster();
     let view =
-        |step: &Move| MoveView { from: name_of(&roster, step.from), to: name_of(&roster, step.to), count: step.count };
-    Ok((StatusCode::ACCEPTED, Json(Rebalancing { moves: moves.iter().map(view).collect() })))
+        |step: &ConnectionMove| MoveView { from: node_name(&roster, step.from), to: node_name(&roster, step.to), count: step.count };
+    Ok((StatusCode::ACCEPTED, Json(RebalanceResponse { moves: moves.iter().map(view).collect() })))
 }
 
 /// # Errors
 /// If there is no such node; the [`Problem`] lists the names of those there are.
-pub fn id_of(roster: &Roster, name: &str) -> Result<NodeId, Problem> {
+pub fn node_id_by_name(roster: &Roster, name: &str) -> Result<NodeId, Problem> {
     roster
         .node_named(name)
         .map(|node| node.id())
-        .ok_or_else(|| Problem::not_found(format!("there is no node {name}; there are {}", names(roster))))
+        .ok_or_else(|| Problem::not_found(format!("there is no node {name}; there are {}", joined_node_names(roster))))
 }
 
 /// The name of a node; its id in hexadecimal if it has never been up, because then its name is not known yet.
-pub fn name_of(roster: &Roster, id: NodeId) -> String {
+pub fn node_name(roster: &Roster, id: NodeId) -> String {
     roster.node(id).map_or_else(|| id.to_string(), |node| node.name.clone())
 }
 
 /// The names of all nodes, for error messages.
-pub fn names(roster: &Roster) -> String {
+pub fn joined_node_names(roster: &Roster) -> String {
     let mut names: Vec<&str> = roster.nodes().map(|node| node.name.as_str()).collect();
     names.sort_unstable();
     names.join(", ")
 }
 
-fn view(cluster: &Cluster, id: NodeId, name: &str) -> Result<Json<NodeView>, Problem> {
+fn node_view(cluster: &Cluster, id: NodeId, name: &str) -> Result<Json<NodeView>, Problem> {
     let roster = cluster.roster();
     let node = roster.node(id).ok_or_else(|| Problem::not_found(format!("{name} has just been removed")))?;
     Ok(Json(NodeView::new(cluster, node)))

@@ -9,27 +9,27 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use ipnet::IpNet;
-use rollcall_access::registry::parsed;
-use rollcall_access::{BLOCK_RULES, Block};
-use rollcall_core::system_topics::emqx::date;
+use rollcall_access::registry::parse_value;
+use rollcall_access::{BLOCK_RULES_SECTION, BlockRule};
+use rollcall_core::system_topics::emqx::format_rfc3339;
 use rollcall_state::roster::Roster;
 use rollcall_util::clock::wall_ms;
 use rollcall_util::glob::has_wildcard;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::errors::failure;
-use super::listing::{Page, Parameters, moment, search};
-use crate::audit::Detail;
-use crate::extract::{BodyOf, PathOf, QueryOf};
+use super::errors::error_response;
+use super::listing::{EmqxPage, EmqxQuery, parse_time_ms, scan_roster};
+use crate::audit::AuditDetail;
+use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::problem::Problem;
-use crate::registry::access::store_block;
-use crate::registry::write_all;
+use crate::registry::access::store_block_rule;
+use crate::registry::write_entries;
 use crate::state::AdminState;
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Kind {
+pub enum BanKind {
     Clientid,
     Username,
     Peerhost,
@@ -37,139 +37,139 @@ pub enum Kind {
 }
 
 /// Each kind with the parameters that search for it: exactly, and by a part.
-const KINDS: [(Kind, &str, &str); 4] = [
-    (Kind::Clientid, "clientid", "like_clientid"),
-    (Kind::Username, "username", "like_username"),
-    (Kind::Peerhost, "peerhost", "like_peerhost"),
-    (Kind::PeerhostNet, "peerhost_net", "like_peerhost_net"),
+const BAN_KIND_PARAMETERS: [(BanKind, &str, &str); 4] = [
+    (BanKind::Clientid, "clientid", "like_clientid"),
+    (BanKind::Username, "username", "like_username"),
+    (BanKind::Peerhost, "peerhost", "like_peerhost"),
+    (BanKind::PeerhostNet, "peerhost_net", "like_peerhost_net"),
 ];
 
-impl Kind {
+impl BanKind {
     /// The field of a block rule, and the word with which the rule's name begins.
-    fn in_rule(self) -> (&'static str, &'static str) {
+    fn rule_field_and_prefix(self) -> (&'static str, &'static str) {
         match self {
-            Kind::Clientid => ("client_id", "client"),
-            Kind::Username => ("username", "user"),
-            Kind::Peerhost | Kind::PeerhostNet => ("ip", "address"),
+            BanKind::Clientid => ("client_id", "client"),
+            BanKind::Username => ("username", "user"),
+            BanKind::Peerhost | BanKind::PeerhostNet => ("ip", "address"),
         }
     }
 
-    fn takes(self, who: &str) -> bool {
+    fn is_valid_target(self, target: &str) -> bool {
         match self {
-            Kind::Clientid | Kind::Username => !who.is_empty(),
-            Kind::Peerhost => who.parse::<IpAddr>().is_ok(),
-            Kind::PeerhostNet => who.parse::<IpNet>().is_ok(),
+            BanKind::Clientid | BanKind::Username => !target.is_empty(),
+            BanKind::Peerhost => target.parse::<IpAddr>().is_ok(),
+            BanKind::PeerhostNet => target.parse::<IpNet>().is_ok(),
         }
     }
 }
 
-struct Ban {
+struct BanEntry {
     /// The name of the block rule.
     name: String,
-    kind: Kind,
-    who: String,
+    kind: BanKind,
+    target: String,
     /// In milliseconds since 1970.
-    until: Option<u64>,
+    until_ms: Option<u64>,
 }
 
-impl Ban {
-    fn all(roster: &Roster) -> impl Iterator<Item = Ban> {
-        roster.entries(BLOCK_RULES, None).filter_map(|(name, value)| {
-            let rule: Value = parsed(value)?;
-            let (kind, who) = KINDS.iter().find_map(|(kind, ..)| {
-                rule[kind.in_rule().0].as_str().filter(|who| kind.takes(who)).map(|who| (*kind, who))
+impl BanEntry {
+    fn all(roster: &Roster) -> impl Iterator<Item = BanEntry> {
+        roster.registry_entries(BLOCK_RULES_SECTION, None).filter_map(|(name, value)| {
+            let rule: Value = parse_value(value)?;
+            let (kind, target) = BAN_KIND_PARAMETERS.iter().find_map(|(kind, ..)| {
+                rule[kind.rule_field_and_prefix().0].as_str().filter(|target| kind.is_valid_target(target)).map(|target| (*kind, target))
             })?;
-            let is_exact = !has_wildcard(who) || rule["literal"] == true;
-            is_exact.then(|| Ban { name: name.into(), kind, who: who.into(), until: rule["expires_at"].as_u64() })
+            let is_exact = !has_wildcard(target) || rule["literal"] == true;
+            is_exact.then(|| BanEntry { name: name.into(), kind, target: target.into(), until_ms: rule["expires_at"].as_u64() })
         })
     }
 
-    fn is_in_force(&self) -> bool {
-        self.until.is_none_or(|until| until > wall_ms())
+    fn is_active(&self) -> bool {
+        self.until_ms.is_none_or(|until| until > wall_ms())
     }
 
-    fn rule(&self) -> Result<Block, Problem> {
+    fn to_block_rule(&self) -> Result<BlockRule, Problem> {
         let rule =
-            json!({ self.kind.in_rule().0: self.who, "literal": has_wildcard(&self.who), "expires_at": self.until });
-        Block::deserialize(rule).map_err(|error| Problem::internal(error.to_string()))
+            json!({ self.kind.rule_field_and_prefix().0: self.target, "literal": has_wildcard(&self.target), "expires_at": self.until_ms });
+        BlockRule::deserialize(rule).map_err(|error| Problem::internal(error.to_string()))
     }
 
-    fn view(self) -> Value {
-        let until = self.until.map_or_else(|| "infinity".to_owned(), date);
-        json!({ "as": self.kind, "who": self.who, "until": until, "by": "", "reason": "" })
+    fn into_json(self) -> Value {
+        let until = self.until_ms.map_or_else(|| "infinity".to_owned(), format_rfc3339);
+        json!({ "as": self.kind, "who": self.target, "until": until, "by": "", "reason": "" })
     }
 }
 
 #[derive(Deserialize)]
 pub struct NewBan {
-    r#as: Kind,
-    who: String,
+    r#as: BanKind,
+    #[serde(rename = "who")] target: String,
     #[serde(default)]
     until: Value,
     reason: Option<String>,
 }
 
 impl NewBan {
-    fn read(&self) -> Result<Ban, Problem> {
+    fn validate(&self) -> Result<BanEntry, Problem> {
         let kind = self.r#as;
-        let who = self.who.clone();
-        if !kind.takes(&who) {
+        let target = self.target.clone();
+        if !kind.is_valid_target(&target) {
             return Err(Problem::invalid("who: give a name, an address for peerhost, or a network for peerhost_net"));
         }
         let until = match &self.until {
             Value::Null => None,
             Value::String(text) if text == "infinity" => None,
-            Value::String(text) => Some(moment(text, 1000)),
-            other => Some(moment(&other.to_string(), 1000)),
+            Value::String(text) => Some(parse_time_ms(text, 1000)),
+            other => Some(parse_time_ms(&other.to_string(), 1000)),
         };
-        let wrong = || Problem::invalid("until: give a time in the future, in seconds since 1970 or as in RFC 3339");
-        let until = until.map(|until| until.filter(|until| *until > wall_ms()).ok_or_else(wrong)).transpose()?;
-        Ok(Ban { name: format!("{} {who}", kind.in_rule().1), kind, who, until })
+        let invalid_until = || Problem::invalid("until: give a time in the future, in seconds since 1970 or as in RFC 3339");
+        let until_ms = until.map(|until| until.filter(|until| *until > wall_ms()).ok_or_else(invalid_until)).transpose()?;
+        Ok(BanEntry { name: format!("{} {target}", kind.rule_field_and_prefix().1), kind, target, until_ms })
     }
 }
 
 /// The rules about exactly this client, user or address, whatever their names.
-async fn about(state: &AdminState, kind: Kind, who: String) -> Result<Vec<Ban>, Problem> {
-    search(state, move |roster| Ok(Ban::all(roster).filter(|ban| ban.kind == kind && ban.who == who).collect())).await
+async fn find_bans(state: &AdminState, kind: BanKind, target: String) -> Result<Vec<BanEntry>, Problem> {
+    scan_roster(state, move |roster| Ok(BanEntry::all(roster).filter(|ban| ban.kind == kind && ban.target == target).collect())).await
 }
 
-pub async fn list(State(state): State<AdminState>, QueryOf(asked): QueryOf<Parameters>) -> Result<Json<Page>, Problem> {
-    let listing = search(&state, move |roster| {
-        let is_wanted = |ban: &Ban| {
-            KINDS.iter().all(|(kind, exactly, like)| {
-                asked.allows(exactly, |who| *kind == ban.kind && who == ban.who)
-                    && asked.allows(like, |part| *kind == ban.kind && ban.who.contains(part))
+pub async fn list_bans(State(state): State<AdminState>, ApiQuery(query): ApiQuery<EmqxQuery>) -> Result<Json<EmqxPage>, Problem> {
+    let listing = scan_roster(&state, move |roster| {
+        let is_wanted = |ban: &BanEntry| {
+            BAN_KIND_PARAMETERS.iter().all(|(kind, exactly, like)| {
+                query.matches(exactly, |target| *kind == ban.kind && target == ban.target)
+                    && query.matches(like, |part| *kind == ban.kind && ban.target.contains(part))
             })
         };
-        asked.page(Ban::all(roster).filter(Ban::is_in_force).filter(is_wanted), Ban::view)
+        query.paginate(BanEntry::all(roster).filter(BanEntry::is_active).filter(is_wanted), BanEntry::into_json)
     });
     listing.await.map(Json)
 }
 
-pub async fn create(State(state): State<AdminState>, BodyOf(new): BodyOf<NewBan>) -> Result<Response, Problem> {
-    let ban = new.read()?;
-    let before = about(&state, ban.kind, new.who).await?;
-    if before.iter().any(Ban::is_in_force) {
-        return Ok(failure(StatusCode::BAD_REQUEST, "ALREADY_EXISTS", "there is such a ban already"));
+pub async fn create_ban(State(state): State<AdminState>, ApiJson(new): ApiJson<NewBan>) -> Result<Response, Problem> {
+    let ban = new.validate()?;
+    let existing = find_bans(&state, ban.kind, new.target).await?;
+    if existing.iter().any(BanEntry::is_active) {
+        return Ok(error_response(StatusCode::BAD_REQUEST, "ALREADY_EXISTS", "there is such a ban already"));
     }
-    let is_taken = state.cluster()?.roster().entry(BLOCK_RULES, &ban.name).is_some();
-    if is_taken && before.iter().all(|expired| expired.name != ban.name) {
+    let is_taken = state.cluster()?.roster().registry_entry(BLOCK_RULES_SECTION, &ban.name).is_some();
+    if is_taken && existing.iter().all(|expired| expired.name != ban.name) {
         return Err(Problem::invalid(format!("another block rule has the name {:?}: rename it", ban.name)));
     }
     let reason = new.reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-    let detail = Detail::What(format!("block the {}{reason}", ban.name));
-    let stored = store_block(&state, &ban.name, &ban.rule()?).await;
-    Ok((Extension(detail), stored.map(|_| Json(ban.view()))).into_response())
+    let detail = AuditDetail::Description(format!("block the {}{reason}", ban.name));
+    let stored = store_block_rule(&state, &ban.name, &ban.to_block_rule()?).await;
+    Ok((Extension(detail), stored.map(|_| Json(ban.into_json()))).into_response())
 }
 
-pub async fn remove(
+pub async fn remove_ban(
     State(state): State<AdminState>,
-    PathOf((kind, who)): PathOf<(Kind, String)>,
+    ApiPath((kind, target)): ApiPath<(BanKind, String)>,
 ) -> Result<StatusCode, Problem> {
-    let bans = about(&state, kind, who).await?;
+    let bans = find_bans(&state, kind, target).await?;
     if bans.is_empty() {
         return Err(Problem::not_found("there is no such ban; see /api/v5/banned"));
     }
-    write_all(&state, BLOCK_RULES, bans.into_iter().map(|ban| (ban.name, None)).collect()).await?;
+    write_entries(&state, BLOCK_RULES_SECTION, bans.into_iter().map(|ban| (ban.name, None)).collect()).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -10,78 +10,78 @@ use axum::{
 };
 use futures_util::{StreamExt as _, stream};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use rollcall_core::system_topics::census::home_of_offline;
-use rollcall_core::system_topics::emqx::{address, date, protocol_name};
+use rollcall_core::system_topics::cluster_stats::offline_session_node;
+use rollcall_core::system_topics::emqx::{split_address, format_rfc3339, protocol_name};
 use rollcall_proto::schema::roster::SubscriptionOptions;
-use rollcall_proto::topic::{self, Filter};
-use rollcall_state::roster::{Roster, Session, SessionFilter};
+use rollcall_proto::topic::{self, TopicFilter};
+use rollcall_state::roster::{Roster, RosterSession, SessionFilter};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::errors::{body_of, failure};
-use super::listing::{Page, Parameters, moment, search};
-use crate::cluster::nodes::name_of;
-use crate::extract::{PathOf, QueryOf};
+use super::errors::{read_json_body, error_response};
+use super::listing::{EmqxPage, EmqxQuery, parse_time_ms, scan_roster};
+use crate::cluster::nodes::node_name;
+use crate::extract::{ApiPath, ApiQuery};
 use crate::problem::Problem;
-use crate::sessions::connection::connection;
+use crate::sessions::connection::get_connection;
 use crate::state::AdminState;
 
 /// Only a client's own node knows its traffic. It is asked for so many clients of a page, so many at a time, for so long.
-const MOST_ASKED: usize = 1_000;
-const AT_A_TIME: usize = 32;
-const PATIENCE: Duration = Duration::from_secs(2);
+const MAX_CLIENTS_WITH_COUNTERS: usize = 1_000;
+const MAX_CONCURRENT_COUNTER_REQUESTS: usize = 32;
+const COUNTERS_TIMEOUT: Duration = Duration::from_secs(2);
 
-type Client<'a> = (&'a str, &'a Session);
+type ClientSession<'a> = (&'a str, &'a RosterSession);
 
 /// Those that the parameters `clientid` and `node` ask for, in the same order on all nodes.
-fn clients<'a>(roster: &'a Roster, asked: &'a Parameters) -> impl Iterator<Item = Client<'a>> {
-    let mut named: Vec<&str> = asked.all("clientid").collect();
-    named.sort_unstable();
-    named.dedup();
-    let step = |after: Option<&str>| roster.list(&SessionFilter::default(), after, usize::MAX);
-    let first = named.is_empty().then(|| step(None));
-    let all = std::iter::successors(first, move |page| Some(step(Some(page.next.as_deref()?))));
-    let named = named.into_iter().filter_map(|client_id| Some((client_id, roster.session(client_id)?)));
-    let found = named.chain(all.flat_map(|page| page.items));
-    found.filter(|(_, session)| asked.allows("node", |node| node == node_of(roster, session)))
+fn select_clients<'a>(roster: &'a Roster, query: &'a EmqxQuery) -> impl Iterator<Item = ClientSession<'a>> {
+    let mut requested_ids: Vec<&str> = query.values("clientid").collect();
+    requested_ids.sort_unstable();
+    requested_ids.dedup();
+    let next_page = |after: Option<&str>| roster.list_sessions(&SessionFilter::default(), after, usize::MAX);
+    let first = requested_ids.is_empty().then(|| next_page(None));
+    let all = std::iter::successors(first, move |page| Some(next_page(Some(page.next_cursor.as_deref()?))));
+    let requested_ids = requested_ids.into_iter().filter_map(|client_id| Some((client_id, roster.session(client_id)?)));
+    let found = requested_ids.chain(all.flat_map(|page| page.items));
+    found.filter(|(_, session)| query.matches("node", |node| node == node_name_of_session(roster, session)))
 }
 
-fn node_of(roster: &Roster, session: &Session) -> String {
-    name_of(roster, session.owner.map_or_else(|| home_of_offline(roster), |owner| owner.node))
+fn node_name_of_session(roster: &Roster, session: &RosterSession) -> String {
+    node_name(roster, session.owner.map_or_else(|| offline_session_node(roster), |owner| owner.node))
 }
 
-fn view(roster: &Roster, (client_id, session): Client<'_>) -> Value {
-    let (ip_address, port) = address(session.peer.peername());
+fn client_json(roster: &Roster, (client_id, session): ClientSession<'_>) -> Value {
+    let (ip_address, port) = split_address(session.peer.peername());
     let mut client = json!({
         "clientid": client_id,
         "username": session.peer.username(),
-        "node": node_of(roster, session),
+        "node": node_name_of_session(roster, session),
         "connected": session.owner.is_some(),
-        "connected_at": date(session.connected_at),
-        "created_at": date(session.connected_at),
+        "connected_at": format_rfc3339(session.connected_at_ms),
+        "created_at": format_rfc3339(session.connected_at_ms),
         "ip_address": ip_address,
         "port": port,
         "proto_name": protocol_name(session.protocol_level.into()),
         "proto_ver": session.protocol_level,
-        "keepalive": session.keep_alive,
+        "keepalive": session.keep_alive_secs,
         "clean_start": session.clean_start,
-        "expiry_interval": session.session_expiry,
+        "expiry_interval": session.session_expiry_secs,
         "is_persistent": session.durable,
         "subscriptions_cnt": session.subscriptions.len(),
     });
     if let Some(at) = session.disconnected_at {
-        client["disconnected_at"] = date(roster.date_of(at)).into();
+        client["disconnected_at"] = format_rfc3339(roster.wall_time_ms_at(at)).into();
     }
     client
 }
 
 /// Adds what the roster does not know, as far as it can be found out in time.
-async fn complete(state: &AdminState, clients: &mut [Value]) {
-    let adding = stream::iter(clients.iter_mut().take(MOST_ASKED)).for_each_concurrent(AT_A_TIME, |client| async {
+async fn add_all_counters(state: &AdminState, clients: &mut [Value]) {
+    let adding = stream::iter(clients.iter_mut().take(MAX_CLIENTS_WITH_COUNTERS)).for_each_concurrent(MAX_CONCURRENT_COUNTER_REQUESTS, |client| async {
         add_counters(state, client).await;
     });
     // A list without some counters is better than none.
-    let _ = timeout(PATIENCE, adding).await;
+    let _ = timeout(COUNTERS_TIMEOUT, adding).await;
 }
 
 async fn add_counters(state: &AdminState, client: &mut Value) -> Option<()> {
@@ -95,72 +95,72 @@ async fn add_counters(state: &AdminState, client: &mut Value) -> Option<()> {
     }
     let path = format!("/api/v1/sessions/{}/connection", utf8_percent_encode(&client_id, NON_ALPHANUMERIC));
     let uri = path.parse().ok()?;
-    let answer = connection(State(state.clone()), PathOf(client_id), uri).await.ok()?;
-    let traffic = body_of(answer).await;
-    for (theirs, ours) in [("recv", "received"), ("send", "sent")] {
-        let counted = traffic.get(ours)?;
-        client[format!("{theirs}_msg")] = counted["messages"].clone();
-        client[format!("{theirs}_oct")] = counted["bytes"].clone();
+    let response = get_connection(State(state.clone()), ApiPath(client_id), uri).await.ok()?;
+    let traffic = read_json_body(response).await;
+    for (emqx_prefix, direction) in [("recv", "received"), ("send", "sent")] {
+        let counted = traffic.get(direction)?;
+        client[format!("{emqx_prefix}_msg")] = counted["messages"].clone();
+        client[format!("{emqx_prefix}_oct")] = counted["bytes"].clone();
     }
     Some(())
 }
 
-fn page(roster: &Roster, asked: &Parameters) -> Result<Page, Problem> {
-    let time = |name| asked.read(name, |text| moment(text, 1));
+fn client_page(roster: &Roster, query: &EmqxQuery) -> Result<EmqxPage, Problem> {
+    let time = |name| query.read(name, |text| parse_time_ms(text, 1));
     let from = time("gte_connected_at")?.max(time("gte_created_at")?).unwrap_or(0);
     let to = time("lte_connected_at")?.into_iter().chain(time("lte_created_at")?).min().unwrap_or(u64::MAX);
-    let clean_start = asked.parsed::<bool>("clean_start")?;
-    let level = asked.parsed::<u8>("proto_ver")?;
-    let found = clients(roster, asked).filter(|(client_id, session)| {
+    let clean_start = query.parse::<bool>("clean_start")?;
+    let level = query.parse::<u8>("proto_ver")?;
+    let found = select_clients(roster, query).filter(|(client_id, session)| {
         let username = session.peer.username().unwrap_or_default();
         let state = if session.owner.is_some() { "connected" } else { "disconnected" };
-        asked.allows("like_clientid", |part| client_id.contains(part))
-            && asked.allows("username", |name| name == username)
-            && asked.allows("like_username", |part| username.contains(part))
-            && asked.allows("ip_address", |ip| ip == address(session.peer.peername()).0)
-            && asked.allows("conn_state", |wanted| wanted == state)
+        query.matches("like_clientid", |part| client_id.contains(part))
+            && query.matches("username", |name| name == username)
+            && query.matches("like_username", |part| username.contains(part))
+            && query.matches("ip_address", |ip| ip == split_address(session.peer.peername()).0)
+            && query.matches("conn_state", |wanted| wanted == state)
             && clean_start.is_none_or(|wanted| wanted == session.clean_start)
             && level.is_none_or(|wanted| wanted == session.protocol_level)
-            && (from..=to).contains(&session.connected_at)
+            && (from..=to).contains(&session.connected_at_ms)
     });
-    asked.page(found, |client| view(roster, client))
+    query.paginate(found, |client| client_json(roster, client))
 }
 
-pub async fn list(State(state): State<AdminState>, QueryOf(asked): QueryOf<Parameters>) -> Result<Json<Page>, Problem> {
-    let mut page = search(&state, move |roster| page(roster, &asked)).await?;
-    complete(&state, &mut page.data).await;
+pub async fn list_clients(State(state): State<AdminState>, ApiQuery(query): ApiQuery<EmqxQuery>) -> Result<Json<EmqxPage>, Problem> {
+    let mut page = scan_roster(&state, move |roster| client_page(roster, &query)).await?;
+    add_all_counters(&state, &mut page.data).await;
     Ok(Json(page))
 }
 
-fn unknown() -> Response {
-    failure(StatusCode::NOT_FOUND, "CLIENTID_NOT_FOUND", "there is no session with this client id")
+fn client_not_found() -> Response {
+    error_response(StatusCode::NOT_FOUND, "CLIENTID_NOT_FOUND", "there is no session with this client id")
 }
 
-pub async fn one(State(state): State<AdminState>, PathOf(client_id): PathOf<String>) -> Result<Response, Problem> {
+pub async fn get_client(State(state): State<AdminState>, ApiPath(client_id): ApiPath<String>) -> Result<Response, Problem> {
     let found = {
         let roster = state.cluster()?.roster();
-        roster.session(&client_id).map(|session| view(&roster, (&client_id, session)))
+        roster.session(&client_id).map(|session| client_json(&roster, (&client_id, session)))
     };
-    let Some(mut client) = found else { return Ok(unknown()) };
-    complete(&state, std::slice::from_mut(&mut client)).await;
+    let Some(mut client) = found else { return Ok(client_not_found()) };
+    add_all_counters(&state, std::slice::from_mut(&mut client)).await;
     Ok(Json(client).into_response())
 }
 
 /// As in EMQX, the session ends too.
-pub async fn kick(State(state): State<AdminState>, PathOf(client_id): PathOf<String>) -> Result<Response, Problem> {
+pub async fn kick_client(State(state): State<AdminState>, ApiPath(client_id): ApiPath<String>) -> Result<Response, Problem> {
     let existed = state.cluster()?.kick(&client_id, true).await?;
-    Ok(if existed { StatusCode::NO_CONTENT.into_response() } else { unknown() })
+    Ok(if existed { StatusCode::NO_CONTENT.into_response() } else { client_not_found() })
 }
 
-fn subscription(
+fn subscription_json(
     roster: &Roster,
-    (client_id, session): Client<'_>,
+    (client_id, session): ClientSession<'_>,
     filter: &str,
     options: &SubscriptionOptions,
 ) -> Value {
     json!({
         "clientid": client_id,
-        "node": node_of(roster, session),
+        "node": node_name_of_session(roster, session),
         "topic": filter,
         "qos": options.qos,
         "nl": u8::from(options.no_local),
@@ -169,35 +169,35 @@ fn subscription(
     })
 }
 
-pub async fn subscriptions_of(
+pub async fn list_client_subscriptions(
     State(state): State<AdminState>,
-    PathOf(client_id): PathOf<String>,
+    ApiPath(client_id): ApiPath<String>,
 ) -> Result<Response, Problem> {
-    let listing = search(&state, move |roster| {
-        let Some(session) = roster.session(&client_id) else { return Ok(unknown()) };
+    let listing = scan_roster(&state, move |roster| {
+        let Some(session) = roster.session(&client_id) else { return Ok(client_not_found()) };
         let all = session.subscriptions.iter();
-        let all = all.map(|(filter, options)| subscription(roster, (&client_id, session), filter, options));
+        let all = all.map(|(filter, options)| subscription_json(roster, (&client_id, session), filter, options));
         Ok(Json(all.collect::<Value>()).into_response())
     });
     listing.await
 }
 
-pub async fn subscriptions(
+pub async fn list_subscriptions(
     State(state): State<AdminState>,
-    QueryOf(asked): QueryOf<Parameters>,
-) -> Result<Json<Page>, Problem> {
-    let qos = asked.parsed::<u32>("qos")?;
-    let listing = search(&state, move |roster| {
+    ApiQuery(query): ApiQuery<EmqxQuery>,
+) -> Result<Json<EmqxPage>, Problem> {
+    let qos = query.parse::<u32>("qos")?;
+    let listing = scan_roster(&state, move |roster| {
         let all =
-            clients(roster, &asked).flat_map(|client| client.1.subscriptions.iter().map(move |one| (client, one)));
+            select_clients(roster, &query).flat_map(|client| client.1.subscriptions.iter().map(move |subscription| (client, subscription)));
         let found = all.filter(|(_, (whole, options))| {
-            let Ok(Filter { group, filter }) = Filter::parse(whole) else { return false };
-            asked.allows("topic", |wanted| wanted == filter || *wanted == ***whole)
-                && asked.allows("share_group", |wanted| Some(wanted) == group)
-                && asked.allows("match_topic", |wanted| topic::overlap(wanted, filter))
+            let Ok(TopicFilter { group, filter }) = TopicFilter::parse(whole) else { return false };
+            query.matches("topic", |wanted| wanted == filter || *wanted == ***whole)
+                && query.matches("share_group", |wanted| Some(wanted) == group)
+                && query.matches("match_topic", |wanted| topic::overlap(wanted, filter))
                 && qos.is_none_or(|wanted| wanted == options.qos)
         });
-        asked.page(found, |(client, (filter, options))| subscription(roster, client, filter, options))
+        query.paginate(found, |(client, (filter, options))| subscription_json(roster, client, filter, options))
     });
     listing.await.map(Json)
 }

@@ -10,33 +10,33 @@ use rollcall_config::version;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::errors::failure;
-use crate::audit::Detail;
+use super::errors::error_response;
+use crate::audit::AuditDetail;
 use crate::auth::role::Role;
-use crate::extract::BodyOf;
+use crate::extract::ApiJson;
 use crate::state::AdminState;
 
 #[derive(Deserialize)]
-pub struct Login {
+pub struct EmqxLoginRequest {
     username: String,
     password: String,
 }
 
-pub async fn login(State(state): State<AdminState>, BodyOf(login): BodyOf<Login>) -> Response {
-    let answer = |token: &str, role: Role| {
+pub async fn login(State(state): State<AdminState>, ApiJson(login): ApiJson<EmqxLoginRequest>) -> Response {
+    let token_response = |token: &str, role: Role| {
         let role = if role == Role::Admin { "administrator".to_owned() } else { role.to_string() };
         Json(json!({ "token": token, "role": role, "version": version(), "license": { "edition": "opensource" } }))
     };
     let credentials = state.credentials.load();
-    if !credentials.are_needed() {
-        return answer("not-needed", Role::Admin).into_response();
+    if !credentials.is_auth_required() {
+        return token_response("not-needed", Role::Admin).into_response();
     }
-    match credentials.log_in(&login.username, &login.password) {
+    match credentials.issue_api_key_session(&login.username, &login.password) {
         Some((session, token)) => {
-            (Extension(Detail::Who(session.user, session.role)), answer(&token, session.role)).into_response()
+            (Extension(AuditDetail::Principal(session.user, session.role)), token_response(&token, session.role)).into_response()
         }
         None => {
-            failure(StatusCode::UNAUTHORIZED, "BAD_USERNAME_OR_PWD", "send a name and a secret from http.api_keys_file")
+            error_response(StatusCode::UNAUTHORIZED, "BAD_USERNAME_OR_PWD", "send a name and a secret from http.api_keys_file")
         }
     }
 }

@@ -1,66 +1,66 @@
 //! The nodes and their statistics.
 
 use axum::{Json, extract::State};
-use rollcall_core::system_topics::census::{Census, Member};
+use rollcall_core::system_topics::cluster_stats::{ClusterStats, NodeSummary};
 use rollcall_core::system_topics::emqx;
 use serde_json::{Value, json};
 
-use super::listing::Parameters;
-use crate::extract::{PathOf, QueryOf};
+use super::listing::EmqxQuery;
+use crate::extract::{ApiPath, ApiQuery};
 use crate::problem::Problem;
 use crate::state::AdminState;
 
-fn view(member: &Member) -> Value {
+fn node_json(member: &NodeSummary) -> Value {
     let mut node = json!({
         "node": member.name,
         "node_status": if member.is_running { "running" } else { "stopped" },
         "version": member.version,
         "edition": "Opensource",
         "role": "core",
-        "connections": member.sessions.all,
+        "connections": member.sessions.total,
         "live_connections": member.sessions.online,
     });
-    if let Some(figures) = &member.figures {
-        node["uptime"] = figures.uptime.into();
-        node["memory_used"] = format!("{:.2}M", figures.memory as f64 / f64::from(1 << 20)).into();
+    if let Some(figures) = &member.stats {
+        node["uptime"] = figures.uptime_ms.into();
+        node["memory_used"] = format!("{:.2}M", figures.resident_bytes as f64 / f64::from(1 << 20)).into();
     }
     node
 }
 
-fn named<'a>(census: &'a Census, name: &str) -> Result<&'a Member, Problem> {
-    let found = census.members.iter().find(|member| member.name == name);
+fn find_node<'a>(cluster_stats: &'a ClusterStats, name: &str) -> Result<&'a NodeSummary, Problem> {
+    let found = cluster_stats.nodes.iter().find(|member| member.name == name);
     found.ok_or_else(|| Problem::not_found(format!("there is no node {name:?}; see /api/v5/nodes")))
 }
 
-fn counts(census: &Census, of: Option<&Member>) -> Value {
-    emqx::stats(census, of).into_iter().collect()
+fn stats_json(cluster_stats: &ClusterStats, member: Option<&NodeSummary>) -> Value {
+    emqx::stats(cluster_stats, member).into_iter().collect()
 }
 
-pub async fn list(State(state): State<AdminState>) -> Result<Json<Value>, Problem> {
-    Ok(Json(Census::take(state.cluster()?).await.members.iter().map(view).collect()))
+pub async fn list_nodes(State(state): State<AdminState>) -> Result<Json<Value>, Problem> {
+    Ok(Json(ClusterStats::collect(state.cluster()?).await.nodes.iter().map(node_json).collect()))
 }
 
-pub async fn one(State(state): State<AdminState>, PathOf(name): PathOf<String>) -> Result<Json<Value>, Problem> {
-    named(&Census::take(state.cluster()?).await, &name).map(view).map(Json)
+pub async fn get_node(State(state): State<AdminState>, ApiPath(name): ApiPath<String>) -> Result<Json<Value>, Problem> {
+    find_node(&ClusterStats::collect(state.cluster()?).await, &name).map(node_json).map(Json)
 }
 
-pub async fn stats(
+pub async fn get_stats(
     State(state): State<AdminState>,
-    QueryOf(asked): QueryOf<Parameters>,
+    ApiQuery(query): ApiQuery<EmqxQuery>,
 ) -> Result<Json<Value>, Problem> {
-    let census = Census::take(state.cluster()?).await;
-    if asked.parsed("aggregate")? == Some(true) {
-        return Ok(Json(counts(&census, None)));
+    let cluster_stats = ClusterStats::collect(state.cluster()?).await;
+    if query.parse("aggregate")? == Some(true) {
+        return Ok(Json(stats_json(&cluster_stats, None)));
     }
-    let each = census.running().map(|member| {
-        let mut counts = counts(&census, Some(member));
+    let per_node = cluster_stats.running().map(|member| {
+        let mut counts = stats_json(&cluster_stats, Some(member));
         counts["node"] = member.name.as_str().into();
         counts
     });
-    Ok(Json(each.collect()))
+    Ok(Json(per_node.collect()))
 }
 
-pub async fn stats_of(State(state): State<AdminState>, PathOf(name): PathOf<String>) -> Result<Json<Value>, Problem> {
-    let census = Census::take(state.cluster()?).await;
-    Ok(Json(counts(&census, Some(named(&census, &name)?))))
+pub async fn get_node_stats(State(state): State<AdminState>, ApiPath(name): ApiPath<String>) -> Result<Json<Value>, Problem> {
+    let cluster_stats = ClusterStats::collect(state.cluster()?).await;
+    Ok(Json(stats_json(&cluster_stats, Some(find_node(&cluster_stats, &name)?))))
 }

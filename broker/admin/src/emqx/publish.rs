@@ -12,21 +12,21 @@ use rollcall_proto::reason::ReasonCode;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::extract::BodyOf;
-use crate::message::Encoding;
+use crate::extract::ApiJson;
+use crate::message::PayloadEncoding;
 use crate::problem::Problem;
-use crate::publish::{Publication, deliver};
+use crate::publish::{PublishRequest, publish_and_wait};
 use crate::state::AdminState;
 
 /// Messages in one request.
-const MOST: usize = 10_000;
+const MAX_BULK_MESSAGES: usize = 10_000;
 
 #[derive(Deserialize)]
-pub struct Given {
+pub struct EmqxPublishRequest {
     topic: String,
     payload: String,
     #[serde(default)]
-    payload_encoding: Encoding,
+    payload_encoding: PayloadEncoding,
     #[serde(default)]
     qos: u8,
     #[serde(default)]
@@ -34,14 +34,14 @@ pub struct Given {
     properties: Option<Map<String, Value>>,
 }
 
-impl Given {
-    fn read(self, state: &AdminState) -> Result<Arc<Message>, Problem> {
+impl EmqxPublishRequest {
+    fn into_message(self, state: &AdminState) -> Result<Arc<Message>, Problem> {
         let mut properties = self.properties.unwrap_or_default();
         if let Some(Value::Object(user)) = properties.get("user_properties") {
             let listed = user.iter().map(|(name, value)| json!({ "name": name, "value": value })).collect();
             properties.insert("user_properties".into(), listed);
         }
-        let ours = json!({
+        let native_request = json!({
             "topic": self.topic,
             "payload": self.payload,
             "encoding": self.payload_encoding,
@@ -49,51 +49,51 @@ impl Given {
             "retain": self.retain,
             "properties": properties,
         });
-        let ours = Publication::deserialize(ours).map_err(|error| Problem::invalid(format!("properties: {error}")))?;
-        ours.read(state.max_message).map(|(_, message)| message)
+        let native_request = PublishRequest::deserialize(native_request).map_err(|error| Problem::invalid(format!("properties: {error}")))?;
+        native_request.into_message(state.max_message_bytes).map(|(_, message)| message)
     }
 }
 
-async fn publish(state: &AdminState, message: Arc<Message>) -> (StatusCode, Value) {
+async fn publish_message(state: &AdminState, message: Arc<Message>) -> (StatusCode, Value) {
     let publishing = async {
-        state.cluster()?.readiness().map_err(|why| Problem::not_ready(why.to_string()))?;
-        deliver(state.router()?.clone(), None, message).await
+        state.cluster()?.readiness().map_err(|reason| Problem::not_ready(reason.to_string()))?;
+        publish_and_wait(state.router()?.clone(), None, message).await
     };
-    let reason = |code: ReasonCode, message: &str| json!({ "reason_code": code.byte(), "message": message });
+    let reason_json = |code: ReasonCode, message: &str| json!({ "reason_code": code.byte(), "message": message });
     match publishing.await {
         Ok(published) if published.matched => {
             (StatusCode::OK, json!({ "id": format!("{:032X}", rand::random::<u128>()) }))
         }
-        Ok(_) => (StatusCode::ACCEPTED, reason(ReasonCode::NoMatchingSubscribers, "no_matching_subscribers")),
+        Ok(_) => (StatusCode::ACCEPTED, reason_json(ReasonCode::NoMatchingSubscribers, "no_matching_subscribers")),
         Err(problem) => {
-            (StatusCode::SERVICE_UNAVAILABLE, reason(ReasonCode::ImplementationSpecificError, problem.detail()))
+            (StatusCode::SERVICE_UNAVAILABLE, reason_json(ReasonCode::ImplementationSpecificError, problem.detail()))
         }
     }
 }
 
-pub async fn one(
+pub async fn publish_one(
     State(state): State<AdminState>,
-    BodyOf(given): BodyOf<Given>,
+    ApiJson(request): ApiJson<EmqxPublishRequest>,
 ) -> Result<(StatusCode, Json<Value>), Problem> {
-    let (status, result) = publish(&state, given.read(&state)?).await;
+    let (status, result) = publish_message(&state, request.into_message(&state)?).await;
     Ok((status, Json(result)))
 }
 
 /// Nothing is published unless all messages are valid.
-pub async fn bulk(
+pub async fn publish_bulk(
     State(state): State<AdminState>,
-    body: Result<Json<Vec<Given>>, JsonRejection>,
+    body: Result<Json<Vec<EmqxPublishRequest>>, JsonRejection>,
 ) -> Result<(StatusCode, Json<Vec<Value>>), Problem> {
-    let Json(given) = body.map_err(|cause| Problem::unprocessable(cause.status(), cause.body_text()))?;
-    let count = given.len();
-    if !(1..=MOST).contains(&count) {
-        return Err(Problem::invalid(format!("send 1 to {MOST} messages")));
+    let Json(request) = body.map_err(|cause| Problem::unprocessable(cause.status(), cause.body_text()))?;
+    let count = request.len();
+    if !(1..=MAX_BULK_MESSAGES).contains(&count) {
+        return Err(Problem::invalid(format!("send 1 to {MAX_BULK_MESSAGES} messages")));
     }
-    let messages = given.into_iter().map(|given| given.read(&state)).collect::<Result<Vec<_>, _>>()?;
+    let messages = request.into_iter().map(|request| request.into_message(&state)).collect::<Result<Vec<_>, _>>()?;
     let mut worst = StatusCode::OK;
     let mut results = Vec::with_capacity(count);
     for message in messages {
-        let (status, result) = publish(&state, message).await;
+        let (status, result) = publish_message(&state, message).await;
         worst = worst.max(status);
         if status.is_server_error() {
             // The others would overtake it, or each wait as long.

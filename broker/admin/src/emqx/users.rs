@@ -6,23 +6,23 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
-use rollcall_access::{Account, USERS};
+use rollcall_access::{Account, USERS_SECTION};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::errors::failure;
-use super::listing::{Page, Parameters, search};
-use crate::audit::Detail;
-use crate::extract::{BodyOf, PathOf, QueryOf};
+use super::errors::error_response;
+use super::listing::{EmqxPage, EmqxQuery, scan_roster};
+use crate::audit::AuditDetail;
+use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::problem::Problem;
 use crate::registry;
-use crate::registry::access::{hashed, store_user};
+use crate::registry::access::{account_from_password, store_user};
 use crate::state::AdminState;
 
-const AUTHENTICATOR: &str = "password_based:built_in_database";
+const BUILT_IN_AUTHENTICATOR: &str = "password_based:built_in_database";
 
 #[derive(Deserialize)]
-pub struct NewUser {
+pub struct CreateUserRequest {
     user_id: String,
     password: String,
     #[serde(default)]
@@ -31,25 +31,25 @@ pub struct NewUser {
 
 /// What is left out stays as it is.
 #[derive(Deserialize)]
-pub struct Change {
+pub struct UpdateUserRequest {
     password: Option<String>,
     is_superuser: Option<bool>,
 }
 
-fn check(authenticator: &str) -> Result<(), Problem> {
-    let unknown = || Problem::not_found(format!("the only authenticator with users is {AUTHENTICATOR}"));
-    (authenticator == AUTHENTICATOR).then_some(()).ok_or_else(unknown)
+fn check_authenticator(authenticator: &str) -> Result<(), Problem> {
+    let unknown = || Problem::not_found(format!("the only authenticator with users is {BUILT_IN_AUTHENTICATOR}"));
+    (authenticator == BUILT_IN_AUTHENTICATOR).then_some(()).ok_or_else(unknown)
 }
 
-fn view(name: &str, is_superuser: bool) -> Value {
+fn user_json(name: &str, is_superuser: bool) -> Value {
     json!({ "user_id": name, "is_superuser": is_superuser })
 }
 
-fn find(state: &AdminState, name: &str) -> Result<Account, Problem> {
-    registry::decode(name, &registry::find(state, USERS, name)?)
+fn find_account(state: &AdminState, name: &str) -> Result<Account, Problem> {
+    registry::decode_entry(name, &registry::find_entry(state, USERS_SECTION, name)?)
 }
 
-async fn store(
+async fn store_account(
     state: &AdminState,
     name: &str,
     mut account: Account,
@@ -57,71 +57,71 @@ async fn store(
 ) -> Result<Json<Value>, Problem> {
     account.superuser = is_superuser;
     store_user(state, name, account).await?;
-    Ok(Json(view(name, is_superuser)))
+    Ok(Json(user_json(name, is_superuser)))
 }
 
-pub async fn list(
+pub async fn list_users(
     State(state): State<AdminState>,
-    PathOf(authenticator): PathOf<String>,
-    QueryOf(asked): QueryOf<Parameters>,
-) -> Result<Json<Page>, Problem> {
-    check(&authenticator)?;
-    let wanted = asked.parsed::<bool>("is_superuser")?;
-    let listing = search(&state, move |roster| {
-        let found = roster.entries(USERS, None).filter(|(name, value)| {
-            asked.allows("like_user_id", |part| name.contains(part))
+    ApiPath(authenticator): ApiPath<String>,
+    ApiQuery(query): ApiQuery<EmqxQuery>,
+) -> Result<Json<EmqxPage>, Problem> {
+    check_authenticator(&authenticator)?;
+    let wanted = query.parse::<bool>("is_superuser")?;
+    let listing = scan_roster(&state, move |roster| {
+        let found = roster.registry_entries(USERS_SECTION, None).filter(|(name, value)| {
+            query.matches("like_user_id", |part| name.contains(part))
                 && wanted.is_none_or(|wanted| wanted == Account::is_superuser(value))
         });
-        asked.page(found, |(name, value)| view(name, Account::is_superuser(value)))
+        query.paginate(found, |(name, value)| user_json(name, Account::is_superuser(value)))
     });
     listing.await.map(Json)
 }
 
-pub async fn create(
+pub async fn create_user(
     State(state): State<AdminState>,
-    PathOf(authenticator): PathOf<String>,
-    BodyOf(NewUser { user_id, password, is_superuser }): BodyOf<NewUser>,
+    ApiPath(authenticator): ApiPath<String>,
+    ApiJson(CreateUserRequest { user_id, password, is_superuser }): ApiJson<CreateUserRequest>,
 ) -> Result<Response, Problem> {
-    check(&authenticator)?;
+    check_authenticator(&authenticator)?;
     if user_id.is_empty() {
         return Err(Problem::invalid("user_id: it must not be empty"));
     }
-    let account = hashed(password, false).await?;
-    if state.cluster()?.roster().entry(USERS, &user_id).is_some() {
-        return Ok(failure(StatusCode::CONFLICT, "ALREADY_EXISTS", "there is a user with this name already"));
+    let account = account_from_password(password, false).await?;
+    if state.cluster()?.roster().registry_entry(USERS_SECTION, &user_id).is_some() {
+        return Ok(error_response(StatusCode::CONFLICT, "ALREADY_EXISTS", "there is a user with this name already"));
     }
-    let stored = store(&state, &user_id, account, is_superuser).await.map(|user| (StatusCode::CREATED, user));
-    Ok((Extension(Detail::What(format!("save the user {user_id}"))), stored).into_response())
+    let stored = store_account(&state, &user_id, account, is_superuser).await.map(|user| (StatusCode::CREATED, user));
+    Ok((Extension(AuditDetail::Description(format!("save the user {user_id}"))), stored).into_response())
 }
 
-pub async fn one(
+pub async fn get_user(
     State(state): State<AdminState>,
-    PathOf((authenticator, name)): PathOf<(String, String)>,
+    ApiPath((authenticator, name)): ApiPath<(String, String)>,
 ) -> Result<Json<Value>, Problem> {
-    check(&authenticator)?;
-    Ok(Json(view(&name, find(&state, &name)?.superuser)))
+    check_authenticator(&authenticator)?;
+    Ok(Json(user_json(&name, find_account(&state, &name)?.superuser)))
 }
 
-pub async fn change(
+pub async fn update_user(
     State(state): State<AdminState>,
-    PathOf((authenticator, name)): PathOf<(String, String)>,
-    BodyOf(change): BodyOf<Change>,
+    ApiPath((authenticator, name)): ApiPath<(String, String)>,
+    ApiJson(update): ApiJson<UpdateUserRequest>,
 ) -> Result<Json<Value>, Problem> {
-    check(&authenticator)?;
-    let before = find(&state, &name)?;
-    let is_superuser = change.is_superuser.unwrap_or(before.superuser);
-    let account = match change {
-        Change { password: Some(password), .. } => hashed(password, before.has_scram()).await?,
-        Change { is_superuser: Some(_), .. } => before,
-        Change { .. } => return Err(Problem::invalid("give password, is_superuser or both")),
+    check_authenticator(&authenticator)?;
+    let before = find_account(&state, &name)?;
+    let is_superuser = update.is_superuser.unwrap_or(before.superuser);
+    let account = match update {
+        UpdateUserRequest { password: Some(password), .. } => account_from_password(password, before.has_scram()).await?,
+        UpdateUserRequest { is_superuser: Some(_), .. } => before,
+        UpdateUserRequest { .. } => return Err(Problem::invalid("give password, is_superuser or both")),
     };
-    store(&state, &name, account, is_superuser).await
+    store_account(&state, &name, account, is_superuser).await
 }
 
-pub async fn remove(
+pub async fn remove_user(
     State(state): State<AdminState>,
-    PathOf((authenticator, name)): PathOf<(String, String)>,
+    ApiPath((authenticator, name)): ApiPath<(String, String)>,
 ) -> Result<StatusCode, Problem> {
-    check(&authenticator)?;
-    registry::remove(&state, USERS, &name).await
+    check_authenticator(&authenticator)?;
+    registry::remove_entry(&state, USERS_SECTION, &name).await
 }

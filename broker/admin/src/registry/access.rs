@@ -2,19 +2,19 @@
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
-use rollcall_access::registry::parsed;
+use rollcall_access::registry::parse_value;
 use rollcall_access::space::{ClientGroup, PermissionBinding, TopicSpace};
 use rollcall_access::{
-    Account, BLOCK_RULES, Block, CLIENT_GROUPS, LONGEST_NAME, PERMISSION_BINDINGS, POLICIES, Policy, TOPIC_SPACES,
-    USERS, hash,
+    Account, BLOCK_RULES_SECTION, BlockRule, CLIENT_GROUPS_SECTION, MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy, TOPIC_SPACES_SECTION,
+    USERS_SECTION, hash,
 };
 use rollcall_state::roster::level::MIGRATION;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::task::spawn_blocking;
 use utoipa::ToSchema;
 
-use super::{check_name, decode, encode, list, remove, show, write};
-use crate::extract::{BodyOf, PathOf, QueryOf};
+use super::{check_name, decode_entry, encode_entry, list_entries, remove_entry, show_entry, write_entry};
+use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
 use crate::state::AdminState;
@@ -57,7 +57,7 @@ pub struct NewUser {
 }
 
 fn user_view(name: &str, value: &Bytes) -> Result<UserView, Problem> {
-    let account = parsed::<Account>(value);
+    let account = parse_value::<Account>(value);
     let account = account.as_ref();
     Ok(UserView {
         username: name.to_owned(),
@@ -67,14 +67,14 @@ fn user_view(name: &str, value: &Bytes) -> Result<UserView, Problem> {
     })
 }
 
-fn named<T: DeserializeOwned>(name: &str, value: &Bytes) -> Result<Named<T>, Problem> {
-    Ok(Named { name: name.to_owned(), entry: decode(name, value)? })
+fn named_view<T: DeserializeOwned>(name: &str, value: &Bytes) -> Result<Named<T>, Problem> {
+    Ok(Named { name: name.to_owned(), entry: decode_entry(name, value)? })
 }
 
 /// Returns whether there was an entry with this name.
-async fn store(state: &AdminState, section: &str, name: &str, entry: &impl Serialize) -> Result<bool, Problem> {
-    check_name(name, LONGEST_NAME)?;
-    write(state, section, name, encode(entry)?).await
+async fn store_entry(state: &AdminState, section: &str, name: &str, entry: &impl Serialize) -> Result<bool, Problem> {
+    check_name(name, MAX_NAME_CHARS)?;
+    write_entry(state, section, name, encode_entry(entry)?).await
 }
 
 /// The routes of one section: `GET` for all entries and for one, `PUT` and `DELETE`. `$a` is the English for one entry.
@@ -92,9 +92,9 @@ macro_rules! section {
         )]
         pub async fn $all(
             State(state): State<AdminState>,
-            QueryOf(query): QueryOf<ListQuery>,
+            ApiQuery(query): ApiQuery<ListQuery>,
         ) -> Result<Json<List<$view>>, Problem> {
-            list(&state, $section, &query, $show)
+            list_entries(&state, $section, &query, $show)
         }
 
         #[utoipa::path(
@@ -109,9 +109,9 @@ macro_rules! section {
         )]
         pub async fn $get(
             State(state): State<AdminState>,
-            PathOf(name): PathOf<String>,
+            ApiPath(name): ApiPath<String>,
         ) -> Result<Json<$view>, Problem> {
-            show(&state, $section, &name, $show)
+            show_entry(&state, $section, &name, $show)
         }
 
         #[utoipa::path(
@@ -132,8 +132,8 @@ macro_rules! section {
         )]
         pub async fn $put(
             State(state): State<AdminState>,
-            PathOf(name): PathOf<String>,
-            BodyOf(body): BodyOf<$body>,
+            ApiPath(name): ApiPath<String>,
+            ApiJson(body): ApiJson<$body>,
         ) -> Result<StatusCode, Problem> {
             let existed = $store(&state, &name, &body).await?;
             Ok(if existed { StatusCode::NO_CONTENT } else { StatusCode::CREATED })
@@ -154,9 +154,9 @@ macro_rules! section {
         )]
         pub async fn $delete(
             State(state): State<AdminState>,
-            PathOf(name): PathOf<String>,
+            ApiPath(name): ApiPath<String>,
         ) -> Result<StatusCode, Problem> {
-            remove(&state, $section, &name).await
+            remove_entry(&state, $section, &name).await
         }
     };
 }
@@ -170,7 +170,7 @@ section!(
     "/api/v1/users/{name}",
     "users",
     "a user",
-    USERS,
+    USERS_SECTION,
     UserView,
     NewUser,
     user_view,
@@ -185,10 +185,10 @@ section!(
     "/api/v1/policies/{name}",
     "policies",
     "a policy",
-    POLICIES,
+    POLICIES_SECTION,
     Named<Policy>,
     Policy,
-    named,
+    named_view,
     store_policy
 );
 section!(
@@ -200,11 +200,11 @@ section!(
     "/api/v1/block-rules/{name}",
     "block rules",
     "a block rule",
-    BLOCK_RULES,
-    Named<Block>,
-    Block,
-    named,
-    store_block
+    BLOCK_RULES_SECTION,
+    Named<BlockRule>,
+    BlockRule,
+    named_view,
+    store_block_rule
 );
 
 section!(
@@ -216,10 +216,10 @@ section!(
     "/api/v1/client-groups/{name}",
     "groups of clients",
     "a group of clients",
-    CLIENT_GROUPS,
+    CLIENT_GROUPS_SECTION,
     Named<ClientGroup>,
     ClientGroup,
-    named,
+    named_view,
     store_group
 );
 section!(
@@ -231,10 +231,10 @@ section!(
     "/api/v1/topic-spaces/{name}",
     "topic spaces",
     "a topic space",
-    TOPIC_SPACES,
+    TOPIC_SPACES_SECTION,
     Named<TopicSpace>,
     TopicSpace,
-    named,
+    named_view,
     store_space
 );
 section!(
@@ -246,26 +246,26 @@ section!(
     "/api/v1/permission-bindings/{name}",
     "permission bindings",
     "a permission binding",
-    PERMISSION_BINDINGS,
+    PERMISSION_BINDINGS_SECTION,
     Named<PermissionBinding>,
     PermissionBinding,
-    named,
+    named_view,
     store_binding
 );
 
 async fn store_group(state: &AdminState, name: &str, group: &ClientGroup) -> Result<bool, Problem> {
     group.check().map_err(Problem::invalid)?;
-    store(state, CLIENT_GROUPS, name, group).await
+    store_entry(state, CLIENT_GROUPS_SECTION, name, group).await
 }
 
 async fn store_space(state: &AdminState, name: &str, space: &TopicSpace) -> Result<bool, Problem> {
     space.check().map_err(Problem::invalid)?;
-    store(state, TOPIC_SPACES, name, space).await
+    store_entry(state, TOPIC_SPACES_SECTION, name, space).await
 }
 
 /// The group and the topic space that it names may be created later.
 async fn store_binding(state: &AdminState, name: &str, binding: &PermissionBinding) -> Result<bool, Problem> {
-    store(state, PERMISSION_BINDINGS, name, binding).await
+    store_entry(state, PERMISSION_BINDINGS_SECTION, name, binding).await
 }
 
 async fn store_policy(state: &AdminState, name: &str, policy: &Policy) -> Result<bool, Problem> {
@@ -273,16 +273,16 @@ async fn store_policy(state: &AdminState, name: &str, policy: &Policy) -> Result
     if let Some(level) = policy.required_level() {
         require_level(state, level).await?;
     }
-    store(state, POLICIES, name, policy).await
+    store_entry(state, POLICIES_SECTION, name, policy).await
 }
 
 /// Returns whether there was a rule with this name.
-pub async fn store_block(state: &AdminState, name: &str, block: &Block) -> Result<bool, Problem> {
+pub async fn store_block_rule(state: &AdminState, name: &str, block: &BlockRule) -> Result<bool, Problem> {
     block.check().map_err(Problem::invalid)?;
     if block.needs_migration_level() {
         require_level(state, MIGRATION).await?;
     }
-    store(state, BLOCK_RULES, name, block).await
+    store_entry(state, BLOCK_RULES_SECTION, name, block).await
 }
 
 /// Returns whether there was a user with this name.
@@ -291,38 +291,38 @@ pub async fn store_user(state: &AdminState, name: &str, mut account: Account) ->
         require_level(state, MIGRATION).await?;
     }
     // A second import does not bring back a hash that was replaced by a better one.
-    let stored = state.cluster()?.roster().entry(USERS, name).and_then(parsed::<Account>);
+    let stored = state.cluster()?.roster().registry_entry(USERS_SECTION, name).and_then(parse_value::<Account>);
     if let Some(mut stored) = stored.filter(|stored| stored.has_replaced(&account)) {
         stored.superuser = account.superuser;
         account = stored;
     }
-    store(state, USERS, name, &account).await
+    store_entry(state, USERS_SECTION, name, &account).await
 }
 
 async fn store_new_user(state: &AdminState, name: &str, user: &NewUser) -> Result<bool, Problem> {
-    let mut account = account_of(user.clone()).await?;
+    let mut account = account_from_request(user.clone()).await?;
     account.superuser = user.superuser;
     store_user(state, name, account).await
 }
 
 async fn require_level(state: &AdminState, level: u32) -> Result<(), Problem> {
-    let is_reached = state.cluster()?.has_level(level).await;
-    let why = "not every node's version can read such an entry: upgrade them all (GET /api/v1/cluster, `level`)";
-    if is_reached { Ok(()) } else { Err(Problem::conflict(why)) }
+    let is_reached = state.cluster()?.wait_for_level(level).await;
+    let reason = "not every node's version can read such an entry: upgrade them all (GET /api/v1/cluster, `level`)";
+    if is_reached { Ok(()) } else { Err(Problem::conflict(reason)) }
 }
 
-async fn account_of(user: NewUser) -> Result<Account, Problem> {
+async fn account_from_request(user: NewUser) -> Result<Account, Problem> {
     match (user.password, user.password_hash) {
-        (Some(password), None) => hashed(password, user.scram).await,
+        (Some(password), None) => account_from_password(password, user.scram).await,
         (None, Some(_)) if user.scram => Err(Problem::invalid("scram: this needs the password itself, not its hash")),
         (None, Some(hash)) => {
-            Account::with_hash(&hash).map_err(|why| Problem::invalid(format!("password_hash: {why}")))
+            Account::with_hash(&hash).map_err(|reason| Problem::invalid(format!("password_hash: {reason}")))
         }
         (Some(_), Some(_)) | (None, None) => Err(Problem::invalid("give either password or password_hash")),
     }
 }
 
-pub async fn hashed(password: String, scram: bool) -> Result<Account, Problem> {
+pub async fn account_from_password(password: String, scram: bool) -> Result<Account, Problem> {
     if password.is_empty() {
         return Err(Problem::invalid("password: it must not be empty"));
     }

@@ -2,27 +2,27 @@
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
-use rollcall_access::certificate::{Authority, Status};
-use rollcall_access::{CA_CERTIFICATES, certificate};
-use rollcall_cluster::Refused;
-use rollcall_proto::schema::roster::{Expected, Register};
+use rollcall_access::certificate::{CaCertificateEntry, CertificateStatus};
+use rollcall_access::{CA_CERTIFICATES_SECTION, certificate};
+use rollcall_cluster::OperationError;
+use rollcall_proto::schema::roster::{ExpectedValue, SetRegistryEntry};
 use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{decode, encode, find, list, remove, show};
-use crate::extract::{BodyOf, PathOf, QueryOf};
+use super::{decode_entry, encode_entry, find_entry, list_entries, remove_entry, show_entry};
+use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
 use crate::state::AdminState;
 
 /// The registry section of the registration code, its only entry.
-const REGISTRATION: &str = "ca-registration";
-const CODE: &str = "code";
+const REGISTRATION_SECTION: &str = "ca-registration";
+const REGISTRATION_CODE_ENTRY: &str = "code";
 
 /// The registration code.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Code {
+#[schema(as = Code)] pub struct RegistrationCode {
     /// The common name that the verification certificate must have.
     code: String,
 }
@@ -56,42 +56,42 @@ pub struct AuthorityView {
     /// The serial number, in lowercase hexadecimal.
     sn: String,
     #[serde(flatten)]
-    authority: Authority,
+    authority: CaCertificateEntry,
 }
 
-fn view(sn: &str, value: &Bytes) -> Result<AuthorityView, Problem> {
-    Ok(AuthorityView { sn: sn.to_owned(), authority: decode(sn, value)? })
+fn authority_view(sn: &str, value: &Bytes) -> Result<AuthorityView, Problem> {
+    Ok(AuthorityView { sn: sn.to_owned(), authority: decode_entry(sn, value)? })
 }
 
 /// Returns the registration code, the common name of the verification certificate for a new authority.
 #[utoipa::path(
     post, path = "/api/v1/ca-certificates/registration-code", tag = "access",
     responses(
-        (status = 200, description = "The code; it never changes", body = Code),
+        (status = 200, description = "The code; it never changes", body = RegistrationCode),
         (status = 409, description = "The cluster refuses the change in its present state", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn registration_code(State(state): State<AdminState>) -> Result<Json<Code>, Problem> {
+pub async fn registration_code(State(state): State<AdminState>) -> Result<Json<RegistrationCode>, Problem> {
     let cluster = state.cluster()?;
-    let register = Register {
-        section: REGISTRATION.into(),
-        name: CODE.into(),
+    let register = SetRegistryEntry {
+        section: REGISTRATION_SECTION.into(),
+        name: REGISTRATION_CODE_ENTRY.into(),
         value: Some(format!("{:032x}", rand::random::<u128>()).into()),
-        expected: Some(Expected { value: None }),
-        ..Register::default()
+        expected: Some(ExpectedValue { value: None }),
+        ..SetRegistryEntry::default()
     };
-    let made = cluster.register(register).await;
-    match (code(&state)?, made) {
-        (Some(code), Ok(_) | Err(Refused::Now(_))) => Ok(Json(Code { code })),
+    let created = cluster.register(register).await;
+    match (stored_registration_code(&state)?, created) {
+        (Some(code), Ok(_) | Err(OperationError::Rejected(_))) => Ok(Json(RegistrationCode { code })),
         (None, Ok(_)) => Err(Problem::unavailable("the code has not reached this node yet: try again")),
         (_, Err(error)) => Err(error.into()),
     }
 }
 
-fn code(state: &AdminState) -> Result<Option<String>, Problem> {
+fn stored_registration_code(state: &AdminState) -> Result<Option<String>, Problem> {
     let roster = state.cluster()?.roster();
-    Ok(roster.entry(REGISTRATION, CODE).map(|code| String::from_utf8_lossy(code).into_owned()))
+    Ok(roster.registry_entry(REGISTRATION_SECTION, REGISTRATION_CODE_ENTRY).map(|code| String::from_utf8_lossy(code).into_owned()))
 }
 
 /// Registers an authority, so that devices can connect with certificates that it issues.
@@ -108,18 +108,18 @@ fn code(state: &AdminState) -> Result<Option<String>, Problem> {
 )]
 pub async fn add_authority(
     State(state): State<AdminState>,
-    BodyOf(new): BodyOf<NewAuthority>,
+    ApiJson(new): ApiJson<NewAuthority>,
 ) -> Result<(StatusCode, Json<AuthorityView>), Problem> {
-    let code = code(&state)?.ok_or_else(|| {
+    let code = stored_registration_code(&state)?.ok_or_else(|| {
         Problem::invalid("get the registration code first: POST /api/v1/ca-certificates/registration-code")
     })?;
-    let (sn, authority) = checked(&new, &code).map_err(Problem::invalid)?;
-    let register = Register {
-        section: CA_CERTIFICATES.into(),
+    let (sn, authority) = validate_authority(&new, &code).map_err(Problem::invalid)?;
+    let register = SetRegistryEntry {
+        section: CA_CERTIFICATES_SECTION.into(),
         name: sn.clone(),
-        value: encode(&authority)?,
-        expected: Some(Expected { value: None }),
-        ..Register::default()
+        value: encode_entry(&authority)?,
+        expected: Some(ExpectedValue { value: None }),
+        ..SetRegistryEntry::default()
     };
     state.cluster()?.register(register).await?;
     Ok((StatusCode::CREATED, Json(AuthorityView { sn, authority })))
@@ -127,14 +127,14 @@ pub async fn add_authority(
 
 /// # Errors
 /// What is wrong.
-fn checked(new: &NewAuthority, code: &str) -> Result<(String, Authority), String> {
+fn validate_authority(new: &NewAuthority, code: &str) -> Result<(String, CaCertificateEntry), String> {
     let wrong = |field: &str, error: certificate::CertificateError| format!("{field}: {error}");
     let der = certificate::from_pem(&new.certificate).map_err(|error| wrong("certificate", error))?;
     let parsed = certificate::parse(&der).map_err(|error| wrong("certificate", error))?;
     if !parsed.is_ca() {
         return Err("certificate: this is not the certificate of an authority (basic constraints CA:TRUE)".into());
     }
-    let expires_at = certificate::expires_at(&parsed);
+    let expires_at = certificate::expires_at_ms(&parsed);
     if expires_at <= wall_ms() {
         return Err("certificate: it has expired".into());
     }
@@ -147,11 +147,11 @@ fn checked(new: &NewAuthority, code: &str) -> Result<(String, Authority), String
     if certificate::common_name(proof.subject()) != code {
         return Err(format!("verification_certificate: its common name must be the registration code, {code}"));
     }
-    let authority = Authority {
+    let authority = CaCertificateEntry {
         certificate: new.certificate.clone(),
         common_name: certificate::common_name(parsed.subject()),
         expires_at,
-        status: Status::Active,
+        status: CertificateStatus::Active,
         automatic_activation: new.automatic_activation,
         crl: None,
     };
@@ -160,23 +160,23 @@ fn checked(new: &NewAuthority, code: &str) -> Result<(String, Authority), String
 
 /// Lists all authorities by serial number.
 #[utoipa::path(
-    get, path = "/api/v1/ca-certificates", tag = "access", params(ListQuery),
+    get, operation_id = "authorities", path = "/api/v1/ca-certificates", tag = "access", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<AuthorityView>),
         (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn authorities(
+pub async fn list_authorities(
     State(state): State<AdminState>,
-    QueryOf(query): QueryOf<ListQuery>,
+    ApiQuery(query): ApiQuery<ListQuery>,
 ) -> Result<Json<List<AuthorityView>>, Problem> {
-    list(&state, CA_CERTIFICATES, &query, view)
+    list_entries(&state, CA_CERTIFICATES_SECTION, &query, authority_view)
 }
 
 /// Shows an authority.
 #[utoipa::path(
-    get, path = "/api/v1/ca-certificates/{sn}", tag = "access", params(("sn" = String, Path, description = "The serial number")),
+    get, operation_id = "authority", path = "/api/v1/ca-certificates/{sn}", tag = "access", params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 200, description = "The entry", body = AuthorityView),
         (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
@@ -184,11 +184,11 @@ pub async fn authorities(
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn authority(
+pub async fn get_authority(
     State(state): State<AdminState>,
-    PathOf(sn): PathOf<String>,
+    ApiPath(sn): ApiPath<String>,
 ) -> Result<Json<AuthorityView>, Problem> {
-    show(&state, CA_CERTIFICATES, &sn, view)
+    show_entry(&state, CA_CERTIFICATES_SECTION, &sn, authority_view)
 }
 
 /// Removes an authority.
@@ -207,15 +207,15 @@ pub async fn authority(
 )]
 pub async fn remove_authority(
     State(state): State<AdminState>,
-    PathOf(sn): PathOf<String>,
+    ApiPath(sn): ApiPath<String>,
 ) -> Result<StatusCode, Problem> {
-    remove(&state, CA_CERTIFICATES, &sn).await
+    remove_entry(&state, CA_CERTIFICATES_SECTION, &sn).await
 }
 
 /// What to do with an authority.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Switch {
+#[schema(as = Switch)] pub enum AuthorityAction {
     Activate,
     Deactivate,
 }
@@ -225,7 +225,7 @@ pub enum Switch {
 /// After deactivation, devices with its certificates are disconnected within a second.
 #[utoipa::path(
     post, path = "/api/v1/ca-certificates/{sn}/{switch}", tag = "access",
-    params(("sn" = String, Path, description = "The serial number"), ("switch" = Switch, Path, description = "The action")),
+    params(("sn" = String, Path, description = "The serial number"), ("switch" = AuthorityAction, Path, description = "The action")),
     responses(
         (status = 204, description = "The change was made"),
         (status = 400, description = "The path is not valid", body = Problem, content_type = "application/problem+json"),
@@ -236,13 +236,13 @@ pub enum Switch {
 )]
 pub async fn switch_authority(
     State(state): State<AdminState>,
-    PathOf((sn, switch)): PathOf<(String, Switch)>,
+    ApiPath((sn, switch)): ApiPath<(String, AuthorityAction)>,
 ) -> Result<StatusCode, Problem> {
     let status = match switch {
-        Switch::Activate => Status::Active,
-        Switch::Deactivate => Status::Inactive,
+        AuthorityAction::Activate => CertificateStatus::Active,
+        AuthorityAction::Deactivate => CertificateStatus::Inactive,
     };
-    change(&state, &sn, |authority| Ok(Authority { status, ..authority })).await
+    update_authority(&state, &sn, |authority| Ok(CaCertificateEntry { status, ..authority })).await
 }
 
 /// Imports the list of certificates that the authority has revoked.
@@ -263,31 +263,31 @@ pub async fn switch_authority(
 )]
 pub async fn set_crl(
     State(state): State<AdminState>,
-    PathOf(sn): PathOf<String>,
-    BodyOf(NewCrl { crl }): BodyOf<NewCrl>,
+    ApiPath(sn): ApiPath<String>,
+    ApiJson(NewCrl { crl }): ApiJson<NewCrl>,
 ) -> Result<StatusCode, Problem> {
-    change(&state, &sn, |authority| {
+    update_authority(&state, &sn, |authority| {
         let der = certificate::from_pem(&authority.certificate).map_err(|error| Problem::invalid(error.to_string()))?;
         let parsed = certificate::parse(&der).map_err(|error| Problem::invalid(error.to_string()))?;
-        certificate::revoked(&crl, &parsed).map_err(|error| Problem::invalid(format!("crl: {error}")))?;
-        Ok(Authority { crl: Some(crl), ..authority })
+        certificate::parse_revoked_serials(&crl, &parsed).map_err(|error| Problem::invalid(format!("crl: {error}")))?;
+        Ok(CaCertificateEntry { crl: Some(crl), ..authority })
     })
     .await
 }
 
-async fn change(
+async fn update_authority(
     state: &AdminState,
     sn: &str,
-    edit: impl FnOnce(Authority) -> Result<Authority, Problem>,
+    edit: impl FnOnce(CaCertificateEntry) -> Result<CaCertificateEntry, Problem>,
 ) -> Result<StatusCode, Problem> {
-    let before = find(state, CA_CERTIFICATES, sn)?;
-    let authority = edit(decode(sn, &before)?)?;
-    let register = Register {
-        section: CA_CERTIFICATES.into(),
+    let before = find_entry(state, CA_CERTIFICATES_SECTION, sn)?;
+    let authority = edit(decode_entry(sn, &before)?)?;
+    let register = SetRegistryEntry {
+        section: CA_CERTIFICATES_SECTION.into(),
         name: sn.to_owned(),
-        value: encode(&authority)?,
-        expected: Some(Expected { value: Some(before) }),
-        ..Register::default()
+        value: encode_entry(&authority)?,
+        expected: Some(ExpectedValue { value: Some(before) }),
+        ..SetRegistryEntry::default()
     };
     state.cluster()?.register(register).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -3,23 +3,23 @@
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use rollcall_access::CLIENTS;
-use rollcall_access::client::{Client, Entry, key_of};
+use rollcall_access::CLIENTS_SECTION;
+use rollcall_access::client::{ClientDefinition, ClientEntry, client_key};
 use rollcall_cluster::Cluster;
-use rollcall_proto::schema::roster::{ClientChange, Expected, Register};
-use rollcall_state::roster::{Session, SessionFilter};
+use rollcall_proto::schema::roster::{ClientChange, ExpectedValue, SetRegistryEntry};
+use rollcall_state::roster::{RosterSession, SessionFilter};
 use rollcall_util::clock::wall_ms;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{check_name, decode, encode, find, list, show};
-use crate::extract::{BodyOf, PathOf, QueryOf};
+use super::{check_name, decode_entry, encode_entry, find_entry, list_entries, show_entry};
+use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
 use crate::state::AdminState;
 
 /// Characters of a name.
-const LONGEST: usize = 128;
+const MAX_CLIENT_NAME_CHARS: usize = 128;
 
 /// A registered client.
 #[derive(Debug, Serialize, ToSchema)]
@@ -27,37 +27,37 @@ pub struct ClientView {
     /// Upper and lower case make no difference.
     name: String,
     #[serde(flatten)]
-    client: Client,
+    client: ClientDefinition,
     /// Milliseconds since 1970.
     created_at: u64,
     /// Milliseconds since 1970.
     updated_at: u64,
 }
 
-fn view(name: &str, value: &Bytes) -> Result<ClientView, Problem> {
-    let Entry { name, created_at, updated_at, client } = decode(name, value)?;
+fn client_view(name: &str, value: &Bytes) -> Result<ClientView, Problem> {
+    let ClientEntry { name, created_at, updated_at, client } = decode_entry(name, value)?;
     Ok(ClientView { name, client, created_at, updated_at })
 }
 
 /// Lists all registered clients by name.
 #[utoipa::path(
-    get, path = "/api/v1/clients", tag = "access", params(ListQuery),
+    get, operation_id = "clients", path = "/api/v1/clients", tag = "access", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<ClientView>),
         (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn clients(
+pub async fn list_clients(
     State(state): State<AdminState>,
-    QueryOf(query): QueryOf<ListQuery>,
+    ApiQuery(query): ApiQuery<ListQuery>,
 ) -> Result<Json<List<ClientView>>, Problem> {
-    list(&state, CLIENTS, &query, view)
+    list_entries(&state, CLIENTS_SECTION, &query, client_view)
 }
 
 /// Shows a registered client.
 #[utoipa::path(
-    get, path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
+    get, operation_id = "client", path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
     responses(
         (status = 200, description = "The entry", body = ClientView),
         (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
@@ -65,11 +65,11 @@ pub async fn clients(
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn client(
+pub async fn get_client(
     State(state): State<AdminState>,
-    PathOf(name): PathOf<String>,
+    ApiPath(name): ApiPath<String>,
 ) -> Result<Json<ClientView>, Problem> {
-    show(&state, CLIENTS, &key_of(&name), view)
+    show_entry(&state, CLIENTS_SECTION, &client_key(&name), client_view)
 }
 
 /// Registers or changes a client.
@@ -78,7 +78,7 @@ pub async fn client(
 /// applies to open connections too: those of a disabled client are closed.
 #[utoipa::path(
     put, path = "/api/v1/clients/{name}", tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
-    request_body = Client,
+    request_body = ClientDefinition,
     responses(
         (status = 201, description = "The entry was created"),
         (status = 204, description = "The entry was changed"),
@@ -92,21 +92,21 @@ pub async fn client(
 )]
 pub async fn set_client(
     State(state): State<AdminState>,
-    PathOf(name): PathOf<String>,
-    BodyOf(client): BodyOf<Client>,
+    ApiPath(name): ApiPath<String>,
+    ApiJson(client): ApiJson<ClientDefinition>,
 ) -> Result<StatusCode, Problem> {
-    check_name(&name, LONGEST)?;
+    check_name(&name, MAX_CLIENT_NAME_CHARS)?;
     if name.starts_with('$') {
         return Err(Problem::bad_request("names that begin with $ are reserved for the cluster"));
     }
     client.check().map_err(Problem::invalid)?;
-    let key = key_of(&name);
-    let before = state.cluster()?.roster().entry(CLIENTS, &key).cloned();
+    let key = client_key(&name);
+    let before = state.cluster()?.roster().registry_entry(CLIENTS_SECTION, &key).cloned();
     let now = wall_ms();
-    let entry = match before.as_ref().map(|value| decode::<Entry>(&name, value)).transpose()? {
-        Some(Entry { client: same, .. }) if same == client => return Ok(StatusCode::NO_CONTENT),
-        Some(Entry { name, created_at, .. }) => Entry { name, created_at, updated_at: now, client },
-        None => Entry { name, created_at: now, updated_at: now, client },
+    let entry = match before.as_ref().map(|value| decode_entry::<ClientEntry>(&name, value)).transpose()? {
+        Some(ClientEntry { client: same, .. }) if same == client => return Ok(StatusCode::NO_CONTENT),
+        Some(ClientEntry { name, created_at, .. }) => ClientEntry { name, created_at, updated_at: now, client },
+        None => ClientEntry { name, created_at: now, updated_at: now, client },
     };
     let status = if before.is_some() { StatusCode::NO_CONTENT } else { StatusCode::CREATED };
     write_with_event(&state, key, before, &entry, false).await?;
@@ -128,13 +128,13 @@ pub async fn set_client(
 )]
 pub async fn remove_client(
     State(state): State<AdminState>,
-    PathOf(name): PathOf<String>,
+    ApiPath(name): ApiPath<String>,
 ) -> Result<StatusCode, Problem> {
-    let key = key_of(&name);
-    let before = find(&state, CLIENTS, &key)?;
-    let entry: Entry = decode(&name, &before)?;
+    let key = client_key(&name);
+    let before = find_entry(&state, CLIENTS_SECTION, &key)?;
+    let entry: ClientEntry = decode_entry(&name, &before)?;
     let name = entry.name.clone();
-    write_with_event(&state, key, Some(before), &Entry { updated_at: wall_ms(), ..entry }, true).await?;
+    write_with_event(&state, key, Some(before), &ClientEntry { updated_at: wall_ms(), ..entry }, true).await?;
     end_offline_sessions(state.cluster()?, &name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -146,11 +146,11 @@ async fn end_offline_sessions(cluster: &Cluster, name: &str) -> Result<(), Probl
     let roster = cluster.roster().clone();
     let mut after = None;
     loop {
-        let page = roster.list(&offline, after.as_deref(), usize::MAX);
-        let is_own = |session: &Session| session.registered && session.peer.username() == Some(name);
+        let page = roster.list_sessions(&offline, after.as_deref(), usize::MAX);
+        let is_own = |session: &RosterSession| session.registered && session.peer.username() == Some(name);
         let own = page.items.iter().filter(|(_, session)| is_own(session)).map(|(client_id, _)| *client_id);
         try_join_all(own.map(|client_id| cluster.kick(client_id, true))).await?;
-        let Some(next) = page.next else { return Ok(()) };
+        let Some(next) = page.next_cursor else { return Ok(()) };
         after = Some(next);
     }
 }
@@ -160,24 +160,24 @@ async fn write_with_event(
     state: &AdminState,
     key: String,
     before: Option<Bytes>,
-    entry: &Entry,
+    entry: &ClientEntry,
     deleted: bool,
 ) -> Result<(), Problem> {
     let change = ClientChange {
         name: entry.name.clone(),
         state: entry.client.state.as_str().into(),
         attributes: serde_json::to_string(&entry.client.attributes).unwrap_or_default(),
-        created_at: entry.created_at,
-        updated_at: entry.updated_at,
+        created_at_ms: entry.created_at,
+        updated_at_ms: entry.updated_at,
         deleted,
     };
-    let register = Register {
-        section: CLIENTS.into(),
+    let register = SetRegistryEntry {
+        section: CLIENTS_SECTION.into(),
         name: key,
-        value: if deleted { None } else { encode(entry)? },
-        expected: Some(Expected { value: before }),
+        value: if deleted { None } else { encode_entry(entry)? },
+        expected: Some(ExpectedValue { value: before }),
         client: Some(change),
-        ..Register::default()
+        ..SetRegistryEntry::default()
     };
     state.cluster()?.register(register).await?;
     Ok(())

@@ -2,14 +2,14 @@
 
 use axum::{Json, extract::State, http::StatusCode};
 use bytes::Bytes;
-use rollcall_access::certificate::{Authority, Device, Source, Status};
-use rollcall_access::{CA_CERTIFICATES, DEVICE_CERTIFICATES, Shown, certificate, registration};
-use rollcall_proto::schema::roster::{Certificate, CertificateStep, Expected, Register};
+use rollcall_access::certificate::{CaCertificateEntry, DeviceCertificateEntry, RegistrationSource, CertificateStatus};
+use rollcall_access::{CA_CERTIFICATES_SECTION, DEVICE_CERTIFICATES_SECTION, PeerCertificate, certificate, registration_command};
+use rollcall_proto::schema::roster::{CertificateEvent, CertificateStep, ExpectedValue, SetRegistryEntry};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{decode, encode, find, list, show};
-use crate::extract::{BodyOf, PathOf, QueryOf};
+use super::{decode_entry, encode_entry, find_entry, list_entries, show_entry};
+use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
 use crate::state::AdminState;
@@ -27,7 +27,7 @@ pub struct NewDeviceCertificate {
     /// The only client id that may use this certificate. By default any client id may.
     client_id: Option<String>,
     /// By default `active`.
-    status: Option<Status>,
+    status: Option<CertificateStatus>,
 }
 
 /// A registered device certificate.
@@ -38,16 +38,16 @@ pub struct DeviceCertificateView {
     /// The serial number, in lowercase hexadecimal.
     sn: String,
     #[serde(flatten)]
-    device: Device,
+    device: DeviceCertificateEntry,
 }
 
-fn view(sn: &str, value: &Bytes) -> Result<DeviceCertificateView, Problem> {
-    Ok(DeviceCertificateView { sn: sn.to_owned(), device: decode(sn, value)? })
+fn certificate_view(sn: &str, value: &Bytes) -> Result<DeviceCertificateView, Problem> {
+    Ok(DeviceCertificateView { sn: sn.to_owned(), device: decode_entry(sn, value)? })
 }
 
 /// Registers a device certificate before the device first connects.
 #[utoipa::path(
-    post, path = "/api/v1/device-certificates", tag = "access", request_body = NewDeviceCertificate,
+    post, operation_id = "add_device", path = "/api/v1/device-certificates", tag = "access", request_body = NewDeviceCertificate,
     responses(
         (status = 201, description = "The certificate was registered", body = DeviceCertificateView),
         (status = 400, description = "The body has a wrong or missing field", body = Problem, content_type = "application/problem+json"),
@@ -57,26 +57,26 @@ fn view(sn: &str, value: &Bytes) -> Result<DeviceCertificateView, Problem> {
         (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn add_device(
+pub async fn add_device_certificate(
     State(state): State<AdminState>,
-    BodyOf(new): BodyOf<NewDeviceCertificate>,
+    ApiJson(new): ApiJson<NewDeviceCertificate>,
 ) -> Result<(StatusCode, Json<DeviceCertificateView>), Problem> {
     let cluster = state.cluster()?;
-    let authority = cluster.roster().entry(CA_CERTIFICATES, &new.ca_sn).cloned();
-    let authority: Authority = match authority {
-        Some(value) => decode(&new.ca_sn, &value)?,
+    let authority = cluster.roster().registry_entry(CA_CERTIFICATES_SECTION, &new.ca_sn).cloned();
+    let authority: CaCertificateEntry = match authority {
+        Some(value) => decode_entry(&new.ca_sn, &value)?,
         None => {
-            return Err(Problem::invalid(format!("ca_sn: there is no {}; see /api/v1/{CA_CERTIFICATES}", new.ca_sn)));
+            return Err(Problem::invalid(format!("ca_sn: there is no {}; see /api/v1/{CA_CERTIFICATES_SECTION}", new.ca_sn)));
         }
     };
-    let (shown, device) = checked(new, &authority).map_err(Problem::invalid)?;
-    cluster.register(registration(&shown, &device, "")).await?;
-    Ok((StatusCode::CREATED, Json(DeviceCertificateView { sn: shown.sn, device })))
+    let (presented, device) = validate_certificate(new, &authority).map_err(Problem::invalid)?;
+    cluster.register(registration_command(&presented, &device, "")).await?;
+    Ok((StatusCode::CREATED, Json(DeviceCertificateView { sn: presented.sn, device })))
 }
 
 /// # Errors
 /// What is wrong.
-fn checked(new: NewDeviceCertificate, authority: &Authority) -> Result<(Shown, Device), String> {
+fn validate_certificate(new: NewDeviceCertificate, authority: &CaCertificateEntry) -> Result<(PeerCertificate, DeviceCertificateEntry), String> {
     let wrong = |error: certificate::CertificateError| format!("certificate: {error}");
     let der = certificate::from_pem(&new.certificate).map_err(wrong)?;
     let issuer = certificate::from_pem(&authority.certificate).map_err(wrong)?;
@@ -85,39 +85,39 @@ fn checked(new: NewDeviceCertificate, authority: &Authority) -> Result<(Shown, D
     if parsed.verify_signature(Some(issuer.public_key())).is_err() {
         return Err(format!("certificate: it was not issued by {}", new.ca_sn));
     }
-    let mut shown = Shown::of(&der, &[]).map_err(wrong)?;
-    shown.issued_by(&new.ca_sn);
-    let device = Device {
-        fingerprint: shown.fingerprint.clone(),
+    let mut presented = PeerCertificate::from_chain(&der, &[]).map_err(wrong)?;
+    presented.set_issuer(&new.ca_sn);
+    let device = DeviceCertificateEntry {
+        fingerprint: presented.fingerprint.clone(),
         ca_sn: new.ca_sn,
-        common_name: shown.common_name.clone(),
-        expires_at: shown.expires_at,
+        common_name: presented.common_name.clone(),
+        expires_at: presented.expires_at,
         client_id: new.client_id,
-        status: new.status.unwrap_or(Status::Active),
-        source: Source::Api,
+        status: new.status.unwrap_or(CertificateStatus::Active),
+        source: RegistrationSource::Api,
     };
-    Ok((shown, device))
+    Ok((presented, device))
 }
 
 /// Lists all device certificates by serial number.
 #[utoipa::path(
-    get, path = "/api/v1/device-certificates", tag = "access", params(ListQuery),
+    get, operation_id = "devices", path = "/api/v1/device-certificates", tag = "access", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<DeviceCertificateView>),
         (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn devices(
+pub async fn list_device_certificates(
     State(state): State<AdminState>,
-    QueryOf(query): QueryOf<ListQuery>,
+    ApiQuery(query): ApiQuery<ListQuery>,
 ) -> Result<Json<List<DeviceCertificateView>>, Problem> {
-    list(&state, DEVICE_CERTIFICATES, &query, view)
+    list_entries(&state, DEVICE_CERTIFICATES_SECTION, &query, certificate_view)
 }
 
 /// Shows a device certificate.
 #[utoipa::path(
-    get, path = "/api/v1/device-certificates/{sn}", tag = "access",
+    get, operation_id = "device", path = "/api/v1/device-certificates/{sn}", tag = "access",
     params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 200, description = "The entry", body = DeviceCertificateView),
@@ -126,17 +126,17 @@ pub async fn devices(
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn device(
+pub async fn get_device_certificate(
     State(state): State<AdminState>,
-    PathOf(sn): PathOf<String>,
+    ApiPath(sn): ApiPath<String>,
 ) -> Result<Json<DeviceCertificateView>, Problem> {
-    show(&state, DEVICE_CERTIFICATES, &sn, view)
+    show_entry(&state, DEVICE_CERTIFICATES_SECTION, &sn, certificate_view)
 }
 
 /// What to do with a device certificate.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Change {
+#[schema(as = Change)] pub enum CertificateAction {
     Activate,
     Deactivate,
     /// Cannot be undone.
@@ -147,8 +147,8 @@ pub enum Change {
 ///
 /// If it is no longer active, its device is disconnected within a second.
 #[utoipa::path(
-    post, path = "/api/v1/device-certificates/{sn}/{change}", tag = "access",
-    params(("sn" = String, Path, description = "The serial number"), ("change" = Change, Path, description = "The action")),
+    post, operation_id = "change_device", path = "/api/v1/device-certificates/{sn}/{change}", tag = "access",
+    params(("sn" = String, Path, description = "The serial number"), ("change" = CertificateAction, Path, description = "The action")),
     responses(
         (status = 204, description = "The change was made"),
         (status = 400, description = "The path is not valid", body = Problem, content_type = "application/problem+json"),
@@ -158,14 +158,14 @@ pub enum Change {
         (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn change_device(
+pub async fn change_device_certificate(
     State(state): State<AdminState>,
-    PathOf((sn, change)): PathOf<(String, Change)>,
+    ApiPath((sn, change)): ApiPath<(String, CertificateAction)>,
 ) -> Result<StatusCode, Problem> {
     let status = match change {
-        Change::Activate => Status::Active,
-        Change::Deactivate => Status::Inactive,
-        Change::Revoke => Status::Revoked,
+        CertificateAction::Activate => CertificateStatus::Active,
+        CertificateAction::Deactivate => CertificateStatus::Inactive,
+        CertificateAction::Revoke => CertificateStatus::Revoked,
     };
     set_status(&state, &sn, Some(status)).await
 }
@@ -174,7 +174,7 @@ pub async fn change_device(
 ///
 /// If the device connects again, its certificate counts as new.
 #[utoipa::path(
-    delete, path = "/api/v1/device-certificates/{sn}", tag = "access",
+    delete, operation_id = "remove_device", path = "/api/v1/device-certificates/{sn}", tag = "access",
     params(("sn" = String, Path, description = "The serial number")),
     responses(
         (status = 204, description = "The entry was removed"),
@@ -184,40 +184,40 @@ pub async fn change_device(
         (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn remove_device(State(state): State<AdminState>, PathOf(sn): PathOf<String>) -> Result<StatusCode, Problem> {
+pub async fn remove_device_certificate(State(state): State<AdminState>, ApiPath(sn): ApiPath<String>) -> Result<StatusCode, Problem> {
     set_status(&state, &sn, None).await
 }
 
 /// Changes the status of a certificate, or removes it if `status` is `None`; with the event about it.
-async fn set_status(state: &AdminState, sn: &str, status: Option<Status>) -> Result<StatusCode, Problem> {
-    let before = find(state, DEVICE_CERTIFICATES, sn)?;
-    let device: Device = decode(sn, &before)?;
-    if device.status == Status::Revoked && status.is_some_and(|status| status != Status::Revoked) {
+async fn set_status(state: &AdminState, sn: &str, status: Option<CertificateStatus>) -> Result<StatusCode, Problem> {
+    let before = find_entry(state, DEVICE_CERTIFICATES_SECTION, sn)?;
+    let device: DeviceCertificateEntry = decode_entry(sn, &before)?;
+    if device.status == CertificateStatus::Revoked && status.is_some_and(|status| status != CertificateStatus::Revoked) {
         return Err(Problem::conflict(
             "the certificate is revoked, which cannot be undone: issue another one to the device",
         ));
     }
-    let (known_as, detail) = status.map_or((Status::Inactive, "removed"), |status| (status, ""));
-    let changed = Certificate {
+    let (event_status, detail) = status.map_or((CertificateStatus::Inactive, "removed"), |status| (status, ""));
+    let changed = CertificateEvent {
         step: CertificateStep::Changed.into(),
         ca_sn: device.ca_sn.clone(),
         sn: sn.to_owned(),
         common_name: device.common_name.clone(),
-        status: known_as.as_str().into(),
+        status: event_status.as_str().into(),
         chain_sn: format!("{sn},{}", device.ca_sn),
         detail: detail.into(),
     };
     let value = match status {
-        Some(status) => encode(&Device { status, ..device })?,
+        Some(status) => encode_entry(&DeviceCertificateEntry { status, ..device })?,
         None => None,
     };
-    let register = Register {
-        section: DEVICE_CERTIFICATES.into(),
+    let register = SetRegistryEntry {
+        section: DEVICE_CERTIFICATES_SECTION.into(),
         name: sn.to_owned(),
         value,
-        expected: Some(Expected { value: Some(before) }),
+        expected: Some(ExpectedValue { value: Some(before) }),
         certificate: Some(changed),
-        ..Register::default()
+        ..SetRegistryEntry::default()
     };
     state.cluster()?.register(register).await?;
     Ok(StatusCode::NO_CONTENT)

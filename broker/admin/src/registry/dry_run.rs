@@ -2,26 +2,26 @@
 
 use axum::{Json, extract::State};
 use bytes::Bytes;
-use rollcall_access::client::{Client, Entry, key_of};
+use rollcall_access::client::{ClientDefinition, ClientEntry, client_key};
 use rollcall_access::space::{ClientGroup, PermissionBinding, TopicSpace};
 use rollcall_access::{
-    BLOCK_RULES, Block, CLIENT_GROUPS, CLIENTS, Change, Disconnects, PERMISSION_BINDINGS, POLICIES, Policy,
-    TOPIC_SPACES, USERS,
+    BLOCK_RULES_SECTION, BlockRule, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, ProposedChange, DisconnectEstimate, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy,
+    TOPIC_SPACES_SECTION, USERS_SECTION,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use utoipa::{IntoParams, ToSchema};
 
-use super::encode;
-use crate::extract::QueryOf;
+use super::encode_entry;
+use crate::extract::ApiQuery;
 use crate::problem::Problem;
 use crate::state::AdminState;
 
 /// The part of the registry that changes.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-pub enum Section {
+#[schema(as = Section)] pub enum DryRunSection {
     Users,
     Policies,
     BlockRules,
@@ -36,7 +36,7 @@ pub enum Section {
 #[into_params(parameter_in = Query)]
 pub struct DryRunQuery {
     #[param(inline)]
-    section: Section,
+    section: DryRunSection,
     /// The name of the entry.
     name: String,
     /// The entry as it would be, as JSON: the body of a `PUT`. Left out: it is removed. For users it is always left out.
@@ -44,44 +44,44 @@ pub struct DryRunQuery {
 }
 
 impl DryRunQuery {
-    fn change(self) -> Result<Change, Problem> {
+    fn into_change(self) -> Result<ProposedChange, Problem> {
         let entry = self.entry.as_deref();
         let (section, value) = match self.section {
-            Section::Users if entry.is_some() => {
+            DryRunSection::Users if entry.is_some() => {
                 return Err(Problem::bad_request(
                     "entry: leave it out for users, as passwords must not be in addresses",
                 ));
             }
-            Section::Users => (USERS, None),
-            Section::Policies => (POLICIES, checked(entry, Policy::check)?),
-            Section::BlockRules => (BLOCK_RULES, checked(entry, Block::check)?),
-            Section::Clients => {
-                let client = read(entry, Client::check)?;
+            DryRunSection::Users => (USERS_SECTION, None),
+            DryRunSection::Policies => (POLICIES_SECTION, parse_and_encode_entry(entry, Policy::check)?),
+            DryRunSection::BlockRules => (BLOCK_RULES_SECTION, parse_and_encode_entry(entry, BlockRule::check)?),
+            DryRunSection::Clients => {
+                let client = parse_entry(entry, ClientDefinition::check)?;
                 let entry =
-                    client.map(|client| Entry { name: self.name.clone(), created_at: 0, updated_at: 0, client });
-                let value = entry.map(|entry| encode(&entry)).transpose()?.flatten();
-                return Ok(Change { section: CLIENTS, name: key_of(&self.name), value });
+                    client.map(|client| ClientEntry { name: self.name.clone(), created_at: 0, updated_at: 0, client });
+                let value = entry.map(|entry| encode_entry(&entry)).transpose()?.flatten();
+                return Ok(ProposedChange { section: CLIENTS_SECTION, name: client_key(&self.name), value });
             }
-            Section::ClientGroups => (CLIENT_GROUPS, checked(entry, ClientGroup::check)?),
-            Section::TopicSpaces => (TOPIC_SPACES, checked(entry, TopicSpace::check)?),
-            Section::PermissionBindings => (PERMISSION_BINDINGS, checked(entry, |_: &PermissionBinding| Ok(()))?),
+            DryRunSection::ClientGroups => (CLIENT_GROUPS_SECTION, parse_and_encode_entry(entry, ClientGroup::check)?),
+            DryRunSection::TopicSpaces => (TOPIC_SPACES_SECTION, parse_and_encode_entry(entry, TopicSpace::check)?),
+            DryRunSection::PermissionBindings => (PERMISSION_BINDINGS_SECTION, parse_and_encode_entry(entry, |_: &PermissionBinding| Ok(()))?),
         };
-        Ok(Change { section, name: self.name, value })
+        Ok(ProposedChange { section, name: self.name, value })
     }
 }
 
-fn read<T: DeserializeOwned>(entry: Option<&str>, check: fn(&T) -> Result<(), String>) -> Result<Option<T>, Problem> {
+fn parse_entry<T: DeserializeOwned>(entry: Option<&str>, check: fn(&T) -> Result<(), String>) -> Result<Option<T>, Problem> {
     let Some(entry) = entry else { return Ok(None) };
     let read = serde_json::from_str::<T>(entry).map_err(|error| error.to_string());
     read.and_then(|entry| check(&entry).map(|()| Some(entry))).map_err(Problem::bad_request)
 }
 
 /// The entry as it would be stored.
-fn checked<T: DeserializeOwned + Serialize>(
+fn parse_and_encode_entry<T: DeserializeOwned + Serialize>(
     entry: Option<&str>,
     check: fn(&T) -> Result<(), String>,
 ) -> Result<Option<Bytes>, Problem> {
-    read(entry, check)?.map_or(Ok(None), |entry| encode(&entry))
+    parse_entry(entry, check)?.map_or(Ok(None), |entry| encode_entry(&entry))
 }
 
 /// Tells which clients would be disconnected if an entry that says who may do what were changed or removed. Nothing is changed.
@@ -91,21 +91,21 @@ fn checked<T: DeserializeOwned + Serialize>(
 #[utoipa::path(
     get, path = "/api/v1/access/dry-run", tag = "access", params(DryRunQuery),
     responses(
-        (status = 200, description = "The clients that the change would disconnect", body = Disconnects),
+        (status = 200, description = "The clients that the change would disconnect", body = DisconnectEstimate),
         (status = 400, description = "A query parameter is missing, unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
 pub async fn dry_run(
     State(state): State<AdminState>,
-    QueryOf(query): QueryOf<DryRunQuery>,
-) -> Result<Json<Disconnects>, Problem> {
-    let change = query.change()?;
-    let looking = spawn_blocking(move || {
+    ApiQuery(query): ApiQuery<DryRunQuery>,
+) -> Result<Json<DisconnectEstimate>, Problem> {
+    let change = query.into_change()?;
+    let task = spawn_blocking(move || {
         let allows = state.allows_by_default();
-        let mut told = state.directory()?.dry_run(change, allows);
-        told.examples.sort_unstable();
-        Ok(Json(told))
+        let mut result = state.directory()?.dry_run(change, allows);
+        result.examples.sort_unstable();
+        Ok(Json(result))
     });
-    looking.await.map_err(|cause| Problem::internal(format!("the sessions cannot be looked at: {cause}")))?
+    task.await.map_err(|cause| Problem::internal(format!("the sessions cannot be looked at: {cause}")))?
 }

@@ -10,23 +10,23 @@ use axum::{
     http::{HeaderMap, StatusCode},
 };
 use bytes::Bytes;
-use rollcall_config::is_name;
-use rollcall_core::events::Shape;
+use rollcall_config::is_valid_name;
+use rollcall_core::events::EventJson;
 use rollcall_sinks::definition::Sink;
-use rollcall_sinks::journal::{Content, DEPTHS, LETTERS, POSITIONS, letter_name};
-use rollcall_sinks::messages::session_of;
-use rollcall_sinks::permission::{PERMISSIONS, Permission};
-use rollcall_sinks::progress::Progress;
-use rollcall_sinks::seal::Seal;
-use rollcall_sinks::{EnterError, Entry, SINKS, journal, outcome_without_content};
+use rollcall_sinks::journal::{StoredContent, DEPTHS_SECTION, UNDELIVERED_SECTION, POSITIONS_SECTION, stored_item_key};
+use rollcall_sinks::messages::sink_client_id;
+use rollcall_sinks::permission::{WEBHOOK_PERMISSIONS_SECTION, WebhookPermission};
+use rollcall_sinks::progress::SinkProgress;
+use rollcall_sinks::cipher::SecretCipher;
+use rollcall_sinks::{PutSinkError, SinkEntry, SINKS_SECTION, journal, redact_stored_outcome};
 use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{decode, encode, find, list, missing, write, write_all};
+use super::{decode_entry, encode_entry, find_entry, list_entries, entry_not_found, write_entry, write_entries};
 use crate::auth::role::Role;
-use crate::extract::{BodyOf, PathOf, QueryOf};
+use crate::extract::{ApiJson, ApiPath, ApiQuery};
 use crate::paging::{self, List, ListQuery, PageQuery};
 use crate::problem::Problem;
 use crate::state::AdminState;
@@ -41,7 +41,7 @@ pub struct SinkView {
     #[serde(skip_serializing_if = "Option::is_none")]
     paused: Option<bool>,
     #[serde(flatten)]
-    progress: Progress,
+    progress: SinkProgress,
 }
 
 /// An event or a message that was given up because the sink did not accept it.
@@ -67,46 +67,46 @@ pub struct DeadLetter {
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct WhichQuery {
+pub struct DeadLetterQuery {
     /// Only the event with this `seq`.
     seq: Option<u64>,
 }
 
 /// The attributes of a message's CloudEvent that tell nothing about its topic or its content.
-const NEUTRAL_ATTRIBUTES: [&str; 5] = ["specversion", "id", "type", "source", "time"];
+const VIEWER_VISIBLE_ATTRIBUTES: [&str; 5] = ["specversion", "id", "type", "source", "time"];
 
-fn view(seal: &Seal, roster: &Roster, last: u64, name: &str, value: &Bytes, role: Role) -> Result<SinkView, Problem> {
-    let Entry { sink, paused, .. } = decode(name, value)?;
-    let mut progress = Progress::of(roster, last, name, &sink);
+fn sink_view(seal: &SecretCipher, roster: &Roster, last_seq: u64, name: &str, value: &Bytes, role: Role) -> Result<SinkView, Problem> {
+    let SinkEntry { sink, paused, .. } = decode_entry(name, value)?;
+    let mut progress = SinkProgress::read(roster, last_seq, name, &sink);
     if !role.may_read_messages() {
         progress.redact(sink.r#type);
     }
-    Ok(SinkView { name: name.to_owned(), sink: seal.shown(sink), paused: paused.then_some(true), progress })
+    Ok(SinkView { name: name.to_owned(), sink: seal.redact(sink), paused: paused.then_some(true), progress })
 }
 
 /// Lists all sinks by name.
 #[utoipa::path(
-    get, path = "/api/v1/sinks", tag = "events", params(ListQuery),
+    get, operation_id = "sinks", path = "/api/v1/sinks", tag = "events", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<SinkView>),
         (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn sinks(
+pub async fn list_sinks(
     State(state): State<AdminState>,
     Extension(role): Extension<Role>,
-    QueryOf(query): QueryOf<ListQuery>,
+    ApiQuery(query): ApiQuery<ListQuery>,
 ) -> Result<Json<List<SinkView>>, Problem> {
     let cluster = state.cluster()?;
-    let last = cluster.events().last();
+    let last_seq = cluster.events().last();
     let roster = cluster.roster().clone();
-    list(&state, SINKS, &query, |name, value| view(state.seal()?, &roster, last.0, name, value, role))
+    list_entries(&state, SINKS_SECTION, &query, |name, value| sink_view(state.seal()?, &roster, last_seq.0, name, value, role))
 }
 
 /// Shows a sink.
 #[utoipa::path(
-    get, path = "/api/v1/sinks/{name}", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
+    get, operation_id = "sink", path = "/api/v1/sinks/{name}", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     responses(
         (status = 200, description = "The entry", body = SinkView),
         (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
@@ -114,15 +114,15 @@ pub async fn sinks(
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn sink(
+pub async fn get_sink(
     State(state): State<AdminState>,
     Extension(role): Extension<Role>,
-    PathOf(name): PathOf<String>,
+    ApiPath(name): ApiPath<String>,
 ) -> Result<Json<SinkView>, Problem> {
     let cluster = state.cluster()?;
-    let last = cluster.events().last();
+    let last_seq = cluster.events().last();
     let roster = cluster.roster().clone();
-    view(state.seal()?, &roster, last.0, &name, &find(&state, SINKS, &name)?, role).map(Json)
+    sink_view(state.seal()?, &roster, last_seq.0, &name, &find_entry(&state, SINKS_SECTION, &name)?, role).map(Json)
 }
 
 /// Creates or changes a sink.
@@ -143,16 +143,16 @@ pub async fn sink(
 )]
 pub async fn set_sink(
     State(state): State<AdminState>,
-    PathOf(name): PathOf<String>,
-    BodyOf(sink): BodyOf<Sink>,
+    ApiPath(name): ApiPath<String>,
+    ApiJson(sink): ApiJson<Sink>,
 ) -> Result<StatusCode, Problem> {
-    if !is_name(&name) {
+    if !is_valid_name(&name) {
         return Err(Problem::bad_request("a sink's name has 1 to 64 of the characters a-z A-Z 0-9 . _ -"));
     }
-    match state.sinks()?.enter(&name, sink).await {
+    match state.sinks()?.put(&name, sink).await {
         Ok(existed) => Ok(if existed { StatusCode::NO_CONTENT } else { StatusCode::CREATED }),
-        Err(EnterError::Invalid(why)) => Err(Problem::invalid(why)),
-        Err(EnterError::Refused(why)) => Err(why.into()),
+        Err(PutSinkError::Invalid(reason)) => Err(Problem::invalid(reason)),
+        Err(PutSinkError::Refused(reason)) => Err(reason.into()),
     }
 }
 
@@ -167,22 +167,22 @@ pub async fn set_sink(
         (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn remove_sink(State(state): State<AdminState>, PathOf(name): PathOf<String>) -> Result<StatusCode, Problem> {
-    let existed = write(&state, SINKS, &name, None).await?;
+pub async fn remove_sink(State(state): State<AdminState>, ApiPath(name): ApiPath<String>) -> Result<StatusCode, Problem> {
+    let existed = write_entry(&state, SINKS_SECTION, &name, None).await?;
     // Now that the sink is gone, nobody writes these any more.
-    write(&state, POSITIONS, &name, None).await?;
-    write(&state, PERMISSIONS, &name, None).await?;
-    state.cluster()?.end_own_session(&session_of(&name)).await?;
-    write(&state, DEPTHS, &name, None).await?;
+    write_entry(&state, POSITIONS_SECTION, &name, None).await?;
+    write_entry(&state, WEBHOOK_PERMISSIONS_SECTION, &name, None).await?;
+    state.cluster()?.end_internal_session(&sink_client_id(&name)).await?;
+    write_entry(&state, DEPTHS_SECTION, &name, None).await?;
     let roster: Roster = state.cluster()?.roster().clone();
-    let letters = journal::letters(&roster, &name).into_iter().map(|(seq, _)| (letter_name(&name, &seq), None));
-    write_all(&state, LETTERS, letters.collect()).await?;
-    if existed { Ok(StatusCode::NO_CONTENT) } else { Err(missing(SINKS, &name)) }
+    let letters = journal::read_stored_items(&roster, &name).into_iter().map(|(seq, _)| (stored_item_key(&name, &seq), None));
+    write_entries(&state, UNDELIVERED_SECTION, letters.collect()).await?;
+    if existed { Ok(StatusCode::NO_CONTENT) } else { Err(entry_not_found(SINKS_SECTION, &name)) }
 }
 
 /// Lists the dead letters of a sink by `seq`: what was given up because the sink did not accept it.
 #[utoipa::path(
-    get, path = "/api/v1/sinks/{name}/dead-letters", tag = "events",
+    get, operation_id = "dead_letters", path = "/api/v1/sinks/{name}/dead-letters", tag = "events",
     params(("name" = String, Path, description = "The name of the sink"), PageQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<DeadLetter>),
@@ -191,41 +191,41 @@ pub async fn remove_sink(State(state): State<AdminState>, PathOf(name): PathOf<S
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn dead_letters(
+pub async fn list_dead_letters(
     State(state): State<AdminState>,
     Extension(role): Extension<Role>,
-    PathOf(name): PathOf<String>,
-    QueryOf(query): QueryOf<PageQuery>,
+    ApiPath(name): ApiPath<String>,
+    ApiQuery(query): ApiQuery<PageQuery>,
 ) -> Result<Json<List<DeadLetter>>, Problem> {
-    let Entry { sink, .. } = decode(&name, &find(&state, SINKS, &name)?)?;
-    let limit = paging::limit(query.limit, paging::MOST)?;
+    let SinkEntry { sink, .. } = decode_entry(&name, &find_entry(&state, SINKS_SECTION, &name)?)?;
+    let limit = paging::validate_limit(query.limit, paging::MAX_PAGE_SIZE)?;
     let roster: Roster = state.cluster()?.roster().clone();
     let after = query.cursor.unwrap_or_default();
-    let dead = journal::letters(&roster, &name).into_iter().filter(|(seq, _)| *seq > after);
-    let mut dead = dead.filter_map(|(seq, kept)| Some((seq, kept.given_up_at?, kept))).peekable();
+    let dead = journal::read_stored_items(&roster, &name).into_iter().filter(|(seq, _)| *seq > after);
+    let mut dead = dead.filter_map(|(seq, letter_entry)| Some((seq, letter_entry.given_up_at?, letter_entry))).peekable();
     let mut items = Vec::new();
     let mut last = None;
-    for (seq, given_up_at, kept) in dead.by_ref().take(limit) {
-        let event = match &kept.content {
-            Content::Message(message) if !role.may_read_messages() => {
-                let neutral = message.attributes.iter().filter(|(name, _)| NEUTRAL_ATTRIBUTES.contains(&name.as_str()));
+    for (seq, given_up_at, letter_entry) in dead.by_ref().take(limit) {
+        let event = match &letter_entry.content {
+            StoredContent::Message(message) if !role.may_read_messages() => {
+                let neutral = message.attributes.iter().filter(|(name, _)| VIEWER_VISIBLE_ATTRIBUTES.contains(&name.as_str()));
                 to_raw_value(&neutral.collect::<BTreeMap<_, _>>()).ok()
             }
-            Content::Message(message) => to_raw_value(&message.event()).ok(),
-            Content::Event(_) | Content::Inbox(_) => {
-                kept.event().and_then(|event| to_raw_value(&Shape::of(&event, state.event_node)).ok())
+            StoredContent::Message(message) => to_raw_value(&message.to_structured()).ok(),
+            StoredContent::Event(_) | StoredContent::Inbox(_) => {
+                letter_entry.event().and_then(|event| to_raw_value(&EventJson::new(&event, state.event_node)).ok())
             }
         };
         items.push(DeadLetter {
-            seq: journal::number_of(&seq).unwrap_or_default(),
+            seq: journal::parse_name_number(&seq).unwrap_or_default(),
             event: event.ok_or_else(|| Problem::internal(format!("{seq} cannot be read")))?,
-            attempts: kept.attempts,
+            attempts: letter_entry.attempts,
             outcome: if role.may_read_messages() {
-                kept.outcome
+                letter_entry.outcome
             } else {
-                outcome_without_content(sink.r#type, &kept.outcome).to_owned()
+                redact_stored_outcome(sink.r#type, &letter_entry.outcome).to_owned()
             },
-            first_tried: kept.first_tried,
+            first_tried: letter_entry.first_tried,
             given_up_at,
         });
         last = Some(seq);
@@ -236,66 +236,66 @@ pub async fn dead_letters(
 
 /// The result of an action on dead letters.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Moved {
+#[schema(as = Moved)] pub struct DeadLetterCount {
     /// How many events there were.
     events: usize,
 }
 
 /// Sends dead letters again, as if they had never been sent.
 #[utoipa::path(
-    post, path = "/api/v1/sinks/{name}/dead-letters/retry", tag = "events",
-    params(("name" = String, Path, description = "The name of the sink"), WhichQuery),
+    post, operation_id = "retry", path = "/api/v1/sinks/{name}/dead-letters/retry", tag = "events",
+    params(("name" = String, Path, description = "The name of the sink"), DeadLetterQuery),
     responses(
-        (status = 200, description = "The events will be sent again", body = Moved),
+        (status = 200, description = "The events will be sent again", body = DeadLetterCount),
         (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "There is no such sink", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn retry(
+pub async fn retry_dead_letters(
     State(state): State<AdminState>,
-    PathOf(name): PathOf<String>,
-    QueryOf(query): QueryOf<WhichQuery>,
-) -> Result<Json<Moved>, Problem> {
-    find(&state, SINKS, &name)?;
-    let dead = dead(&state, &name, query.seq)?;
+    ApiPath(name): ApiPath<String>,
+    ApiQuery(query): ApiQuery<DeadLetterQuery>,
+) -> Result<Json<DeadLetterCount>, Problem> {
+    find_entry(&state, SINKS_SECTION, &name)?;
+    let dead = find_dead_letters(&state, &name, query.seq)?;
     let count = dead.len();
-    let anew = dead.into_iter().map(|(letter, kept)| Ok((letter, encode(&kept.anew())?)));
-    write_all(&state, LETTERS, anew.collect::<Result<_, Problem>>()?).await?;
-    control::change(&state, &name, |entry| entry.revision += 1).await?;
-    Ok(Json(Moved { events: count }))
+    let reset_letters = dead.into_iter().map(|(letter, letter_entry)| Ok((letter, encode_entry(&letter_entry.reset_attempts())?)));
+    write_entries(&state, UNDELIVERED_SECTION, reset_letters.collect::<Result<_, Problem>>()?).await?;
+    control::update_sink_entry(&state, &name, |entry| entry.revision += 1).await?;
+    Ok(Json(DeadLetterCount { events: count }))
 }
 
 /// Deletes dead letters.
 #[utoipa::path(
-    delete, path = "/api/v1/sinks/{name}/dead-letters", tag = "events",
-    params(("name" = String, Path, description = "The name of the sink"), WhichQuery),
+    delete, operation_id = "remove_dead", path = "/api/v1/sinks/{name}/dead-letters", tag = "events",
+    params(("name" = String, Path, description = "The name of the sink"), DeadLetterQuery),
     responses(
-        (status = 200, description = "The events were deleted", body = Moved),
+        (status = 200, description = "The events were deleted", body = DeadLetterCount),
         (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "There is no such sink", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "A node of an earlier version does not know this yet: upgrade it first", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn remove_dead(
+pub async fn remove_dead_letters(
     State(state): State<AdminState>,
-    PathOf(name): PathOf<String>,
-    QueryOf(query): QueryOf<WhichQuery>,
-) -> Result<Json<Moved>, Problem> {
-    find(&state, SINKS, &name)?;
-    let dead = dead(&state, &name, query.seq)?;
+    ApiPath(name): ApiPath<String>,
+    ApiQuery(query): ApiQuery<DeadLetterQuery>,
+) -> Result<Json<DeadLetterCount>, Problem> {
+    find_entry(&state, SINKS_SECTION, &name)?;
+    let dead = find_dead_letters(&state, &name, query.seq)?;
     let count = dead.len();
-    write_all(&state, LETTERS, dead.into_iter().map(|(letter, _)| (letter, None)).collect()).await?;
-    Ok(Json(Moved { events: count }))
+    write_entries(&state, UNDELIVERED_SECTION, dead.into_iter().map(|(letter, _)| (letter, None)).collect()).await?;
+    Ok(Json(DeadLetterCount { events: count }))
 }
 
 /// The secret part of a link.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-pub struct CodeQuery {
+pub struct ValidationQuery {
     /// As it is in the link.
     code: String,
 }
@@ -305,8 +305,8 @@ pub struct CodeQuery {
 ///
 /// The header `WebHook-Allowed-Rate` may say how many requests a minute are allowed.
 #[utoipa::path(
-    get, path = "/api/v1/sinks/{name}/validate", tag = "events",
-    params(("name" = String, Path, description = "The name of the sink"), CodeQuery),
+    get, operation_id = "validate", path = "/api/v1/sinks/{name}/validate", tag = "events",
+    params(("name" = String, Path, description = "The name of the sink"), ValidationQuery),
     responses(
         (status = 200, description = "The webhook is called from now on", body = String, content_type = "text/plain"),
         (status = 400, description = "There is no code", body = Problem, content_type = "application/problem+json"),
@@ -315,24 +315,24 @@ pub struct CodeQuery {
         (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn validate(
+pub async fn validate_webhook(
     State(state): State<AdminState>,
-    PathOf(name): PathOf<String>,
-    QueryOf(query): QueryOf<CodeQuery>,
+    ApiPath(name): ApiPath<String>,
+    ApiQuery(query): ApiQuery<ValidationQuery>,
     headers: HeaderMap,
 ) -> Result<&'static str, Problem> {
     let invalid = || Problem::not_found("this link is not, or no longer, valid");
-    let before = state.cluster()?.roster().entry(PERMISSIONS, &name).cloned().ok_or_else(invalid)?;
+    let before = state.cluster()?.roster().registry_entry(WEBHOOK_PERMISSIONS_SECTION, &name).cloned().ok_or_else(invalid)?;
     let rate = headers.get("webhook-allowed-rate").and_then(|rate| rate.to_str().ok()?.trim().parse().ok());
-    let permission = decode::<Permission>(&name, &before)?.given(&query.code, rate).ok_or_else(invalid)?;
-    state.cluster()?.exchange(PERMISSIONS, &name, Some(before), encode(&permission)?).await?;
+    let permission = decode_entry::<WebhookPermission>(&name, &before)?.grant(&query.code, rate).ok_or_else(invalid)?;
+    state.cluster()?.compare_and_swap(WEBHOOK_PERMISSIONS_SECTION, &name, Some(before), encode_entry(&permission)?).await?;
     Ok("The webhook is called from now on.\n")
 }
 
 /// The dead letters, by the names of their entries.
-fn dead(state: &AdminState, sink: &str, only: Option<u64>) -> Result<Vec<(String, journal::Kept)>, Problem> {
+fn find_dead_letters(state: &AdminState, sink: &str, only_seq: Option<u64>) -> Result<Vec<(String, journal::StoredItem)>, Problem> {
     let roster: Roster = state.cluster()?.roster().clone();
-    let dead = journal::letters(&roster, sink).into_iter().filter(|(_, kept)| kept.given_up_at.is_some());
-    let wanted = dead.filter(|(seq, _)| only.is_none_or(|only| journal::number_of(seq) == Some(only)));
-    Ok(wanted.map(|(seq, kept)| (letter_name(sink, &seq), kept)).collect())
+    let dead = journal::read_stored_items(&roster, sink).into_iter().filter(|(_, letter_entry)| letter_entry.given_up_at.is_some());
+    let wanted = dead.filter(|(seq, _)| only_seq.is_none_or(|only_seq| journal::parse_name_number(seq) == Some(only_seq)));
+    Ok(wanted.map(|(seq, letter_entry)| (stored_item_key(sink, &seq), letter_entry)).collect())
 }

@@ -6,13 +6,13 @@ use axum::{
     http::Uri,
     response::{IntoResponse as _, Response},
 };
-use rollcall_access::Shown;
-use rollcall_telemetry::traffic::Counted;
+use rollcall_access::PeerCertificate;
+use rollcall_telemetry::traffic::ConnectionCounters;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::cluster::nodes::name_of;
-use crate::extract::PathOf;
+use crate::cluster::nodes::node_name;
+use crate::extract::ApiPath;
 use crate::problem::Problem;
 use crate::relay;
 use crate::state::AdminState;
@@ -27,7 +27,7 @@ pub struct ConnectionView {
     /// What the client has got.
     sent: TrafficView,
     /// The certificate that the client has shown; null if it has none.
-    certificate: Option<ShownCertificate>,
+    certificate: Option<PeerCertificateView>,
 }
 
 /// One direction, since the connection was opened.
@@ -38,8 +38,8 @@ pub struct TrafficView {
     bytes: u64,
 }
 
-impl From<&Counted> for TrafficView {
-    fn from(counted: &Counted) -> Self {
+impl From<&ConnectionCounters> for TrafficView {
+    fn from(counted: &ConnectionCounters) -> Self {
         let total = counted.total();
         TrafficView { messages: total.messages, bytes: total.bytes }
     }
@@ -47,7 +47,7 @@ impl From<&Counted> for TrafficView {
 
 /// The certificate that a client has shown.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ShownCertificate {
+#[schema(as = ShownCertificate)] pub struct PeerCertificateView {
     /// Its serial number.
     sn: String,
     /// The serial number of its authority.
@@ -59,21 +59,21 @@ pub struct ShownCertificate {
     expires_at: u64,
 }
 
-impl From<&Shown> for ShownCertificate {
-    fn from(shown: &Shown) -> Self {
-        ShownCertificate {
-            sn: shown.sn.clone(),
-            ca_sn: shown.ca_sn.clone(),
-            common_name: shown.common_name.clone(),
-            fingerprint: shown.fingerprint.clone(),
-            expires_at: shown.expires_at,
+impl From<&PeerCertificate> for PeerCertificateView {
+    fn from(certificate: &PeerCertificate) -> Self {
+        PeerCertificateView {
+            sn: certificate.sn.clone(),
+            ca_sn: certificate.ca_sn.clone(),
+            common_name: certificate.common_name.clone(),
+            fingerprint: certificate.fingerprint.clone(),
+            expires_at: certificate.expires_at,
         }
     }
 }
 
 /// Shows what a client has sent and received since it connected, and its certificate.
 #[utoipa::path(
-    get, path = "/api/v1/sessions/{clientid}/connection", tag = "sessions",
+    get, operation_id = "connection", path = "/api/v1/sessions/{clientid}/connection", tag = "sessions",
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary")),
     responses(
         (status = 200, description = "The connection", body = ConnectionView),
@@ -82,23 +82,23 @@ impl From<&Shown> for ShownCertificate {
         (status = 503, description = "The node is still starting, or the client's node does not answer", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn connection(
+pub async fn get_connection(
     State(state): State<AdminState>,
-    PathOf(client_id): PathOf<String>,
+    ApiPath(client_id): ApiPath<String>,
     uri: Uri,
 ) -> Result<Response, Problem> {
     let cluster = state.cluster()?;
-    let away = || Problem::not_found(format!("the client \"{client_id}\" is not connected"));
-    let owner = cluster.roster().session(&client_id).and_then(|session| session.owner).ok_or_else(away)?;
-    if owner.node != cluster.me() {
-        return relay::to(&state, owner.node, uri.path()).await;
+    let not_connected = || Problem::not_found(format!("the client \"{client_id}\" is not connected"));
+    let owner = cluster.roster().session(&client_id).and_then(|session| session.owner).ok_or_else(not_connected)?;
+    if owner.node != cluster.node_id() {
+        return relay::forward_get(&state, owner.node, uri.path()).await;
     }
-    let mailbox = state.router()?.mailbox_of(&client_id).ok_or_else(away)?;
+    let mailbox = state.router()?.mailbox_of(&client_id).ok_or_else(not_connected)?;
     let connection = ConnectionView {
-        node: name_of(&cluster.roster(), owner.node),
+        node: node_name(&cluster.roster(), owner.node),
         received: (&mailbox.traffic.received).into(),
         sent: (&mailbox.traffic.sent).into(),
-        certificate: mailbox.shown().map(Into::into),
+        certificate: mailbox.certificate().map(Into::into),
     };
     Ok(Json(connection).into_response())
 }

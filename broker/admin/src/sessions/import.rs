@@ -4,7 +4,7 @@
 //! digest in the registry, so that it does not bring back what clients or operators have removed since.
 
 mod session;
-mod stored;
+mod stored_message;
 
 use axum::Json;
 use axum::extract::State;
@@ -14,32 +14,32 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use ring::digest::{SHA256, digest};
-use rollcall_access::{Account, BLOCK_RULES, Block, LONGEST_NAME, POLICIES, Policy, USERS};
-use rollcall_cluster::{Cluster, Refused};
+use rollcall_access::{Account, BLOCK_RULES_SECTION, BlockRule, MAX_NAME_CHARS, POLICIES_SECTION, Policy, USERS_SECTION};
+use rollcall_cluster::{Cluster, OperationError};
 use rollcall_state::roster::level::MIGRATION;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use crate::extract::BodyOf;
+use crate::extract::ApiJson;
 use crate::paging;
 use crate::problem::Problem;
-use crate::registry::{check_name, encode, write};
+use crate::registry::{check_name, encode_entry, write_entry};
 use crate::state::AdminState;
 use session::ImportedSession;
-use stored::{ImportedMessage, Outcome};
+use stored_message::{ImportedMessage, ImportItemOutcome};
 
 /// The section of the registry with the digests of finished requests.
-const IMPORTS: &str = "imports";
+const IMPORTS_SECTION: &str = "imports";
 /// Bytes of a request. A session comes in one piece, with all its messages as Base64.
-pub const MOST_BODY: usize = 256 << 20;
+pub const MAX_BODY_BYTES: usize = 256 << 20;
 /// Each of them counts as a connection meanwhile. Other items are stored all at once, so that they share entries of the logs.
-const SESSIONS_AT_ONCE: usize = 64;
+const MAX_CONCURRENT_SESSION_IMPORTS: usize = 64;
 
 /// A part of what another broker has stored.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Import {
+#[schema(as = Import)] pub struct ImportRequest {
     /// At most 1000. They are stored in no particular order.
     items: Vec<ImportedItem>,
 }
@@ -51,12 +51,12 @@ pub enum ImportedItem {
     Session(ImportedSession),
     User { name: String, password_hash: String, superuser: bool },
     Policy { name: String, entry: Policy },
-    BlockRule { name: String, entry: Block },
+    BlockRule { name: String, entry: BlockRule },
 }
 
 /// What became of the items.
 #[derive(Debug, Default, Serialize, ToSchema)]
-pub struct Imported {
+#[schema(as = Imported)] pub struct ImportSummary {
     added: usize,
     /// How many the cluster has already, or has got in an earlier request.
     known: usize,
@@ -70,9 +70,9 @@ pub struct Imported {
 /// Nothing that the cluster has is replaced, and subscribers are not sent the retained messages. After an error, send the request
 /// again. Once it has succeeded, the same request changes nothing.
 #[utoipa::path(
-    post, path = "/api/v1/import", tag = "sessions", request_body = Import,
+    post, path = "/api/v1/import", tag = "sessions", request_body = ImportRequest,
     responses(
-        (status = 200, description = "What became of the items", body = Imported),
+        (status = 200, description = "What became of the items", body = ImportSummary),
         (status = 400, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The body is too large", body = Problem, content_type = "application/problem+json"),
         (status = 415, description = "The body was not sent as application/json", body = Problem, content_type = "application/problem+json"),
@@ -80,46 +80,46 @@ pub struct Imported {
         (status = 503, description = "The cluster is starting, is being upgraded, or could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn import(State(state): State<AdminState>, BodyOf(body): BodyOf<Value>) -> Result<Json<Imported>, Problem> {
+pub async fn import(State(state): State<AdminState>, ApiJson(body): ApiJson<Value>) -> Result<Json<ImportSummary>, Problem> {
     // In its own task: if the HTTP client disconnects early, no session is left half made.
-    let importing = tokio::spawn(async move { carry_out(&state, body).await });
+    let importing = tokio::spawn(async move { run_import(&state, body).await });
     importing.await.map_err(|error| Problem::internal(error.to_string()))?.map(Json)
 }
 
-async fn carry_out(state: &AdminState, body: Value) -> Result<Imported, Problem> {
+async fn run_import(state: &AdminState, body: Value) -> Result<ImportSummary, Problem> {
     let cluster = state.cluster()?;
-    cluster.readiness().map_err(|why| Problem::not_ready(why.to_string()))?;
-    let mark = BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, body.to_string().as_bytes()));
-    let Import { items } = serde_json::from_value(body).map_err(|error| Problem::invalid(error.to_string()))?;
-    if items.len() > paging::MOST {
-        return Err(Problem::invalid(format!("items: send at most {} of them", paging::MOST)));
+    cluster.readiness().map_err(|error| Problem::not_ready(error.to_string()))?;
+    let request_digest = BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, body.to_string().as_bytes()));
+    let ImportRequest { items } = serde_json::from_value(body).map_err(|error| Problem::invalid(error.to_string()))?;
+    if items.len() > paging::MAX_PAGE_SIZE {
+        return Err(Problem::invalid(format!("items: send at most {} of them", paging::MAX_PAGE_SIZE)));
     }
-    if items.is_empty() || cluster.roster().entry(IMPORTS, &mark).is_some() {
-        return Ok(Imported { known: items.len(), ..Imported::default() });
+    if items.is_empty() || cluster.roster().registry_entry(IMPORTS_SECTION, &request_digest).is_some() {
+        return Ok(ImportSummary { known: items.len(), ..ImportSummary::default() });
     }
     if cluster.roster().level() < MIGRATION {
         return Err(Problem::unavailable("not all nodes can read imported data yet: upgrade the older ones"));
     }
     let has_sessions = items.iter().any(|item| matches!(item, ImportedItem::Session(_)));
-    let at_once = if has_sessions { SESSIONS_AT_ONCE } else { items.len() };
+    let concurrency = if has_sessions { MAX_CONCURRENT_SESSION_IMPORTS } else { items.len() };
     let mut names = Vec::new();
     let mut tasks = Vec::new();
     for item in items {
         let name = item.name().to_owned();
-        tasks.push(item.checked(state).map_err(|why| Problem::invalid(format!("{name:?}: {}", why.detail())))?);
+        tasks.push(item.prepare(state).map_err(|error| Problem::invalid(format!("{name:?}: {}", error.detail())))?);
         names.push(name);
     }
-    let outcomes: Vec<_> = stream::iter(tasks).buffered(at_once).collect().boxed().await;
-    let mut imported = Imported::default();
+    let outcomes: Vec<_> = stream::iter(tasks).buffered(concurrency).collect().boxed().await;
+    let mut imported = ImportSummary::default();
     for (name, outcome) in names.into_iter().zip(outcomes) {
         match outcome? {
-            Outcome::Added => imported.added += 1,
-            Outcome::Known => imported.known += 1,
-            Outcome::Expired => imported.expired += 1,
-            Outcome::Kept => imported.kept.push(name),
+            ImportItemOutcome::Added => imported.added += 1,
+            ImportItemOutcome::AlreadyPresent => imported.known += 1,
+            ImportItemOutcome::Expired => imported.expired += 1,
+            ImportItemOutcome::Conflict => imported.kept.push(name),
         }
     }
-    write(state, IMPORTS, &mark, Some(Bytes::from_static(b"{}"))).await?;
+    write_entry(state, IMPORTS_SECTION, &request_digest, Some(Bytes::from_static(b"{}"))).await?;
     Ok(imported)
 }
 
@@ -133,17 +133,17 @@ impl ImportedItem {
     }
 
     /// The work of storing it, which has not begun yet.
-    fn checked(self, state: &AdminState) -> Result<BoxFuture<'static, Result<Outcome, Problem>>, Problem> {
+    fn prepare(self, state: &AdminState) -> Result<BoxFuture<'static, Result<ImportItemOutcome, Problem>>, Problem> {
         let cluster = state.cluster()?.clone();
         let (section, name, value) = match self {
-            Self::Retained(message) => return Ok(stored::retain(cluster, message.read(state.max_message)?).boxed()),
+            Self::Retained(message) => return Ok(stored_message::retain_if_absent(cluster, message.into_delivery(state.max_message_bytes)?).boxed()),
             Self::Session(session) => {
-                return Ok(session.read(&cluster)?.store(cluster, state.router()?.clone()).boxed());
+                return Ok(session.validate(&cluster)?.store(cluster, state.router()?.clone()).boxed());
             }
             Self::User { name, password_hash, superuser } => {
                 let mut account = Account::with_hash(&password_hash).map_err(Problem::invalid)?;
                 account.superuser = superuser;
-                (USERS, name, encode(&account)?)
+                (USERS_SECTION, name, encode_entry(&account)?)
             }
             Self::Policy { name, entry } => {
                 entry.check().map_err(Problem::invalid)?;
@@ -152,30 +152,30 @@ impl ImportedItem {
                         "not every node can read the policy {name}: upgrade them all"
                     )));
                 }
-                (POLICIES, name, encode(&entry)?)
+                (POLICIES_SECTION, name, encode_entry(&entry)?)
             }
             Self::BlockRule { name, entry } => {
                 entry.check().map_err(Problem::invalid)?;
-                (BLOCK_RULES, name, encode(&entry)?)
+                (BLOCK_RULES_SECTION, name, encode_entry(&entry)?)
             }
         };
         if name.is_empty() {
             return Err(Problem::invalid("a name must not be empty"));
         }
-        check_name(&name, LONGEST_NAME)?;
-        Ok(register(cluster, section, name, value).boxed())
+        check_name(&name, MAX_NAME_CHARS)?;
+        Ok(insert_if_absent(cluster, section, name, value).boxed())
     }
 }
 
-async fn register(cluster: Cluster, section: &str, name: String, value: Option<Bytes>) -> Result<Outcome, Problem> {
-    let present = cluster.roster().entry(section, &name).cloned();
+async fn insert_if_absent(cluster: Cluster, section: &str, name: String, value: Option<Bytes>) -> Result<ImportItemOutcome, Problem> {
+    let present = cluster.roster().registry_entry(section, &name).cloned();
     if present.is_some() {
-        return Ok(if present == value { Outcome::Known } else { Outcome::Kept });
+        return Ok(if present == value { ImportItemOutcome::AlreadyPresent } else { ImportItemOutcome::Conflict });
     }
-    match cluster.exchange(section, &name, None, value).await {
-        Ok(_) => Ok(Outcome::Added),
+    match cluster.compare_and_swap(section, &name, None, value).await {
+        Ok(_) => Ok(ImportItemOutcome::Added),
         // Somebody has made it in the meantime.
-        Err(Refused::Now(_)) => Ok(Outcome::Kept),
+        Err(OperationError::Rejected(_)) => Ok(ImportItemOutcome::Conflict),
         Err(error) => Err(error.into()),
     }
 }

@@ -12,7 +12,7 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt as _, select_all};
-use rollcall_core::router::recordings::{MOST_RECORDINGS, Reader};
+use rollcall_core::router::recordings::{MAX_RECORDINGS, RecordingReader};
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::schema::roster::NodeState;
 use serde::{Deserialize, Serialize};
@@ -20,17 +20,17 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::events::{EVENT_STREAM, KEEP_ALIVE, STILL_HERE, streamed};
-use crate::extract::{PathOf, QueryOf};
+use crate::events::{SSE_CONTENT_TYPE, SSE_KEEP_ALIVE_INTERVAL, SSE_KEEP_ALIVE_COMMENT, sse_response};
+use crate::extract::{ApiPath, ApiQuery};
 use crate::problem::Problem;
 use crate::relay;
 use crate::state::AdminState;
 
 /// Seconds.
-const DEFAULT: u64 = 300;
+const DEFAULT_RECORDING_SECS: u64 = 300;
 /// Seconds that one recording may take.
-const LONGEST: u64 = 3_600;
-const JSON_LINES: &str = "application/x-ndjson";
+const MAX_RECORDING_SECS: u64 = 3_600;
+const NDJSON_CONTENT_TYPE: &str = "application/x-ndjson";
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -47,7 +47,7 @@ pub struct RecordedPacket {
     at: u64,
     /// `received` from the client, or `sent` to it.
     direction: String,
-    /// Such as `PUBLISH`.
+    /// Such as `PUBLISH_HEADER`.
     r#type: String,
     /// The name of the node.
     node: String,
@@ -66,7 +66,7 @@ pub struct RecordedPacket {
 /// `{"dropped": N}` tells how many did not. `{"missing": NODE}` names a node whose packets are not in the recording. A node
 /// makes up to 16 recordings at once.
 #[utoipa::path(
-    get, path = "/api/v1/sessions/{clientid}/packets", tag = "sessions",
+    get, operation_id = "packets", path = "/api/v1/sessions/{clientid}/packets", tag = "sessions",
     params(("clientid" = String, Path, description = "The client id, percent-encoded where necessary"), PacketsQuery),
     responses(
         (status = 200, description = "The packets, until the time is over", content(
@@ -76,40 +76,40 @@ pub struct RecordedPacket {
         (status = 503, description = "The node is still starting, or makes too many recordings", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn packets(
+pub async fn record_packets(
     State(state): State<AdminState>,
-    PathOf(client_id): PathOf<String>,
-    QueryOf(query): QueryOf<PacketsQuery>,
+    ApiPath(client_id): ApiPath<String>,
+    ApiQuery(query): ApiQuery<PacketsQuery>,
     headers: HeaderMap,
     uri: Uri,
 ) -> Result<Response, Problem> {
-    let seconds = query.seconds.unwrap_or(DEFAULT);
-    if !(1..=LONGEST).contains(&seconds) {
-        return Err(Problem::bad_request(format!("seconds={seconds}: it must be from 1 to {LONGEST}")));
+    let seconds = query.seconds.unwrap_or(DEFAULT_RECORDING_SECS);
+    if !(1..=MAX_RECORDING_SECS).contains(&seconds) {
+        return Err(Problem::bad_request(format!("seconds={seconds}: it must be from 1 to {MAX_RECORDING_SECS}")));
     }
     let router = state.router()?;
-    let reader = router.recordings.begin(&client_id).ok_or_else(|| Problem::too_many_recordings(MOST_RECORDINGS))?;
+    let reader = router.recordings.start(&client_id).ok_or_else(|| Problem::too_many_recordings(MAX_RECORDINGS))?;
     // One that connects from now on finds the recording by itself.
     if let Some(mailbox) = router.mailbox_of(&client_id) {
-        mailbox.record();
+        mailbox.notify_recording_started();
     }
-    let mut sources = vec![here(&state, reader, Instant::now() + Duration::from_secs(seconds))?];
+    let mut sources = vec![local_recording(&state, reader, Instant::now() + Duration::from_secs(seconds))?];
     if !state.is_relayed {
-        sources.extend(others(&state)?.into_iter().map(|node| there(state.clone(), node, uri.clone())));
+        sources.extend(live_peers(&state)?.into_iter().map(|node| remote_recording(state.clone(), node, uri.clone())));
     }
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    Ok(answer(select_all(sources).boxed(), accept.contains(EVENT_STREAM)))
+    Ok(stream_response(select_all(sources).boxed(), accept.contains(SSE_CONTENT_TYPE)))
 }
 
 /// What this node records.
-fn here(state: &AdminState, reader: Reader, until: Instant) -> Result<BoxStream<'static, String>, Problem> {
+fn local_recording(state: &AdminState, reader: RecordingReader, deadline: Instant) -> Result<BoxStream<'static, String>, Problem> {
     let node = json!(state.cluster()?.config().node_name).to_string();
     let lines = stream::unfold((reader, node), move |(mut reader, node)| async move {
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             // A busy client would never let it end.
             reader.close();
         }
-        let line = timeout_at(until, reader.next()).await.ok().flatten().or_else(|| reader.last())?;
+        let line = timeout_at(deadline, reader.next()).await.ok().flatten().or_else(|| reader.try_next())?;
         // It is an object with at least one field.
         let line = format!("{},\"node\":{node}}}", line.strip_suffix('}').unwrap_or(&line));
         Some((line, (reader, node)))
@@ -118,56 +118,56 @@ fn here(state: &AdminState, reader: Reader, until: Instant) -> Result<BoxStream<
 }
 
 /// The other nodes that may have the client now or later.
-fn others(state: &AdminState) -> Result<Vec<(NodeId, String)>, Problem> {
+fn live_peers(state: &AdminState) -> Result<Vec<(NodeId, String)>, Problem> {
     let cluster = state.cluster()?;
     let roster = cluster.roster();
-    let is_there = |state| matches!(state, NodeState::Up | NodeState::Draining);
-    let others = roster.nodes().filter(|node| node.id() != cluster.me() && is_there(node.state()));
+    let is_live = |state| matches!(state, NodeState::Up | NodeState::Draining);
+    let others = roster.nodes().filter(|node| node.id() != cluster.node_id() && is_live(node.state()));
     Ok(others.map(|node| (node.id(), node.name.clone())).collect())
 }
 
 /// What another node records.
-fn there(state: AdminState, (node, name): (NodeId, String), uri: Uri) -> BoxStream<'static, String> {
-    let asking = async move {
-        let missing = |why: &str| stream::iter([json!({ "missing": name, "detail": why }).to_string()]).boxed();
-        match relay::to(&state, node, relay::asked(&uri)).await {
-            Ok(answer) if answer.status().is_success() => lines(answer.into_body()),
-            Ok(answer) => missing(&format!("it answers {}", answer.status())),
+fn remote_recording(state: AdminState, (node, name): (NodeId, String), uri: Uri) -> BoxStream<'static, String> {
+    let request = async move {
+        let missing = |reason: &str| stream::iter([json!({ "missing": name, "detail": reason }).to_string()]).boxed();
+        match relay::forward_get(&state, node, relay::path_and_query(&uri)).await {
+            Ok(response) if response.status().is_success() => split_lines(response.into_body()),
+            Ok(response) => missing(&format!("it answers {}", response.status())),
             Err(problem) => missing(problem.detail()),
         }
     };
-    stream::once(asking).flatten().boxed()
+    stream::once(request).flatten().boxed()
 }
 
 /// The lines of a body, which comes in pieces of any size.
-fn lines(body: Body) -> BoxStream<'static, String> {
-    let pieces = body.into_data_stream();
-    let lines = stream::unfold((pieces, Vec::new()), |(mut pieces, mut rest): (_, Vec<u8>)| async move {
+fn split_lines(body: Body) -> BoxStream<'static, String> {
+    let chunks = body.into_data_stream();
+    let lines = stream::unfold((chunks, Vec::new()), |(mut chunks, mut rest): (_, Vec<u8>)| async move {
         loop {
             if let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
                 let after = rest.split_off(end + 1);
                 rest.truncate(end);
-                return Some((String::from_utf8_lossy(&rest).into_owned(), (pieces, after)));
+                return Some((String::from_utf8_lossy(&rest).into_owned(), (chunks, after)));
             }
             // A node that dies takes no more part.
-            rest.extend_from_slice(&pieces.next().await?.ok()?);
+            rest.extend_from_slice(&chunks.next().await?.ok()?);
         }
     });
     lines.boxed()
 }
 
 /// As events, or as lines of JSON.
-fn answer(lines: BoxStream<'static, String>, as_events: bool) -> Response {
-    if !as_events {
-        let headers = [(header::CONTENT_TYPE, JSON_LINES), (header::CACHE_CONTROL, "no-cache")];
+fn stream_response(lines: BoxStream<'static, String>, as_sse: bool) -> Response {
+    if !as_sse {
+        let headers = [(header::CONTENT_TYPE, NDJSON_CONTENT_TYPE), (header::CACHE_CONTROL, "no-cache")];
         return (headers, Body::from_stream(lines.map(|line| Ok::<_, Infallible>(line + "\n")))).into_response();
     }
-    let pieces = stream::unfold(lines, |mut lines| async move {
-        let piece = match timeout(KEEP_ALIVE, lines.next()).await {
+    let chunks = stream::unfold(lines, |mut lines| async move {
+        let chunk = match timeout(SSE_KEEP_ALIVE_INTERVAL, lines.next()).await {
             Ok(line) => Bytes::from(format!("data: {}\n\n", line?)),
-            Err(_) => Bytes::from_static(STILL_HERE),
+            Err(_) => Bytes::from_static(SSE_KEEP_ALIVE_COMMENT),
         };
-        Some((piece, lines))
+        Some((chunk, lines))
     });
-    streamed("packets", pieces)
+    sse_response("packets", chunks)
 }

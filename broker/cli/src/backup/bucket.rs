@@ -16,15 +16,15 @@ use ureq::http::{Request, Response, header::ETAG};
 use ureq::{Agent, Body};
 
 /// Bytes that are uploaded at once, and held in memory until then. Object storage takes 10,000 such parts for one object.
-const PART: usize = 16 << 20;
+const PART_BYTES: usize = 16 << 20;
 /// How long a signed request is valid. The clocks may differ by as much.
-const VALID: Duration = Duration::from_secs(900);
+const SIGNATURE_VALIDITY: Duration = Duration::from_secs(900);
 /// For a part to be sent, and for each answer. A node does not wait longer for somebody who takes its backup.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// For one request, if the storage does not answer or is busy.
-const ATTEMPTS: u32 = 4;
+const MAX_ATTEMPTS: u32 = 4;
 /// After the first attempt. It doubles each time.
-const PAUSE: Duration = Duration::from_secs(1);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Temporary credentials may expire during a long upload.
 const CREDENTIALS_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -38,26 +38,26 @@ pub struct Bucket {
 
 impl Bucket {
     pub fn open(name: &str) -> io::Result<Self> {
-        let wrong = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
-        let set = |key| var(key).ok().filter(|value| !value.is_empty());
+        let invalid_input = |message: String| io::Error::new(io::ErrorKind::InvalidInput, message);
+        let non_empty_var = |key| var(key).ok().filter(|value| !value.is_empty());
         let credentials = RefCell::new((fetch_credentials()?, Instant::now()));
         let region = aws::region().unwrap_or_else(|| "us-east-1".into());
-        let endpoint = set("AWS_ENDPOINT_URL_S3").or_else(|| set("AWS_ENDPOINT_URL"));
+        let endpoint = non_empty_var("AWS_ENDPOINT_URL_S3").or_else(|| non_empty_var("AWS_ENDPOINT_URL"));
         // Servers of one's own seldom have a host name for each bucket. Some clouds accept nothing else.
-        let has_hosts = endpoint.is_none() || set("AWS_VIRTUAL_HOSTED_STYLE_REQUEST").as_deref() == Some("true");
-        let style = if has_hosts { UrlStyle::VirtualHost } else { UrlStyle::Path };
+        let is_virtual_hosted = endpoint.is_none() || non_empty_var("AWS_VIRTUAL_HOSTED_STYLE_REQUEST").as_deref() == Some("true");
+        let style = if is_virtual_hosted { UrlStyle::VirtualHost } else { UrlStyle::Path };
         let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
-        let url = endpoint.parse().map_err(|cause| wrong(format!("AWS_ENDPOINT_URL is not a URL: {cause}")))?;
+        let url = endpoint.parse().map_err(|cause| invalid_input(format!("AWS_ENDPOINT_URL is not a URL: {cause}")))?;
         let bucket = rusty_s3::Bucket::new(url, style, name.to_owned(), region)
-            .map_err(|cause| wrong(format!("there can be no such bucket at {endpoint}: {cause}")))?;
+            .map_err(|cause| invalid_input(format!("there can be no such bucket at {endpoint}: {cause}")))?;
         let agent = Agent::config_builder()
-            .tls_config(web::tls(None))
+            .tls_config(web::tls_config(None))
             .http_status_as_error(false)
             .max_redirects(0)
-            .timeout_connect(Some(PATIENCE))
-            .timeout_send_body(Some(PATIENCE))
-            .timeout_recv_response(Some(PATIENCE))
-            .timeout_per_read(Some(PATIENCE))
+            .timeout_connect(Some(REQUEST_TIMEOUT))
+            .timeout_send_body(Some(REQUEST_TIMEOUT))
+            .timeout_recv_response(Some(REQUEST_TIMEOUT))
+            .timeout_per_read(Some(REQUEST_TIMEOUT))
             .build()
             .new_agent();
         Ok(Self { agent, bucket, credentials })
@@ -78,30 +78,30 @@ impl Bucket {
     /// Signs a request and sends it, again if the storage is busy or does not answer. Errors do not show the URL, because it
     /// contains the signature.
     fn send<'a>(&self, action: &impl S3Action<'a>, body: &[u8]) -> io::Result<Response<Body>> {
-        let mut pause = PAUSE;
-        for _ in 1..ATTEMPTS {
+        let mut pause = INITIAL_RETRY_DELAY;
+        for _ in 1..MAX_ATTEMPTS {
             match self.try_send(action, body) {
-                Ok(answer) if answer.status().is_server_error() => {}
-                Ok(answer) => return accepted(answer),
+                Ok(response) if response.status().is_server_error() => {}
+                Ok(response) => return check_status(response),
                 Err(_) => {}
             }
             sleep(pause);
             pause *= 2;
         }
-        self.try_send(action, body).and_then(accepted)
+        self.try_send(action, body).and_then(check_status)
     }
 
     fn try_send<'a, A: S3Action<'a>>(&self, action: &A, body: &[u8]) -> io::Result<Response<Body>> {
-        let url = action.sign(VALID);
+        let url = action.sign(SIGNATURE_VALIDITY);
         let mut request = Request::builder().method(A::METHOD.to_str()).uri(url.as_str());
         if !body.is_empty() {
             // A bucket with Object Lock accepts no upload without a checksum.
             request = request.header("content-md5", BASE64_STANDARD.encode(Md5::digest(body)));
         }
         let request = request.body(body);
-        let answer = request.map_err(ureq::Error::from).and_then(|request| self.agent.run(request));
+        let response = request.map_err(ureq::Error::from).and_then(|request| self.agent.run(request));
         let server = self.bucket.base_url().host_str().unwrap_or_default();
-        answer.map_err(|cause| io::Error::other(format!("no answer from {server}: {cause}")))
+        response.map_err(|cause| io::Error::other(format!("no answer from {server}: {cause}")))
     }
 
     /// The content of an object, and its length.
@@ -112,22 +112,22 @@ impl Bucket {
     }
 
     /// The names of the objects in a folder.
-    pub fn list(&self, folder: &str) -> io::Result<Vec<String>> {
+    pub fn list(&self, prefix: &str) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        let mut next = None;
+        let mut continuation_token = None;
         loop {
             let credentials = self.credentials();
             let mut page = self.bucket.list_objects_v2(Some(&credentials));
-            page.with_prefix(folder);
+            page.with_prefix(prefix);
             page.with_delimiter("/");
-            if let Some(token) = next {
+            if let Some(token) = continuation_token {
                 page.with_continuation_token(token);
             }
-            let answer = ListObjectsV2::parse_response(&text(self.send(&page, &[])?)?).map_err(io::Error::other)?;
+            let response = ListObjectsV2::parse_response(&body_text(self.send(&page, &[])?)?).map_err(io::Error::other)?;
             names
-                .extend(answer.contents.iter().filter_map(|object| object.key.strip_prefix(folder)).map(str::to_owned));
-            next = answer.next_continuation_token;
-            if next.is_none() {
+                .extend(response.contents.iter().filter_map(|object| object.key.strip_prefix(prefix)).map(str::to_owned));
+            continuation_token = response.next_continuation_token;
+            if continuation_token.is_none() {
                 return Ok(names);
             }
         }
@@ -144,27 +144,27 @@ pub struct Upload {
     key: String,
     id: String,
     /// What the storage calls the parts that it has.
-    parts: Vec<String>,
-    next: Vec<u8>,
+    etags: Vec<String>,
+    buffer: Vec<u8>,
 }
 
 impl Upload {
     pub fn begin(bucket: &str, key: &str) -> io::Result<Self> {
         let bucket = Bucket::open(bucket)?;
-        let answer = text(bucket.send(&bucket.bucket.create_multipart_upload(Some(&bucket.credentials()), key), &[])?)?;
-        let id = CreateMultipartUpload::parse_response(&answer).map_err(io::Error::other)?.upload_id().to_owned();
-        Ok(Self { bucket, key: key.into(), id, parts: vec![], next: Vec::with_capacity(PART) })
+        let response = body_text(bucket.send(&bucket.bucket.create_multipart_upload(Some(&bucket.credentials()), key), &[])?)?;
+        let id = CreateMultipartUpload::parse_response(&response).map_err(io::Error::other)?.upload_id().to_owned();
+        Ok(Self { bucket, key: key.into(), id, etags: vec![], buffer: Vec::with_capacity(PART_BYTES) })
     }
 
     fn send_part(&mut self) -> io::Result<()> {
         let bucket = &self.bucket.bucket;
         let credentials = &self.bucket.credentials();
-        let number = u16::try_from(self.parts.len() + 1).map_err(io::Error::other)?;
+        let number = u16::try_from(self.etags.len() + 1).map_err(io::Error::other)?;
         let part = bucket.upload_part(Some(credentials), &self.key, number, &self.id);
-        let answer = self.bucket.send(&part, &self.next)?;
-        let name = answer.headers().get(ETAG).and_then(|name| name.to_str().ok());
-        self.parts.push(name.ok_or_else(|| io::Error::other("the storage does not name the part"))?.to_owned());
-        self.next.clear();
+        let response = self.bucket.send(&part, &self.buffer)?;
+        let etag = response.headers().get(ETAG).and_then(|etag| etag.to_str().ok());
+        self.etags.push(etag.ok_or_else(|| io::Error::other("the storage does not name the part"))?.to_owned());
+        self.buffer.clear();
         Ok(())
     }
 
@@ -172,11 +172,11 @@ impl Upload {
         self.send_part()?;
         let bucket = &self.bucket.bucket;
         let credentials = &self.bucket.credentials();
-        let parts = self.parts.iter().map(String::as_str);
+        let parts = self.etags.iter().map(String::as_str);
         let action = bucket.complete_multipart_upload(Some(credentials), &self.key, &self.id, parts);
-        let answer = text(self.bucket.send(&action, action.clone().body().as_bytes())?)?;
+        let response = body_text(self.bucket.send(&action, action.clone().body().as_bytes())?)?;
         // It answers before it knows whether it succeeds.
-        if answer.contains("<Error>") { Err(refusal(200, &answer)) } else { Ok(()) }
+        if response.contains("<Error>") { Err(status_error(200, &response)) } else { Ok(()) }
     }
 
     /// Has the storage forget the parts.
@@ -189,11 +189,11 @@ impl Upload {
 
 impl Write for Upload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.next.len() == PART {
+        if self.buffer.len() == PART_BYTES {
             self.send_part()?;
         }
-        let taken = bytes.len().min(PART - self.next.len());
-        self.next.extend_from_slice(&bytes[..taken]);
+        let taken = bytes.len().min(PART_BYTES - self.buffer.len());
+        self.buffer.extend_from_slice(&bytes[..taken]);
         Ok(taken)
     }
 
@@ -203,25 +203,25 @@ impl Write for Upload {
 }
 
 fn fetch_credentials() -> io::Result<Credentials> {
-    let found = aws::credentials().map_err(io::Error::other)?;
-    Ok(match found.session_token {
-        Some(token) => Credentials::new_with_token(found.access_key_id, found.secret_access_key, token),
-        None => Credentials::new(found.access_key_id, found.secret_access_key),
+    let credentials = aws::load_credentials().map_err(io::Error::other)?;
+    Ok(match credentials.session_token {
+        Some(token) => Credentials::new_with_token(credentials.access_key_id, credentials.secret_access_key, token),
+        None => Credentials::new(credentials.access_key_id, credentials.secret_access_key),
     })
 }
 
-fn text(answer: Response<Body>) -> io::Result<String> {
-    answer.into_body().read_to_string().map_err(io::Error::other)
+fn body_text(response: Response<Body>) -> io::Result<String> {
+    response.into_body().read_to_string().map_err(io::Error::other)
 }
 
-fn accepted(answer: Response<Body>) -> io::Result<Response<Body>> {
-    let status = answer.status();
-    if status.is_success() { Ok(answer) } else { Err(refusal(status.as_u16(), &text(answer)?)) }
+fn check_status(response: Response<Body>) -> io::Result<Response<Body>> {
+    let status = response.status();
+    if status.is_success() { Ok(response) } else { Err(status_error(status.as_u16(), &body_text(response)?)) }
 }
 
 /// What the storage says about it.
-fn refusal(status: u16, answer: &str) -> io::Error {
-    let field = |name| aws::xml_field(answer, name);
+fn status_error(status: u16, response: &str) -> io::Error {
+    let field = |name| aws::xml_field(response, name);
     let code = field("Code").unwrap_or("no reason");
     io::Error::other(format!("the storage answers {status}, {code}: {}", field("Message").unwrap_or_default()))
 }

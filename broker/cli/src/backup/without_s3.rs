@@ -17,7 +17,7 @@ impl Bucket {
         match *self {}
     }
 
-    pub fn list(&self, _folder: &str) -> io::Result<Vec<String>> {
+    pub fn list(&self, _dir: &str) -> io::Result<Vec<String>> {
         match *self {}
     }
 

@@ -20,7 +20,7 @@ use super::plan::NodePlan;
 
 /// Where a child's output goes.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Output {
+pub(super) enum OutputMode {
     /// To standard error of this process, with the node's name before each line.
     Prefixed,
     /// To a file for each node.
@@ -29,20 +29,20 @@ pub(super) enum Output {
 
 /// What all nodes should do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Order {
+pub(super) enum DesiredState {
     Run,
     Terminate,
     Kill,
 }
 
-pub(super) struct Child {
+pub(super) struct DevNodeProcess {
     process: tokio::process::Child,
     /// The node stops when this is closed, which also happens when this process is killed.
-    _alive: Option<ChildStdin>,
+    _stdin: Option<ChildStdin>,
 }
 
-impl Child {
-    pub fn start(plan: &NodePlan, output: Output) -> io::Result<Self> {
+impl DevNodeProcess {
+    pub fn start(plan: &NodePlan, output: OutputMode) -> io::Result<Self> {
         let mut command = std::process::Command::new(&plan.program);
         command.args(["serve", "--exit-with-parent"]);
         for assignment in &plan.set {
@@ -52,23 +52,23 @@ impl Child {
         // In its own process group, so that Ctrl-C reaches only this process, which then stops the nodes.
         command.stdin(Stdio::piped()).process_group(0);
         match output {
-            Output::Prefixed => {
+            OutputMode::Prefixed => {
                 command.args(["--log", "human"]).stdout(Stdio::piped()).stderr(Stdio::piped());
             }
-            Output::File => {
+            OutputMode::File => {
                 let log = File::options().create(true).append(true).open(&plan.log)?;
                 command.stdout(log.try_clone()?).stderr(log);
             }
         }
         let mut process = tokio::process::Command::from(command).kill_on_drop(true).spawn()?;
         if let Some(stdout) = process.stdout.take() {
-            tokio::spawn(pass_on(plan.name.clone(), stdout));
+            tokio::spawn(forward_output(plan.name.clone(), stdout));
         }
         if let Some(stderr) = process.stderr.take() {
-            tokio::spawn(pass_on(plan.name.clone(), stderr));
+            tokio::spawn(forward_output(plan.name.clone(), stderr));
         }
-        let alive = process.stdin.take();
-        Ok(Self { process, _alive: alive })
+        let stdin = process.stdin.take();
+        Ok(Self { process, _stdin: stdin })
     }
 
     pub fn pid(&self) -> Option<u32> {
@@ -76,17 +76,17 @@ impl Child {
     }
 
     /// Carries out orders until the process has ended.
-    pub async fn supervise(mut self, mut orders: watch::Receiver<Order>) -> io::Result<ExitStatus> {
+    pub async fn supervise(mut self, mut desired_state: watch::Receiver<DesiredState>) -> io::Result<ExitStatus> {
         loop {
             tokio::select! {
                 status = self.process.wait() => return status,
-                Ok(()) = orders.changed() => {}
+                Ok(()) = desired_state.changed() => {}
             }
-            let order = *orders.borrow_and_update();
-            match order {
-                Order::Run => {}
-                Order::Terminate => self.terminate()?,
-                Order::Kill => self.process.start_kill()?,
+            let state = *desired_state.borrow_and_update();
+            match state {
+                DesiredState::Run => {}
+                DesiredState::Terminate => self.terminate()?,
+                DesiredState::Kill => self.process.start_kill()?,
             }
         }
     }
@@ -98,46 +98,46 @@ impl Child {
     }
 }
 
-async fn pass_on(name: String, from: impl AsyncRead + Unpin) {
-    let mut lines = BufReader::new(from).lines();
+async fn forward_output(name: String, reader: impl AsyncRead + Unpin) {
+    let mut lines = BufReader::new(reader).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         eprintln!("{name} | {line}");
     }
 }
 
-const ASK_AGAIN: Duration = Duration::from_millis(50);
-const ANSWER: Duration = Duration::from_secs(2);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const READY_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks `/readyz` until the node is ready.
 ///
 /// # Errors
 /// If the node is not ready in time; with its last answer.
-pub(super) async fn wait_until_ready(http: SocketAddr, within: Duration) -> Result<(), String> {
-    let agent = ureq::Agent::config_builder().proxy(None).http_status_as_error(false).timeout_global(Some(ANSWER));
+pub(super) async fn wait_until_ready(http: SocketAddr, timeout: Duration) -> Result<(), String> {
+    let agent = ureq::Agent::config_builder().proxy(None).http_status_as_error(false).timeout_global(Some(READY_REQUEST_TIMEOUT));
     let agent = agent.build().new_agent();
     let started = Instant::now();
     loop {
         let agent = agent.clone();
-        let url = format!("http://{}/readyz", reachable(http));
-        let asked = tokio::task::spawn_blocking(move || match agent.get(url).call() {
-            Ok(answer) if answer.status().is_success() => Ok(()),
-            Ok(mut answer) => Err(answer.body_mut().read_to_string().unwrap_or_default()),
+        let url = format!("http://{}/readyz", connectable_address(http));
+        let probe = tokio::task::spawn_blocking(move || match agent.get(url).call() {
+            Ok(response) if response.status().is_success() => Ok(()),
+            Ok(mut response) => Err(response.body_mut().read_to_string().unwrap_or_default()),
             Err(cause) => Err(cause.to_string()),
         });
-        let why = match asked.await {
+        let last_error = match probe.await {
             Ok(Ok(())) => return Ok(()),
-            Ok(Err(why)) => why,
+            Ok(Err(last_error)) => last_error,
             Err(cause) => cause.to_string(),
         };
-        if started.elapsed() > within {
-            return Err(why);
+        if started.elapsed() > timeout {
+            return Err(last_error);
         }
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(READY_POLL_INTERVAL).await;
     }
 }
 
 /// A wildcard address is only for listening: this returns the loopback address instead.
-fn reachable(http: SocketAddr) -> SocketAddr {
+fn connectable_address(http: SocketAddr) -> SocketAddr {
     match http {
         SocketAddr::V4(v4) if v4.ip().is_unspecified() => SocketAddr::from(([127, 0, 0, 1], v4.port())),
         SocketAddr::V6(v6) if v6.ip().is_unspecified() => SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], v6.port())),

@@ -6,30 +6,30 @@ use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use rollcall_config::Problems;
+use rollcall_config::ConfigErrors;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum DevError {
     #[error(
         "--set {key} does not work here, because `rollcall dev` sets this key itself: leave it out, or run `rollcall serve` for each node"
     )]
-    OurKey { key: String },
+    ReservedKey { key: String },
     #[error("{flag} {first} leaves no room for {nodes} nodes below port 65536: choose a lower one")]
-    PortsEnd { flag: &'static str, first: u16, nodes: u16 },
-    #[error("the configuration of {node} is refused\n{problems}")]
-    Config { node: String, problems: Problems },
+    PortRangeOverflow { flag: &'static str, first: u16, nodes: u16 },
+    #[error("the configuration of {node} is refused\n{errors}")]
+    Config { node: String, errors: ConfigErrors },
     #[error("{node} cannot listen on {address}: {cause}; free the port or change {remedy}")]
-    PortTaken { node: String, address: SocketAddr, cause: io::Error, remedy: String },
+    Bind { node: String, address: SocketAddr, cause: io::Error, remedy: String },
     #[error("cannot find the file of this program: {0}")]
-    NoProgram(io::Error),
+    CurrentExe(io::Error),
     #[error("cannot create {path}: {cause}; choose another --data-dir", path = .path.display())]
-    Directory { path: PathBuf, cause: io::Error },
+    CreateDir { path: PathBuf, cause: io::Error },
     #[error("cannot start {node}: {cause}")]
     Spawn { node: String, cause: io::Error },
     #[error("{node} ended before the cluster was ready ({status}); {hint}")]
-    Ended { node: String, status: ExitStatus, hint: String },
-    #[error("{node} was not ready after {}s ({why}); {hint}", .after.as_secs())]
-    NotReady { node: String, after: Duration, why: String, hint: String },
+    ExitedEarly { node: String, status: ExitStatus, hint: String },
+    #[error("{node} was not ready after {}s ({last_error}); {hint}", .after.as_secs())]
+    NotReady { node: String, after: Duration, last_error: String, hint: String },
     #[error("stopped before the cluster was ready")]
     Interrupted,
     #[error("cannot start the runtime or its signal handlers: {0}")]

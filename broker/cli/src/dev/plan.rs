@@ -7,12 +7,12 @@ use std::{
 };
 
 use clap::Args;
-use rollcall_config::{Effective, Sources, key_of};
+use rollcall_config::{EffectiveConfig, ConfigSources, key_from_env_var};
 
-use super::error::Error;
+use super::error::DevError;
 
 #[derive(Debug, Args)]
-pub struct Options {
+pub struct DevOptions {
     /// The number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=15))]
     nodes: u16,
@@ -55,7 +55,7 @@ pub(super) struct NodePlan {
 
 /// Keys that `--set` cannot change: they differ between the nodes; or they would turn on HTTPS, but this program asks over
 /// plain HTTP whether nodes are ready.
-const OUR_KEYS: [&str; 7] = [
+const RESERVED_KEYS: [&str; 7] = [
     "node.name",
     "node.data_dir",
     "node.advertise_mqtt",
@@ -65,32 +65,32 @@ const OUR_KEYS: [&str; 7] = [
     "http.tls.key",
 ];
 
-pub(super) fn plan(options: &Options) -> Result<Vec<NodePlan>, Error> {
+pub(super) fn plan_cluster(options: &DevOptions) -> Result<Vec<NodePlan>, DevError> {
     for (flag, first) in
         [("--mqtt-port", options.mqtt_port), ("--http-port", options.http_port), ("--rpc-port", options.rpc_port)]
     {
         if first.checked_add(options.nodes).is_none() {
-            return Err(Error::PortsEnd { flag, first, nodes: options.nodes });
+            return Err(DevError::PortRangeOverflow { flag, first, nodes: options.nodes });
         }
     }
     for assignment in &options.set {
         let key = assignment.split('=').next().unwrap_or_default().trim();
-        if OUR_KEYS.contains(&key) {
-            return Err(Error::OurKey { key: key.to_owned() });
+        if RESERVED_KEYS.contains(&key) {
+            return Err(DevError::ReservedKey { key: key.to_owned() });
         }
     }
-    let program = std::env::current_exe().map_err(Error::NoProgram)?;
-    let sources = Sources::of_process(None, Vec::new());
-    (0..options.nodes).map(|index| node(options, &program, &sources, index)).collect()
+    let program = std::env::current_exe().map_err(DevError::CurrentExe)?;
+    let sources = ConfigSources::from_process(None, Vec::new());
+    (0..options.nodes).map(|index| plan_node(options, &program, &sources, index)).collect()
 }
 
-fn node(options: &Options, program: &Path, inherited: &Sources, index: u16) -> Result<NodePlan, Error> {
+fn plan_node(options: &DevOptions, program: &Path, inherited: &ConfigSources, index: u16) -> Result<NodePlan, DevError> {
     let name = format!("node-{index}");
-    let mut assignments: Vec<String> = inherited_binds(inherited).map(|bind| shifted(&bind, index)).collect();
-    assignments.extend(ours(options, &name, index));
-    assignments.extend(options.set.iter().map(|assignment| shifted(assignment, index)));
-    let sources = Sources { set: assignments.clone(), ..inherited.clone() };
-    let effective = Effective::load(&sources).map_err(|problems| Error::Config { node: name.clone(), problems })?;
+    let mut assignments: Vec<String> = inherited_binds(inherited).map(|bind| offset_bind_port(&bind, index)).collect();
+    assignments.extend(generated_assignments(options, &name, index));
+    assignments.extend(options.set.iter().map(|assignment| offset_bind_port(assignment, index)));
+    let sources = ConfigSources { set: assignments.clone(), ..inherited.clone() };
+    let effective = EffectiveConfig::load(&sources).map_err(|errors| DevError::Config { node: name.clone(), errors })?;
     let (secrets, set): (Vec<String>, Vec<String>) = assignments.into_iter().partition(|assignment| {
         let key = assignment.split('=').next().unwrap_or_default().trim();
         effective.settings.get(key).is_some_and(|setting| setting.is_secret())
@@ -99,7 +99,7 @@ fn node(options: &Options, program: &Path, inherited: &Sources, index: u16) -> R
     Ok(NodePlan {
         program: program.to_owned(),
         set,
-        secrets: secrets.iter().filter_map(|assignment| as_variable(assignment)).collect(),
+        secrets: secrets.iter().filter_map(|assignment| to_env_var(assignment)).collect(),
         mqtt: config.listeners.values().map(|listener| listener.bind).collect(),
         http: config.http.bind,
         device_http: config.device_http.bind,
@@ -110,7 +110,7 @@ fn node(options: &Options, program: &Path, inherited: &Sources, index: u16) -> R
     })
 }
 
-fn ours(options: &Options, name: &str, index: u16) -> Vec<String> {
+fn generated_assignments(options: &DevOptions, name: &str, index: u16) -> Vec<String> {
     let port = |first: u16| first + index;
     let mut set = vec![
         format!("node.name={name}"),
@@ -127,13 +127,13 @@ fn ours(options: &Options, name: &str, index: u16) -> Vec<String> {
 }
 
 /// Addresses to listen on from the environment, which all nodes would use.
-fn inherited_binds(sources: &Sources) -> impl Iterator<Item = String> {
-    let keys = sources.env.iter().filter_map(|(variable, value)| Some((key_of(variable)?, value)));
+fn inherited_binds(sources: &ConfigSources) -> impl Iterator<Item = String> {
+    let keys = sources.env.iter().filter_map(|(variable, value)| Some((key_from_env_var(variable)?, value)));
     keys.filter(|(key, _)| key.ends_with(".bind")).map(|(key, value)| format!("{key}={value}"))
 }
 
 /// An address to listen on from `--set` or the environment is for node-0. Each further node gets the next port.
-fn shifted(assignment: &str, index: u16) -> String {
+fn offset_bind_port(assignment: &str, index: u16) -> String {
     let Some((key, value)) = assignment.split_once('=') else { return assignment.to_owned() };
     let bind = if key.trim().ends_with(".bind") { value.parse::<SocketAddr>().ok() } else { None };
     match bind.and_then(|bind| Some(SocketAddr::new(bind.ip(), bind.port().checked_add(index)?))) {
@@ -142,19 +142,19 @@ fn shifted(assignment: &str, index: u16) -> String {
     }
 }
 
-fn as_variable(assignment: &str) -> Option<(String, String)> {
+fn to_env_var(assignment: &str) -> Option<(String, String)> {
     let (key, value) = assignment.split_once('=')?;
     Some((format!("ROLLCALL__{}", key.trim().replace('.', "__").to_uppercase()), value.to_owned()))
 }
 
 /// Checks all ports before the first node is started.
-pub(super) fn check_ports(plans: &[NodePlan]) -> Result<(), Error> {
+pub(super) fn check_ports(plans: &[NodePlan]) -> Result<(), DevError> {
     for plan in plans {
         let mqtt = plan.mqtt.iter().map(|bind| (*bind, "--mqtt-port (or --set listeners.NAME.bind)"));
         let others = [(plan.http, "--http-port"), (plan.rpc, "--rpc-port")];
         let devices = plan.device_http.map(|bind| (bind, "--set device_http.bind"));
         for (address, remedy) in mqtt.chain(others).chain(devices) {
-            TcpListener::bind(address).map_err(|cause| Error::PortTaken {
+            TcpListener::bind(address).map_err(|cause| DevError::Bind {
                 node: plan.name.clone(),
                 address,
                 cause,
@@ -169,18 +169,18 @@ impl NodePlan {
     /// The command that starts this node by hand, with `…` in place of secrets.
     pub fn command_line(&self) -> String {
         let mut words: Vec<String> = self.secrets.iter().map(|(name, _)| format!("{name}=…")).collect();
-        words.push(quoted(&self.program.display().to_string()));
+        words.push(shell_quote(&self.program.display().to_string()));
         words.push("serve".to_owned());
         for assignment in &self.set {
             words.push("--set".to_owned());
-            words.push(quoted(assignment));
+            words.push(shell_quote(assignment));
         }
         words.join(" ")
     }
 }
 
 /// Quotes a word for a POSIX shell.
-fn quoted(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "._-=:/,+@%".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
         word.to_owned()
@@ -193,8 +193,8 @@ fn quoted(word: &str) -> String {
 mod tests {
     use super::*;
 
-    fn options(set: &[&str]) -> Options {
-        Options {
+    fn options(set: &[&str]) -> DevOptions {
+        DevOptions {
             nodes: 3,
             mqtt_port: 1883,
             http_port: 8080,
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn each_node_has_its_own_name_ports_and_directory() {
-        let plans = plan(&options(&["limits.max_connections=100", "listeners.tcp.max_qos=1"])).ok().unwrap();
+        let plans = plan_cluster(&options(&["limits.max_connections=100", "listeners.tcp.max_qos=1"])).ok().unwrap();
         assert_eq!(plans.len(), 3);
         assert_eq!(plans[2].name, "node-2");
         assert_eq!(plans[2].mqtt, ["127.0.0.1:1885".parse().unwrap()]);
@@ -224,22 +224,22 @@ mod tests {
     }
 
     #[test]
-    fn a_further_listener_gets_its_own_port_on_each_node() {
-        let plans = plan(&options(&["listeners.plant.bind=127.0.0.1:2883"])).ok().unwrap();
+    fn extra_listener_gets_its_own_port_on_each_node() {
+        let plans = plan_cluster(&options(&["listeners.plant.bind=127.0.0.1:2883"])).ok().unwrap();
         assert_eq!(plans[2].mqtt, ["127.0.0.1:2885".parse().unwrap(), "127.0.0.1:1885".parse().unwrap()]);
     }
 
     #[test]
-    fn a_further_listener_of_the_environment_gets_its_own_port_on_each_node() {
+    fn listener_from_environment_gets_its_own_port_on_each_node() {
         let env = [("ROLLCALL__LISTENERS__PLANT__BIND".to_owned(), "127.0.0.1:2883".to_owned())].into();
-        let inherited = Sources { env, ..Sources::default() };
-        let plan = node(&options(&[]), Path::new("rollcall"), &inherited, 2).ok().unwrap();
+        let inherited = ConfigSources { env, ..ConfigSources::default() };
+        let plan = plan_node(&options(&[]), Path::new("rollcall"), &inherited, 2).ok().unwrap();
         assert_eq!(plan.mqtt, ["127.0.0.1:2885".parse().unwrap(), "127.0.0.1:1885".parse().unwrap()]);
     }
 
     #[test]
     fn a_secret_is_neither_in_the_arguments_nor_in_the_printed_line() {
-        let plans = plan(&options(&["http.token=s3cret"])).ok().unwrap();
+        let plans = plan_cluster(&options(&["http.token=s3cret"])).ok().unwrap();
         assert!(!plans[0].set.iter().any(|assignment| assignment.contains("s3cret")));
         assert_eq!(plans[0].secrets, [("ROLLCALL__HTTP__TOKEN".to_owned(), "s3cret".to_owned())]);
         let line = plans[0].command_line();
@@ -247,22 +247,22 @@ mod tests {
     }
 
     #[test]
-    fn what_tells_the_nodes_apart_cannot_be_set_for_all() {
-        let refused = plan(&options(&["node.name=x"])).err().unwrap().to_string();
-        assert!(refused.contains("node.name"), "{refused}");
-        let refused = plan(&options(&["cluster.lesae=7s"])).err().unwrap().to_string();
-        assert!(refused.contains("cluster.lease"), "{refused}");
-        let far = Options { mqtt_port: 65_534, ..options(&[]) };
-        assert!(plan(&far).err().unwrap().to_string().contains("--mqtt-port 65534"));
+    fn reserved_keys_unknown_keys_and_port_overflow_are_rejected() {
+        let error = plan_cluster(&options(&["node.name=x"])).err().unwrap().to_string();
+        assert!(error.contains("node.name"), "{error}");
+        let error = plan_cluster(&options(&["cluster.lesae=7s"])).err().unwrap().to_string();
+        assert!(error.contains("cluster.lease"), "{error}");
+        let far = DevOptions { mqtt_port: 65_534, ..options(&[]) };
+        assert!(plan_cluster(&far).err().unwrap().to_string().contains("--mqtt-port 65534"));
     }
 
     #[test]
-    fn a_port_in_use_is_named_with_the_way_out() {
+    fn bind_error_names_address_and_flag() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let bind = format!("http.bind={}", taken.local_addr().unwrap());
-        let plans = plan(&Options { nodes: 1, mqtt_port: 0, rpc_port: 0, ..options(&[&bind]) }).ok().unwrap();
-        let refused = check_ports(&plans).unwrap_err().to_string();
-        assert!(refused.contains(&taken.local_addr().unwrap().to_string()), "{refused}");
-        assert!(refused.contains("--http-port"), "{refused}");
+        let plans = plan_cluster(&DevOptions { nodes: 1, mqtt_port: 0, rpc_port: 0, ..options(&[&bind]) }).ok().unwrap();
+        let error = check_ports(&plans).unwrap_err().to_string();
+        assert!(error.contains(&taken.local_addr().unwrap().to_string()), "{error}");
+        assert!(error.contains("--http-port"), "{error}");
     }
 }

@@ -8,11 +8,11 @@ use rollcall_ctl as ctl;
 use rollcall_util::pem::PemError;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum KubeError {
     #[error("{0} is not set: this command only works in a pod")]
     NotInPod(&'static str),
     #[error("{path}: {cause}; the pod needs a service account whose token is mounted", path = .path.display())]
-    Account { path: PathBuf, cause: io::Error },
+    ReadServiceAccount { path: PathBuf, cause: io::Error },
     #[error("the API server does not answer at {url}: {cause}")]
     Unreachable { url: String, cause: Box<ureq::Error> },
     #[error("the API server refuses: {status}: {message}")]
@@ -21,31 +21,31 @@ pub enum Error {
         "the Secret {0} contains no authority (ca.crt and ca.key), so it was not created by this command: delete it, or tell the chart \
          that it is yours (source: secret)"
     )]
-    NotOurs(String),
+    UnmanagedSecret(String),
     #[error("the Secret {secret} has a value under {key} that cannot be read")]
-    Damaged { secret: String, key: String },
+    InvalidSecretValue { secret: String, key: String },
     #[error(transparent)]
     Pem(#[from] PemError),
     #[error(transparent)]
-    Certificate(#[from] certs::Error),
+    Certificate(#[from] certs::CertsError),
     #[error(transparent)]
-    Cluster(#[from] ctl::Error),
+    Cluster(#[from] ctl::CtlError),
 }
 
-impl Error {
+impl KubeError {
     /// Whether another attempt can succeed: the API server is away or busy, somebody else has just changed the object, or
     /// the rights of the service account are so new that they are not known everywhere.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         match self {
-            Error::Unreachable { .. } => true,
-            Error::Refused { status, .. } => matches!(status, 401 | 403 | 409 | 429 | 500..),
-            Error::NotInPod(_)
-            | Error::Account { .. }
-            | Error::NotOurs(_)
-            | Error::Damaged { .. }
-            | Error::Pem(_)
-            | Error::Certificate(_)
-            | Error::Cluster(_) => false,
+            KubeError::Unreachable { .. } => true,
+            KubeError::Refused { status, .. } => matches!(status, 401 | 403 | 409 | 429 | 500..),
+            KubeError::NotInPod(_)
+            | KubeError::ReadServiceAccount { .. }
+            | KubeError::UnmanagedSecret(_)
+            | KubeError::InvalidSecretValue { .. }
+            | KubeError::Pem(_)
+            | KubeError::Certificate(_)
+            | KubeError::Cluster(_) => false,
         }
     }
 }

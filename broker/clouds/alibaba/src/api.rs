@@ -12,29 +12,29 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use rollcall_access::registry::below;
+use rollcall_access::registry::entries_with_prefix;
 use rollcall_admin::Role::{Admin, Operator, Viewer};
-use rollcall_admin::extract::{BodyOf, PathOf, QueryOf};
+use rollcall_admin::extract::{ApiJson, ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
-use rollcall_admin::registry::{decode, encode, find, list, write};
+use rollcall_admin::registry::{decode_entry, encode_entry, find_entry, list_entries, write_entry};
 use rollcall_admin::{AdminState, ApiRoutes, Problem};
 use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
-use crate::device::{DEVICES, PRODUCTS, Product, Registration, is_product_key};
-use crate::platform::Platform;
+use crate::device::{DEVICES_SECTION, PRODUCTS_SECTION, ProductEntry, RegistrationMode, is_product_key};
+use crate::platform::DevicePlatform;
 
-/// The node's [`Platform`], once it has started. The admin API is served before that.
+/// The node's [`DevicePlatform`], once it has started. The admin API is served before that.
 #[derive(Clone, Default)]
-pub struct PlatformSlot(Arc<OnceLock<Arc<Platform>>>);
+pub struct PlatformSlot(Arc<OnceLock<Arc<DevicePlatform>>>);
 
 impl PlatformSlot {
-    pub fn set(&self, platform: Arc<Platform>) {
+    pub fn set(&self, platform: Arc<DevicePlatform>) {
         self.0.get_or_init(|| platform);
     }
 
-    fn get(&self) -> Result<&Arc<Platform>, Problem> {
+    fn get(&self) -> Result<&Arc<DevicePlatform>, Problem> {
         self.0.get().ok_or_else(Problem::starting)
     }
 }
@@ -42,71 +42,71 @@ impl PlatformSlot {
 /// All routes about products, their devices and firmware.
 pub fn routes(platform: PlatformSlot) -> ApiRoutes {
     ApiRoutes::new()
-        .requiring(Viewer, routes!(products))
-        .requiring(Viewer, routes!(product))
-        .requiring(Admin, routes!(set_product, remove_product))
-        .requiring(Viewer, routes!(devices::devices))
-        .requiring(Admin, routes!(devices::import))
-        .requiring(Viewer, routes!(devices::device))
-        .requiring(Admin, routes!(devices::set_device, devices::remove_device))
-        .requiring(Viewer, routes!(firmware::all_firmware))
-        .requiring(Viewer, routes!(firmware::firmware))
-        .requiring(Admin, routes!(firmware::upload, firmware::remove_firmware))
-        .requiring(Viewer, routes!(campaigns::campaigns))
-        .requiring(Viewer, routes!(campaigns::campaign))
-        .requiring(Admin, routes!(campaigns::set_campaign, campaigns::remove_campaign))
-        .requiring(Viewer, routes!(campaigns::upgrades))
-        .requiring(Admin, routes!(campaigns::change_campaign))
-        .requiring(Operator, routes!(rrpc::call))
+        .route(Viewer, routes!(list_products))
+        .route(Viewer, routes!(get_product))
+        .route(Admin, routes!(set_product, remove_product))
+        .route(Viewer, routes!(devices::list_devices))
+        .route(Admin, routes!(devices::import_devices))
+        .route(Viewer, routes!(devices::get_device))
+        .route(Admin, routes!(devices::set_device, devices::remove_device))
+        .route(Viewer, routes!(firmware::list_firmware))
+        .route(Viewer, routes!(firmware::get_firmware))
+        .route(Admin, routes!(firmware::upload_firmware, firmware::remove_firmware))
+        .route(Viewer, routes!(campaigns::list_campaigns))
+        .route(Viewer, routes!(campaigns::get_campaign))
+        .route(Admin, routes!(campaigns::set_campaign, campaigns::remove_campaign))
+        .route(Viewer, routes!(campaigns::list_upgrades))
+        .route(Admin, routes!(campaigns::change_campaign))
+        .route(Operator, routes!(rrpc::call_device))
         .with_extension(platform)
 }
 
 /// Characters of a secret.
-const LONGEST_SECRET: usize = 128;
+const MAX_SECRET_LEN: usize = 128;
 
 /// A product.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ProductView {
     product_key: String,
-    registration: Registration,
+    registration: RegistrationMode,
     /// Whether the product has a secret. The secret itself is never shown.
     has_secret: bool,
 }
 
 fn product_view(name: &str, value: &Bytes) -> Result<ProductView, Problem> {
-    let Product { product_secret, registration } = decode(name, value)?;
+    let ProductEntry { product_secret, registration } = decode_entry(name, value)?;
     Ok(ProductView { product_key: name.to_owned(), registration, has_secret: product_secret.is_some() })
 }
 
 fn check_secret(secret: Option<&String>) -> Result<(), Problem> {
-    let is_good = |secret: &String| {
-        (1..=LONGEST_SECRET).contains(&secret.len()) && secret.bytes().all(|byte| byte.is_ascii_graphic())
+    let is_valid = |secret: &String| {
+        (1..=MAX_SECRET_LEN).contains(&secret.len()) && secret.bytes().all(|byte| byte.is_ascii_graphic())
     };
-    if secret.is_none_or(is_good) {
+    if secret.is_none_or(is_valid) {
         return Ok(());
     }
-    Err(Problem::invalid(format!("a secret has 1 to {LONGEST_SECRET} printable ASCII characters, without spaces")))
+    Err(Problem::invalid(format!("a secret has 1 to {MAX_SECRET_LEN} printable ASCII characters, without spaces")))
 }
 
 /// Lists all products by key.
 #[utoipa::path(
-    get, path = "/api/v1/products", tag = "devices", params(ListQuery),
+    get, operation_id = "products", path = "/api/v1/products", tag = "devices", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<ProductView>),
         (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn products(
+pub(super) async fn list_products(
     State(state): State<AdminState>,
-    QueryOf(query): QueryOf<ListQuery>,
+    ApiQuery(query): ApiQuery<ListQuery>,
 ) -> Result<Json<List<ProductView>>, Problem> {
-    list(&state, PRODUCTS, &query, product_view)
+    list_entries(&state, PRODUCTS_SECTION, &query, product_view)
 }
 
 /// Shows a product.
 #[utoipa::path(
-    get, path = "/api/v1/products/{product_key}", tag = "devices", params(("product_key" = String, Path, description = "The product's key")),
+    get, operation_id = "product", path = "/api/v1/products/{product_key}", tag = "devices", params(("product_key" = String, Path, description = "The product's key")),
     responses(
         (status = 200, description = "The entry", body = ProductView),
         (status = 400, description = "The key is not valid", body = Problem, content_type = "application/problem+json"),
@@ -114,11 +114,11 @@ pub(super) async fn products(
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub(super) async fn product(
+pub(super) async fn get_product(
     State(state): State<AdminState>,
-    PathOf(product_key): PathOf<String>,
+    ApiPath(product_key): ApiPath<String>,
 ) -> Result<Json<ProductView>, Problem> {
-    product_view(&product_key, &find(&state, PRODUCTS, &product_key)?).map(Json)
+    product_view(&product_key, &find_entry(&state, PRODUCTS_SECTION, &product_key)?).map(Json)
 }
 
 /// Creates or changes a product.
@@ -126,7 +126,7 @@ pub(super) async fn product(
 /// If you leave out the secret, it stays the same.
 #[utoipa::path(
     put, path = "/api/v1/products/{product_key}", tag = "devices",
-    params(("product_key" = String, Path, description = "1 to 64 of a-z A-Z 0-9 _ -")), request_body = Product,
+    params(("product_key" = String, Path, description = "1 to 64 of a-z A-Z 0-9 _ -")), request_body = ProductEntry,
     responses(
         (status = 201, description = "The entry was created"),
         (status = 204, description = "The entry was changed"),
@@ -139,22 +139,22 @@ pub(super) async fn product(
 )]
 pub(super) async fn set_product(
     State(state): State<AdminState>,
-    PathOf(product_key): PathOf<String>,
-    BodyOf(mut product): BodyOf<Product>,
+    ApiPath(product_key): ApiPath<String>,
+    ApiJson(mut product): ApiJson<ProductEntry>,
 ) -> Result<StatusCode, Problem> {
     if !is_product_key(&product_key) {
         return Err(Problem::bad_request("a product's key has 1 to 64 of the characters a-z A-Z 0-9 _ -"));
     }
     check_secret(product.product_secret.as_ref())?;
     let cluster = state.cluster()?;
-    let before = cluster.roster().entry(PRODUCTS, &product_key).cloned();
+    let before = cluster.roster().registry_entry(PRODUCTS_SECTION, &product_key).cloned();
     let existed = match &before {
-        Some(known) if product.product_secret.is_none() => {
-            product.product_secret = decode::<Product>(&product_key, known)?.product_secret;
+        Some(existing) if product.product_secret.is_none() => {
+            product.product_secret = decode_entry::<ProductEntry>(&product_key, existing)?.product_secret;
             // Refused if the product was changed meanwhile: otherwise a replaced secret could come back.
-            cluster.exchange(PRODUCTS, &product_key, before.clone(), encode(&product)?).await?
+            cluster.compare_and_swap(PRODUCTS_SECTION, &product_key, before.clone(), encode_entry(&product)?).await?
         }
-        Some(_) | None => write(&state, PRODUCTS, &product_key, encode(&product)?).await?,
+        Some(_) | None => write_entry(&state, PRODUCTS_SECTION, &product_key, encode_entry(&product)?).await?,
     };
     Ok(if existed { StatusCode::NO_CONTENT } else { StatusCode::CREATED })
 }
@@ -173,13 +173,13 @@ pub(super) async fn set_product(
 )]
 pub(super) async fn remove_product(
     State(state): State<AdminState>,
-    PathOf(product_key): PathOf<String>,
+    ApiPath(product_key): ApiPath<String>,
 ) -> Result<StatusCode, Problem> {
-    find(&state, PRODUCTS, &product_key)?;
-    let has_devices = below(&state.cluster()?.roster(), DEVICES, &format!("{product_key}/"), None).next().is_some();
+    find_entry(&state, PRODUCTS_SECTION, &product_key)?;
+    let has_devices = entries_with_prefix(&state.cluster()?.roster(), DEVICES_SECTION, &format!("{product_key}/"), None).next().is_some();
     if has_devices {
         return Err(Problem::conflict("the product has devices: remove them first"));
     }
-    write(&state, PRODUCTS, &product_key, None).await?;
+    write_entry(&state, PRODUCTS_SECTION, &product_key, None).await?;
     Ok(StatusCode::NO_CONTENT)
 }

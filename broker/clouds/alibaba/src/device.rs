@@ -6,7 +6,7 @@
 //! - `behind`: the devices that a gateway speaks for
 //! - `registration`: how a device that only has the secret of its product gets its own
 
-pub mod behind;
+pub mod sub_device;
 mod connected;
 mod login;
 pub mod registration;
@@ -18,7 +18,7 @@ use std::fmt;
 pub use connected::ConnectedDevice;
 use hmac::{Hmac, KeyInit, Mac};
 use md5::Md5;
-pub use registry::{DEVICES, DeviceIndex, Devices, PRODUCTS};
+pub use registry::{DEVICES_SECTION, DeviceIndex, DeviceDirectory, PRODUCTS_SECTION};
 use rollcall_access::Refusal;
 use rollcall_access::client::ClientState;
 use serde::{Deserialize, Serialize};
@@ -34,26 +34,26 @@ pub struct DeviceId {
 }
 
 /// Characters of a product key or a device name.
-const LONGEST: usize = 64;
+const MAX_NAME_LEN: usize = 64;
 
 /// None of the characters that are allowed has a meaning in a topic or in a username.
-fn is_name(text: &str, besides: &str) -> bool {
-    (1..=LONGEST).contains(&text.len()) && text.chars().all(|c| c.is_ascii_alphanumeric() || besides.contains(c))
+fn is_valid_name(text: &str, extra_chars: &str) -> bool {
+    (1..=MAX_NAME_LEN).contains(&text.len()) && text.chars().all(|c| c.is_ascii_alphanumeric() || extra_chars.contains(c))
 }
 
 pub fn is_product_key(text: &str) -> bool {
-    is_name(text, "-_")
+    is_valid_name(text, "-_")
 }
 
 impl DeviceId {
     /// `None` if one of them is not allowed.
     pub fn new(product_key: &str, device_name: &str) -> Option<Self> {
-        let are_names = is_product_key(product_key) && is_name(device_name, "-_@.:");
+        let are_names = is_product_key(product_key) && is_valid_name(device_name, "-_@.:");
         are_names.then(|| DeviceId { product_key: product_key.into(), device_name: device_name.into() })
     }
 
     /// From the username of a CONNECT: `DEVICE&PRODUCT`.
-    pub fn of_username(username: &str) -> Option<Self> {
+    pub fn from_username(username: &str) -> Option<Self> {
         let (device_name, product_key) = username.split_once('&')?;
         DeviceId::new(product_key, device_name)
     }
@@ -64,12 +64,12 @@ impl DeviceId {
 
     /// The topics on which a device is told something. `_ss=1` in its client id asks for them, so that the device need not
     /// subscribe to each.
-    pub fn downstream(&self) -> [String; 3] {
+    pub fn downstream_filters(&self) -> [String; 3] {
         [format!("/sys/{self}/#"), format!("/shadow/get/{self}"), format!("/ota/device/upgrade/{self}")]
     }
 
     /// From the name of its entry in the registry: `PRODUCT/DEVICE`.
-    pub fn of_entry(name: &str) -> Option<Self> {
+    pub fn from_entry_name(name: &str) -> Option<Self> {
         let (product_key, device_name) = name.split_once('/')?;
         DeviceId::new(product_key, device_name)
     }
@@ -85,7 +85,7 @@ impl fmt::Display for DeviceId {
 /// Which devices get a secret of their own if they show that of their product.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Registration {
+#[schema(as = Registration)] pub enum RegistrationMode {
     Off,
     /// Those that an operator has entered, as long as they have never connected.
     #[default]
@@ -96,18 +96,18 @@ pub enum Registration {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Product {
+#[schema(as = Product)] pub struct ProductEntry {
     /// The secret that all devices of the product have. Left out: none of them can ask for its own. It is never shown
     /// again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub product_secret: Option<String>,
     #[serde(default)]
-    pub registration: Registration,
+    pub registration: RegistrationMode,
 }
 
 /// A device as it is stored in the registry.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Device {
+pub struct DeviceEntry {
     pub device_secret: String,
     #[serde(default)]
     pub state: ClientState,
@@ -120,18 +120,18 @@ pub struct Device {
 
 /// A device that has proved who it is.
 #[derive(Clone)]
-pub struct ShownDevice {
+pub struct VerifiedDevice {
     pub id: DeviceId,
     secret: Box<str>,
     /// It has never connected before.
     pub is_new: bool,
 }
 
-impl ShownDevice {
-    pub(super) fn new(id: DeviceId, device: Device) -> Result<Self, Refusal> {
+impl VerifiedDevice {
+    pub(super) fn new(id: DeviceId, device: DeviceEntry) -> Result<Self, Refusal> {
         let is_new = device.activated_at.is_none();
         match device.state {
-            ClientState::Enabled => Ok(ShownDevice { id, secret: device.device_secret.into(), is_new }),
+            ClientState::Enabled => Ok(VerifiedDevice { id, secret: device.device_secret.into(), is_new }),
             ClientState::Disabled => Err(Refusal::DeviceDisabled),
         }
     }
@@ -141,7 +141,7 @@ impl ShownDevice {
     }
 }
 
-impl fmt::Debug for ShownDevice {
+impl fmt::Debug for VerifiedDevice {
     /// Without the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.id)
@@ -168,17 +168,17 @@ impl SignMethod {
     }
 
     /// `sign` is hexadecimal, in upper or lower case. The comparison takes constant time.
-    pub fn is_signed(self, secret: &str, content: &str, sign: &str) -> bool {
+    pub fn verify_signature(self, secret: &str, content: &str, sign: &str) -> bool {
         let Some(sign) = from_hex(sign) else { return false };
         match self {
-            SignMethod::Md5 => verify::<Hmac<Md5>>(secret, content, &sign),
-            SignMethod::Sha1 => verify::<Hmac<Sha1>>(secret, content, &sign),
-            SignMethod::Sha256 => verify::<Hmac<Sha256>>(secret, content, &sign),
+            SignMethod::Md5 => verify_mac::<Hmac<Md5>>(secret, content, &sign),
+            SignMethod::Sha1 => verify_mac::<Hmac<Sha1>>(secret, content, &sign),
+            SignMethod::Sha256 => verify_mac::<Hmac<Sha256>>(secret, content, &sign),
         }
     }
 }
 
-fn verify<M: Mac + KeyInit>(secret: &str, content: &str, sign: &[u8]) -> bool {
+fn verify_mac<M: Mac + KeyInit>(secret: &str, content: &str, sign: &[u8]) -> bool {
     // A key may have any length.
     M::new_from_slice(secret.as_bytes())
         .is_ok_and(|mac| mac.chain_update(content.as_bytes()).verify_slice(sign).is_ok())
@@ -192,17 +192,17 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
 }
 
 /// What follows the client id in a device's CONNECT: `NAME=VALUE,…`.
-pub struct Parameters<'a>(pub &'a str);
+pub struct ClientIdParameters<'a>(pub &'a str);
 
-impl<'a> Parameters<'a> {
-    /// The device wants to be subscribed to [`DeviceId::downstream`].
-    pub fn want_subscriptions(&self) -> bool {
+impl<'a> ClientIdParameters<'a> {
+    /// The device wants to be subscribed to [`DeviceId::downstream_filters`].
+    pub fn requests_auto_subscribe(&self) -> bool {
         self.get("_ss") == Some("1")
     }
 
     pub fn get(&self, name: &str) -> Option<&'a str> {
         let parts = self.0.split(',').filter_map(|part| part.split_once('='));
-        parts.map(|(of, value)| (of.trim(), value.trim())).find(|(of, _)| *of == name).map(|(_, value)| value)
+        parts.map(|(key, value)| (key.trim(), value.trim())).find(|(key, _)| *key == name).map(|(_, value)| value)
     }
 }
 
@@ -211,35 +211,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signatures_are_those_that_devices_make_in_either_case() {
+    fn signature_matches_the_platform_example_in_either_case() {
         // HMAC-SHA1 of the platform's own example.
         let content = "clientId12345deviceNamedeviceproductKeypktimestamp789";
         let sign = "FAFD82A3D602B37FB0FA8B7892F24A477F851A14";
         let sha1 = SignMethod::parse(Some("hmacsha1")).expect("a method");
-        assert!(sha1.is_signed("secret", content, sign) && sha1.is_signed("secret", content, &sign.to_lowercase()));
-        assert!(!sha1.is_signed("secret2", content, sign) && !sha1.is_signed("secret", content, &sign[..38]));
-        assert!(!sha1.is_signed("secret", content, "no hexadecimal") && !sha1.is_signed("secret", content, ""));
+        assert!(sha1.verify_signature("secret", content, sign) && sha1.verify_signature("secret", content, &sign.to_lowercase()));
+        assert!(!sha1.verify_signature("secret2", content, sign) && !sha1.verify_signature("secret", content, &sign[..38]));
+        assert!(!sha1.verify_signature("secret", content, "no hexadecimal") && !sha1.verify_signature("secret", content, ""));
         assert_eq!((SignMethod::parse(None), SignMethod::parse(Some("crc"))), (Some(SignMethod::Md5), None));
     }
 
     #[test]
-    fn a_name_that_could_be_taken_for_more_is_none() {
+    fn names_with_topic_or_username_separators_are_rejected() {
         for (product, device) in
             [("", "a"), ("p", ""), ("p/q", "a"), ("p", "a/b"), ("p", "a+"), ("p", "a&b"), ("p", "#")]
         {
             assert_eq!(DeviceId::new(product, device), None, "{product} {device}");
         }
-        let id = DeviceId::of_username("dev-01.a:b@c&a1B2").expect("a device");
+        let id = DeviceId::from_username("dev-01.a:b@c&a1B2").expect("a device");
         assert_eq!((id.to_string(), id.username()), ("a1B2/dev-01.a:b@c".into(), "dev-01.a:b@c&a1B2".into()));
-        assert_eq!(DeviceId::of_entry("a1B2/dev-01.a:b@c"), Some(id));
+        assert_eq!(DeviceId::from_entry_name("a1B2/dev-01.a:b@c"), Some(id));
     }
 
     #[test]
-    fn parameters_are_found_by_name_whatever_else_there_is() {
-        let parameters = Parameters("securemode=3, signmethod=hmacsha1,ext=,_ss=1,lan=JS|x,odd,timestamp=1,");
+    fn parameters_are_found_among_malformed_ones() {
+        let parameters = ClientIdParameters("securemode=3, signmethod=hmacsha1,ext=,_ss=1,lan=JS|x,odd,timestamp=1,");
         assert_eq!(parameters.get("signmethod"), Some("hmacsha1"));
         assert_eq!((parameters.get("timestamp"), parameters.get("odd")), (Some("1"), None));
         assert_eq!((parameters.get("ext"), parameters.get("lan")), (Some(""), Some("JS|x")));
-        assert!(parameters.want_subscriptions() && !Parameters("_ss=0").want_subscriptions());
+        assert!(parameters.requests_auto_subscribe() && !ClientIdParameters("_ss=0").requests_auto_subscribe());
     }
 }

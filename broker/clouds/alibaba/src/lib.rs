@@ -15,36 +15,36 @@ mod status;
 
 use std::sync::Arc;
 
-use rollcall_access::{DeviceRegistry, Directory};
+use rollcall_access::{DeviceRegistry, AccessDirectory};
 use rollcall_admin::ApiRoutes;
 use rollcall_cluster::Cluster;
 use rollcall_config::{self as config, Config};
 use rollcall_core::plugin::Plugins;
 use rollcall_core::router::Router;
-use rollcall_http::server::{WebError, WebServer};
+use rollcall_http::server::{HttpServerError, HttpServer};
 
 use api::PlatformSlot;
-use device::{DeviceIndex, Devices};
+use device::{DeviceIndex, DeviceDirectory};
 use dialect::AlibabaDialect;
-use platform::Platform;
+use platform::DevicePlatform;
 use platform::device_api::DeviceApi;
 
 /// The platform's services on one node. The methods are listed in the order in which a starting node calls them.
 #[derive(Default)]
-pub struct Alibaba {
+pub struct AlibabaPlugin {
     index: Arc<DeviceIndex>,
     platform: PlatformSlot,
     /// `None` unless `device_http.bind` is set.
-    device_http: Option<WebServer>,
+    device_http: Option<HttpServer>,
 }
 
-impl Alibaba {
+impl AlibabaPlugin {
     /// The routes for products, devices and firmware. They answer 503 until [`Self::start`].
     pub fn api_routes(&self) -> ApiRoutes {
         api::routes(self.platform.clone())
     }
 
-    /// For the node's [`Directory`].
+    /// For the node's [`AccessDirectory`].
     pub fn device_registry(&self) -> Arc<dyn DeviceRegistry> {
         self.index.clone()
     }
@@ -53,8 +53,8 @@ impl Alibaba {
     ///
     /// # Errors
     /// If the port is taken, or its certificate cannot be used.
-    pub fn bind(&mut self, config: &config::DeviceHttp) -> Result<(), WebError> {
-        let bind = |address| WebServer::bind("device_http", address, &config.tls, config.max_connections);
+    pub fn bind(&mut self, config: &config::DeviceHttpSection) -> Result<(), HttpServerError> {
+        let bind = |address| HttpServer::bind("device_http", address, &config.tls, config.max_connections);
         self.device_http = config.bind.map(bind).transpose()?;
         Ok(())
     }
@@ -65,18 +65,18 @@ impl Alibaba {
         config: &Config,
         cluster: Cluster,
         router: Arc<Router>,
-        directory: Arc<Directory>,
+        directory: Arc<AccessDirectory>,
         plugins: &mut Plugins,
     ) {
-        let devices = Devices::new(directory, self.index);
-        let platform = Platform::start(config, cluster, router);
+        let devices = DeviceDirectory::new(directory, self.index);
+        let platform = DevicePlatform::start(config, cluster, router);
         self.platform.set(platform.clone());
         if let Some(server) = self.device_http {
             let api = DeviceApi::new(config, platform.clone(), devices.clone());
             let serving = server.with_title_case().serve(api.routes());
             platform.cluster.supervisor().spawn("device HTTP", async move { match serving.await {} });
         }
-        plugins.dialects.push((config::Dialect::Alibaba, Arc::new(AlibabaDialect { platform, devices })));
-        plugins.status_format = Some(Arc::new(status::DeviceStatus));
+        plugins.dialects.push((config::ListenerDialect::Alibaba, Arc::new(AlibabaDialect { platform, devices })));
+        plugins.status_format = Some(Arc::new(status::DeviceStatusFormat));
     }
 }

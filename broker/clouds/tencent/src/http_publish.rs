@@ -18,13 +18,13 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use bytestring::ByteString;
 use parking_lot::Mutex;
-use rollcall_access::Shown;
-use rollcall_access::quota::Quota;
-use rollcall_cluster::{Guest, Unavailable};
+use rollcall_access::PeerCertificate;
+use rollcall_access::quota::RateQuota;
+use rollcall_cluster::{HandshakePermit, ClusterError};
 use rollcall_core::connection::{AdmissionError, ListenerContext, NewConnection, SessionlessClient};
-use rollcall_core::listener::handshake::Established;
-use rollcall_core::listener::transport::Layers;
-use rollcall_http::server::{Conversation, converse};
+use rollcall_core::listener::handshake::AcceptedConnection;
+use rollcall_core::listener::transport::LayeredStream;
+use rollcall_http::server::{HttpConnection, serve_connection};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Publish, QoS, Version};
 use rollcall_proto::properties::{ConnectProperties, PublishProperties, UserProperties};
@@ -37,92 +37,92 @@ use tokio::time::{sleep, timeout};
 use crate::p2p_recipient;
 
 /// How long the cluster may take. HTTP clients usually wait longer for an answer.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An HTTP connection. It can publish many messages.
-struct Publisher {
-    shared: Arc<ListenerContext>,
-    number: u64,
+struct HttpPublisher {
+    listener: Arc<ListenerContext>,
+    connection_id: u64,
     peername: SocketAddr,
-    certificate: Option<Arc<Shown>>,
+    certificate: Option<Arc<PeerCertificate>>,
     /// The connection's own.
-    quota: Mutex<Option<Quota>>,
+    quota: Mutex<Option<RateQuota>>,
     /// Limits the connections from one address, until a request of this one was admitted.
-    guest: Mutex<Option<Guest>>,
+    handshake_permit: Mutex<Option<HandshakePermit>>,
 }
 
 /// Why a message was not published.
-type Refused = (StatusCode, String);
+type HttpRejection = (StatusCode, String);
 
-fn invalid(name: &str, why: impl ToString) -> Refused {
-    (StatusCode::BAD_REQUEST, format!("{name}: {}\n", why.to_string()))
+fn invalid_parameter(name: &str, reason: impl ToString) -> HttpRejection {
+    (StatusCode::BAD_REQUEST, format!("{name}: {}\n", reason.to_string()))
 }
 
 /// No more is said about who may do what than an MQTT client is told.
-fn refused(status: StatusCode) -> Refused {
+fn opaque_rejection(status: StatusCode) -> HttpRejection {
     (status, format!("{}\n", status.canonical_reason().unwrap_or_default()))
 }
 
 /// Serves the client until it closes its connection.
-pub async fn serve(connection: NewConnection<Box<dyn Layers>>) {
-    let NewConnection { shared, number, established, guest } = connection;
-    let Established { transport, peername, accepted_at, certificate, .. } = established;
-    let quota = Mutex::new(Quota::new(&shared.client_rates, accepted_at));
-    let largest = DefaultBodyLimit::max(shared.session.max_packet as usize);
+pub async fn serve(connection: NewConnection<Box<dyn LayeredStream>>) {
+    let NewConnection { listener, connection_number: connection_id, established, handshake_permit } = connection;
+    let AcceptedConnection { transport, peername, accepted_at, certificate, .. } = established;
+    let quota = Mutex::new(RateQuota::new(&listener.client_rates, accepted_at));
+    let body_limit = DefaultBodyLimit::max(listener.session_config.max_packet_bytes as usize);
     let publisher =
-        Arc::new(Publisher { shared, number, peername, certificate, quota, guest: Mutex::new(Some(guest)) });
-    let routes = Router::new().route("/topics/{*topic}", post(publish)).layer(largest).with_state(publisher);
-    if let Err(error) = converse(transport, Conversation::new(peername, routes)).await {
+        Arc::new(HttpPublisher { listener, connection_id, peername, certificate, quota, handshake_permit: Mutex::new(Some(handshake_permit)) });
+    let routes = Router::new().route("/topics/{*topic}", post(publish)).layer(body_limit).with_state(publisher);
+    if let Err(error) = serve_connection(transport, HttpConnection::new(peername, routes)).await {
         tracing::debug!(%peername, %error, "an HTTP connection ended");
     }
 }
 
 async fn publish(
-    State(publisher): State<Arc<Publisher>>,
+    State(publisher): State<Arc<HttpPublisher>>,
     Path(topic): Path<String>,
-    Query(fields): Query<Vec<(String, String)>>,
+    Query(query): Query<Vec<(String, String)>>,
     headers: HeaderMap,
     payload: Bytes,
 ) -> Response {
-    match publisher.publish(topic, &Fields(fields), &headers, payload).await {
+    match publisher.publish(topic, &PublishQuery(query), &headers, payload).await {
         Ok(()) => [("x-message-id", format!("{:032X}", rand::random::<u128>()))].into_response(),
-        Err((StatusCode::UNAUTHORIZED, why)) => {
-            let ask = [(header::WWW_AUTHENTICATE, "Basic realm=\"MQTT\"")];
-            (StatusCode::UNAUTHORIZED, ask, why).into_response()
+        Err((StatusCode::UNAUTHORIZED, reason)) => {
+            let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"MQTT\"")];
+            (StatusCode::UNAUTHORIZED, challenge, reason).into_response()
         }
-        Err(refused) => refused.into_response(),
+        Err(rejection) => rejection.into_response(),
     }
 }
 
-impl Publisher {
+impl HttpPublisher {
     async fn publish(
         &self,
         topic: String,
-        fields: &Fields,
+        query: &PublishQuery,
         headers: &HeaderMap,
         payload: Bytes,
-    ) -> Result<(), Refused> {
-        let connect = self.connect(fields, headers)?;
+    ) -> Result<(), HttpRejection> {
+        let connect = self.build_connect(query, headers)?;
         let mut client = self.admit(connect).await?;
-        drop(self.guest.lock().take());
-        let mut message = fields.message(topic, payload, client.client_id().clone(), &self.shared.session)?;
-        if !client.may_publish(&message).await.map_err(|_| refused(StatusCode::SERVICE_UNAVAILABLE))? {
-            self.shared.meters.dropped.forbidden.increment(1);
-            return Err(refused(StatusCode::FORBIDDEN));
+        drop(self.handshake_permit.lock().take());
+        let mut message = query.build_message(topic, payload, client.client_id().clone(), &self.listener.session_config)?;
+        if !client.may_publish(&message).await.map_err(|_| opaque_rejection(StatusCode::SERVICE_UNAVAILABLE))? {
+            self.listener.meters.dropped.forbidden.increment(1);
+            return Err(opaque_rejection(StatusCode::FORBIDDEN));
         }
-        let own = self.quota.lock().as_mut().map_or(0, |quota| quota.publish(&message, boottime()));
-        sleep(Duration::from_millis(own.max(self.shared.quotas.publish(&message, boottime())))).await;
+        let connection_delay_ms = self.quota.lock().as_mut().map_or(0, |quota| quota.charge_publish(&message, boottime()));
+        sleep(Duration::from_millis(connection_delay_ms.max(self.listener.quotas.charge_publish(&message, boottime())))).await;
         let client_id = p2p_recipient(&message.topic).map(str::to_owned);
         message.retain &= client_id.is_none();
-        let router = self.shared.router.clone();
+        let router = self.listener.router.clone();
         let publishing = async move {
             if let Some(mut routed) = router.publish(client_id.as_deref(), &Arc::new(message)).await? {
-                routed.received().await?;
+                routed.wait_for_confirmation().await?;
             }
-            Ok::<_, Unavailable>(())
+            Ok::<_, ClusterError>(())
         };
         // In its own task: if the HTTP client disconnects early, a message is not left half delivered.
-        match tokio::spawn(timeout(TIMEOUT, publishing)).await {
+        match tokio::spawn(timeout(PUBLISH_TIMEOUT, publishing)).await {
             Ok(Ok(Ok(()))) => Ok(()),
             Ok(Ok(Err(error))) => Err((StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))),
             Ok(Err(_)) => Err((StatusCode::SERVICE_UNAVAILABLE, "not accepted in time: publish it again\n".into())),
@@ -131,16 +131,16 @@ impl Publisher {
     }
 
     /// The CONNECT of an MQTT client with the same credentials.
-    fn connect(&self, fields: &Fields, headers: &HeaderMap) -> Result<Connect, Refused> {
-        if fields.0.iter().any(|(_, value)| value.contains('\0')) {
-            return Err(invalid("query", "MQTT has no U+0000"));
+    fn build_connect(&self, query: &PublishQuery, headers: &HeaderMap) -> Result<Connect, HttpRejection> {
+        if query.0.iter().any(|(_, value)| value.contains('\0')) {
+            return Err(invalid_parameter("query", "MQTT has no U+0000"));
         }
-        let named = self.certificate.as_ref().map(|shown| shown.common_name.to_string());
-        let client_id = fields.get("client_id").map(str::to_owned).or(named.filter(|name| !name.is_empty()));
+        let common_name = self.certificate.as_ref().map(|certificate| certificate.common_name.to_string());
+        let client_id = query.get("client_id").map(str::to_owned).or(common_name.filter(|name| !name.is_empty()));
         let (username, password) = match headers.get(header::AUTHORIZATION) {
-            None => (fields.get("username").map(ByteString::from), None),
+            None => (query.get("username").map(ByteString::from), None),
             Some(value) => {
-                let basic = value.to_str().ok().and_then(basic).ok_or_else(|| refused(StatusCode::UNAUTHORIZED))?;
+                let basic = value.to_str().ok().and_then(parse_basic_auth).ok_or_else(|| opaque_rejection(StatusCode::UNAUTHORIZED))?;
                 (Some(basic.0), Some(basic.1))
             }
         };
@@ -149,7 +149,7 @@ impl Publisher {
             is_bridge: false,
             clean_start: true,
             keep_alive: 0,
-            client_id: client_id.unwrap_or_else(|| format!("http-{}", self.number)).into(),
+            client_id: client_id.unwrap_or_else(|| format!("http-{}", self.connection_id)).into(),
             username,
             password,
             will: None,
@@ -158,18 +158,18 @@ impl Publisher {
     }
 
     /// Finds out who the client is, and what it may do.
-    async fn admit(&self, connect: Connect) -> Result<SessionlessClient, Refused> {
+    async fn admit(&self, connect: Connect) -> Result<SessionlessClient, HttpRejection> {
         let admitted =
-            SessionlessClient::admit(&self.shared, connect, self.certificate.clone(), self.peername.ip()).await;
+            SessionlessClient::admit(&self.listener, connect, self.certificate.clone(), self.peername.ip()).await;
         admitted.map_err(|error| match error {
             AdmissionError::NotReady(_) | AdmissionError::NoLease => {
                 (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
             }
-            AdmissionError::RateLimited => refused(StatusCode::TOO_MANY_REQUESTS),
-            AdmissionError::InvalidClientId => invalid("client_id", "the listener does not accept it"),
+            AdmissionError::RateLimited => opaque_rejection(StatusCode::TOO_MANY_REQUESTS),
+            AdmissionError::InvalidClientId => invalid_parameter("client_id", "the listener does not accept it"),
             AdmissionError::Refused(refusal) => {
                 tracing::debug!(peername = %self.peername, %refusal, "a publish over HTTP was refused");
-                refused(match refusal.reason() {
+                opaque_rejection(match refusal.reason() {
                     DisconnectReason::NotAuthenticated | DisconnectReason::AuthenticationExpired => {
                         StatusCode::UNAUTHORIZED
                     }
@@ -183,7 +183,7 @@ impl Publisher {
 }
 
 /// The username and the password of `Basic …` [RFC 7617].
-fn basic(header: &str) -> Option<(ByteString, Bytes)> {
+fn parse_basic_auth(header: &str) -> Option<(ByteString, Bytes)> {
     let (scheme, encoded) = header.split_once(' ')?;
     let decoded = BASE64_STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let colon = decoded.iter().position(|byte| *byte == b':')?;
@@ -192,46 +192,46 @@ fn basic(header: &str) -> Option<(ByteString, Bytes)> {
 }
 
 /// The fields of the query. The platform's documentation spells some of them in two ways: case does not matter.
-struct Fields(Vec<(String, String)>);
+struct PublishQuery(Vec<(String, String)>);
 
-impl Fields {
+impl PublishQuery {
     fn get(&self, name: &str) -> Option<&str> {
         let found = self.0.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
         found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 
     /// `None` if the field is not there.
-    fn parsed<T>(&self, name: &str, allowed: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, Refused> {
+    fn parse<T>(&self, name: &str, allowed: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, HttpRejection> {
         let value =
-            self.get(name).map(|text| parse(text).ok_or_else(|| invalid(name, format!("{text:?} is not {allowed}"))));
+            self.get(name).map(|text| parse(text).ok_or_else(|| invalid_parameter(name, format!("{text:?} is not {allowed}"))));
         value.transpose()
     }
 
-    fn message(
+    fn build_message(
         &self,
         topic: String,
         payload: Bytes,
         publisher: ByteString,
         config: &SessionConfig,
-    ) -> Result<Message, Refused> {
-        topic::validate_name(&topic).map_err(|error| invalid("topic", error))?;
-        let qos = self.parsed("qos", "0, 1 or 2", |text| QoS::from_bits(text.parse().ok()?))?;
+    ) -> Result<Message, HttpRejection> {
+        topic::validate_name(&topic).map_err(|error| invalid_parameter("topic", error))?;
+        let qos = self.parse("qos", "0, 1 or 2", |text| QoS::from_bits(text.parse().ok()?))?;
         let qos = qos.unwrap_or(QoS::AtLeastOnce);
         if qos > config.max_qos {
-            return Err(invalid("qos", "the listener does not accept it (max_qos)"));
+            return Err(invalid_parameter("qos", "the listener does not accept it (max_qos)"));
         }
-        let retain = self.parsed("retained", "true or false", |text| text.parse().ok())?.unwrap_or(false);
+        let retain = self.parse("retained", "true or false", |text| text.parse().ok())?.unwrap_or(false);
         if retain && !config.retain_available {
-            return Err(invalid("retained", "the listener does not accept it (retain)"));
+            return Err(invalid_parameter("retained", "the listener does not accept it (retain)"));
         }
         let response_topic = self.get("ResponseTopic").map(ByteString::from);
         if let Some(topic) = &response_topic {
-            topic::validate_name(topic).map_err(|error| invalid("ResponseTopic", error))?;
+            topic::validate_name(topic).map_err(|error| invalid_parameter("ResponseTopic", error))?;
         }
         let is_text = |text: &str| matches!(text, "0" | "1").then_some(text == "1");
         let properties = PublishProperties {
-            payload_format: self.parsed("PayloadFormatIndicator", "0 or 1", is_text)?,
-            message_expiry: self.parsed("MessageExpiryInterval", "a number of seconds", |text| text.parse().ok())?,
+            payload_format: self.parse("PayloadFormatIndicator", "0 or 1", is_text)?,
+            message_expiry: self.parse("MessageExpiryInterval", "a number of seconds", |text| text.parse().ok())?,
             response_topic,
             correlation_data: self.get("CorrelationData").map(|text| Bytes::copy_from_slice(text.as_bytes())),
             user: self.user_properties()?,
@@ -239,20 +239,20 @@ impl Fields {
             ..PublishProperties::default()
         };
         if properties.payload_format == Some(true) && std::str::from_utf8(&payload).is_err() {
-            return Err(invalid("PayloadFormatIndicator", "the payload is not UTF-8"));
+            return Err(invalid_parameter("PayloadFormatIndicator", "the payload is not UTF-8"));
         }
         let topic = topic.into();
         let properties = Some(Box::new(properties));
         let publish = Publish { dup: false, qos, retain, topic, packet_id: None, properties, payload };
         let message = Message::from_publish(publish, publisher, boottime());
-        if message.content_len() > config.max_packet as usize {
-            return Err(refused(StatusCode::PAYLOAD_TOO_LARGE));
+        if message.content_len() > config.max_packet_bytes as usize {
+            return Err(opaque_rejection(StatusCode::PAYLOAD_TOO_LARGE));
         }
         Ok(message)
     }
 
     /// `UserProp.N.Key` and `UserProp.N.Value`, in the order of N.
-    fn user_properties(&self) -> Result<UserProperties, Refused> {
+    fn user_properties(&self) -> Result<UserProperties, HttpRejection> {
         let mut pairs = BTreeMap::<u32, (ByteString, ByteString)>::new();
         for (name, value) in &self.0 {
             let lower = name.to_ascii_lowercase();
@@ -261,7 +261,7 @@ impl Fields {
             match part {
                 Some((number, "key")) => pairs.entry(number).or_default().0 = value.as_str().into(),
                 Some((number, "value")) => pairs.entry(number).or_default().1 = value.as_str().into(),
-                _ => return Err(invalid(name, "write UserProp.N.Key and UserProp.N.Value")),
+                _ => return Err(invalid_parameter(name, "write UserProp.N.Key and UserProp.N.Value")),
             }
         }
         Ok(pairs.into_values().collect())

@@ -4,7 +4,7 @@ mod http_publish;
 
 use futures_util::future::BoxFuture;
 use rollcall_core::connection::NewConnection;
-use rollcall_core::listener::transport::Layers;
+use rollcall_core::listener::transport::LayeredStream;
 use rollcall_core::plugin::{Dialect, HttpHandler};
 
 /// The behaviour of listeners with `dialect = "tencent"`.
@@ -21,7 +21,7 @@ impl Dialect for TencentDialect {
 }
 
 impl HttpHandler for TencentDialect {
-    fn serve(&self, connection: NewConnection<Box<dyn Layers>>) -> BoxFuture<'static, ()> {
+    fn serve(&self, connection: NewConnection<Box<dyn LayeredStream>>) -> BoxFuture<'static, ()> {
         Box::pin(http_publish::serve(connection))
     }
 }
@@ -37,7 +37,7 @@ mod tests {
     use super::p2p_recipient;
 
     #[test]
-    fn a_point_to_point_topic_names_its_client() {
+    fn p2p_topic_yields_the_recipient_client_id() {
         for (topic, client_id) in [
             ("home/p2p/VIN-1", Some("VIN-1")),
             ("home/room/p2p/hub/7", Some("hub/7")),

@@ -1,79 +1,79 @@
 //! The keys of who may connect, what they may do, and how fast.
 
-use super::super::key::{Key, count, key, live, ms};
-use super::super::kind::Kind;
+use super::super::key::{KeySpec, count, key, live, ms};
+use super::super::value_type::ValueType;
 use super::super::units::{KIB, MINUTE, SECOND};
 
-pub const KEYS: &[Key] = &[
+pub const KEYS: &[KeySpec] = &[
     live(
         "node.connect_rate",
-        Kind::Limit { min: 1 },
+        ValueType::Limit { min: 1 },
         "unlimited",
         "How many clients may connect to this node each second. The same number may connect at the same moment. \
          Further ones are refused (0x9F, or 3 for 3.x).",
     ),
     live(
         "node.publish_rate",
-        Kind::Limit { min: 1 },
+        ValueType::Limit { min: 1 },
         "unlimited",
         "How many messages all clients of this node together may publish each second. If there are more, whatever \
          their QoS, the node waits before it reads the next packet from the clients that publish.",
     ),
-    live("node.publish_bytes", Kind::SizeLimit { min: KIB, max: 1 << 40 }, "unlimited", "The same limit in bytes."),
+    live("node.publish_bytes", ValueType::SizeLimit { min: KIB, max: 1 << 40 }, "unlimited", "The same limit in bytes."),
     live(
         "listeners.NAME.connect_rate",
-        Kind::Limit { min: 1 },
+        ValueType::Limit { min: 1 },
         "unlimited",
         "The same as `node.connect_rate`, for this listener.",
     ),
     live(
         "listeners.NAME.publish_rate",
-        Kind::Limit { min: 1 },
+        ValueType::Limit { min: 1 },
         "unlimited",
         "The same as `node.publish_rate`, for all clients of this listener together.",
     ),
     live(
         "listeners.NAME.publish_bytes",
-        Kind::SizeLimit { min: KIB, max: 1 << 40 },
+        ValueType::SizeLimit { min: KIB, max: 1 << 40 },
         "unlimited",
         "The same limit in bytes.",
     ),
     live(
         "listeners.NAME.client_publish_rate",
-        Kind::Limit { min: 1 },
+        ValueType::Limit { min: 1 },
         "unlimited",
         "The same as `node.publish_rate`, for each single client.",
     ),
     live(
         "listeners.NAME.client_publish_bytes",
-        Kind::SizeLimit { min: KIB, max: 1 << 40 },
+        ValueType::SizeLimit { min: KIB, max: 1 << 40 },
         "unlimited",
         "The same limit in bytes.",
     ),
     live(
         "listeners.NAME.publish_excess",
-        Kind::Choice(&["wait", "disconnect"]),
+        ValueType::Choice(&["wait", "disconnect"]),
         "wait",
         "What happens to a client that publishes more than `client_publish_rate` or `client_publish_bytes` allows: it \
          has to wait, or it is disconnected (0x97, `too_many_connection`).",
     ),
     live(
         "access.anonymous",
-        Kind::Bool,
+        ValueType::Bool,
         "true",
         "Whether clients may connect without credentials. A client that gives the name of a user in the registry \
          always needs the password of that user.",
     ),
     live(
         "access.default",
-        Kind::Choice(&["allow", "deny"]),
+        ValueType::Choice(&["allow", "deny"]),
         "allow",
         "What clients may do if no policy fits. With `deny`, they may only do what a policy allows. This includes \
          connecting.",
     ),
     live(
         "access.forbidden",
-        Kind::Choice(&["disconnect", "drop"]),
+        ValueType::Choice(&["disconnect", "drop"]),
         "disconnect",
         "What follows a publish that is not allowed, where MQTT cannot tell the client so (3.x, or QoS 0). With \
          `drop` the client stays connected, as in Mosquitto and EMQX, and a client whose will is not allowed \
@@ -81,20 +81,20 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "access.users_file",
-        Kind::OptionalPath,
+        ValueType::OptionalPath,
         "",
         "A file with users and the hashes of their passwords: Mosquitto's password file, or TOML. A change on one \
          node is in force on all nodes within a second.",
     ),
     key(
         "access.acl_file",
-        Kind::OptionalPath,
+        ValueType::OptionalPath,
         "",
         "A file with permissions: Mosquitto's ACL file, or policies in TOML. It is watched in the same way.",
     ),
     key(
         "access.rehash",
-        Kind::Bool,
+        ValueType::Bool,
         "false",
         "Whether a password hash from another broker is replaced by argon2id when its user logs in. Users of \
          `access.users_file` keep their hashes.",
@@ -128,22 +128,22 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "access.ocsp",
-        Kind::Choice(&["off", "asked", "required"]),
+        ValueType::Choice(&["off", "asked", "required"]),
         "asked",
         "Whether the node asks if the certificate of a client was revoked. It asks the responder that is named in the \
          certificate (OCSP). If there is no answer, the client may connect with `asked`, but not with `required`.",
     ),
     key("access.ocsp_timeout", ms(100, MINUTE), "3s", "How long such a responder may take to answer."),
-    key("access.jwt.secret", Kind::Secret, "", "The secret for tokens that are signed by HMAC (HS256, HS384, HS512)."),
+    key("access.jwt.secret", ValueType::Secret, "", "The secret for tokens that are signed by HMAC (HS256, HS384, HS512)."),
     key(
         "access.jwt.public_key",
-        Kind::OptionalPath,
+        ValueType::OptionalPath,
         "",
         "PEM file: the public key for tokens that are signed by a private key (RSA, EC P-256 or P-384, Ed25519).",
     ),
     key(
         "access.jwt.jwks",
-        Kind::OptionalText,
+        ValueType::OptionalText,
         "",
         "A set of JSON Web Keys: a file, or a URL that begins with http:// or https://.",
     ),
@@ -162,40 +162,40 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "access.jwt.from",
-        Kind::Choice(&["username", "password"]),
+        ValueType::Choice(&["username", "password"]),
         "password",
         "Which field of the CONNECT contains the token. 5.0 clients can also use the authentication method \
          `OAUTH2-JWT`. Then they can renew the token while they stay connected.",
     ),
     key(
         "access.jwt.username",
-        Kind::OptionalText,
+        ValueType::OptionalText,
         "sub",
         "The claim that contains the username of the client. The username in the CONNECT does not count.",
     ),
     key(
         "access.jwt.client_id",
-        Kind::OptionalText,
+        ValueType::OptionalText,
         "",
         "A claim that must contain the client id. Not set: a token is valid for any client id.",
     ),
-    key("access.jwt.issuer", Kind::OptionalText, "", "The value that the claim `iss` must have."),
-    key("access.jwt.audience", Kind::OptionalText, "", "A value that the claim `aud` must contain."),
+    key("access.jwt.issuer", ValueType::OptionalText, "", "The value that the claim `iss` must have."),
+    key("access.jwt.audience", ValueType::OptionalText, "", "A value that the claim `aud` must contain."),
     key(
         "access.sas.key",
-        Kind::Secret,
+        ValueType::Secret,
         "",
         "The key from which the keys of all clients are derived: the key of an enrollment group in Azure, in base64. \
          Any other text is also a key. Text that could be base64 is tried both ways.",
     ),
     key(
         "access.sas.second_key",
-        Kind::Secret,
+        ValueType::Secret,
         "",
         "A second key that is also valid, so that clients can change from one to the other.",
     ),
-    key("access.http.url", Kind::OptionalUrl, "", "The URL of your server. Not set: no server is asked."),
-    key("access.http.token", Kind::Secret, "", "A token for your server. It is sent as `Authorization: Bearer`."),
+    key("access.http.url", ValueType::OptionalUrl, "", "The URL of your server. Not set: no server is asked."),
+    key("access.http.token", ValueType::Secret, "", "A token for your server. It is sent as `Authorization: Bearer`."),
     key(
         "access.http.timeout",
         ms(10, MINUTE),
@@ -223,41 +223,41 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "access.http.format",
-        Kind::Choice(&["rollcall", "emqx", "go-auth"]),
+        ValueType::Choice(&["rollcall", "emqx", "go-auth"]),
         "rollcall",
         "The requests and answers that your server knows: our own, those of EMQX 5, or those of mosquitto-go-auth.",
     ),
     key(
         "access.http.method",
-        Kind::Choice(&["post", "get"]),
+        ValueType::Choice(&["post", "get"]),
         "post",
         "For `emqx` and `go-auth`: the method of requests to `url`. With `get`, the body is sent as the query.",
     ),
     key(
         "access.http.headers",
-        Kind::Texts,
+        ValueType::Texts,
         "",
         "For `emqx` and `go-auth`: the headers of these requests, each as `name: value`. Values may contain \
          placeholders such as `${clientid}`. Put a secret into `token`, and write `${token}` here.",
     ),
     key(
         "access.http.body",
-        Kind::Texts,
+        ValueType::Texts,
         "",
         "For `emqx` and `go-auth`: the fields of these requests, each as `name=value`, with placeholders. Empty: \
          `username`, `password` and `clientid`.",
     ),
     key(
         "access.http.acl_url",
-        Kind::OptionalUrl,
+        ValueType::OptionalUrl,
         "",
         "Where your server is asked whether a client may publish or subscribe, if no policy fits.",
     ),
-    key("access.http.acl_method", Kind::Choice(&["post", "get"]), "post", "The same as `method`, for `acl_url`."),
-    key("access.http.acl_headers", Kind::Texts, "", "The same as `headers`, for `acl_url`."),
+    key("access.http.acl_method", ValueType::Choice(&["post", "get"]), "post", "The same as `method`, for `acl_url`."),
+    key("access.http.acl_headers", ValueType::Texts, "", "The same as `headers`, for `acl_url`."),
     key(
         "access.http.acl_body",
-        Kind::Texts,
+        ValueType::Texts,
         "",
         "The same as `body`, for `acl_url`. Empty: `username`, `clientid`, `topic`, and `action` or go-auth's \
          `acc`.",
@@ -270,13 +270,13 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "access.http.superuser_url",
-        Kind::OptionalUrl,
+        ValueType::OptionalUrl,
         "",
         "For `go-auth`: where your server is asked whether a user is a superuser.",
     ),
     key(
         "access.http.response",
-        Kind::Choice(&["status", "json", "text"]),
+        ValueType::Choice(&["status", "json", "text"]),
         "status",
         "For `go-auth`: how your server says yes: by a status 2xx alone, by the JSON field `ok`, or by the text \
          `ok`.",

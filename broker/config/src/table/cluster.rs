@@ -1,19 +1,19 @@
 //! The keys of how nodes work together.
 
-use super::super::key::{Key, bytes, count, key, ms};
-use super::super::kind::Kind;
+use super::super::key::{KeySpec, bytes, count, key, ms};
+use super::super::value_type::ValueType;
 use super::super::units::{DAY, GIB, KIB, SECOND};
 
-pub const KEYS: &[Key] = &[
+pub const KEYS: &[KeySpec] = &[
     key(
         "cluster.name",
-        Kind::Name,
+        ValueType::Name,
         "rollcall",
         "The name of the cluster. Nodes of a cluster with another name are refused.",
     ),
     key(
         "cluster.peers",
-        Kind::Addresses,
+        ValueType::Addresses,
         "",
         "The node-to-node addresses of the first members, including this node. Use the same list on all of them. On a \
          node that joins later, list some existing members and the node itself. An address that is listed twice \
@@ -21,31 +21,31 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "cluster.rpc_bind",
-        Kind::Bind,
+        ValueType::Bind,
         "127.0.0.1:7400",
         "The address and port on which this node listens for other nodes.",
     ),
     key(
         "cluster.rpc_advertise",
-        Kind::OptionalAddress,
+        ValueType::OptionalAddress,
         "",
         "The address at which other nodes reach this one. Not set: `cluster.rpc_bind`, which must then not be a \
          wildcard address.",
     ),
     key(
         "cluster.tls.ca",
-        Kind::OptionalPath,
+        ValueType::OptionalPath,
         "",
         "PEM file: the authority that has issued the certificates of all nodes.",
     ),
     key(
         "cluster.tls.cert",
-        Kind::OptionalPath,
+        ValueType::OptionalPath,
         "",
         "PEM file: this node's certificate with its chain. It must be for the host in this node's \
          `cluster.rpc_advertise`.",
     ),
-    key("cluster.tls.key", Kind::OptionalPath, "", "PEM file: the private key of that certificate."),
+    key("cluster.tls.key", ValueType::OptionalPath, "", "PEM file: the private key of that certificate."),
     key(
         "cluster.tls.reload",
         ms(SECOND, DAY),
@@ -54,7 +54,7 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "cluster.plaintext",
-        Kind::Bool,
+        ValueType::Bool,
         "false",
         "Whether nodes on different machines may talk to each other without TLS. Anybody who can reach the port can \
          then act as a node.",

@@ -1,10 +1,10 @@
 //! The keys of what devices of Alibaba Cloud's IoT platform get from the broker.
 
-use super::super::key::{Key, bytes, count, key, ms};
-use super::super::kind::Kind;
+use super::super::key::{KeySpec, bytes, count, key, ms};
+use super::super::value_type::ValueType;
 use super::super::units::{DAY, GIB, KIB, MINUTE, SECOND};
 
-pub const KEYS: &[Key] = &[
+pub const KEYS: &[KeySpec] = &[
     key(
         "devices.calls",
         count(1, 1_000_000),
@@ -21,7 +21,7 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "devices.replies",
-        Kind::Bool,
+        ValueType::Bool,
         "true",
         "Whether nodes answer devices as the platform does: what they post (`…/post_reply`), the time (`/ext/ntp/…`), \
          and gateways that log in other devices. Set this to `false` if your own programs do that.",

@@ -1,29 +1,29 @@
 //! The keys of MQTT listeners, except those in `access`.
 
-use super::super::key::{Key, bytes, count, key, live, ms};
-use super::super::kind::Kind;
+use super::super::key::{KeySpec, bytes, count, key, live, ms};
+use super::super::value_type::ValueType;
 use super::super::units::{DAY, GIB, KIB, MIB, SECOND};
 
 /// The longest remaining length that MQTT can express is 268,435,455 bytes; the fixed header adds five.
 const MQTT_LARGEST: u64 = 256 * MIB;
 const KEEP_ALIVE_LONGEST: u64 = 65_535 * SECOND;
 
-pub const KEYS: &[Key] = &[
+pub const KEYS: &[KeySpec] = &[
     key(
         "listeners.NAME.type",
-        Kind::Choice(&["tcp", "tls", "ws", "wss"]),
+        ValueType::Choice(&["tcp", "tls", "ws", "wss"]),
         "tcp",
         "The transport: plain TCP, TLS, WebSocket, or WebSocket over TLS.",
     ),
     key(
         "listeners.NAME.bind",
-        Kind::Bind,
+        ValueType::Bind,
         "127.0.0.1:1883",
         "The address and port on which it listens. Each listener needs its own.",
     ),
     live(
         "listeners.NAME.dialect",
-        Kind::Choice(&["standard", "alibaba", "tencent"]),
+        ValueType::Choice(&["standard", "alibaba", "tencent"]),
         "standard",
         "`alibaba`: for devices of Alibaba Cloud's IoT platform, with MQTT 3.1 and 3.1.1. The devices sign their \
          CONNECT (`/api/v1/products`). They may use the topics that the platform gives to each device, and whatever \
@@ -37,72 +37,72 @@ pub const KEYS: &[Key] = &[
     ),
     live(
         "listeners.NAME.path",
-        Kind::UrlPath,
+        ValueType::UrlPath,
         "/mqtt",
         "The path in the URL that WebSocket clients use. A trailing slash does not matter. `*` accepts any path.",
     ),
     live(
         "listeners.NAME.proxy_protocol",
-        Kind::Choice(&["off", "v1", "v2", "any"]),
+        ValueType::Choice(&["off", "v1", "v2", "any"]),
         "off",
         "The version of the PROXY protocol that a load balancer in front of this listener uses. Every connection must \
          then begin with a PROXY header, and events contain the address of the client instead of the load balancer's.",
     ),
     live(
         "listeners.NAME.trusted_proxies",
-        Kind::Networks,
+        ValueType::Networks,
         "",
         "The addresses from which a PROXY header is accepted. Connections from other addresses are closed.",
     ),
     key(
         "listeners.NAME.tls.cert",
-        Kind::OptionalPath,
+        ValueType::OptionalPath,
         "",
         "PEM file: the listener's certificate, followed by the certificates of its issuers.",
     ),
-    key("listeners.NAME.tls.key", Kind::OptionalPath, "", "PEM file: the private key of that certificate."),
+    key("listeners.NAME.tls.key", ValueType::OptionalPath, "", "PEM file: the private key of that certificate."),
     key(
         "listeners.NAME.tls.chain",
-        Kind::OptionalPath,
+        ValueType::OptionalPath,
         "",
         "PEM file: more certificates, such as `chain.pem` of Let's Encrypt. The issuers of `cert` among them are sent with it.",
     ),
     key(
         "listeners.NAME.tls.client_ca",
-        Kind::OptionalPath,
+        ValueType::OptionalPath,
         "",
         "PEM file: the authorities that issue the certificates of clients. Not set: the authorities in the cluster's \
          registry. Then the certificate of each device is registered there, too.",
     ),
     key(
         "listeners.NAME.tls.client_auth",
-        Kind::Choice(&["none", "optional", "required"]),
+        ValueType::Choice(&["none", "optional", "required"]),
         "none",
         "Whether clients are asked for a certificate. If a client shows one, it must be valid.",
     ),
     key(
         "listeners.NAME.tls.crl",
-        Kind::OptionalPath,
+        ValueType::OptionalPath,
         "",
         "PEM file: revocation lists for `client_ca`. New connections with a listed certificate are refused. An outdated list \
          still counts.",
     ),
     key(
         "listeners.NAME.tls.legacy_certificates",
-        Kind::Bool,
+        ValueType::Bool,
         "false",
         "Whether clients may show certificates of X.509 version 1, or certificates of authorities such as self-signed ones. \
          Signatures, validity and revocation are still verified. It needs `client_ca`.",
     ),
     live(
         "listeners.NAME.tls.client_cert_authenticates",
-        Kind::Bool,
+        ValueType::Bool,
         "true",
         "Whether a valid certificate is enough to connect. If not, a client needs the same credentials as without one.",
     ),
     live(
         "listeners.NAME.tls.username_from",
-        Kind::Choice(&["connect", "common_name", "subject"]),
+        ValueType::Choice(&["connect", "common_name", "subject"]),
         "connect",
         "Where the username of a client with a certificate comes from: its CONNECT, the certificate's common name, or the \
          whole subject, as in `CN=pump,O=Example`.",
@@ -116,7 +116,7 @@ pub const KEYS: &[Key] = &[
     ),
     live(
         "listeners.NAME.authentication",
-        Kind::Choices(&["password", "jwt", "sas", "http"]),
+        ValueType::Choices(&["password", "jwt", "sas", "http"]),
         "password,jwt,sas,http",
         "The ways in which clients may prove who they are: as a user in the registry, by a token, by a shared access \
          signature, or by your own server. They are tried in this order, and the first one that the client's \
@@ -124,26 +124,26 @@ pub const KEYS: &[Key] = &[
     ),
     live(
         "listeners.NAME.anonymous",
-        Kind::OptionalBool,
+        ValueType::OptionalBool,
         "",
         "Whether clients may connect without credentials. Not set: `access.anonymous` decides.",
     ),
     live(
         "listeners.NAME.unknown_username",
-        Kind::Choice(&["anonymous", "refuse", "trust"]),
+        ValueType::Choice(&["anonymous", "refuse", "trust"]),
         "anonymous",
         "What happens to a client that may connect without credentials, but gives a username that no method knows. It has \
          the rights of anonymous clients, or is refused, or has the rights of that name without any proof.",
     ),
     key(
         "listeners.NAME.users_file",
-        Kind::OptionalPath,
+        ValueType::OptionalPath,
         "",
         "Replaces `access.users_file` on this listener. Users in the registry still count.",
     ),
     key(
         "listeners.NAME.acl_file",
-        Kind::OptionalPath,
+        ValueType::OptionalPath,
         "",
         "Replaces `access.acl_file` on this listener. Policies in the registry still count.",
     ),
@@ -162,21 +162,21 @@ pub const KEYS: &[Key] = &[
     ),
     live(
         "listeners.NAME.client_id_policy",
-        Kind::Choice(&["any", "alphanumeric"]),
+        ValueType::Choice(&["any", "alphanumeric"]),
         "any",
         "The characters that a client id may have. `any`: all except control characters. `alphanumeric`: `0-9 a-z \
          A-Z`. Clients with other characters are refused (`client_id_invalid`).",
     ),
     live(
         "listeners.NAME.client_id_required",
-        Kind::Bool,
+        ValueType::Bool,
         "false",
         "Whether clients without a client id are refused (`client_id_required`). Otherwise the node assigns one, to \
          5.0 clients and to 3.1.1 clients with a clean session.",
     ),
     live(
         "listeners.NAME.client_id_from_username",
-        Kind::Bool,
+        ValueType::Bool,
         "false",
         "Whether the username replaces the client id. Clients without a username are refused.",
     ),
@@ -195,7 +195,7 @@ pub const KEYS: &[Key] = &[
     ),
     live(
         "listeners.NAME.keep_alive_grace",
-        Kind::Grace,
+        ValueType::Grace,
         "1.5x",
         "How long a client may be silent before it is disconnected: its keep alive multiplied by a factor, or plus \
          some time.",
@@ -209,7 +209,7 @@ pub const KEYS: &[Key] = &[
     ),
     live(
         "listeners.NAME.oversize",
-        Kind::Choice(&["drop", "disconnect"]),
+        ValueType::Choice(&["drop", "disconnect"]),
         "disconnect",
         "What happens to a client that sends a larger packet. `disconnect`: it is disconnected, as MQTT demands. \
          `drop`: if the packet is a PUBLISH, only this message is dropped. 5.0 clients then get the answer 0x97 at \
@@ -223,7 +223,7 @@ pub const KEYS: &[Key] = &[
     ),
     live(
         "listeners.NAME.retain",
-        Kind::Bool,
+        ValueType::Bool,
         "true",
         "Whether clients may publish retained messages. If not, 5.0 clients are told so when they connect, and 3.x \
          clients that do it are disconnected.",

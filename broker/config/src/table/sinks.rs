@@ -1,13 +1,13 @@
 //! The keys of how events are sent to sinks.
 
-use super::super::key::{Key, bytes, count, key, ms};
-use super::super::kind::Kind;
+use super::super::key::{KeySpec, bytes, count, key, ms};
+use super::super::value_type::ValueType;
 use super::super::units::{DAY, GIB, KIB, SECOND};
 
-pub const KEYS: &[Key] = &[
+pub const KEYS: &[KeySpec] = &[
     key(
         "sinks.file",
-        Kind::OptionalPath,
+        ValueType::OptionalPath,
         "",
         "A TOML file with sinks: for each one a table with its name, and in it the fields of `PUT \
          /api/v1/sinks/NAME`. The sinks are entered in the registry when the node starts and when the file changes. \
@@ -15,7 +15,7 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "sinks.directory",
-        Kind::OptionalPath,
+        ValueType::OptionalPath,
         "",
         "The directory in which sinks of the type `file` write their files, `NAME.ndjson`. Not set: `sinks` in \
          `node.data_dir`.",
@@ -23,7 +23,7 @@ pub const KEYS: &[Key] = &[
     key("sinks.timeout", ms(100, 600 * SECOND), "30s", "How long a webhook, Kafka or PostgreSQL may take to answer."),
     key(
         "sinks.retry",
-        Kind::Durations { min: 1, max: DAY },
+        ValueType::Durations { min: 1, max: DAY },
         "10s,30s,1m,5m,10m,30m,1h",
         "How long to wait before an event that did not arrive is sent again: after the first attempt, after the \
          second, and so on, each with up to a tenth more at random. \

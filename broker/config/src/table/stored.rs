@@ -1,10 +1,10 @@
 //! The keys of what nodes store: waiting and retained messages, and events.
 
-use super::super::key::{Key, bytes, count, key, live, ms};
-use super::super::kind::Kind;
+use super::super::key::{KeySpec, bytes, count, key, live, ms};
+use super::super::value_type::ValueType;
 use super::super::units::{DAY, GIB, KIB, MIB, SECOND};
 
-pub const KEYS: &[Key] = &[
+pub const KEYS: &[KeySpec] = &[
     key(
         "inbox.max_messages",
         count(1, 10_000_000),
@@ -22,7 +22,7 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "inbox.overflow",
-        Kind::Choice(&["drop_oldest", "drop_newest", "end_session"]),
+        ValueType::Choice(&["drop_oldest", "drop_newest", "end_session"]),
         "drop_oldest",
         "What happens when too many QoS 1 and 2 messages wait for a session: the oldest message is dropped, or the \
          newest, or the session ends with the reason `too_many_connection` and the detail `session overflow`.",
@@ -67,7 +67,7 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "disk.when_low",
-        Kind::Choice(&["refuse", "hold"]),
+        ValueType::Choice(&["refuse", "hold"]),
         "refuse",
         "What happens to a publish that is to be retained, or is for a persistent session, when a disk has less free \
          space than `disk.reserve`. `refuse`: it is refused with 0x97 (Quota exceeded). `hold`: the client has to \
@@ -89,13 +89,13 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "events.node",
-        Kind::Choice(&["address", "name"]),
+        ValueType::Choice(&["address", "name"]),
         "address",
         "What events contain as `node`: the MQTT address that the node advertises, or its name.",
     ),
     key(
         "events.source",
-        Kind::OptionalText,
+        ValueType::OptionalText,
         "",
         "The `source` of CloudEvents. The last part of it is also their `namespaceName`. Not set: `/namespaces/` and \
          the name of the cluster.",

@@ -6,34 +6,34 @@ use rollcall_outbound::SecretUrl;
 use serde::Deserialize;
 
 use super::super::units::duration;
-use super::Secret;
+use super::SecretString;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Access {
+pub struct AccessSection {
     pub anonymous: bool,
     pub default: AccessDefault,
-    pub forbidden: Forbidden,
+    pub deny_action: DenyAction,
     pub users_file: Option<PathBuf>,
     pub acl_file: Option<PathBuf>,
-    pub rehash: bool,
-    pub wrong_burst: u64,
+    pub rehash_passwords: bool,
+    pub failed_login_burst: u64,
     /// Per second.
-    pub wrong_rate: u64,
-    pub passwords_waiting: usize,
-    pub sessions_per_client: u32,
-    pub ocsp: Ocsp,
+    pub failed_login_rate: u64,
+    pub max_pending_password_checks: usize,
+    pub max_sessions_per_client: u32,
+    pub ocsp: OcspMode,
     #[serde(deserialize_with = "duration")]
     pub ocsp_timeout: Duration,
-    pub jwt: Jwt,
-    pub sas: Sas,
-    pub http: Authenticator,
+    pub jwt: JwtSection,
+    pub sas: SasSection,
+    pub http: HttpAuthSection,
 }
 
 /// What follows a publish that is not allowed, where the client cannot be told so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Forbidden {
+pub enum DenyAction {
     Disconnect,
     Drop,
 }
@@ -41,7 +41,7 @@ pub enum Forbidden {
 /// Whether the node asks OCSP responders about the certificates of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Ocsp {
+pub enum OcspMode {
     Off,
     Asked,
     Required,
@@ -49,48 +49,48 @@ pub enum Ocsp {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Jwt {
-    pub secret: Option<Secret>,
+pub struct JwtSection {
+    pub secret: Option<SecretString>,
     pub public_key: Option<PathBuf>,
     /// A path or a URL.
     pub jwks: Option<SecretUrl>,
     #[serde(deserialize_with = "duration")]
-    pub refresh: Duration,
+    pub refresh_interval: Duration,
     #[serde(deserialize_with = "duration")]
     pub leeway: Duration,
-    pub from: JwtFrom,
-    pub username: Option<String>,
-    pub client_id: Option<String>,
+    pub from: JwtLocation,
+    pub username_claim: Option<String>,
+    pub client_id_claim: Option<String>,
     pub issuer: Option<String>,
     pub audience: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum JwtFrom {
+pub enum JwtLocation {
     Username,
     Password,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Sas {
-    pub key: Option<Secret>,
-    pub second_key: Option<Secret>,
+pub struct SasSection {
+    pub key: Option<SecretString>,
+    pub secondary_key: Option<SecretString>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Authenticator {
+pub struct HttpAuthSection {
     pub url: Option<SecretUrl>,
-    pub token: Option<Secret>,
+    pub token: Option<SecretString>,
     #[serde(deserialize_with = "duration")]
     pub timeout: Duration,
-    pub at_once: usize,
+    pub max_concurrent_requests: usize,
     #[serde(deserialize_with = "duration")]
-    pub cache: Duration,
+    pub cache_ttl: Duration,
     #[serde(deserialize_with = "duration")]
-    pub pause: Duration,
+    pub circuit_breaker_timeout: Duration,
     pub format: HttpFormat,
     pub method: HttpMethod,
     pub headers: Vec<String>,
@@ -100,9 +100,9 @@ pub struct Authenticator {
     pub acl_headers: Vec<String>,
     pub acl_body: Vec<String>,
     #[serde(deserialize_with = "duration")]
-    pub acl_cache: Duration,
+    pub acl_cache_ttl: Duration,
     pub superuser_url: Option<SecretUrl>,
-    pub response: GoAuthResponse,
+    pub response_mode: GoAuthResponseMode,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -123,7 +123,7 @@ pub enum HttpMethod {
 /// How a server for mosquitto-go-auth says yes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum GoAuthResponse {
+pub enum GoAuthResponseMode {
     Status,
     Json,
     Text,

@@ -4,15 +4,15 @@ use serde::Deserialize;
 
 /// Text that is never logged.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
-pub struct Secret(String);
+pub struct SecretString(String);
 
-impl std::fmt::Debug for Secret {
+impl std::fmt::Debug for SecretString {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("…")
     }
 }
 
-impl std::ops::Deref for Secret {
+impl std::ops::Deref for SecretString {
     type Target = str;
 
     fn deref(&self) -> &str {
@@ -20,8 +20,8 @@ impl std::ops::Deref for Secret {
     }
 }
 
-impl From<&str> for Secret {
+impl From<&str> for SecretString {
     fn from(text: &str) -> Self {
-        Secret(text.to_owned())
+        SecretString(text.to_owned())
     }
 }

@@ -8,21 +8,21 @@ use super::super::units::{duration, size};
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Inbox {
+pub struct InboxSection {
     pub max_messages: usize,
     /// In bytes.
     #[serde(deserialize_with = "size")]
     pub max_bytes: u64,
-    pub overflow: Overflow,
+    pub overflow: InboxOverflowAction,
     /// In bytes.
     #[serde(deserialize_with = "size")]
-    pub memory: u64,
+    pub max_memory: u64,
 }
 
 /// What happens when too many messages wait for a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Overflow {
+pub enum InboxOverflowAction {
     DropOldest,
     DropNewest,
     EndSession,
@@ -30,7 +30,7 @@ pub enum Overflow {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Retained {
+pub struct RetainedSection {
     pub max_messages: u64,
     /// In bytes.
     #[serde(deserialize_with = "size")]
@@ -39,7 +39,7 @@ pub struct Retained {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Disk {
+pub struct DiskSection {
     /// In bytes.
     #[serde(deserialize_with = "size")]
     pub reserve: u64,
@@ -48,13 +48,13 @@ pub struct Disk {
     /// In bytes per second.
     #[serde(deserialize_with = "size")]
     pub scrub_rate: u64,
-    pub when_low: WhenLow,
+    pub low_space_action: LowSpaceAction,
 }
 
 /// What happens to a publish that would be stored on a disk that is almost full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum WhenLow {
+pub enum LowSpaceAction {
     Refuse,
     Hold,
 }

@@ -8,7 +8,7 @@ use crate::units::duration;
 
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct SystemTopics {
+pub struct SystemTopicsSection {
     pub mosquitto: bool,
     pub emqx: bool,
     pub emqx_connected: bool,

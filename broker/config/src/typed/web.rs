@@ -5,28 +5,28 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 use serde::Deserialize;
 
 use super::super::units::{duration, size};
-use super::Secret;
+use super::SecretString;
 
 /// TLS for an HTTP interface. `rules` checks that both files are set, or none.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ServerTls {
+pub struct HttpTlsSection {
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,
     #[serde(deserialize_with = "duration")]
-    pub reload: Duration,
+    pub reload_interval: Duration,
 }
 
 /// How people sign in with OpenID Connect. `rules` checks that what it needs is there if `issuer` is.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Oidc {
+pub struct OidcSection {
     pub issuer: Option<String>,
     pub client_id: Option<String>,
-    pub client_secret: Option<Secret>,
-    pub session_key: Option<Secret>,
+    pub client_secret: Option<SecretString>,
+    pub session_key: Option<SecretString>,
     pub scopes: Option<String>,
-    pub claim: Option<String>,
+    pub role_claim: Option<String>,
     pub admins: Vec<String>,
     pub operators: Vec<String>,
     pub viewers: Vec<String>,
@@ -35,26 +35,26 @@ pub struct Oidc {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct DeviceHttp {
+pub struct DeviceHttpSection {
     pub bind: Option<SocketAddr>,
-    pub tls: ServerTls,
+    pub tls: HttpTlsSection,
     pub plaintext: bool,
     pub url: Option<String>,
-    pub mqtt: Option<String>,
+    pub advertise_mqtt: Option<String>,
     pub max_connections: usize,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Devices {
-    pub calls: usize,
-    pub reports: usize,
-    pub replies: bool,
+pub struct DevicesSection {
+    pub max_pending_calls: usize,
+    pub max_pending_reports: usize,
+    pub auto_reply: bool,
     /// In bytes.
     #[serde(deserialize_with = "size")]
-    pub firmware_size: u64,
+    pub max_firmware_size: u64,
     #[serde(deserialize_with = "duration")]
-    pub firmware_url: Duration,
+    pub firmware_url_ttl: Duration,
     #[serde(deserialize_with = "duration")]
     pub upgrade_timeout: Duration,
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rollcall_access::client::Entry;
-use rollcall_access::registry::parsed;
+use rollcall_access::client::ClientEntry;
+use rollcall_access::registry::parse_value;
 use rollcall_access::{
-    Access, Account, Attributes, Device, Exchange, NO_ATTRIBUTES, Proof, Refusal, Rights, Shown, Who, Wish,
+    ListenerAccessControl, Account, ClientAttributes, DeviceIdentity, ScramExchange, NO_ATTRIBUTES, Proof, Refusal, ClientPermissions, PeerCertificate, Principal, AccessRequest,
 };
 use rollcall_cluster::Cluster;
 use rollcall_proto::message::Message;
@@ -17,21 +17,21 @@ use rollcall_proto::session::{ConnectRequest, Session};
 use rollcall_proto::time::BootTime;
 use rollcall_util::clock::{boottime, wall_ms};
 
-use super::restricted::{Granted, Held, Restricted, Verdict};
+use super::restrictions::{AccessGrants, PendingDeliveries, ClientRestrictions, PermissionCheck};
 
 /// Takes little memory for an anonymous client that may do everything.
-pub(super) struct Authorization {
-    certificate: Option<Arc<Shown>>,
+pub(super) struct ClientAuthorization {
+    certificate: Option<Arc<PeerCertificate>>,
     /// The host name that the client has connected to. Only needed until it is authenticated.
     host: Option<Box<str>>,
     proof: Option<Box<Proof>>,
     /// The client's entry in the registry.
     client: Option<Box<RegisteredClient>>,
     /// `None` where nothing is forbidden.
-    restricted: Option<Box<Restricted>>,
-    enhanced: Option<Box<EnhancedAuthentication>>,
+    restrictions: Option<Box<ClientRestrictions>>,
+    enhanced_authentication: Option<Box<EnhancedAuthentication>>,
     /// The directory's generation when the rights were found out.
-    generation: u64,
+    directory_generation: u64,
     /// Why this node has refused the client, or disconnected it later.
     refusal: Option<Refusal>,
     /// When the credentials expire.
@@ -39,35 +39,35 @@ pub(super) struct Authorization {
 }
 
 struct RegisteredClient {
-    entry: Entry,
+    entry: ClientEntry,
     /// For topic spaces.
-    variables: Attributes,
+    variables: ClientAttributes,
 }
 
 /// An enhanced authentication that has not finished [MQTT 5.0 §4.12].
 #[derive(Default)]
 pub(super) struct EnhancedAuthentication {
-    pub exchange: Option<Box<Exchange>>,
+    pub exchange: Option<Box<ScramExchange>>,
     /// The CONNECT that goes on once the client is known; `None` when it is online already and authenticates anew.
     pub request: Option<Box<ConnectRequest>>,
 }
 
-impl Authorization {
-    pub(super) fn new(certificate: Option<Arc<Shown>>, host: Option<Box<str>>) -> Self {
-        Authorization {
+impl ClientAuthorization {
+    pub(super) fn new(certificate: Option<Arc<PeerCertificate>>, host: Option<Box<str>>) -> Self {
+        ClientAuthorization {
             certificate,
             host,
             proof: None,
             client: None,
-            restricted: None,
-            enhanced: None,
-            generation: 0,
+            restrictions: None,
+            enhanced_authentication: None,
+            directory_generation: 0,
             refusal: None,
             expires_at: None,
         }
     }
 
-    pub(super) fn certificate(&self) -> Option<Arc<Shown>> {
+    pub(super) fn certificate(&self) -> Option<Arc<PeerCertificate>> {
         self.certificate.clone()
     }
 
@@ -75,19 +75,19 @@ impl Authorization {
         self.host.take()
     }
 
-    pub(super) fn set_enhanced(&mut self, enhanced: Box<EnhancedAuthentication>) {
-        self.enhanced = Some(enhanced);
+    pub(super) fn set_enhanced_authentication(&mut self, enhanced: Box<EnhancedAuthentication>) {
+        self.enhanced_authentication = Some(enhanced);
     }
 
-    pub(super) fn take_enhanced(&mut self) -> Box<EnhancedAuthentication> {
-        self.enhanced.take().unwrap_or_default()
+    pub(super) fn take_enhanced_authentication(&mut self) -> Box<EnhancedAuthentication> {
+        self.enhanced_authentication.take().unwrap_or_default()
     }
 
     pub(super) fn is_registered(&self) -> bool {
         self.client.is_some()
     }
 
-    pub(super) fn device(&self) -> Option<&Arc<dyn Device>> {
+    pub(super) fn device(&self) -> Option<&Arc<dyn DeviceIdentity>> {
         self.proof.as_ref()?.device.as_ref()
     }
 
@@ -119,97 +119,97 @@ impl Authorization {
 
     /// Whether the client may publish the message.
     pub(super) fn may_publish(&mut self, message: &Message) -> bool {
-        let restricted = self.restricted.as_mut();
+        let restricted = self.restrictions.as_mut();
         restricted.is_none_or(|restricted| restricted.may_publish(&message.topic, message.qos, message.retain))
     }
 
     /// Whether the operator's server decides where no policy fits. Then `may_publish` and `may_subscribe` only tell that no
-    /// policy denies it, and [`Self::verdict`] has the last word.
-    pub(super) fn asks_server(&self) -> bool {
-        self.restricted.as_ref().is_some_and(|restricted| restricted.server.is_some())
+    /// policy denies it, and [`Self::decide`] has the last word.
+    pub(super) fn has_external_authorizer(&self) -> bool {
+        self.restrictions.as_ref().is_some_and(|restricted| restricted.authorizer.is_some())
     }
 
-    pub(super) fn verdict(&self, wish: Wish<'_>) -> Verdict {
-        self.restricted.as_ref().map_or(Verdict::Known(true), |restricted| restricted.verdict(wish))
+    pub(super) fn decide(&self, request: AccessRequest<'_>) -> PermissionCheck {
+        self.restrictions.as_ref().map_or(PermissionCheck::Known(true), |restricted| restricted.decide(request))
     }
 
     pub(super) fn checks_deliveries(&self) -> bool {
-        let Some(restricted) = &self.restricted else { return false };
-        !restricted.rights.receive_all()
-            || restricted.server.is_some()
-            || !restricted.held.is_empty()
+        let Some(restricted) = &self.restrictions else { return false };
+        !restricted.rights.may_receive_all()
+            || restricted.authorizer.is_some()
+            || !restricted.pending_deliveries.is_empty()
             || self.device().is_some()
     }
 
-    pub(super) fn holds_deliveries(&self) -> bool {
-        self.restricted.as_ref().is_some_and(|restricted| !restricted.held.is_empty())
+    pub(super) fn has_pending_deliveries(&self) -> bool {
+        self.restrictions.as_ref().is_some_and(|restricted| !restricted.pending_deliveries.is_empty())
     }
 
-    pub(super) fn held(&mut self) -> Option<&mut Held> {
-        self.restricted.as_mut().map(|restricted| &mut restricted.held)
+    pub(super) fn pending_deliveries_mut(&mut self) -> Option<&mut PendingDeliveries> {
+        self.restrictions.as_mut().map(|restricted| &mut restricted.pending_deliveries)
     }
 
     pub(super) fn is_restricted(&self) -> bool {
-        self.restricted.is_some()
+        self.restrictions.is_some()
     }
 
     /// `None` if the client may do everything.
-    pub(super) fn granted(&self) -> Option<Granted> {
-        self.restricted.as_ref().map(|restricted| (restricted.rights.clone(), restricted.server.clone()))
+    pub(super) fn grants(&self) -> Option<AccessGrants> {
+        self.restrictions.as_ref().map(|restricted| (restricted.rights.clone(), restricted.authorizer.clone()))
     }
 
     /// Whether the client is a gateway that may publish the message for a device behind it.
     pub(super) fn may_publish_as_gateway(&self, message: &Message) -> bool {
-        let Some(restricted) = &self.restricted else { return false };
-        let own_topic = self.delegate(&restricted.rights, Wish::to_publish(message));
+        let Some(restricted) = &self.restrictions else { return false };
+        let own_topic = self.delegate(&restricted.rights, AccessRequest::to_publish(message));
         own_topic.is_some_and(|topic| restricted.rights.may_publish(&topic, message.qos, message.retain))
     }
 
     /// A gateway's own equivalent of a request for a device behind it. An explicit deny cannot be bypassed in this way.
-    fn delegate(&self, rights: &Rights, request: Wish<'_>) -> Option<String> {
-        self.device().filter(|_| rights.say(request) != Some(false))?.delegate(request)
+    fn delegate(&self, rights: &ClientPermissions, request: AccessRequest<'_>) -> Option<String> {
+        self.device().filter(|_| rights.policy_decision(request) != Some(false))?.delegate(request)
     }
 
-    /// See [`Device::is_foreign`].
-    pub(super) fn is_foreign(&self, request: Wish<'_>) -> bool {
+    /// See [`DeviceIdentity::is_foreign`].
+    pub(super) fn is_foreign(&self, request: AccessRequest<'_>) -> bool {
         self.device().is_some_and(|device| device.is_foreign(request))
     }
 
     pub(super) fn may_log_refusal(&mut self) -> bool {
-        self.restricted.as_deref_mut().is_some_and(Restricted::may_log_refusal)
+        self.restrictions.as_deref_mut().is_some_and(ClientRestrictions::may_log_refusal)
     }
 
     pub(super) fn may_subscribe(&self, filter: &str, qos: QoS) -> bool {
-        self.restricted.as_ref().is_none_or(|restricted| self.do_rights_allow(&restricted.rights, filter, qos))
+        self.restrictions.as_ref().is_none_or(|restricted| self.rights_allow_subscription(&restricted.rights, filter, qos))
     }
 
     /// A gateway may subscribe for the devices behind it, too.
-    fn do_rights_allow(&self, rights: &Rights, filter: &str, qos: QoS) -> bool {
-        let for_other = || {
-            let own = self.delegate(rights, Wish::Subscribe { filter, qos })?;
+    fn rights_allow_subscription(&self, rights: &ClientPermissions, filter: &str, qos: QoS) -> bool {
+        let allowed_as_gateway = || {
+            let own = self.delegate(rights, AccessRequest::Subscribe { filter, qos })?;
             Some(rights.may_subscribe(&own, qos))
         };
-        rights.may_subscribe(filter, qos) || for_other().unwrap_or(false)
+        rights.may_subscribe(filter, qos) || allowed_as_gateway().unwrap_or(false)
     }
 
     /// The session's subscriptions that `rights` do not allow.
-    fn forbidden_filters(&self, session: &Session, cluster: &Cluster, rights: &Rights) -> Vec<String> {
-        if rights.are_unlimited() {
+    fn filters_forbidden_by(&self, session: &Session, cluster: &Cluster, rights: &ClientPermissions) -> Vec<String> {
+        if rights.is_unrestricted() {
             return Vec::new();
         }
         let roster = cluster.roster();
         let Some(session) = roster.session(session.client_id()) else { return Vec::new() };
         let forbidden = session.subscriptions.iter().filter(|(filter, options)| {
             let qos = QoS::from_bits(options.qos as u8).unwrap_or_default();
-            !self.do_rights_allow(rights, filter, qos)
+            !self.rights_allow_subscription(rights, filter, qos)
         });
         forbidden.map(|(filter, _)| filter.to_string()).collect()
     }
 
     /// The session's subscriptions that are not allowed now.
-    pub(super) fn lost_filters(&self, session: &Session, cluster: &Cluster) -> Vec<String> {
-        let restricted = self.restricted.as_deref();
-        restricted.map_or_else(Vec::new, |restricted| self.forbidden_filters(session, cluster, &restricted.rights))
+    pub(super) fn forbidden_filters(&self, session: &Session, cluster: &Cluster) -> Vec<String> {
+        let restricted = self.restrictions.as_deref();
+        restricted.map_or_else(Vec::new, |restricted| self.filters_forbidden_by(session, cluster, &restricted.rights))
     }
 
     /// Finds out what a client may do that is authenticated now.
@@ -221,7 +221,7 @@ impl Authorization {
         proof: Proof,
         request: &mut ConnectRequest,
         session: &mut Session,
-        access: &Access,
+        access: &ListenerAccessControl,
         source: IpAddr,
     ) -> Result<(), Refusal> {
         if let Some(username) = &proof.username {
@@ -242,17 +242,17 @@ impl Authorization {
             request.session_expiry = 0;
         }
         self.set_proof(proof);
-        self.look_up_client(session, access)?;
+        self.load_registered_client(session, access)?;
         request.username = session.username().cloned();
-        self.generation = access.directory.generation();
-        let (rights, server) = self.rights(session, access, source)?;
+        self.directory_generation = access.directory.generation();
+        let (rights, authorizer) = self.resolve_grants(session, access, source)?;
         let is_forbidden = |will: &Will| {
-            !rights.may_publish(&will.topic, will.qos, will.retain) || self.is_foreign(Wish::to_leave(will))
+            !rights.may_publish(&will.topic, will.qos, will.retain) || self.is_foreign(AccessRequest::to_leave(will))
         };
         if request.will.as_ref().is_some_and(is_forbidden) {
-            access.forbid_will(request)?;
+            access.handle_forbidden_will(request)?;
         }
-        self.set_rights((rights, server));
+        self.set_grants((rights, authorizer));
         Ok(())
     }
 
@@ -264,59 +264,59 @@ impl Authorization {
     pub(super) fn confirm(
         &mut self,
         session: &mut Session,
-        access: &Access,
+        access: &ListenerAccessControl,
         cluster: &Cluster,
         source: IpAddr,
     ) -> Result<(), Refusal> {
         self.check_device()?;
-        self.look_up_client(session, access)?;
-        let is_current = self.generation == access.directory.generation();
+        self.load_registered_client(session, access)?;
+        let is_current = self.directory_generation == access.directory.generation();
         if !is_current || self.certificate.is_some() {
-            self.set_rights(self.rights(session, access, source)?);
+            self.set_grants(self.resolve_grants(session, access, source)?);
         }
-        if self.lost_filters(session, cluster).is_empty() { Ok(()) } else { Err(Refusal::NotAuthorized) }
+        if self.forbidden_filters(session, cluster).is_empty() { Ok(()) } else { Err(Refusal::NotAuthorized) }
     }
 
     /// The registry has changed. Returns the filters that a gateway has to lose, as it no longer acts for their devices.
     ///
     /// # Errors
     /// [`Refusal`]: the client may no longer be connected, or has a subscription that is no longer allowed.
-    pub(super) fn renew(
+    pub(super) fn refresh(
         &mut self,
         session: &mut Session,
-        access: &Access,
+        access: &ListenerAccessControl,
         cluster: &Cluster,
         source: IpAddr,
     ) -> Result<Vec<String>, Refusal> {
-        if self.has_another_account(session, access) && !self.follow_account(access) {
+        if self.has_account_changed(session, access) && !self.adopt_changed_account(access) {
             return Err(Refusal::NotAuthenticated);
         }
         self.check_device()?;
         let was_registered = self.is_registered();
-        self.look_up_client(session, access)?;
+        self.load_registered_client(session, access)?;
         if was_registered && !self.is_registered() {
             return Err(Refusal::Removed);
         }
-        let (rights, server) = self.rights(session, access, source)?;
-        let forbidden = self.forbidden_filters(session, cluster, &rights);
+        let (rights, authorizer) = self.resolve_grants(session, access, source)?;
+        let forbidden = self.filters_forbidden_by(session, cluster, &rights);
         if !forbidden.iter().all(|filter| self.was_delegated(filter)) {
             return Err(Refusal::NotAuthorized);
         }
-        self.set_rights((rights, server));
+        self.set_grants((rights, authorizer));
         Ok(forbidden)
     }
 
     /// Whether a subscription was only allowed because the client is a gateway.
     fn was_delegated(&self, filter: &str) -> bool {
-        let is_own = |it: &Restricted| {
-            [QoS::AtMostOnce, QoS::AtLeastOnce].iter().any(|qos| it.rights.may_subscribe(filter, *qos))
+        let is_own = |restrictions: &ClientRestrictions| {
+            [QoS::AtMostOnce, QoS::AtLeastOnce].iter().any(|qos| restrictions.rights.may_subscribe(filter, *qos))
         };
-        self.device().is_some() && self.restricted.as_deref().is_some_and(|restricted| !is_own(restricted))
+        self.device().is_some() && self.restrictions.as_deref().is_some_and(|restricted| !is_own(restricted))
     }
 
     /// Whether the client's user was changed, added or removed.
-    pub(super) fn has_another_account(&self, session: &Session, access: &Access) -> bool {
-        let shown = match &self.proof {
+    pub(super) fn has_account_changed(&self, session: &Session, access: &ListenerAccessControl) -> bool {
+        let authenticated_account = match &self.proof {
             Some(proof) if proof.is_bearer => return false,
             Some(proof) => proof.account.as_ref(),
             None => None,
@@ -325,17 +325,17 @@ impl Authorization {
         let proven = self.proof.as_ref().and_then(|proof| proof.username.as_deref());
         let name = proven.or(session.username().map(|name| &**name));
         let account = name.and_then(|name| access.account(name));
-        account.as_ref() != shown
+        account.as_ref() != authenticated_account
     }
 
     /// Takes over the user's changed entry if the password is still the same. Returns whether it is.
-    fn follow_account(&mut self, access: &Access) -> bool {
+    fn adopt_changed_account(&mut self, access: &ListenerAccessControl) -> bool {
         let Some(proof) = &mut self.proof else { return false };
-        let now = proof.username.as_deref().and_then(|name| access.account(name));
-        let read = |account: &Option<Bytes>| account.as_ref().and_then(parsed::<Account>);
-        let is_same = read(&now).zip(read(&proof.account)).is_some_and(|(now, shown)| now.has_password_of(&shown));
+        let current = proof.username.as_deref().and_then(|name| access.account(name));
+        let read = |account: &Option<Bytes>| account.as_ref().and_then(parse_value::<Account>);
+        let is_same = read(&current).zip(read(&proof.account)).is_some_and(|(current, previous)| current.has_same_password(&previous));
         if is_same {
-            proof.account = now;
+            proof.account = current;
         }
         is_same
     }
@@ -351,9 +351,9 @@ impl Authorization {
     }
 
     /// Finds the client's entry in the registry. The session has its username as it is written there.
-    fn look_up_client(&mut self, session: &mut Session, access: &Access) -> Result<(), Refusal> {
+    fn load_registered_client(&mut self, session: &mut Session, access: &ListenerAccessControl) -> Result<(), Refusal> {
         let name = session.username().map(|name| &**name);
-        let entry = access.directory.client(name, self.certificate.as_deref(), self.has_proven_username())?;
+        let entry = access.directory.authenticate_client(name, self.certificate.as_deref(), self.has_proven_username())?;
         if let Some(entry) = &entry {
             session.set_username(Some(entry.name.as_str().into()));
         }
@@ -365,13 +365,13 @@ impl Authorization {
         self.proof.as_ref().is_some_and(|proof| proof.username.is_some())
     }
 
-    fn rights(&self, session: &Session, access: &Access, source: IpAddr) -> Result<Granted, Refusal> {
+    fn resolve_grants(&self, session: &Session, access: &ListenerAccessControl, source: IpAddr) -> Result<AccessGrants, Refusal> {
         let client_id = &**session.client_id();
-        let Authorization { certificate, proof, client, .. } = self;
-        if let Some(shown) = certificate {
-            access.directory.stands(shown, client_id)?;
+        let ClientAuthorization { certificate, proof, client, .. } = self;
+        if let Some(presented) = certificate {
+            access.directory.revalidate_certificate(presented, client_id)?;
         }
-        let who = Who {
+        let principal = Principal {
             client_id,
             username: session.username().map(|name| &**name),
             is_proven: client.is_some() || self.has_proven_username(),
@@ -379,18 +379,18 @@ impl Authorization {
             address: source,
             listener: &access.listener,
             attributes: [
-                certificate.as_ref().map_or(&NO_ATTRIBUTES, |shown| &shown.attributes),
+                certificate.as_ref().map_or(&NO_ATTRIBUTES, |certificate| &certificate.attributes),
                 proof.as_ref().map_or(&NO_ATTRIBUTES, |proof| &proof.attributes),
                 client.as_ref().map_or(&NO_ATTRIBUTES, |client| &client.variables),
             ],
             client: client.as_ref().map(|client| &client.entry),
             policies: proof.as_ref().map_or(&[], |proof| &proof.policies),
         };
-        access.admit(who)
+        access.admit(principal)
     }
 
     pub(super) fn set_proof(&mut self, proof: Proof) {
-        let certificate = self.certificate.as_ref().map(|shown| shown.expires_at);
+        let certificate = self.certificate.as_ref().map(|presented| presented.expires_at);
         let expires_at = proof.expires_at.into_iter().chain(certificate).min();
         // The two clocks have different origins: only the time that is left can be taken over.
         self.expires_at = expires_at.map(|at| boottime() + Duration::from_millis(at.saturating_sub(wall_ms())));
@@ -398,7 +398,7 @@ impl Authorization {
         self.proof = is_needed.then(|| Box::new(proof));
     }
 
-    fn set_rights(&mut self, granted: Granted) {
-        self.restricted = Restricted::new(granted, self.restricted.take());
+    fn set_grants(&mut self, grants: AccessGrants) {
+        self.restrictions = ClientRestrictions::new(grants, self.restrictions.take());
     }
 }

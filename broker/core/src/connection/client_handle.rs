@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use bytestring::ByteString;
-use rollcall_access::Device;
-use rollcall_cluster::{Claimed, Cluster, Subscribed, SubscriptionLimits, Unavailable};
+use rollcall_access::DeviceIdentity;
+use rollcall_cluster::{ClaimOutcome, Cluster, SubscribeOutcome, SubscriptionLimits, ClusterError};
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{QoS, SubscribeOptions};
@@ -14,15 +14,15 @@ use rollcall_proto::session::ConnectRequest;
 use rollcall_util::clock::boottime;
 
 use super::Connection;
-use super::requests::Response;
-use super::subscribe::{log_limit_reached, to_logged};
+use super::requests::ConnectionResponse;
+use super::subscribe::{log_limit_reached, to_roster_subscription};
 
 /// A connected client, for the duration of one hook.
 pub struct ClientHandle<'a>(pub(super) &'a mut Connection);
 
 impl ClientHandle<'_> {
     /// `None` if the client has not authenticated as a device.
-    pub fn device(&self) -> Option<Arc<dyn Device>> {
+    pub fn device(&self) -> Option<Arc<dyn DeviceIdentity>> {
         self.0.authorization.device().cloned()
     }
 
@@ -38,7 +38,7 @@ impl ClientHandle<'_> {
 
     /// Sends the client a message at QoS 0, whether it has subscribed or not.
     pub fn send(&mut self, topic: String, payload: Bytes) {
-        self.0.tell(topic.into(), payload, QoS::AtMostOnce);
+        self.0.send_direct(topic.into(), payload, QoS::AtMostOnce);
     }
 
     /// Subscribes the client to those of the filters that it may have, at QoS 1 and with No Local. Sends the message when
@@ -47,17 +47,17 @@ impl ClientHandle<'_> {
         let subscriptions = self.0.allowed_subscriptions(filters, self.0.session.client_id().clone());
         let epoch = self.0.epoch;
         self.0.requests.push(async move {
-            subscriptions.make(epoch).await;
-            Response::Replied(Box::new((topic, payload)))
+            subscriptions.subscribe(epoch).await;
+            ConnectionResponse::GatewayReply(Box::new((topic, payload)))
         });
     }
 
     /// Removes the subscriptions that the client may no longer have.
     pub fn remove_forbidden_subscriptions(&mut self) {
         let connection = &mut *self.0;
-        let forbidden = connection.authorization.lost_filters(&connection.session, &connection.shared.cluster);
+        let forbidden = connection.authorization.forbidden_filters(&connection.session, &connection.listener.cluster);
         if !forbidden.is_empty() {
-            connection.withdraw(forbidden);
+            connection.revoke_subscriptions(forbidden);
         }
     }
 }
@@ -75,21 +75,21 @@ pub(super) struct AutomaticSubscriptions {
 
 impl AutomaticSubscriptions {
     /// Carries out a claim, and subscribes the session that it opens.
-    pub(super) async fn make_after(
+    pub(super) async fn subscribe_after_claim(
         self,
-        claiming: impl Future<Output = Result<Claimed, Unavailable>>,
-    ) -> Result<Claimed, Unavailable> {
+        claiming: impl Future<Output = Result<ClaimOutcome, ClusterError>>,
+    ) -> Result<ClaimOutcome, ClusterError> {
         let claimed = claiming.await;
-        if let Ok(Claimed::Granted { epoch, session_present, .. }) = &claimed
-            && !(*session_present && self.are_there())
+        if let Ok(ClaimOutcome::Granted { epoch, session_present, .. }) = &claimed
+            && !(*session_present && self.are_all_present())
         {
-            self.make(*epoch).await;
+            self.subscribe(*epoch).await;
         }
         claimed
     }
 
     /// A resumed session still has them. When many devices return at once, the cluster is not asked for each.
-    fn are_there(&self) -> bool {
+    fn are_all_present(&self) -> bool {
         let roster = self.cluster.roster();
         let session = roster.session(&self.client_id);
         session.is_some_and(|session| {
@@ -97,13 +97,13 @@ impl AutomaticSubscriptions {
         })
     }
 
-    async fn make(&self, epoch: Epoch) {
+    async fn subscribe(&self, epoch: Epoch) {
         let client_id = &self.client_id;
         for _ in 0..MAX_SUBSCRIBE_ATTEMPTS {
-            let asking = self.cluster.subscribe(client_id, epoch, self.subscriptions.clone(), self.limits);
-            match asking.await {
-                Ok(Subscribed::After { .. }) | Err(Unavailable::Superseded) => return,
-                Ok(Subscribed::TooMany) => return log_limit_reached(client_id, self.limits),
+            let subscribing = self.cluster.subscribe(client_id, epoch, self.subscriptions.clone(), self.limits);
+            match subscribing.await {
+                Ok(SubscribeOutcome::Accepted { .. }) | Err(ClusterError::Superseded) => return,
+                Ok(SubscribeOutcome::LimitExceeded) => return log_limit_reached(client_id, self.limits),
                 Err(error) => tracing::debug!(%client_id, %error, "a device is not subscribed yet"),
             }
         }
@@ -115,7 +115,7 @@ impl Connection {
     /// The subscriptions that the listener's dialect gives a device before its CONNACK.
     pub(super) fn automatic_subscriptions(&self, request: &ConnectRequest) -> Option<AutomaticSubscriptions> {
         let device = self.authorization.device()?;
-        let filters = self.shared.dialect.as_ref()?.initial_subscriptions(&**device, request)?;
+        let filters = self.listener.dialect.as_ref()?.initial_subscriptions(&**device, request)?;
         Some(self.allowed_subscriptions(filters, request.client_id.clone()))
     }
 
@@ -124,16 +124,16 @@ impl Connection {
         let options = SubscribeOptions { qos: QoS::AtLeastOnce, no_local: true, ..SubscribeOptions::default() };
         let allowed = filters.iter().filter(|filter| self.authorization.may_subscribe(filter, options.qos));
         AutomaticSubscriptions {
-            cluster: self.shared.cluster.clone(),
+            cluster: self.listener.cluster.clone(),
             client_id,
-            subscriptions: allowed.map(|filter| to_logged(filter, options, None)).collect(),
-            limits: self.shared.subscription_limits,
+            subscriptions: allowed.map(|filter| to_roster_subscription(filter, options, None)).collect(),
+            limits: self.listener.subscription_limits,
         }
     }
 
     /// Sends the client a message that it has not subscribed to.
-    pub(super) fn tell(&mut self, topic: ByteString, payload: Bytes, qos: QoS) {
+    pub(super) fn send_direct(&mut self, topic: ByteString, payload: Bytes, qos: QoS) {
         let message = Message { recipient: Some(Box::default()), ..Message::from_server(topic, payload, qos) };
-        self.deliver(Delivery::unasked(message.into(), qos), boottime());
+        self.deliver(Delivery::unsolicited(message.into(), qos), boottime());
     }
 }

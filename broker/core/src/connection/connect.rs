@@ -3,8 +3,8 @@
 
 use bytestring::ByteString;
 use futures_util::FutureExt as _;
-use rollcall_access::{Proof, Refusal, Step};
-use rollcall_cluster::{Claimed, InboxReader, InboxState, NotReady, Unavailable};
+use rollcall_access::{Proof, Refusal, EnhancedAuthStep};
+use rollcall_cluster::{ClaimOutcome, InboxReader, InboxState, NotReadyReason, ClusterError};
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet, PacketId, QoS, Will};
@@ -13,106 +13,106 @@ use rollcall_proto::schema::roster::{self as logged, Claim};
 use rollcall_proto::session::ConnectRequest;
 use rollcall_proto::time::BootTime;
 use rollcall_state::message::to_body;
-use rollcall_state::routes::is_to_events;
+use rollcall_state::routes::is_events_filter;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, timeout};
 
 use super::authorization::EnhancedAuthentication;
 use super::events::EventCursor;
 use super::inbox::InboxCursor;
-use super::requests::Response;
+use super::requests::ConnectionResponse;
 use super::{ClientHandle, Connection, ListenerContext};
 
 impl Connection {
     /// A packet that may be recorded. The CONNECT tells whether it is.
     pub(super) fn record_received(&mut self, packet: &Packet) {
         let recorder = &mut self.framed.recorder;
-        let Packet::Connect(connect) = packet else { return recorder.received(packet) };
-        recorder.look(&self.shared.router.recordings, &connect.client_id);
-        if self.shared.access.is_secret(connect.username.as_deref()) {
-            recorder.received(&Packet::Connect(Box::new(Connect { username: None, ..Connect::clone(connect) })));
+        let Packet::Connect(connect) = packet else { return recorder.record_received(packet) };
+        recorder.refresh(&self.listener.router.recordings, &connect.client_id);
+        if self.listener.access.is_secret_username(connect.username.as_deref()) {
+            recorder.record_received(&Packet::Connect(Box::new(Connect { username: None, ..Connect::clone(connect) })));
         } else {
-            recorder.received(packet);
+            recorder.record_received(packet);
         }
     }
 
     /// The client is known by another name than its CONNECT had, or a recording has begun.
-    pub(super) fn look_for_recordings(&mut self) {
-        self.framed.recorder.look(&self.shared.router.recordings, self.session.client_id());
+    pub(super) fn refresh_recordings(&mut self) {
+        self.framed.recorder.refresh(&self.listener.router.recordings, self.session.client_id());
     }
 
-    pub(super) fn connect(&mut self, request: Box<ConnectRequest>) {
-        if let Some(arrival) = &mut self.arrival {
-            arrival.connect_at = Some(Instant::now());
+    pub(super) fn handle_connect(&mut self, request: Box<ConnectRequest>) {
+        if let Some(arrival) = &mut self.connect_state {
+            arrival.connect_received_at = Some(Instant::now());
         }
         // A node that lags behind does not know who may connect.
-        match self.shared.cluster.readiness() {
+        match self.listener.cluster.readiness() {
             Ok(()) => self.authenticate(request),
             // Many clients give up for good when they are refused, but come back when they get no answer.
-            Err(why) if self.shared.cluster.is_worth_waiting_for(&why) => {
-                let cluster = self.shared.cluster.clone();
+            Err(cause) if self.listener.cluster.should_client_wait(&cause) => {
+                let cluster = self.listener.cluster.clone();
                 self.requests.push(async move {
                     cluster.wait_until_ready().await;
-                    Response::Held(request)
+                    ConnectionResponse::ReadinessWaitEnded(request)
                 });
             }
-            Err(why) => self.refuse_unready(why),
+            Err(cause) => self.refuse_not_ready(cause),
         }
     }
 
-    pub(super) fn on_held(&mut self, request: Box<ConnectRequest>) {
+    pub(super) fn on_readiness_wait_ended(&mut self, request: Box<ConnectRequest>) {
         // A client that has given up may be connected elsewhere by now, and must not take over from itself. The first read may
         // only get what it sent before it closed.
-        let has_left = self.framed.read().and_then(|()| self.framed.read()).is_err();
-        match self.shared.cluster.readiness() {
-            Ok(()) if !has_left => self.authenticate(request),
-            Err(why) if !self.shared.cluster.is_worth_waiting_for(&why) => self.refuse_unready(why),
+        let has_disconnected = self.framed.read().and_then(|()| self.framed.read()).is_err();
+        match self.listener.cluster.readiness() {
+            Ok(()) if !has_disconnected => self.authenticate(request),
+            Err(cause) if !self.listener.cluster.should_client_wait(&cause) => self.refuse_not_ready(cause),
             Ok(()) | Err(_) => self.session.handle_closed(),
         }
     }
 
     fn authenticate(&mut self, mut request: Box<ConnectRequest>) {
-        if !self.shared.quotas.admit(boottime()) {
+        if !self.listener.quotas.try_admit_connection(boottime()) {
             return self.refuse(Refusal::TooFast);
         }
-        if self.shared.access.is_secret(request.username.as_deref()) {
+        if self.listener.access.is_secret_username(request.username.as_deref()) {
             self.session.set_username(None);
         }
-        if let Some(detector) = &self.shared.loop_detector
+        if let Some(detector) = &self.listener.loop_detector
             && let Some((name, value)) = detector.connack_property(&request)
         {
-            self.session.greet_with(name, value);
+            self.session.add_connack_property(name, value);
         }
-        if let Some(begun) = request.authentication.take() {
+        if let Some(authentication) = request.authentication.take() {
             let enhanced = Box::new(EnhancedAuthentication { request: Some(request), exchange: None });
             let client_id = self.session.client_id();
             let source = self.peername.ip();
-            let step = self.shared.access.begin(&begun.method, &begun.data, client_id, source);
+            let step = self.listener.access.begin_enhanced_auth(&authentication.method, &authentication.data, client_id, source);
             return self.on_authentication_step(enhanced, step);
         }
-        let shared = self.shared.clone();
+        let shared = self.listener.clone();
         let source = self.peername.ip();
         let certificate = self.authorization.certificate();
         let host = self.authorization.take_host();
         self.requests.push(async move {
             // Without a route lease this node may not know a user that was just added. Its client would be let in as an
             // anonymous one, and be disconnected once the node has caught up.
-            let lease = timeout(shared.cluster.config().claim_timeout, shared.cluster.leases().route()).await;
+            let lease = timeout(shared.cluster.config().claim_timeout, shared.cluster.leases().wait_for_route_lease()).await;
             let proof = match lease {
                 Ok(()) => shared.access.authenticate(&request, certificate.as_deref(), host.as_deref(), source).await,
                 Err(_) => Err(Refusal::Busy),
             };
-            Response::Authenticated(request, proof)
+            ConnectionResponse::Authenticated(request, proof)
         });
     }
 
     pub(super) fn on_authenticated(&mut self, mut request: Box<ConnectRequest>, proof: Result<Proof, Refusal>) {
         let admitted = proof.and_then(|proof| {
             let source = self.peername.ip();
-            self.authorization.admit(proof, &mut request, &mut self.session, &self.shared.access, source)
+            self.authorization.admit(proof, &mut request, &mut self.session, &self.listener.access, source)
         });
         match admitted {
-            Ok(()) if self.authorization.asks_server() => self.ask_about_will(request),
+            Ok(()) if self.authorization.has_external_authorizer() => self.authorize_will_externally(request),
             Ok(()) => self.claim(*request),
             Err(refusal) => self.refuse(refusal),
         }
@@ -121,119 +121,119 @@ impl Connection {
     pub(super) fn claim(&mut self, request: ConnectRequest) {
         let inherited = self.inherited_subscriptions(&request);
         let automatic = self.automatic_subscriptions(&request);
-        let will = request.will.as_ref().map(|will| to_logged_will(will, request.client_id.clone()));
+        let will = request.will.as_ref().map(|will| to_roster_will(will, request.client_id.clone()));
         let claim = Claim {
             client_id: request.client_id.to_string(),
-            connection: self.number,
+            connection: self.connection_number,
             protocol_level: request.version.level().into(),
             clean_start: request.clean_start,
-            keep_alive: request.keep_alive.into(),
-            session_expiry: request.session_expiry,
+            keep_alive_secs: request.keep_alive.into(),
+            session_expiry_secs: request.session_expiry,
             username: request.username.map(|name| name.to_string()),
             peername: self.peername.to_string(),
             sockname: self.sockname(),
             will,
             registered: self.authorization.is_registered(),
-            max_sessions: self.shared.access.sessions_per_client,
+            max_sessions: self.listener.access.max_sessions_per_client,
             device: self.authorization.device().is_some(),
-            ended: Vec::new(),
+            replaced_connections: Vec::new(),
         };
-        let claiming = self.shared.cluster.claim(claim);
+        let claiming = self.listener.cluster.claim(claim);
         if inherited.is_none() && automatic.is_none() {
-            return self.requests.push(claiming.map(Response::Claimed));
+            return self.requests.push(claiming.map(ConnectionResponse::Claimed));
         }
         let mut claiming = claiming.boxed();
         if let Some(inherited) = inherited {
-            claiming = inherited.check_after(claiming).boxed();
+            claiming = inherited.authorize_after_claim(claiming).boxed();
         }
         if let Some(automatic) = automatic {
-            claiming = automatic.make_after(claiming).boxed();
+            claiming = automatic.subscribe_after_claim(claiming).boxed();
         }
-        self.requests.push(claiming.map(Response::Claimed));
+        self.requests.push(claiming.map(ConnectionResponse::Claimed));
     }
 
-    pub(super) fn on_claimed(&mut self, claimed: Result<Claimed, Unavailable>) {
+    pub(super) fn on_claim_response(&mut self, claimed: Result<ClaimOutcome, ClusterError>) {
         match claimed {
-            Ok(Claimed::Granted { epoch, session_present, inbox }) => {
+            Ok(ClaimOutcome::Granted { epoch, session_present, inbox }) => {
                 self.epoch = epoch;
                 if self.framed.recorder.is_off() {
                     // The client may have another name here than in its CONNECT.
-                    self.look_for_recordings();
+                    self.refresh_recordings();
                 }
                 self.open_session(session_present, inbox.map(|reader| *reader));
                 self.confirm_authorization();
                 if session_present {
                     self.drop_inherited_live_messages();
                 }
-                self.greet_device();
-                self.collect();
-                let meters = &self.shared.meters;
+                self.finish_device_connect();
+                self.process_mailbox();
+                let meters = &self.listener.meters;
                 meters.connected.increment(1);
                 if session_present { &meters.session_resumed } else { &meters.session_created }.increment(1);
             }
-            Ok(Claimed::Refused(reason)) => {
+            Ok(ClaimOutcome::Refused(reason)) => {
                 let reason = DisconnectReason::from(reason);
                 let code = match reason {
                     DisconnectReason::TooManyConnections => ReasonCode::QuotaExceeded,
                     DisconnectReason::NotAuthorized => ReasonCode::NotAuthorized,
                     _ => ReasonCode::ServerUnavailable,
                 };
-                self.session.refused(reason, code, None);
+                self.session.refuse_connection(reason, code, None);
             }
             Err(error) => {
                 tracing::debug!(%error, peername = %self.peername, "a connection was refused");
                 let code = match error {
-                    Unavailable::NoRoom => ReasonCode::QuotaExceeded,
+                    ClusterError::DiskFull => ReasonCode::QuotaExceeded,
                     _ => ReasonCode::ServerUnavailable,
                 };
-                self.session.refused(DisconnectReason::ServerInternalError, code, None);
+                self.session.refuse_connection(DisconnectReason::ServerInternalError, code, None);
             }
         }
-        if let Some(at) = self.arrival.as_mut().and_then(|arrival| arrival.connect_at.take()) {
-            self.shared.meters.connect_seconds.record(at.elapsed());
+        if let Some(at) = self.connect_state.as_mut().and_then(|arrival| arrival.connect_received_at.take()) {
+            self.listener.meters.connect_seconds.record(at.elapsed());
         }
         if self.session.is_online() {
-            self.arrival = None;
+            self.connect_state = None;
         }
     }
 
     /// Has the session send its CONNACK.
     fn open_session(&mut self, session_present: bool, inbox: Option<InboxReader>) {
-        let Some(reader) = inbox else { return self.session.claimed(session_present, boottime()) };
+        let Some(reader) = inbox else { return self.session.accept_connection(session_present, boottime()) };
         if session_present {
             self.resume_events(reader.state());
             self.resume_system_topics();
         }
-        let held: Vec<PacketId> = reader.state().held.iter().copied().filter_map(PacketId::new).collect();
-        self.session.claimed_with_inbox(session_present, held, boottime());
+        let held: Vec<PacketId> = reader.state().inbound_qos2_ids.iter().copied().filter_map(PacketId::new).collect();
+        self.session.accept_connection_with_inbox(session_present, held, boottime());
         self.inbox = Some(Box::new(InboxCursor::new(reader)));
     }
 
     /// A resumed session still has its subscriptions to events. Above QoS 0 they continue where they stopped, at QoS 0
     /// with the next event.
     fn resume_events(&mut self, inbox: &InboxState) {
-        let feed = self.shared.cluster.events();
+        let feed = self.listener.cluster.events();
         let last = feed.last();
-        let roster = self.shared.cluster.roster();
+        let roster = self.listener.cluster.roster();
         let Some(session) = roster.session(self.session.client_id()) else { return };
         let mut oldest = last;
-        for (filter, options) in session.subscriptions.iter().filter(|(filter, _)| is_to_events(filter)) {
+        for (filter, options) in session.subscriptions.iter().filter(|(filter, _)| is_events_filter(filter)) {
             let qos = QoS::from_bits(options.qos as u8).unwrap_or_default();
             let id = (options.subscription_id > 0).then_some(options.subscription_id);
-            let since = if qos == QoS::AtMostOnce { last } else { Seq(options.since) };
+            let since = if qos == QoS::AtMostOnce { last } else { Seq(options.events_after_seq) };
             oldest = oldest.min(since);
-            EventCursor::get_or_new(&mut self.events, feed).follow(filter, qos, id, since);
+            EventCursor::get_or_insert(&mut self.events, feed).subscribe(filter, qos, id, since);
         }
-        let sent = if inbox.unclean { last } else { Seq(inbox.events_sent) };
-        let position = inbox.events.unwrap_or(oldest.0).max(oldest.0);
-        EventCursor::get_or_new(&mut self.events, feed).resume(Seq(position), sent);
+        let sent = if inbox.unclean { last } else { Seq(inbox.events_sent_up_to) };
+        let position = inbox.events_acked_up_to.unwrap_or(oldest.0).max(oldest.0);
+        EventCursor::get_or_insert(&mut self.events, feed).resume(Seq(position), sent);
     }
 
     fn confirm_authorization(&mut self) {
-        let access = &self.shared.access;
-        let cluster = &self.shared.cluster;
+        let access = &self.listener.access;
+        let cluster = &self.listener.cluster;
         let source = self.peername.ip();
-        if self.authorization.has_another_account(&self.session, access) {
+        if self.authorization.has_account_changed(&self.session, access) {
             return self.reauthorize();
         }
         if let Err(refusal) = self.authorization.confirm(&mut self.session, access, cluster, source) {
@@ -242,22 +242,22 @@ impl Connection {
     }
 
     /// Unsubscribes the session from filters that it may no longer have.
-    pub(super) fn withdraw(&mut self, filters: Vec<String>) {
-        let cluster = self.shared.cluster.clone();
+    pub(super) fn revoke_subscriptions(&mut self, filters: Vec<String>) {
+        let cluster = self.listener.cluster.clone();
         let client_id = self.session.client_id().clone();
         let epoch = self.epoch;
-        self.requests.push(async move { Response::Withdrawn(cluster.unsubscribe(&client_id, epoch, filters).await) });
+        self.requests.push(async move { ConnectionResponse::SubscriptionsRevoked(cluster.unsubscribe(&client_id, epoch, filters).await) });
     }
 
     /// Sends the message that the authenticator has for the client, and tells the dialect about a device.
-    fn greet_device(&mut self) {
+    fn finish_device_connect(&mut self) {
         if let Some((topic, payload)) = self.authorization.take_first_message() {
             // A device that stays may have an inbox, which numbers all messages above QoS 0.
             let qos = if self.authorization.device().is_some() { QoS::AtMostOnce } else { QoS::AtLeastOnce };
-            self.tell(ByteString::from_static(topic), payload, qos);
+            self.send_direct(ByteString::from_static(topic), payload, qos);
         }
         if let Some(device) = self.authorization.device()
-            && let Some(dialect) = &self.shared.dialect
+            && let Some(dialect) = &self.listener.dialect
         {
             dialect.on_device_connected(&**device);
         }
@@ -265,34 +265,34 @@ impl Connection {
 
     /// The client has sent the next data of an enhanced authentication. `begins` when it is online and authenticates
     /// anew.
-    pub(super) fn continue_authentication(&mut self, data: &[u8], begins: bool) {
-        let mut enhanced = self.authorization.take_enhanced();
-        let access = &self.shared.access;
+    pub(super) fn continue_authentication(&mut self, data: &[u8], is_reauthentication: bool) {
+        let mut enhanced = self.authorization.take_enhanced_authentication();
+        let access = &self.listener.access;
         let source = self.peername.ip();
         let step = match (enhanced.exchange.take(), self.session.authentication_method()) {
-            (Some(exchange), _) if !begins => access.finish(*exchange, data, source),
-            (_, Some(method)) => access.begin(method, data, self.session.client_id(), source),
+            (Some(exchange), _) if !is_reauthentication => access.finish_enhanced_auth(*exchange, data, source),
+            (_, Some(method)) => access.begin_enhanced_auth(method, data, self.session.client_id(), source),
             (_, None) => Err(Refusal::Method),
         };
         self.on_authentication_step(enhanced, step);
     }
 
-    fn on_authentication_step(&mut self, mut enhanced: Box<EnhancedAuthentication>, step: Result<Step, Refusal>) {
+    fn on_authentication_step(&mut self, mut enhanced: Box<EnhancedAuthentication>, step: Result<EnhancedAuthStep, Refusal>) {
         match step {
-            Ok(Step::Challenge(exchange, data)) => {
+            Ok(EnhancedAuthStep::Challenge(exchange, data)) => {
                 enhanced.exchange = Some(exchange);
-                self.authorization.set_enhanced(enhanced);
-                self.session.challenge(data);
+                self.authorization.set_enhanced_authentication(enhanced);
+                self.session.send_challenge(data);
             }
-            Ok(Step::Known(proof, last)) => match enhanced.request {
+            Ok(EnhancedAuthStep::Authenticated(proof, final_data)) => match enhanced.request {
                 Some(request) => {
-                    self.session.authenticated(last);
+                    self.session.complete_authentication(final_data);
                     self.on_authenticated(request, Ok(*proof));
                 }
                 // A client that is online can only authenticate as the same user.
                 None if self.authorization.is_same_user(&proof) => {
                     self.authorization.set_proof(*proof);
-                    self.session.authenticated(last);
+                    self.session.complete_authentication(final_data);
                     self.reauthorize();
                 }
                 None => self.session.disconnect(DisconnectReason::NotAuthenticated, None),
@@ -305,13 +305,13 @@ impl Connection {
     /// The registry has changed, maybe while the claim was under way. A client that may no longer be connected, or has
     /// a subscription that is no longer allowed, is disconnected.
     pub(super) fn reauthorize(&mut self) {
-        if let Some(dialect) = self.shared.dialect.clone() {
+        if let Some(dialect) = self.listener.dialect.clone() {
             dialect.on_registry_changed(ClientHandle(self));
         }
-        let ListenerContext { access, cluster, .. } = &*self.shared;
-        match self.authorization.renew(&mut self.session, access, cluster, self.peername.ip()) {
-            Ok(lost) if lost.is_empty() => {}
-            Ok(lost) => self.withdraw(lost),
+        let ListenerContext { access, cluster, .. } = &*self.listener;
+        match self.authorization.refresh(&mut self.session, access, cluster, self.peername.ip()) {
+            Ok(revoked) if revoked.is_empty() => {}
+            Ok(revoked) => self.revoke_subscriptions(revoked),
             Err(refusal) => {
                 tracing::info!(client_id = %self.session.client_id(), %refusal, "a client may no longer be here");
                 self.authorization.set_refusal(refusal);
@@ -322,32 +322,32 @@ impl Connection {
 
     pub(super) fn refuse(&mut self, refusal: Refusal) {
         // A node that is out of touch does not know what was entered meanwhile: another one may let the client in.
-        if !self.shared.cluster.leases().may_route() {
-            return self.refuse_unready(NotReady::Behind);
+        if !self.listener.cluster.leases().may_route() {
+            return self.refuse_not_ready(NotReadyReason::CatchingUp);
         }
         tracing::debug!(peername = %self.peername, %refusal, "a connection was refused");
         self.authorization.set_refusal(refusal);
-        self.session.refused(refusal.reason(), refusal.code(), None);
+        self.session.refuse_connection(refusal.reason(), refusal.code(), None);
     }
 
-    fn refuse_unready(&mut self, why: NotReady) {
-        let reason = match why {
-            NotReady::Draining => DisconnectReason::GoAway,
-            NotReady::Joining | NotReady::Behind | NotReady::Fenced | NotReady::DiskStalled | NotReady::Failed(_) => {
+    fn refuse_not_ready(&mut self, cause: NotReadyReason) {
+        let reason = match cause {
+            NotReadyReason::Draining => DisconnectReason::GoAway,
+            NotReadyReason::Joining | NotReadyReason::CatchingUp | NotReadyReason::Fenced | NotReadyReason::DiskStalled | NotReadyReason::Failed(_) => {
                 DisconnectReason::ServerInternalError
             }
         };
-        self.session.refused(reason, ReasonCode::ServerUnavailable, None);
+        self.session.refuse_connection(reason, ReasonCode::ServerUnavailable, None);
     }
 }
 
 /// The will's delay and expiry stay durations: only the roster knows from when they count.
-fn to_logged_will(will: &Will, client_id: ByteString) -> logged::Will {
+fn to_roster_will(will: &Will, client_id: ByteString) -> logged::SessionWill {
     let message = Message { expires_at: None, ..Message::from_will(will, client_id, BootTime::default()) };
-    logged::Will {
+    logged::SessionWill {
         message: to_body(&message),
         retain: will.retain,
-        delay: will.properties.delay_interval.unwrap_or(0),
-        expires_in: will.properties.message_expiry.map(|seconds| u64::from(seconds) * 1000),
+        delay_secs: will.properties.delay_interval.unwrap_or(0),
+        expires_in_ms: will.properties.message_expiry.map(|seconds| u64::from(seconds) * 1000),
     }
 }

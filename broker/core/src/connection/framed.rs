@@ -4,30 +4,30 @@ use std::io;
 use std::task::{Context, Poll};
 
 use bytes::{Buf as _, BytesMut};
-use rollcall_proto::codec::{self, DecodeError, Decoder, EncodeError, Oversized};
-use rollcall_proto::message::{Message, Outgoing};
+use rollcall_proto::codec::{self, DecodeError, Decoder, EncodeError, OversizedPublish};
+use rollcall_proto::message::{Message, OutgoingPublish};
 use rollcall_proto::packet::{Packet, Version};
-use rollcall_telemetry::traffic::{OwnTraffic, RECEIVED, SENT};
+use rollcall_telemetry::traffic::{ConnectionTraffic, TRAFFIC_RECEIVED, TRAFFIC_SENT};
 
-use super::recorder::Recorder;
+use super::recorder::PacketRecorder;
 use super::traffic::UncountedTraffic;
-use crate::listener::transport::{Ready, Transport, release};
+use crate::listener::transport::{TransportReady, Transport, free_if_empty};
 
 /// Bytes of the first read. Most CONNECTs are shorter, and when all clients connect at once, each of them takes this
 /// much memory.
-const READ_FIRST: u32 = 512;
+const INITIAL_READ_BYTES: u32 = 512;
 /// Bytes of a read after a quiet time; reads grow while they fill their buffer.
-const READ_SMALL: u32 = 4 << 10;
-const READ_LARGE: u32 = 64 << 10;
+const MIN_READ_BYTES: u32 = 4 << 10;
+const MAX_READ_BYTES: u32 = 64 << 10;
 /// Most bytes that are reserved at once for messages that are about to be written.
-const WRITE_LARGE: usize = 64 << 10;
+const MAX_WRITE_RESERVE_BYTES: usize = 64 << 10;
 /// Bytes of a payload that takes a while to send even to a client that keeps up, such as the picture of a camera.
-const LARGE_PAYLOAD: usize = 64 << 10;
+const LARGE_PAYLOAD_BYTES: usize = 64 << 10;
 /// So many more bytes may wait after such a payload. Otherwise the messages at QoS 0 that follow it would be dropped.
-const ROOM_FOR_LARGE: usize = 4 << 20;
+const LARGE_PAYLOAD_ALLOWANCE_BYTES: usize = 4 << 20;
 const MAX_UNSENT_REPLY_BYTES: usize = 1 << 20;
 /// Reads that may be needed to find a DISCONNECT among the last packets.
-const LAST_READS: usize = 64;
+const MAX_FINAL_READS: usize = 64;
 
 /// How the client has ended its stream without a DISCONNECT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,12 +35,12 @@ pub(super) enum EndOfStream {
     /// It is closed, or broke.
     Closed,
     /// The client has closed it in the way that its transport has for that, such as a WebSocket's close frame.
-    Goodbye,
+    GracefulClose,
 }
 
 /// How the client takes what is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Writing {
+enum WriteState {
     Normal,
     /// More waits to be sent than should.
     Congested,
@@ -48,43 +48,43 @@ enum Writing {
     Broken,
 }
 
-pub(super) struct Framed {
+pub(super) struct FramedTransport {
     transport: Transport,
     decoder: Decoder,
     input: BytesMut,
     /// Bytes still to come of a packet that is too large and is skipped.
-    to_skip: u32,
+    bytes_to_skip: u32,
     has_received: bool,
     /// There may be whole packets in `input`.
     has_undecoded: bool,
     /// Bytes of the next read.
-    next_read: u32,
+    next_read_bytes: u32,
     output: BytesMut,
     /// A large payload was written since `output` was last empty.
-    has_large: bool,
+    has_large_payload: bool,
     /// Bytes of packets other than PUBLISH that were written since `output` was last empty.
-    unsent_replies: u32,
-    writing: Writing,
+    unsent_reply_bytes: u32,
+    write_state: WriteState,
     uncounted: UncountedTraffic,
-    pub(super) recorder: Recorder,
+    pub(super) recorder: PacketRecorder,
 }
 
-impl Framed {
-    pub(super) fn new(transport: Transport, max_packet: u32) -> Self {
-        Framed {
+impl FramedTransport {
+    pub(super) fn new(transport: Transport, max_packet_bytes: u32) -> Self {
+        FramedTransport {
             transport,
-            decoder: Decoder::new(max_packet as usize),
+            decoder: Decoder::new(max_packet_bytes as usize),
             input: BytesMut::new(),
-            to_skip: 0,
+            bytes_to_skip: 0,
             has_received: false,
             has_undecoded: false,
-            next_read: READ_FIRST,
+            next_read_bytes: INITIAL_READ_BYTES,
             output: BytesMut::new(),
-            has_large: false,
-            unsent_replies: 0,
-            writing: Writing::Normal,
+            has_large_payload: false,
+            unsent_reply_bytes: 0,
+            write_state: WriteState::Normal,
             uncounted: UncountedTraffic::default(),
-            recorder: Recorder::default(),
+            recorder: PacketRecorder::default(),
         }
     }
 
@@ -105,7 +105,7 @@ impl Framed {
 
     /// Whether [`Self::poll_ready`] has to be called although nothing is to be read.
     pub(super) fn is_writing(&self) -> bool {
-        !self.output.is_empty() || self.transport.is_unflushed()
+        !self.output.is_empty() || self.transport.needs_flush()
     }
 
     /// Whether everything that was written has been handed to the transport.
@@ -114,11 +114,11 @@ impl Framed {
     }
 
     pub(super) fn is_broken(&self) -> bool {
-        self.writing == Writing::Broken
+        self.write_state == WriteState::Broken
     }
 
-    pub(super) fn poll_ready(&mut self, task: &mut Context<'_>, reading: bool) -> Poll<Ready> {
-        self.transport.poll_ready(task, reading, &self.output)
+    pub(super) fn poll_ready(&mut self, cx: &mut Context<'_>, reading: bool) -> Poll<TransportReady> {
+        self.transport.poll_ready(cx, reading, &self.output)
     }
 
     /// Reads once, if there is anything to read.
@@ -126,15 +126,15 @@ impl Framed {
     /// # Errors
     /// The stream has ended.
     pub(super) fn read(&mut self) -> Result<(), EndOfStream> {
-        match self.transport.try_read(&mut self.input, self.next_read as usize) {
-            Ok(0) if self.transport.has_said_goodbye() => Err(EndOfStream::Goodbye),
+        match self.transport.try_read(&mut self.input, self.next_read_bytes as usize) {
+            Ok(0) if self.transport.is_closed_gracefully() => Err(EndOfStream::GracefulClose),
             Ok(0) => Err(EndOfStream::Closed),
             Ok(read) => {
-                RECEIVED.add_bytes(read);
+                TRAFFIC_RECEIVED.add_bytes(read);
                 self.uncounted.received.bytes += read as u64;
                 let read = read as u32;
-                self.next_read =
-                    if read >= self.next_read { READ_LARGE } else { READ_SMALL.max(read.next_power_of_two()) };
+                self.next_read_bytes =
+                    if read >= self.next_read_bytes { MAX_READ_BYTES } else { MIN_READ_BYTES.max(read.next_power_of_two()) };
                 self.has_received = true;
                 self.has_undecoded = true;
                 Ok(())
@@ -149,13 +149,13 @@ impl Framed {
     /// # Errors
     /// [`DecodeError`]
     pub(super) fn decode(&mut self) -> Result<Option<Packet>, DecodeError> {
-        if self.to_skip > 0 && !self.skip() {
+        if self.bytes_to_skip > 0 && !self.skip() {
             self.has_undecoded = false;
             return Ok(None);
         }
         let before = self.input.len();
         let decoded = self.decoder.decode(&mut self.input);
-        if before - self.input.len() > READ_LARGE as usize {
+        if before - self.input.len() > MAX_READ_BYTES as usize {
             // Otherwise a small message that follows would keep the buffer of this large packet alive.
             self.input = BytesMut::from(&self.input[..]);
         }
@@ -172,10 +172,10 @@ impl Framed {
     ///
     /// # Errors
     /// It is another packet than a PUBLISH, or is malformed too.
-    pub(super) fn skip_oversized(&mut self) -> Result<Option<Oversized>, DecodeError> {
+    pub(super) fn skip_oversized(&mut self) -> Result<Option<OversizedPublish>, DecodeError> {
         let oversized = self.decoder.peek_oversized(&self.input)?;
         match &oversized {
-            Some(oversized) => self.to_skip = oversized.size as u32,
+            Some(oversized) => self.bytes_to_skip = oversized.size as u32,
             None => self.has_undecoded = false,
         }
         Ok(oversized)
@@ -183,10 +183,10 @@ impl Framed {
 
     /// Whether all that is to be skipped has come.
     fn skip(&mut self) -> bool {
-        let there = self.input.len().min(self.to_skip as usize);
-        self.input.advance(there);
-        self.to_skip -= there as u32;
-        self.to_skip == 0
+        let available = self.input.len().min(self.bytes_to_skip as usize);
+        self.input.advance(available);
+        self.bytes_to_skip -= available as u32;
+        self.bytes_to_skip == 0
     }
 
     /// The protocol version, once a CONNECT has said it.
@@ -196,13 +196,13 @@ impl Framed {
 
     /// The DISCONNECT that the client may have sent after packets that can no longer be handled; these are dropped.
     pub(super) fn find_disconnect(&mut self) -> Option<Packet> {
-        for _ in 0..LAST_READS {
+        for _ in 0..MAX_FINAL_READS {
             while let Some(packet) = self.decode().ok()? {
                 if matches!(packet, Packet::Disconnect(_)) {
                     return Some(packet);
                 }
             }
-            if self.transport.try_read(&mut self.input, READ_LARGE as usize).ok()? == 0 {
+            if self.transport.try_read(&mut self.input, MAX_READ_BYTES as usize).ok()? == 0 {
                 return None;
             }
         }
@@ -214,71 +214,71 @@ impl Framed {
     pub(super) fn write(&mut self, packet: &Packet, version: Version) -> Result<(), EncodeError> {
         self.uncounted.sent.packets += 1;
         if !self.recorder.is_off() {
-            self.recorder.sent(packet);
+            self.recorder.record_sent(packet);
         }
         let before = self.output.len();
         codec::encode(packet, version, &mut self.output)?;
-        self.unsent_replies = self.unsent_replies.saturating_add((self.output.len() - before) as u32);
+        self.unsent_reply_bytes = self.unsent_reply_bytes.saturating_add((self.output.len() - before) as u32);
         Ok(())
     }
 
     /// Whether the client sends requests without reading the replies. Nothing more is read until it does.
     pub(super) fn has_too_many_unsent_replies(&self) -> bool {
-        self.unsent_replies as usize > MAX_UNSENT_REPLY_BYTES && self.output.len() > MAX_UNSENT_REPLY_BYTES
+        self.unsent_reply_bytes as usize > MAX_UNSENT_REPLY_BYTES && self.output.len() > MAX_UNSENT_REPLY_BYTES
     }
 
     /// # Errors
     /// [`EncodeError`]
-    pub(super) fn write_publish(&mut self, outgoing: &Outgoing, version: Version) -> Result<(), EncodeError> {
+    pub(super) fn write_publish(&mut self, outgoing: &OutgoingPublish, version: Version) -> Result<(), EncodeError> {
         self.uncounted.sent.packets += 1;
         self.uncounted.sent.add_message(&outgoing.delivery.message, outgoing.delivery.qos);
         if !self.recorder.is_off() {
-            self.recorder.sent_publish(outgoing);
+            self.recorder.record_sent_publish(outgoing);
         }
-        self.has_large |= outgoing.delivery.message.content_len() >= LARGE_PAYLOAD;
+        self.has_large_payload |= outgoing.delivery.message.content_len() >= LARGE_PAYLOAD_BYTES;
         codec::encode_publish(&outgoing.parts(), version, &mut self.output)
     }
 
     /// Makes room for messages of so many bytes.
     pub(super) fn reserve(&mut self, bytes: usize) {
-        self.output.reserve(bytes.min(WRITE_LARGE));
+        self.output.reserve(bytes.min(MAX_WRITE_RESERVE_BYTES));
     }
 
     /// Hands the transport as much as it takes. Returns `true` while more than `most_unsent` bytes wait to be sent, `false`
     /// once all of them have been, and `None` otherwise.
-    pub(super) fn flush(&mut self, most_unsent: usize) -> Option<bool> {
+    pub(super) fn flush(&mut self, max_unsent_bytes: usize) -> Option<bool> {
         if self.is_broken() {
             self.output.clear();
         }
         while !self.output.is_empty() {
             match self.transport.try_write(&self.output) {
                 Ok(written) => {
-                    SENT.add_bytes(written);
+                    TRAFFIC_SENT.add_bytes(written);
                     self.uncounted.sent.bytes += written as u64;
                     self.output.advance(written);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(_) => self.give_up_writing(),
+                Err(_) => self.mark_write_failed(),
             }
         }
         if self.output.is_empty() {
-            self.has_large = false;
-            self.unsent_replies = 0;
+            self.has_large_payload = false;
+            self.unsent_reply_bytes = 0;
         }
-        let is_congested = self.output.len() > most_unsent + if self.has_large { ROOM_FOR_LARGE } else { 0 };
+        let is_congested = self.output.len() > max_unsent_bytes + if self.has_large_payload { LARGE_PAYLOAD_ALLOWANCE_BYTES } else { 0 };
         // Once congested, it stays so until everything is sent: otherwise the state would flicker.
-        let has_recovered = self.writing == Writing::Congested && self.output.is_empty();
+        let has_recovered = self.write_state == WriteState::Congested && self.output.is_empty();
         if self.is_broken() || !(is_congested || has_recovered) {
             return None;
         }
-        self.writing = if is_congested { Writing::Congested } else { Writing::Normal };
+        self.write_state = if is_congested { WriteState::Congested } else { WriteState::Normal };
         Some(is_congested)
     }
 
     /// Nothing that is written arrives any more. What the client sent before that can still be read, and then the
     /// stream's end.
-    pub(super) fn give_up_writing(&mut self) {
-        self.writing = Writing::Broken;
+    pub(super) fn mark_write_failed(&mut self) {
+        self.write_state = WriteState::Broken;
         self.output.clear();
     }
 
@@ -288,14 +288,14 @@ impl Framed {
     }
 
     /// Adds this connection's traffic to the node's counters, and to its `own`.
-    pub(super) fn count_traffic(&mut self, own: &OwnTraffic) {
-        self.uncounted.count(own);
+    pub(super) fn flush_traffic_counters(&mut self, connection_traffic: &ConnectionTraffic) {
+        self.uncounted.flush(connection_traffic);
     }
 
     /// Gives up empty buffers: an idle connection has none.
     pub(super) fn trim(&mut self) {
-        release(&mut self.input);
-        release(&mut self.output);
+        free_if_empty(&mut self.input);
+        free_if_empty(&mut self.output);
     }
 
     /// The transport, and the bytes that were not sent yet.
@@ -314,15 +314,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_looks_like_a_disconnect_within_a_skipped_message_is_none() {
+    async fn disconnect_bytes_inside_skipped_payload_are_ignored() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (socket, _) = listener.accept().await.unwrap();
-        let mut framed = Framed::new(Transport::Tcp(socket), 64);
+        let mut framed = FramedTransport::new(Transport::Tcp(socket), 64);
         client.write_all(b"\x10\x0e\x00\x04MQTT\x04\x02\x00\x3c\x00\x02ab").await.unwrap();
         // 200 bytes: a topic of one letter, and a payload of what would be DISCONNECTs.
         client.write_all(&[b"\x30\xc8\x01\x00\x01t".as_slice(), &[0xE0, 0x00].repeat(40)].concat()).await.unwrap();
-        poll_fn(|task| framed.poll_ready(task, true)).await;
+        poll_fn(|cx| framed.poll_ready(cx, true)).await;
         framed.read().unwrap();
         assert!(matches!(framed.decode(), Ok(Some(Packet::Connect(_)))));
         assert!(matches!(framed.decode(), Err(DecodeError::PacketTooLarge { .. })));

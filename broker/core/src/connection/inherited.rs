@@ -5,15 +5,15 @@
 
 use bytestring::ByteString;
 use futures_util::{StreamExt as _, stream};
-use rollcall_access::Wish;
-use rollcall_cluster::{Claimed, Cluster, Unavailable};
+use rollcall_access::AccessRequest;
+use rollcall_cluster::{ClaimOutcome, Cluster, ClusterError};
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::session::ConnectRequest;
 
 use super::Connection;
-use super::restricted::{Granted, Verdict};
+use super::restrictions::{AccessGrants, PermissionCheck};
 
 /// How many subscriptions of one session the authorizer is asked about at the same time.
 const MAX_CONCURRENT_CHECKS: usize = 8;
@@ -22,37 +22,37 @@ const MAX_CONCURRENT_CHECKS: usize = 8;
 pub(super) struct InheritedSubscriptions {
     cluster: Cluster,
     client_id: ByteString,
-    granted: Granted,
+    grants: AccessGrants,
 }
 
 impl InheritedSubscriptions {
     /// Carries out the claim, and then the check. If that cannot be completed, the session is given back unchanged.
-    pub(super) async fn check_after(
+    pub(super) async fn authorize_after_claim(
         self,
-        claiming: impl Future<Output = Result<Claimed, Unavailable>>,
-    ) -> Result<Claimed, Unavailable> {
+        claiming: impl Future<Output = Result<ClaimOutcome, ClusterError>>,
+    ) -> Result<ClaimOutcome, ClusterError> {
         let claimed = claiming.await?;
-        if let Claimed::Granted { epoch, session_present: true, .. } = claimed
+        if let ClaimOutcome::Granted { epoch, session_present: true, .. } = claimed
             && let Err(error) = self.remove_forbidden(epoch).await
         {
-            self.cluster.give_back(&self.client_id, epoch).await;
+            self.cluster.release_without_will(&self.client_id, epoch).await;
             return Err(error);
         }
         Ok(claimed)
     }
 
-    async fn remove_forbidden(&self, epoch: Epoch) -> Result<(), Unavailable> {
+    async fn remove_forbidden(&self, epoch: Epoch) -> Result<(), ClusterError> {
         let mut decisions = stream::iter(self.subscriptions())
             .map(|(filter, qos)| async move {
-                let request = Wish::Subscribe { filter: &filter, qos };
-                let decision = Verdict::of(&self.granted.0, self.granted.1.as_ref(), request).settle(request).await;
+                let request = AccessRequest::Subscribe { filter: &filter, qos };
+                let decision = PermissionCheck::evaluate(&self.grants.0, self.grants.1.as_ref(), request).resolve(request).await;
                 (filter, decision)
             })
             .buffer_unordered(MAX_CONCURRENT_CHECKS);
         let mut forbidden = Vec::new();
         while let Some((filter, decision)) = decisions.next().await {
             // The authorizer has logged why it does not answer.
-            if !decision.map_err(|_| Unavailable::Timeout)? {
+            if !decision.map_err(|_| ClusterError::Timeout)? {
                 forbidden.push(filter);
             }
         }
@@ -77,34 +77,34 @@ impl Connection {
         if request.clean_start {
             return None;
         }
-        let granted = self.authorization.granted()?;
+        let grants = self.authorization.grants()?;
         Some(InheritedSubscriptions {
-            cluster: self.shared.cluster.clone(),
+            cluster: self.listener.cluster.clone(),
             client_id: request.client_id.clone(),
-            granted,
+            grants,
         })
     }
 
     /// Drops live messages that came between the claim and the removal of forbidden subscriptions.
     pub(super) fn drop_inherited_live_messages(&self) {
         if self.authorization.is_restricted() {
-            self.mailbox.retain(|delivery| matches!(self.verdict_on_stored(delivery), Verdict::Known(true)));
+            self.mailbox.retain(|delivery| matches!(self.decide_stored_delivery(delivery), PermissionCheck::Known(true)));
         }
     }
 
     /// Whether the client could get this message if it were published now. Rules about receiving are checked separately.
-    pub(super) fn verdict_on_stored(&self, delivery: &Delivery) -> Verdict {
+    pub(super) fn decide_stored_delivery(&self, delivery: &Delivery) -> PermissionCheck {
         let message = &delivery.message;
         let username = self.session.username().map_or("", |name| name);
         let is_addressed_to_user = message.recipient.as_ref().is_some_and(|recipient| recipient.username == username);
         // All subscriptions that the session still has are authorized.
         if is_addressed_to_user || self.is_subscribed(&message.topic) {
-            return Verdict::Known(true);
+            return PermissionCheck::Known(true);
         }
-        self.authorization.verdict(Wish::to_subscribe_for(delivery))
+        self.authorization.decide(AccessRequest::to_subscribe_for(delivery))
     }
 
     pub(super) fn is_subscribed(&self, topic: &str) -> bool {
-        self.shared.cluster.replica().routes().is_subscribed(self.session.client_id(), topic)
+        self.listener.cluster.replica().routes().is_subscribed(self.session.client_id(), topic)
     }
 }

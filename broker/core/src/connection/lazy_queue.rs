@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_keeps_its_order_and_nothing_when_it_is_empty() {
+    fn queue_keeps_order_and_frees_memory_when_empty() {
         let mut queue = LazyQueue::default();
         assert_eq!((queue.len(), queue.pop_front(), queue.front()), (0, None, None));
         queue.push_back(2);

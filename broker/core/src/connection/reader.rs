@@ -4,50 +4,50 @@
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use rollcall_cluster::{Cluster, Unavailable};
+use rollcall_cluster::{Cluster, ClusterError};
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::{QoS, RetainHandling, SubscribeOptions};
 use rollcall_proto::schema::roster::Claim;
 
-use super::retained::{NewSubscription, RetainedQuery, retained_queries};
-use super::subscribe::to_logged;
+use super::retained::{NewSubscription, RetainedScan, plan_retained_scans};
+use super::subscribe::to_roster_subscription;
 use crate::router::Router;
 use crate::router::mailbox::MailboxLimits;
-use crate::router::own_session::OwnSession;
+use crate::router::internal_session::InternalSession;
 
 /// The client ids of readers begin with this.
-const PREFIX: &str = "$messages/";
+const READER_CLIENT_ID_PREFIX: &str = "$messages/";
 /// Of live messages that the reader has not taken yet. It takes them at once, whether or not anybody reads them from it.
-const LIMITS: MailboxLimits = MailboxLimits { messages: 10_000, bytes: 64 << 20 };
+const READER_MAILBOX_LIMITS: MailboxLimits = MailboxLimits { max_messages: 10_000, max_bytes: 64 << 20 };
 
 /// What a reader subscribes to.
-pub struct Wanted {
+pub struct ReaderOptions {
     pub filters: Vec<(ByteString, QoS)>,
     /// Whether it also gets the messages that are retained already.
     pub retained: bool,
 }
 
 /// The retained messages that were there before the subscription.
-pub struct Retained {
+pub struct RetainedReader {
     cluster: Cluster,
-    queries: Vec<RetainedQuery>,
+    queries: Vec<RetainedScan>,
 }
 
 /// Subscribes for somebody at the address `peername`. Live messages come to the mailbox of the session.
 ///
 /// # Errors
-/// [`Unavailable`]
+/// [`ClusterError`]
 pub async fn open(
     cluster: &Cluster,
     router: &Arc<Router>,
     peername: String,
-    wanted: Wanted,
-) -> Result<(OwnSession, Retained), Unavailable> {
-    let client_id = format!("{PREFIX}{:016x}", rand::random::<u64>());
+    reader_options: ReaderOptions,
+) -> Result<(InternalSession, RetainedReader), ClusterError> {
+    let client_id = format!("{READER_CLIENT_ID_PREFIX}{:016x}", rand::random::<u64>());
     let claim = Claim { client_id, peername, clean_start: true, ..Claim::default() };
-    let (session, _) = OwnSession::claim(cluster, router, LIMITS, claim).await?;
-    let retain_handling = if wanted.retained { RetainHandling::Send } else { RetainHandling::DoNotSend };
-    let subscriptions: Vec<NewSubscription> = wanted
+    let (session, _) = InternalSession::claim(cluster, router, READER_MAILBOX_LIMITS, claim).await?;
+    let retain_handling = if reader_options.retained { RetainHandling::Send } else { RetainHandling::DoNotSend };
+    let subscriptions: Vec<NewSubscription> = reader_options
         .filters
         .into_iter()
         .map(|(filter, qos)| {
@@ -55,21 +55,21 @@ pub async fn open(
             NewSubscription { filter, options, subscription_id: None }
         })
         .collect();
-    let logged = subscriptions.iter().map(|new| to_logged(&new.filter, new.options, None)).collect();
-    let existed = session.subscribe(logged).await?;
-    let queries = retained_queries(cluster, subscriptions.into_iter().zip(existed).collect()).await;
-    Ok((session, Retained { cluster: cluster.clone(), queries }))
+    let roster_subscriptions = subscriptions.iter().map(|new| to_roster_subscription(&new.filter, new.options, None)).collect();
+    let existed = session.subscribe(roster_subscriptions).await?;
+    let queries = plan_retained_scans(cluster, subscriptions.into_iter().zip(existed).collect()).await;
+    Ok((session, RetainedReader { cluster: cluster.clone(), queries }))
 }
 
-impl Retained {
+impl RetainedReader {
     /// Some more of them; `None` after the last. Those that were replaced meanwhile are left out, as they would come after the newer
     /// ones.
-    pub async fn next(&mut self) -> Option<Vec<Delivery>> {
+    pub async fn next_page(&mut self) -> Option<Vec<Delivery>> {
         loop {
             let mut query = self.queries.pop()?;
-            match query.page(&self.cluster).await {
+            match query.read_page(&self.cluster).await {
                 Ok(page) => {
-                    let (deliveries, rest) = query.deliveries(page, self.cluster.newest());
+                    let (deliveries, rest) = query.into_deliveries(page, self.cluster.retained_watermarks());
                     self.queries.extend(rest);
                     return Some(deliveries);
                 }

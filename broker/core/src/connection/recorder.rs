@@ -6,58 +6,58 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use rollcall_proto::codec::PublishParts;
-use rollcall_proto::message::Outgoing;
+use rollcall_proto::message::OutgoingPublish;
 use rollcall_proto::packet::{Ack, ConnAck, Connect, Packet, PacketType, SubAck, Subscribe, Will};
 use rollcall_proto::properties::{PublishProperties, UserProperties};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_util::clock::wall_ms;
 use serde_json::{Map, Value, json};
 
-use crate::router::recordings::{Recording, Recordings};
+use crate::router::recordings::{PacketRecording, PacketRecordings};
 
 /// Bytes that are shown of a payload.
-pub const SHOWN_PAYLOAD: usize = 1_024;
+pub const MAX_RECORDED_PAYLOAD_BYTES: usize = 1_024;
 
 /// Whether the packets of a connection are recorded.
 #[derive(Default)]
-pub(super) enum Recorder {
+pub(super) enum PacketRecorder {
     /// The client has not said yet who it is.
     #[default]
     Unknown,
     Off,
-    On(Arc<[Arc<Recording>]>),
+    On(Arc<[Arc<PacketRecording>]>),
 }
 
-impl Recorder {
+impl PacketRecorder {
     pub(super) fn is_off(&self) -> bool {
-        matches!(self, Recorder::Off)
+        matches!(self, PacketRecorder::Off)
     }
 
     /// Finds out who records this client.
-    pub(super) fn look(&mut self, recordings: &Recordings, client_id: &str) {
-        let found = recordings.of(client_id);
-        *self = if found.is_empty() { Recorder::Off } else { Recorder::On(found) };
+    pub(super) fn refresh(&mut self, recordings: &PacketRecordings, client_id: &str) {
+        let found = recordings.for_client(client_id);
+        *self = if found.is_empty() { PacketRecorder::Off } else { PacketRecorder::On(found) };
     }
 
     /// A packet of the client.
-    pub(super) fn received(&mut self, packet: &Packet) {
-        self.add("received", packet.packet_type(), || fields(packet));
+    pub(super) fn record_received(&mut self, packet: &Packet) {
+        self.record("received", packet.packet_type(), || packet_json(packet));
     }
 
     /// A packet to the client.
-    pub(super) fn sent(&mut self, packet: &Packet) {
-        self.add("sent", packet.packet_type(), || fields(packet));
+    pub(super) fn record_sent(&mut self, packet: &Packet) {
+        self.record("sent", packet.packet_type(), || packet_json(packet));
     }
 
-    pub(super) fn sent_publish(&mut self, outgoing: &Outgoing) {
+    pub(super) fn record_sent_publish(&mut self, outgoing: &OutgoingPublish) {
         let topic = &outgoing.delivery.message.topic;
-        self.add("sent", PacketType::Publish, || publish(&outgoing.parts(), topic));
+        self.record("sent", PacketType::Publish, || publish_json(&outgoing.parts(), topic));
     }
 
-    fn add(&mut self, direction: &str, kind: PacketType, fields: impl FnOnce() -> Value) {
-        let Recorder::On(recordings) = self else { return };
-        if recordings.iter().all(|recording| recording.is_over()) {
-            *self = Recorder::Off;
+    fn record(&mut self, direction: &str, kind: PacketType, fields: impl FnOnce() -> Value) {
+        let PacketRecorder::On(recordings) = self else { return };
+        if recordings.iter().all(|recording| recording.is_closed()) {
+            *self = PacketRecorder::Off;
             return;
         }
         let mut line = Map::new();
@@ -65,7 +65,7 @@ impl Recorder {
         line.insert("direction".into(), direction.into());
         line.insert("type".into(), kind.name().into());
         if let Value::Object(fields) = fields() {
-            line.extend(fields.into_iter().filter_map(|(name, value)| Some((name, present(value)?))));
+            line.extend(fields.into_iter().filter_map(|(name, value)| Some((name, strip_empty(value)?))));
         }
         let line = Value::Object(line).to_string();
         recordings.iter().for_each(|recording| recording.add(&line));
@@ -73,51 +73,51 @@ impl Recorder {
 }
 
 /// Without what is absent.
-fn present(value: Value) -> Option<Value> {
+fn strip_empty(value: Value) -> Option<Value> {
     match value {
         Value::Null => None,
         Value::Array(items) if items.is_empty() => None,
         Value::Object(fields) => {
             let fields: Map<_, _> =
-                fields.into_iter().filter_map(|(name, value)| Some((name, present(value)?))).collect();
+                fields.into_iter().filter_map(|(name, value)| Some((name, strip_empty(value)?))).collect();
             (!fields.is_empty()).then_some(Value::Object(fields))
         }
         Value::Array(_) | Value::Bool(_) | Value::Number(_) | Value::String(_) => Some(value),
     }
 }
 
-fn fields(packet: &Packet) -> Value {
+fn packet_json(packet: &Packet) -> Value {
     match packet {
-        Packet::Connect(packet) => connect(packet),
-        Packet::ConnAck(packet) => conn_ack(packet),
-        Packet::Publish(packet) => publish(&packet.into(), &packet.topic),
+        Packet::Connect(packet) => connect_json(packet),
+        Packet::ConnAck(packet) => connack_json(packet),
+        Packet::Publish(packet) => publish_json(&packet.into(), &packet.topic),
         Packet::PubAck(packet) | Packet::PubRec(packet) | Packet::PubRel(packet) | Packet::PubComp(packet) => {
-            ack(packet)
+            ack_json(packet)
         }
-        Packet::Subscribe(packet) => subscribe(packet),
-        Packet::SubAck(packet) | Packet::UnsubAck(packet) => sub_ack(packet),
+        Packet::Subscribe(packet) => subscribe_json(packet),
+        Packet::SubAck(packet) | Packet::UnsubAck(packet) => suback_json(packet),
         Packet::Unsubscribe(packet) => {
             let filters: Vec<&str> = packet.filters.iter().map(|filter| &**filter).collect();
-            json!({ "packet_id": packet.packet_id, "filters": filters, "user_properties": user(&packet.properties.user) })
+            json!({ "packet_id": packet.packet_id, "filters": filters, "user_properties": user_properties_json(&packet.properties.user) })
         }
         Packet::PingReq | Packet::PingResp => Value::Null,
         Packet::Disconnect(packet) => json!({
-            "reason": reason(packet.reason),
+            "reason": reason_json(packet.reason),
             "reason_string": packet.properties.reason_string.as_deref(),
             "session_expiry": packet.properties.session_expiry,
             "server_reference": packet.properties.server_reference.as_deref(),
-            "user_properties": user(&packet.properties.user),
+            "user_properties": user_properties_json(&packet.properties.user),
         }),
         // Its data proves who the client is.
         Packet::Auth(packet) => json!({
-            "reason": reason(packet.reason),
+            "reason": reason_json(packet.reason),
             "authentication_method": packet.properties.authentication_method.as_deref(),
             "reason_string": packet.properties.reason_string.as_deref(),
         }),
     }
 }
 
-fn connect(packet: &Connect) -> Value {
+fn connect_json(packet: &Connect) -> Value {
     let properties = &packet.properties;
     json!({
         "version": packet.version.name(),
@@ -126,30 +126,30 @@ fn connect(packet: &Connect) -> Value {
         "keepalive": packet.keep_alive,
         "username": packet.username.as_deref(),
         "has_password": packet.password.is_some(),
-        "will": packet.will.as_ref().map(will),
+        "will": packet.will.as_ref().map(will_json),
         "session_expiry": properties.session_expiry,
         "receive_maximum": properties.receive_maximum,
         "maximum_packet_size": properties.maximum_packet_size,
         "topic_alias_maximum": properties.topic_alias_maximum,
         "authentication_method": properties.authentication_method.as_deref(),
-        "user_properties": user(&properties.user),
+        "user_properties": user_properties_json(&properties.user),
     })
 }
 
-fn will(will: &Will) -> Value {
-    let (payload, encoding) = shown(&will.payload);
+fn will_json(will_json: &Will) -> Value {
+    let (payload, encoding) = payload_preview(&will_json.payload);
     json!({
-        "topic": &*will.topic, "qos": will.qos as u8, "retain": will.retain,
-        "delay": will.properties.delay_interval,
-        "payload": payload, "encoding": encoding, "size": will.payload.len(),
+        "topic": &*will_json.topic, "qos": will_json.qos as u8, "retain": will_json.retain,
+        "delay": will_json.properties.delay_interval,
+        "payload": payload, "encoding": encoding, "size": will_json.payload.len(),
     })
 }
 
-fn conn_ack(packet: &ConnAck) -> Value {
+fn connack_json(packet: &ConnAck) -> Value {
     let properties = &packet.properties;
     json!({
         "session_present": packet.session_present,
-        "reason": reason(packet.reason),
+        "reason": reason_json(packet.reason),
         "reason_string": properties.reason_string.as_deref(),
         "assigned_clientid": properties.assigned_client_id.as_deref(),
         "session_expiry": properties.session_expiry,
@@ -162,10 +162,10 @@ fn conn_ack(packet: &ConnAck) -> Value {
 }
 
 /// `topic`: in full, also where the packet has an alias instead.
-fn publish(parts: &PublishParts<'_>, topic: &str) -> Value {
-    let none = PublishProperties::default();
-    let properties = parts.properties.unwrap_or(&none);
-    let (payload, encoding) = if has_secret(topic) { (None, None) } else { shown(parts.payload) };
+fn publish_json(parts: &PublishParts<'_>, topic: &str) -> Value {
+    let no_properties = PublishProperties::default();
+    let properties = parts.properties.unwrap_or(&no_properties);
+    let (payload, encoding) = if has_secret(topic) { (None, None) } else { payload_preview(parts.payload) };
     json!({
         "packet_id": parts.packet_id,
         "topic": topic,
@@ -181,26 +181,26 @@ fn publish(parts: &PublishParts<'_>, topic: &str) -> Value {
         "response_topic": properties.response_topic.as_deref(),
         "correlation_data": properties.correlation_data.as_ref().map(|data| BASE64_STANDARD.encode(data)),
         "subscription_ids": parts.subscription_ids,
-        "user_properties": user(&properties.user),
+        "user_properties": user_properties_json(&properties.user),
     })
 }
 
 /// Where devices of products are told their secrets, and gateways show signatures.
 fn has_secret(topic: &str) -> bool {
-    ["/ext/register", "/ext/regnwl", "/ext/auth/", "/ext/session/"].iter().any(|begin| topic.starts_with(begin))
+    ["/ext/register", "/ext/regnwl", "/ext/auth/", "/ext/session/"].iter().any(|prefix| topic.starts_with(prefix))
         || topic.contains("/thing/sub/register")
 }
 
-fn ack(packet: &Ack) -> Value {
+fn ack_json(packet: &Ack) -> Value {
     let properties = packet.properties.as_ref();
     json!({
         "packet_id": packet.packet_id,
-        "reason": reason(packet.reason),
+        "reason": reason_json(packet.reason),
         "reason_string": properties.and_then(|properties| properties.reason_string.as_deref()),
     })
 }
 
-fn subscribe(packet: &Subscribe) -> Value {
+fn subscribe_json(packet: &Subscribe) -> Value {
     let subscriptions = packet.filters.iter().map(|(filter, options)| {
         json!({
             "filter": &**filter, "qos": options.qos as u8, "no_local": options.no_local,
@@ -211,12 +211,12 @@ fn subscribe(packet: &Subscribe) -> Value {
         "packet_id": packet.packet_id,
         "subscriptions": subscriptions.collect::<Vec<_>>(),
         "subscription_id": packet.properties.subscription_id,
-        "user_properties": user(&packet.properties.user),
+        "user_properties": user_properties_json(&packet.properties.user),
     })
 }
 
-fn sub_ack(packet: &SubAck) -> Value {
-    let reasons: Vec<Value> = packet.reasons.iter().copied().map(reason).collect();
+fn suback_json(packet: &SubAck) -> Value {
+    let reasons: Vec<Value> = packet.reasons.iter().copied().map(reason_json).collect();
     json!({
         "packet_id": packet.packet_id,
         "reasons": reasons,
@@ -225,26 +225,26 @@ fn sub_ack(packet: &SubAck) -> Value {
 }
 
 /// Such as `0x87 NotAuthorized`.
-fn reason(code: ReasonCode) -> Value {
+fn reason_json(code: ReasonCode) -> Value {
     format!("{:#04x} {code:?}", code.byte()).into()
 }
 
-fn user(properties: &UserProperties) -> Vec<Value> {
+fn user_properties_json(properties: &UserProperties) -> Vec<Value> {
     properties.iter().map(|(name, value)| json!([name, value])).collect()
 }
 
-/// The first [`SHOWN_PAYLOAD`] bytes: as text if they are UTF-8, otherwise as Base64; and which of both it is.
-fn shown(payload: &[u8]) -> (Option<String>, Option<&'static str>) {
-    let payload = &payload[..payload.len().min(SHOWN_PAYLOAD)];
-    let whole = match std::str::from_utf8(payload) {
+/// The first [`MAX_RECORDED_PAYLOAD_BYTES`] bytes: as text if they are UTF-8, otherwise as Base64; and which of both it is.
+fn payload_preview(payload: &[u8]) -> (Option<String>, Option<&'static str>) {
+    let payload = &payload[..payload.len().min(MAX_RECORDED_PAYLOAD_BYTES)];
+    let utf8 = match std::str::from_utf8(payload) {
         Ok(text) => Some(text),
         // A character that was cut is no reason to take a text for something else.
-        Err(error) if error.error_len().is_none() && payload.len() == SHOWN_PAYLOAD => {
+        Err(error) if error.error_len().is_none() && payload.len() == MAX_RECORDED_PAYLOAD_BYTES => {
             std::str::from_utf8(&payload[..error.valid_up_to()]).ok()
         }
         Err(_) => None,
     };
-    match whole {
+    match utf8 {
         Some(text) => (Some(text.to_owned()), Some("plain")),
         None => (Some(BASE64_STANDARD.encode(payload)), Some("base64")),
     }
@@ -255,11 +255,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_payload_is_cut_between_characters_and_bytes_are_base64() {
-        let text = "ü".repeat(SHOWN_PAYLOAD);
-        assert_eq!(shown(text.as_bytes()), (Some("ü".repeat(SHOWN_PAYLOAD / 2)), Some("plain")));
-        assert_eq!(shown(format!("a{text}").as_bytes()).0.map(|text| text.len()), Some(SHOWN_PAYLOAD - 1));
-        assert_eq!(shown(&[0xff, 0]), (Some("/wA=".into()), Some("base64")));
-        assert_eq!(shown(&"ü".as_bytes()[..1]).1, Some("base64"));
+    fn preview_truncates_at_char_boundary_and_encodes_binary_as_base64() {
+        let text = "ü".repeat(MAX_RECORDED_PAYLOAD_BYTES);
+        assert_eq!(payload_preview(text.as_bytes()), (Some("ü".repeat(MAX_RECORDED_PAYLOAD_BYTES / 2)), Some("plain")));
+        assert_eq!(payload_preview(format!("a{text}").as_bytes()).0.map(|text| text.len()), Some(MAX_RECORDED_PAYLOAD_BYTES - 1));
+        assert_eq!(payload_preview(&[0xff, 0]), (Some("/wA=".into()), Some("base64")));
+        assert_eq!(payload_preview(&"ü".as_bytes()[..1]).1, Some("base64"));
     }
 }

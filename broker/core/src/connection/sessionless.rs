@@ -4,23 +4,23 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use rollcall_access::{Refusal, Shown, Wish};
-use rollcall_cluster::NotReady;
+use rollcall_access::{Refusal, PeerCertificate, AccessRequest};
+use rollcall_cluster::NotReadyReason;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet};
-use rollcall_proto::session::{Action, Session};
+use rollcall_proto::session::{SessionAction, Session};
 use rollcall_proto::topic;
 use rollcall_util::clock::boottime;
 use tokio::time::timeout;
 
 use super::ListenerContext;
-use super::authorization::Authorization;
+use super::authorization::ClientAuthorization;
 
 /// Why a [`SessionlessClient`] was not admitted.
 #[derive(Debug, thiserror::Error)]
 pub enum AdmissionError {
     #[error(transparent)]
-    NotReady(#[from] NotReady),
+    NotReady(#[from] NotReadyReason),
     #[error("the node is out of touch with the others")]
     NoLease,
     #[error("the connect rate is exceeded")]
@@ -34,7 +34,7 @@ pub enum AdmissionError {
 /// A client that has passed the same checks as a CONNECT. It claims no session, so it takes none over and causes no events.
 pub struct SessionlessClient {
     client_id: ByteString,
-    authorization: Authorization,
+    authorization: ClientAuthorization,
 }
 
 impl SessionlessClient {
@@ -43,27 +43,27 @@ impl SessionlessClient {
     pub async fn admit(
         listener: &ListenerContext,
         connect: Connect,
-        certificate: Option<Arc<Shown>>,
+        certificate: Option<Arc<PeerCertificate>>,
         source: IpAddr,
     ) -> Result<Self, AdmissionError> {
         listener.cluster.readiness()?;
-        if !listener.quotas.admit(boottime()) {
+        if !listener.quotas.try_admit_connection(boottime()) {
             return Err(AdmissionError::RateLimited);
         }
         // The session only validates the CONNECT by the listener's rules.
-        let mut session = Session::new(listener.session.clone(), boottime());
+        let mut session = Session::new(listener.session_config.clone(), boottime());
         session.handle_packet(Packet::Connect(Box::new(connect)), boottime());
         let mut actions = std::iter::from_fn(|| session.poll_action());
-        let claim = actions.find_map(|action| if let Action::Claim(request) = action { Some(request) } else { None });
+        let claim = actions.find_map(|action| if let SessionAction::Claim(request) = action { Some(request) } else { None });
         let mut request = claim.ok_or(AdmissionError::InvalidClientId)?;
-        if listener.access.is_secret(request.username.as_deref()) {
+        if listener.access.is_secret_username(request.username.as_deref()) {
             session.set_username(None);
         }
         // Without a route lease, this node may not know a user that was just added.
-        let lease = timeout(listener.cluster.config().claim_timeout, listener.cluster.leases().route()).await;
+        let lease = timeout(listener.cluster.config().claim_timeout, listener.cluster.leases().wait_for_route_lease()).await;
         lease.map_err(|_| AdmissionError::NoLease)?;
         let proof = listener.access.authenticate(&request, certificate.as_deref(), None, source).await?;
-        let mut authorization = Authorization::new(certificate, None);
+        let mut authorization = ClientAuthorization::new(certificate, None);
         authorization.admit(proof, &mut request, &mut session, &listener.access, source)?;
         if authorization.is_expired() {
             return Err(Refusal::Expired.into());
@@ -82,10 +82,10 @@ impl SessionlessClient {
     /// # Errors
     /// [`Refusal::Busy`] if the authorizer cannot decide now.
     pub async fn may_publish(&mut self, message: &Message) -> Result<bool, Refusal> {
-        if topic::is_closed(&message.topic) || !self.authorization.may_publish(message) {
+        if topic::is_reserved(&message.topic) || !self.authorization.may_publish(message) {
             return Ok(false);
         }
-        let request = Wish::to_publish(message);
-        self.authorization.verdict(request).settle(request).await
+        let request = AccessRequest::to_publish(message);
+        self.authorization.decide(request).resolve(request).await
     }
 }

@@ -1,23 +1,23 @@
 //! SUBSCRIBE and UNSUBSCRIBE: asked of the roster, and answered once every node knows of the change.
 
 use bytestring::ByteString;
-use rollcall_cluster::{Subscribed, SubscriptionLimits, Unavailable};
+use rollcall_cluster::{SubscribeOutcome, SubscriptionLimits, ClusterError};
 use rollcall_proto::packet::{PacketId, QoS, SubscribeOptions};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::schema::roster::{Subscription, SubscriptionOptions};
 use rollcall_proto::session::{SubscribeRequest, UnsubscribeRequest};
-use rollcall_state::routes::is_to_events;
+use rollcall_state::routes::is_events_filter;
 use tokio::time::Instant;
 
 use super::Connection;
 use super::events::{EVENT_QOS, EventCursor};
-use super::requests::{Response, Subscribing};
-use super::retained::{NewSubscription, retained_queries};
+use super::requests::{ConnectionResponse, PendingSubscribe};
+use super::retained::{NewSubscription, plan_retained_scans};
 
 impl Connection {
-    pub(super) fn subscribe(&mut self, request: SubscribeRequest) {
-        if self.authorization.asks_server() {
-            return self.ask_about_subscribe(request);
+    pub(super) fn handle_subscribe(&mut self, request: SubscribeRequest) {
+        if self.authorization.has_external_authorizer() {
+            return self.authorize_subscribe_externally(request);
         }
         let allowed = self.allowed_filters(&request.filters);
         self.subscribe_allowed(request, allowed);
@@ -26,63 +26,63 @@ impl Connection {
     /// `allowed`: for each filter, whether the client may have it.
     pub(super) fn subscribe_allowed(&mut self, request: SubscribeRequest, allowed: Vec<bool>) {
         if !allowed.contains(&true) {
-            return self.session.subscribed(request.packet_id, &vec![ReasonCode::NotAuthorized; allowed.len()]);
+            return self.session.acknowledge_subscribe(request.packet_id, &vec![ReasonCode::NotAuthorized; allowed.len()]);
         }
         let subscriptions = request
             .filters
             .iter()
             .zip(&allowed)
             .filter(|(_, allowed)| **allowed)
-            .map(|((filter, options), _)| to_logged(filter, *options, request.subscription_id))
+            .map(|((filter, options), _)| to_roster_subscription(filter, *options, request.subscription_id))
             .collect();
-        let cluster = self.shared.cluster.clone();
+        let cluster = self.listener.cluster.clone();
         let client_id = self.session.client_id().clone();
         let epoch = self.epoch;
-        let limits = self.shared.subscription_limits;
-        let mut asked = Box::new(Subscribing { request, allowed, asked_at: Instant::now(), queries: Vec::new() });
+        let limits = self.listener.subscription_limits;
+        let mut pending = Box::new(PendingSubscribe { request, allowed, started_at: Instant::now(), retained_queries: Vec::new() });
         self.requests.push(async move {
             let result = cluster.subscribe(&client_id, epoch, subscriptions, limits).await;
-            if let Ok(Subscribed::After { existed, .. }) = &result {
-                asked.queries = retained_queries(&cluster, new_subscriptions(&asked, existed)).await;
+            if let Ok(SubscribeOutcome::Accepted { existed, .. }) = &result {
+                pending.retained_queries = plan_retained_scans(&cluster, new_subscriptions(&pending, existed)).await;
             }
-            Response::Subscribed(asked, result)
+            ConnectionResponse::Subscribed(pending, result)
         });
     }
 
-    pub(super) fn on_subscribed(&mut self, asked: Subscribing, result: Result<Subscribed, Unavailable>) {
-        let Subscribing { request, allowed, asked_at, queries } = asked;
-        self.shared.meters.subscribe_seconds.record(asked_at.elapsed());
+    pub(super) fn on_subscribed(&mut self, pending: PendingSubscribe, result: Result<SubscribeOutcome, ClusterError>) {
+        let PendingSubscribe { request, allowed, started_at, retained_queries } = pending;
+        self.listener.meters.subscribe_seconds.record(started_at.elapsed());
         let SubscribeRequest { packet_id, filters, subscription_id, .. } = request;
         let refuse_all = |code| {
             allowed.iter().map(|allowed| if *allowed { code } else { ReasonCode::NotAuthorized }).collect::<Vec<_>>()
         };
         let since = match result {
-            Ok(Subscribed::After { seq, .. }) => seq,
-            Ok(Subscribed::TooMany) => {
-                log_limit_reached(self.session.client_id(), self.shared.subscription_limits);
-                return self.session.subscribed(packet_id, &refuse_all(ReasonCode::QuotaExceeded));
+            Ok(SubscribeOutcome::Accepted { seq, .. }) => seq,
+            Ok(SubscribeOutcome::LimitExceeded) => {
+                log_limit_reached(self.session.client_id(), self.listener.subscription_limits);
+                return self.session.acknowledge_subscribe(packet_id, &refuse_all(ReasonCode::QuotaExceeded));
             }
             Err(error) => {
                 tracing::debug!(%error, peername = %self.peername, "a subscription was refused");
-                return self.session.subscribed(packet_id, &refuse_all(ReasonCode::UnspecifiedError));
+                return self.session.acknowledge_subscribe(packet_id, &refuse_all(ReasonCode::UnspecifiedError));
             }
         };
-        queries.into_iter().for_each(|query| self.retained.push(query));
+        retained_queries.into_iter().for_each(|query| self.retained.push(query));
         let mut reasons = Vec::with_capacity(filters.len());
         for ((filter, options), allowed) in filters.iter().zip(&allowed) {
             if !allowed {
                 reasons.push(ReasonCode::NotAuthorized);
-            } else if is_to_events(filter) {
+            } else if is_events_filter(filter) {
                 let qos = options.qos.min(EVENT_QOS);
-                let events = EventCursor::get_or_new(&mut self.events, self.shared.cluster.events());
-                events.follow(filter, qos, subscription_id, since);
-                reasons.push(code_for(qos));
+                let events = EventCursor::get_or_insert(&mut self.events, self.listener.cluster.events());
+                events.subscribe(filter, qos, subscription_id, since);
+                reasons.push(granted_reason_code(qos));
             } else {
-                self.follow_system_topics(filter, *options, subscription_id, since);
-                reasons.push(code_for(options.qos));
+                self.subscribe_system_topics(filter, *options, subscription_id, since);
+                reasons.push(granted_reason_code(options.qos));
             }
         }
-        self.session.subscribed(packet_id, &reasons);
+        self.session.acknowledge_subscribe(packet_id, &reasons);
         // Where the client has lost a right meanwhile, it was judged without these subscriptions.
         if self
             .allowed_filters(&filters)
@@ -99,15 +99,15 @@ impl Connection {
         filters.iter().map(|(filter, options)| self.authorization.may_subscribe(filter, options.qos)).collect()
     }
 
-    pub(super) fn unsubscribe(&mut self, request: UnsubscribeRequest) {
+    pub(super) fn handle_unsubscribe(&mut self, request: UnsubscribeRequest) {
         let UnsubscribeRequest { packet_id, filters } = request;
         let names: Vec<String> = filters.iter().map(ToString::to_string).collect();
-        let cluster = self.shared.cluster.clone();
+        let cluster = self.listener.cluster.clone();
         let client_id = self.session.client_id().clone();
         let epoch = self.epoch;
         self.requests.push(async move {
             let result = cluster.unsubscribe(&client_id, epoch, names).await;
-            Response::Unsubscribed(packet_id, filters, result)
+            ConnectionResponse::Unsubscribed(packet_id, filters, result)
         });
     }
 
@@ -115,29 +115,29 @@ impl Connection {
         &mut self,
         packet_id: PacketId,
         filters: &[ByteString],
-        result: Result<Vec<bool>, Unavailable>,
+        result: Result<Vec<bool>, ClusterError>,
     ) {
         let reasons: Vec<ReasonCode> = match result {
             Ok(existed) => {
                 if let Some(events) = &mut self.events {
-                    filters.iter().for_each(|filter| events.unfollow(filter));
+                    filters.iter().for_each(|filter| events.unsubscribe(filter));
                 }
-                self.retained.forget(filters);
+                self.retained.cancel(filters);
                 let reason = |existed| if existed { ReasonCode::Success } else { ReasonCode::NoSubscriptionExisted };
                 existed.into_iter().map(reason).collect()
             }
             Err(_) => vec![ReasonCode::UnspecifiedError; filters.len()],
         };
-        self.session.unsubscribed(packet_id, &reasons);
+        self.session.acknowledge_unsubscribe(packet_id, &reasons);
     }
 }
 
 /// The subscriptions to messages that were made, each with whether there was one to the same filter before.
-fn new_subscriptions(asked: &Subscribing, existed: &[bool]) -> Vec<(NewSubscription, bool)> {
-    let SubscribeRequest { filters, subscription_id, .. } = &asked.request;
-    let made = filters.iter().zip(&asked.allowed).filter(|(_, allowed)| **allowed).map(|(filter, _)| filter);
-    made.zip(existed)
-        .filter(|((filter, _), _)| !is_to_events(filter))
+fn new_subscriptions(pending: &PendingSubscribe, existed: &[bool]) -> Vec<(NewSubscription, bool)> {
+    let SubscribeRequest { filters, subscription_id, .. } = &pending.request;
+    let accepted = filters.iter().zip(&pending.allowed).filter(|(_, allowed)| **allowed).map(|(filter, _)| filter);
+    accepted.zip(existed)
+        .filter(|((filter, _), _)| !is_events_filter(filter))
         .map(|((filter, options), existed)| {
             let subscription =
                 NewSubscription { filter: filter.clone(), options: *options, subscription_id: *subscription_id };
@@ -155,7 +155,7 @@ pub(super) fn log_limit_reached(client_id: &str, limits: SubscriptionLimits) {
     );
 }
 
-fn code_for(granted: QoS) -> ReasonCode {
+fn granted_reason_code(granted: QoS) -> ReasonCode {
     match granted {
         QoS::AtMostOnce => ReasonCode::Success,
         QoS::AtLeastOnce => ReasonCode::GrantedQoS1,
@@ -163,7 +163,7 @@ fn code_for(granted: QoS) -> ReasonCode {
     }
 }
 
-pub(super) fn to_logged(filter: &str, options: SubscribeOptions, subscription_id: Option<u32>) -> Subscription {
+pub(super) fn to_roster_subscription(filter: &str, options: SubscribeOptions, subscription_id: Option<u32>) -> Subscription {
     Subscription {
         filter: filter.to_owned(),
         options: Some(SubscriptionOptions {

@@ -3,49 +3,49 @@
 
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-use rollcall_telemetry::traffic::{Counted, OwnTraffic, RECEIVED, SENT, Traffic};
+use rollcall_telemetry::traffic::{ConnectionCounters, ConnectionTraffic, TRAFFIC_RECEIVED, TRAFFIC_SENT, TrafficCounters};
 
 #[derive(Default)]
 pub(super) struct UncountedTraffic {
-    pub received: Direction,
-    pub sent: Direction,
+    pub received: DirectionCounts,
+    pub sent: DirectionCounts,
 }
 
 #[derive(Default)]
-pub(super) struct Direction {
+pub(super) struct DirectionCounts {
     pub bytes: u64,
     pub packets: u32,
     /// By QoS.
     messages: [u32; 3],
     /// Bytes, by QoS.
-    payload: [u32; 3],
+    payload_bytes: [u32; 3],
 }
 
-impl Direction {
+impl DirectionCounts {
     pub(super) fn add_message(&mut self, message: &Message, qos: QoS) {
         self.messages[qos as usize] += 1;
-        let payload = &mut self.payload[qos as usize];
+        let payload = &mut self.payload_bytes[qos as usize];
         *payload = payload.saturating_add(message.payload.len() as u32);
     }
 
-    fn count(&mut self, traffic: &Traffic, own: &Counted) {
+    fn flush(&mut self, traffic: &TrafficCounters, connection_traffic: &ConnectionCounters) {
         if self.bytes == 0 && self.packets == 0 {
             return;
         }
-        let Direction { bytes, packets, messages, payload } = std::mem::take(self);
-        own.add(messages[0] + messages[1] + messages[2], bytes);
+        let DirectionCounts { bytes, packets, messages, payload_bytes } = std::mem::take(self);
+        connection_traffic.add(messages[0] + messages[1] + messages[2], bytes);
         traffic.add_packets(packets.into());
         for qos in 0..messages.len() {
             if messages[qos] > 0 {
-                traffic.add_messages(qos, messages[qos].into(), payload[qos].into());
+                traffic.add_messages(qos, messages[qos].into(), payload_bytes[qos].into());
             }
         }
     }
 }
 
 impl UncountedTraffic {
-    pub(super) fn count(&mut self, own: &OwnTraffic) {
-        self.received.count(&RECEIVED, &own.received);
-        self.sent.count(&SENT, &own.sent);
+    pub(super) fn flush(&mut self, connection_traffic: &ConnectionTraffic) {
+        self.received.flush(&TRAFFIC_RECEIVED, &connection_traffic.received);
+        self.sent.flush(&TRAFFIC_SENT, &connection_traffic.sent);
     }
 }

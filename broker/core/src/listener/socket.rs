@@ -7,7 +7,7 @@ use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 
 /// Connections that the system holds until they are accepted.
-const BACKLOG: u32 = 4_096;
+const LISTEN_BACKLOG: u32 = 4_096;
 
 /// # Errors
 /// When the address cannot be bound.
@@ -29,12 +29,12 @@ pub fn bind_ipv6_only(address: SocketAddr) -> io::Result<TcpListener> {
 fn listen(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
-    socket.listen(BACKLOG)
+    socket.listen(LISTEN_BACKLOG)
 }
 
 /// The address under which others can connect to `bind`. If that is a wildcard, it is the one that this machine would
 /// send from.
-pub fn reachable(bind: SocketAddr) -> SocketAddr {
+pub fn reachable_address(bind: SocketAddr) -> SocketAddr {
     if !bind.ip().is_unspecified() {
         return bind;
     }

@@ -3,7 +3,7 @@
 //! A plain socket is read and written when the kernel reports it as ready, without a buffer in between. Layers cannot
 //! report that: they are read and written whenever the task is woken, and the result is kept for the next call.
 
-pub mod begun;
+pub mod peeked;
 pub mod proxy_protocol;
 pub mod tls;
 pub mod websocket;
@@ -19,71 +19,71 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// TLS, WebSocket, or one on the other. The descriptor is that of the socket below them.
-pub trait Layers: AsyncRead + AsyncWrite + AsFd + Send + Unpin {
+pub trait LayeredStream: AsyncRead + AsyncWrite + AsFd + Send + Unpin {
     /// Whether the client has ended the stream in the way its layer has for that.
-    fn has_said_goodbye(&self) -> bool {
+    fn is_closed_gracefully(&self) -> bool {
         false
     }
 }
 
 pub enum Transport {
     Tcp(TcpStream),
-    Layered(Box<Layered>),
+    Layered(Box<LayeredTransport>),
 }
 
-pub struct Layered {
-    layers: Box<dyn Layers>,
+pub struct LayeredTransport {
+    stream: Box<dyn LayeredStream>,
     /// Read and not yet asked for.
-    ahead: BytesMut,
-    ended: bool,
+    read_ahead: BytesMut,
+    is_eof: bool,
     /// Bytes that were written by [`Transport::poll_ready`], and that [`Transport::try_write`] has not reported yet.
-    written: usize,
-    unflushed: bool,
+    unreported_bytes: usize,
+    needs_flush: bool,
 }
 
 /// What a connection can go on with.
 #[derive(Debug)]
-pub enum Ready {
+pub enum TransportReady {
     Readable(io::Result<()>),
     Writable(io::Result<()>),
 }
 
 /// Bytes that are read from layers at once.
-const READ: usize = 4 << 10;
+const READ_CHUNK_BYTES: usize = 4 << 10;
 
 /// Frees the memory of an empty buffer.
-pub fn release(buffer: &mut BytesMut) {
+pub fn free_if_empty(buffer: &mut BytesMut) {
     if buffer.is_empty() {
         *buffer = BytesMut::new();
     }
 }
 
 impl Transport {
-    pub fn layered(layers: impl Layers + 'static) -> Self {
-        let layers = Box::new(layers);
-        let layered = Layered { layers, ahead: BytesMut::new(), ended: false, written: 0, unflushed: false };
+    pub fn layered(stream: impl LayeredStream + 'static) -> Self {
+        let stream = Box::new(stream);
+        let layered = LayeredTransport { stream, read_ahead: BytesMut::new(), is_eof: false, unreported_bytes: 0, needs_flush: false };
         Transport::Layered(Box::new(layered))
     }
 
     /// Ready when there is something to read, if `reading`, or when some of the `unsent` bytes can be written. Until
     /// these are written, more may only be added at their end.
-    pub fn poll_ready(&mut self, task: &mut Context<'_>, reading: bool, unsent: &[u8]) -> Poll<Ready> {
+    pub fn poll_ready(&mut self, cx: &mut Context<'_>, reading: bool, unsent: &[u8]) -> Poll<TransportReady> {
         match self {
             Transport::Tcp(stream) => {
-                if reading && let Poll::Ready(ready) = stream.poll_read_ready(task) {
-                    return Poll::Ready(Ready::Readable(ready));
+                if reading && let Poll::Ready(ready) = stream.poll_read_ready(cx) {
+                    return Poll::Ready(TransportReady::Readable(ready));
                 }
-                if unsent.is_empty() { Poll::Pending } else { stream.poll_write_ready(task).map(Ready::Writable) }
+                if unsent.is_empty() { Poll::Pending } else { stream.poll_write_ready(cx).map(TransportReady::Writable) }
             }
-            Transport::Layered(layered) => layered.poll(task, reading, unsent),
+            Transport::Layered(layered) => layered.poll(cx, reading, unsent),
         }
     }
 
     /// Whether [`Self::poll_ready`] has to be called although nothing is to be read or written.
-    pub fn is_unflushed(&self) -> bool {
+    pub fn needs_flush(&self) -> bool {
         match self {
             Transport::Tcp(_) => false,
-            Transport::Layered(layered) => layered.unflushed,
+            Transport::Layered(layered) => layered.needs_flush,
         }
     }
 
@@ -92,30 +92,30 @@ impl Transport {
     pub fn has_unread(&self) -> bool {
         let socket = match self {
             Transport::Tcp(stream) => stream.as_fd(),
-            Transport::Layered(layered) if !layered.ahead.is_empty() => return true,
-            Transport::Layered(layered) => layered.layers.as_fd(),
+            Transport::Layered(layered) if !layered.read_ahead.is_empty() => return true,
+            Transport::Layered(layered) => layered.stream.as_fd(),
         };
-        let mut asked = [PollFd::from_borrowed_fd(socket, PollFlags::IN)];
-        poll(&mut asked, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+        let mut poll_fds = [PollFd::from_borrowed_fd(socket, PollFlags::IN)];
+        poll(&mut poll_fds, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
     /// Reads about `most` bytes, as far as they are there.
     ///
     /// # Errors
     /// `WouldBlock` when nothing is there; anything else ends the stream.
-    pub fn try_read(&mut self, into: &mut BytesMut, most: usize) -> io::Result<usize> {
+    pub fn try_read(&mut self, buffer: &mut BytesMut, max_bytes: usize) -> io::Result<usize> {
         match self {
             Transport::Tcp(stream) => {
-                into.reserve(most);
+                buffer.reserve(max_bytes);
                 // Unlike `try_read`, this knows that nothing is left when a read did not fill its buffer, and saves the
                 // next read. It needs no waker, as the task calls `poll_ready` before it sleeps.
-                let mut task = Context::from_waker(Waker::noop());
-                match pin!(stream.read_buf(into)).poll(&mut task) {
+                let mut cx = Context::from_waker(Waker::noop());
+                match pin!(stream.read_buf(buffer)).poll(&mut cx) {
                     Poll::Ready(read) => read,
                     Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
                 }
             }
-            Transport::Layered(layered) => layered.try_read(into, most),
+            Transport::Layered(layered) => layered.try_read(buffer, max_bytes),
         }
     }
 
@@ -128,10 +128,10 @@ impl Transport {
         }
     }
 
-    pub fn has_said_goodbye(&self) -> bool {
+    pub fn is_closed_gracefully(&self) -> bool {
         match self {
             Transport::Tcp(_) => false,
-            Transport::Layered(layered) => layered.layers.has_said_goodbye(),
+            Transport::Layered(layered) => layered.stream.is_closed_gracefully(),
         }
     }
 
@@ -146,86 +146,86 @@ impl Transport {
                 stream.shutdown().await
             }
             Transport::Layered(layered) => {
-                let rest = last.get(layered.written..).unwrap_or_default();
-                layered.layers.write_all(rest).await?;
-                layered.layers.shutdown().await
+                let rest = last.get(layered.unreported_bytes..).unwrap_or_default();
+                layered.stream.write_all(rest).await?;
+                layered.stream.shutdown().await
             }
         }
     }
 }
 
-impl Layered {
-    fn poll(&mut self, task: &mut Context<'_>, reading: bool, unsent: &[u8]) -> Poll<Ready> {
-        if self.unflushed
-            && let Poll::Ready(flushed) = Pin::new(&mut self.layers).poll_flush(task)
+impl LayeredTransport {
+    fn poll(&mut self, cx: &mut Context<'_>, reading: bool, unsent: &[u8]) -> Poll<TransportReady> {
+        if self.needs_flush
+            && let Poll::Ready(flushed) = Pin::new(&mut self.stream).poll_flush(cx)
         {
-            self.unflushed = false;
+            self.needs_flush = false;
             if flushed.is_err() {
-                return Poll::Ready(Ready::Writable(flushed));
+                return Poll::Ready(TransportReady::Writable(flushed));
             }
         }
-        if reading && let Poll::Ready(read) = self.poll_read(task) {
-            return Poll::Ready(Ready::Readable(read));
+        if reading && let Poll::Ready(read) = self.poll_read(cx) {
+            return Poll::Ready(TransportReady::Readable(read));
         }
-        let unsent = unsent.get(self.written..).unwrap_or_default();
+        let unsent = unsent.get(self.unreported_bytes..).unwrap_or_default();
         if !unsent.is_empty()
-            && let Poll::Ready(written) = Pin::new(&mut self.layers).poll_write(task, unsent)
+            && let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write(cx, unsent)
         {
             let written = written.map(|count| {
-                self.written += count;
-                self.unflushed = true;
+                self.unreported_bytes += count;
+                self.needs_flush = true;
             });
-            return Poll::Ready(Ready::Writable(written));
+            return Poll::Ready(TransportReady::Writable(written));
         }
         Poll::Pending
     }
 
-    fn poll_read(&mut self, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.ahead.is_empty() || self.ended {
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.read_ahead.is_empty() || self.is_eof {
             return Poll::Ready(Ok(()));
         }
-        self.ahead.reserve(READ);
-        let read = pin!(self.layers.read_buf(&mut self.ahead)).poll(task);
-        release(&mut self.ahead);
-        read.map_ok(|count| self.ended = count == 0)
+        self.read_ahead.reserve(READ_CHUNK_BYTES);
+        let read = pin!(self.stream.read_buf(&mut self.read_ahead)).poll(cx);
+        free_if_empty(&mut self.read_ahead);
+        read.map_ok(|count| self.is_eof = count == 0)
     }
 
-    fn try_read(&mut self, into: &mut BytesMut, most: usize) -> io::Result<usize> {
-        let mut count = self.ahead.len();
-        if into.is_empty() {
-            *into = std::mem::take(&mut self.ahead);
+    fn try_read(&mut self, buffer: &mut BytesMut, max_bytes: usize) -> io::Result<usize> {
+        let mut count = self.read_ahead.len();
+        if buffer.is_empty() {
+            *buffer = std::mem::take(&mut self.read_ahead);
         } else {
-            into.extend_from_slice(&std::mem::take(&mut self.ahead));
+            buffer.extend_from_slice(&std::mem::take(&mut self.read_ahead));
         }
         // This needs no waker, as the task calls `poll_ready` before it sleeps.
-        let mut task = Context::from_waker(Waker::noop());
-        while count < most && !self.ended {
-            into.reserve(READ.min(most - count));
-            match pin!(self.layers.read_buf(into)).poll(&mut task) {
+        let mut cx = Context::from_waker(Waker::noop());
+        while count < max_bytes && !self.is_eof {
+            buffer.reserve(READ_CHUNK_BYTES.min(max_bytes - count));
+            match pin!(self.stream.read_buf(buffer)).poll(&mut cx) {
                 // The bytes before an error are handled first, and a layer need not report it twice.
-                Poll::Ready(Ok(0) | Err(_)) => self.ended = true,
+                Poll::Ready(Ok(0) | Err(_)) => self.is_eof = true,
                 Poll::Ready(Ok(more)) => count += more,
                 Poll::Pending => break,
             }
         }
-        if count == 0 && !self.ended { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(count) }
+        if count == 0 && !self.is_eof { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(count) }
     }
 
     fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.written > 0 {
-            let count = self.written.min(bytes.len());
-            self.written -= count;
+        if self.unreported_bytes > 0 {
+            let count = self.unreported_bytes.min(bytes.len());
+            self.unreported_bytes -= count;
             return Ok(count);
         }
         // This needs no waker, as the task calls `poll_ready` before it sleeps.
-        let mut task = Context::from_waker(Waker::noop());
-        let Poll::Ready(written) = Pin::new(&mut self.layers).poll_write(&mut task, bytes) else {
+        let mut cx = Context::from_waker(Waker::noop());
+        let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write(&mut cx, bytes) else {
             return Err(io::ErrorKind::WouldBlock.into());
         };
         let count = written?;
-        match Pin::new(&mut self.layers).poll_flush(&mut task) {
+        match Pin::new(&mut self.stream).poll_flush(&mut cx) {
             Poll::Ready(flushed) => flushed?,
-            Poll::Pending => self.unflushed = true,
+            Poll::Pending => self.needs_flush = true,
         }
         Ok(count)
     }

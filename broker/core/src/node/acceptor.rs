@@ -6,53 +6,53 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rollcall_cluster::{Guest, Guests};
+use rollcall_cluster::{HandshakePermit, HandshakeLimiter};
 use rollcall_telemetry::table;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use crate::connection::{Connection, ListenerContext, NewConnection};
-use crate::listener::handshake::{Arrived, Handshake, HandshakeError};
+use crate::listener::handshake::{HandshakeOutcome, ListenerHandshake, HandshakeError};
 
 /// Pause after a failed accept: file descriptors may have run out.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// What a listener's next client gets. Replaced as a whole when the configuration changes.
 pub struct ListenerSettings {
     /// Most open sockets of the listener.
     pub max_connections: usize,
-    pub handshake: Handshake,
-    pub shared: Arc<ListenerContext>,
+    pub handshake: ListenerHandshake,
+    pub context: Arc<ListenerContext>,
 }
 
 /// One bound listener.
-pub struct Acceptor {
+pub struct ListenerAcceptor {
     pub name: String,
     pub listener: TcpListener,
     pub settings: Arc<ArcSwap<ListenerSettings>>,
     /// The next connection's number, for all listeners of the node.
-    pub numbers: Arc<AtomicU64>,
+    pub next_connection_number: Arc<AtomicU64>,
 }
 
-impl Acceptor {
+impl ListenerAcceptor {
     /// Accepts until told to stop.
     pub async fn run(self, mut stop: watch::Receiver<bool>) {
         let sockets =
-            Arc::new(Sockets { open: AtomicUsize::new(0), gauge: table::LIVE_CONNECTIONS.gauge(&[&self.name]) });
+            Arc::new(SocketCounter { open: AtomicUsize::new(0), gauge: table::LIVE_CONNECTIONS.gauge(&[&self.name]) });
         let accepted = table::ACCEPTED_SOCKETS.counter(&[&self.name]);
         let refused = table::REFUSED_SOCKETS.counter(&[&self.name]);
-        let guests = Guests::default();
+        let handshake_limiter = HandshakeLimiter::default();
         loop {
             let (stream, peername) = tokio::select! {
                 accepted = self.listener.accept() => match accepted {
                     Ok(accepted) => accepted,
                     Err(error) => {
                         tracing::warn!(%error, listener = self.name, "cannot accept; a limit of the system may be reached");
-                        tokio::time::sleep(ACCEPT_AGAIN).await;
+                        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                         continue;
                     }
                 },
-                () = closed(&mut stop) => return,
+                () = wait_for_stop(&mut stop) => return,
             };
             accepted.increment(1);
             let settings = self.settings.load_full();
@@ -61,14 +61,14 @@ impl Acceptor {
                 continue;
             }
             // At most half of all sockets, so that silent ones from one address leave room for others.
-            let Some(guest) = guests.enter(peername.ip(), (settings.max_connections / 2).max(1)) else {
+            let Some(handshake_permit) = handshake_limiter.try_acquire(peername.ip(), (settings.max_connections / 2).max(1)) else {
                 refused.increment(1);
                 continue;
             };
-            let number = self.numbers.fetch_add(1, Ordering::Relaxed);
-            let socket = OpenSocket::new(&sockets);
+            let connection_number = self.next_connection_number.fetch_add(1, Ordering::Relaxed);
+            let socket = OpenSocketGuard::new(&sockets);
             // Boxed, so that a connection that lasts keeps no memory for its handshake.
-            let handshake = Box::pin(shake_hands(settings, number, stream, peername, guest, refused.clone()));
+            let handshake = Box::pin(run_handshake(settings, connection_number, stream, peername, handshake_permit, refused.clone()));
             tokio::spawn(async move {
                 if let Some(new) = handshake.await {
                     Connection::serve(new).await;
@@ -80,23 +80,23 @@ impl Acceptor {
 }
 
 /// Counts a listener's open sockets.
-struct Sockets {
+struct SocketCounter {
     open: AtomicUsize,
     gauge: metrics::Gauge,
 }
 
 /// Counts as one until it is dropped.
-struct OpenSocket(Arc<Sockets>);
+struct OpenSocketGuard(Arc<SocketCounter>);
 
-impl OpenSocket {
-    fn new(sockets: &Arc<Sockets>) -> Self {
+impl OpenSocketGuard {
+    fn new(sockets: &Arc<SocketCounter>) -> Self {
         sockets.open.fetch_add(1, Ordering::Relaxed);
         sockets.gauge.increment(1.0);
-        OpenSocket(sockets.clone())
+        OpenSocketGuard(sockets.clone())
     }
 }
 
-impl Drop for OpenSocket {
+impl Drop for OpenSocketGuard {
     fn drop(&mut self) {
         self.0.open.fetch_sub(1, Ordering::Relaxed);
         self.0.gauge.decrement(1.0);
@@ -104,36 +104,36 @@ impl Drop for OpenSocket {
 }
 
 /// `None` if the handshake has failed, or the client wanted to publish over HTTP and has done so.
-async fn shake_hands(
+async fn run_handshake(
     settings: Arc<ListenerSettings>,
-    number: u64,
+    connection_number: u64,
     stream: TcpStream,
     peername: SocketAddr,
-    guest: Guest,
+    handshake_permit: HandshakePermit,
     refused: metrics::Counter,
 ) -> Option<Box<NewConnection>> {
-    let http_handler = settings.shared.dialect.as_ref().and_then(|dialect| dialect.http_handler());
+    let http_handler = settings.context.dialect.as_ref().and_then(|dialect| dialect.http_handler());
     match settings.handshake.run(stream, peername, http_handler.is_some()).await {
-        Ok(Arrived::Http(established)) => {
-            http_handler?.serve(NewConnection { shared: settings.shared.clone(), number, established, guest }).await;
+        Ok(HandshakeOutcome::Http(established)) => {
+            http_handler?.serve(NewConnection { listener: settings.context.clone(), connection_number, established, handshake_permit }).await;
             None
         }
-        Ok(Arrived::Mqtt(established)) => {
-            Some(Box::new(NewConnection { shared: settings.shared.clone(), number, established, guest }))
+        Ok(HandshakeOutcome::Mqtt(established)) => {
+            Some(Box::new(NewConnection { listener: settings.context.clone(), connection_number, established, handshake_permit }))
         }
         Err(error) => {
             tracing::debug!(%error, %peername, "a socket did not come as far as MQTT");
             refused.increment(1);
             if let HandshakeError::Certificate(rejected, from) = error {
                 // Boxed, as it is rare, and thousands of clients may connect at once.
-                Box::pin(settings.shared.refusals.report_certificate(&settings.shared.cluster, from, &rejected)).await;
+                Box::pin(settings.context.refusals.report_certificate(&settings.context.cluster, from, &rejected)).await;
             }
             None
         }
     }
 }
 
-async fn closed(stop: &mut watch::Receiver<bool>) {
+async fn wait_for_stop(stop: &mut watch::Receiver<bool>) {
     // An error means that the node has gone.
     let _ = stop.wait_for(|stop| *stop).await;
 }

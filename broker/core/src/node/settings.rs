@@ -4,92 +4,92 @@ use std::num::NonZeroU16;
 
 use bytestring::ByteString;
 use rollcall_cluster::Supervisor;
-use rollcall_cluster::tls::NodeTls;
-use rollcall_config::{self as config, Config, Listener};
+use rollcall_cluster::tls::NodeTlsConfig;
+use rollcall_config::{self as config, Config, ListenerSection};
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::roster::Limits;
+use rollcall_proto::schema::roster::ConnectionLimits;
 use rollcall_proto::schema::shard::{self, InboxLimits, RetainedLimits};
-use rollcall_proto::session::{ClientIdPolicy, KeepAliveGrace, Overflow, SessionConfig};
+use rollcall_proto::session::{ClientIdPolicy, KeepAliveGrace, OverflowPolicy, SessionConfig};
 use rollcall_telemetry::meters;
 
-use crate::listener::socket::reachable;
+use crate::listener::socket::reachable_address;
 
-pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::Config {
+pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeConfig {
     let cluster = &config.cluster;
     let rpc_advertise = cluster.advertised_rpc();
     let inbox_limits = InboxLimits {
         max_messages: config.inbox.max_messages as u64,
         max_bytes: config.inbox.max_bytes,
         overflow: match config.inbox.overflow {
-            config::Overflow::DropOldest => shard::Overflow::DropOldest,
-            config::Overflow::DropNewest => shard::Overflow::DropNewest,
-            config::Overflow::EndSession => shard::Overflow::EndSession,
+            config::InboxOverflowAction::DropOldest => shard::Overflow::DropOldest,
+            config::InboxOverflowAction::DropNewest => shard::Overflow::DropNewest,
+            config::InboxOverflowAction::EndSession => shard::Overflow::EndSession,
         }
         .into(),
     };
-    rollcall_cluster::Config {
+    rollcall_cluster::ClusterNodeConfig {
         cluster_name: cluster.name.clone(),
         node_name: config.node.name.clone(),
         data_dir: config.node.data_dir.clone(),
         peers: cluster.peers.clone(),
-        place: config.node.place.clone(),
+        place: config.node.host_id.clone(),
         rpc_bind: cluster.rpc_bind,
         rpc_advertise,
         tls: node_tls(&cluster.tls),
         mqtt_address: mqtt_address(config),
-        http_address: reachable(config.http.bind).to_string(),
+        http_address: reachable_address(config.http.bind).to_string(),
         version: rollcall_config::version().to_owned(),
-        limits: Limits {
+        limits: ConnectionLimits {
             max_connections: config.limits.max_connections,
             max_connections_per_node: config.limits.max_connections_per_node,
         },
         shards: cluster.shards,
         replicas: cluster.replicas,
-        voters: cluster.voters,
-        heartbeat: cluster.heartbeat,
-        election: cluster.election,
+        max_voters: cluster.voters,
+        heartbeat_interval: cluster.heartbeat_interval,
+        election_timeout: cluster.election_timeout,
         route_lease: cluster.route_lease,
-        lease: cluster.lease,
+        node_lease: cluster.lease,
         node_timeout: cluster.node_timeout,
         batch_interval: cluster.batch_interval,
-        batch_commands: cluster.batch_commands,
-        queue: cluster.queue,
-        shard_queue: cluster.shard_queue,
-        shard_queue_bytes: cluster.shard_queue_bytes as usize,
+        max_batch_commands: cluster.max_batch_commands,
+        roster_queue_capacity: cluster.max_pending_commands,
+        shard_queue_capacity: cluster.max_pending_shard_commands,
+        shard_queue_bytes: cluster.max_pending_shard_bytes as usize,
         claim_timeout: cluster.claim_timeout,
         rpc_timeout: cluster.rpc_timeout,
         link_window: cluster.link_window,
         link_window_bytes: cluster.link_window_bytes as usize,
-        snapshot_after: cluster.snapshot_after,
-        reap_batch: cluster.reap_batch,
-        event_retention: config.events.retention,
-        event_memory: config.events.memory,
+        snapshot_after_bytes: cluster.snapshot_threshold,
+        reap_batch: cluster.reap_batch_size,
+        event_retention: config.events.max_stored,
+        event_memory: config.events.cache_size,
         inbox_limits,
-        own_inbox_limits: InboxLimits {
+        internal_inbox_limits: InboxLimits {
             max_messages: inbox_limits.max_messages.max(config.sinks.max_messages),
             max_bytes: inbox_limits.max_bytes.max(config.sinks.max_bytes),
             ..inbox_limits
         },
-        inbox_memory: config.inbox.memory,
+        inbox_memory_bytes: config.inbox.max_memory,
         retained_limits: RetainedLimits {
             max_messages: config.retained.max_messages,
             max_bytes: config.retained.max_bytes,
         },
-        disk_reserve: config.disk.reserve,
+        disk_reserve_bytes: config.disk.reserve,
         disk_stall_timeout: config.disk.stall_timeout,
-        scrub_rate: config.disk.scrub_rate,
+        scrub_bytes_per_second: config.disk.scrub_rate,
         zone: config.node.zone.clone(),
         supervisor: Supervisor::default(),
-        meters: meters::of_cluster(cluster.tls.cert.is_some()),
+        meters: meters::cluster_meters(cluster.tls.cert.is_some()),
     }
 }
 
 /// The configuration was checked: all three files are there, or none.
-fn node_tls(tls: &config::ClusterTls) -> Option<NodeTls> {
+fn node_tls(tls: &config::ClusterTlsSection) -> Option<NodeTlsConfig> {
     let ca = tls.ca.clone()?;
     let cert = tls.cert.clone()?;
     let key = tls.key.clone()?;
-    Some(NodeTls { ca, cert, key, reload: tls.reload })
+    Some(NodeTlsConfig { ca, cert, key, reload_interval: tls.reload_interval })
 }
 
 /// `node.advertise_mqtt`, or else the address of the listener `tcp`, or of the first one.
@@ -99,21 +99,21 @@ fn mqtt_address(config: &Config) -> String {
     }
     let listener = config.listeners.get("tcp").or_else(|| config.listeners.values().next());
     let Some(listener) = listener else { return String::new() };
-    let address = reachable(listener.bind);
+    let address = reachable_address(listener.bind);
     if address != listener.bind {
         tracing::info!(%address, "advertising this MQTT address; node.advertise_mqtt sets another");
     }
     address.to_string()
 }
 
-pub(super) fn session_config(config: &Config, listener: &Listener) -> SessionConfig {
+pub(super) fn session_config(config: &Config, listener: &ListenerSection) -> SessionConfig {
     let defaults = SessionConfig::default();
     SessionConfig {
-        drops_forbidden: config.access.forbidden == config::access::Forbidden::Drop,
+        drops_forbidden: config.access.deny_action == config::access::DenyAction::Drop,
         connect_timeout: config.session.connect_timeout,
-        session_expiry_max: config.session.expiry_max.map_or(u32::MAX, |most| most.as_secs() as u32),
-        keep_alive_min: listener.keep_alive_min.as_secs().min(u16::MAX.into()) as u16,
-        keep_alive_max: listener.keep_alive_max.as_secs().min(u16::MAX.into()) as u16,
+        session_expiry_max_secs: config.session.expiry_max.map_or(u32::MAX, |max| max.as_secs() as u32),
+        keep_alive_min_secs: listener.keep_alive_min.as_secs().min(u16::MAX.into()) as u16,
+        keep_alive_max_secs: listener.keep_alive_max.as_secs().min(u16::MAX.into()) as u16,
         keep_alive_grace: match listener.keep_alive_grace {
             config::KeepAliveGrace::Factor(thousandths) => KeepAliveGrace::Percent(thousandths / 10),
             config::KeepAliveGrace::Plus(extra) => KeepAliveGrace::Plus(extra),
@@ -125,7 +125,7 @@ pub(super) fn session_config(config: &Config, listener: &Listener) -> SessionCon
         },
         client_id_required: listener.client_id_required,
         assign_client_id,
-        max_packet: u32::try_from(listener.max_packet).unwrap_or(u32::MAX),
+        max_packet_bytes: u32::try_from(listener.max_packet_size).unwrap_or(u32::MAX),
         max_qos: QoS::from_bits(listener.max_qos).unwrap_or(QoS::ExactlyOnce),
         retain_available: listener.retain,
         shared_subscriptions: true,
@@ -133,13 +133,13 @@ pub(super) fn session_config(config: &Config, listener: &Listener) -> SessionCon
         receive_maximum: NonZeroU16::new(config.session.receive_maximum).unwrap_or(defaults.receive_maximum),
         outbound_window: NonZeroU16::new(config.session.max_inflight).unwrap_or(defaults.outbound_window),
         topic_alias_maximum: config.session.topic_alias_maximum,
-        topic_aliases_sent: config.session.topic_aliases_sent,
+        topic_aliases_sent: config.session.max_outbound_topic_aliases,
         outbound_queue: config.inbox.max_messages,
         outbound_queue_bytes: config.inbox.max_bytes as usize,
         overflow: match config.inbox.overflow {
-            config::Overflow::DropOldest => Overflow::DropOldest,
-            config::Overflow::DropNewest => Overflow::DropNewest,
-            config::Overflow::EndSession => Overflow::EndSession,
+            config::InboxOverflowAction::DropOldest => OverflowPolicy::DropOldest,
+            config::InboxOverflowAction::DropNewest => OverflowPolicy::DropNewest,
+            config::InboxOverflowAction::EndSession => OverflowPolicy::EndSession,
         },
         ..defaults
     }

@@ -8,21 +8,21 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use arc_swap::ArcSwap;
-use rollcall_access::files::{self, FileError, Watcher};
-use rollcall_access::refusal_events::Refusals;
-use rollcall_access::{Authenticators, Directory, SetupError, quota};
+use rollcall_access::files::{self, AccessFileError, AccessFileWatcher};
+use rollcall_access::refusal_events::RefusalReporter;
+use rollcall_access::{AuthenticationBackends, AccessDirectory, AuthenticationSetupError, quota};
 use rollcall_cluster::Cluster;
-use rollcall_config::{self as config, Config, Listener};
-use rollcall_telemetry::activity::History;
-use rollcall_telemetry::meters::Meters;
+use rollcall_config::{self as config, Config, ListenerSection};
+use rollcall_telemetry::activity::ActivityHistory;
+use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_util::clock::boottime;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::Node;
-use super::acceptor::Acceptor;
+use super::BrokerNode;
+use super::acceptor::ListenerAcceptor;
 use super::settings::cluster_config;
-use crate::listener::handshake::Handshake;
+use crate::listener::handshake::ListenerHandshake;
 use crate::listener::socket;
 use crate::listener::transport::tls::TlsError;
 use crate::plugin::Plugins;
@@ -38,11 +38,11 @@ pub enum NodeStartError {
     #[error("listeners.{name}.tls: {source}")]
     Tls { name: String, source: Box<TlsError> },
     #[error(transparent)]
-    Authenticators(#[from] SetupError),
+    Authenticators(#[from] AuthenticationSetupError),
     #[error(transparent)]
-    AccessFile(#[from] FileError),
+    AccessFile(#[from] AccessFileError),
     #[error(transparent)]
-    Cluster(#[from] rollcall_cluster::StartError),
+    Cluster(#[from] rollcall_cluster::ClusterStartError),
 }
 
 /// A node that has bound its listeners and opened its disk, but accepts no connections yet.
@@ -51,17 +51,17 @@ pub struct JoinedNode<'a> {
     pub router: Arc<Router>,
     pub system_topics: Arc<SystemTopics>,
     config: &'a Config,
-    directory: Arc<Directory>,
-    authenticators: Arc<Authenticators>,
-    meters: Arc<Meters>,
-    drain: Arc<ArcSwap<config::Drain>>,
+    directory: Arc<AccessDirectory>,
+    authenticators: Arc<AuthenticationBackends>,
+    meters: Arc<BrokerMeters>,
+    drain_config: Arc<ArcSwap<config::DrainSection>>,
     listeners: Vec<BoundListener<'a>>,
 }
 
 struct BoundListener<'a> {
     name: &'a str,
-    config: &'a Listener,
-    handshake: Handshake,
+    config: &'a ListenerSection,
+    handshake: ListenerHandshake,
     socket: TcpListener,
 }
 
@@ -70,36 +70,36 @@ impl<'a> JoinedNode<'a> {
     ///
     /// # Errors
     /// [`NodeStartError`], for example if a port is taken or the disk cannot be used.
-    pub async fn join(config: &'a Config, directory: Arc<Directory>) -> Result<Self, NodeStartError> {
-        let authenticators = Authenticators::new(&config.access)?;
-        let watchers = Watcher::all(config, &directory)?;
+    pub async fn join(config: &'a Config, directory: Arc<AccessDirectory>) -> Result<Self, NodeStartError> {
+        let authenticators = AuthenticationBackends::new(&config.access)?;
+        let watchers = AccessFileWatcher::for_configured_files(config, &directory)?;
         let listeners = bind_listeners(config, &directory)?;
-        let meters = Arc::new(Meters::new());
-        let drain = Arc::new(ArcSwap::from_pointee(config.drain.clone()));
-        let router = Router::new(meters.clone(), drain.clone(), directory.clone(), History::new(config.http.history));
+        let meters = Arc::new(BrokerMeters::new());
+        let drain_config = Arc::new(ArcSwap::from_pointee(config.drain.clone()));
+        let router = Router::new(meters.clone(), drain_config.clone(), directory.clone(), ActivityHistory::new(config.http.history_retention));
         let cluster = Cluster::start(cluster_config(config), router.clone()).await?;
         router.attach(cluster.clone());
         directory.attach(cluster.clone());
         let supervisor = cluster.supervisor();
         supervisor.spawn("registry", router.clone().watch_registry());
-        supervisor.spawn("activity", router.clone().keep_history(config.node.data_dir.join("activity")));
+        supervisor.spawn("activity", router.clone().record_history(config.node.data_dir.join("activity")));
         for watcher in watchers {
             supervisor.spawn("access file", watcher.run(cluster.clone()));
         }
         supervisor.spawn("removed access files", files::withdraw_unconfigured(directory.clone(), cluster.clone()));
-        supervisor.spawn("token keys", authenticators.clone().keep_fresh());
+        supervisor.spawn("token keys", authenticators.clone().refresh_keys_periodically());
         let system_topics = SystemTopics::start(config, cluster.clone());
-        Ok(JoinedNode { cluster, router, system_topics, config, directory, authenticators, meters, drain, listeners })
+        Ok(JoinedNode { cluster, router, system_topics, config, directory, authenticators, meters, drain_config, listeners })
     }
 
     /// Starts to accept connections. They wait until the node is ready.
-    pub fn listen(self, plugins: Plugins) -> Node {
-        let JoinedNode { cluster, router, system_topics, config, directory, authenticators, meters, drain, listeners } =
+    pub fn listen(self, plugins: Plugins) -> BrokerNode {
+        let JoinedNode { cluster, router, system_topics, config, directory, authenticators, meters, drain_config, listeners } =
             self;
-        let (closed, stop) = watch::channel(false);
-        let mut node = Node {
+        let (stop_accepting, stop) = watch::channel(false);
+        let mut node = BrokerNode {
             system_topics,
-            refusals: Arc::new(Refusals::new(&config.events, meters.refusal_events_dropped.clone())),
+            refusals: Arc::new(RefusalReporter::new(&config.events, meters.refusal_events_dropped.clone())),
             listeners: BTreeMap::new(),
             addresses: BTreeMap::new(),
             cluster,
@@ -107,24 +107,24 @@ impl<'a> JoinedNode<'a> {
             directory,
             authenticators,
             meters,
-            closed,
-            drain,
+            stop_accepting,
+            drain_config,
             plugins,
         };
         // Random, as the roster may still have connections of an earlier run of this node, and no number may be used
         // twice.
-        let numbers = Arc::new(AtomicU64::new(rand::random::<u64>() >> 1));
-        let quotas = quota::Shared::default().with(&config.node.rates(), boottime());
+        let next_connection_number = Arc::new(AtomicU64::new(rand::random::<u64>() >> 1));
+        let quotas = quota::SharedQuotas::default().with_quota(&config.node.rate_limits(), boottime());
         for BoundListener { name, config: listener, handshake, socket } in listeners {
             tracing::info!(listener = name, bind = %listener.bind, "listening");
             if let Some(identity) = handshake.identity() {
-                let reloading = identity.clone().keep(format!("listeners.{name}.tls"), listener.tls.reload);
+                let reloading = identity.clone().reload_periodically(format!("listeners.{name}.tls"), listener.tls.reload_interval);
                 node.cluster.supervisor().spawn("listener certificate", reloading);
             }
-            let settings = Arc::new(ArcSwap::from_pointee(node.settings(handshake, config, name, listener, &quotas)));
+            let settings = Arc::new(ArcSwap::from_pointee(node.listener_settings(handshake, config, name, listener, &quotas)));
             node.listeners.insert(name.to_owned(), settings.clone());
             node.addresses.insert(name.to_owned(), socket.local_addr().unwrap_or(listener.bind));
-            let acceptor = Acceptor { name: name.to_owned(), listener: socket, settings, numbers: numbers.clone() };
+            let acceptor = ListenerAcceptor { name: name.to_owned(), listener: socket, settings, next_connection_number: next_connection_number.clone() };
             node.cluster.supervisor().spawn("listener", acceptor.run(stop.clone()));
         }
         node
@@ -136,9 +136,9 @@ impl<'a> JoinedNode<'a> {
 /// # Errors
 /// What would keep a new node from starting.
 pub fn check_files(config: &Config) -> Result<(), NodeStartError> {
-    let directory = Arc::new(Directory::new(config, None));
-    Authenticators::new(&config.access)?;
-    files::check(config)?;
+    let directory = Arc::new(AccessDirectory::new(config, None));
+    AuthenticationBackends::new(&config.access)?;
+    files::check_files(config)?;
     for (name, listener) in &config.listeners {
         load_handshake(config, name, listener, &directory)?;
     }
@@ -148,22 +148,22 @@ pub fn check_files(config: &Config) -> Result<(), NodeStartError> {
 fn load_handshake(
     config: &Config,
     name: &str,
-    listener: &Listener,
-    directory: &Arc<Directory>,
-) -> Result<Handshake, NodeStartError> {
-    let handshake = Handshake::new(listener, config.session.connect_timeout, directory);
+    listener: &ListenerSection,
+    directory: &Arc<AccessDirectory>,
+) -> Result<ListenerHandshake, NodeStartError> {
+    let handshake = ListenerHandshake::new(listener, config.session.connect_timeout, directory);
     handshake.map_err(|source| NodeStartError::Tls { name: name.to_owned(), source: Box::new(source) })
 }
 
 fn bind_listeners<'a>(
     config: &'a Config,
-    directory: &Arc<Directory>,
+    directory: &Arc<AccessDirectory>,
 ) -> Result<Vec<BoundListener<'a>>, NodeStartError> {
     let mut bound = Vec::new();
     for (name, listener) in &config.listeners {
         let handshake = load_handshake(config, name, listener, directory)?;
         let address = listener.bind;
-        let shares_port = |other: &Listener| other.bind.is_ipv4() && other.bind.port() == address.port();
+        let shares_port = |other: &ListenerSection| other.bind.is_ipv4() && other.bind.port() == address.port();
         let is_ipv6_only = address.is_ipv6() && address.port() != 0 && config.listeners.values().any(shares_port);
         let socket = if is_ipv6_only { socket::bind_ipv6_only(address) } else { socket::bind(address) };
         let socket = socket.map_err(|source| NodeStartError::Bind { name: name.clone(), address, source })?;

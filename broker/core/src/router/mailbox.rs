@@ -9,17 +9,17 @@ use std::task::{Context, Poll};
 use bytestring::ByteString;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
-use rollcall_access::Shown;
+use rollcall_access::PeerCertificate;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::roster::Release;
-use rollcall_telemetry::traffic::OwnTraffic;
+use rollcall_telemetry::traffic::ConnectionTraffic;
 use tokio::sync::oneshot;
 
 /// Why a connection is told to end.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct End {
+pub struct CloseRequest {
     pub reason: DisconnectReason,
     /// For 5.0 clients: where to go instead.
     pub server_reference: Option<ByteString>,
@@ -27,7 +27,7 @@ pub struct End {
     pub released: bool,
 }
 
-impl End {
+impl CloseRequest {
     /// Whether everything that the client has sent until now is still handled, as it has to go through no fault of its
     /// own.
     pub fn is_graceful(&self) -> bool {
@@ -37,8 +37,8 @@ impl End {
 
 /// The connection is to end, or has ended.
 #[derive(Debug)]
-struct EndState {
-    end: End,
+struct CloseState {
+    request: CloseRequest,
     successors: Successors,
 }
 
@@ -48,30 +48,30 @@ enum Successors {
     /// They wait until this connection has ended.
     Waiting(Vec<oneshot::Sender<Release>>),
     /// They are told this, as the connection has ended. `None` if it has released the session itself, or never had one.
-    Informed(Option<Release>),
+    Notified(Option<Release>),
 }
 
-impl From<End> for Box<EndState> {
-    fn from(end: End) -> Self {
-        Box::new(EndState { end, successors: Successors::Waiting(Vec::new()) })
+impl From<CloseRequest> for Box<CloseState> {
+    fn from(request: CloseRequest) -> Self {
+        Box::new(CloseState { request, successors: Successors::Waiting(Vec::new()) })
     }
 }
 
 #[derive(Debug, Clone, Copy)]
 pub struct MailboxLimits {
     /// Messages.
-    pub messages: usize,
+    pub max_messages: usize,
     /// Bytes of the messages.
-    pub bytes: usize,
+    pub max_bytes: usize,
 }
 
 impl MailboxLimits {
     /// Returns how many messages were dropped.
-    fn put(&self, waiting: &mut VecDeque<Delivery>, bytes: &mut usize, delivery: Delivery) -> usize {
+    fn enqueue(&self, waiting: &mut VecDeque<Delivery>, bytes: &mut usize, delivery: Delivery) -> usize {
         let weight = delivery.message.weight();
         // An empty mailbox takes any one message: the largest packet weighs a little more than the lowest limit allows.
         let is_full = |waiting: &VecDeque<_>, bytes: usize| {
-            (waiting.len() >= self.messages || bytes + weight > self.bytes) && !waiting.is_empty()
+            (waiting.len() >= self.max_messages || bytes + weight > self.max_bytes) && !waiting.is_empty()
         };
         if delivery.qos == QoS::AtMostOnce && is_full(waiting, *bytes) {
             return 1;
@@ -89,56 +89,56 @@ impl MailboxLimits {
 }
 
 #[derive(Debug)]
-struct Inside {
+struct MailboxState {
     /// `None` once the connection has ended.
     waiting: Option<VecDeque<Delivery>>,
     bytes: usize,
-    ending: Option<Box<EndState>>,
+    close_state: Option<Box<CloseState>>,
 }
 
 /// Bounded: a client that does not read never holds up a publisher.
 #[derive(Debug)]
 pub struct Mailbox {
     limits: MailboxLimits,
-    inside: Mutex<Inside>,
+    state: Mutex<MailboxState>,
     /// The owner has been woken and has taken nothing yet.
     woken: AtomicBool,
     /// The registry has changed: the client may have other rights now.
-    reauthorize: AtomicBool,
+    needs_reauthorization: AtomicBool,
     /// The client does not keep up.
     busy: AtomicBool,
     /// Somebody has begun to record the client's packets.
-    recorded: AtomicBool,
+    recording_started: AtomicBool,
     /// What the connection has counted so far.
-    pub traffic: OwnTraffic,
-    owner: AtomicWaker,
+    pub traffic: ConnectionTraffic,
+    waker: AtomicWaker,
     /// The certificate that the client has shown.
-    certificate: Option<Arc<Shown>>,
+    certificate: Option<Arc<PeerCertificate>>,
 }
 
 impl Mailbox {
     pub fn new(limits: MailboxLimits) -> Self {
-        let inside = Mutex::new(Inside { waiting: Some(VecDeque::new()), bytes: 0, ending: None });
+        let state = Mutex::new(MailboxState { waiting: Some(VecDeque::new()), bytes: 0, close_state: None });
         let woken = AtomicBool::new(false);
-        let reauthorize = AtomicBool::new(false);
+        let needs_reauthorization = AtomicBool::new(false);
         let busy = AtomicBool::new(false);
-        let recorded = AtomicBool::new(false);
-        let traffic = OwnTraffic::default();
-        let owner = AtomicWaker::new();
-        Mailbox { limits, inside, woken, reauthorize, busy, recorded, traffic, owner, certificate: None }
+        let recording_started = AtomicBool::new(false);
+        let traffic = ConnectionTraffic::default();
+        let waker = AtomicWaker::new();
+        Mailbox { limits, state, woken, needs_reauthorization, busy, recording_started, traffic, waker, certificate: None }
     }
 
-    pub fn with_certificate(self, certificate: Option<Arc<Shown>>) -> Self {
+    pub fn with_certificate(self, certificate: Option<Arc<PeerCertificate>>) -> Self {
         Mailbox { certificate, ..self }
     }
 
     /// Serial number of the client's certificate.
-    pub fn certificate(&self) -> Option<&str> {
-        self.certificate.as_ref().map(|shown| &*shown.sn)
+    pub fn certificate_serial(&self) -> Option<&str> {
+        self.certificate.as_ref().map(|certificate| &*certificate.sn)
     }
 
     /// The certificate that the client has shown.
-    pub fn shown(&self) -> Option<&Shown> {
+    pub fn certificate(&self) -> Option<&PeerCertificate> {
         self.certificate.as_deref()
     }
 
@@ -149,10 +149,10 @@ impl Mailbox {
     /// The delivery itself once the connection has ended.
     pub fn deliver(&self, delivery: Delivery) -> Result<usize, Delivery> {
         let dropped = {
-            let mut inside = self.inside.lock();
-            let Inside { waiting, bytes, .. } = &mut *inside;
+            let mut state = self.state.lock();
+            let MailboxState { waiting, bytes, .. } = &mut *state;
             let Some(waiting) = waiting else { return Err(delivery) };
-            self.limits.put(waiting, bytes, delivery)
+            self.limits.enqueue(waiting, bytes, delivery)
         };
         self.wake();
         Ok(dropped)
@@ -162,12 +162,12 @@ impl Mailbox {
     pub fn deliver_all(&self, mut deliveries: impl Iterator<Item = Delivery>) -> usize {
         let Some(first) = deliveries.next() else { return 0 };
         let dropped = {
-            let mut inside = self.inside.lock();
-            let Inside { waiting, bytes, .. } = &mut *inside;
+            let mut state = self.state.lock();
+            let MailboxState { waiting, bytes, .. } = &mut *state;
             let Some(waiting) = waiting else { return 0 };
-            let mut dropped = self.limits.put(waiting, bytes, first);
+            let mut dropped = self.limits.enqueue(waiting, bytes, first);
             for delivery in deliveries {
-                dropped += self.limits.put(waiting, bytes, delivery);
+                dropped += self.limits.enqueue(waiting, bytes, delivery);
             }
             dropped
         };
@@ -180,8 +180,8 @@ impl Mailbox {
         let mut taken = VecDeque::new();
         self.take(&mut taken);
         taken.retain(keep);
-        let mut inside = self.inside.lock();
-        let Inside { waiting: Some(waiting), bytes, .. } = &mut *inside else { return };
+        let mut state = self.state.lock();
+        let MailboxState { waiting: Some(waiting), bytes, .. } = &mut *state else { return };
         for delivery in taken.into_iter().rev() {
             *bytes += delivery.message.weight();
             waiting.push_front(delivery);
@@ -190,7 +190,7 @@ impl Mailbox {
 
     /// The connection has ended: returns the messages that wait, and takes no more.
     pub fn close(&self) -> VecDeque<Delivery> {
-        self.inside.lock().waiting.take().unwrap_or_default()
+        self.state.lock().waiting.take().unwrap_or_default()
     }
 
     /// Another connection is to have the session. This one ends first, and then sends how. It sends nothing if it has
@@ -198,13 +198,13 @@ impl Mailbox {
     pub fn take_over(&self) -> oneshot::Receiver<Release> {
         let (successor, release) = oneshot::channel();
         {
-            let mut inside = self.inside.lock();
-            let end = End { reason: DisconnectReason::TakenOver, server_reference: None, released: false };
-            match &mut inside.ending.get_or_insert_with(|| end.into()).successors {
+            let mut state = self.state.lock();
+            let request = CloseRequest { reason: DisconnectReason::TakenOver, server_reference: None, released: false };
+            match &mut state.close_state.get_or_insert_with(|| request.into()).successors {
                 Successors::Waiting(successors) => successors.push(successor),
                 // The successor may have gone.
-                Successors::Informed(Some(release)) => drop(successor.send(release.clone())),
-                Successors::Informed(None) => {}
+                Successors::Notified(Some(release)) => drop(successor.send(release.clone())),
+                Successors::Notified(None) => {}
             }
         }
         self.wake();
@@ -213,11 +213,11 @@ impl Mailbox {
 
     /// The connection has ended: sends the connections that are to have its session next how. Returns whether there is
     /// any.
-    pub fn has_ended(&self, release: Option<Release>) -> bool {
-        let informed = Successors::Informed(release.clone());
-        let end = End { reason: DisconnectReason::TcpClosed, server_reference: None, released: false };
+    pub fn notify_successors(&self, release: Option<Release>) -> bool {
+        let notified = Successors::Notified(release.clone());
+        let request = CloseRequest { reason: DisconnectReason::TcpClosed, server_reference: None, released: false };
         let before =
-            std::mem::replace(&mut self.inside.lock().ending.get_or_insert_with(|| end.into()).successors, informed);
+            std::mem::replace(&mut self.state.lock().close_state.get_or_insert_with(|| request.into()).successors, notified);
         let (Successors::Waiting(successors), Some(release)) = (before, release) else { return false };
         // Sent to all of them, as any may fail.
         successors.into_iter().filter_map(|successor| successor.send(release.clone()).ok()).count() > 0
@@ -226,49 +226,49 @@ impl Mailbox {
     /// Whether the roster has taken the session away from the connection. After a node was out of touch, this is known
     /// before it may match publishes again.
     pub fn is_released(&self) -> bool {
-        self.inside.lock().ending.as_ref().is_some_and(|ending| ending.end.released)
+        self.state.lock().close_state.as_ref().is_some_and(|close_state| close_state.request.released)
     }
 
     /// Waits until the roster has taken the session away from the connection.
-    pub async fn released(&self) {
-        while !self.ending().is_some_and(|end| end.released) {
+    pub async fn wait_until_released(&self) {
+        while !self.close_request().is_some_and(|request| request.released) {
             self.changed().await;
         }
     }
 
     /// Asks the connection to end. The first reason counts, but that the session has been taken away is never
     /// forgotten.
-    pub fn end(&self, end: End) {
+    pub fn request_close(&self, request_close: CloseRequest) {
         {
-            let mut inside = self.inside.lock();
-            match &mut inside.ending {
-                Some(earlier) => earlier.end.released |= end.released,
-                None => inside.ending = Some(end.into()),
+            let mut state = self.state.lock();
+            match &mut state.close_state {
+                Some(earlier) => earlier.request.released |= request_close.released,
+                None => state.close_state = Some(request_close.into()),
             }
         }
         self.wake();
     }
 
     /// Has the connection find out anew what its client may do.
-    pub fn reauthorize(&self) {
-        self.reauthorize.store(true, Ordering::Release);
+    pub fn request_reauthorization(&self) {
+        self.needs_reauthorization.store(true, Ordering::Release);
         self.wake();
     }
 
     /// Whether [`Self::reauthorize`] was called since the last time.
-    pub fn take_reauthorize(&self) -> bool {
-        self.reauthorize.swap(false, Ordering::AcqRel)
+    pub fn take_reauthorization_request(&self) -> bool {
+        self.needs_reauthorization.swap(false, Ordering::AcqRel)
     }
 
     /// Has the connection look for recordings of its client.
-    pub fn record(&self) {
-        self.recorded.store(true, Ordering::Release);
+    pub fn notify_recording_started(&self) {
+        self.recording_started.store(true, Ordering::Release);
         self.wake();
     }
 
-    /// Whether [`Self::record`] was called since the last time.
-    pub fn take_recorded(&self) -> bool {
-        self.recorded.load(Ordering::Relaxed) && self.recorded.swap(false, Ordering::AcqRel)
+    /// Whether [`Self::notify_recording_started`] was called since the last time.
+    pub fn take_recording_started(&self) -> bool {
+        self.recording_started.load(Ordering::Relaxed) && self.recording_started.swap(false, Ordering::AcqRel)
     }
 
     pub fn set_busy(&self, busy: bool) {
@@ -284,19 +284,19 @@ impl Mailbox {
 
     fn wake(&self) {
         if !self.woken.swap(true, Ordering::AcqRel) {
-            self.owner.wake();
+            self.waker.wake();
         }
     }
 
     /// Waits until there may be something to take. Only for the connection that owns the mailbox.
     pub async fn changed(&self) {
-        poll_fn(|task| self.poll_changed(task)).await;
+        poll_fn(|cx| self.poll_changed(cx)).await;
     }
 
     /// As [`Self::changed`].
-    pub fn poll_changed(&self, task: &Context<'_>) -> Poll<()> {
+    pub fn poll_changed(&self, cx: &Context<'_>) -> Poll<()> {
         if !self.woken.load(Ordering::Acquire) {
-            self.owner.register(task.waker());
+            self.waker.register(cx.waker());
             if !self.woken.load(Ordering::Acquire) {
                 return Poll::Pending;
             }
@@ -305,21 +305,21 @@ impl Mailbox {
     }
 
     /// Why the connection is to end, if it is. The messages stay.
-    pub fn ending(&self) -> Option<End> {
+    pub fn close_request(&self) -> Option<CloseRequest> {
         self.woken.store(false, Ordering::Release);
-        self.inside.lock().ending.as_ref().map(|ending| ending.end.clone())
+        self.state.lock().close_state.as_ref().map(|close_state| close_state.request.clone())
     }
 
     /// Exchanges the waiting messages for an empty queue, so that both keep their memory. Returns why the connection is
     /// to end, if it is.
-    pub fn take(&self, messages: &mut VecDeque<Delivery>) -> Option<End> {
+    pub fn take(&self, messages: &mut VecDeque<Delivery>) -> Option<CloseRequest> {
         self.woken.store(false, Ordering::Release);
-        let mut inside = self.inside.lock();
-        if let Some(waiting) = &mut inside.waiting {
+        let mut state = self.state.lock();
+        if let Some(waiting) = &mut state.waiting {
             std::mem::swap(waiting, messages);
         }
-        inside.bytes = 0;
-        inside.ending.as_ref().map(|ending| ending.end.clone())
+        state.bytes = 0;
+        state.close_state.as_ref().map(|close_state| close_state.request.clone())
     }
 }
 
@@ -342,8 +342,8 @@ mod tests {
     }
 
     #[test]
-    fn a_full_mailbox_drops_new_qos_0_and_the_oldest_for_qos_1() {
-        let mailbox = Mailbox::new(MailboxLimits { messages: 2, bytes: usize::MAX });
+    fn full_mailbox_drops_new_qos_0_or_evicts_oldest_for_qos_1() {
+        let mailbox = Mailbox::new(MailboxLimits { max_messages: 2, max_bytes: usize::MAX });
         assert_eq!(mailbox.deliver(delivery("a", QoS::AtMostOnce)), Ok(0));
         assert_eq!(mailbox.deliver(delivery("b", QoS::AtLeastOnce)), Ok(0));
         assert_eq!(mailbox.deliver(delivery("c", QoS::AtMostOnce)), Ok(1));
@@ -354,8 +354,8 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_mailbox_gives_back_what_waits_and_what_comes() {
-        let mailbox = Mailbox::new(MailboxLimits { messages: 2, bytes: usize::MAX });
+    fn closed_mailbox_returns_queued_and_new_deliveries() {
+        let mailbox = Mailbox::new(MailboxLimits { max_messages: 2, max_bytes: usize::MAX });
         assert_eq!(mailbox.deliver(delivery("a", QoS::AtLeastOnce)), Ok(0));
         assert_eq!(mailbox.close(), [delivery("a", QoS::AtLeastOnce)]);
         assert_eq!(mailbox.deliver(delivery("b", QoS::AtLeastOnce)), Err(delivery("b", QoS::AtLeastOnce)));
@@ -363,8 +363,8 @@ mod tests {
     }
 
     #[test]
-    fn many_at_once_are_as_many_one_after_another() {
-        let limits = MailboxLimits { messages: 3, bytes: usize::MAX };
+    fn deliver_all_matches_individual_deliveries() {
+        let limits = MailboxLimits { max_messages: 3, max_bytes: usize::MAX };
         let all = [("a", 1), ("b", 0), ("c", 1), ("d", 0), ("e", 1)]
             .map(|(payload, qos)| delivery(payload, if qos == 0 { QoS::AtMostOnce } else { QoS::AtLeastOnce }));
         for cut in 0..=all.len() {
@@ -382,28 +382,28 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_over_is_told_how_the_connection_ended_whenever_it_asks() {
-        let mailbox = Mailbox::new(MailboxLimits { messages: 1, bytes: 1 });
+    fn successor_receives_release_before_and_after_close() {
+        let mailbox = Mailbox::new(MailboxLimits { max_messages: 1, max_bytes: 1 });
         let mut early = mailbox.take_over();
         let gone = mailbox.take_over();
         drop(gone);
-        assert!(mailbox.ending().is_some_and(|end| end.reason == DisconnectReason::TakenOver && end.is_graceful()));
+        assert!(mailbox.close_request().is_some_and(|end| end.reason == DisconnectReason::TakenOver && end.is_graceful()));
         assert!(early.try_recv().is_err());
-        let ending = Release { epoch: 7, ..Release::default() };
-        assert!(mailbox.has_ended(Some(ending.clone())), "one of them waits");
-        assert_eq!((early.try_recv(), mailbox.take_over().try_recv()), (Ok(ending.clone()), Ok(ending.clone())));
-        assert!(!mailbox.has_ended(None), "the session was given back");
+        let release = Release { epoch: 7, ..Release::default() };
+        assert!(mailbox.notify_successors(Some(release.clone())), "one of them waits");
+        assert_eq!((early.try_recv(), mailbox.take_over().try_recv()), (Ok(release.clone()), Ok(release.clone())));
+        assert!(!mailbox.notify_successors(None), "the session was given back");
         assert!(mailbox.take_over().try_recv().is_err());
-        let alone = Mailbox::new(MailboxLimits { messages: 1, bytes: 1 });
-        assert!(!alone.has_ended(Some(ending)), "nobody is to have it");
+        let alone = Mailbox::new(MailboxLimits { max_messages: 1, max_bytes: 1 });
+        assert!(!alone.notify_successors(Some(release)), "nobody is to have it");
     }
 
     #[test]
-    fn that_the_session_is_gone_is_remembered_whatever_the_reason_of_the_end() {
-        let mailbox = Mailbox::new(MailboxLimits { messages: 1, bytes: 1 });
-        let end = |reason, released| End { reason, server_reference: None, released };
-        mailbox.end(end(DisconnectReason::GoAway, false));
-        mailbox.end(end(DisconnectReason::TakenOver, true));
+    fn released_flag_is_merged_into_first_close_request() {
+        let mailbox = Mailbox::new(MailboxLimits { max_messages: 1, max_bytes: 1 });
+        let end = |reason, released| CloseRequest { reason, server_reference: None, released };
+        mailbox.request_close(end(DisconnectReason::GoAway, false));
+        mailbox.request_close(end(DisconnectReason::TakenOver, true));
         assert_eq!(mailbox.take(&mut VecDeque::new()), Some(end(DisconnectReason::GoAway, true)));
     }
 }

@@ -4,24 +4,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytestring::ByteString;
-use rollcall_cluster::Observer;
-use rollcall_cluster::forward::Parcel;
+use rollcall_cluster::ClusterObserver;
+use rollcall_cluster::forward::LinkMessage;
 use rollcall_proto::message::Message;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::node::ActivitySample;
 use rollcall_proto::schema::roster::Release;
-use rollcall_state::roster::{Entered, Lost, Roster};
+use rollcall_state::roster::{RegistryChange, LostConnection, Roster};
 use tokio::sync::oneshot;
 
-use super::{Batch, Router, shared};
-use crate::router::drain::send_away;
-use crate::router::mailbox::End;
+use super::{PublishBatch, Router, shared};
+use crate::router::drain::redirect_clients;
+use crate::router::mailbox::CloseRequest;
 
-impl Observer for Router {
-    fn lost(&self, lost: &Lost) {
+impl ClusterObserver for Router {
+    fn on_session_lost(&self, lost: &LostConnection) {
         if let Some(mailbox) = self.connections.get(&lost.owner.connection) {
             let reason = DisconnectReason::from(lost.reason);
-            mailbox.end(End { reason, server_reference: None, released: true });
+            mailbox.request_close(CloseRequest { reason, server_reference: None, released: true });
         }
     }
 
@@ -29,21 +29,21 @@ impl Observer for Router {
         self.connections.get(&connection).map(|mailbox| mailbox.take_over())
     }
 
-    fn fenced(&self) {
+    fn on_fenced(&self) {
         for mailbox in self.mailboxes() {
             let reason = DisconnectReason::ServerInternalError;
-            mailbox.end(End { reason, server_reference: None, released: false });
+            mailbox.request_close(CloseRequest { reason, server_reference: None, released: false });
         }
     }
 
     fn activity(&self, after: u64, step: u64) -> Vec<ActivitySample> {
-        self.history.after(after, step)
+        self.history.samples_after(after, step)
     }
 
     /// Only one such request is handled at a time. A second one was made before the first could show any effect.
     fn send_away(&self, destinations: Vec<(String, u64)>) {
-        let Some(me) = self.me.upgrade() else { return };
-        if self.sending_away.swap(true, Ordering::AcqRel) {
+        let Some(router) = self.weak_self.upgrade() else { return };
+        if self.is_rebalancing.swap(true, Ordering::AcqRel) {
             return;
         }
         let count: u64 = destinations.iter().map(|(_, count)| count).sum();
@@ -54,38 +54,38 @@ impl Observer for Router {
             .into_iter()
             .flat_map(|(address, count)| std::iter::repeat_n(ByteString::from(address), count as usize));
         tokio::spawn(async move {
-            send_away(&mailboxes, addresses, me.drain.load().rate).await;
-            me.sending_away.store(false, Ordering::Release);
+            redirect_clients(&mailboxes, addresses, router.drain_config.load().rate).await;
+            router.is_rebalancing.store(false, Ordering::Release);
         });
     }
 
-    fn replaced(&self, roster: &Roster) {
+    fn on_roster_replaced(&self, roster: &Roster) {
         let Some(cluster) = self.cluster.get() else { return };
-        let me = cluster.me();
-        let held: std::collections::HashSet<u64> =
+        let me = cluster.node_id();
+        let owned: std::collections::HashSet<u64> =
             roster.owners().filter(|owner| owner.node == me).map(|owner| owner.connection).collect();
-        for entry in self.connections.iter().filter(|entry| !held.contains(entry.key())) {
+        for entry in self.connections.iter().filter(|entry| !owned.contains(entry.key())) {
             let reason = DisconnectReason::TakenOver;
-            entry.value().end(End { reason, server_reference: None, released: true });
+            entry.value().request_close(CloseRequest { reason, server_reference: None, released: true });
         }
-        self.directory.everything_changed();
+        self.directory.on_registry_replaced();
     }
 
-    fn forwarded(&self, parcels: Vec<Parcel>) {
+    fn on_forwarded(&self, parcels: Vec<LinkMessage>) {
         let Some(cluster) = self.cluster.get() else { return };
-        let mut batch = Batch::default();
-        for Parcel { message, addressed, addressees } in parcels {
-            if !addressed {
-                self.deliver_here(cluster, &mut batch, &message);
+        let mut batch = PublishBatch::default();
+        for LinkMessage { message, recipients_only, recipients } in parcels {
+            if !recipients_only {
+                self.deliver_locally(cluster, &mut batch, &message);
             }
-            for addressee in addressees {
+            for addressee in recipients {
                 // What was published before comes first.
                 self.flush(&mut batch);
                 let connection = addressee.connection;
-                let delivery = shared::delivery(message.clone(), addressee);
+                let delivery = shared::addressed_delivery(message.clone(), addressee);
                 match self.connections.get(&connection) {
-                    Some(mailbox) => self.put(mailbox.value(), delivery),
-                    None => self.pass_on(vec![delivery]),
+                    Some(mailbox) => self.deliver_to_mailbox(mailbox.value(), delivery),
+                    None => self.redeliver(vec![delivery]),
                 }
             }
         }
@@ -96,18 +96,18 @@ impl Observer for Router {
         self.connections.get(&connection).is_some_and(|mailbox| mailbox.is_busy())
     }
 
-    fn registered(&self, entered: &Entered) {
-        self.directory.entered(entered);
+    fn on_registry_change(&self, entered: &RegistryChange) {
+        self.directory.on_entry_changed(entered);
     }
 
-    fn will(&self, message: Arc<Message>) {
+    fn on_will(&self, message: Arc<Message>) {
         let Some(cluster) = self.cluster.get() else { return };
-        let mut batch = Batch::default();
-        self.deliver_here(cluster, &mut batch, &message);
+        let mut batch = PublishBatch::default();
+        self.deliver_locally(cluster, &mut batch, &message);
         self.flush(&mut batch);
-        for group in &self.matched(cluster, &message.topic).groups {
-            if let Some((mailbox, delivery)) = group.of_will(&message) {
-                self.put(&mailbox, delivery);
+        for group in &self.topic_routes(cluster, &message.topic).shared_groups {
+            if let Some((mailbox, delivery)) = group.local_will_delivery(&message) {
+                self.deliver_to_mailbox(&mailbox, delivery);
             }
         }
     }

@@ -9,19 +9,19 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 /// Recordings that may run on a node at once.
-pub const MOST_RECORDINGS: usize = 16;
+pub const MAX_RECORDINGS: usize = 16;
 /// Packets that wait for whoever reads a recording. Further ones are dropped, and counted.
-pub const MOST_WAITING: usize = 1_000;
+pub const MAX_BUFFERED_PACKETS: usize = 1_000;
 
 #[derive(Debug, Default)]
-pub struct Recordings {
-    running: Mutex<Vec<Arc<Recording>>>,
+pub struct PacketRecordings {
+    running: Mutex<Vec<Arc<PacketRecording>>>,
     count: AtomicUsize,
 }
 
 /// One client's packets, for one reader.
 #[derive(Debug)]
-pub struct Recording {
+pub struct PacketRecording {
     client_id: String,
     lines: mpsc::Sender<String>,
     /// Packets that nobody has been told of yet.
@@ -30,60 +30,60 @@ pub struct Recording {
 
 /// The reader's end: when it is dropped, the recording ends.
 #[derive(Debug)]
-pub struct Reader {
+pub struct RecordingReader {
     lines: mpsc::Receiver<String>,
-    recording: Arc<Recording>,
+    recording: Arc<PacketRecording>,
 }
 
-impl Recordings {
-    /// `None` while there are [`MOST_RECORDINGS`].
-    pub fn begin(&self, client_id: &str) -> Option<Reader> {
+impl PacketRecordings {
+    /// `None` while there are [`MAX_RECORDINGS`].
+    pub fn start(&self, client_id: &str) -> Option<RecordingReader> {
         let mut running = self.running.lock();
-        running.retain(|recording| !recording.is_over());
-        if running.len() >= MOST_RECORDINGS {
+        running.retain(|recording| !recording.is_closed());
+        if running.len() >= MAX_RECORDINGS {
             return None;
         }
-        let (sender, lines) = mpsc::channel(MOST_WAITING);
-        let recording = Arc::new(Recording { client_id: client_id.into(), lines: sender, dropped: AtomicU64::new(0) });
+        let (sender, lines) = mpsc::channel(MAX_BUFFERED_PACKETS);
+        let recording = Arc::new(PacketRecording { client_id: client_id.into(), lines: sender, dropped: AtomicU64::new(0) });
         running.push(recording.clone());
         self.count.store(running.len(), Ordering::Release);
-        Some(Reader { lines, recording })
+        Some(RecordingReader { lines, recording })
     }
 
     /// Those of this client.
-    pub fn of(&self, client_id: &str) -> Arc<[Arc<Recording>]> {
+    pub fn for_client(&self, client_id: &str) -> Arc<[Arc<PacketRecording>]> {
         if self.count.load(Ordering::Acquire) == 0 {
             return Arc::default();
         }
         let mut running = self.running.lock();
-        running.retain(|recording| !recording.is_over());
+        running.retain(|recording| !recording.is_closed());
         self.count.store(running.len(), Ordering::Release);
         running.iter().filter(|recording| recording.client_id == client_id).cloned().collect()
     }
 }
 
-impl Recording {
+impl PacketRecording {
     /// Whether nobody reads it any more.
-    pub fn is_over(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.lines.is_closed()
     }
 
     /// Adds a packet as a line of JSON, and before it how many were dropped since the last one.
     pub fn add(&self, line: &str) {
         let dropped = self.dropped.swap(0, Ordering::Relaxed);
-        let is_told = dropped == 0 || self.lines.try_send(told(dropped)).is_ok();
-        if !is_told || self.lines.try_send(line.to_owned()).is_err() {
-            let untold = if is_told { 0 } else { dropped };
-            self.dropped.fetch_add(untold + 1, Ordering::Relaxed);
+        let is_reported = dropped == 0 || self.lines.try_send(dropped_notice(dropped)).is_ok();
+        if !is_reported || self.lines.try_send(line.to_owned()).is_err() {
+            let unreported = if is_reported { 0 } else { dropped };
+            self.dropped.fetch_add(unreported + 1, Ordering::Relaxed);
         }
     }
 }
 
-fn told(dropped: u64) -> String {
+fn dropped_notice(dropped: u64) -> String {
     json!({ "dropped": dropped }).to_string()
 }
 
-impl Reader {
+impl RecordingReader {
     /// The next line.
     pub async fn next(&mut self) -> Option<String> {
         self.lines.recv().await
@@ -95,9 +95,9 @@ impl Reader {
     }
 
     /// What is left at the end, without waiting.
-    pub fn last(&mut self) -> Option<String> {
+    pub fn try_next(&mut self) -> Option<String> {
         let dropped = || Some(self.recording.dropped.swap(0, Ordering::Relaxed)).filter(|dropped| *dropped > 0);
-        self.lines.try_recv().ok().or_else(|| dropped().map(told))
+        self.lines.try_recv().ok().or_else(|| dropped().map(dropped_notice))
     }
 }
 
@@ -106,27 +106,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_reader_is_told_how_many_packets_it_has_missed() {
-        let recordings = Recordings::default();
-        let mut reader = recordings.begin("pump-7").expect("there is room");
-        assert!(recordings.of("pump-8").is_empty());
-        let all = recordings.of("pump-7");
+    fn slow_reader_gets_count_of_dropped_packets() {
+        let recordings = PacketRecordings::default();
+        let mut reader = recordings.start("pump-7").expect("there is room");
+        assert!(recordings.for_client("pump-8").is_empty());
+        let all = recordings.for_client("pump-7");
         let [recording] = &*all else { panic!("{all:?}") };
-        (0..MOST_WAITING + 5).for_each(|number| recording.add(&number.to_string()));
-        assert_eq!((reader.last().as_deref(), reader.last().as_deref()), (Some("0"), Some("1")));
+        (0..MAX_BUFFERED_PACKETS + 5).for_each(|number| recording.add(&number.to_string()));
+        assert_eq!((reader.try_next().as_deref(), reader.try_next().as_deref()), (Some("0"), Some("1")));
         recording.add("later");
-        let rest: Vec<String> = std::iter::from_fn(|| reader.last()).collect();
+        let rest: Vec<String> = std::iter::from_fn(|| reader.try_next()).collect();
         assert_eq!(rest[rest.len() - 3..], ["999", r#"{"dropped":5}"#, "later"]);
         drop(reader);
-        assert!(recording.is_over() && recordings.of("pump-7").is_empty());
+        assert!(recording.is_closed() && recordings.for_client("pump-7").is_empty());
     }
 
     #[test]
-    fn only_so_many_run_at_once() {
-        let recordings = Recordings::default();
-        let mut readers: Vec<_> = (0..MOST_RECORDINGS).map(|_| recordings.begin("a")).collect();
-        assert!(readers.iter().all(Option::is_some) && recordings.begin("b").is_none());
+    fn concurrent_recordings_are_limited() {
+        let recordings = PacketRecordings::default();
+        let mut readers: Vec<_> = (0..MAX_RECORDINGS).map(|_| recordings.start("a")).collect();
+        assert!(readers.iter().all(Option::is_some) && recordings.start("b").is_none());
         readers.pop();
-        assert!(recordings.begin("b").is_some());
+        assert!(recordings.start("b").is_some());
     }
 }

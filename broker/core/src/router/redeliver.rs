@@ -8,25 +8,25 @@ use rollcall_proto::packet::QoS;
 use rollcall_util::clock::boottime;
 use tokio::time::timeout;
 
-use super::destinations::Destinations;
-use super::{Hold, Routed, Router};
+use super::destinations::PublishDestinations;
+use super::{Backpressure, RoutedPublish, Router};
 
 /// How long a message may wait until this node can give it to another member.
-const PASS_ON: Duration = Duration::from_secs(30);
+const REDELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Router {
     /// The connection that these messages were for has ended. Those of a shared subscription go to another member;
     /// others, and those of QoS 0, are lost.
-    pub fn pass_on(&self, undelivered: Vec<Delivery>) {
-        let left: Vec<_> = undelivered
+    pub fn redeliver(&self, undelivered: Vec<Delivery>) {
+        let shared_messages: Vec<_> = undelivered
             .into_iter()
             .filter(|delivery| delivery.qos > QoS::AtMostOnce)
             .filter_map(|delivery| Some((delivery.message, delivery.share?)))
             .collect();
-        let Some(router) = self.me.upgrade().filter(|_| !left.is_empty()) else { return };
+        let Some(router) = self.weak_self.upgrade().filter(|_| !shared_messages.is_empty()) else { return };
         tokio::spawn(async move {
-            let count = left.len();
-            if timeout(PASS_ON, router.give_to_others(left)).await.is_err() {
+            let count = shared_messages.len();
+            if timeout(REDELIVERY_TIMEOUT, router.redeliver_in_order(shared_messages)).await.is_err() {
                 tracing::debug!(count, "messages of members that had left found no other in time");
             }
         });
@@ -36,16 +36,16 @@ impl Router {
     ///
     /// # Errors
     /// The message itself if there is no such member.
-    pub fn try_pass_on(&self, delivery: Delivery) -> Result<(), Delivery> {
+    pub fn try_redeliver(&self, delivery: Delivery) -> Result<(), Delivery> {
         let Some((cluster, share)) = self.cluster.get().zip(delivery.share.as_ref()) else { return Err(delivery) };
-        let matched = self.matched(cluster, &delivery.message.topic);
-        let group = matched.groups.iter().find(|group| group.is(share));
-        let Some(destination) = group.and_then(|group| group.choose_free(&delivery.message, cluster)) else {
+        let routes = self.topic_routes(cluster, &delivery.message.topic);
+        let group = routes.shared_groups.iter().find(|group| group.has_filter(share));
+        let Some(destination) = group.and_then(|group| group.choose_idle(&delivery.message, cluster)) else {
             return Err(delivery);
         };
-        let mut destinations = Destinations::default();
+        let mut destinations = PublishDestinations::default();
         destinations.add(destination, &delivery.message);
-        if self.send(cluster, &delivery.message, destinations, None).is_err() {
+        if self.dispatch(cluster, &delivery.message, destinations, None).is_err() {
             return Err(delivery);
         }
         self.meters.passed_on.increment(1);
@@ -53,13 +53,13 @@ impl Router {
     }
 
     /// Keeps the order of the messages.
-    async fn give_to_others(&self, left: Vec<(Arc<Message>, Arc<str>)>) {
-        for (message, share) in left {
+    async fn redeliver_in_order(&self, shared_messages: Vec<(Arc<Message>, Arc<str>)>) {
+        for (message, share) in shared_messages {
             loop {
-                match self.give_to_another(&message, &share) {
+                match self.route_to_group_member(&message, &share) {
                     Ok(Some(mut routed)) => {
                         self.meters.passed_on.increment(1);
-                        if let Err(error) = routed.received().await {
+                        if let Err(error) = routed.wait_for_confirmation().await {
                             tracing::debug!(%error, "a message was not taken for another member");
                         }
                         break;
@@ -68,26 +68,26 @@ impl Router {
                         self.meters.dropped.no_member.increment(1);
                         break;
                     }
-                    Err(hold) => hold.over().await,
+                    Err(backpressure) => backpressure.wait_until_cleared().await,
                 }
             }
         }
     }
 
     /// `None` when nobody is left, or the message has expired.
-    fn give_to_another(&self, message: &Arc<Message>, share: &str) -> Result<Option<Routed>, Hold> {
+    fn route_to_group_member(&self, message: &Arc<Message>, share: &str) -> Result<Option<RoutedPublish>, Backpressure> {
         let Some(cluster) = self.cluster.get() else { return Ok(None) };
         if !cluster.leases().may_route() {
-            return Err(Hold::Lease(cluster.clone()));
+            return Err(Backpressure::Lease(cluster.clone()));
         }
         if message.is_expired(boottime()) {
             return Ok(None);
         }
-        let matched = self.matched(cluster, &message.topic);
-        let Some(group) = matched.groups.iter().find(|group| group.is(share)) else { return Ok(None) };
+        let routes = self.topic_routes(cluster, &message.topic);
+        let Some(group) = routes.shared_groups.iter().find(|group| group.has_filter(share)) else { return Ok(None) };
         let Some(destination) = self.choose_member(cluster, group, message)? else { return Ok(None) };
-        let mut destinations = Destinations::default();
+        let mut destinations = PublishDestinations::default();
         destinations.add(destination, message);
-        Ok(Some(Routed::new(true, self.send(cluster, message, destinations, None)?)))
+        Ok(Some(RoutedPublish::new(true, self.dispatch(cluster, message, destinations, None)?)))
     }
 }

@@ -7,74 +7,74 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dashmap::DashMap;
 use rollcall_cluster::Cluster;
-use rollcall_cluster::forward::Link;
+use rollcall_cluster::forward::NodeLink;
 use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::node::Addressee;
-use rollcall_state::routes::{self, Member};
+use rollcall_proto::schema::node::ShareRecipient;
+use rollcall_state::routes::{self, ShareMember};
 
-use super::destinations::Destination;
+use super::destinations::ClientDestination;
 use crate::router::mailbox::Mailbox;
 
 /// The members of one shared subscription, as this node sees them.
-pub(super) struct SharedGroup {
+pub(super) struct SharedSubscriptionGroup {
     share: Arc<str>,
-    turn: AtomicUsize,
-    online: Vec<Candidate>,
-    offline: Vec<Candidate>,
+    round_robin: AtomicUsize,
+    online: Vec<DeliveryCandidate>,
+    offline: Vec<DeliveryCandidate>,
     /// For a will, all nodes have to choose the same member: it is chosen from these.
     members: routes::ShareGroup,
 }
 
 /// A client that may be given a message.
-pub(super) struct Candidate {
+pub(super) struct DeliveryCandidate {
     client_id: Arc<str>,
-    member: Member,
+    member: ShareMember,
     /// The shard of its inbox.
     shard: GroupId,
-    connected: Connected,
+    location: ClientLocation,
 }
 
-enum Connected {
-    Here(Arc<Mailbox>),
+enum ClientLocation {
+    Local(Arc<Mailbox>),
     /// To another node, by its number there.
-    Elsewhere(NodeId, u64),
-    No,
+    Remote(NodeId, u64),
+    Offline,
 }
 
-impl fmt::Debug for SharedGroup {
+impl fmt::Debug for SharedSubscriptionGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {} online, {} offline", self.share, self.online.len(), self.offline.len())
     }
 }
 
-impl Candidate {
+impl DeliveryCandidate {
     pub(super) fn new(
         cluster: &Cluster,
         connections: &DashMap<u64, Arc<Mailbox>>,
         client_id: &Arc<str>,
-        member: &Member,
+        member: &ShareMember,
     ) -> Self {
-        let connected = match member.owner {
-            Some(owner) if owner.node == cluster.me() => {
-                connections.get(&owner.connection).map_or(Connected::No, |mailbox| Connected::Here(mailbox.clone()))
+        let location = match member.owner {
+            Some(owner) if owner.node == cluster.node_id() => {
+                connections.get(&owner.connection).map_or(ClientLocation::Offline, |mailbox| ClientLocation::Local(mailbox.clone()))
             }
-            Some(owner) => Connected::Elsewhere(owner.node, owner.connection),
-            None => Connected::No,
+            Some(owner) => ClientLocation::Remote(owner.node, owner.connection),
+            None => ClientLocation::Offline,
         };
-        Candidate { client_id: client_id.clone(), member: *member, shard: cluster.shard_of(client_id), connected }
+        DeliveryCandidate { client_id: client_id.clone(), member: *member, shard: cluster.shard_of(client_id), location }
     }
 
     /// Whether the client does not keep up, as far as this node knows.
-    fn is_busy(&self, destination: &Destination, cluster: &Cluster) -> bool {
-        let is_slow = match (&self.connected, destination) {
-            (Connected::Here(mailbox), _) => mailbox.is_busy(),
-            (Connected::Elsewhere(..), Destination::Link(link, addressee)) => link.is_busy(addressee.connection),
-            (Connected::Elsewhere(..) | Connected::No, _) => false,
+    fn is_busy(&self, destination: &ClientDestination, cluster: &Cluster) -> bool {
+        let is_slow = match (&self.location, destination) {
+            (ClientLocation::Local(mailbox), _) => mailbox.is_busy(),
+            (ClientLocation::Remote(..), ClientDestination::Link(link, addressee)) => link.is_busy(addressee.connection),
+            (ClientLocation::Remote(..) | ClientLocation::Offline, _) => false,
         };
         is_slow
-            || matches!(destination, Destination::Inbox(shard, _) if cluster.shards().has_backlog(*shard, &self.client_id))
+            || matches!(destination, ClientDestination::Inbox(shard, _) if cluster.shards().has_backlog(*shard, &self.client_id))
     }
 
     /// `share` is the shared subscription that the client was chosen from; empty if the message is for this client
@@ -83,30 +83,30 @@ impl Candidate {
         &self,
         share: &str,
         message: &Arc<Message>,
-        link_to: &impl Fn(NodeId) -> Option<Arc<Link>>,
-    ) -> Option<Destination> {
-        let Candidate { client_id, member, shard, connected } = self;
+        link_to: &impl Fn(NodeId) -> Option<Arc<NodeLink>>,
+    ) -> Option<ClientDestination> {
+        let DeliveryCandidate { client_id, member, shard, location } = self;
         if let Some(target) = member.target(client_id, message) {
-            return Some(Destination::Inbox(*shard, target));
+            return Some(ClientDestination::Inbox(*shard, target));
         }
-        let addressee = |connection| Addressee {
+        let addressee = |connection| ShareRecipient {
             connection,
-            share: share.to_owned(),
+            shared_filter: share.to_owned(),
             qos: member.qos(message) as u32,
             retain: member.retain(message),
             subscription_id: member.options.subscription_id,
         };
-        match connected {
-            Connected::Here(mailbox) => {
-                Some(Destination::Mailbox(mailbox.clone(), delivery(message.clone(), addressee(0))))
+        match location {
+            ClientLocation::Local(mailbox) => {
+                Some(ClientDestination::Mailbox(mailbox.clone(), addressed_delivery(message.clone(), addressee(0))))
             }
-            Connected::Elsewhere(node, connection) => Some(Destination::Link(link_to(*node)?, addressee(*connection))),
-            Connected::No => None,
+            ClientLocation::Remote(node, connection) => Some(ClientDestination::Link(link_to(*node)?, addressee(*connection))),
+            ClientLocation::Offline => None,
         }
     }
 }
 
-impl SharedGroup {
+impl SharedSubscriptionGroup {
     pub(super) fn member_count(&self) -> usize {
         self.online.len() + self.offline.len()
     }
@@ -118,29 +118,29 @@ impl SharedGroup {
         members: &routes::ShareGroup,
     ) -> Self {
         let candidate =
-            |(client_id, member): (&Arc<str>, &Member)| Candidate::new(cluster, connections, client_id, member);
-        let is_online = |candidate: &Candidate| !matches!(candidate.connected, Connected::No);
+            |(client_id, member): (&Arc<str>, &ShareMember)| DeliveryCandidate::new(cluster, connections, client_id, member);
+        let is_online = |candidate: &DeliveryCandidate| !matches!(candidate.location, ClientLocation::Offline);
         let (online, offline) = members.members().map(candidate).partition(is_online);
         // Random: if all nodes began at the same member, it would get more than its share.
-        let turn = AtomicUsize::new(rand::random::<u16>().into());
-        SharedGroup { share: share.clone(), turn, online, offline, members: members.clone() }
+        let round_robin = AtomicUsize::new(rand::random::<u16>().into());
+        SharedSubscriptionGroup { share: share.clone(), round_robin, online, offline, members: members.clone() }
     }
 
-    pub(super) fn is(&self, share: &str) -> bool {
+    pub(super) fn has_filter(&self, share: &str) -> bool {
         *self.share == *share
     }
 
     /// Chooses the next member that can get the message, if possible one that keeps up.
-    pub(super) fn choose(&self, message: &Arc<Message>, cluster: &Cluster) -> Option<Destination> {
-        let link_to = |node| cluster.links().to(node);
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let by_turns = |candidates: &'_ [Candidate]| {
+    pub(super) fn choose(&self, message: &Arc<Message>, cluster: &Cluster) -> Option<ClientDestination> {
+        let link_to = |node| cluster.links().link_to(node);
+        let round_robin = self.round_robin.fetch_add(1, Ordering::Relaxed);
+        let rotation = |candidates: &'_ [DeliveryCandidate]| {
             let count = candidates.len();
-            (0..count).map(move |step| turn.wrapping_add(step) % count)
+            (0..count).map(move |step| round_robin.wrapping_add(step) % count)
         };
         let mut busy = None;
-        for at in by_turns(&self.online) {
-            let candidate = &self.online[at];
+        for index in rotation(&self.online) {
+            let candidate = &self.online[index];
             let Some(destination) = candidate.destination(&self.share, message, &link_to) else { continue };
             if !candidate.is_busy(&destination, cluster) {
                 return Some(destination);
@@ -148,34 +148,34 @@ impl SharedGroup {
             busy.get_or_insert(destination);
         }
         busy.or_else(|| {
-            by_turns(&self.offline).find_map(|at| self.offline[at].destination(&self.share, message, &link_to))
+            rotation(&self.offline).find_map(|index| self.offline[index].destination(&self.share, message, &link_to))
         })
     }
 
     /// Chooses a connected member that keeps up.
-    pub(super) fn choose_free(&self, message: &Arc<Message>, cluster: &Cluster) -> Option<Destination> {
-        let link_to = |node| cluster.links().to(node);
+    pub(super) fn choose_idle(&self, message: &Arc<Message>, cluster: &Cluster) -> Option<ClientDestination> {
+        let link_to = |node| cluster.links().link_to(node);
         let destinations =
-            self.online.iter().filter_map(|one| Some((one, one.destination(&self.share, message, &link_to)?)));
-        let mut free = destinations.filter(|(one, destination)| !one.is_busy(destination, cluster));
-        free.next().map(|(_, destination)| destination)
+            self.online.iter().filter_map(|candidate| Some((candidate, candidate.destination(&self.share, message, &link_to)?)));
+        let mut idle = destinations.filter(|(candidate, destination)| !candidate.is_busy(destination, cluster));
+        idle.next().map(|(_, destination)| destination)
     }
 
     /// What the member that is chosen for a will gets, if it is connected to this node and does not find the will in
     /// its inbox.
-    pub(super) fn of_will(&self, message: &Arc<Message>) -> Option<(Arc<Mailbox>, Delivery)> {
-        let (client_id, _) = self.members.of_will(message)?;
+    pub(super) fn local_will_delivery(&self, message: &Arc<Message>) -> Option<(Arc<Mailbox>, Delivery)> {
+        let (client_id, _) = self.members.member_for_will(message)?;
         let member = self.online.iter().find(|candidate| candidate.client_id == *client_id)?;
         match member.destination(&self.share, message, &|_| None)? {
-            Destination::Mailbox(mailbox, delivery) => Some((mailbox, delivery)),
-            Destination::Link(..) | Destination::Inbox(..) => None,
+            ClientDestination::Mailbox(mailbox, delivery) => Some((mailbox, delivery)),
+            ClientDestination::Link(..) | ClientDestination::Inbox(..) => None,
         }
     }
 }
 
 /// What an addressee of another node's parcel gets.
-pub(super) fn delivery(message: Arc<Message>, addressee: Addressee) -> Delivery {
-    let Addressee { share, qos, retain, subscription_id, .. } = addressee;
+pub(super) fn addressed_delivery(message: Arc<Message>, addressee: ShareRecipient) -> Delivery {
+    let ShareRecipient { shared_filter, qos, retain, subscription_id, .. } = addressee;
     Delivery {
         message,
         qos: QoS::from_bits(qos as u8).unwrap_or_default(),
@@ -184,6 +184,6 @@ pub(super) fn delivery(message: Arc<Message>, addressee: Addressee) -> Delivery 
         subscription_ids: Some(subscription_id)
             .filter(|id| *id > 0)
             .map_or(SubscriptionIds::None, SubscriptionIds::One),
-        share: Some(share).filter(|share| !share.is_empty()).map(Into::into),
+        share: Some(shared_filter).filter(|share| !share.is_empty()).map(Into::into),
     }
 }

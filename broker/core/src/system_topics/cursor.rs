@@ -11,30 +11,30 @@ use rollcall_cluster::Cluster;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::{QoS, SubscribeOptions};
-use rollcall_proto::topic::Filter;
-use rollcall_proto::trie::Trie;
+use rollcall_proto::topic::TopicFilter;
+use rollcall_proto::trie::TopicTrie;
 use tokio::sync::watch;
 
-use crate::system_topics::{SystemTopics, Values};
+use crate::system_topics::{SystemTopics, StatsMessages};
 
-pub struct Subscription {
+pub struct SystemSubscription {
     pub filter: ByteString,
     /// The filter without its share group.
     pub topics: ByteString,
     pub options: SubscribeOptions,
-    pub id: Option<u32>,
+    pub subscription_id: Option<u32>,
     /// The last event when it was made.
     pub since: Seq,
 }
 
-impl Subscription {
+impl SystemSubscription {
     fn is_shared(&self) -> bool {
         self.filter.len() != self.topics.len()
     }
 }
 
-struct Followed {
-    subscription: Subscription,
+struct SubscriptionState {
+    subscription: SystemSubscription,
     /// The round in which it gets the current values, as if they were retained.
     new_in_round: Option<u64>,
 }
@@ -44,19 +44,19 @@ pub struct SystemCursor {
     cluster: Cluster,
     client_id: ByteString,
     /// By the filter without its share group, and then by the whole filter.
-    followed: Trie<BTreeMap<ByteString, Followed>>,
+    subscriptions: TopicTrie<BTreeMap<ByteString, SubscriptionState>>,
     /// How many subscriptions are to counters.
-    value_filters: usize,
+    stats_filter_count: usize,
     /// How many are to messages about clients.
-    event_filters: usize,
+    event_filter_count: usize,
     /// Counts how often values were sent.
     round: u64,
     /// A subscription may be new in this round.
     has_new: bool,
     /// While a subscription is to counters.
-    values: Option<watch::Receiver<Values>>,
+    values: Option<watch::Receiver<StatsMessages>>,
     /// The values that were sent last.
-    sent: Values,
+    sent: StatsMessages,
     /// While a subscription is to messages about clients: the last event that was handled, and the last one there is.
     events: Option<(Seq, watch::Receiver<Seq>)>,
 }
@@ -67,54 +67,54 @@ impl SystemCursor {
             topics,
             cluster,
             client_id,
-            followed: Trie::new(),
-            value_filters: 0,
-            event_filters: 0,
+            subscriptions: TopicTrie::new(),
+            stats_filter_count: 0,
+            event_filter_count: 0,
             round: 0,
             has_new: false,
             values: None,
-            sent: Values::default(),
+            sent: StatsMessages::default(),
             events: None,
         }
     }
 
-    pub fn follow(&mut self, mut subscription: Subscription) {
-        let same_topics = self.followed.get_or_insert_with(&subscription.topics, BTreeMap::new);
-        let before = same_topics.get(&subscription.filter);
-        let mut is_new = !subscription.is_shared() && subscription.options.retain_handling.wants(before.is_some());
-        if let Some(before) = before {
-            subscription.since = before.subscription.since;
-            is_new |= before.new_in_round == Some(self.round);
+    pub fn subscribe(&mut self, mut subscription: SystemSubscription) {
+        let same_topics = self.subscriptions.get_or_insert_with(&subscription.topics, BTreeMap::new);
+        let previous = same_topics.get(&subscription.filter);
+        let mut is_new = !subscription.is_shared() && subscription.options.retain_handling.sends_retained(previous.is_some());
+        if let Some(previous) = previous {
+            subscription.since = previous.subscription.since;
+            is_new |= previous.new_in_round == Some(self.round);
         } else {
-            self.value_filters += usize::from(self.topics.has_values_for(&subscription.topics));
-            self.event_filters += usize::from(self.topics.has_events_for(&subscription.topics));
+            self.stats_filter_count += usize::from(self.topics.overlaps_stats(&subscription.topics));
+            self.event_filter_count += usize::from(self.topics.overlaps_client_events(&subscription.topics));
         }
-        if self.values.is_none() && self.value_filters > 0 {
+        if self.values.is_none() && self.stats_filter_count > 0 {
             self.sent = self.values.insert(self.topics.watch()).borrow().clone();
         }
-        if self.events.is_none() && self.event_filters > 0 {
+        if self.events.is_none() && self.event_filter_count > 0 {
             self.events = Some((subscription.since, self.cluster.events().watch()));
         }
         self.has_new |= is_new;
         same_topics
-            .insert(subscription.filter.clone(), Followed { subscription, new_in_round: is_new.then_some(self.round) });
+            .insert(subscription.filter.clone(), SubscriptionState { subscription, new_in_round: is_new.then_some(self.round) });
     }
 
     /// Returns whether any subscription is left.
-    pub fn unfollow(&mut self, filter: &str) -> bool {
-        if let Ok(Filter { filter: topics, .. }) = Filter::parse(filter)
-            && let Some(same_topics) = self.followed.get_mut(topics)
+    pub fn unsubscribe(&mut self, filter: &str) -> bool {
+        if let Ok(TopicFilter { filter: topics, .. }) = TopicFilter::parse(filter)
+            && let Some(same_topics) = self.subscriptions.get_mut(topics)
             && same_topics.remove(filter).is_some()
         {
             if same_topics.is_empty() {
-                self.followed.remove(topics);
+                self.subscriptions.remove(topics);
             }
-            self.value_filters -= usize::from(self.topics.has_values_for(topics));
-            self.event_filters -= usize::from(self.topics.has_events_for(topics));
-            self.values.take_if(|_| self.value_filters == 0);
-            self.events.take_if(|_| self.event_filters == 0);
+            self.stats_filter_count -= usize::from(self.topics.overlaps_stats(topics));
+            self.event_filter_count -= usize::from(self.topics.overlaps_client_events(topics));
+            self.values.take_if(|_| self.stats_filter_count == 0);
+            self.events.take_if(|_| self.event_filter_count == 0);
         }
-        !self.followed.is_empty()
+        !self.subscriptions.is_empty()
     }
 
     /// Waits until there may be messages.
@@ -136,19 +136,19 @@ impl SystemCursor {
     }
 
     /// The values that are due, and the messages about at most so many events.
-    pub fn next_messages(&mut self, most_events: usize) -> io::Result<Vec<Delivery>> {
-        let mut due = self.next_values();
+    pub fn next_messages(&mut self, max_events: usize) -> io::Result<Vec<Delivery>> {
+        let mut deliveries = self.next_values();
         let Some((position, _)) = self.events.as_mut().filter(|(position, last)| *last.borrow() > *position) else {
-            return Ok(due);
+            return Ok(deliveries);
         };
-        let events = self.cluster.events().read(*position, most_events)?;
+        let events = self.cluster.events().read(*position, max_events)?;
         *position = events.last().map_or(*position, |recorded| recorded.event.seq());
         for event in events.iter().map(|recorded| &recorded.event) {
-            if let Some(message) = self.topics.announce(event, |topic| self.matching(topic).next().is_some()) {
-                due.extend(self.delivery(&message, |followed| followed.subscription.since < event.seq()));
+            if let Some(message) = self.topics.client_event_message(event, |topic| self.matching(topic).next().is_some()) {
+                deliveries.extend(self.delivery(&message, |state| state.subscription.since < event.seq()));
             }
         }
-        Ok(due)
+        Ok(deliveries)
     }
 
     fn next_values(&mut self) -> Vec<Delivery> {
@@ -158,46 +158,46 @@ impl SystemCursor {
         if !are_fresh && !self.has_new {
             return Vec::new();
         }
-        let due = values.iter().filter_map(|value| self.delivery(value, |followed| are_fresh || self.is_new(followed)));
-        let due = due.collect();
+        let deliveries = values.iter().filter_map(|value| self.delivery(value, |state| are_fresh || self.is_new(state)));
+        let deliveries = deliveries.collect();
         self.round += 1;
         self.has_new = false;
         self.sent = values;
-        due
+        deliveries
     }
 
-    fn is_new(&self, followed: &Followed) -> bool {
-        followed.new_in_round == Some(self.round)
+    fn is_new(&self, state: &SubscriptionState) -> bool {
+        state.new_in_round == Some(self.round)
     }
 
-    fn matching(&self, topic: &str) -> impl Iterator<Item = &Followed> {
+    fn matching(&self, topic: &str) -> impl Iterator<Item = &SubscriptionState> {
         let mut matching = Vec::new();
-        self.followed.for_each_match(topic, |same_topics| matching.extend(same_topics.values()));
+        self.subscriptions.for_each_match(topic, |same_topics| matching.extend(same_topics.values()));
         matching.into_iter()
     }
 
     /// One delivery for all matching subscriptions to which the message is due.
-    fn delivery(&self, message: &Arc<Message>, is_due: impl Fn(&Followed) -> bool) -> Option<Delivery> {
+    fn delivery(&self, message: &Arc<Message>, is_due: impl Fn(&SubscriptionState) -> bool) -> Option<Delivery> {
         let mut is_wanted = false;
         let mut retain = false;
         let mut ids = Vec::new();
-        for followed in self.matching(&message.topic).filter(|followed| is_due(followed)) {
-            let subscription = &followed.subscription;
+        for state in self.matching(&message.topic).filter(|state| is_due(state)) {
+            let subscription = &state.subscription;
             if !subscription.is_shared() || self.is_chosen(&subscription.filter, message) {
                 is_wanted = true;
-                retain |= message.retain && (self.is_new(followed) || subscription.options.retain_as_published);
-                ids.extend(subscription.id);
+                retain |= message.retain && (self.is_new(state) || subscription.options.retain_as_published);
+                ids.extend(subscription.subscription_id);
             }
         }
         let subscription_ids = SubscriptionIds::from(ids.as_slice());
-        is_wanted.then(|| Delivery { retain, subscription_ids, ..Delivery::unasked(message.clone(), QoS::AtMostOnce) })
+        is_wanted.then(|| Delivery { retain, subscription_ids, ..Delivery::unsolicited(message.clone(), QoS::AtMostOnce) })
     }
 
     /// As with a will, all members of a shared subscription choose the same one without asking each other.
     fn is_chosen(&self, share: &str, message: &Message) -> bool {
         let mut is_chosen = false;
         self.cluster.replica().routes().for_each_match(&message.topic, |route| {
-            let chosen = route.shared.get(share).and_then(|group| group.of_will(message));
+            let chosen = route.shared.get(share).and_then(|group| group.member_for_will(message));
             is_chosen |= chosen.is_some_and(|(client_id, _)| **client_id == *self.client_id);
         });
         is_chosen

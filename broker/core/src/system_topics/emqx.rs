@@ -4,35 +4,35 @@ use std::net::SocketAddr;
 
 use chrono::{DateTime, SecondsFormat};
 use rollcall_config as config;
-use rollcall_proto::schema::roster::event::Body;
-use rollcall_proto::schema::roster::{Event, Reason};
+use rollcall_proto::schema::roster::lifecycle_event::Body;
+use rollcall_proto::schema::roster::{LifecycleEvent, Reason};
 use rollcall_proto::topic::validate_name;
 use rollcall_util::clock::wall_ms;
 use serde_json::json;
 
-use super::census::{Census, Member};
+use super::cluster_stats::{ClusterStats, NodeSummary};
 use crate::events::reason_name;
 
-pub(super) const VALUES: [&str; 4] =
+pub(super) const STATS_FILTERS: [&str; 4] =
     ["$SYS/brokers", "$SYS/brokers/+/+", "$SYS/brokers/+/stats/#", "$SYS/brokers/+/metrics/#"];
-pub(super) const CLIENTS: &str = "$SYS/brokers/+/clients/+/#";
+pub(super) const CLIENT_EVENTS_FILTER: &str = "$SYS/brokers/+/clients/+/#";
 
 /// Topics with their payloads.
-pub(super) fn values(census: &Census) -> Vec<(String, String)> {
-    let names: Vec<&str> = census.running().map(|member| member.name.as_str()).collect();
+pub(super) fn stats_messages(cluster_stats: &ClusterStats) -> Vec<(String, String)> {
+    let names: Vec<&str> = cluster_stats.running().map(|node| node.name.as_str()).collect();
     let mut values = vec![("$SYS/brokers".to_owned(), names.join(","))];
-    for member in census.running() {
+    for node in cluster_stats.running() {
         let mut add =
-            |topic: &str, value: String| values.push((format!("$SYS/brokers/{}/{topic}", member.name), value));
-        add("version", member.version.clone());
+            |topic: &str, value: String| values.push((format!("$SYS/brokers/{}/{topic}", node.name), value));
+        add("version", node.version.clone());
         add("sysdescr", "Rollcall".to_owned());
-        for (name, count) in stats(census, Some(member)) {
+        for (name, count) in stats(cluster_stats, Some(node)) {
             add(&format!("stats/{}", name.replace('.', "/")), count.to_string());
         }
-        let Some(figures) = &member.figures else { continue };
-        add("uptime", figures.uptime.to_string());
-        add("datetime", date(wall_ms()));
-        for (name, total) in &figures.counted {
+        let Some(node_stats) = &node.stats else { continue };
+        add("uptime", node_stats.uptime_ms.to_string());
+        add("datetime", format_rfc3339(wall_ms()));
+        for (name, total) in &node_stats.counters {
             add(&format!("metrics/{name}"), total.to_string());
         }
     }
@@ -40,65 +40,65 @@ pub(super) fn values(census: &Census) -> Vec<(String, String)> {
 }
 
 /// The statistics of one node, or of all together. EMQX counts an offline session as a connection that is not live.
-pub fn stats(census: &Census, of: Option<&Member>) -> [(&'static str, u64); 11] {
-    let sessions = of.map_or_else(|| census.sessions(), |member| member.sessions);
+pub fn stats(cluster_stats: &ClusterStats, only_node: Option<&NodeSummary>) -> [(&'static str, u64); 11] {
+    let sessions = only_node.map_or_else(|| cluster_stats.sessions(), |node| node.sessions);
     [
-        ("channels.count", sessions.all),
-        ("connections.count", sessions.all),
+        ("channels.count", sessions.total),
+        ("connections.count", sessions.total),
         ("live_connections.count", sessions.online),
-        ("sessions.count", sessions.all),
-        ("cluster_sessions.count", census.sessions().all),
+        ("sessions.count", sessions.total),
+        ("cluster_sessions.count", cluster_stats.sessions().total),
         ("subscriptions.count", sessions.subscriptions),
         ("suboptions.count", sessions.subscriptions),
         ("subscribers.count", sessions.subscriptions - sessions.shared),
         ("subscriptions.shared.count", sessions.shared),
-        ("topics.count", census.filters),
-        ("retained.count", census.sum(|node| node.retained)),
+        ("topics.count", cluster_stats.filter_count),
+        ("retained.count", cluster_stats.sum(|node| node.retained_messages)),
     ]
 }
 
 /// `None` for an event that is not announced.
-pub(super) fn topic(event: &Event, settings: &config::SystemTopics) -> Option<String> {
-    let what = match &event.body {
-        Some(Body::Connected(_)) if settings.emqx_connected => "connected",
+pub(super) fn topic(event: &LifecycleEvent, config: &config::SystemTopicsSection) -> Option<String> {
+    let action = match &event.body {
+        Some(Body::Connected(_)) if config.emqx_connected => "connected",
         // A refused client has no epoch. It was never connected, and another one with its id may still be.
-        Some(Body::Disconnected(_)) if settings.emqx_disconnected && event.epoch > 0 => "disconnected",
+        Some(Body::Disconnected(_)) if config.emqx_disconnected && event.epoch > 0 => "disconnected",
         Some(_) | None => return None,
     };
     // Subscribers disconnect when they get a topic with a wildcard [MQTT-3.3.2-2].
     let client_id = event.client_id.replace('+', "%2B").replace('#', "%23");
-    let topic = format!("$SYS/brokers/{}/clients/{client_id}/{what}", event.node_name);
+    let topic = format!("$SYS/brokers/{}/clients/{client_id}/{action}", event.node_name);
     validate_name(&topic).is_ok().then_some(topic)
 }
 
-pub(super) fn render(event: &Event) -> String {
-    let mut told = json!({
+pub(super) fn render(event: &LifecycleEvent) -> String {
+    let mut payload = json!({
         "clientid": event.client_id,
         "username": event.username.as_deref().unwrap_or("undefined"),
-        "ipaddress": address(&event.peername).0,
+        "ipaddress": split_address(&event.peername).0,
         "protocol": "mqtt",
-        "ts": event.time,
+        "ts": event.time_ms,
         "seq": event.seq,
         "epoch": event.epoch,
     });
     match &event.body {
         Some(Body::Connected(body)) => {
-            told["sockport"] = address(&body.sockname).1.into();
-            told["proto_name"] = protocol_name(body.protocol_level).into();
-            told["proto_ver"] = body.protocol_level.into();
-            told["keepalive"] = body.keep_alive.into();
-            told["clean_start"] = body.clean_start.into();
-            told["connected_at"] = event.time.into();
+            payload["sockport"] = split_address(&body.sockname).1.into();
+            payload["proto_name"] = protocol_name(body.protocol_level).into();
+            payload["proto_ver"] = body.protocol_level.into();
+            payload["keepalive"] = body.keep_alive_secs.into();
+            payload["clean_start"] = body.clean_start.into();
+            payload["connected_at"] = event.time_ms.into();
         }
         Some(Body::Disconnected(body)) => {
             let reason = if body.reason() == Reason::Takeovered { "takenover" } else { reason_name(body.reason()) };
-            told["sockport"] = address(&body.sockname).1.into();
-            told["reason"] = reason.into();
-            told["disconnected_at"] = event.time.into();
+            payload["sockport"] = split_address(&body.sockname).1.into();
+            payload["reason"] = reason.into();
+            payload["disconnected_at"] = event.time_ms.into();
         }
         Some(_) | None => {}
     }
-    told.to_string()
+    payload.to_string()
 }
 
 pub fn protocol_name(level: u32) -> &'static str {
@@ -106,12 +106,12 @@ pub fn protocol_name(level: u32) -> &'static str {
 }
 
 /// The IP address and the port.
-pub fn address(socket: &str) -> (String, u16) {
+pub fn split_address(socket: &str) -> (String, u16) {
     let parsed = socket.parse::<SocketAddr>();
     parsed.map_or_else(|_| (socket.to_owned(), 0), |socket| (socket.ip().to_canonical().to_string(), socket.port()))
 }
 
 /// Milliseconds since 1970 in the form of RFC 3339.
-pub fn date(ms: u64) -> String {
-    DateTime::from_timestamp_millis(ms as i64).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, false)
+pub fn format_rfc3339(unix_ms: u64) -> String {
+    DateTime::from_timestamp_millis(unix_ms as i64).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, false)
 }

@@ -6,13 +6,13 @@ use rollcall_config::version;
 use rollcall_proto::ids::NodeId;
 use rollcall_telemetry::totals;
 
-use super::census::{Census, Figures};
+use super::cluster_stats::{ClusterStats, NodeStats};
 
-pub(super) const VALUES: &str = "$SYS/broker/#";
+pub(super) const STATS_FILTER: &str = "$SYS/broker/#";
 
-/// The name in [`Figures::counted`], the topic of the total, and the topic of the rates below `load/`. Mosquitto calls
+/// The name in [`NodeStats::counters`], the topic of the total, and the topic of the rates below `load/`. Mosquitto calls
 /// every packet a message.
-const COUNTED: [(&str, Option<&str>, Option<&str>); 11] = [
+const COUNTER_TOPICS: [(&str, Option<&str>, Option<&str>); 11] = [
     ("bytes/received", Some("bytes/received"), Some("bytes/received")),
     ("bytes/sent", Some("bytes/sent"), Some("bytes/sent")),
     ("packets/received", Some("messages/received"), Some("messages/received")),
@@ -26,34 +26,34 @@ const COUNTED: [(&str, Option<&str>, Option<&str>); 11] = [
     ("client/connect", None, Some("sockets")),
 ];
 /// The minutes over which rates are averaged.
-const SPANS: [f64; 3] = [1.0, 5.0, 15.0];
+const LOAD_WINDOWS_MINUTES: [f64; 3] = [1.0, 5.0, 15.0];
 
-type Totals = [u64; COUNTED.len()];
+type CounterTotals = [u64; COUNTER_TOPICS.len()];
 
 /// A node at its last answer.
 #[derive(Default)]
-struct Seen {
-    started: u64,
-    uptime: u64,
-    totals: Totals,
+struct NodeHistory {
+    started_at_ms: u64,
+    uptime_ms: u64,
+    totals: CounterTotals,
     /// Per minute.
-    rates: [[f64; SPANS.len()]; COUNTED.len()],
+    rates: [[f64; LOAD_WINDOWS_MINUTES.len()]; COUNTER_TOPICS.len()],
 }
 
-impl Seen {
+impl NodeHistory {
     /// Adds to `totals` what the node has counted since its last answer.
-    fn update(&mut self, figures: &Figures, totals: &mut Totals) {
-        if self.started != figures.started {
-            *self = Seen { started: figures.started, ..Seen::default() };
+    fn update(&mut self, stats: &NodeStats, totals: &mut CounterTotals) {
+        if self.started_at_ms != stats.started_at_ms {
+            *self = NodeHistory { started_at_ms: stats.started_at_ms, ..NodeHistory::default() };
         }
-        let minutes = figures.uptime.saturating_sub(self.uptime).max(1) as f64 / 60_000.0;
-        self.uptime = figures.uptime;
-        for (at, (name, ..)) in COUNTED.iter().enumerate() {
-            let more = figures.counted.get(*name).map_or(0, |total| total.saturating_sub(self.totals[at]));
-            self.totals[at] += more;
-            totals[at] += more;
-            for (rate, span) in self.rates[at].iter_mut().zip(SPANS) {
-                *rate += (more as f64 / minutes - *rate) * (1.0 - (-minutes / span).exp());
+        let minutes = stats.uptime_ms.saturating_sub(self.uptime_ms).max(1) as f64 / 60_000.0;
+        self.uptime_ms = stats.uptime_ms;
+        for (index, (name, ..)) in COUNTER_TOPICS.iter().enumerate() {
+            let increase = stats.counters.get(*name).map_or(0, |total| total.saturating_sub(self.totals[index]));
+            self.totals[index] += increase;
+            totals[index] += increase;
+            for (rate, window) in self.rates[index].iter_mut().zip(LOAD_WINDOWS_MINUTES) {
+                *rate += (increase as f64 / minutes - *rate) * (1.0 - (-minutes / window).exp());
             }
         }
     }
@@ -61,66 +61,66 @@ impl Seen {
 
 /// What is remembered from one census to the next.
 #[derive(Default)]
-pub(super) struct Counters {
-    seen: BTreeMap<NodeId, Seen>,
+pub(super) struct MosquittoStats {
+    history: BTreeMap<NodeId, NodeHistory>,
     /// They do not fall when another node stops or restarts: Prometheus would take that for a reset, and show a spike.
-    totals: Totals,
-    most_clients: u64,
-    most_memory: u64,
+    totals: CounterTotals,
+    peak_clients: u64,
+    peak_memory_bytes: u64,
 }
 
-impl Counters {
+impl MosquittoStats {
     /// Topics with their payloads.
-    pub(super) fn values(&mut self, census: &Census) -> Vec<(String, String)> {
-        self.seen.retain(|id, _| census.members.iter().any(|member| member.id == *id));
-        for member in &census.members {
-            if let Some(figures) = &member.figures {
-                self.seen.entry(member.id).or_default().update(figures, &mut self.totals);
+    pub(super) fn stats_messages(&mut self, cluster_stats: &ClusterStats) -> Vec<(String, String)> {
+        self.history.retain(|id, _| cluster_stats.nodes.iter().any(|node| node.id == *id));
+        for node in &cluster_stats.nodes {
+            if let Some(stats) = &node.stats {
+                self.history.entry(node.id).or_default().update(stats, &mut self.totals);
             }
         }
         let mut values = Vec::new();
         let mut add = |topic: &str, value: String| values.push((format!("$SYS/broker/{topic}"), value));
         add("version", format!("rollcall version {}", version()));
         add("uptime", format!("{} seconds", totals::uptime().as_secs()));
-        for (topic, value) in self.gauges(census) {
+        for (topic, value) in self.gauges(cluster_stats) {
             add(topic, value.to_string());
         }
-        for (at, (_, total, load)) in COUNTED.into_iter().enumerate() {
+        for (index, (_, total, load)) in COUNTER_TOPICS.into_iter().enumerate() {
             if let Some(topic) = total {
-                add(topic, self.totals[at].to_string());
+                add(topic, self.totals[index].to_string());
             }
             let Some(topic) = load else { continue };
-            for (which, span) in SPANS.into_iter().enumerate() {
-                let running = census.running().filter_map(|member| self.seen.get(&member.id));
-                let rate = running.fold(0.0, |sum, seen| sum + seen.rates[at][which]);
-                add(&format!("load/{topic}/{span}min"), format!("{rate:.2}"));
+            for (window_index, window) in LOAD_WINDOWS_MINUTES.into_iter().enumerate() {
+                let running = cluster_stats.running().filter_map(|node| self.history.get(&node.id));
+                let rate = running.fold(0.0, |sum, history| sum + history.rates[index][window_index]);
+                add(&format!("load/{topic}/{window}min"), format!("{rate:.2}"));
             }
         }
         values
     }
 
-    fn gauges(&mut self, census: &Census) -> [(&'static str, u64); 14] {
-        let sessions = census.sessions();
-        let memory = census.sum(|node| node.memory);
-        let offline = sessions.all - sessions.online;
-        let stored = census.sum(|node| node.stored);
-        self.most_clients = self.most_clients.max(sessions.all);
-        self.most_memory = self.most_memory.max(memory);
+    fn gauges(&mut self, cluster_stats: &ClusterStats) -> [(&'static str, u64); 14] {
+        let sessions = cluster_stats.sessions();
+        let memory = cluster_stats.sum(|node| node.resident_bytes);
+        let offline = sessions.total - sessions.online;
+        let stored = cluster_stats.sum(|node| node.stored_messages);
+        self.peak_clients = self.peak_clients.max(sessions.total);
+        self.peak_memory_bytes = self.peak_memory_bytes.max(memory);
         [
-            ("clients/total", sessions.all),
-            ("clients/maximum", self.most_clients),
+            ("clients/total", sessions.total),
+            ("clients/maximum", self.peak_clients),
             ("clients/connected", sessions.online),
             ("clients/active", sessions.online),
             ("clients/disconnected", offline),
             ("clients/inactive", offline),
             ("subscriptions/count", sessions.subscriptions - sessions.shared),
             ("shared_subscriptions/count", sessions.shared),
-            ("retained messages/count", census.sum(|node| node.retained)),
+            ("retained messages/count", cluster_stats.sum(|node| node.retained_messages)),
             ("messages/stored", stored),
             ("store/messages/count", stored),
-            ("store/messages/bytes", census.sum(|node| node.stored_bytes)),
+            ("store/messages/bytes", cluster_stats.sum(|node| node.stored_bytes)),
             ("heap/current", memory),
-            ("heap/maximum", self.most_memory),
+            ("heap/maximum", self.peak_memory_bytes),
         ]
     }
 }
@@ -129,20 +129,20 @@ impl Counters {
 mod tests {
     use super::*;
 
-    fn figures(started: u64, minutes: u64, bytes: u64) -> Figures {
-        let counted = [("bytes/received".to_owned(), bytes)].into();
-        Figures { started, uptime: minutes * 60_000, counted, ..Figures::default() }
+    fn node_stats(started_at_ms: u64, minutes: u64, bytes: u64) -> NodeStats {
+        let counters = [("bytes/received".to_owned(), bytes)].into();
+        NodeStats { started_at_ms, uptime_ms: minutes * 60_000, counters, ..NodeStats::default() }
     }
 
     #[test]
-    fn rates_are_per_minute_and_fade_and_totals_survive_a_restart() {
-        let mut seen = Seen::default();
-        let mut totals = Totals::default();
-        seen.update(&figures(1, 1000, 100_000), &mut totals);
-        assert_eq!(seen.rates[0].map(f64::round), [100.0; 3]);
-        seen.update(&figures(1, 1001, 100_000), &mut totals);
-        assert_eq!(seen.rates[0].map(f64::round), [37.0, 82.0, 94.0]);
-        seen.update(&figures(2, 1, 7), &mut totals);
+    fn rates_are_per_minute_and_decay_and_totals_survive_a_restart() {
+        let mut history = NodeHistory::default();
+        let mut totals = CounterTotals::default();
+        history.update(&node_stats(1, 1000, 100_000), &mut totals);
+        assert_eq!(history.rates[0].map(f64::round), [100.0; 3]);
+        history.update(&node_stats(1, 1001, 100_000), &mut totals);
+        assert_eq!(history.rates[0].map(f64::round), [37.0, 82.0, 94.0]);
+        history.update(&node_stats(2, 1, 7), &mut totals);
         assert_eq!(totals[0], 100_007);
     }
 }

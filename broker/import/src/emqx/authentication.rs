@@ -4,67 +4,67 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use sha2::{Digest as _, Sha512};
 
-use super::export::Export;
-use super::section::{Section, Unit};
-use super::{Reason, http};
-use crate::error::Error;
-use crate::plan::Plan;
-use crate::report::Verdict::{Differs, LeftOut, Same, Wider};
-use crate::source::Root;
+use super::export::EmqxExport;
+use super::section::{HoconSection, ValueFormat};
+use super::{SkipReason, http};
+use crate::error::ImportError;
+use crate::plan::ImportPlan;
+use crate::report::ImportOutcome::{Different, Skipped, Unchanged, MorePermissive};
+use crate::source::PathResolver;
 
 /// How the passwords of the built-in database are hashed. Its records do not say so.
-struct Hashing {
+struct HashAlgorithm {
     name: String,
     salt_position: String,
     mac: String,
     iterations: String,
 }
 
-pub fn translate(all: &mut Section, export: &mut Export, root: &Root, plan: &mut Plan) -> Result<(), Error> {
-    let chain = all.section("authentication");
-    let chain = if chain.peek("mechanism").is_some() { vec![(String::new(), chain)] } else { chain.children() };
+pub fn translate(config: &mut HoconSection, export: &mut EmqxExport, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+    let chain = config.take_section("authentication");
+    let chain = if chain.peek("mechanism").is_some() { vec![(String::new(), chain)] } else { chain.into_children() };
     let is_unknown = chain.is_empty();
     let mut is_open = true;
     let mut methods = Vec::new();
     let mut hashing = None;
     // Authenticators that are left out, and whose refusals a later one would now overrule.
     let mut skipped = Vec::new();
-    for (_, mut one) in chain {
-        let kind = ["mechanism", "backend"].map(|key| one.text(key).unwrap_or_default()).join(" ");
-        let what = format!("{one} ({})", kind.trim());
-        if one.is("enable", "false") {
-            plan.note(LeftOut, what, "it is switched off");
+    for (_, mut entry) in chain {
+        let kind = ["mechanism", "backend"].map(|key| entry.take_text(key).unwrap_or_default()).join(" ");
+        let subject = format!("{entry} ({})", kind.trim());
+        if entry.take_equals("enable", "false") {
+            plan.note(Skipped, subject, "it is switched off");
             continue;
         }
         is_open = false;
-        match authenticator(kind.trim(), &mut one, &methods, &mut hashing, root, plan)? {
+        match translate_authenticator(kind.trim(), &mut entry, &methods, &mut hashing, root, plan)? {
             Ok(method) => {
-                plan.note(Same, &what, format!("{method} in listeners.*.authentication"));
+                plan.note(Unchanged, &subject, format!("{method} in listeners.*.authentication"));
                 for earlier in skipped.drain(..) {
-                    plan.note(Wider, earlier, format!("clients that it has refused are now judged by {what}"));
+                    plan.note(MorePermissive, earlier, format!("clients that it has refused are now judged by {subject}"));
                 }
                 methods.push(method);
-                one.report(plan);
+                entry.report_remaining(plan);
             }
-            Err(_) if kind.trim() == "cinfo" && one.contains("deny") => {
+            Err(_) if kind.trim() == "cinfo" && entry.contains("deny") => {
                 plan.note(
-                    Wider,
-                    what,
+                    MorePermissive,
+                    subject,
                     "its checks are not made, so clients that they deny may get in: add block rules",
                 );
             }
-            Err(why) => {
-                plan.note(LeftOut, &what, why);
-                skipped.push(what);
+            Err(reason) => {
+                plan.note(Skipped, &subject, reason);
+                skipped.push(subject);
             }
         }
     }
     if !methods.is_empty() {
-        plan.put("listeners.*.authentication", methods);
+        plan.set_unreported("listeners.*.authentication", methods);
     }
     // Users without any authenticator: that is probably in emqx.conf.
-    if users(export, hashing.as_ref(), plan)? > 0 && is_unknown {
-        plan.set_but("no authentication", "access.anonymous", false, "there are users, so add emqx.conf with --with");
+    if translate_users(export, hashing.as_ref(), plan)? > 0 && is_unknown {
+        plan.set_with_difference("no authentication", "access.anonymous", false, "there are users, so add emqx.conf with --with");
     } else {
         plan.set("authentication", "access.anonymous", is_open);
         if is_open {
@@ -75,14 +75,14 @@ pub fn translate(all: &mut Section, export: &mut Export, root: &Root, plan: &mut
 }
 
 /// Translates one authenticator, and returns its method or why it is left out. `methods` are those of the earlier ones.
-fn authenticator(
+fn translate_authenticator(
     kind: &str,
-    one: &mut Section,
+    entry: &mut HoconSection,
     methods: &[&str],
-    hashing: &mut Option<Hashing>,
-    root: &Root,
-    plan: &mut Plan,
-) -> Result<Result<&'static str, Reason>, Error> {
+    hashing: &mut Option<HashAlgorithm>,
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<Result<&'static str, SkipReason>, ImportError> {
     let method = match kind {
         "password_based built_in_database" => "password",
         "password_based http" => "http",
@@ -95,66 +95,66 @@ fn authenticator(
     };
     let translated = match method {
         _ if methods.contains(&method) => Err("a cluster has one authenticator of each kind".into()),
-        _ if one.text("precondition").is_some() => Err("there are no preconditions".into()),
-        _ if one.is("user_id_type", "clientid") => Err("users are found by their usernames, not by client ids".into()),
+        _ if entry.take_text("precondition").is_some() => Err("there are no preconditions".into()),
+        _ if entry.take_equals("user_id_type", "clientid") => Err("users are found by their usernames, not by client ids".into()),
         "password" => {
-            *hashing = Some(Hashing::of(one, plan));
+            *hashing = Some(HashAlgorithm::from_authenticator(entry, plan));
             Ok(())
         }
-        "http" => http::translate(one, "", plan),
+        "http" => http::translate(entry, "", plan),
         _ => {
-            let key = one.file("public_key", root)?.map(|pem| pem.text);
-            tokens(one, key, plan).map_err(Reason::from)
+            let key = entry.take_pem("public_key", root)?.map(|pem| pem.text);
+            translate_jwt(entry, key, plan).map_err(SkipReason::from)
         }
     };
     Ok(translated.map(|()| method))
 }
 
 /// Returns how many users belong to no authenticator that is taken over.
-fn users(export: &mut Export, hashing: Option<&Hashing>, plan: &mut Plan) -> Result<usize, Error> {
-    const TABLE: &str = "emqx_authn_mnesia";
-    let mut others = 0;
-    export.each(TABLE, |fields| {
+fn translate_users(export: &mut EmqxExport, hashing: Option<&HashAlgorithm>, plan: &mut ImportPlan) -> Result<usize, ImportError> {
+    const USERS_TABLE: &str = "emqx_authn_mnesia";
+    let mut skipped_count = 0;
+    export.for_each_record(USERS_TABLE, |fields| {
         let [id, hash, salt, superuser, ..] = fields else { return None };
         match (id.tagged()?, hashing) {
             (("mqtt:global", name), Some(hashing)) => {
                 let name = name.text()?;
-                let hash = hashing.written(name, hash.bytes()?, salt.bytes()?).ok_or("its hash cannot be read".into());
-                plan.user(name, hash, superuser.atom() == "true");
+                let hash = hashing.encode(name, hash.bytes()?, salt.bytes()?).ok_or("its hash cannot be read".into());
+                plan.add_user(name, hash, superuser.atom() == "true");
             }
-            _ => others += 1,
+            _ => skipped_count += 1,
         }
         Some(())
     })?;
-    plan.note(Same, TABLE, format!("users: {}", plan.users.len()));
-    if others > 0 {
-        plan.note(LeftOut, TABLE, format!("users whose authenticator is not taken over: {others}"));
+    plan.note(Unchanged, USERS_TABLE, format!("users: {}", plan.users.len()));
+    if skipped_count > 0 {
+        plan.note(Skipped, USERS_TABLE, format!("users whose authenticator is not taken over: {skipped_count}"));
     }
-    Ok(others)
+    Ok(skipped_count)
 }
 
-impl Hashing {
-    fn of(authenticator: &mut Section, plan: &mut Plan) -> Self {
-        let mut algorithm = authenticator.section("password_hash_algorithm");
+impl HashAlgorithm {
+    fn from_authenticator(authenticator: &mut HoconSection, plan: &mut ImportPlan) -> Self {
+        let mut algorithm = authenticator.take_section("password_hash_algorithm");
         let fields = [("name", "sha256"), ("salt_position", "prefix"), ("mac_fun", ""), ("iterations", "")];
-        let fields = fields.map(|(key, default)| algorithm.text(key).unwrap_or(default.into()));
+        let fields = fields.map(|(key, default)| algorithm.take_text(key).unwrap_or(default.into()));
         let [name, salt_position, mac, iterations] =
             fields.map(|text| if text == "sha" { "sha1".into() } else { text });
         if name == "plain" {
-            plan.set_but(
+            plan.set_with_difference(
                 algorithm,
                 "access.rehash",
                 true,
                 "passwords are stored as salted SHA-512 until their first use",
             );
         } else {
-            plan.note(Same, algorithm, "the hashes stay valid; new passwords get argon2id");
+            plan.note(Unchanged, algorithm, "the hashes stay valid; new passwords get argon2id");
         }
         Self { name, salt_position, mac, iterations }
     }
 
     /// The hash in the form that our API takes.
-    fn written(&self, user: &str, hash: &[u8], salt: &[u8]) -> Option<String> {
+    fn encode(&self, user: &str, hash: &[u8], salt: &[u8]) -> Option<String> {
         let (kind, salt, hash) = match (self.name.as_str(), self.salt_position.as_str()) {
             ("bcrypt", _) => return String::from_utf8(hash.into()).ok(),
             ("pbkdf2", _) => (format!("pbkdf2-{}${}", self.mac, self.iterations), salt, from_hex(hash)?),
@@ -179,9 +179,9 @@ fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
     text.chunks(2).map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
-fn tokens(jwt: &mut Section, public_key: Option<String>, plan: &mut Plan) -> Result<(), &'static str> {
+fn translate_jwt(jwt: &mut HoconSection, public_key: Option<String>, plan: &mut ImportPlan) -> Result<(), &'static str> {
     let mut claims = Vec::new();
-    for (name, claim) in jwt.section("verify_claims").children() {
+    for (name, claim) in jwt.take_section("verify_claims").into_children() {
         let name = claim.peek("name").unwrap_or(&name);
         let value = claim.as_text().or(claim.peek("value"));
         let (key, value) = match (name, value) {
@@ -193,22 +193,22 @@ fn tokens(jwt: &mut Section, public_key: Option<String>, plan: &mut Plan) -> Res
         };
         claims.push((claim.to_string(), format!("access.jwt.{key}"), value.to_owned()));
     }
-    let is_usable = if jwt.is("use_jwks", "true") {
-        jwt.text("endpoint").is_some_and(|url| plan.set_but(jwt.path("endpoint"), "access.jwt.jwks", url, ""))
-    } else if jwt.is("algorithm", "public-key") {
-        public_key.map(|key| plan.file(jwt.path("public_key"), "access.jwt.public_key", "jwt.pem", key)).is_some()
+    let is_usable = if jwt.take_equals("use_jwks", "true") {
+        jwt.take_text("endpoint").is_some_and(|url| plan.set_with_difference(jwt.path("endpoint"), "access.jwt.jwks", url, ""))
+    } else if jwt.take_equals("algorithm", "public-key") {
+        public_key.map(|key| plan.add_file(jwt.path("public_key"), "access.jwt.public_key", "jwt.pem", key)).is_some()
     } else {
         let decoded = |secret| String::from_utf8(BASE64_STANDARD.decode(secret).ok()?).ok();
-        let secret = jwt.text("secret");
-        let secret = if jwt.is("secret_base64_encoded", "true") { secret.and_then(decoded) } else { secret };
-        secret.is_some_and(|secret| plan.set_but(jwt.path("secret"), "access.jwt.secret", secret, ""))
+        let secret = jwt.take_text("secret");
+        let secret = if jwt.take_equals("secret_base64_encoded", "true") { secret.and_then(decoded) } else { secret };
+        secret.is_some_and(|secret| plan.set_with_difference(jwt.path("secret"), "access.jwt.secret", secret, ""))
     };
     if !is_usable {
         return Err("its key is missing, or its secret is not text");
     }
-    claims.into_iter().for_each(|(what, key, value)| plan.set(what, &key, value));
-    jwt.carry("from", "access.jwt.from", Unit::Text, "", plan);
-    plan.note(Differs, &jwt, "the username comes from the claim access.jwt.username, not from the CONNECT");
-    plan.note(Wider, jwt.section("acl_claim_name"), "EMQX's rules in a token are not read: policies decide");
+    claims.into_iter().for_each(|(subject, key, value)| plan.set(subject, &key, value));
+    jwt.translate_setting("from", "access.jwt.from", ValueFormat::Text, "", plan);
+    plan.note(Different, &jwt, "the username comes from the claim access.jwt.username, not from the CONNECT");
+    plan.note(MorePermissive, jwt.take_section("acl_claim_name"), "EMQX's rules in a token are not read: policies decide");
     Ok(())
 }

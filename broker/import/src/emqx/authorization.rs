@@ -2,77 +2,77 @@
 
 use serde_json::json;
 
-use super::export::Export;
-use super::section::{Section, Unit};
-use super::term::Term;
+use super::export::EmqxExport;
+use super::section::{HoconSection, ValueFormat};
+use super::term::ErlangTerm;
 use super::{http, rule};
-use crate::error::Error;
-use crate::plan::{LAST, Plan};
-use crate::report::Verdict::{LeftOut, Same, Wider};
-use crate::source::Root;
+use crate::error::ImportError;
+use crate::plan::{FALLBACK_PRIORITY, ImportPlan};
+use crate::report::ImportOutcome::{Skipped, Unchanged, MorePermissive};
+use crate::source::PathResolver;
 
 /// What a new installation refuses.
-const USUAL_RULES: &str = r##"{deny, all, subscribe, ["$SYS/#", {eq, "#"}, {eq, "+/#"}]}."##;
+const DEFAULT_ACL_RULES: &str = r##"{deny, all, subscribe, ["$SYS/#", {eq, "#"}, {eq, "+/#"}]}."##;
 
-pub fn translate(mut all: Section, export: &mut Export, root: &Root, plan: &mut Plan) -> Result<(), Error> {
-    let forbidden = if all.is("deny_action", "disconnect") { "disconnect" } else { "drop" };
-    plan.set(all.path("deny_action"), "access.forbidden", forbidden);
-    let mut allows = all.is("no_match", "allow");
-    let mut asks_server = false;
-    for (_, mut source) in all.section("sources").children() {
-        let kind = source.text("type").unwrap_or_default();
-        let what = format!("{source} ({kind})");
+pub fn translate(mut authorization: HoconSection, export: &mut EmqxExport, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+    let forbidden = if authorization.take_equals("deny_action", "disconnect") { "disconnect" } else { "drop" };
+    plan.set(authorization.path("deny_action"), "access.forbidden", forbidden);
+    let mut allows = authorization.take_equals("no_match", "allow");
+    let mut uses_http_source = false;
+    for (_, mut source) in authorization.take_section("sources").into_children() {
+        let kind = source.take_text("type").unwrap_or_default();
+        let subject = format!("{source} ({kind})");
         let before = plan.policies.len();
-        let taken = match kind.as_str() {
-            _ if source.is("enable", "false") => {
-                plan.note(LeftOut, what, "it is switched off");
+        let translated = match kind.as_str() {
+            _ if source.take_equals("enable", "false") => {
+                plan.note(Skipped, subject, "it is switched off");
                 continue;
             }
-            _ if asks_server => {
-                plan.note(LeftOut, what, "no rules can come after the server: what it ignores is denied");
+            _ if uses_http_source => {
+                plan.note(Skipped, subject, "no rules can come after the server: what it ignores is denied");
                 allows = false;
                 continue;
             }
-            "file" => file(&mut source, root, plan).map(Ok)?,
-            "built_in_database" => table(export, plan).map(Ok)?,
-            "http" => http::translate(&mut source, "acl_", plan).map(|()| asks_server = true),
+            "file" => translate_acl_file(&mut source, root, plan).map(Ok)?,
+            "built_in_database" => translate_acl_table(export, plan).map(Ok)?,
+            "http" => http::translate(&mut source, "acl_", plan).map(|()| uses_http_source = true),
             _ => Err("its rules are not in the export".into()),
         };
-        if let Err(why) = taken {
+        if let Err(reason) = translated {
             // Later rules could allow what this source has denied.
             plan.note(
-                LeftOut,
-                &what,
-                format!("{why}, so the policy {} denies everything in its place", plan.next_policy()),
+                Skipped,
+                &subject,
+                format!("{reason}, so the policy {} denies everything in its place", plan.next_policy_name()),
             );
-            plan.policy(&what, json!({ "effect": "deny", "actions": ["pub", "sub"] }));
+            plan.policy(&subject, json!({ "effect": "deny", "actions": ["pub", "sub"] }));
             continue;
         }
-        if !asks_server {
-            plan.note(Same, what, format!("policies: {}", plan.policies.len() - before));
+        if !uses_http_source {
+            plan.note(Unchanged, subject, format!("policies: {}", plan.policies.len() - before));
         }
-        source.report(plan);
+        source.report_remaining(plan);
     }
-    let what = all.path("no_match");
+    let subject = authorization.path("no_match");
     let effect = if allows { "allow" } else { "deny" };
     // A last policy would decide before the server is asked.
-    if asks_server {
-        plan.set(what, "access.default", effect);
+    if uses_http_source {
+        plan.set(subject, "access.default", effect);
     } else {
-        plan.note(Same, &what, format!("{effect}, by the policy {}", plan.next_policy()));
-        plan.policy(&what, json!({ "priority": LAST, "effect": effect, "actions": ["pub", "sub"] }));
+        plan.note(Unchanged, &subject, format!("{effect}, by the policy {}", plan.next_policy_name()));
+        plan.policy(&subject, json!({ "priority": FALLBACK_PRIORITY, "effect": effect, "actions": ["pub", "sub"] }));
     }
-    plan.opens_last = !(asks_server && allows);
-    if asks_server {
-        enable_server(plan);
+    plan.allows_connect_last = !(uses_http_source && allows);
+    if uses_http_source {
+        enable_http_method(plan);
     }
-    cache(all.section("cache"), plan);
-    all.report(plan);
+    translate_cache(authorization.take_section("cache"), plan);
+    authorization.report_remaining(plan);
     Ok(())
 }
 
 /// A listener only asks `access.http.acl_url` if `http` is among its methods.
-fn enable_server(plan: &mut Plan) {
+fn enable_http_method(plan: &mut ImportPlan) {
     let lists = plan.settings.iter_mut().filter(|(key, _)| key.ends_with(".authentication"));
     for methods in lists.filter_map(|(_, methods)| methods.as_array_mut()) {
         if !methods.contains(&"http".into()) {
@@ -81,71 +81,71 @@ fn enable_server(plan: &mut Plan) {
     }
 }
 
-fn cache(mut cache: Section, plan: &mut Plan) {
+fn translate_cache(mut translate_cache: HoconSection, plan: &mut ImportPlan) {
     const ACL_CACHE_KEY: &str = "access.http.acl_cache";
-    let excludes = cache.section("excludes");
-    if cache.is("enable", "false") {
-        cache.section("ttl");
-        plan.set(cache.path("enable"), ACL_CACHE_KEY, "0s");
+    let excludes = translate_cache.take_section("excludes");
+    if translate_cache.take_equals("enable", "false") {
+        translate_cache.take_section("ttl");
+        plan.set(translate_cache.path("enable"), ACL_CACHE_KEY, "0s");
     } else if excludes.is_empty() {
-        cache.carry("ttl", ACL_CACHE_KEY, Unit::Duration, "", plan);
+        translate_cache.translate_setting("ttl", ACL_CACHE_KEY, ValueFormat::Duration, "", plan);
     } else {
-        cache.section("ttl");
-        plan.set_but(excludes, ACL_CACHE_KEY, "0s", "no topic can be excluded, so nothing is cached");
+        translate_cache.take_section("ttl");
+        plan.set_with_difference(excludes, ACL_CACHE_KEY, "0s", "no topic can be excluded, so nothing is cached");
     }
-    cache.report(plan);
+    translate_cache.report_remaining(plan);
 }
 
-fn file(source: &mut Section, root: &Root, plan: &mut Plan) -> Result<(), Error> {
-    let text = match source.section("rules").as_text() {
+fn translate_acl_file(source: &mut HoconSection, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
+    let text = match source.take_section("rules").as_text() {
         Some(rules) => rules.to_owned(),
-        None => source.file("path", root)?.map(|file| file.text).unwrap_or_else(|| {
+        None => source.take_pem("path", root)?.map(|file| file.text).unwrap_or_else(|| {
             let result = "acl.conf is not found (see --root): only subscriptions to $SYS and to all topics are denied";
-            plan.note(Wider, &source, result);
-            USUAL_RULES.into()
+            plan.note(MorePermissive, &source, result);
+            DEFAULT_ACL_RULES.into()
         }),
     };
-    let wrong = |line| Error::at(format!("acl.conf of {source}"), format!("line {line}: this is not a rule"));
-    for (line, term) in Term::parse_all(&text).map_err(wrong)? {
-        let what = format!("acl.conf:{line}");
-        let all = &Term::Atom("all".into());
+    let invalid_rule = |line| ImportError::input(format!("acl.conf of {source}"), format!("line {line}: this is not a rule"));
+    for (line, term) in ErlangTerm::parse_all(&text).map_err(invalid_rule)? {
+        let subject = format!("acl.conf:{line}");
+        let all = &ErlangTerm::Atom("all".into());
         let added = match term.tuple() {
-            [effect, who] => rule::add(&what, [effect, who, all, all], plan),
-            [effect, who, action, topics] => rule::add(&what, [effect, who, action, topics], plan),
+            [effect, principal] => rule::add(&subject, [effect, principal, all, all], plan),
+            [effect, principal, action, topics] => rule::add(&subject, [effect, principal, action, topics], plan),
             _ => None,
         };
-        added.ok_or_else(|| wrong(line))?;
+        added.ok_or_else(|| invalid_rule(line))?;
     }
     Ok(())
 }
 
 /// The rules for a client id come first, then those for a username, and then those for everybody.
-fn table(export: &mut Export, plan: &mut Plan) -> Result<(), Error> {
-    let atom = |name: &str| Term::Atom(name.into());
+fn translate_acl_table(export: &mut EmqxExport, plan: &mut ImportPlan) -> Result<(), ImportError> {
+    let atom = |name: &str| ErlangTerm::Atom(name.into());
     let mut lists = Vec::new();
-    export.each("emqx_acl", |fields| {
+    export.for_each_record("emqx_acl", |fields| {
         let [key, rules, ..] = fields else { return None };
-        let (rank, name, who) = match key.tuple() {
-            [Term::Integer(2), id] => (0, id.text()?, Term::Tuple(vec![atom("clientid"), id.clone()])),
-            [Term::Integer(1), name] => (1, name.text()?, Term::Tuple(vec![atom("username"), name.clone()])),
-            _ => (*key == Term::Integer(0)).then(|| (2, "everybody", atom("all")))?,
+        let (rank, name, principal) = match key.tuple() {
+            [ErlangTerm::Integer(2), id] => (0, id.text()?, ErlangTerm::Tuple(vec![atom("clientid"), id.clone()])),
+            [ErlangTerm::Integer(1), name] => (1, name.text()?, ErlangTerm::Tuple(vec![atom("username"), name.clone()])),
+            _ => (*key == ErlangTerm::Integer(0)).then(|| (2, "everybody", atom("all")))?,
         };
-        lists.push((rank, format!("emqx_acl, for {name}"), who, rules.list()?.to_vec()));
+        lists.push((rank, format!("emqx_acl, for {name}"), principal, rules.list()?.to_vec()));
         Some(())
     })?;
     lists.sort_by_key(|(rank, ..)| *rank);
-    for (_, what, who, rules) in lists {
+    for (_, subject, principal, rules) in lists {
         for rule in rules {
-            let list = |topic: &Term| Term::List(vec![topic.clone()]);
+            let list = |topic: &ErlangTerm| ErlangTerm::List(vec![topic.clone()]);
             let added = match rule.tuple() {
-                [effect, action, topic] => rule::add(&what, [effect, &who, action, &list(topic)], plan),
-                [effect, also, action, topic] => {
-                    let both = Term::Tuple(vec![atom("and"), Term::List(vec![who.clone(), also.clone()])]);
-                    rule::add(&what, [effect, &both, action, &list(topic)], plan)
+                [effect, action, topic] => rule::add(&subject, [effect, &principal, action, &list(topic)], plan),
+                [effect, condition, action, topic] => {
+                    let both = ErlangTerm::Tuple(vec![atom("and"), ErlangTerm::List(vec![principal.clone(), condition.clone()])]);
+                    rule::add(&subject, [effect, &both, action, &list(topic)], plan)
                 }
                 _ => None,
             };
-            added.ok_or_else(|| Error::at(&what, "a rule has an unknown form"))?;
+            added.ok_or_else(|| ImportError::input(&subject, "a rule has an unknown form"))?;
         }
     }
     Ok(())

@@ -10,66 +10,66 @@ use flate2::read::GzDecoder;
 use rollcall_util::text;
 use serde_json::{Value, json};
 
-use super::{hocon, term::Term};
-use crate::error::Error;
-use crate::source::{self, number, take};
+use super::{hocon, term::ErlangTerm};
+use crate::error::ImportError;
+use crate::source::{self, take_number, take_bytes};
 
 /// Bytes of an archive when it is unpacked.
-const LARGEST: u64 = 4 << 30;
+const MAX_UNPACKED_BYTES: u64 = 4 << 30;
 
-pub struct Export {
+pub struct EmqxExport {
     path: PathBuf,
     pub settings: Value,
     /// The files that nobody has taken yet, by their paths below the archive's folder.
     files: BTreeMap<String, Vec<u8>>,
 }
 
-impl Export {
-    pub fn read(path: &Path) -> Result<Self, Error> {
-        let file = File::open(path).map_err(|cause| Error::at(path.display(), cause))?;
-        let wrong = |why: &str| Error::at(path.display(), format!("{why}: give the file of `emqx ctl data export`"));
-        let files = unpack(file).map_err(|_| wrong("this is not a complete .tar.gz with at most 4 GiB in it"))?;
-        let mut export = Export { path: path.into(), settings: Value::Null, files };
-        let meta = export.hocon("META.hocon")?.ok_or_else(|| wrong("there is no META.hocon in it"))?;
+impl EmqxExport {
+    pub fn read(path: &Path) -> Result<Self, ImportError> {
+        let file = File::open(path).map_err(|cause| ImportError::input(path.display(), cause))?;
+        let invalid_export = |reason: &str| ImportError::input(path.display(), format!("{reason}: give the file of `emqx ctl data export`"));
+        let files = unpack(file).map_err(|_| invalid_export("this is not a complete .tar.gz with at most 4 GiB in it"))?;
+        let mut export = EmqxExport { path: path.into(), settings: Value::Null, files };
+        let meta = export.take_hocon("META.hocon")?.ok_or_else(|| invalid_export("there is no META.hocon in it"))?;
         if !meta["version"].as_str().is_some_and(|version| version.starts_with("5.")) {
-            return Err(Error::at(path.display(), format!("it is from EMQX {}, not from EMQX 5", meta["version"])));
+            return Err(ImportError::input(path.display(), format!("it is from EMQX {}, not from EMQX 5", meta["version"])));
         }
-        export.settings = export.hocon("cluster.hocon")?.unwrap_or(json!({}));
+        export.settings = export.take_hocon("cluster.hocon")?.unwrap_or(json!({}));
         Ok(export)
     }
 
-    fn wrong(&self, name: &str, why: impl std::fmt::Display) -> Error {
-        Error::at(format!("{name} in {}", self.path.display()), why)
+    fn file_error(&self, name: &str, reason: impl std::fmt::Display) -> ImportError {
+        ImportError::input(format!("{name} in {}", self.path.display()), reason)
     }
 
-    fn hocon(&mut self, name: &str) -> Result<Option<Value>, Error> {
+    fn take_hocon(&mut self, name: &str) -> Result<Option<Value>, ImportError> {
         let Some(bytes) = self.files.remove(name) else { return Ok(None) };
-        let text = text::decoded(&bytes).map_err(|why| self.wrong(name, why))?;
-        hocon::parse(&source::tidy(&text)).map(Some).map_err(|why| self.wrong(name, why))
+        let text = text::decode(&bytes).map_err(|reason| self.file_error(name, reason))?;
+        hocon::parse(&source::normalize_whitespace(&text)).map(Some).map_err(|reason| self.file_error(name, reason))
     }
 
     /// Takes a table, and gives the fields of each record to `read`, which returns `None` if they have an unknown form.
-    pub fn each(&mut self, table: &str, mut read: impl FnMut(&[Term]) -> Option<()>) -> Result<(), Error> {
+    pub fn for_each_record(&mut self, table: &str, mut read: impl FnMut(&[ErlangTerm]) -> Option<()>) -> Result<(), ImportError> {
         let name = format!("mnesia/{table}");
         let Some(bytes) = self.files.remove(&name) else { return Ok(()) };
         let records =
-            records(&bytes, table).ok_or_else(|| self.wrong(&name, "this is not a whole backup of Mnesia"))?;
+            parse_records(&bytes, table).ok_or_else(|| self.file_error(&name, "this is not a whole backup of Mnesia"))?;
         for (record, number) in records.iter().zip(1..) {
             read(&record.tuple()[1..])
-                .ok_or_else(|| self.wrong(&name, format!("record {number} has an unknown form")))?;
+                .ok_or_else(|| self.file_error(&name, format!("record {number} has an unknown form")))?;
         }
         Ok(())
     }
 
     /// The names of the files that nobody has taken, except for empty tables.
-    pub fn remaining(&self) -> impl Iterator<Item = &str> {
+    pub fn remaining_files(&self) -> impl Iterator<Item = &str> {
         let files = self.files.iter().map(|(name, bytes)| (name.trim_start_matches("mnesia/"), bytes));
-        files.filter(|(name, bytes)| records(bytes, name).is_none_or(|all| !all.is_empty())).map(|(name, _)| name)
+        files.filter(|(name, bytes)| parse_records(bytes, name).is_none_or(|all| !all.is_empty())).map(|(name, _)| name)
     }
 }
 
 fn unpack(file: File) -> io::Result<BTreeMap<String, Vec<u8>>> {
-    let mut archive = tar::Archive::new(GzDecoder::new(file).take(LARGEST));
+    let mut archive = tar::Archive::new(GzDecoder::new(file).take(MAX_UNPACKED_BYTES));
     let mut files = BTreeMap::new();
     for entry in archive.entries()? {
         let mut entry = entry?;
@@ -88,17 +88,17 @@ fn unpack(file: File) -> io::Result<BTreeMap<String, Vec<u8>>> {
 
 /// A backup is a `disk_log` of terms: a header, the schema, and then `{Table, Key, …}` for each record. A record that was
 /// changed during the backup comes again, after `{Table, Key}`, which removes it.
-fn records(bytes: &[u8], table: &str) -> Option<Vec<Term>> {
-    const LOG: [u8; 4] = [1, 2, 3, 4];
-    const ITEM: &[u8] = b"bWLA";
+fn parse_records(bytes: &[u8], table: &str) -> Option<Vec<ErlangTerm>> {
+    const DISK_LOG_MAGIC: [u8; 4] = [1, 2, 3, 4];
+    const ITEM_MAGIC: &[u8] = b"bWLA";
     /// From this size on, an item has an MD5 of its size.
-    const LARGE: usize = 65_528;
-    let mut rest = bytes.strip_prefix(&LOG)?.get(4..)?;
+    const MIN_CHECKSUMMED_ITEM_BYTES: usize = 65_528;
+    let mut rest = bytes.strip_prefix(&DISK_LOG_MAGIC)?.get(4..)?;
     let mut records = BTreeMap::new();
     while !rest.is_empty() {
-        let size = number(&mut rest, 4)?;
-        rest = rest.strip_prefix(ITEM)?.get(if size >= LARGE { 16 } else { 0 }..)?;
-        let term = Term::decode(take(&mut rest, size)?)?;
+        let size = take_number(&mut rest, 4)?;
+        rest = rest.strip_prefix(ITEM_MAGIC)?.get(if size >= MIN_CHECKSUMMED_ITEM_BYTES { 16 } else { 0 }..)?;
+        let term = ErlangTerm::decode(take_bytes(&mut rest, size)?)?;
         match term.tuple() {
             [name, ..] if ["log_header", "schema"].contains(&name.atom()) => {}
             [name, key] if name.atom() == table => _ = records.remove(key),

@@ -5,29 +5,29 @@
 use serde_json::{Map, Value, json};
 
 /// Levels of objects and lists.
-const DEEPEST: usize = 64;
+const MAX_DEPTH: usize = 64;
 
-type Parsed<T> = Result<T, &'static str>;
+type ParseResult<T> = Result<T, &'static str>;
 
 /// `include "PATH"`, or `include required("PATH")`.
-pub struct Include {
+pub struct IncludeDirective {
     pub path: String,
     pub is_required: bool,
 }
 
 /// Returns the settings of an included file, or `None` if it cannot be read.
-type Resolver<'a> = &'a mut dyn FnMut(&Include) -> Option<Value>;
+type IncludeResolver<'a> = &'a mut dyn FnMut(&IncludeDirective) -> Option<Value>;
 
 /// For text without includes.
 pub fn parse(text: &str) -> Result<Value, String> {
-    parse_with(text, &mut |_| None)
+    parse_with_includes(text, &mut |_| None)
 }
 
-pub fn parse_with<'a>(text: &'a str, resolve: Resolver<'a>) -> Result<Value, String> {
-    let mut parser = Parser { rest: text, resolve };
-    let parsed = if parser.eat("{") { parser.object(Some("}"), 0) } else { parser.object(None, 0) };
-    let parsed = parsed.and_then(|value| if parser.is_at(None) { Ok(value) } else { Err("expected the end") });
-    parsed.map_err(|why| format!("line {}: {why}", text[..text.len() - parser.rest.len()].matches('\n').count() + 1))
+pub fn parse_with_includes<'a>(text: &'a str, resolve: IncludeResolver<'a>) -> Result<Value, String> {
+    let mut parser = HoconParser { rest: text, resolve };
+    let parsed = if parser.eat("{") { parser.parse_object(Some("}"), 0) } else { parser.parse_object(None, 0) };
+    let parsed = parsed.and_then(|value| if parser.eat_terminator(None) { Ok(value) } else { Err("expected the end") });
+    parsed.map_err(|reason| format!("line {}: {reason}", text[..text.len() - parser.rest.len()].matches('\n').count() + 1))
 }
 
 /// Objects are combined, and everything else is replaced.
@@ -40,12 +40,12 @@ pub fn merge(earlier: &mut Value, later: Value) {
     }
 }
 
-struct Parser<'a> {
+struct HoconParser<'a> {
     rest: &'a str,
-    resolve: Resolver<'a>,
+    resolve: IncludeResolver<'a>,
 }
 
-impl Parser<'_> {
+impl HoconParser<'_> {
     /// Skips blanks and comments, and then `token` if it is there.
     fn eat(&mut self, token: &str) -> bool {
         self.rest = self.rest.trim_start();
@@ -56,66 +56,66 @@ impl Parser<'_> {
     }
 
     /// `None` is the end of the text.
-    fn is_at(&mut self, end: Option<&str>) -> bool {
+    fn eat_terminator(&mut self, end: Option<&str>) -> bool {
         self.eat(",");
         self.eat(end.unwrap_or_default()) && (end.is_some() || self.rest.is_empty())
     }
 
-    fn object(&mut self, end: Option<&str>, depth: usize) -> Parsed<Value> {
+    fn parse_object(&mut self, end: Option<&str>, depth: usize) -> ParseResult<Value> {
         let mut object = Value::Object(Map::new());
-        while !self.is_at(end) {
-            let mut path = vec![self.text(".")?];
+        while !self.eat_terminator(end) {
+            let mut path = vec![self.parse_string(".")?];
             while self.eat(".") {
-                path.push(self.text(".")?);
+                path.push(self.parse_string(".")?);
             }
             if !self.eat("=") && !self.eat(":") && !self.rest.starts_with(['{', '[']) {
-                let include = self.include(&path)?;
+                let include = self.parse_include(&path)?;
                 merge(&mut object, (self.resolve)(&include).ok_or("the included file cannot be read")?);
                 continue;
             }
-            let value = self.value(depth + path.len())?;
+            let value = self.parse_value(depth + path.len())?;
             merge(&mut object, path.into_iter().rfold(value, |value, key| Map::from_iter([(key, value)]).into()));
         }
         Ok(object)
     }
 
     /// The rest of an include, after a `key` that no value follows.
-    fn include(&mut self, key: &[String]) -> Parsed<Include> {
+    fn parse_include(&mut self, key: &[String]) -> ParseResult<IncludeDirective> {
         if key != ["include"] {
             return Err("expected = or {");
         }
         let is_required = self.eat("required(");
-        let path = self.text(")")?;
-        if is_required && !self.eat(")") { Err("expected )") } else { Ok(Include { path, is_required }) }
+        let path = self.parse_string(")")?;
+        if is_required && !self.eat(")") { Err("expected )") } else { Ok(IncludeDirective { path, is_required }) }
     }
 
-    fn value(&mut self, depth: usize) -> Parsed<Value> {
-        if depth > DEEPEST {
+    fn parse_value(&mut self, depth: usize) -> ParseResult<Value> {
+        if depth > MAX_DEPTH {
             Err("there are too many levels")
         } else if self.eat("{") {
-            self.object(Some("}"), depth)
+            self.parse_object(Some("}"), depth)
         } else if self.eat("[") {
             let mut items = Vec::new();
-            while !self.is_at(Some("]")) {
-                items.push(self.value(depth + 1)?);
+            while !self.eat_terminator(Some("]")) {
+                items.push(self.parse_value(depth + 1)?);
             }
             Ok(items.into())
         } else {
             let is_quoted = self.rest.starts_with('"');
-            self.text("").map(|text| if text == "null" && !is_quoted { Value::Null } else { json!(text) })
+            self.parse_string("").map(|text| if text == "null" && !is_quoted { Value::Null } else { json!(text) })
         }
     }
 
     /// Without quotes, it also ends at the characters of `ends`.
-    fn text(&mut self, ends: &str) -> Parsed<String> {
-        const TRIPLE: &str = r#"""""#;
-        if self.eat(TRIPLE) {
-            let (text, rest) = self.rest.split_once(TRIPLE).ok_or("a string does not end")?;
+    fn parse_string(&mut self, ends: &str) -> ParseResult<String> {
+        const TRIPLE_QUOTE: &str = r#"""""#;
+        if self.eat(TRIPLE_QUOTE) {
+            let (text, rest) = self.rest.split_once(TRIPLE_QUOTE).ok_or("a string does not end")?;
             self.rest = rest;
-            return Ok(text.strip_prefix("~\n").map_or_else(|| text.to_owned(), unindented));
+            return Ok(text.strip_prefix("~\n").map_or_else(|| text.to_owned(), unindent));
         }
         if self.eat("\"") {
-            return quoted(&mut self.rest, '"').ok_or("a string does not end");
+            return take_quoted(&mut self.rest, '"').ok_or("a string does not end");
         }
         if self.rest.starts_with("${") {
             return Err("write the value in place of ${…}");
@@ -127,14 +127,14 @@ impl Parser<'_> {
     }
 }
 
-fn unindented(text: &str) -> String {
+fn unindent(text: &str) -> String {
     let lines = text.strip_suffix('~').unwrap_or(text).split('\n');
     let indent = lines.clone().filter_map(|line| line.find(|c| c != ' ')).min().unwrap_or(0);
     lines.map(|line| line.get(indent..).unwrap_or_default()).collect::<Vec<_>>().join("\n")
 }
 
 /// Takes a string up to its closing quote, with the escapes that HOCON and Erlang share. Others stay as they are.
-pub fn quoted(rest: &mut &str, quote: char) -> Option<String> {
+pub fn take_quoted(rest: &mut &str, quote: char) -> Option<String> {
     let mut text = String::new();
     let mut chars = rest.chars();
     loop {

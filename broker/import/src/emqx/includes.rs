@@ -5,26 +5,26 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::hocon::{self, Include};
-use crate::error::Error;
-use crate::plan::Plan;
-use crate::report::Verdict::{Same, Wider};
-use crate::source::{self, Root};
+use super::hocon::{self, IncludeDirective};
+use crate::error::ImportError;
+use crate::plan::ImportPlan;
+use crate::report::ImportOutcome::{Unchanged, MorePermissive};
+use crate::source::{self, PathResolver};
 
 /// Levels of includes. It also ends a cycle.
 const MAX_DEPTH: usize = 16;
 
-struct Reader<'a> {
-    given: &'a [PathBuf],
-    root: &'a Root,
-    plan: &'a mut Plan,
+struct IncludeReader<'a> {
+    command_line_files: &'a [PathBuf],
+    root: &'a PathResolver,
+    plan: &'a mut ImportPlan,
     /// Canonical paths.
     included: BTreeSet<PathBuf>,
 }
 
 /// The settings of each file. One that another includes only counts in that place.
-pub fn read_all(files: &[PathBuf], root: &Root, plan: &mut Plan) -> Result<Vec<Value>, Error> {
-    let mut reader = Reader { given: files, root, plan, included: BTreeSet::new() };
+pub fn read_all(files: &[PathBuf], root: &PathResolver, plan: &mut ImportPlan) -> Result<Vec<Value>, ImportError> {
+    let mut reader = IncludeReader { command_line_files: files, root, plan, included: BTreeSet::new() };
     let mut parsed = Vec::new();
     for file in files {
         parsed.push((file.canonicalize().unwrap_or_default(), reader.read(file, 0)?));
@@ -32,37 +32,37 @@ pub fn read_all(files: &[PathBuf], root: &Root, plan: &mut Plan) -> Result<Vec<V
     Ok(parsed.into_iter().filter(|(file, _)| !reader.included.contains(file)).map(|(_, value)| value).collect())
 }
 
-impl Reader<'_> {
-    fn read(&mut self, file: &Path, depth: usize) -> Result<Value, Error> {
+impl IncludeReader<'_> {
+    fn read(&mut self, file: &Path, depth: usize) -> Result<Value, ImportError> {
         if depth > MAX_DEPTH {
-            return Err(Error::at(file.display(), "the files include each other"));
+            return Err(ImportError::input(file.display(), "the files include each other"));
         }
         let text = source::read(file)?;
         let mut failure = None;
-        let parsed = hocon::parse_with(&text, &mut |include| {
+        let parsed = hocon::parse_with_includes(&text, &mut |include| {
             self.include(file, include, depth).map_err(|error| failure = Some(error)).ok()
         });
-        parsed.map_err(|why| failure.unwrap_or_else(|| Error::at(file.display(), why)))
+        parsed.map_err(|error| failure.unwrap_or_else(|| ImportError::input(file.display(), error)))
     }
 
-    fn include(&mut self, from: &Path, include: &Include, depth: usize) -> Result<Value, Error> {
-        let what = format!("{}: include {}", source::name(from), include.path);
+    fn include(&mut self, from: &Path, include: &IncludeDirective, depth: usize) -> Result<Value, ImportError> {
+        let subject = format!("{}: include {}", source::file_name(from), include.path);
         let Some(file) = self.find(from, &include.path) else {
             if include.is_required {
-                return Err(Error::at(what, "the file is not found: add it with --with, or see --root"));
+                return Err(ImportError::input(subject, "the file is not found: add it with --with, or see --root"));
             }
-            self.plan.note(Wider, what, "the file is not found, so its restrictions are missing: add it with --with");
+            self.plan.note(MorePermissive, subject, "the file is not found, so its restrictions are missing: add it with --with");
             return Ok(json!({}));
         };
-        self.plan.note(Same, what, "it is read");
+        self.plan.note(Unchanged, subject, "it is read");
         self.included.extend(file.canonicalize().ok());
         self.read(&file, depth + 1)
     }
 
     /// A path counts from the including file. A copy from another machine may also be given with `--with`.
     fn find(&self, from: &Path, path: &str) -> Option<PathBuf> {
-        let written = if path.starts_with('/') { self.root.find(path) } else { from.with_file_name(path) };
+        let written = if path.starts_with('/') { self.root.resolve(path) } else { from.with_file_name(path) };
         let has_name = |file: &&PathBuf| file.file_name() == Path::new(path).file_name() && *file != from;
-        Some(written).filter(|file| file.is_file()).or_else(|| self.given.iter().find(has_name).cloned())
+        Some(written).filter(|file| file.is_file()).or_else(|| self.command_line_files.iter().find(has_name).cloned())
     }
 }

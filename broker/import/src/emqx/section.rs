@@ -5,19 +5,19 @@ use std::fmt;
 use rollcall_config::{format_size, parse_duration, parse_size};
 use serde_json::Value;
 
-use crate::error::Error;
-use crate::pem::Pem;
-use crate::plan::Plan;
-use crate::report::Verdict::{Differs, LeftOut};
-use crate::source::Root;
+use crate::error::ImportError;
+use crate::pem::PemText;
+use crate::plan::ImportPlan;
+use crate::report::ImportOutcome::{Different, Skipped};
+use crate::source::PathResolver;
 
-pub struct Section {
+pub struct HoconSection {
     path: String,
     value: Value,
 }
 
 #[derive(Clone, Copy)]
-pub enum Unit {
+pub enum ValueFormat {
     Text,
     Flag,
     Number,
@@ -25,20 +25,20 @@ pub enum Unit {
     Duration,
 }
 
-impl Unit {
+impl ValueFormat {
     /// The value as we write it. A rate counts for one second.
     fn convert(self, text: &str) -> Option<toml::Value> {
         let amount = text.trim_end_matches("/s").trim_end_matches("/1s");
         match self {
-            Unit::Text => Some(text.into()),
-            Unit::Flag => text.parse::<bool>().ok().map(Into::into),
-            Unit::Number => amount.parse::<i64>().ok().map(Into::into),
-            Unit::Size => {
+            ValueFormat::Text => Some(text.into()),
+            ValueFormat::Flag => text.parse::<bool>().ok().map(Into::into),
+            ValueFormat::Number => amount.parse::<i64>().ok().map(Into::into),
+            ValueFormat::Size => {
                 let size = amount.to_uppercase();
                 let bytes = size.trim_end_matches('B').parse().ok().or_else(|| parse_size(&size.replace('B', "iB")));
                 bytes.map(|bytes| format_size(bytes).into())
             }
-            Unit::Duration => {
+            ValueFormat::Duration => {
                 let forms = [text.to_lowercase(), format!("{text}ms")];
                 forms.into_iter().find(|form| parse_duration(form).is_some()).map(Into::into)
             }
@@ -46,7 +46,7 @@ impl Unit {
     }
 }
 
-impl fmt::Display for Section {
+impl fmt::Display for HoconSection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.path)
     }
@@ -58,7 +58,7 @@ fn is_empty(value: &Value) -> bool {
         || value.as_array().is_some_and(Vec::is_empty)
 }
 
-impl Section {
+impl HoconSection {
     pub fn new(value: Value) -> Self {
         Self { path: String::new(), value }
     }
@@ -80,53 +80,53 @@ impl Section {
         key.split('.').fold(&self.value, |value, name| &value[name]).as_str().filter(|text| !text.is_empty())
     }
 
-    pub fn section(&mut self, key: &str) -> Section {
+    pub fn take_section(&mut self, key: &str) -> HoconSection {
         let value = key.split('.').try_fold(&mut self.value, |value, name| value.get_mut(name)).map(Value::take);
-        Section { path: self.path(key), value: value.unwrap_or_default() }
+        HoconSection { path: self.path(key), value: value.unwrap_or_default() }
     }
 
-    pub fn text(&mut self, key: &str) -> Option<String> {
-        self.section(key).as_text().filter(|text| !text.is_empty()).map(str::to_owned)
+    pub fn take_text(&mut self, key: &str) -> Option<String> {
+        self.take_section(key).as_text().filter(|text| !text.is_empty()).map(str::to_owned)
     }
 
-    pub fn is(&mut self, key: &str, wanted: &str) -> bool {
-        self.text(key).as_deref() == Some(wanted)
+    pub fn take_equals(&mut self, key: &str, wanted: &str) -> bool {
+        self.take_text(key).as_deref() == Some(wanted)
     }
 
     /// The fields of an object, or the items of a list with their numbers.
-    pub fn children(mut self) -> Vec<(String, Section)> {
+    pub fn into_children(mut self) -> Vec<(String, HoconSection)> {
         let children: Vec<(String, Value)> = match self.value.take() {
             Value::Object(fields) => fields.into_iter().collect(),
             Value::Array(items) => (1..).map(|number: usize| number.to_string()).zip(items).collect(),
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Vec::new(),
         };
-        children.into_iter().map(|(name, value)| (name.clone(), Section { path: self.path(&name), value })).collect()
+        children.into_iter().map(|(name, value)| (name.clone(), HoconSection { path: self.path(&name), value })).collect()
     }
 
     /// Takes a setting that has PEM text or names a file. `None` if it is not set, or the file is not on this machine.
-    pub fn file(&mut self, key: &str, root: &Root) -> Result<Option<Pem>, Error> {
-        let Some(text) = self.text(key) else { return Ok(None) };
+    pub fn take_pem(&mut self, key: &str, root: &PathResolver) -> Result<Option<PemText>, ImportError> {
+        let Some(text) = self.take_text(key) else { return Ok(None) };
         if text.contains("-----BEGIN") {
-            return Ok(Some(Pem::inline(&text)));
+            return Ok(Some(PemText::inline(&text)));
         }
         // Where the packages and the image have it.
         let mut paths = ["/etc/emqx", "/opt/emqx/etc"].map(|folder| text.replace("${EMQX_ETC_DIR}", folder)).to_vec();
         if !text.starts_with(['/', '$']) {
             paths.extend(["/opt/emqx", "/var/lib/emqx"].map(|folder| format!("{folder}/{text}")));
         }
-        let mut paths = paths.iter().map(|path| root.find(path));
-        paths.find(|path| path.try_exists().unwrap_or(true)).map(|path| Pem::read(&path)).transpose()
+        let mut paths = paths.iter().map(|path| root.resolve(path));
+        paths.find(|path| path.try_exists().unwrap_or(true)).map(|path| PemText::read(&path)).transpose()
     }
 
     /// Makes one of our settings of one of theirs.
-    pub fn carry(&mut self, theirs: &str, ours: &str, unit: Unit, difference: &str, plan: &mut Plan) {
-        let Some(text) = self.text(theirs) else { return };
+    pub fn translate_setting(&mut self, emqx_key: &str, key: &str, unit: ValueFormat, difference: &str, plan: &mut ImportPlan) {
+        let Some(text) = self.take_text(emqx_key) else { return };
         match unit.convert(&text) {
-            Some(value) if ours.contains(".max_") || ours.ends_with("_rate") => {
-                plan.set_limit(self.path(theirs), ours, value, difference);
+            Some(value) if key.contains(".max_") || key.ends_with("_rate") => {
+                plan.set_limit(self.path(emqx_key), key, value, difference);
             }
-            Some(value) => _ = plan.set_but(self.path(theirs), ours, value, difference),
-            None => plan.note(Differs, self.path(theirs), format!("the default of {ours} applies")),
+            Some(value) => _ = plan.set_with_difference(self.path(emqx_key), key, value, difference),
+            None => plan.note(Different, self.path(emqx_key), format!("the default of {key} applies")),
         }
     }
 
@@ -156,14 +156,14 @@ impl Section {
     }
 
     /// Reports the settings that nobody has taken, in one row for each object.
-    pub fn report(self, plan: &mut Plan) {
-        let what = self.path("…");
-        let children = self.children().into_iter().filter(|(_, child)| !child.is_empty());
+    pub fn report_remaining(self, plan: &mut ImportPlan) {
+        let subject = self.path("…");
+        let children = self.into_children().into_iter().filter(|(_, child)| !child.is_empty());
         let (objects, values): (Vec<_>, Vec<_>) = children.partition(|(_, child)| child.value.is_object());
         let names: Vec<_> = values.into_iter().map(|(name, _)| name).collect();
         if !names.is_empty() {
-            plan.note(LeftOut, what, format!("there is no setting for {}", names.join(", ")));
+            plan.note(Skipped, subject, format!("there is no setting for {}", names.join(", ")));
         }
-        objects.into_iter().for_each(|(_, object)| object.report(plan));
+        objects.into_iter().for_each(|(_, object)| object.report_remaining(plan));
     }
 }

@@ -10,55 +10,55 @@ use rollcall_util::text::hex;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use super::export::Export;
-use super::rule::glob;
-use super::term::Term;
-use crate::error::Error;
-use crate::plan::{Plan, exactly, joined};
-use crate::report::Verdict::{Differs, LeftOut, Same, Wider};
-use crate::stored::Message;
+use super::export::EmqxExport;
+use super::rule::regex_to_glob;
+use super::term::ErlangTerm;
+use crate::error::ImportError;
+use crate::plan::{ImportPlan, exact_match, merge_objects};
+use crate::report::ImportOutcome::{Different, Skipped, Unchanged, MorePermissive};
+use crate::stored::ImportedMessage;
 
-pub fn translate(mut export: Export, plan: &mut Plan) -> Result<(), Error> {
+pub fn translate(mut export: EmqxExport, plan: &mut ImportPlan) -> Result<(), ImportError> {
     for table in ["emqx_banned", "emqx_banned_rules"] {
-        export.each(table, |fields| banned(fields, plan))?;
+        export.for_each_record(table, |fields| translate_ban(fields, plan))?;
     }
-    plan.note(Same, "emqx_banned", format!("block rules: {}", plan.blocks.len()));
-    export.each("emqx_retainer_message", |fields| retained(fields).map(|message| plan.retain(Rc::new(message))))?;
+    plan.note(Unchanged, "emqx_banned", format!("block rules: {}", plan.blocks.len()));
+    export.for_each_record("emqx_retainer_message", |fields| parse_retained_message(fields).map(|message| plan.add_retained(Rc::new(message))))?;
     match plan.retained.len() {
         0 => plan.note(
-            LeftOut,
+            Skipped,
             "retained messages",
             "there are none in this export; if EMQX has any, copy them over MQTT",
         ),
-        count => plan.note(Same, "emqx_retainer_message", format!("retained messages: {count}")),
+        count => plan.note(Unchanged, "emqx_retainer_message", format!("retained messages: {count}")),
     }
-    keys(&mut export, plan)?;
-    for name in export.remaining() {
-        let why = match name {
+    translate_api_keys(&mut export, plan)?;
+    for name in export.remaining_files() {
+        let reason = match name {
             "emqx_acl" => "no source that is taken over uses these rules",
             "emqx_psk" => "there is no TLS with pre-shared keys: use certificates",
             _ if name.contains("scram") => "these users need their passwords again: rollcall ctl users set --scram",
             _ => "there is nothing like it",
         };
-        plan.note(LeftOut, name, why);
+        plan.note(Skipped, name, reason);
     }
     Ok(())
 }
 
-fn banned(fields: &[Term], plan: &mut Plan) -> Option<()> {
-    let [who, _by, _reason, _at, until, ..] = fields else { return None };
-    let block = match who.tagged()? {
-        ("clientid", id) => exactly("client_id", id.text()?),
-        ("username", name) => exactly("username", name.text()?),
-        ("peerhost", host) => json!({ "ip": address(host)? }),
+fn translate_ban(fields: &[ErlangTerm], plan: &mut ImportPlan) -> Option<()> {
+    let [principal, _by, _reason, _at, until, ..] = fields else { return None };
+    let block = match principal.tagged()? {
+        ("clientid", id) => exact_match("client_id", id.text()?),
+        ("username", name) => exact_match("username", name.text()?),
+        ("peerhost", host) => json!({ "ip": parse_address(host)? }),
         ("peerhost_net", network) => {
             let [first, _last, bits] = network.tuple() else { return None };
-            json!({ "ip": format!("{}/{}", address(first)?, bits.integer::<u8>()?) })
+            json!({ "ip": format!("{}/{}", parse_address(first)?, bits.integer::<u8>()?) })
         }
         (kind @ ("clientid_re" | "username_re"), compiled_and_text) => {
             let expression = compiled_and_text.tuple().last().unwrap_or(compiled_and_text).text()?;
-            let Some(pattern) = glob(expression) else {
-                plan.note(Wider, format!("banned {kind} {expression}"), "not blocked: add block rules with * and ?");
+            let Some(pattern) = regex_to_glob(expression) else {
+                plan.note(MorePermissive, format!("banned {kind} {expression}"), "not blocked: add block rules with * and ?");
                 return Some(());
             };
             let field = if kind == "clientid_re" { "client_id" } else { "username" };
@@ -67,22 +67,22 @@ fn banned(fields: &[Term], plan: &mut Plan) -> Option<()> {
         _ => return None,
     };
     let end = json!({ "expires_at": until.integer::<u64>().map(|seconds| seconds.saturating_mul(1000)) });
-    plan.block(&format!("banned {block}"), joined(&block, &end));
+    plan.block(&format!("banned {block}"), merge_objects(&block, &end));
     Some(())
 }
 
-fn address(tuple: &Term) -> Option<IpAddr> {
-    fn parts<T: TryFrom<i64>, const N: usize>(tuple: &Term) -> Option<[T; N]> {
-        tuple.tuple().iter().map(Term::integer).collect::<Option<Vec<T>>>()?.try_into().ok()
+fn parse_address(tuple: &ErlangTerm) -> Option<IpAddr> {
+    fn parts<T: TryFrom<i64>, const N: usize>(tuple: &ErlangTerm) -> Option<[T; N]> {
+        tuple.tuple().iter().map(ErlangTerm::integer).collect::<Option<Vec<T>>>()?.try_into().ok()
     }
     parts::<u8, 4>(tuple).map(IpAddr::from).or_else(|| parts::<u16, 8>(tuple).map(IpAddr::from))
 }
 
-fn text_pair(pair: &Term) -> Option<(&str, &str)> {
+fn text_pair(pair: &ErlangTerm) -> Option<(&str, &str)> {
     Some((pair.tuple().first()?.text()?, pair.tuple().get(1)?.text()?))
 }
 
-fn retained(fields: &[Term]) -> Option<Message> {
+fn parse_retained_message(fields: &[ErlangTerm]) -> Option<ImportedMessage> {
     let [_levels, message, expires_at, ..] = fields else { return None };
     let [_record, _id, qos, from, _flags, headers, topic, payload, ..] = message.tuple() else { return None };
     let given = headers.get("properties");
@@ -94,37 +94,37 @@ fn retained(fields: &[Term]) -> Option<Message> {
         user: given.get("User-Property").list().unwrap_or_default().iter().map(text_pair).collect::<Option<_>>()?,
         ..PublishProperties::default()
     };
-    Some(Message {
+    Some(ImportedMessage {
         topic: topic.text()?.into(),
-        payload: payload.flattened()?,
+        payload: payload.flatten_iodata()?,
         qos: qos.integer().filter(|qos| *qos <= 2)?,
         publisher: from.text().unwrap_or_default().into(),
-        expires_at: expires_at.integer().filter(|time| *time > 0),
+        expires_at_ms: expires_at.integer().filter(|time| *time > 0),
         properties,
     })
 }
 
 /// An API key, or a user of the dashboard.
-struct Key<'a> {
-    name: &'a Term,
+struct ApiCredential<'a> {
+    name: &'a ErlangTerm,
     /// Four bytes of salt, and the SHA-256 of salt and secret.
-    hash: &'a Term,
-    role: &'a Term,
-    extra: &'a Term,
+    hash: &'a ErlangTerm,
+    role: &'a ErlangTerm,
+    extra: &'a ErlangTerm,
     is_enabled: bool,
     /// Seconds since 1970.
-    expires: Option<u64>,
+    expires_at_secs: Option<u64>,
 }
 
-impl Key<'_> {
+impl ApiCredential<'_> {
     /// Its name, and the rest of its line in `http.api_keys_file`.
-    fn line(&self) -> Result<(String, String), &'static str> {
+    fn to_file_line(&self) -> Result<(String, String), &'static str> {
         let name = self.name.text().ok_or("for single sign-on, see http.oidc")?;
         let hash = self.hash.bytes().filter(|hash| hash.len() == 36).ok_or("its hash has an unknown form")?;
         // Before there were roles, everybody was an administrator.
         let role = self.role.text().filter(|role| *role != "superuser").unwrap_or("administrator");
-        let is_set = |field: &str| *self.extra.get(field) != Term::Other && self.extra.get(field).atom().is_empty();
-        let obstacles = [
+        let is_set = |field: &str| *self.extra.get(field) != ErlangTerm::Other && self.extra.get(field).atom().is_empty();
+        let skip_reasons = [
             (!self.is_enabled, "it is switched off"),
             (name.is_empty() || name.contains([':', '#', '\n', ' ']), "its name cannot be written to the file"),
             (!["administrator", "viewer", "publisher"].contains(&role), "there is no such role"),
@@ -135,37 +135,37 @@ impl Key<'_> {
                 "it has the default password",
             ),
         ];
-        let expires = self.expires.map(|time| format!(":expires={time}")).unwrap_or_default();
-        let obstacle = obstacles.into_iter().find_map(|(is_so, why)| is_so.then_some(why));
-        obstacle.map_or_else(|| Ok((name.into(), format!("$emqx${}:{role}{expires}", hex(hash)))), Err)
+        let expires_at_secs = self.expires_at_secs.map(|time| format!(":expires={time}")).unwrap_or_default();
+        let skip_reason = skip_reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason));
+        skip_reason.map_or_else(|| Ok((name.into(), format!("$emqx${}:{role}{expires_at_secs}", hex(hash)))), Err)
     }
 }
 
-fn keys(export: &mut Export, plan: &mut Plan) -> Result<(), Error> {
+fn translate_api_keys(export: &mut EmqxExport, plan: &mut ImportPlan) -> Result<(), ImportError> {
     let mut lines = BTreeMap::new();
-    let mut add = |what: String, key: Key<'_>| match key.line() {
-        Ok((name, _)) if lines.contains_key(&name) => plan.note(LeftOut, what, "an API key has the same name"),
+    let mut add = |subject: String, key: ApiCredential<'_>| match key.to_file_line() {
+        Ok((name, _)) if lines.contains_key(&name) => plan.note(Skipped, subject, "an API key has the same name"),
         Ok((name, line)) => _ = lines.insert(name, line),
-        Err(why) => plan.note(LeftOut, what, why),
+        Err(reason) => plan.note(Skipped, subject, reason),
     };
-    export.each("emqx_app", |fields| {
-        let [label, name, hash, enabled, extra, expires, ..] = fields else { return None };
+    export.for_each_record("emqx_app", |fields| {
+        let [label, name, hash, enabled, extra, expires_at_secs, ..] = fields else { return None };
         let role = extra.get("role");
         let is_enabled = enabled.atom() == "true";
-        let expires = expires.integer();
-        add(format!("the API key {}", label.text()?), Key { name, hash, role, extra, is_enabled, expires });
+        let expires_at_secs = expires_at_secs.integer();
+        add(format!("the API key {}", label.text()?), ApiCredential { name, hash, role, extra, is_enabled, expires_at_secs });
         Some(())
     })?;
-    export.each("emqx_admin", |fields| {
+    export.for_each_record("emqx_admin", |fields| {
         let [name, hash, _description, role, extra, ..] = fields else { return None };
-        let what = format!("the dashboard user {}", name.tuple().last().unwrap_or(name).text()?);
-        add(what, Key { name, hash, role, extra, is_enabled: true, expires: None });
+        let subject = format!("the dashboard user {}", name.tuple().last().unwrap_or(name).text()?);
+        add(subject, ApiCredential { name, hash, role, extra, is_enabled: true, expires_at_secs: None });
         Some(())
     })?;
     if !lines.is_empty() {
         let text = lines.iter().map(|(name, line)| format!("{name}:{line}\n")).collect();
-        plan.file(format!("API keys and dashboard users: {}", lines.len()), "http.api_keys_file", "api-keys", text);
-        plan.note(Differs, "the HTTP interface", "it needs credentials now: set http.token, and give it with --token");
+        plan.add_file(format!("API keys and dashboard users: {}", lines.len()), "http.api_keys_file", "api-keys", text);
+        plan.note(Different, "the HTTP interface", "it needs credentials now: set http.token, and give it with --token");
     }
     Ok(())
 }

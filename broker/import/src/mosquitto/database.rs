@@ -11,146 +11,146 @@ use bytes::BytesMut;
 use rollcall_proto::codec::Decoder;
 use rollcall_proto::packet::{Packet, Version};
 use rollcall_proto::properties::PublishProperties;
-use rollcall_proto::topic::Filter;
+use rollcall_proto::topic::TopicFilter;
 use serde_json::json;
 
-use super::conf::Lines;
-use crate::error::Error;
-use crate::plan::Plan;
-use crate::report::Verdict::{Differs, LeftOut, Same};
-use crate::source::{self, Root, number, take};
-use crate::stored::{MOST_BYTES, Message, Queued, Session};
+use super::conf::ConfLines;
+use crate::error::ImportError;
+use crate::plan::ImportPlan;
+use crate::report::ImportOutcome::{Different, Skipped, Unchanged};
+use crate::source::{self, PathResolver, take_number, take_bytes};
+use crate::stored::{MAX_IMPORT_BYTES, ImportedMessage, ImportedDelivery, ImportedSession};
 
-const MAGIC: &[u8] = b"\0\xB5\0mosquitto db";
+const FILE_MAGIC: &[u8] = b"\0\xB5\0mosquitto db";
 
 #[derive(Default)]
-pub struct Database {
+pub struct MosquittoDatabase {
     /// The name of the file, if there is one.
     name: Option<String>,
     /// Mosquitto wrote it when it stopped.
-    is_final: bool,
-    messages: HashMap<u64, Rc<Message>>,
-    retained: Vec<Rc<Message>>,
-    pub sessions: BTreeMap<String, Session>,
+    is_clean_shutdown: bool,
+    messages: HashMap<u64, Rc<ImportedMessage>>,
+    retained: Vec<Rc<ImportedMessage>>,
+    pub sessions: BTreeMap<String, ImportedSession>,
     /// How many things are left out, by the reason.
-    left_out: BTreeMap<String, usize>,
+    skipped_counts: BTreeMap<String, usize>,
     /// Messages that were sent, but not acknowledged.
     in_flight: usize,
 }
 
-pub fn read(lines: &mut Lines, root: &Root, plan: &mut Plan) -> Result<Database, Error> {
+pub fn read(lines: &mut ConfLines, root: &PathResolver, plan: &mut ImportPlan) -> Result<MosquittoDatabase, ImportError> {
     let is_on = lines.is_on("persistence")?;
     if let Some(line) = lines.take("persistence") {
-        plan.note(if is_on { Same } else { Differs }, line, "sessions and retained messages are always stored");
+        plan.note(if is_on { Unchanged } else { Different }, line, "sessions and retained messages are always stored");
     }
-    let [folder, file] = ["persistence_location", "persistence_file"].map(|key| lines.take(key));
-    folder.iter().chain(&file).for_each(|line| plan.note(Differs, line, "each node stores its data in node.data_dir"));
+    let [dir, file] = ["persistence_location", "persistence_file"].map(|key| lines.take(key));
+    dir.iter().chain(&file).for_each(|line| plan.note(Different, line, "each node stores its data in node.data_dir"));
     let file = file.map_or("mosquitto.db".into(), |line| line.value);
     let path =
-        root.find(&folder.map_or(file.clone(), |folder| format!("{}/{file}", folder.value.trim_end_matches('/'))));
-    let why = match is_on.then(|| std::fs::read(&path)) {
+        root.resolve(&dir.map_or(file.clone(), |dir| format!("{}/{file}", dir.value.trim_end_matches('/'))));
+    let reason = match is_on.then(|| std::fs::read(&path)) {
         None => "Mosquitto does not store them without `persistence true`".into(),
         Some(Err(cause)) if cause.kind() == ErrorKind::NotFound => format!("there is no {}", path.display()),
-        Some(Err(cause)) => return Err(source::unreadable(&path, &cause)),
+        Some(Err(cause)) => return Err(source::read_error(&path, &cause)),
         Some(Ok(bytes)) if bytes.is_empty() => format!("{} is empty", path.display()),
         Some(Ok(bytes)) => {
-            let database = Database::parse(&bytes).map_err(|why| Error::at(path.display(), why))?;
-            return Ok(Database { name: Some(source::name(&path)), ..database });
+            let database = MosquittoDatabase::parse(&bytes).map_err(|reason| ImportError::input(path.display(), reason))?;
+            return Ok(MosquittoDatabase { name: Some(source::file_name(&path)), ..database });
         }
     };
-    plan.note(LeftOut, "sessions and retained messages", why);
-    Ok(Database::default())
+    plan.note(Skipped, "sessions and retained messages", reason);
+    Ok(MosquittoDatabase::default())
 }
 
-impl Database {
+impl MosquittoDatabase {
     fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let mut rest = bytes.strip_prefix(MAGIC).ok_or("this is not a database of Mosquitto")?;
+        let mut rest = bytes.strip_prefix(FILE_MAGIC).ok_or("this is not a database of Mosquitto")?;
         // The checksum before it is always 0.
-        let format = take(&mut rest, 4).and_then(|_| number(&mut rest, 4)).ok_or("the file is cut off")?;
+        let format = take_bytes(&mut rest, 4).and_then(|_| take_number(&mut rest, 4)).ok_or("the file is cut off")?;
         if !(5..=6).contains(&format) {
             return Err(format!("it has the format {format}, not 5 or 6: start and stop Mosquitto 2.0 with it once"));
         }
-        let mut database = Database::default();
+        let mut database = MosquittoDatabase::default();
         while !rest.is_empty() {
-            let at = bytes.len() - rest.len();
-            database.chunk(&mut rest, format).ok_or_else(|| format!("the file is damaged or cut off at byte {at}"))?;
+            let offset = bytes.len() - rest.len();
+            database.read_chunk(&mut rest, format).ok_or_else(|| format!("the file is damaged or cut off at byte {offset}"))?;
         }
         Ok(database)
     }
 
-    fn chunk(&mut self, rest: &mut &[u8], format: usize) -> Option<()> {
-        let [kind, length] = numbers(rest, [4, 4])?;
-        let chunk = &mut take(rest, length)?;
+    fn read_chunk(&mut self, rest: &mut &[u8], format: usize) -> Option<()> {
+        let [kind, length] = take_numbers(rest, [4, 4])?;
+        let chunk = &mut take_bytes(rest, length)?;
         match kind {
-            1 => self.is_final = *chunk.get(8)? != 0,
-            2 => self.message(chunk)?,
-            3 => self.queued(chunk)?,
-            4 => match self.messages.get(&id(chunk)?) {
+            1 => self.is_clean_shutdown = *chunk.get(8)? != 0,
+            2 => self.read_message(chunk)?,
+            3 => self.read_queued_message(chunk)?,
+            4 => match self.messages.get(&take_u64(chunk)?) {
                 Some(message) => self.retained.push(message.clone()),
-                None => self.leave_out("retained messages that are not in the file"),
+                None => self.count_skipped("retained messages that are not in the file"),
             },
-            5 => self.subscription(chunk)?,
-            6 => self.client(chunk, format)?,
-            _ => self.leave_out("records of an unknown type"),
+            5 => self.read_subscription(chunk)?,
+            6 => self.read_client(chunk, format)?,
+            _ => self.count_skipped("records of an unknown type"),
         }
         Some(())
     }
 
-    fn leave_out(&mut self, what: &str) {
-        *self.left_out.entry(what.to_owned()).or_default() += 1;
+    fn count_skipped(&mut self, description: &str) {
+        *self.skipped_counts.entry(description.to_owned()).or_default() += 1;
     }
 
-    fn message(&mut self, chunk: &mut &[u8]) -> Option<()> {
-        let id = id(chunk)?;
-        let expires_at = time(chunk)?;
+    fn read_message(&mut self, chunk: &mut &[u8]) -> Option<()> {
+        let id = take_u64(chunk)?;
+        let expires_at_ms = take_time_ms(chunk)?;
         let [payload, _packet_id, publisher, username, topic, _port, qos @ 0..=2, _retain] =
-            numbers(chunk, [4, 2, 2, 2, 2, 2, 1, 1])?
+            take_numbers(chunk, [4, 2, 2, 2, 2, 2, 1, 1])?
         else {
             return None;
         };
-        let publisher = text(chunk, publisher)?;
-        let _ = take(chunk, username)?;
-        let topic = text(chunk, topic)?;
-        let payload = take(chunk, payload)?.to_vec();
-        let properties = properties(chunk).unwrap_or_else(|| {
-            self.leave_out("properties of messages that MQTT does not allow");
+        let publisher = take_string(chunk, publisher)?;
+        let _ = take_bytes(chunk, username)?;
+        let topic = take_string(chunk, topic)?;
+        let payload = take_bytes(chunk, payload)?.to_vec();
+        let properties = decode_properties(chunk).unwrap_or_else(|| {
+            self.count_skipped("properties of messages that MQTT does not allow");
             PublishProperties::default()
         });
         self.messages
-            .insert(id, Rc::new(Message { topic, payload, qos: qos as u8, publisher, expires_at, properties }));
+            .insert(id, Rc::new(ImportedMessage { topic, payload, qos: qos as u8, publisher, expires_at_ms, properties }));
         Some(())
     }
 
-    fn queued(&mut self, chunk: &mut &[u8]) -> Option<()> {
-        const INCOMING: usize = 0;
+    fn read_queued_message(&mut self, chunk: &mut &[u8]) -> Option<()> {
+        const DIRECTION_INCOMING: usize = 0;
         /// States in which the client has sent PUBREC, and those in which it has not answered yet.
-        const RECEIVED: [usize; 2] = [6, 9];
-        const SENT: [usize; 2] = [3, 5];
-        let message = self.messages.get(&id(chunk)?).cloned();
-        let [_packet_id, client_id, qos, state, flags, direction] = numbers(chunk, [2, 2, 1, 1, 1, 1])?;
-        let client_id = text(chunk, client_id)?;
-        let subscription_ids = properties(chunk)?.subscription_ids;
-        match message.map(|message| (message.flaw(), message)) {
+        const RECEIVED_STATES: [usize; 2] = [6, 9];
+        const SENT_STATES: [usize; 2] = [3, 5];
+        let message = self.messages.get(&take_u64(chunk)?).cloned();
+        let [_packet_id, client_id, qos, state, flags, direction] = take_numbers(chunk, [2, 2, 1, 1, 1, 1])?;
+        let client_id = take_string(chunk, client_id)?;
+        let subscription_ids = decode_properties(chunk)?.subscription_ids;
+        match message.map(|message| (message.rejection_reason(), message)) {
             _ if qos > 2 => return None,
-            _ if direction == INCOMING => self.leave_out("QoS 2 messages whose publishers have not sent PUBREL"),
-            _ if RECEIVED.contains(&state) => self.leave_out("QoS 2 messages that their clients have received"),
-            _ if qos == 0 => self.leave_out("queued QoS 0 messages, which are not kept for clients that are away"),
-            None => self.leave_out("queued messages that are not in the file"),
-            Some((Some(why), _)) => self.leave_out(&format!("queued messages ({why})")),
+            _ if direction == DIRECTION_INCOMING => self.count_skipped("QoS 2 messages whose publishers have not sent PUBREL"),
+            _ if RECEIVED_STATES.contains(&state) => self.count_skipped("QoS 2 messages that their clients have received"),
+            _ if qos == 0 => self.count_skipped("queued QoS 0 messages, which are not kept for clients that are away"),
+            None => self.count_skipped("queued messages that are not in the file"),
+            Some((Some(reason), _)) => self.count_skipped(&format!("queued messages ({reason})")),
             Some((None, message)) => {
-                self.in_flight += usize::from(SENT.contains(&state));
-                let queued = Queued { message, qos: qos as u8, retain: flags & 0xF0 != 0, subscription_ids };
+                self.in_flight += usize::from(SENT_STATES.contains(&state));
+                let queued = ImportedDelivery { message, qos: qos as u8, retain: flags & 0xF0 != 0, subscription_ids };
                 self.sessions.entry(client_id).or_default().messages.push(queued);
             }
         }
         Some(())
     }
 
-    fn subscription(&mut self, chunk: &mut &[u8]) -> Option<()> {
-        let [id, client_id, filter, qos @ 0..=2, options] = numbers(chunk, [4, 2, 2, 1, 1])? else { return None };
-        let (client_id, filter) = last_texts(chunk, client_id, filter)?;
-        match Filter::parse(&filter) {
-            Err(why) => self.leave_out(&format!("subscriptions ({why})")),
+    fn read_subscription(&mut self, chunk: &mut &[u8]) -> Option<()> {
+        let [id, client_id, filter, qos @ 0..=2, options] = take_numbers(chunk, [4, 2, 2, 1, 1])? else { return None };
+        let (client_id, filter) = take_trailing_strings(chunk, client_id, filter)?;
+        match TopicFilter::parse(&filter) {
+            Err(reason) => self.count_skipped(&format!("subscriptions ({reason})")),
             Ok(_) => self.sessions.entry(client_id).or_default().subscriptions.push(json!({
                 "filter": filter, "qos": qos, "no_local": options & 4 != 0, "retain_as_published": options & 8 != 0,
                 "subscription_id": id,
@@ -159,98 +159,98 @@ impl Database {
         Some(())
     }
 
-    fn client(&mut self, chunk: &mut &[u8], format: usize) -> Option<()> {
-        let expires_at = time(chunk)?;
-        let [expiry, _packet_id, client_id] = numbers(chunk, [4, 2, 2])?;
-        let [_port, username] = if format == 5 { [0, 0] } else { numbers(chunk, [2, 2])? };
-        let (client_id, username) = last_texts(chunk, client_id, username)?;
+    fn read_client(&mut self, chunk: &mut &[u8], format: usize) -> Option<()> {
+        let expires_at = take_time_ms(chunk)?;
+        let [expiry, _packet_id, client_id] = take_numbers(chunk, [4, 2, 2])?;
+        let [_port, username] = if format == 5 { [0, 0] } else { take_numbers(chunk, [2, 2])? };
+        let (client_id, username) = take_trailing_strings(chunk, client_id, username)?;
         let session = self.sessions.entry(client_id).or_default();
         session.username = Some(username).filter(|name| !name.is_empty());
-        session.expiry = Some(expiry as u32).filter(|expiry| *expiry != u32::MAX);
+        session.expiry_secs = Some(expiry as u32).filter(|expiry| *expiry != u32::MAX);
         // For a session that never ends, the time has overflowed on machines with 32 bits.
-        session.expires_at = session.expiry.and(expires_at);
+        session.expires_at_ms = session.expiry_secs.and(expires_at);
         Some(())
     }
 
     /// `longest` is the number of seconds for which any session may be kept.
-    pub fn add_to(self, plan: &mut Plan, longest: Option<u32>) {
+    pub fn add_to(self, plan: &mut ImportPlan, max_expiry_secs: Option<u32>) {
         let Some(name) = self.name else { return };
-        self.retained.into_iter().for_each(|message| plan.retain(message));
+        self.retained.into_iter().for_each(|message| plan.add_retained(message));
         for (client_id, mut session) in self.sessions {
             if client_id.is_empty() || client_id.contains(char::is_control) {
-                plan.note(LeftOut, format!("the session {client_id}"), "no client can have this id");
+                plan.note(Skipped, format!("the session {client_id}"), "no client can have this id");
                 continue;
             }
-            let all = session.messages.len();
+            let total = session.messages.len();
             let mut bytes = 0;
             session.messages.retain(|queued| {
-                bytes += queued.message.size();
-                bytes <= MOST_BYTES
+                bytes += queued.message.size_bytes();
+                bytes <= MAX_IMPORT_BYTES
             });
-            if bytes > MOST_BYTES {
-                let lost = all - session.messages.len();
-                let most = MOST_BYTES >> 20;
-                let result = format!("its newest messages ({lost}): at most {most} MiB are imported for a session");
-                plan.note(LeftOut, format!("the session {client_id}"), result);
+            if bytes > MAX_IMPORT_BYTES {
+                let lost = total - session.messages.len();
+                let max_mib = MAX_IMPORT_BYTES >> 20;
+                let result = format!("its newest messages ({lost}): at most {max_mib} MiB are imported for a session");
+                plan.note(Skipped, format!("the session {client_id}"), result);
             }
-            session.expiry = session.expiry.into_iter().chain(longest).min();
+            session.expiry_secs = session.expiry_secs.into_iter().chain(max_expiry_secs).min();
             plan.sessions.insert(client_id, session);
         }
         let subscriptions: usize = plan.sessions.values().map(|session| session.subscriptions.len()).sum();
         let queued: usize = plan.sessions.values().map(|session| session.messages.len()).sum();
-        plan.note(Same, &name, format!("retained messages: {}", plan.retained.len()));
+        plan.note(Unchanged, &name, format!("retained messages: {}", plan.retained.len()));
         let sessions = plan.sessions.len();
         plan.note(
-            Same,
+            Unchanged,
             &name,
             format!("sessions: {sessions}, subscriptions: {subscriptions}, queued messages: {queued}"),
         );
-        self.left_out.iter().for_each(|(what, count)| plan.note(LeftOut, &name, format!("{what}: {count}")));
+        self.skipped_counts.iter().for_each(|(description, count)| plan.note(Skipped, &name, format!("{description}: {count}")));
         if self.in_flight > 0 {
-            plan.note(Differs, &name, format!("unacknowledged messages, which may arrive twice: {}", self.in_flight));
+            plan.note(Different, &name, format!("unacknowledged messages, which may arrive twice: {}", self.in_flight));
         }
-        if !self.is_final {
-            plan.note(LeftOut, &name, "everything since Mosquitto last saved it: stop Mosquitto before you use --url");
+        if !self.is_clean_shutdown {
+            plan.note(Skipped, &name, "everything since Mosquitto last saved it: stop Mosquitto before you use --url");
         }
     }
 }
 
-fn numbers<const N: usize>(chunk: &mut &[u8], mut widths: [usize; N]) -> Option<[usize; N]> {
+fn take_numbers<const N: usize>(chunk: &mut &[u8], mut widths: [usize; N]) -> Option<[usize; N]> {
     for width in &mut widths {
-        *width = number(chunk, *width)?;
+        *width = take_number(chunk, *width)?;
     }
     Some(widths)
 }
 
-fn id(chunk: &mut &[u8]) -> Option<u64> {
-    take(chunk, 8)?.try_into().ok().map(u64::from_le_bytes)
+fn take_u64(chunk: &mut &[u8]) -> Option<u64> {
+    take_bytes(chunk, 8)?.try_into().ok().map(u64::from_le_bytes)
 }
 
 /// In milliseconds since 1970. Read in the wrong byte order, a time is far too large.
-fn time(chunk: &mut &[u8]) -> Option<Option<u64>> {
-    id(chunk).map(|seconds| (seconds != 0).then(|| seconds.min(seconds.swap_bytes()).saturating_mul(1000)))
+fn take_time_ms(chunk: &mut &[u8]) -> Option<Option<u64>> {
+    take_u64(chunk).map(|seconds| (seconds != 0).then(|| seconds.min(seconds.swap_bytes()).saturating_mul(1000)))
 }
 
-fn text(chunk: &mut &[u8], length: usize) -> Option<String> {
-    String::from_utf8(take(chunk, length)?.to_vec()).ok()
+fn take_string(chunk: &mut &[u8], length: usize) -> Option<String> {
+    String::from_utf8(take_bytes(chunk, length)?.to_vec()).ok()
 }
 
 /// The two strings at the end of a chunk. The padding before them depends on the processor.
-fn last_texts(chunk: &mut &[u8], first: usize, second: usize) -> Option<(String, String)> {
-    take(chunk, chunk.len().checked_sub(first + second)?)?;
-    Some((text(chunk, first)?, text(chunk, second)?))
+fn take_trailing_strings(chunk: &mut &[u8], first: usize, second: usize) -> Option<(String, String)> {
+    take_bytes(chunk, chunk.len().checked_sub(first + second)?)?;
+    Some((take_string(chunk, first)?, take_string(chunk, second)?))
 }
 
 /// They are written as in a packet, so they are put into one for our decoder.
-fn properties(bytes: &[u8]) -> Option<PublishProperties> {
-    const PUBLISH: &[u8] = &[0x30];
-    const TOPIC: &[u8] = b"\0\x01t";
+fn decode_properties(bytes: &[u8]) -> Option<PublishProperties> {
+    const PUBLISH_HEADER: &[u8] = &[0x30];
+    const DUMMY_TOPIC: &[u8] = b"\0\x01t";
     if bytes.is_empty() {
         return Some(PublishProperties::default());
     }
-    let mut packet = BytesMut::from(PUBLISH);
-    prost::encode_length_delimiter(TOPIC.len() + bytes.len(), &mut packet).ok()?;
-    packet.extend(TOPIC.iter().chain(bytes));
+    let mut packet = BytesMut::from(PUBLISH_HEADER);
+    prost::encode_length_delimiter(DUMMY_TOPIC.len() + bytes.len(), &mut packet).ok()?;
+    packet.extend(DUMMY_TOPIC.iter().chain(bytes));
     let decoded = Decoder::with_version(Version::V5, packet.len()).decode(&mut packet).ok()?;
     let Some(Packet::Publish(publish)) = decoded else { return None };
     Some(publish.properties.map(|properties| *properties).unwrap_or_default())

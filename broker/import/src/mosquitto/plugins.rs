@@ -4,31 +4,31 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::conf::{Line, Lines};
+use super::conf::{ConfLine, ConfLines};
 use super::security::{AccessFile, ListenerAccess, ListenerLines};
-use super::{dynamic, go_auth, remaining};
-use crate::error::Error;
-use crate::plan::{LAST, Plan};
-use crate::report::Verdict::{Differs, LeftOut, Same};
-use crate::source::{self, Root};
+use super::{dynamic_security, go_auth, remaining};
+use crate::error::ImportError;
+use crate::plan::{FALLBACK_PRIORITY, ImportPlan};
+use crate::report::ImportOutcome::{Different, Skipped, Unchanged};
+use crate::source::{self, PathResolver};
 
-pub struct Plugin {
-    line: Line,
-    options: Lines,
+pub struct LoadedPlugin {
+    line: ConfLine,
+    options: ConfLines,
     /// The names of the listeners that use it.
     listeners: Vec<String>,
 }
 
-impl Plugin {
+impl LoadedPlugin {
     /// The name of its library. `plugin_load` has a name before the path.
     fn library(&self) -> String {
         let path = self.line.value.split_whitespace().last().unwrap_or_default();
-        source::name(Path::new(path)).replace('-', "_")
+        source::file_name(Path::new(path)).replace('-', "_")
     }
 
-    fn is_same_as(&self, other: &Plugin) -> bool {
-        let options = |plugin: &Plugin| {
-            let mut options: Vec<_> = plugin.options.open.iter().map(|it| (it.key.clone(), it.value.clone())).collect();
+    fn is_same_as(&self, other: &LoadedPlugin) -> bool {
+        let options = |plugin: &LoadedPlugin| {
+            let mut options: Vec<_> = plugin.options.unprocessed.iter().map(|line| (line.key.clone(), line.value.clone())).collect();
             options.sort();
             options
         };
@@ -37,26 +37,26 @@ impl Plugin {
 }
 
 /// Takes the lines of all plugins. Listeners that load a plugin with the same options share one entry.
-pub fn collect(shared: &mut Lines, listeners: &mut [ListenerLines], plan: &mut Plan) -> Vec<Plugin> {
-    let mut plugins = split(shared);
+pub fn collect(shared: &mut ConfLines, listeners: &mut [ListenerLines], plan: &mut ImportPlan) -> Vec<LoadedPlugin> {
+    let mut plugins = split_plugins(shared);
     for plugin in &mut plugins {
         for listener in listeners.iter_mut() {
-            let uses = listener.lines.take_all(|line| line.key == "plugin_use" && line.word() == plugin.line.word());
-            uses.iter().for_each(|line| plan.note(Same, line, format!("see {}", plugin.line)));
+            let uses = listener.lines.take_all(|line| line.key == "plugin_use" && line.first_word() == plugin.line.first_word());
+            uses.iter().for_each(|line| plan.note(Unchanged, line, format!("see {}", plugin.line)));
             if plugin.line.key != "plugin_load" || !uses.is_empty() {
                 plugin.listeners.push(listener.name.clone());
             }
         }
     }
     for listener in listeners {
-        for own in split(&mut listener.lines) {
+        for own in split_plugins(&mut listener.lines) {
             match plugins.iter_mut().find(|known| known.is_same_as(&own)) {
                 Some(known) => {
-                    let lines = own.options.open.iter().chain([&own.line]);
-                    lines.for_each(|line| plan.note(Differs, line, format!("see {}, which is the same", known.line)));
+                    let lines = own.options.unprocessed.iter().chain([&own.line]);
+                    lines.for_each(|line| plan.note(Different, line, format!("see {}, which is the same", known.line)));
                     known.listeners.push(listener.name.clone());
                 }
-                None => plugins.push(Plugin { listeners: vec![listener.name.clone()], ..own }),
+                None => plugins.push(LoadedPlugin { listeners: vec![listener.name.clone()], ..own }),
             }
         }
     }
@@ -64,82 +64,82 @@ pub fn collect(shared: &mut Lines, listeners: &mut [ListenerLines], plan: &mut P
 }
 
 /// Options belong to the last plugin before them.
-fn split(lines: &mut Lines) -> Vec<Plugin> {
-    let mut plugins = Vec::<Plugin>::new();
-    for line in std::mem::take(&mut lines.open) {
+fn split_plugins(lines: &mut ConfLines) -> Vec<LoadedPlugin> {
+    let mut plugins = Vec::<LoadedPlugin>::new();
+    for line in std::mem::take(&mut lines.unprocessed) {
         if ["plugin", "global_plugin", "plugin_load"].contains(&line.key.as_str()) {
-            plugins.push(Plugin { line, options: Lines::default(), listeners: Vec::new() });
+            plugins.push(LoadedPlugin { line, options: ConfLines::default(), listeners: Vec::new() });
         } else if let Some(plugin) = plugins.last_mut().filter(|_| line.key.starts_with("plugin_opt_")) {
-            plugin.options.open.push(line);
+            plugin.options.unprocessed.push(line);
         } else {
-            lines.open.push(line);
+            lines.unprocessed.push(line);
         }
     }
     plugins
 }
 
-pub fn translate(plugins: Vec<Plugin>, all: &mut [ListenerAccess], root: &Root, plan: &mut Plan) -> Result<(), Error> {
+pub fn translate(plugins: Vec<LoadedPlugin>, access: &mut [ListenerAccess], root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
     for mut plugin in plugins {
         if plugin.listeners.is_empty() {
-            let lines = plugin.options.open.iter().chain([&plugin.line]);
-            lines.for_each(|line| plan.note(LeftOut, line, "no listener uses this plugin"));
+            let lines = plugin.options.unprocessed.iter().chain([&plugin.line]);
+            lines.for_each(|line| plan.note(Skipped, line, "no listener uses this plugin"));
             continue;
         }
-        plan.scope = scope(plugin.listeners.clone(), all);
-        translate_one(&mut plugin, all, root, plan)?;
+        plan.scope = policy_scope(plugin.listeners.clone(), access);
+        translate_plugin(&mut plugin, access, root, plan)?;
         remaining::report(&plugin.options, plan);
     }
     // `access.default` is now `deny`, which must not restrict the listeners that have no rules in the registry.
-    let unrestricted = all.iter().filter(|listener| !listener.has_dynamic_security && !listener.asks_for_permissions);
+    let unrestricted = access.iter().filter(|listener| !listener.has_dynamic_security && !listener.uses_http_authorization);
     let unrestricted: Vec<_> = unrestricted.map(|listener| listener.name.clone()).collect();
-    if plan.opens_last && !unrestricted.is_empty() {
-        plan.scope = scope(unrestricted, all);
+    if plan.allows_connect_last && !unrestricted.is_empty() {
+        plan.scope = policy_scope(unrestricted, access);
         plan.policy(
             "the other listeners",
-            json!({ "priority": LAST + 1, "effect": "allow", "actions": ["pub", "sub"] }),
+            json!({ "priority": FALLBACK_PRIORITY + 1, "effect": "allow", "actions": ["pub", "sub"] }),
         );
     }
     plan.scope.clear();
     Ok(())
 }
 
-/// The value of [`Plan::scope`] for these listeners.
-fn scope(names: Vec<String>, all: &[ListenerAccess]) -> Vec<String> {
-    if all.iter().all(|listener| names.contains(&listener.name)) { Vec::new() } else { names }
+/// The value of [`ImportPlan::scope`] for these listeners.
+fn policy_scope(names: Vec<String>, access: &[ListenerAccess]) -> Vec<String> {
+    if access.iter().all(|listener| names.contains(&listener.name)) { Vec::new() } else { names }
 }
 
-fn translate_one(plugin: &mut Plugin, all: &mut [ListenerAccess], root: &Root, plan: &mut Plan) -> Result<(), Error> {
+fn translate_plugin(plugin: &mut LoadedPlugin, access: &mut [ListenerAccess], root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
     let library = plugin.library();
-    let Plugin { line, options, listeners } = plugin;
+    let LoadedPlugin { line, options, listeners } = plugin;
     // A cluster has one registry and one HTTP server, so only the first plugin of each kind is taken over.
-    let has_dynamic_security = all.iter().any(|listener| listener.has_dynamic_security);
-    let mut users: Vec<_> = all.iter_mut().filter(|listener| listeners.contains(&listener.name)).collect();
+    let has_dynamic_security = access.iter().any(|listener| listener.has_dynamic_security);
+    let mut users: Vec<_> = access.iter_mut().filter(|listener| listeners.contains(&listener.name)).collect();
     let mut file_option = |name: &str| {
-        options.take(&format!("plugin_opt_{name}")).ok_or_else(|| line.wrong(&format!("plugin_opt_{name}")))
+        options.take(&format!("plugin_opt_{name}")).ok_or_else(|| line.error_expecting(&format!("plugin_opt_{name}")))
     };
     if library.contains("dynamic_security") && !has_dynamic_security {
         let file = file_option("config_file")?;
-        plan.note(Differs, &line, "users and policies are changed with rollcall ctl, not over $CONTROL");
-        dynamic::translate(&file.to_string(), &root.find(&file.value), plan)?;
+        plan.note(Different, &line, "users and policies are changed with rollcall ctl, not over $CONTROL");
+        dynamic_security::translate(&file.to_string(), &root.resolve(&file.value), plan)?;
         users.iter_mut().for_each(|listener| listener.has_dynamic_security = true);
     } else if library.contains("password_file") {
-        let file = AccessFile::users(&file_option("password_file")?, root)?;
-        plan.note(Same, &line, "it is built in");
+        let file = AccessFile::read_users(&file_option("password_file")?, root)?;
+        plan.note(Unchanged, &line, "it is built in");
         users.iter_mut().for_each(|listener| listener.add_users(&file, plan));
     } else if library.contains("acl_file") {
-        let file = AccessFile::acl(&file_option("acl_file")?, root, plan)?;
-        plan.note(Same, &line, "it is built in");
+        let file = AccessFile::read_acl(&file_option("acl_file")?, root, plan)?;
+        plan.note(Unchanged, &line, "it is built in");
         users.iter_mut().for_each(|listener| listener.add_acl(&file, plan));
     } else if library.contains("persist_sqlite") {
-        plan.note(LeftOut, &line, "its sessions and retained messages are not read, only those in mosquitto.db");
-    } else if library.contains("go_auth") && go_auth::is_possible(options, plan) {
+        plan.note(Skipped, &line, "its sessions and retained messages are not read, only those in mosquitto.db");
+    } else if library.contains("go_auth") && go_auth::is_supported(options, plan) {
         go_auth::translate(line, options, &mut users, root, plan)?;
     } else {
-        let policy = plan.next_policy();
+        let policy = plan.next_policy_name();
         let result = format!("it may have refused clients, so nobody can connect until you remove the policy {policy}");
-        plan.note(LeftOut, &line, result);
+        plan.note(Skipped, &line, result);
         plan.policy(&line.to_string(), json!({ "priority": 0, "effect": "deny", "actions": ["connect"] }));
-        plan.opens_last = true;
+        plan.allows_connect_last = true;
     }
     Ok(())
 }

@@ -2,24 +2,24 @@
 
 use rollcall_access::{Account, Policy, mosquitto};
 
-use super::conf::{Line, Lines};
+use super::conf::{ConfLine, ConfLines};
 use super::{plugins, remaining};
-use crate::error::Error;
-use crate::plan::Plan;
-use crate::report::Verdict::{Differs, LeftOut, Wider};
-use crate::source::{self, Root};
+use crate::error::ImportError;
+use crate::plan::ImportPlan;
+use crate::report::ImportOutcome::{Different, Skipped, MorePermissive};
+use crate::source::{self, PathResolver};
 
 /// An imported listener with its own lines about security.
 pub struct ListenerLines {
     pub name: String,
-    pub lines: Lines,
+    pub lines: ConfLines,
 }
 
 /// A file of users or permissions, in a format that a node reads.
 #[derive(Clone, Default)]
 pub struct AccessFile {
     /// Its row in the report.
-    pub what: String,
+    pub subject: String,
     pub text: String,
     pub users: Vec<(String, Account)>,
     pub policies: Vec<(String, Policy)>,
@@ -29,52 +29,52 @@ pub struct AccessFile {
 pub struct ListenerAccess {
     pub name: String,
     /// Whether anonymous clients may connect, and the line that says so.
-    pub anonymous: (bool, Option<Line>),
+    pub anonymous: (bool, Option<ConfLine>),
     users: Option<AccessFile>,
     acl: Option<AccessFile>,
     pub has_dynamic_security: bool,
     /// An HTTP server checks passwords.
-    pub asks_for_passwords: bool,
+    pub uses_http_authentication: bool,
     /// An HTTP server decides about topics.
-    pub asks_for_permissions: bool,
+    pub uses_http_authorization: bool,
 }
 
 impl AccessFile {
-    pub fn users(line: &Line, root: &Root) -> Result<Self, Error> {
-        let path = root.find(&line.value);
-        let text = non_empty(source::read(&path)?);
-        let users = mosquitto::users(&text).map_err(|why| Error::at(path.display(), why))?;
-        Ok(AccessFile { what: format!("{line} (users: {})", users.len()), text, users, ..AccessFile::default() })
+    pub fn read_users(line: &ConfLine, root: &PathResolver) -> Result<Self, ImportError> {
+        let path = root.resolve(&line.value);
+        let text = ensure_non_empty(source::read(&path)?);
+        let users = mosquitto::parse_password_file(&text).map_err(|error| ImportError::input(path.display(), error))?;
+        Ok(AccessFile { subject: format!("{line} (users: {})", users.len()), text, users, ..AccessFile::default() })
     }
 
-    pub fn acl(line: &Line, root: &Root, plan: &mut Plan) -> Result<Self, Error> {
-        let path = root.find(&line.value);
-        let text = non_empty(source::read(&path)?);
-        let policies = mosquitto::policies(&text).map_err(|why| Error::at(path.display(), why))?;
-        if mosquitto::lines(&text).any(|(_, rule)| rule.starts_with("pattern") && rule.contains('%')) {
-            plan.note(Differs, line, "a pattern allows nothing to a client whose %c or %u contains a /");
+    pub fn read_acl(line: &ConfLine, root: &PathResolver, plan: &mut ImportPlan) -> Result<Self, ImportError> {
+        let path = root.resolve(&line.value);
+        let text = ensure_non_empty(source::read(&path)?);
+        let policies = mosquitto::parse_acl_file(&text).map_err(|error| ImportError::input(path.display(), error))?;
+        if mosquitto::content_lines(&text).any(|(_, rule)| rule.starts_with("pattern") && rule.contains('%')) {
+            plan.note(Different, line, "a pattern allows nothing to a client whose %c or %u contains a /");
         }
-        plan.note(Differs, line, "a retained message stays when its publisher loses the right to publish it");
-        Ok(AccessFile { what: line.to_string(), text, policies, ..AccessFile::default() })
+        plan.note(Different, line, "a retained message stays when its publisher loses the right to publish it");
+        Ok(AccessFile { subject: line.to_string(), text, policies, ..AccessFile::default() })
     }
 }
 
 /// A node takes an empty file for one that is being written.
-pub fn non_empty(text: String) -> String {
+pub fn ensure_non_empty(text: String) -> String {
     if text.is_empty() { "# There are no entries.\n".into() } else { text }
 }
 
 impl ListenerAccess {
-    pub fn add_users(&mut self, file: &AccessFile, plan: &mut Plan) {
+    pub fn add_users(&mut self, file: &AccessFile, plan: &mut ImportPlan) {
         match &self.users {
-            Some(first) => plan.note(LeftOut, &file.what, format!("a listener has one file of users: {}", first.what)),
+            Some(first) => plan.note(Skipped, &file.subject, format!("a listener has one file of users: {}", first.subject)),
             None => self.users = Some(file.clone()),
         }
     }
 
-    pub fn add_acl(&mut self, file: &AccessFile, plan: &mut Plan) {
+    pub fn add_acl(&mut self, file: &AccessFile, plan: &mut ImportPlan) {
         match &self.acl {
-            Some(first) => plan.note(LeftOut, &file.what, format!("a listener has one ACL file: {}", first.what)),
+            Some(first) => plan.note(Skipped, &file.subject, format!("a listener has one ACL file: {}", first.subject)),
             None => self.acl = Some(file.clone()),
         }
     }
@@ -89,37 +89,37 @@ impl ListenerAccess {
 
     fn methods(&self) -> Vec<&'static str> {
         let methods =
-            [(self.has_accounts(), "password"), (self.asks_for_passwords || self.asks_for_permissions, "http")];
+            [(self.has_accounts(), "password"), (self.uses_http_authentication || self.uses_http_authorization, "http")];
         methods.into_iter().filter_map(|(is_used, method)| is_used.then_some(method)).collect()
     }
 }
 
 /// `shared` has the lines that apply to all listeners. `is_local`: the configuration has no listener.
 pub fn translate(
-    mut shared: Lines,
+    mut shared: ConfLines,
     mut listeners: Vec<ListenerLines>,
     is_local: bool,
-    root: &Root,
-    plan: &mut Plan,
-) -> Result<(), Error> {
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
     if listeners.is_empty() {
         // A node then has its default listener, which must not be more open than the old ones.
-        listeners.push(ListenerLines { name: "tcp".into(), lines: Lines::default() });
+        listeners.push(ListenerLines { name: "tcp".into(), lines: ConfLines::default() });
     }
-    let is_open_by_default = is_local && shared.open.iter().all(|line| line.key.starts_with("allow_"));
+    let is_open_by_default = is_local && shared.unprocessed.iter().all(|line| line.key.starts_with("allow_"));
     let plugins = plugins::collect(&mut shared, &mut listeners, plan);
     let keys = ["allow_anonymous", "allow_zero_length_clientid", "password_file", "acl_file"];
-    let common = Lines { open: keys.into_iter().filter_map(|key| shared.take(key)).collect(), replaced: Vec::new() };
+    let common = ConfLines { unprocessed: keys.into_iter().filter_map(|key| shared.take(key)).collect(), overridden: Vec::new() };
     let mut all = Vec::new();
     for listener in &mut listeners {
         all.push(read_listener(listener, &common, is_open_by_default, root, plan)?);
     }
-    let has_plain_files: Vec<_> = all.iter().map(|it| it.users.is_some() || it.acl.is_some()).collect();
+    let has_plain_files: Vec<_> = all.iter().map(|access| access.users.is_some() || access.acl.is_some()).collect();
     plugins::translate(plugins, &mut all, root, plan)?;
     for (listener, has_files) in all.iter().zip(has_plain_files) {
         if has_files && (listener.has_dynamic_security || listener.methods().contains(&"http")) {
             plan.note(
-                Wider,
+                MorePermissive,
                 "a plugin together with files",
                 "the rules of each apply to the users of both: check them",
             );
@@ -140,34 +140,34 @@ pub fn translate(
 
 fn read_listener(
     listener: &mut ListenerLines,
-    common: &Lines,
+    common: &ConfLines,
     is_open_by_default: bool,
-    root: &Root,
-    plan: &mut Plan,
-) -> Result<ListenerAccess, Error> {
+    root: &PathResolver,
+    plan: &mut ImportPlan,
+) -> Result<ListenerAccess, ImportError> {
     let mut access = ListenerAccess { name: listener.name.clone(), ..ListenerAccess::default() };
     let mut take = |key: &str| listener.lines.take(key).or_else(|| common.get(key).cloned());
     let anonymous = match (take("listener_allow_anonymous"), take("allow_anonymous")) {
         (Some(own), Some(general)) => {
-            plan.note(Differs, general, format!("{own} replaces it on its listener"));
+            plan.note(Different, general, format!("{own} replaces it on its listener"));
             Some(own)
         }
         (own, general) => own.or(general),
     };
-    access.anonymous = (anonymous.as_ref().map_or(Ok(is_open_by_default), Line::flag)?, anonymous);
+    access.anonymous = (anonymous.as_ref().map_or(Ok(is_open_by_default), ConfLine::parse_bool)?, anonymous);
     if let Some(line) = take("allow_zero_length_clientid") {
-        plan.set(&line, &access.key("client_id_required"), !line.flag()?);
+        plan.set(&line, &access.key("client_id_required"), !line.parse_bool()?);
     }
-    access.users = take("password_file").map(|line| AccessFile::users(&line, root)).transpose()?;
-    access.acl = take("acl_file").map(|line| AccessFile::acl(&line, root, plan)).transpose()?;
+    access.users = take("password_file").map(|line| AccessFile::read_users(&line, root)).transpose()?;
+    access.acl = take("acl_file").map(|line| AccessFile::read_acl(&line, root, plan)).transpose()?;
     Ok(access)
 }
 
-fn write_anonymous(all: &[ListenerAccess], plan: &mut Plan) {
+fn write_anonymous(all: &[ListenerAccess], plan: &mut ImportPlan) {
     let is_uniform = all.iter().all(|listener| listener.anonymous.0 == all[0].anonymous.0);
     if !is_uniform {
         // For listeners that are added later.
-        plan.put("access.anonymous", false);
+        plan.set_unreported("access.anonymous", false);
     }
     for listener in all {
         let key = if is_uniform { "access.anonymous".to_owned() } else { listener.key("anonymous") };
@@ -175,13 +175,13 @@ fn write_anonymous(all: &[ListenerAccess], plan: &mut Plan) {
         match line {
             Some(line) => plan.set(line, &key, *is_anonymous),
             None if *is_anonymous => plan.set("no allow_anonymous", &key, true),
-            None => _ = plan.set_but("no allow_anonymous", &key, false, "as in Mosquitto 2; version 1.6 allowed them"),
+            None => _ = plan.set_with_difference("no allow_anonymous", &key, false, "as in Mosquitto 2; version 1.6 allowed them"),
         }
         if !is_anonymous {
             continue;
         }
         // Mosquitto believes any username if nothing can check it, and refuses unknown ones otherwise.
-        if listener.has_accounts() || listener.asks_for_passwords {
+        if listener.has_accounts() || listener.uses_http_authentication {
             plan.set("an unknown username", &listener.key("unknown_username"), "refuse");
         } else if listener.acl.is_some() {
             plan.set("a username without a password", &listener.key("unknown_username"), "trust");
@@ -190,7 +190,7 @@ fn write_anonymous(all: &[ListenerAccess], plan: &mut Plan) {
 }
 
 /// Users in the registry and the HTTP server count on every listener, unless it leaves out their method.
-fn write_methods(all: &[ListenerAccess], plan: &mut Plan) {
+fn write_methods(all: &[ListenerAccess], plan: &mut ImportPlan) {
     let has_registry_users = all.iter().any(|listener| listener.has_dynamic_security);
     let has_server = all.iter().any(|listener| listener.methods().contains(&"http"));
     if !has_registry_users && !has_server {
@@ -198,10 +198,10 @@ fn write_methods(all: &[ListenerAccess], plan: &mut Plan) {
     }
     for listener in all {
         if all.iter().any(|other| other.methods() != listener.methods()) {
-            plan.put(&listener.key("authentication"), listener.methods());
+            plan.set_unreported(&listener.key("authentication"), listener.methods());
         }
         if let Some(file) = listener.users.as_ref().filter(|_| has_registry_users && !listener.has_dynamic_security) {
-            plan.note(Wider, &file.what, "the users of dynamic security can connect to this listener too");
+            plan.note(MorePermissive, &file.subject, "the users of dynamic security can connect to this listener too");
         }
     }
 }
@@ -211,7 +211,7 @@ fn write_files<'a>(
     all: &'a [ListenerAccess],
     kind: &str,
     file_of: fn(&ListenerAccess) -> Option<&AccessFile>,
-    plan: &mut Plan,
+    plan: &mut ImportPlan,
 ) -> Option<&'a AccessFile> {
     let text_of = |listener: &'a ListenerAccess| file_of(listener).map(|file| file.text.as_str());
     let is_uniform = all.iter().all(|listener| text_of(listener) == text_of(&all[0]));
@@ -224,7 +224,7 @@ fn write_files<'a>(
         }
         let name = if index == 0 { kind.to_owned() } else { format!("{kind}-{}", index + 1) };
         let key = if is_uniform { format!("access.{kind}_file") } else { listener.key(&format!("{kind}_file")) };
-        plan.file(&file.what, &key, &name, file.text.clone());
+        plan.add_file(&file.subject, &key, &name, file.text.clone());
     }
     file_of(&all[0]).filter(|_| is_uniform)
 }

@@ -1,22 +1,22 @@
 //! The TLS settings of Mosquitto's listeners and bridges.
 
-use super::conf::{Line, Lines, files_in};
-use crate::error::Error;
-use crate::pem::Pem;
-use crate::plan::Plan;
-use crate::report::Verdict::{Differs, LeftOut, Same, Wider};
-use crate::source::{self, Root};
+use super::conf::{ConfLine, ConfLines, list_files};
+use crate::error::ImportError;
+use crate::pem::PemText;
+use crate::plan::ImportPlan;
+use crate::report::ImportOutcome::{Different, Skipped, Unchanged, MorePermissive};
+use crate::source::{self, PathResolver};
 
 /// The folders in which distributions keep the system's authorities.
-const SYSTEM_FOLDERS: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"];
+const SYSTEM_CA_DIRS: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"];
 
-pub fn listener(name: &str, first: &Line, lines: &mut Lines, root: &Root, plan: &mut Plan) -> Result<(), Error> {
+pub fn translate_listener(name: &str, first: &ConfLine, lines: &mut ConfLines, root: &PathResolver, plan: &mut ImportPlan) -> Result<(), ImportError> {
     let key = |leaf: &str| format!("listeners.{name}.tls.{leaf}");
-    let mut take_file = |theirs, ours, extension| {
-        let line = lines.take(theirs).ok_or_else(|| first.wrong("both certfile and keyfile"))?;
-        let pem = Pem::read(&root.find(&line.value))?;
-        plan.pem(&line, &key(ours), &format!("{name}.{extension}"), &pem);
-        Ok::<_, Error>(pem)
+    let mut take_file = |mosquitto_key, leaf, extension| {
+        let line = lines.take(mosquitto_key).ok_or_else(|| first.error_expecting("both certfile and keyfile"))?;
+        let pem = PemText::read(&root.resolve(&line.value))?;
+        plan.set_pem(&line, &key(leaf), &format!("{name}.{extension}"), &pem);
+        Ok::<_, ImportError>(pem)
     };
     let certificate = take_file("certfile", "cert", "crt")?;
     take_file("keyfile", "key", "key")?;
@@ -29,27 +29,27 @@ pub fn listener(name: &str, first: &Line, lines: &mut Lines, root: &Root, plan: 
     if let Ok(Some(authorities)) = &authorities
         && !has_chain
     {
-        authority_lines.iter().for_each(|line| plan.pem(line, &key("chain"), &file_name, authorities));
+        authority_lines.iter().for_each(|line| plan.set_pem(line, &key("chain"), &file_name, authorities));
     }
     let Some(required) = lines.take_if_on("require_certificate")? else {
         if has_chain {
-            authority_lines.iter().for_each(|line| plan.note(Same, line, "not needed: certfile has the chain"));
+            authority_lines.iter().for_each(|line| plan.note(Unchanged, line, "not needed: certfile has the chain"));
         } else if !matches!(authorities, Ok(Some(_))) {
             let result = "no certificates can be read there, so only the one in certfile is sent to clients";
-            authority_lines.iter().for_each(|line| plan.note(LeftOut, line, result));
+            authority_lines.iter().for_each(|line| plan.note(Skipped, line, result));
         }
         return Ok(());
     };
     plan.set(&required, &key("client_auth"), "required");
-    let authorities = authorities?.ok_or_else(|| required.wrong("a cafile or a capath with certificates"))?;
+    let authorities = authorities?.ok_or_else(|| required.error_expecting("a cafile or a capath with certificates"))?;
     for line in &authority_lines {
-        plan.pem(line, &key("client_ca"), &file_name, &authorities);
+        plan.set_pem(line, &key("client_ca"), &file_name, &authorities);
     }
     plan.report_expired_authorities(&required, &authorities);
     plan.accept_legacy_certificates(&required, &format!("listeners.{name}.tls"));
     if let Some(line) = lines.take("crlfile") {
-        plan.pem(&line, &key("crl"), &format!("{name}.crl"), &Pem::read(&root.find(&line.value))?);
-        plan.note(Wider, line, "if an authority's list is missing or outdated, its other certificates still work");
+        plan.set_pem(&line, &key("crl"), &format!("{name}.crl"), &PemText::read(&root.resolve(&line.value))?);
+        plan.note(MorePermissive, line, "if an authority's list is missing or outdated, its other certificates still work");
     }
     // `use_identity_as_username` wins if both are on.
     let subject = lines.take_if_on("use_subject_as_username")?;
@@ -64,53 +64,53 @@ pub fn listener(name: &str, first: &Line, lines: &mut Lines, root: &Root, plan: 
 }
 
 /// Returns whether the bridge uses TLS.
-pub fn bridge(name: &str, lines: &mut Lines, root: &Root, plan: &mut Plan) -> Result<bool, Error> {
+pub fn translate_bridge(name: &str, lines: &mut ConfLines, root: &PathResolver, plan: &mut ImportPlan) -> Result<bool, ImportError> {
     let key = |leaf: &str| format!("bridges.{name}.tls.{leaf}");
     let given = ["bridge_cafile", "bridge_capath"].into_iter().filter_map(|key| lines.take(key));
     let (mut system, own): (Vec<_>, Vec<_>) =
-        given.partition(|line| SYSTEM_FOLDERS.contains(&line.value.trim_end_matches('/')));
+        given.partition(|line| SYSTEM_CA_DIRS.contains(&line.value.trim_end_matches('/')));
     system.extend(lines.take_if_on("bridge_tls_use_os_certs")?);
     let Some(first) = own.first().or(system.first()) else { return Ok(false) };
     plan.accept_legacy_certificates(first, &format!("bridges.{name}.tls"));
     if own.is_empty() {
-        system.iter().for_each(|line| plan.note(Same, line, "without tls.ca, the system's authorities are trusted"));
+        system.iter().for_each(|line| plan.note(Unchanged, line, "without tls.ca, the system's authorities are trusted"));
     } else {
-        let authorities = read_authorities(&own, root)?.ok_or_else(|| first.wrong("certificates"))?;
-        own.iter().for_each(|line| plan.pem(line, &key("ca"), &format!("bridge-{name}-ca.pem"), &authorities));
+        let authorities = read_authorities(&own, root)?.ok_or_else(|| first.error_expecting("certificates"))?;
+        own.iter().for_each(|line| plan.set_pem(line, &key("ca"), &format!("bridge-{name}-ca.pem"), &authorities));
         plan.report_expired_authorities(first, &authorities);
-        system.iter().for_each(|line| plan.note(Differs, line, "only the authorities in tls.ca are trusted"));
+        system.iter().for_each(|line| plan.note(Different, line, "only the authorities in tls.ca are trusted"));
     }
     for part in ["cert", "key"] {
         if let Some(line) = lines.take(&format!("bridge_{part}file")) {
-            let pem = Pem::read(&root.find(&line.value))?;
-            plan.pem(line, &key(part), &format!("bridge-{name}-{part}.pem"), &pem);
+            let pem = PemText::read(&root.resolve(&line.value))?;
+            plan.set_pem(line, &key(part), &format!("bridge-{name}-{part}.pem"), &pem);
         }
     }
     if let Some(line) = lines.take_if_on("bridge_insecure")? {
         plan.set(line, &key("verify_hostname"), false);
     }
     if let Some(line) = lines.take("bridge_alpn") {
-        plan.set(&line, &key("alpn"), line.word());
+        plan.set(&line, &key("alpn"), line.first_word());
     }
     Ok(true)
 }
 
 /// The certificates of a `cafile`, a `capath`, or both. `None` if there are none.
-fn read_authorities(lines: &[Line], root: &Root) -> Result<Option<Pem>, Error> {
+fn read_authorities(lines: &[ConfLine], root: &PathResolver) -> Result<Option<PemText>, ImportError> {
     let pem = match lines {
-        [only] if only.key.ends_with("cafile") => Pem::read(&root.find(&only.value))?,
+        [only] if only.key.ends_with("cafile") => PemText::read(&root.resolve(&only.value))?,
         _ => {
             let mut text = String::new();
             for line in lines {
-                let path = root.find(&line.value);
+                let path = root.resolve(&line.value);
                 // OpenSSL only trusts the files of a folder that `openssl rehash` has named.
                 let files =
-                    if line.key.ends_with("capath") { files_in(&path, &["0", "1", "2", "3"])? } else { vec![path] };
+                    if line.key.ends_with("capath") { list_files(&path, &["0", "1", "2", "3"])? } else { vec![path] };
                 for file in files {
                     text += &source::read(&file)?;
                 }
             }
-            Pem::inline(&text)
+            PemText::inline(&text)
         }
     };
     Ok((pem.certificate_count() > 0).then_some(pem))

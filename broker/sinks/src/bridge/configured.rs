@@ -5,21 +5,21 @@ use std::path::PathBuf;
 use rollcall_config as config;
 use rollcall_util::text;
 
-use super::remote::Remote;
-use crate::definition::{Kind, Protocol, Sink};
+use super::remote::RemoteBroker;
+use crate::definition::{SinkKind, BridgeProtocolVersion, Sink};
 
 /// Reads its certificates, which blocks.
 ///
 /// # Errors
 /// What is wrong with the bridge.
-pub fn configured(name: &str, bridge: &config::Bridge) -> Result<Sink, String> {
+pub fn sink_from_config(name: &str, bridge: &config::BridgeSection) -> Result<Sink, String> {
     let wrong = |error| format!("bridges.{name}: {error}");
     let read = |path: &PathBuf| text::read(path).map_err(|error| wrong(format!("{}: {error}", path.display())));
-    let config::Bridge { url, topics, version, client_id, username, password, remote_name, tls, .. } = bridge.clone();
+    let config::BridgeSection { url, topics, version, client_id, username, password, remote_name, tls, .. } = bridge.clone();
     let sink = Sink {
         url,
         topics,
-        version: (version == "3.1.1").then_some(Protocol::V311),
+        version: (version == "3.1.1").then_some(BridgeProtocolVersion::V311),
         client_id,
         username,
         secret: password.as_deref().map(Into::into),
@@ -34,10 +34,10 @@ pub fn configured(name: &str, bridge: &config::Bridge) -> Result<Sink, String> {
         legacy_certificates: tls.legacy_certificates,
         verify_hostname: (!tls.verify_hostname).then_some(false),
         alpn: tls.alpn,
-        r#type: Kind::Bridge,
+        r#type: SinkKind::Bridge,
         enabled: true,
         ..Sink::default()
     };
-    Remote::new(name, &sink, 0).map_err(wrong)?;
+    RemoteBroker::new(name, &sink, 0).map_err(wrong)?;
     Ok(sink)
 }

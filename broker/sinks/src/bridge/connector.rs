@@ -7,24 +7,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rollcall_cluster::{Cluster, Unavailable};
+use rollcall_cluster::{Cluster, ClusterError};
 use rollcall_core::router::mailbox::Mailbox;
 use rollcall_core::system_topics::SystemTopics;
-use rollcall_core::system_topics::cursor::{Subscription, SystemCursor};
+use rollcall_core::system_topics::cursor::{SystemSubscription, SystemCursor};
 use rollcall_proto::packet::{RetainHandling, SubscribeOptions, Version};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::incoming::{Incoming, subscribe_packets};
-use super::link::{self, Link};
+use super::incoming::{InboundForwarder, subscribe_packets};
+use super::link::{self, BridgeLink};
 use super::notification::LocalNotifier;
-use super::remote::{Connected, Remote};
+use super::remote::{RemoteConnection, RemoteBroker};
 use super::retained::RetainedSync;
 use crate::messages::{InboxAddress, queue_retained};
-use crate::outcome::{Backoff, SharedIntake};
+use crate::outcome::{Backoff, SharedIngressStatus};
 
 /// A connection that ends sooner does not shorten the wait for the next one.
-const STABLE_CONNECTION: Duration = Duration::from_secs(10);
+const MIN_STABLE_CONNECTION_DURATION: Duration = Duration::from_secs(10);
 /// The wait after a connection that has ended while a message was being sent.
 const QUICK_RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// Before retained messages are read again, if that has failed.
@@ -34,7 +34,7 @@ const MAX_SYSTEM_EVENTS_PER_READ: usize = 100;
 /// The current connection. It is taken out while it is used, and closes if it is not put back.
 #[derive(Default)]
 pub struct LinkSlot {
-    link: Mutex<Option<Link>>,
+    link: Mutex<Option<BridgeLink>>,
     filled: Notify,
     /// Wakes the sink's worker.
     pub connected: Notify,
@@ -43,9 +43,9 @@ pub struct LinkSlot {
 }
 
 impl LinkSlot {
-    pub async fn take(&self) -> Link {
+    pub async fn take(&self) -> BridgeLink {
         loop {
-            if let Some(link) = self.link.lock().take().filter(Link::is_open) {
+            if let Some(link) = self.link.lock().take().filter(BridgeLink::is_open) {
                 return link;
             }
             self.filled.notified().await;
@@ -53,21 +53,21 @@ impl LinkSlot {
     }
 
     /// There may be a newer connection by now, which stays.
-    pub fn put_back(&self, link: Link) {
+    pub fn put_back(&self, link: BridgeLink) {
         self.link.lock().get_or_insert(link);
     }
 
-    fn fill(&self, link: Link) {
+    fn fill(&self, link: BridgeLink) {
         *self.link.lock() = Some(link);
         self.filled.notify_one();
         self.connected.notify_one();
     }
 }
 
-pub struct Connector {
+pub struct BridgeConnector {
     pub cluster: Cluster,
-    pub remote: Arc<Remote>,
-    pub intake: SharedIntake,
+    pub remote: Arc<RemoteBroker>,
+    pub ingress: SharedIngressStatus,
     pub retained: Arc<RetainedSync>,
     pub slot: Arc<LinkSlot>,
     pub inbox: InboxAddress,
@@ -78,34 +78,34 @@ pub struct Connector {
     pub has_connected_before: bool,
 }
 
-impl Connector {
-    pub async fn run(mut self, mut incoming: Incoming) {
+impl BridgeConnector {
+    pub async fn run(mut self, mut incoming: InboundForwarder) {
         let notification = self.remote.notification.as_ref();
         let mut notifier =
-            notification.map(|it| LocalNotifier::new(it, incoming.router.clone(), &self.inbox.client_id));
+            notification.map(|notification| LocalNotifier::new(notification, incoming.router.clone(), &self.inbox.client_id));
         let mut backoff = Backoff::default();
         loop {
             if let Some(notifier) = &mut notifier {
-                notifier.set(false).await;
+                notifier.set_connected(false).await;
             }
-            let why = match self.remote.connect().await {
+            let reason = match self.remote.connect().await {
                 Ok(connected) => {
                     if let Some(notifier) = &mut notifier {
-                        notifier.set(true).await;
+                        notifier.set_connected(true).await;
                     }
                     let began = Instant::now();
-                    let why = self.serve(connected, &mut incoming).await;
-                    if began.elapsed() > STABLE_CONNECTION {
+                    let reason = self.serve(connected, &mut incoming).await;
+                    if began.elapsed() > MIN_STABLE_CONNECTION_DURATION {
                         backoff = Backoff::default();
                     }
                     if let Some(notifier) = &mut notifier {
-                        notifier.set(false).await;
+                        notifier.set_connected(false).await;
                     }
-                    why
+                    reason
                 }
-                Err(why) => why,
+                Err(reason) => reason,
             };
-            self.intake.lock().error = Some(why);
+            self.ingress.lock().error = Some(reason);
             // If a message has caused the disconnect, the worker paces the retries, and other messages must get through.
             let was_sending = self.slot.is_sending.swap(false, Ordering::Relaxed);
             sleep(if was_sending { QUICK_RECONNECT_DELAY } else { backoff.fail() }).await;
@@ -113,14 +113,14 @@ impl Connector {
     }
 
     /// Returns why the connection has ended.
-    async fn serve(&mut self, connected: Connected, incoming: &mut Incoming) -> String {
+    async fn serve(&mut self, connected: RemoteConnection, incoming: &mut InboundForwarder) -> String {
         let is_resumed = connected.ack.session_present;
         let sends_retained = self.remote.outgoing_retain && connected.ack.properties.retain_available != Some(false);
         let has_lost_session = std::mem::replace(&mut self.has_connected_before, true) && !is_resumed;
         {
-            let mut intake = self.intake.lock();
-            intake.error = None;
-            intake.must_resend_retained |= has_lost_session && sends_retained;
+            let mut ingress = self.ingress.lock();
+            ingress.error = None;
+            ingress.must_resend_retained |= has_lost_session && sends_retained;
         }
         // A new session must subscribe at once, and only MQTT 5 can do that without getting the retained messages.
         let can_defer_fetch = is_resumed || connected.version == Version::V5;
@@ -132,14 +132,14 @@ impl Connector {
             std::future::pending().await
         };
         tokio::select! {
-            why = running => why,
-            why = setting_up => why,
+            reason = running => reason,
+            reason = setting_up => reason,
             Err(error) = self.forward_system_topics() => format!("failed to read events for $SYS: {error}"),
         }
     }
 
     /// Failures to send are ignored here, since the connection reports its own end.
-    async fn set_up(&self, mut link: Link, needs_flush: bool) {
+    async fn set_up(&self, mut link: BridgeLink, needs_flush: bool) {
         let mapping = &self.remote.mapping;
         let sender = link.sender();
         if !needs_flush {
@@ -158,9 +158,9 @@ impl Connector {
         if mapping.has_two_way_topics() {
             self.retained.wait_for_fetch().await;
         }
-        while self.intake.lock().must_resend_retained {
+        while self.ingress.lock().must_resend_retained {
             match self.resend_retained().await {
-                Ok(()) => self.intake.lock().must_resend_retained = false,
+                Ok(()) => self.ingress.lock().must_resend_retained = false,
                 Err(error) => {
                     tracing::warn!(%error, "failed to queue the retained messages for a bridge");
                     sleep(RESEND_RETRY_INTERVAL).await;
@@ -170,7 +170,7 @@ impl Connector {
         self.retained.finish();
     }
 
-    async fn resend_retained(&self) -> Result<(), Unavailable> {
+    async fn resend_retained(&self) -> Result<(), ClusterError> {
         for filter in self.remote.mapping.outgoing.filters().keys() {
             let select = |message| self.retained.copy_to_resend(message, &self.inbox.client_id);
             queue_retained(&self.cluster, &self.inbox, filter, select).await?;
@@ -186,7 +186,7 @@ impl Connector {
         let since = self.cluster.events().last();
         for filter in self.remote.mapping.outgoing.filters().into_keys().filter(|filter| filter.starts_with("$SYS")) {
             let topics = filter.as_str().into();
-            cursor.follow(Subscription { filter: filter.into(), topics, options, id: None, since });
+            cursor.subscribe(SystemSubscription { filter: filter.into(), topics, options, subscription_id: None, since });
         }
         loop {
             cursor.changed().await;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use rollcall_cluster::Unavailable;
+use rollcall_cluster::ClusterError;
 use rollcall_core::router::Router;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{
@@ -15,18 +15,18 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::topic;
 use rollcall_util::clock::boottime;
 
-use super::mapping::Mapping;
-use super::receipts::Receipts;
-use super::remote::Remote;
-use super::retained::{Admission, RetainedSync};
-use super::trail::{Hop, Trail};
-use crate::outcome::SharedIntake;
+use super::mapping::TopicMapping;
+use super::receipts::BridgeQos2Store;
+use super::remote::RemoteBroker;
+use super::retained::{RetainedAdmission, RetainedSync};
+use super::path::{BridgeHop, BridgePath};
+use crate::outcome::SharedIngressStatus;
 
 /// AWS IoT closes the connection after a SUBSCRIBE with more.
 const MAX_FILTERS_PER_SUBSCRIBE: usize = 8;
 
 /// The subscriptions of a bridge. Their packet ids count down from the highest one, which no outgoing message has.
-pub fn subscribe_packets(mapping: &Mapping, retain_handling: RetainHandling) -> Vec<Packet> {
+pub fn subscribe_packets(mapping: &TopicMapping, retain_handling: RetainHandling) -> Vec<Packet> {
     let subscription = |(filter, qos): (String, QoS)| {
         let no_local = !filter.starts_with(topic::SHARE_PREFIX);
         (filter.into(), SubscribeOptions { qos, no_local, retain_as_published: true, retain_handling })
@@ -40,96 +40,96 @@ pub fn subscribe_packets(mapping: &Mapping, retain_handling: RetainHandling) -> 
     filters.chunks(MAX_FILTERS_PER_SUBSCRIBE).zip(packet_ids).map(packet).collect()
 }
 
-pub struct Incoming {
-    pub remote: Arc<Remote>,
+pub struct InboundForwarder {
+    pub remote: Arc<RemoteBroker>,
     pub router: Arc<Router>,
-    pub receipts: Receipts,
-    pub intake: SharedIntake,
+    pub receipts: BridgeQos2Store,
+    pub ingress: SharedIngressStatus,
     pub retained: Arc<RetainedSync>,
     /// Bytes that a payload may have.
-    pub largest: usize,
+    pub max_payload_bytes: usize,
     /// QoS 2 messages that are published, and whose PUBREL has not come. The bridge's inbox stores them, too.
-    pub held: BTreeSet<PacketId>,
+    pub unreleased: BTreeSet<PacketId>,
 }
 
-impl Incoming {
+impl InboundForwarder {
     /// Prepares for a new connection.
-    pub(super) async fn begin(&mut self, is_resumed: bool) -> Result<(), Unavailable> {
+    pub(super) async fn begin(&mut self, is_resumed: bool) -> Result<(), ClusterError> {
         if !is_resumed {
             // A new session uses these packet ids for other messages.
-            self.release(self.held.iter().copied().collect()).await?;
+            self.release(self.unreleased.iter().copied().collect()).await?;
         }
         Ok(())
     }
 
     /// Returns the answers to these packets.
-    pub(super) async fn take(&mut self, packets: Vec<Packet>, there: &Hop) -> Result<Vec<Packet>, Unavailable> {
+    pub(super) async fn handle_packets(&mut self, packets: Vec<Packet>, remote_hop: &BridgeHop) -> Result<Vec<Packet>, ClusterError> {
         let mut messages = Vec::new();
-        let mut held = BTreeSet::new();
+        let mut unreleased = BTreeSet::new();
         let mut released = Vec::new();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for packet in packets {
             if let Packet::Publish(publish) = packet {
-                let once = publish.packet_id.filter(|_| publish.qos == QoS::ExactlyOnce);
-                let answer = if once.is_some() { Packet::PubRec } else { Packet::PubAck };
-                answers.extend(publish.packet_id.map(|id| answer(Ack::new(id, ReasonCode::Success))));
-                if once.is_none_or(|id| !self.held.contains(&id) && held.insert(id)) {
-                    let receipt = once.map(|id| self.receipts.receipt(id));
-                    messages.extend(self.message(publish, there).map(|message| (message, receipt)));
+                let qos2_id = publish.packet_id.filter(|_| publish.qos == QoS::ExactlyOnce);
+                let response = if qos2_id.is_some() { Packet::PubRec } else { Packet::PubAck };
+                responses.extend(publish.packet_id.map(|id| response(Ack::new(id, ReasonCode::Success))));
+                if qos2_id.is_none_or(|id| !self.unreleased.contains(&id) && unreleased.insert(id)) {
+                    let receipt = qos2_id.map(|id| self.receipts.receipt(id));
+                    messages.extend(self.to_local_message(publish, remote_hop).map(|message| (message, receipt)));
                 }
             } else if let Packet::PubRel(release) = packet {
                 released.push(release.packet_id);
-                answers.push(Packet::PubComp(Ack::new(release.packet_id, ReasonCode::Success)));
+                responses.push(Packet::PubComp(Ack::new(release.packet_id, ReasonCode::Success)));
             } else if let Packet::SubAck(ack) = packet {
                 self.retained.note_suback();
-                self.check(&ack);
+                self.report_refused_filters(&ack);
             }
         }
         let count = messages.len() as u64;
         self.router.publish_all(messages).await?;
-        self.intake.lock().received += count;
-        self.held.append(&mut held);
+        self.ingress.lock().received += count;
+        self.unreleased.append(&mut unreleased);
         self.release(released).await?;
-        Ok(answers)
+        Ok(responses)
     }
 
-    async fn release(&mut self, ids: Vec<PacketId>) -> Result<(), Unavailable> {
+    async fn release(&mut self, ids: Vec<PacketId>) -> Result<(), ClusterError> {
         self.receipts.complete(&ids).await?;
         for id in ids {
-            self.held.remove(&id);
+            self.unreleased.remove(&id);
         }
         Ok(())
     }
 
     /// A refused filter is reported, and the others go on.
-    fn check(&self, ack: &SubAck) {
+    fn report_refused_filters(&self, ack: &SubAck) {
         let earlier_filters = usize::from(u16::MAX - ack.packet_id.get()) * MAX_FILTERS_PER_SUBSCRIBE;
-        let mut answers = self.remote.mapping.incoming.filters().into_keys().skip(earlier_filters).zip(&ack.reasons);
-        if let Some((filter, reason)) = answers.find(|(_, reason)| reason.is_error()) {
-            self.intake.lock().error = Some(format!("the other broker refuses a subscription to {filter}: {reason:?}"));
+        let mut results = self.remote.mapping.incoming.filters().into_keys().skip(earlier_filters).zip(&ack.reasons);
+        if let Some((filter, reason)) = results.find(|(_, reason)| reason.is_error()) {
+            self.ingress.lock().error = Some(format!("the other broker refuses a subscription to {filter}: {reason:?}"));
         }
     }
 
     /// `None` if the bridge no longer has a rule for it, if it has been here before, or if it may not be published.
-    fn message(&self, publish: Publish, there: &Hop) -> Option<Message> {
+    fn to_local_message(&self, publish: Publish, remote_hop: &BridgeHop) -> Option<Message> {
         let (topic, _) = self.remote.mapping.incoming.map(&publish.topic)?;
         let mut message = Message::from_publish(publish, self.receipts.client_id().into(), boottime());
-        let mut trail = Trail::of(&message).unwrap_or_default();
+        let mut path = BridgePath::from_message(&message).unwrap_or_default();
         let topic = ByteString::from(topic);
-        let is_own = trail.rules_out(&self.remote.here);
+        let is_own = path.would_loop(&self.remote.local_hop);
         if message.retain && self.remote.mapping.outgoing.map(&topic).is_some() {
             match self.retained.admit(&topic, message.payload.is_empty(), is_own) {
-                Admission::Publish => {}
-                Admission::PublishWithoutRetain => message.retain = false,
-                Admission::Drop => return None,
+                RetainedAdmission::Publish => {}
+                RetainedAdmission::PublishWithoutRetain => message.retain = false,
+                RetainedAdmission::Drop => return None,
             }
         } else if is_own {
             return None;
         }
-        let is_closed = topic::is_closed(&topic) && !self.remote.mapping.incoming.targets_system_topic(&topic);
-        if topic::validate_name(&topic).is_err() || is_closed || message.content_len() > self.largest {
-            let mut intake = self.intake.lock();
-            if intake.missed == 0 {
+        let is_closed = topic::is_reserved(&topic) && !self.remote.mapping.incoming.targets_system_topic(&topic);
+        if topic::validate_name(&topic).is_err() || is_closed || message.content_len() > self.max_payload_bytes {
+            let mut ingress = self.ingress.lock();
+            if ingress.missed == 0 {
                 let bridge = self.receipts.client_id();
                 let bytes = message.content_len();
                 tracing::warn!(
@@ -139,13 +139,13 @@ impl Incoming {
                     "a message is dropped: it is too large, or its topic is not allowed"
                 );
             }
-            intake.missed += 1;
+            ingress.missed += 1;
             return None;
         }
         message.topic = topic;
-        trail.add(there.clone());
-        trail.add(self.remote.here.clone());
-        trail.write_to(&mut message);
+        path.add(remote_hop.clone());
+        path.add(self.remote.local_hop.clone());
+        path.write_to(&mut message);
         Some(message)
     }
 }
@@ -155,9 +155,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_subscribe_has_more_filters_than_aws_accepts() {
+    fn subscribe_packets_respect_the_aws_filter_limit() {
         let lines: Vec<_> = (0..17).map(|number| format!("commands/{number} in")).collect();
-        let packets = subscribe_packets(&Mapping::new(&lines).expect("good lines"), RetainHandling::Send);
+        let packets = subscribe_packets(&TopicMapping::new(&lines).expect("good lines"), RetainHandling::Send);
         let shapes = packets.iter().filter_map(|packet| match packet {
             Packet::Subscribe(subscribe) => Some((subscribe.packet_id.get(), subscribe.filters.len())),
             _ => None,

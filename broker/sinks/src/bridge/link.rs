@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use rollcall_outbound::dial::Stream;
+use rollcall_outbound::dial::OutboundStream;
 use rollcall_proto::codec::{self, Decoder};
 use rollcall_proto::packet::{Ack, Packet, Version};
 use rollcall_proto::properties::ConnAckProperties;
@@ -13,34 +13,34 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::incoming::Incoming;
-use super::remote::{Connected, KEEP_ALIVE};
-use super::trail::Hop;
+use super::incoming::InboundForwarder;
+use super::remote::{RemoteConnection, KEEP_ALIVE_SECS};
+use super::path::BridgeHop;
 
 /// The most messages that go out before their acknowledgements are awaited.
-const WINDOW: u16 = 1_000;
+const MAX_IN_FLIGHT: u16 = 1_000;
 /// The same for MQTT 3.1.1, where a broker cannot name its limit. This is Mosquitto's default.
-const WINDOW_V3: u16 = 20;
+const MAX_IN_FLIGHT_V3: u16 = 20;
 /// Batches of packets that may wait for the socket.
-const UNWRITTEN: usize = 64;
+const MAX_QUEUED_WRITES: usize = 64;
 /// Bytes per read.
-const READ: usize = 64 << 10;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 /// How long an acknowledgement may take while the connection is alive. Large messages on a slow line need minutes.
 const ACK_TIMEOUT: Duration = Duration::from_secs(300);
 const CLOSED: &str = "the other broker has closed the connection";
 
 /// The end of a connection that sends messages. The connection closes when this is dropped.
-pub struct Link {
+pub struct BridgeLink {
     packets: mpsc::Sender<Vec<Packet>>,
     /// PUBACK, PUBREC and PUBCOMP.
     acks: mpsc::Receiver<Ack>,
     pub version: Version,
     /// What the other broker allows.
-    pub offer: ConnAckProperties,
-    pub there: Hop,
+    pub server_properties: ConnAckProperties,
+    pub remote_hop: BridgeHop,
 }
 
-impl Link {
+impl BridgeLink {
     pub fn is_open(&self) -> bool {
         !self.packets.is_closed() && !self.acks.is_closed()
     }
@@ -50,16 +50,16 @@ impl Link {
         self.packets.clone()
     }
 
-    pub fn window(&self) -> usize {
-        let most = if self.version == Version::V5 { WINDOW } else { WINDOW_V3 };
-        self.offer.receive_maximum.unwrap_or(most).min(most).into()
+    pub fn max_in_flight(&self) -> usize {
+        let limit = if self.version == Version::V5 { MAX_IN_FLIGHT } else { MAX_IN_FLIGHT_V3 };
+        self.server_properties.receive_maximum.unwrap_or(limit).min(limit).into()
     }
 
     pub async fn send(&self, packets: Vec<Packet>) -> Result<(), &'static str> {
         self.packets.send(packets).await.map_err(|_| CLOSED)
     }
 
-    pub async fn ack(&mut self) -> Result<Ack, &'static str> {
+    pub async fn next_ack(&mut self) -> Result<Ack, &'static str> {
         let Ok(ack) = timeout(ACK_TIMEOUT, self.acks.recv()).await else {
             // This ends the connection.
             self.acks.close();
@@ -70,29 +70,29 @@ impl Link {
 }
 
 /// The future serves the connection, and returns why it has ended.
-pub fn open(connected: Connected, incoming: Option<&mut Incoming>) -> (Link, impl Future<Output = String>) {
-    let Connected { stream, decoder, unread, version, ack, there } = connected;
-    let keep_alive = ack.properties.server_keep_alive.filter(|seconds| *seconds > 0).unwrap_or(KEEP_ALIVE);
-    let keep_alive = Duration::from_secs(keep_alive.min(KEEP_ALIVE).into());
-    let (packets, unwritten) = mpsc::channel(UNWRITTEN);
+pub fn open(connected: RemoteConnection, incoming: Option<&mut InboundForwarder>) -> (BridgeLink, impl Future<Output = String>) {
+    let RemoteConnection { stream, decoder, unread, version, ack, remote_hop } = connected;
+    let keep_alive = ack.properties.server_keep_alive.filter(|seconds| *seconds > 0).unwrap_or(KEEP_ALIVE_SECS);
+    let keep_alive = Duration::from_secs(keep_alive.min(KEEP_ALIVE_SECS).into());
+    let (packets, unwritten) = mpsc::channel(MAX_QUEUED_WRITES);
     // One more for the late acknowledgement of a notification.
-    let (acked, acks) = mpsc::channel(usize::from(WINDOW) + 1);
+    let (acked, acks) = mpsc::channel(usize::from(MAX_IN_FLIGHT) + 1);
     let (socket, writer) = tokio::io::split(stream);
     let is_resumed = ack.session_present;
     let reader =
-        Reader { socket, decoder, unread, acked: acked.clone(), answers: packets.clone(), there: there.clone() };
+        LinkReader { socket, decoder, unread, acked: acked.clone(), responses: packets.clone(), remote_hop: remote_hop.clone() };
     let running = async move {
         tokio::select! {
             Err(error) = reader.run(incoming, is_resumed) => error.to_string(),
-            Err(error) = write(writer, unwritten, version, keep_alive) => error.to_string(),
+            Err(error) = write_packets(writer, unwritten, version, keep_alive) => error.to_string(),
             () = acked.closed() => "messages could not be sent".to_owned(),
         }
     };
-    (Link { packets, acks, version, offer: ack.properties, there }, running)
+    (BridgeLink { packets, acks, version, server_properties: ack.properties, remote_hop }, running)
 }
 
-async fn write(
-    mut socket: WriteHalf<Box<dyn Stream>>,
+async fn write_packets(
+    mut socket: WriteHalf<Box<dyn OutboundStream>>,
     mut unwritten: mpsc::Receiver<Vec<Packet>>,
     version: Version,
     keep_alive: Duration,
@@ -111,43 +111,43 @@ async fn write(
     }
 }
 
-struct Reader {
-    socket: ReadHalf<Box<dyn Stream>>,
+struct LinkReader {
+    socket: ReadHalf<Box<dyn OutboundStream>>,
     decoder: Decoder,
     unread: BytesMut,
     acked: mpsc::Sender<Ack>,
-    answers: mpsc::Sender<Vec<Packet>>,
-    there: Hop,
+    responses: mpsc::Sender<Vec<Packet>>,
+    remote_hop: BridgeHop,
 }
 
-impl Reader {
-    async fn run(mut self, mut incoming: Option<&mut Incoming>, is_resumed: bool) -> io::Result<Infallible> {
+impl LinkReader {
+    async fn run(mut self, mut incoming: Option<&mut InboundForwarder>, is_resumed: bool) -> io::Result<Infallible> {
         if let Some(incoming) = &mut incoming {
             incoming.begin(is_resumed).await.map_err(io::Error::other)?;
         }
         loop {
             let packets = self.decode()?;
             if let Some(incoming) = incoming.as_mut().filter(|_| !packets.is_empty()) {
-                let answers = incoming.take(packets, &self.there).await.map_err(io::Error::other)?;
-                self.answers.send(answers).await.map_err(io::Error::other)?;
+                let responses = incoming.handle_packets(packets, &self.remote_hop).await.map_err(io::Error::other)?;
+                self.responses.send(responses).await.map_err(io::Error::other)?;
             }
-            self.unread.reserve(READ);
+            self.unread.reserve(READ_BUFFER_BYTES);
             let read =
-                timeout(Duration::from_secs(KEEP_ALIVE.into()) * 2, self.socket.read_buf(&mut self.unread)).await;
+                timeout(Duration::from_secs(KEEP_ALIVE_SECS.into()) * 2, self.socket.read_buf(&mut self.unread)).await;
             if read.map_err(|_| io::Error::other("the other broker does not answer pings"))?? == 0 {
                 return Err(io::Error::other(CLOSED));
             }
         }
     }
 
-    /// Hands acknowledgements to the [`Link`], and returns the other packets that have been read.
+    /// Hands acknowledgements to the [`BridgeLink`], and returns the other packets that have been read.
     fn decode(&mut self) -> io::Result<Vec<Packet>> {
         let mut others = Vec::new();
         while let Some(packet) = self.decoder.decode(&mut self.unread).map_err(io::Error::other)? {
             if let Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubComp(ack) = packet {
                 self.acked.try_send(ack).map_err(|_| io::Error::other("it acknowledges more than it was sent"))?;
-            } else if let Packet::Disconnect(goodbye) = packet {
-                return Err(io::Error::other(format!("{CLOSED}: {:?}", goodbye.reason)));
+            } else if let Packet::Disconnect(disconnect) = packet {
+                return Err(io::Error::other(format!("{CLOSED}: {:?}", disconnect.reason)));
             } else {
                 others.push(packet);
             }

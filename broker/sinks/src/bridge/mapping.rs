@@ -8,30 +8,30 @@ use rollcall_proto::topic;
 const SHAPE: &str = "write PATTERN, then in, out or both, then the QoS, the local prefix and the remote prefix";
 
 #[derive(Debug, Default)]
-pub struct Mapping {
-    pub outgoing: Direction,
-    pub incoming: Direction,
+pub struct TopicMapping {
+    pub outgoing: DirectionRules,
+    pub incoming: DirectionRules,
 }
 
 #[derive(Debug, Default)]
-pub struct Direction(Vec<Rule>);
+pub struct DirectionRules(Vec<MappingRule>);
 
 #[derive(Debug)]
-struct Rule {
+struct MappingRule {
     /// On the side where messages come from, with the prefix.
     filter: String,
     qos: QoS,
     /// The prefix that is taken off, and the one that is put on.
-    from: String,
-    to: String,
+    source_prefix: String,
+    target_prefix: String,
 }
 
-impl Mapping {
+impl TopicMapping {
     /// # Errors
     /// What is wrong with a line.
     pub fn new(lines: &[String]) -> Result<Self, String> {
-        let mut mapping = Mapping::default();
-        lines.iter().try_for_each(|line| mapping.add(line).map_err(|error| format!("topics: {line:?}: {error}")))?;
+        let mut mapping = TopicMapping::default();
+        lines.iter().try_for_each(|line| mapping.add_line(line).map_err(|error| format!("topics: {line:?}: {error}")))?;
         if lines.is_empty() { Err("a bridge needs topics, such as \"sensors/# out 1\"".into()) } else { Ok(mapping) }
     }
 
@@ -41,9 +41,9 @@ impl Mapping {
         self.incoming.0.iter().any(|rule| goes_out(&rule.target_filter()))
     }
 
-    fn add(&mut self, line: &str) -> Result<(), String> {
-        let words = words(line).filter(|words| (1..=5).contains(&words.len())).ok_or(SHAPE)?;
-        let word = |place: usize, default| words.get(place).copied().unwrap_or(default);
+    fn add_line(&mut self, line: &str) -> Result<(), String> {
+        let words = split_words(line).filter(|words| (1..=5).contains(&words.len())).ok_or(SHAPE)?;
+        let word = |index: usize, default| words.get(index).copied().unwrap_or(default);
         let pattern = word(0, "");
         let local = word(3, "");
         let remote = word(4, "");
@@ -56,7 +56,7 @@ impl Mapping {
             return Err("to bridge events, let a sink of type topic publish them to another topic".into());
         }
         let rule =
-            |from: &str, to: &str| Rule { filter: format!("{from}{pattern}"), qos, from: from.into(), to: to.into() };
+            |source_prefix: &str, target_prefix: &str| MappingRule { filter: format!("{source_prefix}{pattern}"), qos, source_prefix: source_prefix.into(), target_prefix: target_prefix.into() };
         let (goes_in, goes_out) = match &*word(1, "out").to_ascii_lowercase() {
             "in" => (true, false),
             "out" => (false, true),
@@ -70,7 +70,7 @@ impl Mapping {
 }
 
 /// A word in quotes may be empty or have spaces. `None` if a quote is not closed.
-pub fn words(line: &str) -> Option<Vec<&str>> {
+pub fn split_words(line: &str) -> Option<Vec<&str>> {
     let mut words = Vec::new();
     let mut rest = line.trim();
     while !rest.is_empty() {
@@ -84,17 +84,17 @@ pub fn words(line: &str) -> Option<Vec<&str>> {
     Some(words)
 }
 
-impl Rule {
+impl MappingRule {
     /// The filter on the side where messages go to.
     fn target_filter(&self) -> String {
-        format!("{}{}", self.to, self.filter.strip_prefix(&self.from).unwrap_or(&self.filter))
+        format!("{}{}", self.target_prefix, self.filter.strip_prefix(&self.source_prefix).unwrap_or(&self.filter))
     }
 }
 
-impl Direction {
+impl DirectionRules {
     /// Whether a rule spells out `$SYS` for this topic on the side where messages go to. A wildcard is not enough.
     pub fn targets_system_topic(&self, name: &str) -> bool {
-        let mut targets = self.0.iter().map(Rule::target_filter);
+        let mut targets = self.0.iter().map(MappingRule::target_filter);
         targets.any(|filter| filter.starts_with("$SYS") && topic::matches(&filter, name))
     }
 
@@ -105,10 +105,10 @@ impl Direction {
 
     /// The topic on the other side, and the highest QoS. The first rule that matches decides.
     pub fn map(&self, name: &str) -> Option<(String, QoS)> {
-        let matches = |rule: &&Rule| topic::Filter::parse(&rule.filter).is_ok_and(|it| topic::matches(it.filter, name));
+        let matches = |rule: &&MappingRule| topic::TopicFilter::parse(&rule.filter).is_ok_and(|parsed| topic::matches(parsed.filter, name));
         let rule = self.0.iter().find(matches)?;
         // `a/#` also matches `a`, which lacks the prefix `a/`.
-        Some((format!("{}{}", rule.to, name.strip_prefix(&rule.from).unwrap_or(name)), rule.qos))
+        Some((format!("{}{}", rule.target_prefix, name.strip_prefix(&rule.source_prefix).unwrap_or(name)), rule.qos))
     }
 }
 
@@ -117,9 +117,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_changes_its_prefix_and_only_goes_the_ways_of_its_line() {
+    fn topics_are_remapped_only_in_the_configured_direction() {
         let lines = ["# both 2 here/ there/", "\"living room/+\" in 0 \"\" far/", "\"\" out 1 old new", "plain/#"];
-        let Mapping { outgoing, incoming } = Mapping::new(&lines.map(String::from)).expect("good lines");
+        let TopicMapping { outgoing, incoming } = TopicMapping::new(&lines.map(String::from)).expect("good lines");
         assert_eq!(outgoing.map("here/a/b"), Some(("there/a/b".into(), QoS::ExactlyOnce)));
         assert_eq!(incoming.map("there/a"), Some(("here/a".into(), QoS::ExactlyOnce)));
         assert_eq!(incoming.map("far/living room/1"), Some(("living room/1".into(), QoS::AtMostOnce)));
@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(outgoing.map("plain/1"), Some(("plain/1".into(), QoS::AtLeastOnce)));
         assert_eq!((outgoing.map("living room/1"), incoming.map("plain/1")), (None, None));
         for bad in ["", "a sideways", "a in 3", "a/#/b", "# in 1 +/", "\"a", "a in 1 b c d", "$events/# out"] {
-            assert!(Mapping::new(&[bad.into()]).is_err(), "{bad}");
+            assert!(TopicMapping::new(&[bad.into()]).is_err(), "{bad}");
         }
     }
 }

@@ -11,24 +11,24 @@ use rollcall_proto::properties::WillProperties;
 use rollcall_proto::topic;
 use tokio::time::timeout;
 
-use super::link::Link;
+use super::link::BridgeLink;
 use crate::definition::Sink;
 
-const CONNECTED: &str = "1";
-const DISCONNECTED: &str = "0";
+const CONNECTED_PAYLOAD: &str = "1";
+const DISCONNECTED_PAYLOAD: &str = "0";
 /// Above the packet ids of outgoing messages, and below those of subscriptions.
-const PACKET_ID: u16 = 40_000;
+const NOTIFICATION_PACKET_ID: u16 = 40_000;
 /// A notification must not hold up the bridge, nor arrive after that of the next node.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
-pub struct Notification {
+pub struct StateNotification {
     topic: ByteString,
     is_local_only: bool,
     retain_remotely: bool,
 }
 
-impl Notification {
+impl StateNotification {
     /// `None` if the bridge has no notifications.
     ///
     /// # Errors
@@ -43,7 +43,7 @@ impl Notification {
         if topic::is_event_topic(&topic) {
             return Err(format!("notification_topic: {topic:?}: only the cluster itself publishes there"));
         }
-        Ok(Some(Notification {
+        Ok(Some(StateNotification {
             topic: topic.into(),
             is_local_only: sink.notifications_local_only,
             retain_remotely: sink.outgoing_retain != Some(false),
@@ -54,7 +54,7 @@ impl Notification {
     pub fn will(&self) -> Option<Will> {
         (!self.is_local_only).then(|| Will {
             topic: self.topic.clone(),
-            payload: DISCONNECTED.into(),
+            payload: DISCONNECTED_PAYLOAD.into(),
             qos: QoS::AtLeastOnce,
             retain: self.retain_remotely,
             properties: WillProperties::default(),
@@ -62,7 +62,7 @@ impl Notification {
     }
 
     /// Announces a new connection at the other broker. Errors are ignored, since the connection reports its own end.
-    pub async fn publish_remotely(&self, link: &mut Link) {
+    pub async fn publish_remotely(&self, link: &mut BridgeLink) {
         if self.is_local_only {
             return;
         }
@@ -71,12 +71,12 @@ impl Notification {
             qos: QoS::AtLeastOnce,
             retain: self.retain_remotely,
             topic: self.topic.clone(),
-            packet_id: PacketId::new(PACKET_ID),
+            packet_id: PacketId::new(NOTIFICATION_PACKET_ID),
             properties: None,
-            payload: CONNECTED.into(),
+            payload: CONNECTED_PAYLOAD.into(),
         };
         if link.send(vec![Packet::Publish(publish)]).await.is_ok() {
-            let _ = timeout(PUBLISH_TIMEOUT, link.ack()).await;
+            let _ = timeout(PUBLISH_TIMEOUT, link.next_ack()).await;
         }
     }
 }
@@ -92,13 +92,13 @@ pub struct LocalNotifier {
 
 impl LocalNotifier {
     /// `publisher` is the bridge's own session, so that the bridge does not carry these messages out.
-    pub fn new(notification: &Notification, router: Arc<Router>, publisher: &str) -> Self {
+    pub fn new(notification: &StateNotification, router: Arc<Router>, publisher: &str) -> Self {
         let message = Message::from_server(notification.topic.clone(), "", QoS::AtLeastOnce);
         let message = Message { retain: true, publisher: publisher.into(), ..message };
         LocalNotifier { router, message, is_connected: None }
     }
 
-    pub async fn set(&mut self, is_connected: bool) {
+    pub async fn set_connected(&mut self, is_connected: bool) {
         if self.is_connected.replace(is_connected) != Some(is_connected) && !self.publish(is_connected).await {
             tracing::warn!(topic = &*self.message.topic, "failed to publish the state of a bridge");
             self.is_connected = None;
@@ -107,7 +107,7 @@ impl LocalNotifier {
 
     /// Returns whether it was published.
     fn publish(&self, is_connected: bool) -> impl Future<Output = bool> + use<> {
-        let payload = if is_connected { CONNECTED } else { DISCONNECTED };
+        let payload = if is_connected { CONNECTED_PAYLOAD } else { DISCONNECTED_PAYLOAD };
         let message = Message { payload: payload.into(), ..self.message.clone() };
         let router = self.router.clone();
         async move { matches!(timeout(PUBLISH_TIMEOUT, router.publish_all(vec![(message, None)])).await, Ok(Ok(()))) }

@@ -11,43 +11,43 @@ use rollcall_proto::codec;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Ack, Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_state::inbox::{PACKET_IDS, packet_id};
-use rollcall_state::roster::CLUSTERS_OWN;
+use rollcall_state::inbox::{MAX_INBOX_PACKET_ID, packet_id};
+use rollcall_state::roster::INTERNAL_USERNAME;
 use rollcall_util::clock::boottime;
 
-use super::link::Link;
-use super::receipts::Receipts;
-use super::remote::Remote;
-use super::trail::{Hop, Trail};
-use crate::outcome::Outcome;
-use crate::record::Record;
+use super::link::BridgeLink;
+use super::receipts::BridgeQos2Store;
+use super::remote::RemoteBroker;
+use super::path::{BridgeHop, BridgePath};
+use crate::outcome::SendOutcome;
+use crate::record::SinkRecord;
 
 /// How far a record has come.
 #[derive(Clone, Copy, PartialEq)]
-enum Stage {
+enum DeliveryStage {
     Sent,
     /// Only its PUBREL is due.
     Received,
     Done,
 }
 
-pub struct Outgoing {
-    remote: Arc<Remote>,
+pub struct OutboundForwarder {
+    remote: Arc<RemoteBroker>,
     /// `None` for a test, which has no inbox.
-    receipts: Option<Receipts>,
+    receipts: Option<BridgeQos2Store>,
     /// By id, until the whole batch has arrived. Another attempt goes on from there.
-    stages: Mutex<HashMap<String, Stage>>,
+    stages: Mutex<HashMap<String, DeliveryStage>>,
 }
 
-impl Outgoing {
-    pub fn new(remote: Arc<Remote>, receipts: Option<Receipts>) -> Self {
-        Outgoing { remote, receipts, stages: Mutex::default() }
+impl OutboundForwarder {
+    pub fn new(remote: Arc<RemoteBroker>, receipts: Option<BridgeQos2Store>) -> Self {
+        OutboundForwarder { remote, receipts, stages: Mutex::default() }
     }
 
-    pub async fn send(&self, link: &mut Link, records: &[Arc<Record>]) -> Result<(), Outcome> {
+    pub async fn send(&self, link: &mut BridgeLink, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
         let mut rest = records;
         while !rest.is_empty() {
-            let window = numbered(rest, link.window());
+            let window = assign_packet_ids(rest, link.max_in_flight());
             rest = &rest[window.len()..];
             // Messages of an earlier connection count towards the other broker's limit until they are released.
             self.release(link, &window).await?;
@@ -62,90 +62,90 @@ impl Outgoing {
         Ok(())
     }
 
-    fn stage(&self, record: &Record) -> Option<Stage> {
-        self.stages.lock().get(&record.id).copied().or(record.is_received.then_some(Stage::Received))
+    fn stage(&self, record: &SinkRecord) -> Option<DeliveryStage> {
+        self.stages.lock().get(&record.id).copied().or(record.awaits_pubrel.then_some(DeliveryStage::Received))
     }
 
-    fn advance(&self, record: &Record, stage: Stage) {
+    fn advance(&self, record: &SinkRecord, stage: DeliveryStage) {
         self.stages.lock().insert(record.id.clone(), stage);
     }
 
     /// Returns once all are answered, with the first refusal if there is one.
-    async fn publish(&self, link: &mut Link, window: &[(PacketId, &Record)]) -> Result<Option<Outcome>, Outcome> {
+    async fn publish(&self, link: &mut BridgeLink, window: &[(PacketId, &SinkRecord)]) -> Result<Option<SendOutcome>, SendOutcome> {
         let mut packets = Vec::new();
         let mut awaited = HashMap::new();
         let mut refusal = None;
-        for (id, record) in window.iter().filter(|(_, record)| self.stage(record).is_none_or(|it| it == Stage::Sent)) {
-            let Some(publish) = self.packet(link, *id, record) else { continue };
+        for (id, record) in window.iter().filter(|(_, record)| self.stage(record).is_none_or(|stage| stage == DeliveryStage::Sent)) {
+            let Some(publish) = self.build_publish(link, *id, record) else { continue };
             let qos = publish.qos;
             let packet = Packet::Publish(publish);
-            if let Err(why) = check(link, &packet) {
-                refusal = Some(Outcome::Refused(why));
+            if let Err(description) = check_packet_size(link, &packet) {
+                refusal = Some(SendOutcome::Rejected(description));
                 break;
             }
             packets.push(packet);
-            self.advance(record, if qos == QoS::AtMostOnce { Stage::Done } else { Stage::Sent });
+            self.advance(record, if qos == QoS::AtMostOnce { DeliveryStage::Done } else { DeliveryStage::Sent });
             awaited.extend((qos != QoS::AtMostOnce).then_some((*id, (*record, qos))));
         }
-        link.send(packets).await.map_err(Outcome::down)?;
+        link.send(packets).await.map_err(SendOutcome::unavailable)?;
         while !awaited.is_empty() {
             // Without error codes, MQTT 3.1.1 can only refuse a message by closing the connection.
-            let Ack { packet_id, reason, .. } = link.ack().await.map_err(Outcome::unknown)?;
+            let Ack { packet_id, reason, .. } = link.next_ack().await.map_err(SendOutcome::unclassified)?;
             let Some((record, qos)) = awaited.remove(&packet_id) else { continue };
             if reason.is_error() {
                 self.stages.lock().remove(&record.id);
-                refusal.get_or_insert_with(|| judge(reason));
+                refusal.get_or_insert_with(|| classify_reason_code(reason));
             } else {
-                self.advance(record, if qos == QoS::ExactlyOnce { Stage::Received } else { Stage::Done });
+                self.advance(record, if qos == QoS::ExactlyOnce { DeliveryStage::Received } else { DeliveryStage::Done });
             }
         }
         Ok(refusal)
     }
 
     /// The second half of QoS 2.
-    async fn release(&self, link: &mut Link, window: &[(PacketId, &Record)]) -> Result<(), Outcome> {
+    async fn release(&self, link: &mut BridgeLink, window: &[(PacketId, &SinkRecord)]) -> Result<(), SendOutcome> {
         let mut due = window.to_vec();
-        due.retain(|(_, record)| self.stage(record) == Some(Stage::Received));
+        due.retain(|(_, record)| self.stage(record) == Some(DeliveryStage::Received));
         let Some(receipts) = self.receipts.as_ref().filter(|_| !due.is_empty()) else { return Ok(()) };
         let positions = due.iter().filter_map(|(_, record)| record.position).collect();
-        receipts.received(positions).await.map_err(Outcome::down)?;
+        receipts.record_pubrec(positions).await.map_err(SendOutcome::unavailable)?;
         let releases = due.iter().map(|(id, _)| Packet::PubRel(Ack::new(*id, ReasonCode::Success))).collect();
-        link.send(releases).await.map_err(Outcome::down)?;
+        link.send(releases).await.map_err(SendOutcome::unavailable)?;
         let mut awaited: HashMap<_, _> = due.into_iter().collect();
         while !awaited.is_empty() {
-            if let Some(record) = awaited.remove(&link.ack().await.map_err(Outcome::down)?.packet_id) {
-                self.advance(record, Stage::Done);
+            if let Some(record) = awaited.remove(&link.next_ack().await.map_err(SendOutcome::unavailable)?.packet_id) {
+                self.advance(record, DeliveryStage::Done);
             }
         }
         Ok(())
     }
 
     /// `None` if the bridge no longer has a rule for it, if it has been there before, or if it has expired.
-    fn packet(&self, link: &Link, id: PacketId, record: &Record) -> Option<Publish> {
-        let (topic, most) = self.remote.mapping.outgoing.map(&record.message.topic)?;
-        let mut trail = Trail::of(&record.message).unwrap_or_default();
-        if !record.message.publisher.starts_with(CLUSTERS_OWN) {
+    fn build_publish(&self, link: &BridgeLink, id: PacketId, record: &SinkRecord) -> Option<Publish> {
+        let (topic, max_qos) = self.remote.mapping.outgoing.map(&record.message.topic)?;
+        let mut path = BridgePath::from_message(&record.message).unwrap_or_default();
+        if !record.message.publisher.starts_with(INTERNAL_USERNAME) {
             // The client may be the bridge of another broker: see `remote_name`.
-            trail.add(Hop::named(&record.message.publisher));
+            path.add(BridgeHop::from_name(&record.message.publisher));
         }
         // Without a position, no node could tell after a crash how far QoS 2 had come.
-        let most = if record.position.is_some() { most } else { most.min(QoS::AtLeastOnce) };
-        let qos = record.message.qos.min(most).min(link.offer.maximum_qos.unwrap_or(most));
+        let max_qos = if record.position.is_some() { max_qos } else { max_qos.min(QoS::AtLeastOnce) };
+        let qos = record.message.qos.min(max_qos).min(link.server_properties.maximum_qos.unwrap_or(max_qos));
         let now = boottime();
-        let by_other_node = self.receipts.as_ref().zip(record.position).is_some_and(|(all, at)| all.may_be_sent(at));
+        let by_other_node = self.receipts.as_ref().zip(record.position).is_some_and(|(receipts, position)| receipts.may_have_been_sent(position));
         let dup = qos != QoS::AtMostOnce && (by_other_node || self.stage(record).is_some());
         // A handshake that may have begun is finished [MQTT-4.3.3-7].
-        if trail.rules_out(&link.there) || record.message.is_expired(now) && !(dup && qos == QoS::ExactlyOnce) {
+        if path.would_loop(&link.remote_hop) || record.message.is_expired(now) && !(dup && qos == QoS::ExactlyOnce) {
             return None;
         }
         let mut message = Message { topic: topic.into(), ..Message::clone(&record.message) };
-        trail.add(self.remote.here.clone());
-        trail.write_to(&mut message);
-        message.properties.get_or_insert_default().message_expiry = record.message.remaining_expiry(now);
+        path.add(self.remote.local_hop.clone());
+        path.write_to(&mut message);
+        message.properties.get_or_insert_default().message_expiry = record.message.remaining_expiry_secs(now);
         Some(Publish {
             dup,
             qos,
-            retain: message.retain && self.remote.outgoing_retain && link.offer.retain_available != Some(false),
+            retain: message.retain && self.remote.outgoing_retain && link.server_properties.retain_available != Some(false),
             topic: message.topic,
             packet_id: (qos != QoS::AtMostOnce).then_some(id),
             properties: message.properties.filter(|_| link.version == Version::V5),
@@ -155,30 +155,30 @@ impl Outgoing {
 }
 
 /// The first records with their packet ids: at most `most`, and no id twice.
-fn numbered(records: &[Arc<Record>], most: usize) -> Vec<(PacketId, &Record)> {
+fn assign_packet_ids(records: &[Arc<SinkRecord>], max_records: usize) -> Vec<(PacketId, &SinkRecord)> {
     let first = records.iter().find_map(|record| record.position).unwrap_or_default();
-    let near = records.iter().take(most).take_while(|record| record.position.is_none_or(|at| at < first + PACKET_IDS));
-    let id = |record: &Record, spare| PacketId::new(record.position.map_or(spare, packet_id)).unwrap_or(PacketId::MIN);
-    near.zip(PACKET_IDS as u16 + 1..).map(|(record, spare)| (id(record, spare), &**record)).collect()
+    let near = records.iter().take(max_records).take_while(|record| record.position.is_none_or(|position| position < first + MAX_INBOX_PACKET_ID));
+    let id = |record: &SinkRecord, spare| PacketId::new(record.position.map_or(spare, packet_id)).unwrap_or(PacketId::MIN);
+    near.zip(MAX_INBOX_PACKET_ID as u16 + 1..).map(|(record, spare)| (id(record, spare), &**record)).collect()
 }
 
 /// A packet that the other broker cannot take would end each connection.
-fn check(link: &Link, packet: &Packet) -> Result<(), String> {
+fn check_packet_size(link: &BridgeLink, packet: &Packet) -> Result<(), String> {
     let length = codec::encoded_len(packet, link.version).map_err(|error| error.to_string())?;
-    match link.offer.maximum_packet_size {
-        Some(most) if length > most as usize => Err(format!("the other broker only takes {most} bytes")),
+    match link.server_properties.maximum_packet_size {
+        Some(max_bytes) if length > max_bytes as usize => Err(format!("the other broker only takes {max_bytes} bytes")),
         Some(_) | None => Ok(()),
     }
 }
 
-fn judge(reason: ReasonCode) -> Outcome {
-    const ABOUT_THE_MESSAGE: [ReasonCode; 5] = [
+fn classify_reason_code(reason: ReasonCode) -> SendOutcome {
+    const MESSAGE_SPECIFIC_REASONS: [ReasonCode; 5] = [
         ReasonCode::ImplementationSpecificError,
         ReasonCode::NotAuthorized,
         ReasonCode::PacketTooLarge,
         ReasonCode::PayloadFormatInvalid,
         ReasonCode::TopicNameInvalid,
     ];
-    let why = format!("the other broker answers {reason:?}");
-    if ABOUT_THE_MESSAGE.contains(&reason) { Outcome::Refused(why) } else { Outcome::Unknown(why) }
+    let description = format!("the other broker answers {reason:?}");
+    if MESSAGE_SPECIFIC_REASONS.contains(&reason) { SendOutcome::Rejected(description) } else { SendOutcome::Unclassified(description) }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use rollcall_outbound::dial::{Stream, dial};
+use rollcall_outbound::dial::{OutboundStream, dial};
 use rollcall_proto::codec::{self, Decoder};
 use rollcall_proto::packet::{ConnAck, Connect, Packet, Version};
 use rollcall_proto::properties::ConnectProperties;
@@ -14,82 +14,82 @@ use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use super::mapping::Mapping;
-use super::notification::Notification;
-use super::trail::{self, Hop};
-use crate::definition::{Protocol, Sink};
+use super::mapping::TopicMapping;
+use super::notification::StateNotification;
+use super::path::{self, BridgeHop};
+use crate::definition::{BridgeProtocolVersion, Sink};
 use crate::tls;
 
 /// In seconds.
-pub const KEEP_ALIVE: u16 = 30;
+pub const KEEP_ALIVE_SECS: u16 = 30;
 /// For how many seconds the other broker keeps messages while the bridge is away: 30 days.
-const SESSION_EXPIRY: u32 = 30 * 86_400;
+const SESSION_EXPIRY_SECS: u32 = 30 * 86_400;
 /// From the first byte to the CONNACK, for each address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// All that MQTT allows. A packet that could not be read would come again with each connection.
-const MAX_PACKET: usize = (256 << 20) + 4;
+const MAX_PACKET_BYTES: usize = (256 << 20) + 4;
 
-pub struct Remote {
+pub struct RemoteBroker {
     /// They are tried in this order.
     addresses: Vec<String>,
     tls: Option<Arc<ClientConfig>>,
     connect: Connect,
-    pub mapping: Mapping,
+    pub mapping: TopicMapping,
     /// Whether outgoing messages keep their RETAIN flag.
     pub outgoing_retain: bool,
-    pub notification: Option<Notification>,
+    pub notification: Option<StateNotification>,
     /// This cluster.
-    pub here: Hop,
+    pub local_hop: BridgeHop,
     /// The other broker, unless it says who it is.
-    there: Hop,
+    remote_hop: BridgeHop,
 }
 
 /// A connection that has got its CONNACK.
-pub struct Connected {
-    pub stream: Box<dyn Stream>,
+pub struct RemoteConnection {
+    pub stream: Box<dyn OutboundStream>,
     pub decoder: Decoder,
     /// What came after the CONNACK.
     pub unread: BytesMut,
     pub version: Version,
     pub ack: Box<ConnAck>,
-    pub there: Hop,
+    pub remote_hop: BridgeHop,
 }
 
-impl Remote {
+impl RemoteBroker {
     /// # Errors
     /// What is wrong with the sink.
     pub fn new(name: &str, sink: &Sink, cluster_id: u64) -> Result<Self, String> {
-        let (addresses, tls) = tls::servers(sink, "mqtt", [1883, 8883])?;
-        let version = if sink.version == Some(Protocol::V311) { Version::V311 } else { Version::V5 };
-        let cluster = trail::cluster_name(cluster_id);
+        let (addresses, tls) = tls::parse_server_url(sink, "mqtt", [1883, 8883])?;
+        let version = if sink.version == Some(BridgeProtocolVersion::V311) { Version::V311 } else { Version::V5 };
+        let cluster = path::cluster_name(cluster_id);
         let client_id = sink.client_id.clone().unwrap_or_else(|| format!("rollcall-{cluster}-{name}"));
-        let notification = Notification::new(sink, &client_id)?;
+        let notification = StateNotification::new(sink, &client_id)?;
         let connect = Connect {
             version,
             is_bridge: version != Version::V5,
             clean_start: false,
-            keep_alive: KEEP_ALIVE,
+            keep_alive: KEEP_ALIVE_SECS,
             client_id: client_id.into(),
             username: sink.username.clone().map(Into::into),
             password: sink.secret.clone().map(Into::into),
-            will: notification.as_ref().and_then(Notification::will),
+            will: notification.as_ref().and_then(StateNotification::will),
             properties: ConnectProperties {
-                session_expiry: Some(SESSION_EXPIRY),
-                user: [(trail::CLUSTER, &*cluster)].into(),
+                session_expiry: Some(SESSION_EXPIRY_SECS),
+                user: [(path::CLUSTER_PROPERTY, &*cluster)].into(),
                 ..ConnectProperties::default()
             },
         };
         codec::encoded_len(&Packet::Connect(Box::new(connect.clone())), version).map_err(|error| error.to_string())?;
-        let there = Hop::named(sink.remote_name.as_ref().unwrap_or(&addresses[0]));
-        Ok(Remote {
+        let remote_hop = BridgeHop::from_name(sink.remote_name.as_ref().unwrap_or(&addresses[0]));
+        Ok(RemoteBroker {
             addresses,
             tls,
             connect,
-            mapping: Mapping::new(&sink.topics)?,
+            mapping: TopicMapping::new(&sink.topics)?,
             outgoing_retain: sink.outgoing_retain != Some(false),
             notification,
-            here: Hop::of_cluster(cluster_id),
-            there,
+            local_hop: BridgeHop::from_cluster_id(cluster_id),
+            remote_hop,
         })
     }
 
@@ -104,7 +104,7 @@ impl Remote {
 
     /// # Errors
     /// Why each address has failed.
-    pub(super) async fn connect(&self) -> Result<Connected, String> {
+    pub(super) async fn connect(&self) -> Result<RemoteConnection, String> {
         let mut errors = Vec::new();
         for address in &self.addresses {
             let connected = timeout(CONNECT_TIMEOUT, self.connect_to(address)).await;
@@ -116,27 +116,27 @@ impl Remote {
         Err(errors.join("; "))
     }
 
-    async fn connect_to(&self, address: &str) -> io::Result<Connected> {
+    async fn connect_to(&self, address: &str) -> io::Result<RemoteConnection> {
         use io::ErrorKind::{ConnectionReset, UnexpectedEof, Unsupported};
-        match self.greet(address, self.connect.clone()).await {
+        match self.handshake(address, self.connect.clone()).await {
             // Brokers that do not know the bridge bit refuse it, or just hang up.
             Err(error)
                 if self.connect.is_bridge && [Unsupported, UnexpectedEof, ConnectionReset].contains(&error.kind()) =>
             {
-                self.greet(address, Connect { is_bridge: false, ..self.connect.clone() }).await
+                self.handshake(address, Connect { is_bridge: false, ..self.connect.clone() }).await
             }
-            greeted => greeted,
+            result => result,
         }
     }
 
-    async fn greet(&self, address: &str, connect: Connect) -> io::Result<Connected> {
+    async fn handshake(&self, address: &str, connect: Connect) -> io::Result<RemoteConnection> {
         let mut stream = dial(address, self.tls.as_ref()).await?;
         let version = connect.version;
         let mut buffer = BytesMut::new();
         codec::encode(&Packet::Connect(Box::new(connect)), version, &mut buffer).map_err(io::Error::other)?;
         stream.write_all_buf(&mut buffer).await?;
         stream.flush().await?;
-        let mut decoder = Decoder::with_version(version, MAX_PACKET).allowing_any_ack_error();
+        let mut decoder = Decoder::with_version(version, MAX_PACKET_BYTES).allowing_any_ack_error();
         let unsupported =
             || io::Error::new(io::ErrorKind::Unsupported, format!("it does not speak MQTT {}", version.name()));
         let ack = loop {
@@ -152,11 +152,11 @@ impl Remote {
         if ack.reason.is_error() {
             return Err(io::Error::other(format!("it refuses the connection: {:?}", ack.reason)));
         }
-        let named = ack.properties.user.get(trail::CLUSTER);
-        let there = named.map_or_else(|| self.there.clone(), Hop::named);
-        if there == self.here {
+        let named = ack.properties.user.get(path::CLUSTER_PROPERTY);
+        let remote_hop = named.map_or_else(|| self.remote_hop.clone(), BridgeHop::from_name);
+        if remote_hop == self.local_hop {
             return Err(io::Error::other("that is this cluster itself"));
         }
-        Ok(Connected { stream, decoder, unread: buffer, version, ack, there })
+        Ok(RemoteConnection { stream, decoder, unread: buffer, version, ack, remote_hop })
     }
 }

@@ -16,7 +16,7 @@ use rollcall_util::clock::wall_ms;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::trail::Trail;
+use super::path::BridgePath;
 
 /// A flush that makes no progress for this long no longer delays the subscriptions.
 const FLUSH_STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,7 +28,7 @@ const MAX_FETCH_DURATION: Duration = Duration::from_secs(30);
 const MAX_TRACKED_TOPICS: usize = 100_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Phase {
+enum SyncPhase {
     Flush,
     Fetch,
     #[default]
@@ -36,15 +36,15 @@ enum Phase {
 }
 
 #[derive(Default)]
-struct State {
-    phase: Phase,
+struct SyncState {
+    phase: SyncPhase,
     /// The topics on which a retained message has come in, and whether the last one was first published in this cluster.
     received: HashMap<ByteString, bool>,
 }
 
 /// What to do with a retained message that comes in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
+pub enum RetainedAdmission {
     Publish,
     /// A newer value may be on its way out. The fetch brings the one that counts.
     PublishWithoutRetain,
@@ -53,7 +53,7 @@ pub enum Admission {
 
 #[derive(Default)]
 pub struct RetainedSync {
-    state: Mutex<State>,
+    state: Mutex<SyncState>,
     /// When the oldest record that has not arrived was published. Only kept up to date during a flush.
     oldest_pending: watch::Sender<Option<u64>>,
     /// Notified for each SUBACK and each retained message.
@@ -63,8 +63,8 @@ pub struct RetainedSync {
 impl RetainedSync {
     /// Call it before the first packet of a connection is read.
     pub fn begin(&self, needs_flush: bool) {
-        let phase = if needs_flush { Phase::Flush } else { Phase::Fetch };
-        *self.state.lock() = State { phase, received: HashMap::new() };
+        let phase = if needs_flush { SyncPhase::Flush } else { SyncPhase::Fetch };
+        *self.state.lock() = SyncState { phase, received: HashMap::new() };
     }
 
     pub fn observe_queue(&self, times: &mut dyn Iterator<Item = u64>) {
@@ -86,7 +86,7 @@ impl RetainedSync {
                 deadline = Instant::now() + FLUSH_STALL_TIMEOUT;
             }
         }
-        self.state.lock().phase = Phase::Fetch;
+        self.state.lock().phase = SyncPhase::Fetch;
     }
 
     pub fn note_suback(&self) {
@@ -103,10 +103,10 @@ impl RetainedSync {
     }
 
     /// Decides about a retained message on a topic that goes both ways. `is_own`: it was first published in this cluster.
-    pub fn admit(&self, topic: &ByteString, is_deletion: bool, is_own: bool) -> Admission {
+    pub fn admit(&self, topic: &ByteString, is_deletion: bool, is_own: bool) -> RetainedAdmission {
         let mut state = self.state.lock();
-        if state.phase == Phase::Done {
-            return if is_own { Admission::Drop } else { Admission::Publish };
+        if state.phase == SyncPhase::Done {
+            return if is_own { RetainedAdmission::Drop } else { RetainedAdmission::Publish };
         }
         self.activity.notify_one();
         // Both sides have changed the topic, and ours came last there. Subscribers here must end with it, too.
@@ -116,11 +116,11 @@ impl RetainedSync {
             state.received.insert(topic.to_string().into(), is_own);
         }
         if is_own && !was_overtaken {
-            Admission::Drop
-        } else if state.phase == Phase::Flush && !is_deletion {
-            Admission::PublishWithoutRetain
+            RetainedAdmission::Drop
+        } else if state.phase == SyncPhase::Flush && !is_deletion {
+            RetainedAdmission::PublishWithoutRetain
         } else {
-            Admission::Publish
+            RetainedAdmission::Publish
         }
     }
 
@@ -134,11 +134,11 @@ impl RetainedSync {
         }
         // It came from the other broker, so its trail would keep it from going back.
         let mut copy = Message::clone(&message);
-        Trail::remove_from(&mut copy);
+        BridgePath::remove_from(&mut copy);
         Some(copy.into())
     }
 
     pub fn finish(&self) {
-        *self.state.lock() = State::default();
+        *self.state.lock() = SyncState::default();
     }
 }

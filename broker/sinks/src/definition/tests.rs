@@ -1,23 +1,23 @@
-use rollcall_proto::schema::roster::{Connected, event};
+use rollcall_proto::schema::roster::{ConnectedEvent, lifecycle_event};
 
 use super::*;
 
-fn sink(text: &str) -> Result<Sink, String> {
+fn parse_and_check(text: &str) -> Result<Sink, String> {
     let sink: Sink = serde_json::from_str(text).map_err(|error| error.to_string())?;
     sink.check().map(|()| sink)
 }
 
 #[test]
-fn what_a_sink_cannot_be_is_said_before_it_is_one() {
+fn invalid_definitions_are_rejected_with_the_field_name() {
     for good in [
         r#"{"type":"webhook","url":"https://example.org/a","mode":"batch","secret":"whsec_AAAA"}"#,
         r#"{"type":"topic","topic":"presence/${ClientId}","retain":true}"#,
         r#"{"type":"file","mode":"native"}"#,
         r#"{"type":"pull","secret":"of the back end"}"#,
     ] {
-        assert!(sink(good).is_ok(), "{good}");
+        assert!(parse_and_check(good).is_ok(), "{good}");
     }
-    for (bad, why) in [
+    for (bad, expected) in [
         (r#"{"type":"webhook"}"#, "url"),
         (r#"{"type":"webhook","url":"ftp://a"}"#, "url"),
         (r#"{"type":"webhook","url":"https://ann:secret@example.org/"}"#, "url"),
@@ -41,26 +41,26 @@ fn what_a_sink_cannot_be_is_said_before_it_is_one() {
         (r##"{"type":"webhook","url":"http://a","messages":["$events/#"]}"##, "messages"),
         (r##"{"type":"webhook","url":"http://a","messages":["#"],"enrichments":{"id":"1"}}"##, "enrichments"),
     ] {
-        assert!(sink(bad).is_err_and(|error| error.contains(why)), "{bad}");
+        assert!(parse_and_check(bad).is_err_and(|error| error.contains(expected)), "{bad}");
     }
 }
 
 #[test]
-fn secrets_are_shown_to_nobody_and_stay_when_what_was_shown_is_entered_again() {
-    let entered =
+fn secrets_are_redacted_and_restored_on_resubmission() {
+    let original =
         r#"{"type":"webhook","url":"https://a/b?code=1","secret":"s","headers":{"authorization":"Bearer 1"}}"#;
-    let entered = sink(entered).expect("a sink");
-    let shown = serde_json::to_string(&entered.hidden()).expect("JSON");
+    let original = parse_and_check(original).expect("a sink");
+    let shown = serde_json::to_string(&original.redacted()).expect("JSON");
     assert!(!["code", "\"s\"", "Bearer"].iter().any(|secret| shown.contains(secret)), "{shown}");
     let again: Sink = serde_json::from_str(&shown).expect("a sink");
-    assert_eq!(again.with_hidden_of(&entered), entered);
+    assert_eq!(again.with_secrets_from(&original), original);
 }
 
 #[test]
-fn filters_are_about_type_client_and_subject() {
-    let body = Some(event::Body::Connected(Connected::default()));
-    let event = Event { client_id: "pump-7".into(), username: Some("ann".into()), epoch: 1, body, ..Event::default() };
-    let wants = |filter: &str| sink(&format!(r#"{{"type":"file",{filter}}}"#)).expect("a sink").wants(&event);
+fn filters_match_on_type_client_id_and_subject() {
+    let body = Some(lifecycle_event::Body::Connected(ConnectedEvent::default()));
+    let event = LifecycleEvent { client_id: "pump-7".into(), username: Some("ann".into()), epoch: 1, body, ..LifecycleEvent::default() };
+    let wants = |filter: &str| parse_and_check(&format!(r#"{{"type":"file",{filter}}}"#)).expect("a sink").matches_filters(&event);
     assert!(wants(r#""types":["Microsoft.EventGrid.MQTTClientSessionConnected"],"client_id_prefix":"pump-""#));
     assert!(wants(r#""subject_begins_with":"clients/ann/","subject_ends_with":"-7""#));
     for filter in [
@@ -73,6 +73,6 @@ fn filters_are_about_type_client_and_subject() {
 }
 
 #[test]
-fn a_client_s_id_is_one_level_whatever_is_in_it() {
-    assert_eq!(topic_for("presence/${ClientId}/now", "a/b+c#100%"), "presence/a%2Fb%2Bc%23100%25/now");
+fn client_id_is_encoded_as_one_topic_level() {
+    assert_eq!(topic_for_client("presence/${ClientId}/now", "a/b+c#100%"), "presence/a%2Fb%2Bc%23100%25/now");
 }

@@ -10,16 +10,16 @@ use rdkafka::consumer::ConsumerContext;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::{ClientConfig, ClientContext, TopicPartitionList};
 use rollcall_outbound::web::{self, SYSTEM_AUTHORITIES};
-use rollcall_util::pem::{Contents, PemError};
+use rollcall_util::pem::{PemFile, PemError};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::Notify;
 
 use super::token::TokenRefresher;
-use crate::definition::{Sasl, Sink};
+use crate::definition::{SaslMechanism, Sink};
 use crate::tls;
 
 /// Characters in the name of a topic, as in Kafka.
-const LONGEST_TOPIC: usize = 249;
+const MAX_TOPIC_CHARS: usize = 249;
 const COMMON_SETTINGS: [(&str, &str); 6] = [
     ("client.id", "rollcall"),
     ("reconnect.backoff.max.ms", "5000"),
@@ -32,17 +32,17 @@ const COMMON_SETTINGS: [(&str, &str); 6] = [
 ];
 
 #[derive(Clone)]
-pub struct Brokers {
+pub struct KafkaClientSettings {
     pub config: ClientConfig,
     /// Each client needs a copy of its own.
     pub tokens: Option<TokenRefresher>,
 }
 
-impl Brokers {
+impl KafkaClientSettings {
     /// # Errors
     /// What is wrong with the sink.
     pub fn new(sink: &Sink) -> Result<Self, String> {
-        let (addresses, tls) = tls::servers(sink, "kafka", [9092, 9093])?;
+        let (addresses, tls) = tls::parse_server_url(sink, "kafka", [9092, 9093])?;
         check_sasl(sink, tls.is_some())?;
         let protocol = match (sink.sasl.is_some(), tls.is_some()) {
             (false, false) => "plaintext",
@@ -63,22 +63,22 @@ impl Brokers {
         if let (Some(username), Some(password), None) = (&sink.username, &sink.secret, &tokens) {
             config.set("sasl.username", username).set("sasl.password", password);
         }
-        Ok(Brokers { config, tokens })
+        Ok(KafkaClientSettings { config, tokens })
     }
 }
 
-fn mechanism_name(sasl: Sasl) -> &'static str {
+fn mechanism_name(sasl: SaslMechanism) -> &'static str {
     match sasl {
-        Sasl::Plain => "PLAIN",
-        Sasl::ScramSha256 => "SCRAM-SHA-256",
-        Sasl::ScramSha512 => "SCRAM-SHA-512",
-        Sasl::OAuthBearer | Sasl::AwsMskIam => "OAUTHBEARER",
+        SaslMechanism::Plain => "PLAIN",
+        SaslMechanism::ScramSha256 => "SCRAM-SHA-256",
+        SaslMechanism::ScramSha512 => "SCRAM-SHA-512",
+        SaslMechanism::OAuthBearer | SaslMechanism::AwsMskIam => "OAUTHBEARER",
     }
 }
 
 fn check_sasl(sink: &Sink, is_tls: bool) -> Result<(), &'static str> {
-    let is_oauth = sink.sasl == Some(Sasl::OAuthBearer);
-    let is_protected = |url: &str| web::is_url(url) && web::is_private(url);
+    let is_oauth = sink.sasl == Some(SaslMechanism::OAuthBearer);
+    let is_protected = |url: &str| web::is_url(url) && web::is_confidential(url);
     if sink.token_url.as_ref().is_some_and(|url| !is_oauth || !is_protected(url.expose())) {
         return Err("token_url: it is for the sasl mechanism oauthbearer, and begins with https://");
     }
@@ -87,7 +87,7 @@ fn check_sasl(sink: &Sink, is_tls: bool) -> Result<(), &'static str> {
     if !sink.sasl_extensions.keys().all(|name| is_oauth && is_name(name)) {
         return Err("sasl_extensions: they are for the sasl mechanism oauthbearer, and their names have only letters");
     }
-    if sink.sasl == Some(Sasl::AwsMskIam) {
+    if sink.sasl == Some(SaslMechanism::AwsMskIam) {
         let is_valid = is_tls && sink.username.is_none() && sink.secret.is_none();
         return is_valid.then_some(()).ok_or("sasl: aws-msk-iam needs kafkas://, and takes no username and no secret");
     }
@@ -100,27 +100,27 @@ fn check_sasl(sink: &Sink, is_tls: bool) -> Result<(), &'static str> {
 
 /// OpenSSL gets them in normal form, so that Kafka accepts the same files as all other sinks.
 fn set_certificates(config: &mut ClientConfig, sink: &Sink) -> Result<(), PemError> {
-    let to_pem = |all: &[CertificateDer<'_>]| all.iter().map(|der| pem("CERTIFICATE", der)).collect::<String>();
+    let to_pem = |all: &[CertificateDer<'_>]| all.iter().map(|der| encode_pem("CERTIFICATE", der)).collect::<String>();
     let authorities = match sink.ca.as_deref() {
-        Some(ca) => Contents::new("ca", ca).certificates()?,
+        Some(ca) => PemFile::new("ca", ca).certificates()?,
         None => SYSTEM_AUTHORITIES.clone(),
     };
     config.set("ssl.ca.pem", to_pem(&authorities));
     if let (Some(cert), Some(key)) = (sink.cert.as_deref(), sink.cert_key.as_deref()) {
-        let key = Contents::new("cert_key", key);
-        config.set("ssl.certificate.pem", to_pem(&Contents::new("cert", cert).with_key(&key)?.cert));
-        let key = key.key()?;
+        let key = PemFile::new("cert_key", key);
+        config.set("ssl.certificate.pem", to_pem(&PemFile::new("cert", cert).certified_key(&key)?.cert));
+        let key = key.private_key()?;
         let label = match key {
             PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
             PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
             _ => "PRIVATE KEY",
         };
-        config.set("ssl.key.pem", pem(label, key.secret_der()));
+        config.set("ssl.key.pem", encode_pem(label, key.secret_der()));
     }
     Ok(())
 }
 
-fn pem(label: &str, der: &[u8]) -> String {
+fn encode_pem(label: &str, der: &[u8]) -> String {
     let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
     format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }
@@ -136,7 +136,7 @@ pub fn describe_creation_error(error: KafkaError) -> String {
 
 /// What a client reports from its own threads.
 #[derive(Default)]
-pub struct ClientState {
+pub struct KafkaClientStatus {
     last_error: Mutex<Option<String>>,
     /// Notified when no broker can be used, or the client has failed for good.
     pub failed: Notify,
@@ -145,7 +145,7 @@ pub struct ClientState {
     has_commit_failed: AtomicBool,
 }
 
-impl ClientState {
+impl KafkaClientStatus {
     /// The last error since [`Self::clear_error`]. It names the cause, where a request only says that it has timed out.
     pub fn last_error(&self) -> Option<String> {
         self.last_error.lock().clone()
@@ -158,9 +158,9 @@ impl ClientState {
 
 /// The callbacks of a client.
 #[derive(Clone, Default)]
-pub struct Callbacks(pub Arc<ClientState>);
+pub struct KafkaCallbacks(pub Arc<KafkaClientStatus>);
 
-impl ClientContext for Callbacks {
+impl ClientContext for KafkaCallbacks {
     fn error(&self, error: KafkaError, reason: &str) {
         use RDKafkaErrorCode::{AllBrokersDown, Authentication, Fatal, SSL};
         let code = error.rdkafka_error_code();
@@ -175,7 +175,7 @@ impl ClientContext for Callbacks {
     }
 }
 
-impl ConsumerContext for Callbacks {
+impl ConsumerContext for KafkaCallbacks {
     fn commit_callback(&self, result: KafkaResult<()>, _offsets: &TopicPartitionList) {
         let had_failed = self.0.has_commit_failed.swap(result.is_err(), Ordering::Relaxed);
         if let Some(error) = result.err().filter(|_| !had_failed) {
@@ -192,8 +192,8 @@ pub fn is_topic_byte(byte: u8) -> bool {
 /// # Errors
 /// Why Kafka allows no topic with this name.
 pub fn check_topic(name: &str) -> Result<(), String> {
-    if name.len() <= LONGEST_TOPIC && name.bytes().all(is_topic_byte) && !["", ".", ".."].contains(&name) {
+    if name.len() <= MAX_TOPIC_CHARS && name.bytes().all(is_topic_byte) && !["", ".", ".."].contains(&name) {
         return Ok(());
     }
-    Err(format!("the name of a Kafka topic has 1 to {LONGEST_TOPIC} of the characters a-z A-Z 0-9 . _ -"))
+    Err(format!("the name of a Kafka topic has 1 to {MAX_TOPIC_CHARS} of the characters a-z A-Z 0-9 . _ -"))
 }

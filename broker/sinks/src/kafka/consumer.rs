@@ -4,95 +4,95 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rollcall_cluster::Refused;
+use rollcall_cluster::OperationError;
 use rollcall_proto::ids::Seq;
 use tokio::sync::mpsc;
 
-use super::fetcher::{Cursor, Cursors, Fetched, Fetcher, SharedOffsets, Topics};
-use crate::format::Format;
-use crate::journal::{Content, Depth, Journal, Kept, Offsets};
-use crate::outcome::SharedIntake;
-use crate::queue::{Item, Letter, Queue};
-use crate::record::Record;
-use crate::worker::Backlog;
+use super::fetcher::{PartitionCursor, PartitionCursors, FetchedBatch, KafkaFetcher, SharedOffsets, SourceTopics};
+use crate::format::RecordFormatter;
+use crate::journal::{StoredContent, BacklogDepth, SinkJournal, StoredItem, PartitionOffsets};
+use crate::outcome::SharedIngressStatus;
+use crate::queue::{BacklogItem, QueuedItem, DeliveryQueue};
+use crate::record::SinkRecord;
+use crate::worker::SinkBacklog;
 
 /// Batches that may wait for room in the queue.
 const MAX_WAITING_BATCHES: usize = 2;
 
 /// A record in the queue. Its id is also the name of its letter.
 #[derive(Clone)]
-pub struct Consumed {
+pub struct ConsumedItem {
     seq: Seq,
     /// `None` for a dead letter that is sent again.
     partition: Option<Arc<str>>,
-    record: Arc<Record>,
+    record: Arc<SinkRecord>,
 }
 
-impl Item for Consumed {
+impl BacklogItem for ConsumedItem {
     fn seq(&self) -> Seq {
         self.seq
     }
 
-    fn about(&self) -> &str {
+    fn ordering_key(&self) -> &str {
         &self.record.message.publisher
     }
 
-    fn time(&self) -> u64 {
-        self.record.time
+    fn timestamp_ms(&self) -> u64 {
+        self.record.timestamp_ms
     }
 
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         self.record.message.weight()
     }
 }
 
-pub struct Consumer {
-    format: Format,
+pub struct KafkaBacklog {
+    format: RecordFormatter,
     /// The fetcher stops when this is dropped.
-    batches: mpsc::Receiver<Fetched>,
+    batches: mpsc::Receiver<FetchedBatch>,
     /// The batch that is being put into the queue.
-    fetched: Option<Fetched>,
+    fetched: Option<FetchedBatch>,
     /// The last record that was put there.
     last: Seq,
     /// As they are after the last batch that is completely in the queue.
-    cursors: Cursors,
+    cursors: PartitionCursors,
     shared: Arc<Mutex<SharedOffsets>>,
 }
 
-impl Consumer {
+impl KafkaBacklog {
     /// Goes on at the stored offsets. Dead letters that are to be sent again come first.
     pub fn start(
-        topics: Topics,
-        format: Format,
-        intake: SharedIntake,
-        queue: &mut Queue<Consumed>,
-        journal: &Journal,
+        topics: SourceTopics,
+        format: RecordFormatter,
+        ingress: SharedIngressStatus,
+        queue: &mut DeliveryQueue<ConsumedItem>,
+        journal: &SinkJournal,
     ) -> Self {
         let mut last = Seq(0);
-        for (_, kept) in journal.letters() {
-            if let (Content::Message(published), None) = (&kept.content, kept.given_up_at) {
+        for (_, stored) in journal.stored_items() {
+            if let (StoredContent::Message(published), None) = (&stored.content, stored.given_up_at) {
                 last = last.next();
-                let record = Arc::new(published.record());
-                queue.restore(kept.letter(Consumed { seq: last, partition: None, record }));
+                let record = Arc::new(published.to_record());
+                queue.restore(stored.into_queued_item(ConsumedItem { seq: last, partition: None, record }));
             }
         }
         let position = &journal.position;
-        let cursor = |name: &String, next| Cursor { next, max_timestamp: position.timestamps.get(name).copied() };
-        let cursors: Cursors =
+        let cursor = |name: &String, next| PartitionCursor { next, max_timestamp: position.timestamps.get(name).copied() };
+        let cursors: PartitionCursors =
             position.offsets.iter().map(|(name, next)| (name.clone(), cursor(name, *next))).collect();
         let (sender, batches) = mpsc::channel(MAX_WAITING_BATCHES);
         let shared = Arc::<Mutex<SharedOffsets>>::default();
-        let fetcher = Fetcher { topics, cursors: cursors.clone(), batches: sender, offsets: shared.clone(), intake };
+        let fetcher = KafkaFetcher { topics, cursors: cursors.clone(), batches: sender, offsets: shared.clone(), ingress };
         let span = tracing::Span::current();
         // If the thread cannot start, the channel closes, and `fill` reports that.
         let _ = std::thread::Builder::new().name("kafka-source".into()).spawn(move || span.in_scope(|| fetcher.run()));
-        Consumer { format, batches, fetched: None, last, cursors, shared }
+        KafkaBacklog { format, batches, fetched: None, last, cursors, shared }
     }
 
     /// For each partition, the first record that is neither published nor a dead letter.
-    fn offsets(&self, queue: &Queue<Consumed>) -> Offsets {
-        let mut offsets: Offsets = self.cursors.iter().map(|(name, cursor)| (name.clone(), cursor.next)).collect();
-        for Consumed { partition, record, .. } in queue.items() {
+    fn offsets(&self, queue: &DeliveryQueue<ConsumedItem>) -> PartitionOffsets {
+        let mut offsets: PartitionOffsets = self.cursors.iter().map(|(name, cursor)| (name.clone(), cursor.next)).collect();
+        for ConsumedItem { partition, record, .. } in queue.items() {
             let next = partition.as_deref().and_then(|partition| offsets.get_mut(partition));
             if let Some((next, offset)) = next.zip(record.position) {
                 *next = (offset as i64).min(*next);
@@ -102,27 +102,27 @@ impl Consumer {
     }
 }
 
-impl Backlog for Consumer {
-    type Item = Consumed;
+impl SinkBacklog for KafkaBacklog {
+    type Item = ConsumedItem;
 
-    fn record(&self, item: Consumed) -> Arc<Record> {
+    fn to_record(&self, item: ConsumedItem) -> Arc<SinkRecord> {
         item.record
     }
 
-    async fn fill(&mut self, queue: &mut Queue<Consumed>, _: &mut Journal) -> Result<(), Refused> {
-        let Some(Fetched { records, cursors }) = &mut self.fetched else {
+    async fn fill(&mut self, queue: &mut DeliveryQueue<ConsumedItem>, _: &mut SinkJournal) -> Result<(), OperationError> {
+        let Some(FetchedBatch { records, cursors }) = &mut self.fetched else {
             let has_stopped = self.batches.is_closed() && self.batches.is_empty();
             return if has_stopped {
-                Err(Refused::Now("the thread that reads Kafka has stopped".into()))
+                Err(OperationError::Rejected("the thread that reads Kafka has stopped".into()))
             } else {
                 Ok(())
             };
         };
-        while queue.room() > 0
+        while queue.remaining_capacity() > 0
             && let Some((partition, record)) = records.pop_front()
         {
             self.last = self.last.next();
-            queue.take(Consumed { seq: self.last, partition: Some(partition), record: Arc::new(record) }, true);
+            queue.push(ConsumedItem { seq: self.last, partition: Some(partition), record: Arc::new(record) }, true);
         }
         if records.is_empty() {
             self.cursors.append(cursors);
@@ -131,34 +131,34 @@ impl Backlog for Consumer {
         Ok(())
     }
 
-    async fn more(&mut self) {
+    async fn wait_for_items(&mut self) {
         if self.fetched.is_none() {
             self.fetched = self.batches.recv().await;
         }
     }
 
-    async fn arrived(&mut self, letters: &[Letter<Consumed>], journal: &Journal) -> Result<(), Refused> {
-        let stored = letters.iter().filter(|letter| letter.is_stored());
-        journal.remove(stored.map(|letter| letter.item.record.id.clone()).collect()).await
+    async fn mark_delivered(&mut self, queued_items: &[QueuedItem<ConsumedItem>], journal: &SinkJournal) -> Result<(), OperationError> {
+        let stored = queued_items.iter().filter(|queued| queued.is_stored());
+        journal.remove_items(stored.map(|queued| queued.item.record.id.clone()).collect()).await
     }
 
-    async fn give_up(&mut self, letter: &Letter<Consumed>, journal: &Journal) -> Result<(), Refused> {
-        let content = Content::of_message(&letter.item.record, &self.format);
-        journal.give_up(letter.item.record.id.clone(), Kept::new(letter, content)).await
+    async fn dead_letter(&mut self, queued: &QueuedItem<ConsumedItem>, journal: &SinkJournal) -> Result<(), OperationError> {
+        let content = StoredContent::from_message(&queued.item.record, &self.format);
+        journal.store_dead_letter(queued.item.record.id.clone(), StoredItem::new(queued, content)).await
     }
 
-    async fn save(&mut self, queue: &mut Queue<Consumed>, journal: &mut Journal) -> Result<(), Refused> {
+    async fn save(&mut self, queue: &mut DeliveryQueue<ConsumedItem>, journal: &mut SinkJournal) -> Result<(), OperationError> {
         journal.position.offsets = self.offsets(queue);
         let timestamps = self.cursors.iter().filter_map(|(name, cursor)| Some((name.clone(), cursor.max_timestamp?)));
         journal.position.timestamps = timestamps.collect();
         journal.save().await?;
-        let behind: i64 = {
+        let lag: i64 = {
             let mut shared = self.shared.lock();
             shared.stored.clone_from(&journal.position.offsets);
             shared.ends.iter().filter_map(|(name, end)| Some((end - shared.stored.get(name)?).max(0))).sum()
         };
-        let messages = (behind as u64).max(queue.items().len() as u64);
-        let oldest_at = queue.items().next().map_or(0, |oldest| oldest.record.time);
-        journal.set_depth(Depth { messages, oldest_at, ..Depth::default() }).await
+        let messages = (lag as u64).max(queue.items().len() as u64);
+        let oldest_at = queue.items().next().map_or(0, |oldest| oldest.record.timestamp_ms);
+        journal.set_depth(BacklogDepth { messages, oldest_at, ..BacklogDepth::default() }).await
     }
 }

@@ -22,14 +22,14 @@ use rollcall_proto::properties::PublishProperties;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use super::brokers::{Brokers, Callbacks, check_topic, describe_creation_error};
+use super::brokers::{KafkaClientSettings, KafkaCallbacks, check_topic, describe_creation_error};
 use super::ffi;
-use super::publisher::KAFKA_TOPIC;
-use super::token::{TokenError, TokenRefresher};
-use crate::definition::{Sink, Start};
-use crate::journal::Offsets;
-use crate::outcome::{Backoff, Outcome, SharedIntake};
-use crate::record::Record;
+use super::publisher::KAFKA_TOPIC_PROPERTY;
+use super::token::{KafkaTokenError, TokenRefresher};
+use crate::definition::{Sink, KafkaStartOffset};
+use crate::journal::PartitionOffsets;
+use crate::outcome::{Backoff, SendOutcome, SharedIngressStatus};
+use crate::record::SinkRecord;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a poll waits for a record. After it, the thread checks whether it should stop.
@@ -40,7 +40,7 @@ const MONITOR_INTERVAL: Duration = Duration::from_secs(2);
 const METADATA_INTERVAL: Duration = Duration::from_secs(60);
 /// A batch for the worker ends at this size, or when nothing more is ready.
 const MAX_BATCH_BYTES: usize = 1 << 20;
-const SETTINGS: [(&str, &str); 7] = [
+const CONSUMER_SETTINGS: [(&str, &str); 7] = [
     ("isolation.level", "read_committed"),
     ("enable.auto.commit", "false"),
     ("enable.auto.offset.store", "false"),
@@ -66,7 +66,7 @@ const HARMLESS_ERRORS: [RDKafkaErrorCode; 10] = [
 ];
 
 #[derive(Debug, thiserror::Error)]
-enum FetchError {
+enum KafkaFetchError {
     /// As the library describes it.
     #[error("{0}")]
     Kafka(String),
@@ -75,12 +75,12 @@ enum FetchError {
     #[error("Kafka no longer has the offset that comes next")]
     OffsetOutOfRange,
     #[error(transparent)]
-    Token(#[from] TokenError),
+    Token(#[from] KafkaTokenError),
 }
 
 /// The Kafka topics of a source.
-pub struct Topics {
-    brokers: Brokers,
+pub struct SourceTopics {
+    brokers: KafkaClientSettings,
     names: Vec<String>,
     /// Where a new source begins.
     start: Offset,
@@ -88,34 +88,34 @@ pub struct Topics {
 
 /// How far a partition has been read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cursor {
+pub struct PartitionCursor {
     pub next: i64,
     /// The highest timestamp of its records so far.
     pub max_timestamp: Option<i64>,
 }
 
 /// By `TOPIC/PARTITION`.
-pub type Cursors = BTreeMap<String, Cursor>;
+pub type PartitionCursors = BTreeMap<String, PartitionCursor>;
 
 /// A batch for the worker.
 #[derive(Default)]
-pub struct Fetched {
+pub struct FetchedBatch {
     /// Each with its `TOPIC/PARTITION`.
-    pub records: VecDeque<(Arc<str>, Record)>,
+    pub records: VecDeque<(Arc<str>, SinkRecord)>,
     /// The cursors that have moved, as they are after these records.
-    pub cursors: Cursors,
+    pub cursors: PartitionCursors,
 }
 
 /// What the worker and the threads tell each other.
 #[derive(Default)]
 pub struct SharedOffsets {
     /// As they are stored in the registry.
-    pub stored: Offsets,
+    pub stored: PartitionOffsets,
     /// The end of the committed records in each partition.
-    pub ends: Offsets,
+    pub ends: PartitionOffsets,
 }
 
-impl Topics {
+impl SourceTopics {
     /// # Errors
     /// What is wrong with the sink.
     pub fn new(sink: &Sink, default_group: String) -> Result<Self, String> {
@@ -129,45 +129,45 @@ impl Topics {
         if sink.group.as_ref().is_some_and(String::is_empty) {
             return Err("group: it must not be empty".into());
         }
-        let mut brokers = Brokers::new(sink)?;
-        brokers.config.extend(SETTINGS.map(|(key, value)| (key.into(), value.into())));
+        let mut brokers = KafkaClientSettings::new(sink)?;
+        brokers.config.extend(CONSUMER_SETTINGS.map(|(key, value)| (key.into(), value.into())));
         brokers.config.set("group.id", sink.group.clone().unwrap_or(default_group));
-        let start = if sink.start == Some(Start::Earliest) { Offset::Beginning } else { Offset::End };
-        Ok(Topics { brokers, names, start })
+        let start = if sink.start == Some(KafkaStartOffset::Earliest) { Offset::Beginning } else { Offset::End };
+        Ok(SourceTopics { brokers, names, start })
     }
 
     /// Checks that all topics can be reached.
-    pub async fn test(self) -> Result<(), Outcome> {
+    pub async fn test(self) -> Result<(), SendOutcome> {
         let testing = spawn_blocking(move || {
             let (client, _) = self.connect()?;
-            client.partitions(&self.names).map(drop).map_err(|error| client.explain_startup(error))
+            client.partitions(&self.names).map(drop).map_err(|error| client.with_startup_cause(error))
         });
-        testing.await.map_err(Outcome::down)?.map_err(Outcome::down)
+        testing.await.map_err(SendOutcome::unavailable)?.map_err(SendOutcome::unavailable)
     }
 
-    fn connect(&self) -> Result<(ConsumerClient, Option<TokenRefresher>), FetchError> {
-        let consumer = self.brokers.config.create_with_context(Callbacks::default());
-        let client = ConsumerClient(consumer.map_err(|error| FetchError::Kafka(describe_creation_error(error)))?);
+    fn connect(&self) -> Result<(ConsumerClient, Option<TokenRefresher>), KafkaFetchError> {
+        let consumer = self.brokers.config.create_with_context(KafkaCallbacks::default());
+        let client = ConsumerClient(consumer.map_err(|error| KafkaFetchError::Kafka(describe_creation_error(error)))?);
         let mut tokens = self.brokers.tokens.clone();
         client.refresh_token(&mut tokens)?;
         Ok((client, tokens))
     }
 }
 
-struct ConsumerClient(BaseConsumer<Callbacks>);
+struct ConsumerClient(BaseConsumer<KafkaCallbacks>);
 
 impl ConsumerClient {
-    fn refresh_token(&self, tokens: &mut Option<TokenRefresher>) -> Result<(), TokenError> {
+    fn refresh_token(&self, tokens: &mut Option<TokenRefresher>) -> Result<(), KafkaTokenError> {
         tokens.as_mut().map_or(Ok(()), |tokens| tokens.refresh(self.0.client().native_client()))
     }
 
     /// All partitions of these topics, as `TOPIC/PARTITION`.
-    fn partitions(&self, topics: &[String]) -> Result<Vec<String>, FetchError> {
+    fn partitions(&self, topics: &[String]) -> Result<Vec<String>, KafkaFetchError> {
         let mut partitions = Vec::new();
         for topic in topics {
-            let metadata = self.0.fetch_metadata(Some(topic), REQUEST_TIMEOUT).map_err(|error| self.explain(&error))?;
-            let found = metadata.topics().iter().find(|it| it.name() == topic && !it.partitions().is_empty());
-            let found = found.ok_or_else(|| FetchError::MissingTopic(topic.clone()))?;
+            let metadata = self.0.fetch_metadata(Some(topic), REQUEST_TIMEOUT).map_err(|error| self.with_cause(&error))?;
+            let found = metadata.topics().iter().find(|candidate| candidate.name() == topic && !candidate.partitions().is_empty());
+            let found = found.ok_or_else(|| KafkaFetchError::MissingTopic(topic.clone()))?;
             partitions.extend(found.partitions().iter().map(|partition| format!("{topic}/{}", partition.id())));
         }
         partitions.sort();
@@ -175,34 +175,34 @@ impl ConsumerClient {
     }
 
     /// Resolves the beginning, the end, or a timestamp to an offset. The result lacks partitions that have no such offset.
-    fn look_up<'a>(&self, queries: impl IntoIterator<Item = (&'a String, Offset)>) -> Result<Offsets, FetchError> {
+    fn resolve_offsets<'a>(&self, queries: impl IntoIterator<Item = (&'a String, Offset)>) -> Result<PartitionOffsets, KafkaFetchError> {
         let queries: Vec<_> = queries.into_iter().collect();
         if queries.is_empty() {
-            return Ok(Offsets::new());
+            return Ok(PartitionOffsets::new());
         }
         let found = self.0.offsets_for_times(partition_list(queries.iter().copied()), REQUEST_TIMEOUT);
         let found =
-            found.and_then(|list| list.elements().iter().try_for_each(|it| it.error()).map(|()| offsets_in(&list)));
+            found.and_then(|list| list.elements().iter().try_for_each(|element| element.error()).map(|()| offsets_in(&list)));
         match found {
             Ok(offsets) => Ok(offsets),
-            Err(error) if queries.len() == 1 => Err(self.explain(&error)),
+            Err(error) if queries.len() == 1 => Err(self.with_cause(&error)),
             // Some brokers only answer correctly about one partition at a time, such as the mock broker of librdkafka 2.0.
             Err(_) => {
-                let each: Result<Vec<_>, _> = queries.into_iter().map(|query| self.look_up(vec![query])).collect();
+                let each: Result<Vec<_>, _> = queries.into_iter().map(|query| self.resolve_offsets(vec![query])).collect();
                 Ok(each?.into_iter().flatten().collect())
             }
         }
     }
 
-    fn explain(&self, error: &KafkaError) -> FetchError {
-        FetchError::Kafka(self.0.context().0.last_error().unwrap_or_else(|| error.to_string()))
+    fn with_cause(&self, error: &KafkaError) -> KafkaFetchError {
+        KafkaFetchError::Kafka(self.0.context().0.last_error().unwrap_or_else(|| error.to_string()))
     }
 
     /// Before the first poll, the cause of an error still waits in the client's queue. Call it only before an assignment.
-    fn explain_startup(&self, error: FetchError) -> FetchError {
+    fn with_startup_cause(&self, error: KafkaFetchError) -> KafkaFetchError {
         while self.0.poll(Duration::from_millis(10)).is_some() {}
         match (error, self.0.context().0.last_error()) {
-            (FetchError::Kafka(_), Some(cause)) => FetchError::Kafka(cause),
+            (KafkaFetchError::Kafka(_), Some(cause)) => KafkaFetchError::Kafka(cause),
             (error, _) => error,
         }
     }
@@ -220,25 +220,25 @@ fn partition_list<'a>(offsets: impl IntoIterator<Item = (&'a String, Offset)>) -
     list
 }
 
-fn offsets_in(list: &TopicPartitionList) -> Offsets {
+fn offsets_in(list: &TopicPartitionList) -> PartitionOffsets {
     let elements = list.elements();
-    let known = elements.iter().filter_map(|it| match it.offset() {
-        Offset::Offset(offset) => Some((format!("{}/{}", it.topic(), it.partition()), offset)),
+    let known = elements.iter().filter_map(|element| match element.offset() {
+        Offset::Offset(offset) => Some((format!("{}/{}", element.topic(), element.partition()), offset)),
         _ => None,
     });
     known.collect()
 }
 
-pub struct Fetcher {
-    pub topics: Topics,
+pub struct KafkaFetcher {
+    pub topics: SourceTopics,
     /// They are ahead of the offsets that are stored.
-    pub cursors: Cursors,
-    pub batches: mpsc::Sender<Fetched>,
+    pub cursors: PartitionCursors,
+    pub batches: mpsc::Sender<FetchedBatch>,
     pub offsets: Arc<Mutex<SharedOffsets>>,
-    pub intake: SharedIntake,
+    pub ingress: SharedIngressStatus,
 }
 
-impl Fetcher {
+impl KafkaFetcher {
     /// Blocks until the receiver of the batches is dropped.
     pub fn run(mut self) {
         let mut backoff = Backoff::default();
@@ -247,8 +247,8 @@ impl Fetcher {
             match self.run_client(&mut is_out_of_range) {
                 Ok(()) => {}
                 Err(error) => {
-                    is_out_of_range |= matches!(error, FetchError::OffsetOutOfRange);
-                    if self.intake.lock().error.replace(error.to_string()).is_none() {
+                    is_out_of_range |= matches!(error, KafkaFetchError::OffsetOutOfRange);
+                    if self.ingress.lock().error.replace(error.to_string()).is_none() {
                         backoff = Backoff::default();
                     }
                     thread::sleep(backoff.fail());
@@ -258,24 +258,24 @@ impl Fetcher {
     }
 
     /// Reads with one client, until it fails or the partitions change.
-    fn run_client(&mut self, is_out_of_range: &mut bool) -> Result<(), FetchError> {
+    fn run_client(&mut self, is_out_of_range: &mut bool) -> Result<(), KafkaFetchError> {
         let (client, tokens) = self.topics.connect()?;
         let partitions =
-            self.place_cursors(&client, *is_out_of_range).map_err(|error| client.explain_startup(error))?;
+            self.initialize_cursors(&client, *is_out_of_range).map_err(|error| client.with_startup_cause(error))?;
         *is_out_of_range = false;
-        let cursors: Cursors = partitions.iter().filter_map(|it| Some((it.clone(), *self.cursors.get(it)?))).collect();
+        let cursors: PartitionCursors = partitions.iter().filter_map(|name| Some((name.clone(), *self.cursors.get(name)?))).collect();
         let assignment = partition_list(cursors.iter().map(|(name, cursor)| (name, Offset::Offset(cursor.next))));
-        if self.batches.blocking_send(Fetched { records: VecDeque::new(), cursors }).is_err() {
+        if self.batches.blocking_send(FetchedBatch { records: VecDeque::new(), cursors }).is_err() {
             return Ok(());
         }
-        client.0.assign(&assignment).map_err(|error| client.explain(&error))?;
-        let monitor = Monitor {
+        client.0.assign(&assignment).map_err(|error| client.with_cause(&error))?;
+        let monitor = ConsumerMonitor {
             client: &client,
             tokens,
             topics: self.topics.names.clone(),
             partitions,
             offsets: self.offsets.clone(),
-            intake: self.intake.clone(),
+            ingress: self.ingress.clone(),
         };
         let span = tracing::Span::current();
         thread::scope(|scope| {
@@ -290,8 +290,8 @@ impl Fetcher {
     }
 
     /// Sends the worker the records that are ready, also if an error follows them.
-    fn poll(&mut self, client: &ConsumerClient) -> Result<(), FetchError> {
-        let mut fetched = Fetched::default();
+    fn poll(&mut self, client: &ConsumerClient) -> Result<(), KafkaFetchError> {
+        let mut fetched = FetchedBatch::default();
         let mut bytes = 0;
         let mut result = Ok(());
         while bytes < MAX_BATCH_BYTES && result.is_ok() {
@@ -303,9 +303,9 @@ impl Fetcher {
                     fetched.records.push_back((self.advance(&message, &mut fetched.cursors), record));
                 }
                 Some(Err(error)) => match error.rdkafka_error_code() {
-                    Some(RDKafkaErrorCode::AutoOffsetReset) => result = Err(FetchError::OffsetOutOfRange),
+                    Some(RDKafkaErrorCode::AutoOffsetReset) => result = Err(KafkaFetchError::OffsetOutOfRange),
                     Some(code) if HARMLESS_ERRORS.contains(&code) => break,
-                    Some(_) | None => result = Err(client.explain(&error)),
+                    Some(_) | None => result = Err(client.with_cause(&error)),
                 },
             }
         }
@@ -324,7 +324,7 @@ impl Fetcher {
     }
 
     /// Moves the cursor past a record, and returns the name of its partition.
-    fn advance(&mut self, message: &BorrowedMessage<'_>, moved: &mut Cursors) -> Arc<str> {
+    fn advance(&mut self, message: &BorrowedMessage<'_>, moved: &mut PartitionCursors) -> Arc<str> {
         let name = format!("{}/{}", message.topic(), message.partition());
         let partition = name.as_str().into();
         if let Some(cursor) = self.cursors.get_mut(&name) {
@@ -337,24 +337,24 @@ impl Fetcher {
 }
 
 /// Does all that may block beside the polling: tokens, lag, commits, and the search for new partitions.
-struct Monitor<'a> {
+struct ConsumerMonitor<'a> {
     client: &'a ConsumerClient,
     tokens: Option<TokenRefresher>,
     topics: Vec<String>,
     partitions: Vec<String>,
     offsets: Arc<Mutex<SharedOffsets>>,
-    intake: SharedIntake,
+    ingress: SharedIngressStatus,
 }
 
-impl Monitor<'_> {
+impl ConsumerMonitor<'_> {
     /// Returns when it is stopped, or the partitions have changed.
     fn run(mut self, stopped: &blocking::Receiver<()>) {
-        let mut committed = Offsets::new();
+        let mut committed = PartitionOffsets::new();
         let mut metadata_read_at = Instant::now();
         // Waiting first keeps the error of a client that fails at once from being cleared.
         while stopped.recv_timeout(MONITOR_INTERVAL) == Err(blocking::RecvTimeoutError::Timeout) {
-            let checked = self.read_ends();
-            self.intake.lock().error = checked.err().map(|error| error.to_string());
+            let checked = self.read_end_offsets();
+            self.ingress.lock().error = checked.err().map(|error| error.to_string());
             if metadata_read_at.elapsed() >= METADATA_INTERVAL {
                 metadata_read_at = Instant::now();
                 committed.clear();
@@ -366,15 +366,15 @@ impl Monitor<'_> {
         }
     }
 
-    fn read_ends(&mut self) -> Result<(), FetchError> {
+    fn read_end_offsets(&mut self) -> Result<(), KafkaFetchError> {
         self.client.refresh_token(&mut self.tokens)?;
-        let ends = self.client.look_up(self.partitions.iter().map(|name| (name, Offset::End)))?;
+        let ends = self.client.resolve_offsets(self.partitions.iter().map(|name| (name, Offset::End)))?;
         self.offsets.lock().ends = ends;
         self.client.0.context().0.clear_error();
         Ok(())
     }
 
-    fn commit(&self, committed: &mut Offsets) {
+    fn commit(&self, committed: &mut PartitionOffsets) {
         let mut stored = self.offsets.lock().stored.clone();
         stored.retain(|name, _| self.partitions.binary_search(name).is_ok());
         let is_committing = &self.client.0.context().0.is_committing;
@@ -390,12 +390,12 @@ impl Monitor<'_> {
 }
 
 /// With the Kafka topic as its topic, the key as its publisher, and the offset as its position.
-fn record_of(record: &BorrowedMessage<'_>) -> Record {
+fn record_of(record: &BorrowedMessage<'_>) -> SinkRecord {
     let topic = record.topic();
     let partition = record.partition().to_string();
     let offset = record.offset();
     let offset_text = offset.to_string();
-    let own = [(KAFKA_TOPIC, topic), ("kafka_partition", &partition), ("kafka_offset", &offset_text)];
+    let own = [(KAFKA_TOPIC_PROPERTY, topic), ("kafka_partition", &partition), ("kafka_offset", &offset_text)];
     let headers = ffi::headers(record).into_iter();
     let headers = headers.filter_map(|(name, value)| Some((as_mqtt_string(name)?, as_mqtt_string(value)?)));
     let user = own.into_iter().chain(headers).collect();
@@ -405,7 +405,7 @@ fn record_of(record: &BorrowedMessage<'_>) -> Record {
         ..Message::from_server(topic, record.payload().unwrap_or_default().to_vec(), QoS::AtLeastOnce)
     };
     let time = record.timestamp().to_millis().unwrap_or_default().max(0) as u64;
-    Record::new(format!("{offset:020}-{topic}-{partition}"), Some(offset as u64), time, Arc::new(message))
+    SinkRecord::new(format!("{offset:020}-{topic}-{partition}"), Some(offset as u64), time, Arc::new(message))
 }
 
 /// [MQTT 5.0 §1.5.4]

@@ -16,16 +16,16 @@ use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer a
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::brokers::{Brokers, Callbacks, ClientState, check_topic, describe_creation_error, is_topic_byte};
-use super::publisher::came_from;
+use super::brokers::{KafkaClientSettings, KafkaCallbacks, KafkaClientStatus, check_topic, describe_creation_error, is_topic_byte};
+use super::publisher::originates_from_topic;
 use super::token::TokenRefresher;
-use crate::cloudevents::rfc3339;
-use crate::definition::Compression;
-use crate::destination::{Attempt, Batching, Destination, send_async};
-use crate::format::{Format, Formatted};
-use crate::outcome::{Outcome, with_content};
-use crate::record::Record;
-use crate::template::Template;
+use crate::cloudevents::format_rfc3339;
+use crate::definition::KafkaCompression;
+use crate::destination::{SendAttempt, BatchLimits, Destination, send_async};
+use crate::format::{RecordFormatter, FormattedRecord};
+use crate::outcome::{SendOutcome, with_sensitive_details};
+use crate::record::SinkRecord;
+use crate::template::RecordTemplate;
 
 /// Bytes of records in one request, unless a single one has more. Kafka and Event Hubs take about 1 MiB by default.
 const MAX_BATCH_BYTES: usize = 900 << 10;
@@ -33,7 +33,7 @@ const MAX_BATCH_BYTES: usize = 900 << 10;
 const MAX_TOPICS_PER_CLIENT: usize = 1_024;
 /// How long a client that has failed for good may take to report on the requests that were under way.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-const SETTINGS: [(&str, &str); 7] = [
+const PRODUCER_SETTINGS: [(&str, &str); 7] = [
     ("acks", "all"),
     ("message.timeout.ms", "0"),
     ("request.timeout.ms", "60000"),
@@ -49,23 +49,23 @@ const SETTINGS: [(&str, &str); 7] = [
 
 const UNUSABLE_TOPIC: &str = "the Kafka topic of the message cannot be used";
 
-pub struct Producer {
-    brokers: Brokers,
-    format: Format,
-    topic: Template,
-    key: Template,
+pub struct KafkaDestination {
+    brokers: KafkaClientSettings,
+    format: RecordFormatter,
+    topic: RecordTemplate,
+    key: RecordTemplate,
     /// False after Kafka has refused idempotence.
     is_idempotent: AtomicBool,
     /// `None` while an attempt owns the client, and when no client is open.
     client: Mutex<Option<ProducerClient>>,
     /// Ids of records that Kafka has, although others of their batch have not arrived. They are not sent again.
-    arrived: Mutex<HashSet<String>>,
+    delivered_ids: Mutex<HashSet<String>>,
 }
 
 struct ProducerClient {
     /// `None` only while this is being dropped.
-    producer: Option<FutureProducer<Callbacks>>,
-    state: Arc<ClientState>,
+    producer: Option<FutureProducer<KafkaCallbacks>>,
+    state: Arc<KafkaClientStatus>,
     tokens: Option<TokenRefresher>,
     topics: HashSet<String>,
     /// The records that the library is delivering, by id.
@@ -73,68 +73,68 @@ struct ProducerClient {
 }
 
 /// A record that Kafka does not have yet.
-struct Unsent<'a> {
-    record: &'a Record,
+struct UnsentRecord<'a> {
+    record: &'a SinkRecord,
     topic: String,
     error: Option<RDKafkaErrorCode>,
 }
 
-impl Producer {
+impl KafkaDestination {
     /// # Errors
     /// What is wrong with the sink.
-    pub fn new(format: Format) -> Result<Self, String> {
+    pub fn new(format: RecordFormatter) -> Result<Self, String> {
         let sink = &format.sink;
-        let topic = Template::new(sink.topic.as_deref().ok_or("a sink of type kafka needs a topic")?);
+        let topic = RecordTemplate::new(sink.topic.as_deref().ok_or("a sink of type kafka needs a topic")?);
         let topic = topic.and_then(|topic| check_topic(&topic.example()).map(|()| topic));
-        let key = Template::new(sink.key.as_deref().unwrap_or("${ClientId}"));
+        let key = RecordTemplate::new(sink.key.as_deref().unwrap_or("${ClientId}"));
         let compression = match sink.compression {
-            Some(Compression::None) => "none",
-            Some(Compression::Gzip) => "gzip",
-            Some(Compression::Snappy) => "snappy",
-            Some(Compression::Lz4) | None => "lz4",
-            Some(Compression::Zstd) => "zstd",
+            Some(KafkaCompression::None) => "none",
+            Some(KafkaCompression::Gzip) => "gzip",
+            Some(KafkaCompression::Snappy) => "snappy",
+            Some(KafkaCompression::Lz4) | None => "lz4",
+            Some(KafkaCompression::Zstd) => "zstd",
         };
-        let mut brokers = Brokers::new(sink)?;
-        brokers.config.extend(SETTINGS.map(|(key, value)| (key.into(), value.into())));
+        let mut brokers = KafkaClientSettings::new(sink)?;
+        brokers.config.extend(PRODUCER_SETTINGS.map(|(key, value)| (key.into(), value.into())));
         brokers.config.set("compression.type", compression).set("batch.size", MAX_BATCH_BYTES.to_string());
-        Ok(Producer {
+        Ok(KafkaDestination {
             brokers,
             topic: topic.map_err(|error| format!("topic: {error}"))?,
             key: key.map_err(|error| format!("key: {error}"))?,
             format,
             is_idempotent: AtomicBool::new(true),
             client: Mutex::default(),
-            arrived: Mutex::default(),
+            delivered_ids: Mutex::default(),
         })
     }
 
-    async fn send_batch(&self, records: &[Arc<Record>], limit: Duration) -> Result<(), Outcome> {
+    async fn send_batch(&self, records: &[Arc<SinkRecord>], limit: Duration) -> Result<(), SendOutcome> {
         let was_idempotent = self.is_idempotent.load(Ordering::Relaxed);
         let mut sent = self.try_send(records, limit).await;
         if was_idempotent != self.is_idempotent.load(Ordering::Relaxed) {
             sent = self.try_send(records, limit).await;
         }
         sent?;
-        let mut arrived = self.arrived.lock();
+        let mut delivered_ids = self.delivered_ids.lock();
         for record in records {
-            arrived.remove(&record.id);
+            delivered_ids.remove(&record.id);
         }
         Ok(())
     }
 
-    async fn try_send(&self, records: &[Arc<Record>], limit: Duration) -> Result<(), Outcome> {
+    async fn try_send(&self, records: &[Arc<SinkRecord>], limit: Duration) -> Result<(), SendOutcome> {
         let mut unsent = Vec::with_capacity(records.len());
         for record in records {
-            let topic = self.topic_of(record).map_err(Outcome::Refused)?;
-            if !came_from(record, &topic) && !self.arrived.lock().contains(&record.id) {
-                unsent.push(Unsent { record, topic, error: None });
+            let topic = self.topic_of(record).map_err(SendOutcome::Rejected)?;
+            if !originates_from_topic(record, &topic) && !self.delivered_ids.lock().contains(&record.id) {
+                unsent.push(UnsentRecord { record, topic, error: None });
             }
         }
         let mut client = self.take_client().await?;
-        for one in &mut unsent {
-            if let Err(error) = self.enqueue(&mut client, one) {
+        for entry in &mut unsent {
+            if let Err(error) = self.enqueue(&mut client, entry) {
                 // Later records must not overtake it.
-                one.error = Some(code_of(&error));
+                entry.error = Some(code_of(&error));
                 break;
             }
         }
@@ -148,48 +148,48 @@ impl Producer {
         if let Some((code, reason)) = client.producer().client().fatal_error() {
             let _ = timeout(DRAIN_TIMEOUT, self.await_deliveries(&mut client, &mut unsent)).await;
             self.note_fatal_error(code, &reason);
-            return Err(self.first_failure(&unsent).unwrap_or(Outcome::Down(reason)));
+            return Err(self.first_failure(&unsent).unwrap_or(SendOutcome::Unavailable(reason)));
         }
         if !is_complete {
-            let why = state.last_error().unwrap_or_else(|| "it does not answer in time (sinks.timeout)".into());
+            let reason = state.last_error().unwrap_or_else(|| "it does not answer in time (sinks.timeout)".into());
             // Event Hubs closes the connection instead of refusing a large record, which the library would retry for ever.
-            let is_oversized = |one: &Unsent<'_>| one.record.message.content_len() > MAX_BATCH_BYTES / 2;
-            if unsent.iter().any(|one| is_oversized(one) && client.pending.contains_key(&one.record.id))
+            let is_oversized = |entry: &UnsentRecord<'_>| entry.record.message.content_len() > MAX_BATCH_BYTES / 2;
+            if unsent.iter().any(|entry| is_oversized(entry) && client.pending.contains_key(&entry.record.id))
                 && state.last_error().is_some()
             {
-                return Err(Outcome::Unknown(with_content("the connection to Kafka has failed", &why)));
+                return Err(SendOutcome::Unclassified(with_sensitive_details("the connection to Kafka has failed", &reason)));
             }
             *self.client.lock() = Some(client);
-            return Err(Outcome::Down(why));
+            return Err(SendOutcome::Unavailable(reason));
         }
         state.clear_error();
         let failure = self.first_failure(&unsent);
         // A new client asks again about a topic that was missing.
-        if !matches!(failure, Some(Outcome::Down(_))) && client.topics.len() <= MAX_TOPICS_PER_CLIENT {
+        if !matches!(failure, Some(SendOutcome::Unavailable(_))) && client.topics.len() <= MAX_TOPICS_PER_CLIENT {
             *self.client.lock() = Some(client);
         }
         failure.map_or(Ok(()), Err)
     }
 
     /// The current client or a new one, with a valid token.
-    async fn take_client(&self) -> Result<ProducerClient, Outcome> {
+    async fn take_client(&self) -> Result<ProducerClient, SendOutcome> {
         let current = self.client.lock().take();
         let mut client = match current {
             Some(client) => client,
             None => {
                 let brokers = self.brokers.clone();
                 let is_idempotent = self.is_idempotent.load(Ordering::Relaxed);
-                spawn_blocking(move || ProducerClient::new(brokers, is_idempotent)).await.map_err(Outcome::down)??
+                spawn_blocking(move || ProducerClient::new(brokers, is_idempotent)).await.map_err(SendOutcome::unavailable)??
             }
         };
         if let Some(mut tokens) = client.tokens.clone().filter(TokenRefresher::is_due) {
             let producer = client.producer().clone();
             let refreshing = spawn_blocking(move || tokens.refresh(producer.client().native_client()).map(|()| tokens));
-            match refreshing.await.map_err(Outcome::down)? {
+            match refreshing.await.map_err(SendOutcome::unavailable)? {
                 Ok(tokens) => client.tokens = Some(tokens),
                 Err(error) => {
                     *self.client.lock() = Some(client);
-                    return Err(Outcome::down(error));
+                    return Err(SendOutcome::unavailable(error));
                 }
             }
         }
@@ -199,7 +199,7 @@ impl Producer {
     fn enqueue(
         &self,
         client: &mut ProducerClient,
-        Unsent { record, topic, .. }: &Unsent<'_>,
+        UnsentRecord { record, topic, .. }: &UnsentRecord<'_>,
     ) -> Result<(), KafkaError> {
         if client.pending.contains_key(&record.id) {
             return Ok(());
@@ -207,9 +207,9 @@ impl Producer {
         if !client.topics.contains(topic) {
             client.topics.insert(topic.clone());
         }
-        let key = self.key.fill(record).unwrap_or_default();
-        let Formatted { body, content_type, attributes } = self.format.apply(record);
-        let encoded = FutureRecord::to(topic).key(&*key).payload(&body).timestamp(record.time as i64);
+        let key = self.key.render(record).unwrap_or_default();
+        let FormattedRecord { body, content_type, attributes } = self.format.format_record(record);
+        let encoded = FutureRecord::to(topic).key(&*key).payload(&body).timestamp(record.timestamp_ms as i64);
         let encoded = encoded.headers(headers_of(record, content_type.as_deref(), &attributes));
         let delivery = client.producer().send_result(encoded).map_err(|(error, _)| error)?;
         client.pending.insert(record.id.clone(), delivery);
@@ -217,15 +217,15 @@ impl Producer {
     }
 
     /// If this future is dropped, the deliveries that have not ended stay pending.
-    async fn await_deliveries(&self, client: &mut ProducerClient, unsent: &mut [Unsent<'_>]) {
-        for one in unsent {
-            let Some(delivery) = client.pending.get_mut(&one.record.id) else { continue };
+    async fn await_deliveries(&self, client: &mut ProducerClient, unsent: &mut [UnsentRecord<'_>]) {
+        for entry in unsent {
+            let Some(delivery) = client.pending.get_mut(&entry.record.id) else { continue };
             let report = delivery.await;
-            let id = client.pending.remove_entry(&one.record.id).map(|(id, _)| id);
+            let id = client.pending.remove_entry(&entry.record.id).map(|(id, _)| id);
             match report {
-                Ok(Ok(_)) => self.arrived.lock().extend(id),
-                Ok(Err((error, _))) => one.error = Some(code_of(&error)),
-                Err(_) => one.error = Some(RDKafkaErrorCode::PurgeQueue),
+                Ok(Ok(_)) => self.delivered_ids.lock().extend(id),
+                Ok(Err((error, _))) => entry.error = Some(code_of(&error)),
+                Err(_) => entry.error = Some(RDKafkaErrorCode::PurgeQueue),
             }
         }
     }
@@ -239,75 +239,75 @@ impl Producer {
         }
     }
 
-    fn first_failure(&self, unsent: &[Unsent<'_>]) -> Option<Outcome> {
+    fn first_failure(&self, unsent: &[UnsentRecord<'_>]) -> Option<SendOutcome> {
         use RDKafkaErrorCode::{Fatal, OutOfOrderSequenceNumber, PurgeInflight, PurgeQueue};
-        let mut failures = unsent.iter().filter_map(|one| Some((one, one.error?)));
+        let mut failures = unsent.iter().filter_map(|entry| Some((entry, entry.error?)));
         let is_consequence = |code| matches!(code, Fatal | OutOfOrderSequenceNumber | PurgeInflight | PurgeQueue);
-        let (one, code) = failures.clone().find(|(_, code)| !is_consequence(*code)).or_else(|| failures.next())?;
-        Some(if is_consequence(code) { Outcome::down(code) } else { self.classify(code, &one.topic) })
+        let (entry, code) = failures.clone().find(|(_, code)| !is_consequence(*code)).or_else(|| failures.next())?;
+        Some(if is_consequence(code) { SendOutcome::unavailable(code) } else { self.classify(code, &entry.topic) })
     }
 
-    fn classify(&self, code: RDKafkaErrorCode, topic: &str) -> Outcome {
+    fn classify(&self, code: RDKafkaErrorCode, topic: &str) -> SendOutcome {
         use RDKafkaErrorCode as Code;
         match code {
             Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidRecord | Code::InvalidTimestamp => {
-                Outcome::Refused(format!("Kafka answers {code}"))
+                SendOutcome::Rejected(format!("Kafka answers {code}"))
             }
             Code::UnknownTopic
             | Code::UnknownTopicOrPartition
             | Code::UnknownPartition
             | Code::InvalidTopic
             | Code::TopicAuthorizationFailed => {
-                let why = format!("Kafka has no topic {topic}, or does not allow it to be used");
+                let reason = format!("Kafka has no topic {topic}, or does not allow it to be used");
                 // If clients have a say in the name, one of them must not hold up all the others.
                 if self.topic.has_variables() {
-                    Outcome::Refused(with_content(UNUSABLE_TOPIC, &why))
+                    SendOutcome::Rejected(with_sensitive_details(UNUSABLE_TOPIC, &reason))
                 } else {
-                    Outcome::Down(why)
+                    SendOutcome::Unavailable(reason)
                 }
             }
-            code => Outcome::Unknown(format!("Kafka answers {code}")),
+            code => SendOutcome::Unclassified(format!("Kafka answers {code}")),
         }
     }
 
-    fn topic_of(&self, record: &Record) -> Result<String, String> {
-        let filled = self.topic.fill(record).ok_or("it has no value for a variable in the topic")?;
+    fn topic_of(&self, record: &SinkRecord) -> Result<String, String> {
+        let filled = self.topic.render(record).ok_or("it has no value for a variable in the topic")?;
         let allowed = |byte: &u8| match *byte {
             b'/' => '.',
             byte if is_topic_byte(byte) => char::from(byte),
             _ => '_',
         };
         let name: String = filled.iter().map(allowed).collect();
-        check_topic(&name).map(|()| name).map_err(|why| with_content(UNUSABLE_TOPIC, &why))
+        check_topic(&name).map(|()| name).map_err(|reason| with_sensitive_details(UNUSABLE_TOPIC, &reason))
     }
 }
 
-impl Destination for Producer {
-    fn batching(&self, _config: &rollcall_config::Sinks) -> Batching {
-        Batching::ORDERED_WITH_LINGER
+impl Destination for KafkaDestination {
+    fn batch_limits(&self, _config: &rollcall_config::SinksSection) -> BatchLimits {
+        BatchLimits::ORDERED_WITH_LINGER
     }
 
-    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
+    fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome> {
         send_async(async move { self.send_batch(&attempt.records, attempt.timeout).await })
     }
 }
 
 impl ProducerClient {
     /// This blocks.
-    fn new(Brokers { mut config, tokens }: Brokers, is_idempotent: bool) -> Result<Self, Outcome> {
+    fn new(KafkaClientSettings { mut config, tokens }: KafkaClientSettings, is_idempotent: bool) -> Result<Self, SendOutcome> {
         if is_idempotent {
             // With the second setting, nothing overtakes a batch that Kafka has refused: the client fails instead.
             config.set("enable.idempotence", "true").set("enable.gapless.guarantee", "true");
         } else {
             config.set("max.in.flight", "1");
         }
-        let callbacks = Callbacks::default();
+        let callbacks = KafkaCallbacks::default();
         let state = callbacks.0.clone();
-        let producer = config.create_with_context(callbacks).map_err(describe_creation_error).map_err(Outcome::Down)?;
+        let producer = config.create_with_context(callbacks).map_err(describe_creation_error).map_err(SendOutcome::Unavailable)?;
         Ok(ProducerClient { producer: Some(producer), state, tokens, topics: HashSet::new(), pending: HashMap::new() })
     }
 
-    fn producer(&self) -> &FutureProducer<Callbacks> {
+    fn producer(&self) -> &FutureProducer<KafkaCallbacks> {
         self.producer.as_ref().expect("it is only taken by drop")
     }
 }
@@ -325,9 +325,9 @@ fn code_of(error: &KafkaError) -> RDKafkaErrorCode {
     error.rdkafka_error_code().unwrap_or(RDKafkaErrorCode::Fail)
 }
 
-fn headers_of(record: &Record, content_type: Option<&str>, attributes: &[(String, String)]) -> OwnedHeaders {
+fn headers_of(record: &SinkRecord, content_type: Option<&str>, attributes: &[(String, String)]) -> OwnedHeaders {
     let message = &record.message;
-    let time = rfc3339(record.time);
+    let time = format_rfc3339(record.timestamp_ms);
     let position = record.position.map(|position| position.to_string());
     let own = [
         ("content-type", content_type),

@@ -7,53 +7,53 @@ use futures_util::future::BoxFuture;
 use rollcall_core::router::Router;
 use rollcall_proto::message::Message;
 use rollcall_proto::topic;
-use rollcall_state::roster::CLUSTERS_OWN;
+use rollcall_state::roster::INTERNAL_USERNAME;
 
 use crate::definition::Sink;
-use crate::destination::{Attempt, Batching, Destination, send_async};
-use crate::outcome::Outcome;
-use crate::record::Record;
-use crate::template::Template;
+use crate::destination::{SendAttempt, BatchLimits, Destination, send_async};
+use crate::outcome::SendOutcome;
+use crate::record::SinkRecord;
+use crate::template::RecordTemplate;
 
 /// The user property that names the Kafka topic of a message.
-pub const KAFKA_TOPIC: &str = "kafka_topic";
+pub const KAFKA_TOPIC_PROPERTY: &str = "kafka_topic";
 
 /// Whether a source has read the record from this Kafka topic. Sent back there, it would go round for ever.
-pub fn came_from(record: &Record, topic: &str) -> bool {
-    record.message.publisher.starts_with(CLUSTERS_OWN) && record.property(KAFKA_TOPIC) == Some(topic)
+pub fn originates_from_topic(record: &SinkRecord, topic: &str) -> bool {
+    record.message.publisher.starts_with(INTERNAL_USERNAME) && record.property(KAFKA_TOPIC_PROPERTY) == Some(topic)
 }
 
-pub struct Publisher {
+pub struct KafkaSourcePublisher {
     client_id: ByteString,
-    topic: Template,
+    topic: RecordTemplate,
     retain: bool,
     router: Arc<Router>,
     /// Bytes that a payload may have.
-    largest: usize,
+    max_payload_bytes: usize,
 }
 
-impl Publisher {
+impl KafkaSourcePublisher {
     /// # Errors
     /// What is wrong with the sink.
-    pub fn new(client_id: String, sink: &Sink, router: Arc<Router>, largest: usize) -> Result<Self, String> {
-        let topic = Template::new(sink.topic.as_deref().ok_or("a Kafka source needs the topic to publish to")?);
-        let topic = topic.and_then(|topic| check(&topic.example()).map(|()| topic));
+    pub fn new(client_id: String, sink: &Sink, router: Arc<Router>, max_payload_bytes: usize) -> Result<Self, String> {
+        let topic = RecordTemplate::new(sink.topic.as_deref().ok_or("a Kafka source needs the topic to publish to")?);
+        let topic = topic.and_then(|topic| check_mqtt_topic(&topic.example()).map(|()| topic));
         let topic = topic.map_err(|error| format!("topic: {error}"))?;
-        Ok(Publisher { client_id: client_id.into(), topic, retain: sink.retain, router, largest })
+        Ok(KafkaSourcePublisher { client_id: client_id.into(), topic, retain: sink.retain, router, max_payload_bytes })
     }
 
     /// Returns when a client would get its PUBACKs.
-    async fn send_batch(&self, records: &[Arc<Record>]) -> Result<(), Outcome> {
-        let messages: Result<Vec<_>, _> = records.iter().map(|record| Ok((self.message(record)?, None))).collect();
-        self.router.publish_all(messages.map_err(Outcome::Refused)?).await.map_err(Outcome::down)
+    async fn send_batch(&self, records: &[Arc<SinkRecord>]) -> Result<(), SendOutcome> {
+        let messages: Result<Vec<_>, _> = records.iter().map(|record| Ok((self.to_message(record)?, None))).collect();
+        self.router.publish_all(messages.map_err(SendOutcome::Rejected)?).await.map_err(SendOutcome::unavailable)
     }
 
-    fn message(&self, record: &Record) -> Result<Message, String> {
-        let topic = self.topic.fill(record).ok_or("it has no value for a variable in the topic")?;
+    fn to_message(&self, record: &SinkRecord) -> Result<Message, String> {
+        let topic = self.topic.render(record).ok_or("it has no value for a variable in the topic")?;
         let topic = String::from_utf8_lossy(&topic);
-        check(&topic)?;
-        if record.message.content_len() > self.largest {
-            return Err(format!("it is larger than the {} bytes that listeners accept (max_packet)", self.largest));
+        check_mqtt_topic(&topic)?;
+        if record.message.content_len() > self.max_payload_bytes {
+            return Err(format!("it is larger than the {} bytes that listeners accept (max_packet)", self.max_payload_bytes));
         }
         let topic = ByteString::from(&*topic);
         let publisher = self.client_id.clone();
@@ -61,17 +61,17 @@ impl Publisher {
     }
 }
 
-impl Destination for Publisher {
-    fn batching(&self, _config: &rollcall_config::Sinks) -> Batching {
-        Batching::ORDERED
+impl Destination for KafkaSourcePublisher {
+    fn batch_limits(&self, _config: &rollcall_config::SinksSection) -> BatchLimits {
+        BatchLimits::ORDERED
     }
 
-    fn send(self: Arc<Self>, attempt: Attempt) -> BoxFuture<'static, Outcome> {
+    fn send(self: Arc<Self>, attempt: SendAttempt) -> BoxFuture<'static, SendOutcome> {
         send_async(async move { self.send_batch(&attempt.records).await })
     }
 }
 
-fn check(name: &str) -> Result<(), String> {
+fn check_mqtt_topic(name: &str) -> Result<(), String> {
     topic::validate_name(name).map_err(|error| error.to_string())?;
-    if topic::is_closed(name) { Err("only the cluster itself publishes to this topic".into()) } else { Ok(()) }
+    if topic::is_reserved(name) { Err("only the cluster itself publishes to this topic".into()) } else { Ok(()) }
 }

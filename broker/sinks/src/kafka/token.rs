@@ -17,7 +17,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::ffi;
-use crate::definition::{Sasl, Sink};
+use crate::definition::{SaslMechanism, Sink};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// For tokens whose server names none, and for those of Amazon MSK.
@@ -26,13 +26,13 @@ const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const MAX_LIFETIME_SECONDS: u64 = 86_400;
 
 #[derive(Debug, thiserror::Error)]
-pub enum TokenError {
+pub enum KafkaTokenError {
     #[error(transparent)]
     Web(#[from] WebError),
     #[error("{0} answers without an access_token")]
     Missing(SecretUrl),
     #[error(transparent)]
-    Aws(#[from] aws::CredentialsError),
+    Aws(#[from] aws::AwsCredentialsError),
     #[error("the region of Amazon MSK is not in the broker's name: set AWS_REGION")]
     NoRegion,
     #[error("the token or sasl_extensions contain characters that SASL/OAUTHBEARER does not allow")]
@@ -59,13 +59,13 @@ impl TokenRefresher {
     pub fn new(sink: &Sink, broker: &str) -> Option<Self> {
         let secret = sink.secret.clone().unwrap_or_default();
         let source = match (sink.sasl?, sink.token_url.clone()) {
-            (Sasl::Plain | Sasl::ScramSha256 | Sasl::ScramSha512, _) => return None,
-            (Sasl::OAuthBearer, None) => TokenSource::Fixed(secret),
-            (Sasl::OAuthBearer, Some(url)) => {
+            (SaslMechanism::Plain | SaslMechanism::ScramSha256 | SaslMechanism::ScramSha512, _) => return None,
+            (SaslMechanism::OAuthBearer, None) => TokenSource::Fixed(secret),
+            (SaslMechanism::OAuthBearer, Some(url)) => {
                 let id = sink.username.clone().unwrap_or_default();
                 TokenSource::ClientCredentials { url, id, secret, scope: sink.scope.clone() }
             }
-            (Sasl::AwsMskIam, _) => TokenSource::AwsMskIam { broker: broker.to_owned() },
+            (SaslMechanism::AwsMskIam, _) => TokenSource::AwsMskIam { broker: broker.to_owned() },
         };
         Some(TokenRefresher { source, extensions: sink.sasl_extensions.clone(), refresh_at: None })
     }
@@ -77,14 +77,14 @@ impl TokenRefresher {
     /// Gives the client a new token if it is time for one. This blocks.
     ///
     /// # Errors
-    /// [`TokenError`]
-    pub fn refresh(&mut self, client: &NativeClient) -> Result<(), TokenError> {
+    /// [`KafkaTokenError`]
+    pub fn refresh(&mut self, client: &NativeClient) -> Result<(), KafkaTokenError> {
         if !self.is_due() {
             return Ok(());
         }
         let (token, lifetime) = self.source.fetch()?;
         if !ffi::set_token(client, &token, wall_ms() + lifetime.as_millis() as u64, &self.extensions) {
-            return Err(TokenError::Malformed);
+            return Err(KafkaTokenError::Malformed);
         }
         self.refresh_at = Some(Instant::now() + MAX_REFRESH_INTERVAL.min(lifetime / 2));
         Ok(())
@@ -93,15 +93,15 @@ impl TokenRefresher {
 
 impl TokenSource {
     /// A token and its lifetime.
-    fn fetch(&self) -> Result<(String, Duration), TokenError> {
+    fn fetch(&self) -> Result<(String, Duration), KafkaTokenError> {
         match self {
             TokenSource::Fixed(token) => Ok((token.clone(), DEFAULT_LIFETIME)),
             TokenSource::ClientCredentials { url, id, secret, scope } => {
                 request_token(url, id, secret, scope.as_deref())
             }
             TokenSource::AwsMskIam { broker } => {
-                let region = region_in(broker).or_else(aws::region).ok_or(TokenError::NoRegion)?;
-                let url = presigned_msk_url(&aws::credentials()?, &region, Utc::now());
+                let region = region_in(broker).or_else(aws::region).ok_or(KafkaTokenError::NoRegion)?;
+                let url = presigned_msk_url(&aws::load_credentials()?, &region, Utc::now());
                 Ok((BASE64_URL_SAFE_NO_PAD.encode(url + "&User-Agent=rollcall"), DEFAULT_LIFETIME))
             }
         }
@@ -114,9 +114,9 @@ fn request_token(
     id: &str,
     secret: &str,
     scope: Option<&str>,
-) -> Result<(String, Duration), TokenError> {
+) -> Result<(String, Duration), KafkaTokenError> {
     #[derive(Deserialize)]
-    struct Answer {
+    struct TokenResponse {
         access_token: String,
         /// Seconds. Some servers write them as a string.
         #[serde(default)]
@@ -124,12 +124,12 @@ fn request_token(
     }
     let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", web::encoded(id), web::encoded(secret))));
     let form = [("grant_type", "client_credentials")].into_iter().chain(scope.map(|scope| ("scope", scope)));
-    let answer = web::agent(REQUEST_TIMEOUT).post(url.expose()).header("authorization", basic).send_form(form);
-    let answer: Answer =
-        serde_json::from_slice(&web::read(url, answer)?).map_err(|_| TokenError::Missing(url.clone()))?;
-    let seconds = answer.expires_in.as_u64().or_else(|| answer.expires_in.as_str()?.parse().ok());
+    let response = web::agent(REQUEST_TIMEOUT).post(url.expose()).header("authorization", basic).send_form(form);
+    let response: TokenResponse =
+        serde_json::from_slice(&web::read_ok_body(url, response)?).map_err(|_| KafkaTokenError::Missing(url.clone()))?;
+    let seconds = response.expires_in.as_u64().or_else(|| response.expires_in.as_str()?.parse().ok());
     let lifetime = seconds.map(|seconds| Duration::from_secs(seconds.clamp(1, MAX_LIFETIME_SECONDS)));
-    Ok((answer.access_token, lifetime.unwrap_or(DEFAULT_LIFETIME)))
+    Ok((response.access_token, lifetime.unwrap_or(DEFAULT_LIFETIME)))
 }
 
 /// The region in a name such as `b-1.fleet.c2.kafka.eu-central-1.amazonaws.com`.
@@ -139,7 +139,7 @@ fn region_in(broker: &str) -> Option<String> {
 }
 
 /// A request for `kafka-cluster:Connect`, with AWS Signature Version 4 in its query. The broker passes it on to IAM.
-fn presigned_msk_url(credentials: &aws::Credentials, region: &str, now: DateTime<Utc>) -> String {
+fn presigned_msk_url(credentials: &aws::AwsCredentials, region: &str, now: DateTime<Utc>) -> String {
     const ALGORITHM: &str = "AWS4-HMAC-SHA256";
     let host = format!("kafka.{region}.amazonaws.com");
     let time = now.format("%Y%m%dT%H%M%SZ").to_string();
@@ -171,8 +171,8 @@ mod tests {
 
     /// The expected signature was computed by aws-msk-iam-sasl-signer-python, for the same credentials and time.
     #[test]
-    fn the_msk_signature_is_that_of_amazons_signer() {
-        let credentials = aws::Credentials {
+    fn msk_signature_matches_the_aws_signer() {
+        let credentials = aws::AwsCredentials {
             access_key_id: "AKIDEXAMPLE".into(),
             secret_access_key: "secret/key+1".into(),
             session_token: Some("session/token+1==".into()),

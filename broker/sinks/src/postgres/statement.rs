@@ -8,9 +8,9 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
 
 use crate::definition::Sink;
-use crate::outcome::Outcome;
-use crate::record::Record;
-use crate::template::Template;
+use crate::outcome::SendOutcome;
+use crate::record::SinkRecord;
+use crate::template::RecordTemplate;
 
 /// If a sink names no columns, those of its table that have these names are filled.
 const DEFAULT_COLUMNS: [(&str, &str); 8] = [
@@ -28,14 +28,14 @@ const COLUMNS_QUERY: &str = "SELECT attname::text, quote_ident(attname), format_
      FROM pg_attribute WHERE attrelid = $1::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum";
 
 /// The values of one column for all rows, and the type of that array.
-pub type Parameter = (Box<dyn ToSql + Send + Sync>, Type);
+pub type ArrayParameter = (Box<dyn ToSql + Send + Sync>, Type);
 
 /// What a sink writes into which column.
 pub struct TableMapping {
     table: String,
-    templates: BTreeMap<String, Template>,
+    templates: BTreeMap<String, RecordTemplate>,
     /// The sink names its columns, so the table must have them all.
-    are_named: bool,
+    has_explicit_columns: bool,
 }
 
 /// A column as the server describes it.
@@ -59,7 +59,7 @@ pub struct InsertStatement {
 
 struct MappedColumn {
     name: String,
-    template: Template,
+    template: RecordTemplate,
     is_binary: bool,
 }
 
@@ -67,15 +67,15 @@ impl TableMapping {
     /// # Errors
     /// What is wrong with the sink.
     pub fn new(sink: &Sink) -> Result<Self, String> {
-        let are_named = !sink.columns.is_empty();
+        let has_explicit_columns = !sink.columns.is_empty();
         let named = sink.columns.iter().map(|(name, template)| (&**name, &**template));
-        let templates = named.chain(DEFAULT_COLUMNS.into_iter().filter(|_| !are_named)).map(|(name, template)| {
-            Ok((name.to_owned(), Template::new(template).map_err(|error| format!("columns: {name}: {error}"))?))
+        let templates = named.chain(DEFAULT_COLUMNS.into_iter().filter(|_| !has_explicit_columns)).map(|(name, template)| {
+            Ok((name.to_owned(), RecordTemplate::new(template).map_err(|error| format!("columns: {name}: {error}"))?))
         });
         Ok(TableMapping {
             table: sink.table.clone().ok_or("a sink of type postgres needs a table")?,
             templates: templates.collect::<Result<_, String>>()?,
-            are_named,
+            has_explicit_columns,
         })
     }
 
@@ -93,17 +93,17 @@ impl TableMapping {
     }
 
     /// # Errors
-    /// [`Outcome::Down`] if the table lacks columns.
-    pub fn statement(&self, schema: Vec<TableColumn>) -> Result<InsertStatement, Outcome> {
+    /// [`SendOutcome::Unavailable`] if the table lacks columns.
+    pub fn build_statement(&self, schema: Vec<TableColumn>) -> Result<InsertStatement, SendOutcome> {
         let is_missing = |name: &&String| schema.iter().all(|column| column.name != **name);
-        if let Some(name) = self.templates.keys().find(is_missing).filter(|_| self.are_named) {
-            return Err(Outcome::Down(format!("the table {} has no column {name}", self.table)));
+        if let Some(name) = self.templates.keys().find(is_missing).filter(|_| self.has_explicit_columns) {
+            return Err(SendOutcome::Unavailable(format!("the table {} has no column {name}", self.table)));
         }
-        let mapped: Vec<_> = schema.iter().filter_map(|it| Some((it, self.templates.get(&it.name)?))).collect();
+        let mapped: Vec<_> = schema.iter().filter_map(|column| Some((column, self.templates.get(&column.name)?))).collect();
         let Some((TableColumn { quoted_table, .. }, _)) = mapped.first() else {
             let names = DEFAULT_COLUMNS.map(|(name, _)| name).join(", ");
-            let why = format!("the table {} has none of the columns {names}: name its columns", self.table);
-            return Err(Outcome::Down(why));
+            let reason = format!("the table {} has none of the columns {names}: name its columns", self.table);
+            return Err(SendOutcome::Unavailable(reason));
         };
         let list = |item: fn(usize, &TableColumn) -> String| {
             (1..).zip(&mapped).map(|(number, (column, _))| item(number, column)).collect::<Vec<_>>().join(", ")
@@ -118,7 +118,7 @@ impl TableMapping {
         let convert = format!("SELECT num_nulls({casts}) {source}");
         let columns = mapped.iter().map(|(column, template)| MappedColumn {
             name: column.name.clone(),
-            template: Template::clone(template),
+            template: RecordTemplate::clone(template),
             is_binary: column.type_name == "bytea",
         });
         let columns = columns.collect();
@@ -128,23 +128,23 @@ impl TableMapping {
 
 impl InsertStatement {
     /// # Errors
-    /// [`Outcome::Refused`] if a binary value is meant for a column of another type.
-    pub fn parameters(&self, records: &[Arc<Record>]) -> Result<Vec<Parameter>, Outcome> {
+    /// [`SendOutcome::Rejected`] if a binary value is meant for a column of another type.
+    pub fn parameters(&self, records: &[Arc<SinkRecord>]) -> Result<Vec<ArrayParameter>, SendOutcome> {
         self.columns.iter().map(|column| column.parameter(records)).collect()
     }
 }
 
 impl MappedColumn {
     /// A variable without a value gives NULL.
-    fn parameter(&self, records: &[Arc<Record>]) -> Result<Parameter, Outcome> {
-        let values = records.iter().map(|record| self.template.fill(record).map(Cow::into_owned));
+    fn parameter(&self, records: &[Arc<SinkRecord>]) -> Result<ArrayParameter, SendOutcome> {
+        let values = records.iter().map(|record| self.template.render(record).map(Cow::into_owned));
         if self.is_binary {
             return Ok((Box::new(values.collect::<Vec<_>>()), Type::BYTEA_ARRAY));
         }
         match values.map(|value| value.map(String::from_utf8).transpose()).collect::<Result<Vec<_>, _>>() {
             Ok(texts) => Ok((Box::new(texts), Type::TEXT_ARRAY)),
             Err(_) => {
-                Err(Outcome::Refused(format!("the value for {} is not text, and needs a bytea column", self.name)))
+                Err(SendOutcome::Rejected(format!("the value for {} is not text, and needs a bytea column", self.name)))
             }
         }
     }

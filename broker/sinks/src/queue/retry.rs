@@ -1,6 +1,6 @@
 //! Decides, for every type of sink, whether a failed item is retried or becomes a dead letter.
 //!
-//! Destinations only classify their errors, as an [`Outcome`]. An error of unknown kind may be caused by the item or by the
+//! Destinations only classify their errors, as an [`SendOutcome`]. An error of unknown kind may be caused by the item or by the
 //! sink. To find out, a later item is sent ahead as a *probe*. If the probe succeeds and the *suspect* then fails with the
 //! same error again, the suspect is at fault.
 
@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 
 use rollcall_proto::ids::Seq;
 
-use super::{Item, PROBE_LONGEST, Queue};
-use crate::outcome::{Outcome, without_content};
+use super::{BacklogItem, MAX_PROBE_DELAY_MS, DeliveryQueue};
+use crate::outcome::{SendOutcome, strip_sensitive_details};
 
 /// How often an item must fail on its own before a probe may overtake it.
 const MIN_FAILURES_BEFORE_PROBE: u32 = 4;
@@ -23,54 +23,54 @@ const NEAR_PROBES: usize = 4;
 const FAR_PROBE_STEPS: u32 = 15;
 
 #[derive(Debug, Clone)]
-pub struct RetryPolicy {
+pub struct SinkRetryPolicy {
     /// How long to wait before each next attempt. The last one repeats.
-    pub retry: Vec<u64>,
+    pub delays_ms: Vec<u64>,
     /// By how many percent a wait may be longer, so that what has failed together is not sent again together.
-    pub jitter: u64,
-    pub attempts: u32,
+    pub jitter_percent: u64,
+    pub max_attempts: u32,
     /// How long after its first attempt an item is given up.
-    pub expiry: u64,
+    pub expiry_ms: u64,
     /// How many items may be in the queue.
-    pub window: usize,
+    pub max_items: usize,
     /// How many bytes they may have. The last one may exceed this.
-    pub bytes: usize,
+    pub max_bytes: usize,
     /// All items stay in order, as if they were those of one client.
     pub keeps_total_order: bool,
 }
 
-impl RetryPolicy {
+impl SinkRetryPolicy {
     /// For a sink that keeps all items in order: it retries quickly, and an outage never makes it give anything up.
     pub fn with_total_order(self) -> Self {
-        let retry = vec![250, 500, 1_000, 2_000, 4_000, 8_000, 13_000];
-        RetryPolicy { retry, attempts: u32::MAX, expiry: u64::MAX, keeps_total_order: true, ..self }
+        let delays_ms = vec![250, 500, 1_000, 2_000, 4_000, 8_000, 13_000];
+        SinkRetryPolicy { delays_ms, max_attempts: u32::MAX, expiry_ms: u64::MAX, keeps_total_order: true, ..self }
     }
 
     /// Items with the same line stay in order.
-    pub(super) fn line<'a>(&self, item: &'a impl Item) -> &'a str {
-        if self.keeps_total_order { "" } else { item.about() }
+    pub(super) fn lane_key<'a>(&self, item: &'a impl BacklogItem) -> &'a str {
+        if self.keeps_total_order { "" } else { item.ordering_key() }
     }
 
-    fn delay(&self, seq: Seq, failures: u32, now: u64) -> u64 {
-        let step = self.retry.get(failures as usize - 1).or(self.retry.last()).copied().unwrap_or(PROBE_LONGEST);
-        let jitter = u64::from(crc32fast::hash(&(seq.0 ^ now).to_le_bytes())) % (step * self.jitter / 100 + 1);
+    fn retry_delay_ms(&self, seq: Seq, failures: u32, now_ms: u64) -> u64 {
+        let step = self.delays_ms.get(failures as usize - 1).or(self.delays_ms.last()).copied().unwrap_or(MAX_PROBE_DELAY_MS);
+        let jitter = u64::from(crc32fast::hash(&(seq.0 ^ now_ms).to_le_bytes())) % (step * self.jitter_percent / 100 + 1);
         step + jitter
     }
 }
 
 /// The state of the search for an item that is at fault.
 #[derive(Debug, Default)]
-pub(super) struct Isolation {
-    probe: Option<Probe>,
-    witness: Option<Witness>,
+pub(super) struct FaultIsolation {
+    probe: Option<ActiveProbe>,
+    successful_probe: Option<SuccessfulProbe>,
     /// Rounds of probes since the last success.
     rounds: u32,
-    next_round_at: u64,
+    next_round_at_ms: u64,
 }
 
 /// An item that is sent ahead of the suspect.
 #[derive(Debug, Clone, Copy)]
-struct Probe {
+struct ActiveProbe {
     suspect: Seq,
     seq: Seq,
     /// Its index in the suspect's line.
@@ -79,217 +79,217 @@ struct Probe {
 
 /// A probe that has succeeded. Earlier items of its line that still fail with this error are at fault.
 #[derive(Debug)]
-struct Witness {
+struct SuccessfulProbe {
     suspect: Seq,
     seq: Seq,
-    line: String,
+    lane: String,
     error: String,
 }
 
-impl<T: Item> Queue<T> {
+impl<T: BacklogItem> DeliveryQueue<T> {
     /// Handles an attempt that has failed. Returns the items to give up, which stay here until [`Self::settle`] or
     /// [`Self::spare`].
-    pub fn failed(&mut self, seqs: &[Seq], outcome: &Outcome, now: u64) -> Vec<Seq> {
+    pub fn handle_failure(&mut self, seqs: &[Seq], outcome: &SendOutcome, now_ms: u64) -> Vec<Seq> {
         if let Some(probe) = self.isolation.probe.take_if(|probe| seqs.contains(&probe.seq)) {
-            self.probe_failed(probe, outcome, now);
+            self.handle_probe_failure(probe, outcome, now_ms);
             return Vec::new();
         }
         match outcome {
-            Outcome::Arrived => Vec::new(),
-            Outcome::Down(_) => {
-                self.put_back(seqs);
+            SendOutcome::Delivered => Vec::new(),
+            SendOutcome::Unavailable(_) => {
+                self.requeue(seqs);
                 Vec::new()
             }
-            Outcome::Refused(why) if seqs.len() == 1 => {
+            SendOutcome::Rejected(reason) if seqs.len() == 1 => {
                 self.failures = 0;
-                self.count_attempt(seqs, why, now)
+                self.count_attempt(seqs, reason, now_ms)
             }
-            Outcome::Refused(why) => self.split(seqs, why, now),
-            Outcome::Unknown(why) if seqs.len() > 1 && self.policy.keeps_total_order => self.split(seqs, why, now),
-            Outcome::Unknown(why) | Outcome::Later { why, .. } if self.is_at_fault(seqs, why) => {
+            SendOutcome::Rejected(reason) => self.bisect(seqs, reason, now_ms),
+            SendOutcome::Unclassified(reason) if seqs.len() > 1 && self.policy.keeps_total_order => self.bisect(seqs, reason, now_ms),
+            SendOutcome::Unclassified(reason) | SendOutcome::RetryLater { reason, .. } if self.is_at_fault(seqs, reason) => {
                 self.failures = 0;
-                self.count_attempt(seqs, why, now)
+                self.count_attempt(seqs, reason, now_ms)
             }
-            Outcome::Unknown(why) => self.schedule_retry(seqs, why, None, now),
-            Outcome::Later { why, wait, .. } => self.schedule_retry(seqs, why, Some(*wait), now),
+            SendOutcome::Unclassified(reason) => self.schedule_retry(seqs, reason, None, now_ms),
+            SendOutcome::RetryLater { reason, retry_after_ms, .. } => self.schedule_retry(seqs, reason, Some(*retry_after_ms), now_ms),
         }
     }
 
     /// Whether this is one item that fails with an error which a later one did not get.
-    pub fn is_at_fault(&self, seqs: &[Seq], why: &str) -> bool {
-        let ([seq], Some(witness)) = (seqs, &self.isolation.witness) else { return false };
-        let is_in_line = self.letters.get(seq).is_some_and(|letter| self.policy.line(&letter.item) == witness.line);
-        is_in_line && *seq < witness.seq && without_content(why) == witness.error
+    pub fn is_at_fault(&self, seqs: &[Seq], reason: &str) -> bool {
+        let ([seq], Some(successful_probe)) = (seqs, &self.isolation.successful_probe) else { return false };
+        let is_in_lane = self.entries.get(seq).is_some_and(|queued| self.policy.lane_key(&queued.item) == successful_probe.lane);
+        is_in_lane && *seq < successful_probe.seq && strip_sensitive_details(reason) == successful_probe.error
     }
 
     /// If the probe is among these items, the suspect gets its last attempt now.
-    pub(super) fn note_success(&mut self, seqs: &[Seq], now: u64) {
+    pub(super) fn record_success(&mut self, seqs: &[Seq], now_ms: u64) {
         self.isolation.rounds = 0;
         // If the suspect has arrived after all, it was the sink that failed.
-        self.isolation.witness.take_if(|witness| seqs.contains(&witness.suspect));
+        self.isolation.successful_probe.take_if(|successful_probe| seqs.contains(&successful_probe.suspect));
         let Some(probe) = self.isolation.probe.take_if(|probe| seqs.contains(&probe.seq)) else { return };
-        let Some(suspect) = self.letters.get_mut(&probe.suspect) else { return };
-        suspect.due = now;
-        let line = self.policy.line(&suspect.item).to_owned();
-        let error = without_content(&suspect.outcome).to_owned();
-        self.isolation.witness = Some(Witness { suspect: probe.suspect, seq: probe.seq, line, error });
-        self.line_up(probe.suspect);
+        let Some(suspect) = self.entries.get_mut(&probe.suspect) else { return };
+        suspect.due_at_ms = now_ms;
+        let lane = self.policy.lane_key(&suspect.item).to_owned();
+        let error = strip_sensitive_details(&suspect.last_error).to_owned();
+        self.isolation.successful_probe = Some(SuccessfulProbe { suspect: probe.suspect, seq: probe.seq, lane, error });
+        self.schedule(probe.suspect);
     }
 
     /// The sink is down. These items are next again, and the attempt does not count.
-    fn put_back(&mut self, seqs: &[Seq]) {
+    fn requeue(&mut self, seqs: &[Seq]) {
         for seq in seqs {
-            if !self.is_first_in_line(*seq) {
+            if !self.is_first_in_lane(*seq) {
                 continue;
             }
-            if let Some(letter) = self.letters.get_mut(seq).filter(|_| self.policy.keeps_total_order) {
+            if let Some(queued) = self.entries.get_mut(seq).filter(|_| self.policy.keeps_total_order) {
                 // Connections that break again and again during an outage must not make it a suspect.
-                letter.failures = 0;
+                queued.failures = 0;
             }
-            self.line_up(*seq);
+            self.schedule(*seq);
         }
     }
 
     /// Sends a batch again in two halves, to find the item that causes the error.
-    fn split(&mut self, seqs: &[Seq], why: &str, now: u64) -> Vec<Seq> {
+    fn bisect(&mut self, seqs: &[Seq], reason: &str, now_ms: u64) -> Vec<Seq> {
         self.failures = 0;
         for seq in seqs {
-            if let Some(letter) = self.letters.get_mut(seq) {
-                letter.together = seqs.len().div_ceil(2);
+            if let Some(queued) = self.entries.get_mut(seq) {
+                queued.max_batch_size = seqs.len().div_ceil(2);
             }
         }
-        for seq in self.count_attempt(seqs, why, now) {
-            self.line_up(seq);
+        for seq in self.count_attempt(seqs, reason, now_ms) {
+            self.schedule(seq);
         }
         Vec::new()
     }
 
     /// `wait` is how long the sink has asked to wait, or `None` after an error of unknown kind.
-    fn schedule_retry(&mut self, seqs: &[Seq], why: &str, wait: Option<u64>, now: u64) -> Vec<Seq> {
-        let is_unknown = wait.is_none();
-        let wait = wait.unwrap_or_default();
-        self.count_failure(wait, now);
-        let mut given_up = Vec::new();
-        for seq in self.count_attempt(seqs, why, now) {
-            let Some(letter) = self.letters.get_mut(&seq) else { continue };
+    fn schedule_retry(&mut self, seqs: &[Seq], reason: &str, retry_after_ms: Option<u64>, now_ms: u64) -> Vec<Seq> {
+        let is_unknown = retry_after_ms.is_none();
+        let retry_after_ms = retry_after_ms.unwrap_or_default();
+        self.count_failure(retry_after_ms, now_ms);
+        let mut exhausted = Vec::new();
+        for seq in self.count_attempt(seqs, reason, now_ms) {
+            let Some(queued) = self.entries.get_mut(&seq) else { continue };
             // An early retry does not change the schedule.
-            if now >= letter.due {
-                letter.failures += 1;
-                let age = now.saturating_sub(letter.first_tried);
-                if letter.failures >= self.policy.attempts || age >= self.policy.expiry {
-                    given_up.push(seq);
+            if now_ms >= queued.due_at_ms {
+                queued.failures += 1;
+                let age = now_ms.saturating_sub(queued.first_attempt_at_ms);
+                if queued.failures >= self.policy.max_attempts || age >= self.policy.expiry_ms {
+                    exhausted.push(seq);
                     continue;
                 }
-                letter.due = now + self.policy.delay(seq, letter.failures, now).max(wait);
+                queued.due_at_ms = now_ms + self.policy.retry_delay_ms(seq, queued.failures, now_ms).max(retry_after_ms);
             }
-            if !(seqs.len() == 1 && self.may_probe(seq, is_unknown, now) && self.begin_round(seq, now)) {
-                self.line_up(seq);
+            if !(seqs.len() == 1 && self.may_probe(seq, is_unknown, now_ms) && self.begin_round(seq, now_ms)) {
+                self.schedule(seq);
             }
         }
-        if !given_up.is_empty() {
+        if !exhausted.is_empty() {
             // What comes after it may work.
-            self.probe_at = now + wait;
+            self.probe_at_ms = now_ms + retry_after_ms;
         }
-        given_up
+        exhausted
     }
 
-    fn count_failure(&mut self, wait: u64, now: u64) {
+    fn count_failure(&mut self, retry_after_ms: u64, now_ms: u64) {
         self.failures = self.failures.saturating_add(1);
         if self.is_down() {
-            self.probe_at = now + self.probe().max(wait);
+            self.probe_at_ms = now_ms + self.probe_delay_ms().max(retry_after_ms);
         }
     }
 
     /// Notes the attempt in these items, and returns those that are the first of their line.
-    fn count_attempt(&mut self, seqs: &[Seq], why: &str, now: u64) -> Vec<Seq> {
+    fn count_attempt(&mut self, seqs: &[Seq], reason: &str, now_ms: u64) -> Vec<Seq> {
         for seq in seqs {
-            let Some(letter) = self.letters.get_mut(seq) else { continue };
-            letter.attempts += 1;
-            if letter.first_tried == 0 {
-                letter.first_tried = now;
+            let Some(queued) = self.entries.get_mut(seq) else { continue };
+            queued.attempts += 1;
+            if queued.first_attempt_at_ms == 0 {
+                queued.first_attempt_at_ms = now_ms;
             }
-            letter.note(why);
+            queued.record_error(reason);
         }
-        seqs.iter().copied().filter(|seq| self.is_first_in_line(*seq)).collect()
+        seqs.iter().copied().filter(|seq| self.is_first_in_lane(*seq)).collect()
     }
 
-    fn is_first_in_line(&self, seq: Seq) -> bool {
-        self.line_of(seq).and_then(VecDeque::front) == Some(&seq)
+    fn is_first_in_lane(&self, seq: Seq) -> bool {
+        self.lane_of(seq).and_then(VecDeque::front) == Some(&seq)
     }
 
     /// A probe breaks the order if the sink recovers just then, so it is only sent for an item that keeps failing.
-    fn may_probe(&self, suspect: Seq, is_unknown: bool, now: u64) -> bool {
-        let Some(letter) = self.letters.get(&suspect).filter(|_| self.isolation.probe.is_none()) else { return false };
-        let keeps_failing = is_unknown && letter.failures >= MIN_FAILURES_BEFORE_PROBE;
+    fn may_probe(&self, suspect: Seq, is_unknown: bool, now_ms: u64) -> bool {
+        let Some(queued) = self.entries.get(&suspect).filter(|_| self.isolation.probe.is_none()) else { return false };
+        let keeps_failing = is_unknown && queued.failures >= MIN_FAILURES_BEFORE_PROBE;
         if self.policy.keeps_total_order {
             return keeps_failing;
         }
-        let is_old = now.saturating_sub(letter.first_tried) >= MIN_AGE_BEFORE_PROBE_MS;
+        let is_old = now_ms.saturating_sub(queued.first_attempt_at_ms) >= MIN_AGE_BEFORE_PROBE_MS;
         // A full queue holds up all other clients too.
-        self.room() == 0 || keeps_failing && is_old && now >= self.isolation.next_round_at
+        self.remaining_capacity() == 0 || keeps_failing && is_old && now_ms >= self.isolation.next_round_at_ms
     }
 
     /// Returns whether there is an item to probe with.
-    fn begin_round(&mut self, suspect: Seq, now: u64) -> bool {
-        let has_begun = self.send_probe(suspect, 1, now);
+    fn begin_round(&mut self, suspect: Seq, now_ms: u64) -> bool {
+        let has_begun = self.send_probe(suspect, 1, now_ms);
         if has_begun {
             self.isolation.rounds += 1;
-            self.isolation.next_round_at = now + PROBE_INTERVAL_MS;
+            self.isolation.next_round_at_ms = now_ms + PROBE_INTERVAL_MS;
         }
         has_begun
     }
 
-    fn send_probe(&mut self, suspect: Seq, distance: usize, now: u64) -> bool {
-        let Some(seq) = self.line_of(suspect).and_then(|line| line.get(distance).copied()) else { return false };
-        if let Some(letter) = self.letters.get_mut(&seq) {
-            letter.due = now;
+    fn send_probe(&mut self, suspect: Seq, distance: usize, now_ms: u64) -> bool {
+        let Some(seq) = self.lane_of(suspect).and_then(|lane| lane.get(distance).copied()) else { return false };
+        if let Some(queued) = self.entries.get_mut(&seq) {
+            queued.due_at_ms = now_ms;
         }
-        self.later.insert((now, seq));
-        self.isolation.probe = Some(Probe { suspect, seq, distance });
+        self.scheduled.insert((now_ms, seq));
+        self.isolation.probe = Some(ActiveProbe { suspect, seq, distance });
         true
     }
 
     /// The probe may be bad too, so the next one is tried, unless the error shows that the whole sink fails.
-    fn probe_failed(&mut self, probe: Probe, outcome: &Outcome, now: u64) {
-        self.count_attempt(&[probe.seq], outcome.error().unwrap_or_default(), now);
-        if let Some(letter) = self.letters.get_mut(&probe.seq) {
-            letter.due = 0;
+    fn handle_probe_failure(&mut self, probe: ActiveProbe, outcome: &SendOutcome, now_ms: u64) {
+        self.count_attempt(&[probe.seq], outcome.error().unwrap_or_default(), now_ms);
+        if let Some(queued) = self.entries.get_mut(&probe.seq) {
+            queued.due_at_ms = 0;
         }
         let next = match outcome {
-            Outcome::Unknown(_) | Outcome::Refused(_) => self.next_distance(probe),
-            Outcome::Later { wait, .. } => {
-                self.count_failure(*wait, now);
+            SendOutcome::Unclassified(_) | SendOutcome::Rejected(_) => self.next_distance(probe),
+            SendOutcome::RetryLater { retry_after_ms, .. } => {
+                self.count_failure(*retry_after_ms, now_ms);
                 None
             }
-            Outcome::Down(_) | Outcome::Arrived => None,
+            SendOutcome::Unavailable(_) | SendOutcome::Delivered => None,
         };
-        if !next.is_some_and(|distance| self.send_probe(probe.suspect, distance, now)) {
-            self.line_up(probe.suspect);
+        if !next.is_some_and(|distance| self.send_probe(probe.suspect, distance, now_ms)) {
+            self.schedule(probe.suspect);
         }
     }
 
-    fn next_distance(&self, probe: Probe) -> Option<usize> {
+    fn next_distance(&self, probe: ActiveProbe) -> Option<usize> {
         if probe.distance < NEAR_PROBES {
             return Some(probe.distance + 1);
         }
-        let last = self.line_of(probe.suspect)?.len() - 1;
+        let last = self.lane_of(probe.suspect)?.len() - 1;
         let far = last.min(NEAR_PROBES << (self.isolation.rounds % FAR_PROBE_STEPS).max(1));
         (probe.distance == NEAR_PROBES && far > NEAR_PROBES).then_some(far)
     }
 
     /// When [`Self::retry_early`] returns an item, if one waits.
     pub(super) fn early_retry_at(&self) -> Option<u64> {
-        let is_blocked = self.fresh.is_empty() && self.room() == 0 && self.isolation.probe.is_none();
-        (is_blocked && !self.policy.keeps_total_order).then_some(self.isolation.next_round_at)
+        let is_blocked = self.fresh.is_empty() && self.remaining_capacity() == 0 && self.isolation.probe.is_none();
+        (is_blocked && !self.policy.keeps_total_order).then_some(self.isolation.next_round_at_ms)
     }
 
     /// A queue that is full of items which wait for others accepts nothing. So the item that holds up the most is retried
     /// before its time, once a minute, which leads to a round of probes.
-    pub(super) fn retry_early(&mut self, now: u64) -> Option<Seq> {
-        self.early_retry_at().filter(|at| *at <= now)?;
-        let worst = self.later.iter().copied().max_by_key(|(_, seq)| self.line_of(*seq).map_or(0, VecDeque::len))?;
-        self.isolation.next_round_at = now + PROBE_INTERVAL_MS;
-        self.later.remove(&worst);
+    pub(super) fn retry_early(&mut self, now_ms: u64) -> Option<Seq> {
+        self.early_retry_at().filter(|at| *at <= now_ms)?;
+        let worst = self.scheduled.iter().copied().max_by_key(|(_, seq)| self.lane_of(*seq).map_or(0, VecDeque::len))?;
+        self.isolation.next_round_at_ms = now_ms + PROBE_INTERVAL_MS;
+        self.scheduled.remove(&worst);
         Some(worst.1)
     }
 }

@@ -1,107 +1,107 @@
 use std::sync::Arc;
 
-use rollcall_cluster::feed::Recorded;
+use rollcall_cluster::feed::RecordedEvent;
 use rollcall_proto::ids::Seq;
-use rollcall_proto::schema::roster::Event;
+use rollcall_proto::schema::roster::LifecycleEvent;
 
 use super::*;
-use crate::outcome::Outcome;
+use crate::outcome::SendOutcome;
 
-fn record(seq: u64, client: &str) -> Arc<Recorded> {
-    Recorded::new(Event { seq, client_id: client.into(), ..Event::default() })
+fn record(seq: u64, client: &str) -> Arc<RecordedEvent> {
+    RecordedEvent::new(LifecycleEvent { seq, client_id: client.into(), ..LifecycleEvent::default() })
 }
 
-fn queue(clients: &[&str]) -> Queue<Arc<Recorded>> {
-    let policy = RetryPolicy {
-        retry: vec![10, 30, 60],
-        jitter: 0,
+fn queue(clients: &[&str]) -> DeliveryQueue<Arc<RecordedEvent>> {
+    let policy = SinkRetryPolicy {
+        delays_ms: vec![10, 30, 60],
+        jitter_percent: 0,
         keeps_total_order: false,
-        attempts: 5,
-        expiry: 10_000,
-        window: 100,
-        bytes: usize::MAX,
+        max_attempts: 5,
+        expiry_ms: 10_000,
+        max_items: 100,
+        max_bytes: usize::MAX,
     };
-    let mut queue = Queue::new(policy, Seq(0));
+    let mut queue = DeliveryQueue::new(policy, Seq(0));
     for (seq, client) in (1..).zip(clients) {
-        queue.take(record(seq, client), true);
+        queue.push(record(seq, client), true);
     }
     queue
 }
 
-fn next(queue: &mut Queue<Arc<Recorded>>, now: u64, most: usize) -> Vec<u64> {
-    queue.next(now, most).iter().map(|record| record.event.seq).collect()
+fn next(queue: &mut DeliveryQueue<Arc<RecordedEvent>>, now: u64, max_items: usize) -> Vec<u64> {
+    queue.next_batch(now, max_items).iter().map(|record| record.event.seq).collect()
 }
 
 /// The entries that go from the registry when these have arrived.
-fn arrived(queue: &mut Queue<Arc<Recorded>>, seqs: &[Seq], now: u64) -> Vec<Seq> {
-    queue.arrived(seqs, now).iter().filter(|letter| letter.is_stored()).map(|letter| letter.item.event.seq()).collect()
+fn mark_delivered(queue: &mut DeliveryQueue<Arc<RecordedEvent>>, seqs: &[Seq], now: u64) -> Vec<Seq> {
+    queue.mark_delivered(seqs, now).iter().filter(|queued| queued.is_stored()).map(|queued| queued.item.event.seq()).collect()
 }
 
 #[test]
-fn one_event_of_a_client_is_on_its_way_and_the_others_are_not_held_up() {
+fn one_event_per_client_is_in_flight_without_blocking_other_clients() {
     let mut queue = queue(&["a", "a", "b", "a", "c"]);
     assert_eq!([next(&mut queue, 0, 1), next(&mut queue, 0, 1)], [[1], [3]]);
     assert_eq!(queue.position(), Seq(0));
-    assert_eq!(arrived(&mut queue, &[Seq(1)], 0), []);
+    assert_eq!(mark_delivered(&mut queue, &[Seq(1)], 0), []);
     assert_eq!((queue.position(), next(&mut queue, 0, 1)), (Seq(1), vec![2]), "in order");
     assert_eq!((next(&mut queue, 0, 9), next(&mut queue, 0, 9)), (vec![5], vec![]));
-    queue.arrived(&[Seq(3), Seq(5)], 0);
-    queue.arrived(&[Seq(2)], 0);
+    queue.mark_delivered(&[Seq(3), Seq(5)], 0);
+    queue.mark_delivered(&[Seq(2)], 0);
     assert_eq!((next(&mut queue, 0, 9), queue.position()), (vec![4], Seq(3)));
-    queue.arrived(&[Seq(4)], 0);
-    assert_eq!((queue.position(), queue.room(), queue.wakes_at()), (Seq(5), 100, None));
+    queue.mark_delivered(&[Seq(4)], 0);
+    assert_eq!((queue.position(), queue.remaining_capacity(), queue.next_wakeup_ms()), (Seq(5), 100, None));
 }
 
 #[test]
-fn a_batch_takes_a_client_s_events_in_order_and_comes_back_whole() {
+fn failed_batch_is_retried_in_per_client_order() {
     let mut queue = queue(&["a", "a", "b", "a"]);
     assert_eq!(next(&mut queue, 0, 9), [1, 2, 3, 4]);
-    assert!(queue.failed(&[Seq(1), Seq(2), Seq(3), Seq(4)], &Outcome::later("500"), 100).is_empty());
-    assert_eq!((next(&mut queue, 109, 9), queue.wakes_at()), (vec![], Some(110)));
+    assert!(queue.handle_failure(&[Seq(1), Seq(2), Seq(3), Seq(4)], &SendOutcome::retry_later("500"), 100).is_empty());
+    assert_eq!((next(&mut queue, 109, 9), queue.next_wakeup_ms()), (vec![], Some(110)));
     assert_eq!(next(&mut queue, 110, 9), [1], "what failed once goes alone");
-    queue.arrived(&[Seq(1)], 110);
+    queue.mark_delivered(&[Seq(1)], 110);
     assert_eq!((next(&mut queue, 110, 9), next(&mut queue, 110, 9)), (vec![3], vec![2, 4]));
 }
 
 #[test]
-fn attempts_are_as_far_apart_as_documented_until_it_is_given_up() {
+fn retries_follow_the_schedule_until_dead_lettered() {
     let mut queue = queue(&["a", "a"]);
     let mut at = 1_000;
     for step in [10, 30, 60, 60] {
         assert_eq!(next(&mut queue, at, 1), [1]);
-        assert!(queue.failed(&[Seq(1)], &Outcome::later("timeout"), at).is_empty());
+        assert!(queue.handle_failure(&[Seq(1)], &SendOutcome::retry_later("timeout"), at).is_empty());
         assert_eq!(next(&mut queue, at + step - 1, 1), [0; 0]);
         at += step;
     }
     assert_eq!(next(&mut queue, at, 1), [1]);
-    assert_eq!(queue.failed(&[Seq(1)], &Outcome::later("timeout"), at), [Seq(1)]);
-    assert_eq!(queue.letter(Seq(1)).map(|letter| (letter.attempts, &*letter.outcome)), Some((5, "timeout")));
+    assert_eq!(queue.handle_failure(&[Seq(1)], &SendOutcome::retry_later("timeout"), at), [Seq(1)]);
+    assert_eq!(queue.queued(Seq(1)).map(|queued| (queued.attempts, &*queued.last_error)), Some((5, "timeout")));
     assert_eq!(next(&mut queue, at + 100_000, 1), [0; 0], "it holds its line until it is put away");
-    queue.settle(&[Seq(1)]);
+    queue.remove(&[Seq(1)]);
     assert_eq!(next(&mut queue, at + 100_000, 1), [2]);
 }
 
 #[test]
-fn while_the_sink_is_down_new_events_are_tried_now_and_then_and_all_go_when_it_is_back() {
+fn down_sink_is_probed_with_backoff_and_flushed_on_recovery() {
     let clients: Vec<String> = (0..50).map(|number| number.to_string()).collect();
     let mut queue = queue(&clients.iter().map(String::as_str).collect::<Vec<_>>());
-    queue.policy.retry = vec![3_600_000];
+    queue.policy.delays_ms = vec![3_600_000];
     for seq in 1..=3 {
         assert_eq!(next(&mut queue, 0, 1), [seq]);
-        queue.failed(&[Seq(seq)], &Outcome::later("refused"), 0);
+        queue.handle_failure(&[Seq(seq)], &SendOutcome::retry_later("refused"), 0);
     }
     assert!(queue.is_down() && next(&mut queue, 999, 9).is_empty());
     assert_eq!((next(&mut queue, 1_000, 9), next(&mut queue, 1_000, 9)), (vec![4], vec![]));
-    queue.failed(&[Seq(4)], &Outcome::later("refused"), 1_000);
+    queue.handle_failure(&[Seq(4)], &SendOutcome::retry_later("refused"), 1_000);
     assert_eq!((next(&mut queue, 2_999, 9), next(&mut queue, 3_000, 9)), (vec![], vec![5]));
-    queue.arrived(&[Seq(5)], 3_000);
+    queue.mark_delivered(&[Seq(5)], 3_000);
     assert_eq!(next(&mut queue, 3_000, 1), [1], "not in an hour");
     assert_eq!([2, 3, 4].map(|_| next(&mut queue, 3_000, 9)), [[2], [3], [4]]);
     assert_eq!(next(&mut queue, 3_000, 100).len(), 45);
 }
 
 #[test]
-fn a_batch_that_is_refused_is_halved_until_the_event_at_fault_is_found() {
+fn rejected_batch_is_bisected_to_find_the_faulty_event() {
     let mut queue = queue(&["a"; 100]);
     let mut requests = 0;
     let mut taken = Vec::new();
@@ -113,14 +113,14 @@ fn a_batch_that_is_refused_is_halved_until_the_event_at_fault_is_found() {
         }
         requests += 1;
         if !seqs.contains(&Seq(70)) {
-            queue.arrived(&seqs, 1);
+            queue.mark_delivered(&seqs, 1);
             taken.extend(seqs);
             continue;
         }
-        for seq in queue.failed(&seqs, &Outcome::Refused("400".into()), 1) {
-            let letter = queue.letter(seq).expect("it waits to be put away");
-            dead.push((seq, letter.attempts, letter.outcome.clone()));
-            queue.settle(&[seq]);
+        for seq in queue.handle_failure(&seqs, &SendOutcome::Rejected("400".into()), 1) {
+            let queued = queue.queued(seq).expect("it waits to be put away");
+            dead.push((seq, queued.attempts, queued.last_error.clone()));
+            queue.remove(&[seq]);
         }
     }
     let others: Vec<Seq> = (1..=100).filter(|seq| *seq != 70).map(Seq).collect();
@@ -129,78 +129,78 @@ fn a_batch_that_is_refused_is_halved_until_the_event_at_fault_is_found() {
 }
 
 #[test]
-fn when_there_is_no_room_for_another_dead_letter_the_event_is_sent_later_again() {
+fn event_is_retried_when_dead_letter_storage_is_full() {
     let mut queue = queue(&["a", "a"]);
     assert_eq!(next(&mut queue, 1, 1), [1]);
-    assert_eq!(queue.failed(&[Seq(1)], &Outcome::Refused("400".into()), 1), [Seq(1)]);
-    queue.spare(Seq(1), 1);
+    assert_eq!(queue.handle_failure(&[Seq(1)], &SendOutcome::Rejected("400".into()), 1), [Seq(1)]);
+    queue.postpone(Seq(1), 1);
     assert_eq!((next(&mut queue, 60, 9), next(&mut queue, 61, 9)), (vec![], vec![1]));
-    queue.arrived(&[Seq(1)], 61);
+    queue.mark_delivered(&[Seq(1)], 61);
     assert_eq!(next(&mut queue, 61, 9), [2]);
 }
 
 #[test]
-fn an_event_for_which_a_full_queue_waits_is_given_up_when_the_next_one_arrives() {
+fn event_blocking_a_full_queue_is_dead_lettered_after_a_successful_probe() {
     let mut queue = queue(&["a"; 100]);
-    queue.policy.retry = vec![3_600_000];
-    queue.policy.expiry = u64::MAX;
-    assert_eq!((queue.room(), next(&mut queue, 1, 1)), (0, vec![1]));
-    assert!(queue.failed(&[Seq(1)], &Outcome::later("500"), 1).is_empty());
+    queue.policy.delays_ms = vec![3_600_000];
+    queue.policy.expiry_ms = u64::MAX;
+    assert_eq!((queue.remaining_capacity(), next(&mut queue, 1, 1)), (0, vec![1]));
+    assert!(queue.handle_failure(&[Seq(1)], &SendOutcome::retry_later("500"), 1).is_empty());
     assert_eq!(next(&mut queue, 1, 1), [2], "is it the sink or the event?");
-    assert!(queue.failed(&[Seq(2)], &Outcome::later("500"), 1).is_empty());
-    assert_eq!((next(&mut queue, 2, 1), queue.wakes_at()), (vec![], Some(60_001)), "it is the sink");
+    assert!(queue.handle_failure(&[Seq(2)], &SendOutcome::retry_later("500"), 1).is_empty());
+    assert_eq!((next(&mut queue, 2, 1), queue.next_wakeup_ms()), (vec![], Some(60_001)), "it is the sink");
     assert_eq!(next(&mut queue, 60_001, 1), [1]);
-    assert!(queue.failed(&[Seq(1)], &Outcome::later("500"), 60_001).is_empty());
+    assert!(queue.handle_failure(&[Seq(1)], &SendOutcome::retry_later("500"), 60_001).is_empty());
     assert_eq!(next(&mut queue, 60_001, 1), [2]);
-    queue.arrived(&[Seq(2)], 60_001);
+    queue.mark_delivered(&[Seq(2)], 60_001);
     assert_eq!(next(&mut queue, 60_001, 1), [1]);
-    assert_eq!(queue.failed(&[Seq(1)], &Outcome::later("500"), 60_001), [Seq(1)], "it is the event");
-    queue.settle(&[Seq(1)]);
+    assert_eq!(queue.handle_failure(&[Seq(1)], &SendOutcome::retry_later("500"), 60_001), [Seq(1)], "it is the event");
+    queue.remove(&[Seq(1)]);
     assert_eq!(next(&mut queue, 60_001, 2), [3, 4]);
 }
 
 #[test]
-fn the_position_passes_only_what_the_registry_has() {
+fn position_advances_only_past_delivered_or_stored_items() {
     let mut queue = queue(&["a", "b", "a"]);
     assert_eq!(next(&mut queue, 0, 1), [1]);
-    queue.failed(&[Seq(1)], &Outcome::later("500"), 0);
+    queue.handle_failure(&[Seq(1)], &SendOutcome::retry_later("500"), 0);
     assert_eq!(next(&mut queue, 0, 1), [2]);
-    queue.arrived(&[Seq(2)], 0);
-    assert_eq!((queue.to_keep(), queue.position()), (vec![Seq(1), Seq(3)], Seq(0)), "with the later one of its client");
-    queue.is_kept(Seq(1));
-    queue.is_kept(Seq(3));
-    assert_eq!((queue.to_keep(), queue.position()), (vec![], Seq(3)));
+    queue.mark_delivered(&[Seq(2)], 0);
+    assert_eq!((queue.items_to_store(), queue.position()), (vec![Seq(1), Seq(3)], Seq(0)), "with the later one of its client");
+    queue.mark_stored(Seq(1));
+    queue.mark_stored(Seq(3));
+    assert_eq!((queue.items_to_store(), queue.position()), (vec![], Seq(3)));
 
-    let mut again = Queue::new(queue.policy.clone(), Seq(3));
+    let mut again = DeliveryQueue::new(queue.policy.clone(), Seq(3));
     for seq in [1, 3] {
-        let letter = queue.letter(Seq(seq)).expect("it waits");
-        let Letter { item, attempts, first_tried, due, outcome, .. } = letter.clone();
-        again.restore(Letter::kept(item, attempts, first_tried, due, outcome));
+        let queued = queue.queued(Seq(seq)).expect("it waits");
+        let QueuedItem { item, attempts, first_attempt_at_ms, due_at_ms, last_error, .. } = queued.clone();
+        again.restore(QueuedItem::from_stored(item, attempts, first_attempt_at_ms, due_at_ms, last_error));
     }
-    again.take(record(4, "a"), true);
+    again.push(record(4, "a"), true);
     assert_eq!((next(&mut again, 9, 9), next(&mut again, 10, 9)), (vec![], vec![1]));
-    assert_eq!(arrived(&mut again, &[Seq(1)], 10), [Seq(1)], "its entry goes");
+    assert_eq!(mark_delivered(&mut again, &[Seq(1)], 10), [Seq(1)], "its entry goes");
     assert_eq!(next(&mut again, 10, 9), [3, 4]);
 }
 
 /// Runs a queue of 100 events for a simulated hour. `fails` says whether a request with these events fails at this time, with
 /// an error of unknown kind. Returns what has arrived, in order, and the dead letters.
 fn run_for_an_hour(keeps_total_order: bool, fails: impl Fn(&[u64], u64) -> bool) -> (Vec<u64>, Vec<u64>) {
-    let policy = RetryPolicy { retry: vec![60_000], attempts: 100, expiry: u64::MAX, window: 200, ..queue(&[]).policy };
-    let mut queue = Queue::new(if keeps_total_order { policy.with_total_order() } else { policy }, Seq(0));
-    (1..=100).for_each(|seq| queue.take(record(seq, "a"), true));
+    let policy = SinkRetryPolicy { delays_ms: vec![60_000], max_attempts: 100, expiry_ms: u64::MAX, max_items: 200, ..queue(&[]).policy };
+    let mut queue = DeliveryQueue::new(if keeps_total_order { policy.with_total_order() } else { policy }, Seq(0));
+    (1..=100).for_each(|seq| queue.push(record(seq, "a"), true));
     let mut delivered = Vec::new();
     let mut dead = Vec::new();
     let mut now = 1;
-    while let Some(at) = queue.wakes_at().filter(|at| *at < 3_600_000) {
+    while let Some(at) = queue.next_wakeup_ms().filter(|at| *at < 3_600_000) {
         now = now.max(at);
         let batch = next(&mut queue, now, if keeps_total_order { 100 } else { 1 });
         let seqs: Vec<Seq> = batch.iter().copied().map(Seq).collect();
         if fails(&batch, now) {
-            let given_up = queue.failed(&seqs, &Outcome::unknown("XX000"), now);
-            dead.extend(queue.settle(&given_up).iter().map(|letter| letter.item.event.seq));
+            let given_up = queue.handle_failure(&seqs, &SendOutcome::unclassified("XX000"), now);
+            dead.extend(queue.remove(&given_up).iter().map(|queued| queued.item.event.seq));
         } else {
-            queue.arrived(&seqs, now);
+            queue.mark_delivered(&seqs, now);
             delivered.extend(batch);
         }
     }
@@ -208,7 +208,7 @@ fn run_for_an_hour(keeps_total_order: bool, fails: impl Fn(&[u64], u64) -> bool)
 }
 
 #[test]
-fn an_unknown_error_that_keeps_hitting_some_events_isolates_them_and_keeps_the_order_of_the_rest() {
+fn unclassified_errors_isolate_faulty_events_and_keep_the_rest_in_order() {
     for keeps_total_order in [true, false] {
         let bad = [1, 40, 41, 42, 99];
         let (delivered, dead) =
@@ -226,7 +226,7 @@ fn a_long_run_of_bad_events_is_isolated_too() {
 }
 
 #[test]
-fn an_unknown_error_that_hits_every_event_gives_nothing_up() {
+fn unclassified_error_for_every_event_dead_letters_nothing() {
     for keeps_total_order in [true, false] {
         let (delivered, dead) = run_for_an_hour(keeps_total_order, |_, now| now < 1_800_000);
         assert_eq!((delivered, dead), ((1..=100).collect(), vec![]));
@@ -234,7 +234,7 @@ fn an_unknown_error_that_hits_every_event_gives_nothing_up() {
 }
 
 #[test]
-fn the_last_event_is_not_given_up_while_no_other_shows_that_the_sink_works() {
+fn last_event_is_not_dead_lettered_without_a_successful_probe() {
     let (delivered, dead) = run_for_an_hour(true, |batch, _| batch.contains(&100));
     assert_eq!((delivered, dead), ((1..100).collect(), vec![]));
 }

@@ -1,14 +1,14 @@
 //! A verifier for opportunistic encryption: it accepts any certificate whose key the server has.
 
-use rollcall_x509::Profile;
+use rollcall_x509::CertificateProfile;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
 #[derive(Debug)]
-pub struct AnyServer;
+pub struct AcceptAnyCertificate;
 
-impl ServerCertVerifier for AnyServer {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _certificate: &CertificateDer<'_>,
@@ -26,7 +26,7 @@ impl ServerCertVerifier for AnyServer {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Profile::Strict.verify_tls12_signature(message, certificate, signature)
+        CertificateProfile::Strict.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -35,10 +35,10 @@ impl ServerCertVerifier for AnyServer {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Profile::Strict.verify_tls13_signature(message, certificate, signature)
+        CertificateProfile::Strict.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        Profile::signature_schemes()
+        CertificateProfile::signature_schemes()
     }
 }

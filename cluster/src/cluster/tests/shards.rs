@@ -6,17 +6,17 @@ use std::path::Path;
 use rollcall_proto::ids::{GroupId, NodeId};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::shard::{Enqueue, Retain, command as shard_command, outcome as shard_outcome};
+use rollcall_proto::schema::shard::{Enqueue, SetRetained, shard_command as shard_command, shard_outcome as shard_outcome};
 use rollcall_state::message::to_body;
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::shard::ShardAnswer;
+use crate::shard::ShardResponse;
 
-const SHARDS: u32 = 4;
+const SHARD_COUNT: u32 = 4;
 
 /// Nodes that may not all run.
-struct Nodes {
+struct InProcessCluster {
     dir: TempDir,
     peers: Vec<String>,
     replicas: u32,
@@ -32,66 +32,66 @@ fn address(port: u16) -> String {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string()
 }
 
-fn node_config(dir: &Path, at: usize, address: &str, peers: Vec<String>, replicas: u32) -> Config {
-    Config {
-        node_name: format!("node-{at}"),
-        data_dir: dir.join(format!("node-{at}")),
+fn node_config(dir: &Path, node_index: usize, address: &str, peers: Vec<String>, replicas: u32) -> ClusterNodeConfig {
+    ClusterNodeConfig {
+        node_name: format!("node-{node_index}"),
+        data_dir: dir.join(format!("node-{node_index}")),
         peers,
         rpc_bind: address.parse().unwrap(),
         rpc_advertise: address.into(),
-        shards: SHARDS,
+        shards: SHARD_COUNT,
         replicas,
-        ..config(Duration::from_secs(2))
+        ..test_config(Duration::from_secs(2))
     }
 }
 
-impl Nodes {
-    async fn start(count: usize, replicas: u32) -> Nodes {
+impl InProcessCluster {
+    async fn start(count: usize, replicas: u32) -> InProcessCluster {
         let dir = TempDir::new().unwrap();
         let peers: Vec<String> = (0..count).map(|_| address(free_port())).collect();
-        let mut nodes = Nodes { dir, peers: peers.clone(), replicas, running: Vec::new() };
-        for (at, address) in peers.iter().enumerate() {
-            let config = node_config(nodes.dir.path(), at, address, peers.clone(), replicas);
-            nodes.running.push(Cluster::start(config, Arc::new(Nobody)).await.unwrap());
+        let mut nodes = InProcessCluster { dir, peers: peers.clone(), replicas, running: Vec::new() };
+        for (node_index, address) in peers.iter().enumerate() {
+            let config = node_config(nodes.dir.path(), node_index, address, peers.clone(), replicas);
+            nodes.running.push(Cluster::start(config, Arc::new(NoopObserver)).await.unwrap());
         }
-        nodes.ready().await;
+        nodes.wait_until_ready().await;
         nodes
     }
 
     /// A node that comes later, knowing only of one that is there.
-    async fn add(&mut self) {
+    async fn add_node(&mut self) {
         let own = address(free_port());
         let peers = vec![self.peers[1].clone(), own.clone()];
         let config = node_config(self.dir.path(), self.running.len(), &own, peers, self.replicas);
-        self.running.push(Cluster::start(config, Arc::new(Nobody)).await.unwrap());
-        self.ready().await;
+        self.running.push(Cluster::start(config, Arc::new(NoopObserver)).await.unwrap());
+        self.wait_until_ready().await;
     }
 
-    async fn ready(&self) {
-        until("all nodes are ready", || self.running.iter().all(|node| node.readiness().is_ok())).await;
-        until("all shards are formed", || {
+    async fn wait_until_ready(&self) {
+        wait_for("all nodes are ready", || self.running.iter().all(|node| node.readiness().is_ok())).await;
+        wait_for("all shards are formed", || {
             let roster = self.running[0].roster();
-            roster.placements().len() == SHARDS as usize && roster.placements().iter().all(|shard| shard.formed)
+            roster.placements().len() == SHARD_COUNT as usize && roster.placements().iter().all(|shard| shard.formed)
         })
         .await;
     }
 
-    fn holders(&self, shard: GroupId) -> usize {
+    fn replica_count(&self, shard: GroupId) -> usize {
         self.running.iter().filter(|node| node.shards().replica(shard).is_some()).count()
     }
 
-    fn held(&self, node: usize) -> usize {
-        (1..=SHARDS).filter(|shard| self.running[node].shards().replica(GroupId(*shard)).is_some()).count()
+    fn shard_count_on(&self, node: usize) -> usize {
+        (1..=SHARD_COUNT).filter(|shard| self.running[node].shards().replica(GroupId(*shard)).is_some()).count()
     }
 
     /// By their applied states; all replicas must agree at last.
-    async fn agree(&self) {
+    async fn wait_until_replicas_agree(&self) {
         let hash = |node: &Cluster, shard: GroupId| {
             let mut bytes = Vec::new();
-            node.outline(shard, &mut bytes).map(|written| written.map(|_| bytes).unwrap())
+            node.write_state_fingerprint(shard, &mut bytes).map(|written| written.map(|_| bytes).unwrap())
         };
-        until("all replicas agree", || {
-            (1..=SHARDS).all(|shard| {
+        wait_for("all replicas agree", || {
+            (1..=SHARD_COUNT).all(|shard| {
                 let mut states: Vec<_> = self.running.iter().filter_map(|node| hash(node, GroupId(shard))).collect();
                 states.dedup();
                 states.len() == 1
@@ -107,10 +107,10 @@ impl Nodes {
     }
 }
 
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+async fn wait_for(description: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
-    while !holds() {
-        assert!(started.elapsed() < PATIENCE * 2, "{what}: not within the time");
+    while !condition() {
+        assert!(started.elapsed() < TEST_TIMEOUT * 2, "{description}: not within the time");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -124,81 +124,81 @@ fn message(topic: &str) -> Message {
         properties: None,
         publisher: "".into(),
         expires_at: None,
-        retained_at: 0,
+        retained_index: 0,
         recipient: None,
     }
 }
 
 fn retain(topic: &str) -> shard_command::Kind {
-    shard_command::Kind::Retain(Retain { message: to_body(&message(topic)), ..Retain::default() })
+    shard_command::Kind::Retain(SetRetained { message: to_body(&message(topic)), ..SetRetained::default() })
 }
 
-async fn proposed(node: &Cluster, shard: GroupId, topic: &str) -> ShardAnswer {
-    timeout(PATIENCE, node.shards().submit(shard, retain(topic))).await.unwrap().unwrap()
+async fn submit_retain(node: &Cluster, shard: GroupId, topic: &str) -> ShardResponse {
+    timeout(TEST_TIMEOUT, node.shards().submit(shard, retain(topic))).await.unwrap().unwrap()
 }
 
-fn count(answer: &ShardAnswer) -> u64 {
-    match answer.outcome {
+fn done_count(response: &ShardResponse) -> u64 {
+    match response.outcome {
         shard_outcome::Kind::Done(done) => done.count,
         ref other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_is_answered_by_every_shard_and_the_leaders_are_spread() {
-    let nodes = Nodes::start(3, 3).await;
-    for (at, node) in nodes.running.iter().enumerate() {
-        for shard in 1..=SHARDS {
-            let answer = proposed(node, GroupId(shard), &format!("t/{at}/{shard}")).await;
-            assert_eq!(count(&answer), 1);
+async fn every_node_reaches_every_shard_and_leaders_are_balanced() {
+    let nodes = InProcessCluster::start(3, 3).await;
+    for (node_index, node) in nodes.running.iter().enumerate() {
+        for shard in 1..=SHARD_COUNT {
+            let response = submit_retain(node, GroupId(shard), &format!("t/{node_index}/{shard}")).await;
+            assert_eq!(done_count(&response), 1);
             assert!(
-                node.shards().replica(GroupId(shard)).unwrap().applied().borrow().0 + 1 >= answer.index.0,
+                node.shards().replica(GroupId(shard)).unwrap().applied().borrow().0 + 1 >= response.index.0,
                 "applied here"
             );
-            let confirmed = node.shards().confirm(GroupId(shard)).await.unwrap();
-            assert!(confirmed >= answer.index, "{confirmed} covers {}", answer.index);
+            let confirmed = node.shards().read_index(GroupId(shard)).await.unwrap();
+            assert!(confirmed >= response.index, "{confirmed} covers {}", response.index);
             let replica = node.shards().replica(GroupId(shard)).unwrap();
-            timeout(PATIENCE, replica.wait_applied(confirmed)).await.unwrap();
+            timeout(TEST_TIMEOUT, replica.wait_applied(confirmed)).await.unwrap();
         }
     }
-    nodes.agree().await;
-    until("each shard is led by its first member", || {
+    nodes.wait_until_replicas_agree().await;
+    wait_for("each shard is led by its first member", || {
         let placements = nodes.running[0].roster().placements().to_vec();
         placements.iter().all(|placement| {
-            let first = nodes.running.iter().find(|node| node.me() == NodeId(placement.members[0])).unwrap();
-            first.shards().leading(GroupId(placement.shard))
+            let first = nodes.running.iter().find(|node| node.node_id() == NodeId(placement.members[0])).unwrap();
+            first.shards().is_leader(GroupId(placement.shard))
         })
     })
     .await;
     let leads: Vec<usize> = nodes
         .running
         .iter()
-        .map(|node| (1..=SHARDS).filter(|shard| node.shards().leading(GroupId(*shard))).count())
+        .map(|node| (1..=SHARD_COUNT).filter(|shard| node.shards().is_leader(GroupId(*shard))).count())
         .collect();
     assert!(leads.iter().all(|count| (1..=2).contains(count)), "{leads:?}");
     nodes.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_replica_is_answered_by_the_leader() {
-    let nodes = Nodes::start(3, 1).await;
-    for shard in 1..=SHARDS {
-        assert_eq!(nodes.holders(GroupId(shard)), 1);
+async fn node_without_replica_gets_response_from_leader() {
+    let nodes = InProcessCluster::start(3, 1).await;
+    for shard in 1..=SHARD_COUNT {
+        assert_eq!(nodes.replica_count(GroupId(shard)), 1);
         for node in &nodes.running {
-            let answer = proposed(node, GroupId(shard), "t").await;
-            assert!(node.shards().confirm(GroupId(shard)).await.unwrap() >= answer.index);
+            let response = submit_retain(node, GroupId(shard), "t").await;
+            assert!(node.shards().read_index(GroupId(shard)).await.unwrap() >= response.index);
         }
     }
     nodes.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_waits_for_a_shard_is_answered_in_order_by_few_entries() {
-    let nodes = Nodes::start(1, 1).await;
+async fn queued_commands_are_batched_and_applied_in_order() {
+    let nodes = InProcessCluster::start(1, 1).await;
     let shards = nodes.running[0].shards();
-    let asking = (0..500).map(|at| shards.submit(GroupId(1), retain(&format!("t/{at}"))));
-    let answers = timeout(PATIENCE, futures_util::future::join_all(asking)).await.unwrap();
-    let indexes: Vec<u64> = answers.into_iter().map(|answer| answer.unwrap().index.0).collect();
+    let requests = (0..500).map(|number| shards.submit(GroupId(1), retain(&format!("t/{number}"))));
+    let responses = timeout(TEST_TIMEOUT, futures_util::future::join_all(requests)).await.unwrap();
+    let indexes: Vec<u64> = responses.into_iter().map(|response| response.unwrap().index.0).collect();
     assert!(indexes.is_sorted());
     let first = indexes[0];
     let last = indexes[indexes.len() - 1];
@@ -207,64 +207,64 @@ async fn what_waits_for_a_shard_is_answered_in_order_by_few_entries() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shard_outlives_the_node_that_led_it() {
-    let mut nodes = Nodes::start(3, 3).await;
-    proposed(&nodes.running[0], GroupId(1), "before").await;
-    let leader = nodes.running.iter().position(|node| node.shards().leading(GroupId(1))).unwrap();
+async fn shard_survives_loss_of_its_leader() {
+    let mut nodes = InProcessCluster::start(3, 3).await;
+    submit_retain(&nodes.running[0], GroupId(1), "before").await;
+    let leader = nodes.running.iter().position(|node| node.shards().is_leader(GroupId(1))).unwrap();
     let gone = nodes.running.remove(leader);
     gone.shutdown().await;
     for node in &nodes.running {
-        for shard in 1..=SHARDS {
-            proposed(node, GroupId(shard), "after").await;
+        for shard in 1..=SHARD_COUNT {
+            submit_retain(node, GroupId(shard), "after").await;
         }
     }
-    nodes.agree().await;
+    nodes.wait_until_replicas_agree().await;
     nodes.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_later_node_joins_learns_and_takes_over_shards() {
-    let mut nodes = Nodes::start(3, 3).await;
-    for shard in 1..=SHARDS {
-        proposed(&nodes.running[0], GroupId(shard), "before").await;
+async fn new_node_joins_as_learner_and_receives_shards() {
+    let mut nodes = InProcessCluster::start(3, 3).await;
+    for shard in 1..=SHARD_COUNT {
+        submit_retain(&nodes.running[0], GroupId(shard), "before").await;
     }
-    nodes.add().await;
+    nodes.add_node().await;
     let statuses = nodes.running[3].groups();
     assert_eq!((statuses[0].voters.len(), statuses[0].learners.len()), (3, 1), "a fourth does not vote");
-    until("three replicas of four shards are on four nodes", || (0..4).all(|node| nodes.held(node) == 3)).await;
-    for (node, shard) in nodes.running.iter().flat_map(|node| (1..=SHARDS).map(move |shard| (node, shard))) {
-        assert_eq!(nodes.holders(GroupId(shard)), 3);
-        proposed(node, GroupId(shard), "after").await;
+    wait_for("three replicas of four shards are on four nodes", || (0..4).all(|node| nodes.shard_count_on(node) == 3)).await;
+    for (node, shard) in nodes.running.iter().flat_map(|node| (1..=SHARD_COUNT).map(move |shard| (node, shard))) {
+        assert_eq!(nodes.replica_count(GroupId(shard)), 3);
+        submit_retain(node, GroupId(shard), "after").await;
     }
-    nodes.agree().await;
-    for shard in 1..=SHARDS {
+    nodes.wait_until_replicas_agree().await;
+    for shard in 1..=SHARD_COUNT {
         let left = nodes.running.iter().find(|node| node.shards().replica(GroupId(shard)).is_none()).unwrap();
         let prefix = format!("{shard}-");
         let mut files = std::fs::read_dir(left.config().data_dir.join("snapshots")).unwrap();
         assert!(!files.any(|file| file.unwrap().file_name().to_string_lossy().starts_with(&prefix)));
     }
-    nodes.add().await;
-    until("five nodes vote", || nodes.running[0].groups()[0].voters.len() == 5).await;
+    nodes.add_node().await;
+    wait_for("five nodes vote", || nodes.running[0].groups()[0].voters.len() == 5).await;
     nodes.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shard_is_there_after_a_restart() {
+async fn shard_state_survives_restart() {
     let dir = TempDir::new().unwrap();
     let start = || {
-        let config = Config { data_dir: dir.path().into(), ..config(Duration::from_secs(2)) };
-        Cluster::start(config, Arc::new(Nobody))
+        let config = ClusterNodeConfig { data_dir: dir.path().into(), ..test_config(Duration::from_secs(2)) };
+        Cluster::start(config, Arc::new(NoopObserver))
     };
-    let cluster = started(&dir).await;
-    until("the shard is formed", || cluster.roster().placements().first().is_some_and(|shard| shard.formed)).await;
+    let cluster = start_ready_node(&dir).await;
+    wait_for("the shard is formed", || cluster.roster().placements().first().is_some_and(|shard| shard.formed)).await;
     let enqueue = Enqueue { message: to_body(&message("t")), ..Enqueue::default() };
-    let answer = cluster.shards().submit(GroupId(1), shard_command::Kind::Enqueue(enqueue)).await.unwrap();
-    assert_eq!(count(&answer), 0, "there is no inbox");
-    proposed(&cluster, GroupId(1), "kept").await;
+    let response = cluster.shards().submit(GroupId(1), shard_command::Kind::Enqueue(enqueue)).await.unwrap();
+    assert_eq!(done_count(&response), 0, "there is no inbox");
+    submit_retain(&cluster, GroupId(1), "kept").await;
     let before = shard_bytes(&cluster);
     cluster.shutdown().await;
     drop(cluster);
-    let again = timeout(PATIENCE, async {
+    let restarted = timeout(TEST_TIMEOUT, async {
         loop {
             match start().await {
                 Ok(cluster) => return cluster,
@@ -272,16 +272,16 @@ async fn a_shard_is_there_after_a_restart() {
             }
         }
     });
-    let again = again.await.unwrap();
-    until("the shard is led again", || again.shards().leading(GroupId(1))).await;
-    let index = again.shards().confirm(GroupId(1)).await.unwrap();
-    timeout(PATIENCE, again.shards().replica(GroupId(1)).unwrap().wait_applied(index)).await.unwrap();
-    assert_eq!(shard_bytes(&again), before);
-    again.shutdown().await;
+    let restarted = restarted.await.unwrap();
+    wait_for("the shard is led again", || restarted.shards().is_leader(GroupId(1))).await;
+    let index = restarted.shards().read_index(GroupId(1)).await.unwrap();
+    timeout(TEST_TIMEOUT, restarted.shards().replica(GroupId(1)).unwrap().wait_applied(index)).await.unwrap();
+    assert_eq!(shard_bytes(&restarted), before);
+    restarted.shutdown().await;
 }
 
 fn shard_bytes(cluster: &Cluster) -> Vec<u8> {
     let mut bytes = Vec::new();
-    cluster.outline(GroupId(1), &mut bytes).unwrap().unwrap();
+    cluster.write_state_fingerprint(GroupId(1), &mut bytes).unwrap().unwrap();
     bytes
 }

@@ -14,12 +14,12 @@ use rollcall_proto::schema::node as wire;
 use rollcall_storage::RaftLog;
 use tokio::sync::oneshot;
 
-use super::wire::{from_entry, from_log_id, from_vote, to_entry, to_log_id, to_vote};
-use super::{Entry, LogId, TypeConfig, Vote};
-use crate::node::blocking::blocking;
+use super::wire::{encode_entry, encode_log_id, encode_vote, decode_entry, decode_log_id, decode_vote};
+use super::{RaftLogEntry, LogId, TypeConfig, Vote};
+use crate::node::blocking::run_blocking;
 
 /// The most bytes of entries read at once.
-const READ_BYTES: u64 = 8 << 20;
+const MAX_READ_BYTES: u64 = 8 << 20;
 
 /// How often a group checks whether the disk has made room in the queue of the log.
 const FULL_QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -38,48 +38,48 @@ impl LogStore {
 
     /// The last vote that Raft has saved, or is saving. It has told nobody of a later one.
     pub(crate) fn vote(&self) -> io::Result<Option<Vote>> {
-        let Some(bytes) = self.log.state(self.group.0).vote else { return Ok(None) };
-        let vote = wire::Vote::decode(bytes).map_err(damaged)?;
-        to_vote(Some(vote)).map(Some).map_err(damaged)
+        let Some(bytes) = self.log.group_state(self.group.0).vote else { return Ok(None) };
+        let vote = wire::Vote::decode(bytes).map_err(invalid_data)?;
+        decode_vote(Some(vote)).map(Some).map_err(invalid_data)
     }
 
     /// Waits until the disk has completed a write, and all earlier ones.
-    pub(crate) async fn probe(&self) -> io::Result<()> {
+    pub(crate) async fn probe_disk(&self) -> io::Result<()> {
         let (done, written) = oneshot::channel();
         self.log.probe(self.group.0, move |result| drop(done.send(result)));
         written.await.map_err(io::Error::other)?
     }
 
     /// Entries that are not in memory are read on a thread that may block.
-    async fn read(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<Entry>> {
+    async fn read(&self, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<RaftLogEntry>> {
         let group = self.group.0;
         let entries = if self.log.is_cached(group, range.start) {
             self.log.read(group, range, max_bytes)?
         } else {
             let log = self.log.clone();
-            blocking(move || log.read(group, range, max_bytes)).await??
+            run_blocking(move || log.read(group, range, max_bytes)).await??
         };
         entries.into_iter().map(|(_, bytes)| Self::decode(bytes)).collect()
     }
 
     /// Leases depend on the roster's Raft, so it may go on after the shards have filled the queue.
-    async fn wait_for_room(&self) {
+    async fn wait_for_queue_capacity(&self) {
         let factor = if self.group == GroupId::ROSTER { 2 } else { 1 };
-        while !self.log.has_room(factor) {
+        while !self.log.has_queue_capacity(factor) {
             tokio::time::sleep(FULL_QUEUE_POLL_INTERVAL).await;
         }
     }
 
-    fn decode(bytes: Bytes) -> io::Result<Entry> {
-        to_entry(wire::Entry::decode(bytes).map_err(damaged)?).map_err(damaged)
+    fn decode(bytes: Bytes) -> io::Result<RaftLogEntry> {
+        decode_entry(wire::RaftEntry::decode(bytes).map_err(invalid_data)?).map_err(invalid_data)
     }
 
     fn read_log_id(bytes: Bytes) -> io::Result<LogId> {
-        Ok(to_log_id(&wire::LogId::decode(bytes).map_err(damaged)?))
+        Ok(decode_log_id(&wire::LogId::decode(bytes).map_err(invalid_data)?))
     }
 }
 
-fn damaged(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+fn invalid_data(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
@@ -87,7 +87,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, io::Error> {
+    ) -> Result<Vec<RaftLogEntry>, io::Error> {
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
             Bound::Excluded(before) => before + 1,
@@ -101,8 +101,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(start..end, u64::MAX).await
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read(start..end, READ_BYTES).await
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftLogEntry>, io::Error> {
+        self.read(start..end, MAX_READ_BYTES).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -114,7 +114,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        let state = self.log.state(self.group.0);
+        let state = self.log.group_state(self.group.0);
         let last_purged_log_id = state.purged.map(|(_, meta)| Self::read_log_id(meta)).transpose()?;
         let last = match state.last_index {
             Some(index) => self.read(index..index + 1, u64::MAX).await?.pop(),
@@ -130,7 +130,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (tx, rx) = oneshot::channel();
-        let bytes = from_vote(vote).encode_to_vec().into();
+        let bytes = encode_vote(vote).encode_to_vec().into();
         self.log.save_vote(self.group.0, bytes, move |result| {
             // Nobody is left to tell only when Raft has been shut down.
             let _ = tx.send(result);
@@ -140,25 +140,25 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         match committed {
-            Some(id) => self.log.save_committed(self.group.0, from_log_id(&id).encode_to_vec().into()),
+            Some(id) => self.log.save_committed(self.group.0, encode_log_id(&id).encode_to_vec().into()),
             None => Ok(()),
         }
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        self.log.state(self.group.0).committed.map(Self::read_log_id).transpose()
+        self.log.group_state(self.group.0).committed.map(Self::read_log_id).transpose()
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftLogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let encoded = entries
             .into_iter()
-            .map(|entry| (entry.log_id.index, Bytes::from(from_entry(&entry).encode_to_vec())))
+            .map(|entry| (entry.log_id.index, Bytes::from(encode_entry(&entry).encode_to_vec())))
             .collect();
-        self.wait_for_room().await;
+        self.wait_for_queue_capacity().await;
         self.log.append(self.group.0, encoded, move |result| callback.io_completed(result));
         Ok(())
     }
@@ -168,6 +168,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        self.log.purge(self.group.0, log_id.index, from_log_id(&log_id).encode_to_vec().into())
+        self.log.purge(self.group.0, log_id.index, encode_log_id(&log_id).encode_to_vec().into())
     }
 }

@@ -10,14 +10,14 @@ use openraft::{EntryPayload, OptionalSend};
 use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogIndex};
 use rollcall_proto::schema::node as wire;
-use rollcall_storage::{Snapshot as StoredSnapshot, Snapshots};
+use rollcall_storage::{StoredSnapshot as StoredSnapshot, SnapshotStore};
 
-use super::types::{LogId, SnapshotMeta, Stamped, StoredMembership, TypeConfig};
-use super::wire::{from_snapshot_meta, to_snapshot_meta};
-use crate::node::blocking::blocking;
-use crate::replica::replicated::{Frozen, Replicated};
+use super::types::{LogId, SnapshotMeta, StampedBatch, StoredMembership, TypeConfig};
+use super::wire::{encode_snapshot_meta, decode_snapshot_meta};
+use crate::node::blocking::run_blocking;
+use crate::replica::replicated::{FrozenState, ReplicatedState};
 
-pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
+pub(crate) type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
 /// A finished snapshot on this node's disk.
 #[derive(Debug, Clone)]
@@ -45,65 +45,65 @@ impl SnapshotFile {
     }
 
     pub(crate) fn meta(&self) -> io::Result<SnapshotMeta> {
-        to_snapshot_meta(&self.description()?).map_err(io::Error::other)
+        decode_snapshot_meta(&self.description()?).map_err(io::Error::other)
     }
 
-    fn restore(&self, replicated: &dyn Replicated, index: LogIndex) -> io::Result<()> {
-        replicated.restore(&mut BufReader::with_capacity(1 << 20, self.open()?), index)
+    fn restore(&self, state: &dyn ReplicatedState, index: LogIndex) -> io::Result<()> {
+        state.restore(&mut BufReader::with_capacity(1 << 20, self.open()?), index)
     }
 }
 
-pub(crate) struct Machine {
+pub(crate) struct GroupStateMachine {
     group: GroupId,
-    replicated: Arc<dyn Replicated>,
-    snapshots: Snapshots,
+    state: Arc<dyn ReplicatedState>,
+    snapshots: SnapshotStore,
     applied: Option<LogId>,
     membership: StoredMembership,
     /// Batches since the state was last checked.
-    unchecked: u64,
+    batches_since_check: u64,
 }
 
 /// Batches between two checks of the state: looking through an empty one takes as long as applying some.
-const UNCHECKED: u64 = if cfg!(test) { 4 } else { 64 };
+const MIN_BATCHES_BETWEEN_CHECKS: u64 = if cfg!(test) { 4 } else { 64 };
 /// Bytes of state for each of these batches. A larger state is checked more rarely, so that checking never takes longer than
 /// applying.
-const CHECKED: u64 = 4 << 10;
+const CHECKED_BYTES_PER_BATCH: u64 = 4 << 10;
 
-impl Machine {
+impl GroupStateMachine {
     /// From the latest snapshot, if there is one; Raft replays the log after it. It reads files.
-    pub(crate) fn open(group: GroupId, replicated: Arc<dyn Replicated>, snapshots: Snapshots) -> io::Result<Self> {
+    pub(crate) fn open(group: GroupId, state: Arc<dyn ReplicatedState>, snapshots: SnapshotStore) -> io::Result<Self> {
         let membership = StoredMembership::default();
-        let mut machine = Machine { group, replicated, snapshots, applied: None, membership, unchecked: 0 };
-        if let Some(file) = machine.latest() {
+        let mut machine = GroupStateMachine { group, state, snapshots, applied: None, membership, batches_since_check: 0 };
+        if let Some(file) = machine.latest_snapshot() {
             let meta = file.meta()?;
-            file.restore(&*machine.replicated, LogIndex(index_of(&meta)))?;
-            machine.stand_at(&meta);
+            file.restore(&*machine.state, LogIndex(last_index_of(&meta)))?;
+            machine.adopt_snapshot_meta(&meta);
         }
         Ok(machine)
     }
 
-    fn latest(&self) -> Option<SnapshotFile> {
+    fn latest_snapshot(&self) -> Option<SnapshotFile> {
         self.snapshots.latest().map(SnapshotFile::new)
     }
 
-    fn stand_at(&mut self, meta: &SnapshotMeta) {
+    fn adopt_snapshot_meta(&mut self, meta: &SnapshotMeta) {
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
     }
 
     /// A panic is an error like any other: the group stops on this node, and says so.
-    fn apply_batch(&mut self, index: LogIndex, stamped: &Stamped) -> io::Result<()> {
-        self.unchecked += 1;
+    fn apply_batch(&mut self, index: LogIndex, stamped: &StampedBatch) -> io::Result<()> {
+        self.batches_since_check += 1;
         let is_checked = cfg!(debug_assertions)
-            && self.unchecked >= UNCHECKED
-            && self.unchecked * CHECKED >= self.replicated.weight();
+            && self.batches_since_check >= MIN_BATCHES_BETWEEN_CHECKS
+            && self.batches_since_check * CHECKED_BYTES_PER_BATCH >= self.state.estimated_snapshot_bytes();
         if is_checked {
-            self.unchecked = 0;
+            self.batches_since_check = 0;
         }
         let applying = AssertUnwindSafe(|| {
-            self.replicated.apply(index, stamped.time, &stamped.batch)?;
+            self.state.apply(index, stamped.time, &stamped.batch)?;
             if is_checked {
-                self.replicated.check();
+                self.state.check_invariants();
             }
             Ok(())
         });
@@ -114,13 +114,13 @@ impl Machine {
     }
 }
 
-fn index_of(meta: &SnapshotMeta) -> u64 {
+fn last_index_of(meta: &SnapshotMeta) -> u64 {
     meta.last_log_id.map_or(0, |id| id.index)
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
+impl RaftStateMachine<TypeConfig> for GroupStateMachine {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = GroupSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         Ok((self.applied, self.membership.clone()))
@@ -140,7 +140,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 }
             }
             self.applied = Some(entry.log_id);
-            self.replicated.advance(LogIndex(index));
+            self.state.mark_applied(LogIndex(index));
             if let Some(responder) = responder {
                 responder.send(());
             }
@@ -148,58 +148,58 @@ impl RaftStateMachine<TypeConfig> for Machine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder {
+    async fn get_snapshot_builder(&mut self) -> GroupSnapshotBuilder {
+        GroupSnapshotBuilder {
             group: self.group,
-            frozen: Arc::from(self.replicated.clone().freeze()),
+            frozen: Arc::from(self.state.clone().freeze()),
             snapshots: self.snapshots.clone(),
             meta: SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() },
         }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> Result<(), io::Error> {
-        let replicated = self.replicated.clone();
-        let index = index_of(meta);
-        blocking(move || snapshot.restore(&*replicated, LogIndex(index))).await??;
-        self.stand_at(meta);
+        let state = self.state.clone();
+        let index = last_index_of(meta);
+        run_blocking(move || snapshot.restore(&*state, LogIndex(index))).await??;
+        self.adopt_snapshot_meta(meta);
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let Some(file) = self.latest() else { return Ok(None) };
-        Ok(Some(Snapshot { meta: file.meta()?, snapshot: file }))
+    async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot>, io::Error> {
+        let Some(file) = self.latest_snapshot() else { return Ok(None) };
+        Ok(Some(RaftSnapshot { meta: file.meta()?, snapshot: file }))
     }
 }
 
 /// The state of one moment, to be written while entries go on being applied.
-pub(crate) struct Builder {
+pub(crate) struct GroupSnapshotBuilder {
     group: GroupId,
-    frozen: Arc<dyn Frozen>,
-    snapshots: Snapshots,
+    frozen: Arc<dyn FrozenState>,
+    snapshots: SnapshotStore,
     meta: SnapshotMeta,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for GroupSnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
-    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+    async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {
         let frozen = self.frozen.clone();
         let snapshots = self.snapshots.clone();
         let meta = self.meta.clone();
-        let described = from_snapshot_meta(&meta, frozen.seq()).encode_to_vec();
-        let index = index_of(&meta);
+        let description = encode_snapshot_meta(&meta, frozen.seq()).encode_to_vec();
+        let index = last_index_of(&meta);
         let write = move || {
             let mut writer = snapshots.begin()?;
             frozen.write_to(&mut writer)?;
-            writer.finish(index, &described)
+            writer.finish(index, &description)
         };
-        match blocking(write).await? {
-            Ok(stored) => Ok(Snapshot { meta, snapshot: SnapshotFile::new(stored) }),
+        match run_blocking(write).await? {
+            Ok(stored) => Ok(RaftSnapshot { meta, snapshot: SnapshotFile::new(stored) }),
             // Nobody needs it now: the log still has everything. Raft ignores a snapshot that covers no entry.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 tracing::warn!(group = self.group.0, "there is no room for a snapshot: it is taken later");
                 let meta = SnapshotMeta { last_log_id: None, last_membership: StoredMembership::default() };
-                Ok(Snapshot { meta, snapshot: SnapshotFile::new(StoredSnapshot::default()) })
+                Ok(RaftSnapshot { meta, snapshot: SnapshotFile::new(StoredSnapshot::default()) })
             }
             Err(error) => Err(error),
         }

@@ -21,60 +21,60 @@ use tonic::transport::Channel;
 
 use super::heartbeat_client::HeartbeatClient;
 use super::machine::SnapshotFile;
-use super::majority::Answered;
-use super::wire::{from_entry, from_log_id, from_vote, to_log_id, to_vote};
-use super::{Member, Snapshot, TypeConfig, Vote};
-use crate::consensus::groups::Ground;
-use crate::node::blocking::blocking;
-use crate::transport::trunk::Broken;
+use super::heartbeat_acks::HeartbeatAcks;
+use super::wire::{encode_entry, encode_log_id, encode_vote, decode_log_id, decode_vote};
+use super::{MemberInfo, RaftSnapshot, TypeConfig, Vote};
+use crate::consensus::groups::GroupEnvironment;
+use crate::node::blocking::run_blocking;
+use crate::transport::multiplexed_stream::StreamClosed;
 
 /// Bytes of one piece of a snapshot.
-const CHUNK: usize = 256 << 10;
+const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 /// Pieces of a snapshot that may be on their way.
-const CHUNKS_AHEAD: usize = 8;
+const MAX_BUFFERED_SNAPSHOT_CHUNKS: usize = 8;
 
 /// Makes the connections of one group.
-pub(crate) struct Network {
+pub(crate) struct GroupNetwork {
     pub(crate) group: GroupId,
-    pub(crate) ground: Arc<Ground>,
-    pub(crate) answered: Arc<Answered>,
+    pub(crate) env: Arc<GroupEnvironment>,
+    pub(crate) heartbeat_acks: Arc<HeartbeatAcks>,
 }
 
-impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Peer;
+impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
+    type Network = RaftPeer;
 
-    async fn new_client(&mut self, target: NodeId, node: &Member) -> Peer {
-        let joined_with = node.rpc_address.clone();
-        Peer { group: self.group, id: target, ground: self.ground.clone(), joined_with, heartbeats: None }
+    async fn new_client(&mut self, target: NodeId, node: &MemberInfo) -> RaftPeer {
+        let membership_address = node.rpc_address.clone();
+        RaftPeer { group: self.group, id: target, env: self.env.clone(), membership_address, heartbeats: None }
     }
 
-    async fn new_heartbeat_client(&mut self, target: NodeId, node: &Member) -> Peer {
-        let heartbeats = HeartbeatClient::new(self.group, target, self.answered.clone(), &self.ground.raft_config);
-        Peer { heartbeats: Some(heartbeats), ..self.new_client(target, node).await }
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &MemberInfo) -> RaftPeer {
+        let heartbeats = HeartbeatClient::new(self.group, target, self.heartbeat_acks.clone(), &self.env.raft_config);
+        RaftPeer { heartbeats: Some(heartbeats), ..self.new_client(target, node).await }
     }
 }
 
 /// One peer as one group sees it.
-pub(crate) struct Peer {
+pub(crate) struct RaftPeer {
     group: GroupId,
     id: NodeId,
-    ground: Arc<Ground>,
+    env: Arc<GroupEnvironment>,
     /// Its address in Raft's membership.
-    joined_with: String,
+    membership_address: String,
     /// Set if it sends single requests, which go before all others.
     heartbeats: Option<HeartbeatClient>,
 }
 
-impl Peer {
+impl RaftPeer {
     fn address(&self) -> String {
-        self.ground.addresses.of_member(self.id, &self.joined_with)
+        self.env.addresses.lookup_or(self.id, &self.membership_address)
     }
 
     fn client(&self) -> Result<NodeClient<Channel>, RPCError<TypeConfig>> {
-        self.ground.peers.client(&self.address()).map_err(|error| unreachable(&error))
+        self.env.peers.client(&self.address()).map_err(|error| unreachable_error(&error))
     }
 
-    async fn ask_vote(
+    async fn request_vote(
         &self,
         rpc: VoteRequest<TypeConfig>,
         pre_vote: bool,
@@ -82,23 +82,23 @@ impl Peer {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = wire::VoteRequest {
             group: self.group.0,
-            vote: Some(from_vote(&rpc.vote)),
-            last: rpc.last_log_id.as_ref().map(from_log_id),
+            vote: Some(encode_vote(&rpc.vote)),
+            last_log_id: rpc.last_log_id.as_ref().map(encode_log_id),
             pre_vote,
             leadership_transfer: rpc.leadership_transfer,
             to: self.id.0,
         };
         let mut client = self.client()?;
-        let reply = within(option, client.vote(request)).await?;
+        let reply = call_with_timeout(option, client.vote(request)).await?;
         Ok(VoteResponse {
-            vote: to_vote(reply.vote).map_err(|error| network(&error))?,
+            vote: decode_vote(reply.vote).map_err(|error| network_error(&error))?,
             vote_granted: reply.granted,
-            last_log_id: reply.last.as_ref().map(to_log_id),
+            last_log_id: reply.last_log_id.as_ref().map(decode_log_id),
         })
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for Peer {
+impl RaftNetworkV2<TypeConfig> for RaftPeer {
     type SnapshotData = SnapshotFile;
 
     async fn append_entries(
@@ -107,7 +107,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut replies = self.stream_append(stream::iter([rpc]), option).await?;
-        let result = replies.next().await.ok_or_else(|| unreachable(&io::Error::other("no answer")))??;
+        let result = replies.next().await.ok_or_else(|| unreachable_error(&io::Error::other("no answer")))??;
         Ok(match result {
             Ok(_) => AppendEntriesResponse::Success,
             Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
@@ -130,13 +130,13 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         Box::pin(async move {
             let group = self.group;
             let to = self.id;
-            let trunk = self.ground.peers.trunk(&self.address()).map_err(|error| unreachable(&error))?;
+            let multiplexed = self.env.peers.append_stream(&self.address()).map_err(|error| unreachable_error(&error))?;
             let Some(heartbeats) = &self.heartbeats else {
-                let replies = trunk.carry(group, input.map(move |request| to_wire(group, to, &request)));
-                return Ok(replies.map(to_result).boxed());
+                let replies = multiplexed.open_lane(group, input.map(move |request| encode_append_request(group, to, &request)));
+                return Ok(replies.map(decode_append_reply).boxed());
             };
             let Some(request) = input.next().await else { return Ok(stream::empty().boxed()) };
-            let result = heartbeats.send(trunk, request).await;
+            let result = heartbeats.send(multiplexed, request).await;
             Ok(stream::once(async move { result }).boxed())
         })
     }
@@ -146,7 +146,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_vote(rpc, false, option).await
+        self.request_vote(rpc, false, option).await
     }
 
     async fn pre_vote(
@@ -154,35 +154,35 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_vote(rpc, true, option).await
+        self.request_vote(rpc, true, option).await
     }
 
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot,
+        snapshot: RaftSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let description =
             snapshot.snapshot.description().map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
-        let head = wire::SnapshotHead {
+        let head = wire::SnapshotTransferHeader {
             group: self.group.0,
-            vote: Some(from_vote(&vote)),
+            vote: Some(encode_vote(&vote)),
             meta: Some(description),
-            length: snapshot.snapshot.len(),
-            events_from: self.ground.rpc_address.clone(),
+            size_bytes: snapshot.snapshot.len(),
+            event_source_address: self.env.rpc_address.clone(),
             to: self.id.0,
         };
         let mut client = self
-            .ground
+            .env
             .peers
-            .own_client(&self.address())
+            .dedicated_client(&self.address())
             .map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
-        let (tx, rx) = tokio::sync::mpsc::channel(CHUNKS_AHEAD);
-        let ground = self.ground.clone();
+        let (tx, rx) = tokio::sync::mpsc::channel(MAX_BUFFERED_SNAPSHOT_CHUNKS);
+        let env = self.env.clone();
         let reading = tokio::spawn(async move {
-            send_chunks(snapshot.snapshot, head, tx).await.inspect_err(|_| ground.damage.suspected.notify_one())
+            send_chunks(snapshot.snapshot, head, tx).await.inspect_err(|_| env.damage.suspected.notify_one())
         });
         let sending = client.snapshot(ReceiverStream::new(rx));
         let reply = tokio::select! {
@@ -195,7 +195,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             .flatten()
             .map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
         let vote =
-            to_vote(reply.into_inner().vote).map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
+            decode_vote(reply.into_inner().vote).map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
         Ok(SnapshotResponse { vote })
     }
 
@@ -206,12 +206,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<openraft::raft::TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = wire::TransferLeaderRequest {
             group: self.group.0,
-            from: Some(from_vote(req.from_leader())),
+            from: Some(encode_vote(req.from_leader())),
             to: req.to_node_id().0,
-            last: req.last_log_id().map(from_log_id),
+            last_log_id: req.last_log_id().map(encode_log_id),
         };
         let mut client = self.client()?;
-        let reply = within(option, client.transfer_leader(request)).await?;
+        let reply = call_with_timeout(option, client.transfer_leader(request)).await?;
         if reply.accepted {
             Ok(Ok(()))
         } else {
@@ -222,19 +222,19 @@ impl RaftNetworkV2<TypeConfig> for Peer {
 
 async fn send_chunks(
     file: SnapshotFile,
-    head: wire::SnapshotHead,
+    head: wire::SnapshotTransferHeader,
     to: tokio::sync::mpsc::Sender<wire::SnapshotChunk>,
 ) -> io::Result<()> {
-    let mut chunk = wire::SnapshotChunk { head: Some(head), data: bytes::Bytes::new() };
-    let mut reader = blocking(move || file.open()).await??;
+    let mut chunk = wire::SnapshotChunk { header: Some(head), data: bytes::Bytes::new() };
+    let mut reader = run_blocking(move || file.open()).await??;
     loop {
         let reading = move || {
-            let mut data = vec![0; CHUNK];
+            let mut data = vec![0; SNAPSHOT_CHUNK_BYTES];
             let length = read_up_to(&mut reader, &mut data)?;
             data.truncate(length);
             Ok::<_, io::Error>((data, reader))
         };
-        let (data, rest) = blocking(reading).await??;
+        let (data, rest) = run_blocking(reading).await??;
         reader = rest;
         let last = data.is_empty();
         chunk.data = data.into();
@@ -256,54 +256,54 @@ fn read_up_to(reader: &mut impl io::Read, buffer: &mut [u8]) -> io::Result<usize
     Ok(filled)
 }
 
-async fn within<T>(
+async fn call_with_timeout<T>(
     option: RPCOption,
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, RPCError<TypeConfig>> {
     match tokio::time::timeout(option.hard_ttl(), call).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
-        Ok(Err(status)) => Err(unreachable(&status)),
-        Err(elapsed) => Err(unreachable(&elapsed)),
+        Ok(Err(status)) => Err(unreachable_error(&status)),
+        Err(elapsed) => Err(unreachable_error(&elapsed)),
     }
 }
 
-pub(super) fn to_wire(group: GroupId, to: NodeId, request: &AppendEntriesRequest<TypeConfig>) -> wire::AppendRequest {
+pub(super) fn encode_append_request(group: GroupId, to: NodeId, request: &AppendEntriesRequest<TypeConfig>) -> wire::AppendRequest {
     wire::AppendRequest {
         group: group.0,
-        vote: Some(from_vote(&request.vote)),
-        prev: request.prev_log_id.as_ref().map(from_log_id),
-        committed: request.leader_commit.as_ref().map(from_log_id),
-        entries: request.entries.iter().map(from_entry).collect(),
+        vote: Some(encode_vote(&request.vote)),
+        prev_log_id: request.prev_log_id.as_ref().map(encode_log_id),
+        committed: request.leader_commit.as_ref().map(encode_log_id),
+        entries: request.entries.iter().map(encode_entry).collect(),
         to: to.0,
         ..wire::AppendRequest::default()
     }
 }
 
-pub(super) fn to_result(
-    reply: Result<wire::AppendReply, Broken>,
+pub(super) fn decode_append_reply(
+    reply: Result<wire::AppendReply, StreamClosed>,
 ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
     use append_reply::Result as Reply;
-    match reply.map_err(|broken| unreachable(&broken))?.result {
-        Some(Reply::Success(matched)) => Ok(Ok(matched.log_id.as_ref().map(to_log_id))),
+    match reply.map_err(|closed| unreachable_error(&closed))?.result {
+        Some(Reply::Success(matched)) => Ok(Ok(matched.log_id.as_ref().map(decode_log_id))),
         Some(Reply::Conflict(matched)) => match &matched.log_id {
-            Some(id) => Ok(Err(StreamAppendError::Conflict(to_log_id(id)))),
-            None => Err(network(&io::Error::other("a conflict without its position"))),
+            Some(id) => Ok(Err(StreamAppendError::Conflict(decode_log_id(id)))),
+            None => Err(network_error(&io::Error::other("a conflict without its position"))),
         },
         Some(Reply::HigherVote(vote)) => {
-            let vote = to_vote(Some(vote)).map_err(|error| network(&error))?;
+            let vote = decode_vote(Some(vote)).map_err(|error| network_error(&error))?;
             Ok(Err(StreamAppendError::HigherVote(vote)))
         }
-        Some(Reply::Follows(_)) => Err(network(&io::Error::other("an answer to another question"))),
+        Some(Reply::Heartbeat(_)) => Err(network_error(&io::Error::other("an answer to another question"))),
         // The group does not run there, or cannot keep up: it is left alone for a while.
-        Some(Reply::Failed(why)) => Err(unreachable(&io::Error::other(why))),
-        None => Err(network(&io::Error::other("an empty answer"))),
+        Some(Reply::Failed(reason)) => Err(unreachable_error(&io::Error::other(reason))),
+        None => Err(network_error(&io::Error::other("an empty answer"))),
     }
 }
 
-pub(super) fn unreachable(error: &(impl std::error::Error + 'static)) -> RPCError<TypeConfig> {
+pub(super) fn unreachable_error(error: &(impl std::error::Error + 'static)) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(error))
 }
 
-fn network(error: &(impl std::error::Error + 'static)) -> RPCError<TypeConfig> {
+fn network_error(error: &(impl std::error::Error + 'static)) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(error))
 }

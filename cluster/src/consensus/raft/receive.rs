@@ -8,48 +8,48 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult};
 use rollcall_proto::ids::GroupId;
-use rollcall_proto::schema::node::{AppendReply, AppendRequest, Follows, Matched, append_reply};
+use rollcall_proto::schema::node::{AppendReply, AppendRequest, HeartbeatReply, LogMatch, append_reply};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::wire::{WireError, from_log_id, from_vote, to_entry, to_log_id, to_vote};
+use super::wire::{WireError, encode_log_id, encode_vote, decode_entry, decode_log_id, decode_vote};
 use super::{LogId, Raft, TypeConfig};
-use crate::consensus::groups::{Groups, RaftGroup};
-use crate::consensus::heartbeat::follow;
+use crate::consensus::groups::{RaftGroups, RaftGroup};
+use crate::consensus::heartbeat::handle_heartbeat;
 use crate::node::clock::boottime;
-use crate::transport::trunk::IN_FLIGHT;
+use crate::transport::multiplexed_stream::MAX_IN_FLIGHT_REQUESTS;
 
 /// Single requests that may be with their groups at once.
-const SINGLE: usize = 1024;
+const MAX_SINGLE_REQUESTS: usize = 1024;
 
 /// How long the answer to a heartbeat waits for the disk.
 const HEARTBEAT_DISK_WAIT: Duration = Duration::from_millis(20);
 
-type Append = AppendEntriesRequest<TypeConfig>;
-type Answers = mpsc::Sender<Result<AppendReply, Status>>;
+type RaftAppendRequest = AppendEntriesRequest<TypeConfig>;
+type ResponseSender = mpsc::Sender<Result<AppendReply, Status>>;
 
 /// One stream of another node, until it ends. It never waits for a group.
-pub(crate) struct Receiver {
-    groups: Arc<Groups>,
-    answers: Answers,
-    lanes: BTreeMap<u64, mpsc::Sender<Append>>,
-    single: Arc<Semaphore>,
+pub(crate) struct AppendReceiver {
+    groups: Arc<RaftGroups>,
+    responses: ResponseSender,
+    lanes: BTreeMap<u64, mpsc::Sender<RaftAppendRequest>>,
+    single_permits: Arc<Semaphore>,
 }
 
-impl Receiver {
-    pub(crate) fn new(groups: Arc<Groups>, answers: Answers) -> Self {
-        Receiver { groups, answers, lanes: BTreeMap::new(), single: Arc::new(Semaphore::new(SINGLE)) }
+impl AppendReceiver {
+    pub(crate) fn new(groups: Arc<RaftGroups>, responses: ResponseSender) -> Self {
+        AppendReceiver { groups, responses, lanes: BTreeMap::new(), single_permits: Arc::new(Semaphore::new(MAX_SINGLE_REQUESTS)) }
     }
 
     pub(crate) async fn run(mut self, mut requests: Streaming<AppendRequest>) {
         while let Ok(Some(request)) = requests.message().await {
             let lane = request.lane;
-            if let Err(why) = self.take(request) {
+            if let Err(reason) = self.dispatch(request) {
                 self.lanes.remove(&lane);
-                let failed = AppendReply { lane, result: Some(append_reply::Result::Failed(why)) };
-                if self.answers.send(Ok(failed)).await.is_err() {
+                let failed = AppendReply { lane, result: Some(append_reply::Result::Failed(reason)) };
+                if self.responses.send(Ok(failed)).await.is_err() {
                     return;
                 }
             }
@@ -58,40 +58,40 @@ impl Receiver {
 
     /// # Errors
     /// Why the lane has to end.
-    fn take(&mut self, request: AppendRequest) -> Result<(), String> {
-        let number = request.group;
+    fn dispatch(&mut self, request: AppendRequest) -> Result<(), String> {
+        let group_id = request.group;
         let lane = request.lane;
-        let last = request.last;
+        let last = request.closes_lane;
         if request.vote.is_none() && request.heartbeat.is_none() {
             self.lanes.remove(&lane);
             return Ok(());
         }
-        if request.to() != self.groups.me() {
+        if request.to() != self.groups.node_id() {
             return Err("this is another node".to_owned());
         }
         if let Some(heartbeat) = &request.heartbeat {
-            let result = Some(append_reply::Result::Follows(Follows { led: follow(&self.groups, heartbeat) }));
+            let result = Some(append_reply::Result::Heartbeat(HeartbeatReply { followed_groups: handle_heartbeat(&self.groups, heartbeat) }));
             // Where there is no room for the answer, another heartbeat comes soon.
-            drop(self.answers.try_send(Ok(AppendReply { lane, result })));
+            drop(self.responses.try_send(Ok(AppendReply { lane, result })));
             return Ok(());
         }
-        let append = to_append(request).map_err(|error| error.to_string())?;
-        let group = self.groups.get(GroupId(number)).ok_or_else(|| format!("group {number} does not run here"))?;
+        let append = decode_append_request(request).map_err(|error| error.to_string())?;
+        let group = self.groups.get(GroupId(group_id)).ok_or_else(|| format!("group {group_id} does not run here"))?;
         if last && !self.lanes.contains_key(&lane) {
-            let permit = self.single.clone().try_acquire_owned().map_err(|_| "too many requests at once".to_owned())?;
-            let answers = self.answers.clone();
+            let permit = self.single_permits.clone().try_acquire_owned().map_err(|_| "too many requests at once".to_owned())?;
+            let responses = self.responses.clone();
             tokio::spawn(async move {
-                let reply = answer_one(&group, append).await;
+                let reply = serve_single_request(&group, append).await;
                 // Nobody is left to hear it when the stream has broken.
-                let _ = answers.send(Ok(AppendReply { lane, ..reply })).await;
+                let _ = responses.send(Ok(AppendReply { lane, ..reply })).await;
                 drop(permit);
             });
             return Ok(());
         }
         let queue = self.lanes.entry(lane).or_insert_with(|| {
             // Room for all that may be without an answer: only a sender that does not keep to it meets the bound.
-            let (queue, requests) = mpsc::channel(IN_FLIGHT);
-            tokio::spawn(answer_all(group.raft.clone(), lane, requests, self.answers.clone()));
+            let (queue, requests) = mpsc::channel(MAX_IN_FLIGHT_REQUESTS);
+            tokio::spawn(serve_lane(group.raft.clone(), lane, requests, self.responses.clone()));
             queue
         });
         queue.try_send(append).map_err(|_| "this lane has ended, or more came than may be on its way".to_owned())?;
@@ -102,20 +102,20 @@ impl Receiver {
     }
 }
 
-async fn answer_all(raft: Raft, lane: u64, requests: mpsc::Receiver<Append>, answers: Answers) {
+async fn serve_lane(raft: Raft, lane: u64, requests: mpsc::Receiver<RaftAppendRequest>, responses: ResponseSender) {
     let mut results = Box::pin(raft.stream_append(ReceiverStream::new(requests)));
     while let Some(result) = results.next().await {
         let result = match result {
-            Ok(result) => to_reply(result),
+            Ok(result) => encode_append_result(result),
             Err(fatal) => append_reply::Result::Failed(fatal.to_string()),
         };
-        if answers.send(Ok(AppendReply { lane, result: Some(result) })).await.is_err() {
+        if responses.send(Ok(AppendReply { lane, result: Some(result) })).await.is_err() {
             return;
         }
     }
 }
 
-async fn answer_one(group: &RaftGroup, append: Append) -> AppendReply {
+async fn serve_single_request(group: &RaftGroup, append: RaftAppendRequest) -> AppendReply {
     // What a conflict is about: without a position there is none.
     let prev = append.prev_log_id;
     let vote = append.vote;
@@ -127,39 +127,39 @@ async fn answer_one(group: &RaftGroup, append: Append) -> AppendReply {
         // Raft answers only when all earlier entries are durable. But a heartbeat acknowledges no entries. It asks whether this
         // replica still follows that leader, and leases must not wait for the disk to learn that.
         Err(_) if is_heartbeat && group.store.vote().is_ok_and(|own| own == Some(vote)) => {
-            return AppendReply { lane: 0, result: Some(to_reply(Ok(None))) };
+            return AppendReply { lane: 0, result: Some(encode_append_result(Ok(None))) };
         }
         Err(_) => appending.await,
     };
     let result = match response {
         Ok(AppendEntriesResponse::Success) => {
-            group.liveness.accept(term, boottime());
-            to_reply(Ok(None))
+            group.liveness.record_raft_heartbeat(term, boottime());
+            encode_append_result(Ok(None))
         }
-        Ok(AppendEntriesResponse::PartialSuccess(matched)) => to_reply(Ok(matched)),
+        Ok(AppendEntriesResponse::PartialSuccess(matched)) => encode_append_result(Ok(matched)),
         Ok(AppendEntriesResponse::Conflict) => {
-            append_reply::Result::Conflict(Matched { log_id: prev.as_ref().map(from_log_id) })
+            append_reply::Result::Conflict(LogMatch { log_id: prev.as_ref().map(encode_log_id) })
         }
-        Ok(AppendEntriesResponse::HigherVote(vote)) => to_reply(Err(StreamAppendError::HigherVote(vote))),
+        Ok(AppendEntriesResponse::HigherVote(vote)) => encode_append_result(Err(StreamAppendError::HigherVote(vote))),
         Err(error) => append_reply::Result::Failed(error.to_string()),
     };
     AppendReply { lane: 0, result: Some(result) }
 }
 
-fn to_append(request: AppendRequest) -> Result<Append, WireError> {
+fn decode_append_request(request: AppendRequest) -> Result<RaftAppendRequest, WireError> {
     Ok(AppendEntriesRequest {
-        vote: to_vote(request.vote)?,
-        prev_log_id: request.prev.as_ref().map(to_log_id),
-        entries: request.entries.into_iter().map(to_entry).collect::<Result<_, _>>()?,
-        leader_commit: request.committed.as_ref().map(to_log_id),
+        vote: decode_vote(request.vote)?,
+        prev_log_id: request.prev_log_id.as_ref().map(decode_log_id),
+        entries: request.entries.into_iter().map(decode_entry).collect::<Result<_, _>>()?,
+        leader_commit: request.committed.as_ref().map(decode_log_id),
     })
 }
 
-fn to_reply(result: StreamAppendResult<TypeConfig>) -> append_reply::Result {
-    let matched = |id: Option<&LogId>| Matched { log_id: id.map(from_log_id) };
+fn encode_append_result(result: StreamAppendResult<TypeConfig>) -> append_reply::Result {
+    let matched = |id: Option<&LogId>| LogMatch { log_id: id.map(encode_log_id) };
     match result {
         Ok(id) => append_reply::Result::Success(matched(id.as_ref())),
         Err(StreamAppendError::Conflict(id)) => append_reply::Result::Conflict(matched(Some(&id))),
-        Err(StreamAppendError::HigherVote(vote)) => append_reply::Result::HigherVote(from_vote(&vote)),
+        Err(StreamAppendError::HigherVote(vote)) => append_reply::Result::HigherVote(encode_vote(&vote)),
     }
 }

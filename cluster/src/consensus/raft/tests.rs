@@ -9,26 +9,26 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, StorageError};
 use prost::Message as _;
 use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_storage::{EventLog, EventLogOptions, RaftLog, RaftLogOptions, Snapshots};
+use rollcall_storage::{EventLog, EventLogOptions, RaftLog, RaftLogOptions, SnapshotStore};
 use tempfile::TempDir;
 
-use super::Snapshot;
+use super::RaftSnapshot;
 use super::log::LogStore;
-use super::machine::{Builder, Machine, SnapshotFile};
+use super::machine::{GroupSnapshotBuilder, GroupStateMachine, SnapshotFile};
 use super::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::replica::Replica;
+use crate::replica::RosterReplica;
 use crate::replica::feed::EventFeed;
-use crate::testing::Nobody;
+use crate::testing::NoopObserver;
 
 /// The machine behind what the server does before Raft hears of a snapshot: the bytes are brought to this disk.
-struct Receiving {
-    machine: Machine,
-    snapshots: Snapshots,
+struct SnapshotCopyingMachine {
+    machine: GroupStateMachine,
+    snapshots: SnapshotStore,
 }
 
-impl RaftStateMachine<TypeConfig> for Receiving {
+impl RaftStateMachine<TypeConfig> for SnapshotCopyingMachine {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = GroupSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         self.machine.applied_state().await
@@ -41,7 +41,7 @@ impl RaftStateMachine<TypeConfig> for Receiving {
         self.machine.apply(entries).await
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> GroupSnapshotBuilder {
         self.machine.get_snapshot_builder().await
     }
 
@@ -55,27 +55,27 @@ impl RaftStateMachine<TypeConfig> for Receiving {
         self.machine.install_snapshot(meta, SnapshotFile::new(stored)).await
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+    async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot>, io::Error> {
         self.machine.get_current_snapshot().await
     }
 }
 
-struct OnDisk;
+struct DiskStoreBuilder;
 
-impl StoreBuilder<TypeConfig, LogStore, Receiving, TempDir> for OnDisk {
-    async fn build(&self) -> Result<(TempDir, LogStore, Receiving), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, LogStore, SnapshotCopyingMachine, TempDir> for DiskStoreBuilder {
+    async fn build(&self) -> Result<(TempDir, LogStore, SnapshotCopyingMachine), StorageError<TypeConfig>> {
         let dir = TempDir::new().unwrap();
         let log = RaftLog::open(&dir.path().join("raft"), RaftLogOptions::default()).unwrap();
-        let snapshots = Snapshots::open(&dir.path().join("snapshots"), GroupId::ROSTER.0).unwrap();
+        let snapshots = SnapshotStore::open(&dir.path().join("snapshots"), GroupId::ROSTER.0).unwrap();
         let events = EventLog::open(&dir.path().join("events"), EventLogOptions::default()).unwrap();
-        let replica = Arc::new(Replica::new(NodeId(1), EventFeed::new(events, 100, 100), Arc::new(Nobody)));
-        let machine = Machine::open(GroupId::ROSTER, replica, snapshots.clone()).unwrap();
-        Ok((dir, LogStore::new(log, GroupId::ROSTER), Receiving { machine, snapshots }))
+        let replica = Arc::new(RosterReplica::new(NodeId(1), EventFeed::new(events, 100, 100), Arc::new(NoopObserver)));
+        let machine = GroupStateMachine::open(GroupId::ROSTER, replica, snapshots.clone()).unwrap();
+        Ok((dir, LogStore::new(log, GroupId::ROSTER), SnapshotCopyingMachine { machine, snapshots }))
     }
 }
 
 #[test]
-fn log_and_machine_pass_the_suite_of_openraft_on_a_real_disk() {
+fn log_store_and_state_machine_pass_openraft_suite() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(Suite::<TypeConfig, LogStore, Receiving, OnDisk, TempDir>::test_all(OnDisk)).unwrap();
+    runtime.block_on(Suite::<TypeConfig, LogStore, SnapshotCopyingMachine, DiskStoreBuilder, TempDir>::test_all(DiskStoreBuilder)).unwrap();
 }

@@ -7,14 +7,14 @@ use rollcall_proto::ids::{LogTime, NodeId};
 
 /// One batch as the leader logged it.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Stamped {
+pub struct StampedBatch {
     /// Milliseconds since 1970.
     pub time: LogTime,
     /// An encoded `Batch` of the group's schema.
     pub batch: Bytes,
 }
 
-impl fmt::Display for Stamped {
+impl fmt::Display for StampedBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes at {}", self.batch.len(), self.time)
     }
@@ -22,22 +22,22 @@ impl fmt::Display for Stamped {
 
 /// How a member is reached.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Member {
+pub struct MemberInfo {
     pub rpc_address: String,
     pub name: String,
 }
 
 openraft::declare_raft_types!(
     pub(crate) TypeConfig:
-        D = Stamped,
+        D = StampedBatch,
         R = (),
         NodeId = NodeId,
-        Node = Member,
+        Node = MemberInfo,
 );
 
-pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
+pub(crate) type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
-pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
+pub(crate) type RaftLogEntry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;

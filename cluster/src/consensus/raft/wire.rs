@@ -7,68 +7,68 @@ use openraft::{EntryPayload, Membership};
 use rollcall_proto::ids::{LogTime, NodeId, Seq};
 use rollcall_proto::schema::node as wire;
 
-use super::types::{Entry, LogId, Member, SnapshotMeta, Stamped, StoredMembership, TypeConfig, Vote};
+use super::types::{RaftLogEntry, LogId, MemberInfo, SnapshotMeta, StampedBatch, StoredMembership, TypeConfig, Vote};
 
 type LeaderId = openraft::type_config::alias::LeaderIdOf<TypeConfig>;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WireError {
     #[error("a message between nodes lacks its {0}: the other side runs an incompatible version")]
-    Missing(&'static str),
+    MissingField(&'static str),
     #[error("a membership that cannot be: {0}")]
-    Membership(String),
+    InvalidMembership(String),
 }
 
-pub(crate) fn from_log_id(id: &LogId) -> wire::LogId {
+pub(crate) fn encode_log_id(id: &LogId) -> wire::LogId {
     wire::LogId { term: id.leader_id.term, node: id.leader_id.node_id.0, index: id.index }
 }
 
-pub(crate) fn to_log_id(id: &wire::LogId) -> LogId {
+pub(crate) fn decode_log_id(id: &wire::LogId) -> LogId {
     LogId { leader_id: LeaderId { term: id.term, node_id: id.node() }.to_committed(), index: id.index }
 }
 
-pub(crate) fn from_vote(vote: &Vote) -> wire::Vote {
+pub(crate) fn encode_vote(vote: &Vote) -> wire::Vote {
     wire::Vote { term: vote.leader_id.term, node: vote.leader_id.node_id.0, committed: vote.committed }
 }
 
-pub(crate) fn to_vote(vote: Option<wire::Vote>) -> Result<Vote, WireError> {
-    let vote = vote.ok_or(WireError::Missing("vote"))?;
+pub(crate) fn decode_vote(vote: Option<wire::Vote>) -> Result<Vote, WireError> {
+    let vote = vote.ok_or(WireError::MissingField("vote"))?;
     Ok(Vote { leader_id: LeaderId { term: vote.term, node_id: vote.node() }, committed: vote.committed })
 }
 
-pub(crate) fn from_entry(entry: &Entry) -> wire::Entry {
+pub(crate) fn encode_entry(entry: &RaftLogEntry) -> wire::RaftEntry {
     let payload = match &entry.payload {
         EntryPayload::Blank => None,
         EntryPayload::Normal(stamped) => {
-            Some(wire::entry::Payload::Command(wire::Command { time: stamped.time.0, batch: stamped.batch.clone() }))
+            Some(wire::raft_entry::Payload::Command(wire::LoggedBatch { log_time_ms: stamped.time.0, batch: stamped.batch.clone() }))
         }
-        EntryPayload::Membership(membership) => Some(wire::entry::Payload::Membership(from_membership(membership))),
+        EntryPayload::Membership(membership) => Some(wire::raft_entry::Payload::Membership(encode_membership(membership))),
     };
-    wire::Entry { log_id: Some(from_log_id(&entry.log_id)), payload }
+    wire::RaftEntry { log_id: Some(encode_log_id(&entry.log_id)), payload }
 }
 
-pub(crate) fn to_entry(entry: wire::Entry) -> Result<Entry, WireError> {
-    let log_id = to_log_id(&entry.log_id.ok_or(WireError::Missing("log id"))?);
+pub(crate) fn decode_entry(entry: wire::RaftEntry) -> Result<RaftLogEntry, WireError> {
+    let log_id = decode_log_id(&entry.log_id.ok_or(WireError::MissingField("log id"))?);
     let payload = match entry.payload {
         None => EntryPayload::Blank,
-        Some(wire::entry::Payload::Command(command)) => {
-            EntryPayload::Normal(Stamped { time: LogTime(command.time), batch: command.batch })
+        Some(wire::raft_entry::Payload::Command(command)) => {
+            EntryPayload::Normal(StampedBatch { time: LogTime(command.log_time_ms), batch: command.batch })
         }
-        Some(wire::entry::Payload::Membership(membership)) => EntryPayload::Membership(to_membership(&membership)?),
+        Some(wire::raft_entry::Payload::Membership(membership)) => EntryPayload::Membership(decode_membership(&membership)?),
     };
-    Ok(Entry { log_id, payload })
+    Ok(RaftLogEntry { log_id, payload })
 }
 
-pub(crate) fn from_membership(membership: &Membership<NodeId, Member>) -> wire::Membership {
-    wire::Membership {
+pub(crate) fn encode_membership(membership: &Membership<NodeId, MemberInfo>) -> wire::RaftMembership {
+    wire::RaftMembership {
         configs: membership
             .get_joint_config()
             .iter()
-            .map(|voters| wire::Voters { ids: voters.iter().map(|voter| voter.0).collect() })
+            .map(|voters| wire::VoterSet { ids: voters.iter().map(|voter| voter.0).collect() })
             .collect(),
         members: membership
             .nodes()
-            .map(|(id, member)| wire::Member {
+            .map(|(id, member)| wire::RaftMember {
                 id: id.0,
                 rpc_address: member.rpc_address.clone(),
                 name: member.name.clone(),
@@ -77,30 +77,30 @@ pub(crate) fn from_membership(membership: &Membership<NodeId, Member>) -> wire::
     }
 }
 
-pub(crate) fn to_membership(membership: &wire::Membership) -> Result<Membership<NodeId, Member>, WireError> {
+pub(crate) fn decode_membership(membership: &wire::RaftMembership) -> Result<Membership<NodeId, MemberInfo>, WireError> {
     let configs: Vec<BTreeSet<NodeId>> = membership.configs.iter().map(|voters| voters.ids().collect()).collect();
-    let members: BTreeMap<NodeId, Member> = membership
+    let members: BTreeMap<NodeId, MemberInfo> = membership
         .members
         .iter()
-        .map(|member| (member.id(), Member { rpc_address: member.rpc_address.clone(), name: member.name.clone() }))
+        .map(|member| (member.id(), MemberInfo { rpc_address: member.rpc_address.clone(), name: member.name.clone() }))
         .collect();
-    Membership::new(configs, members).map_err(|error| WireError::Membership(error.to_string()))
+    Membership::new(configs, members).map_err(|error| WireError::InvalidMembership(error.to_string()))
 }
 
-pub(crate) fn from_snapshot_meta(meta: &SnapshotMeta, seq: Seq) -> wire::SnapshotMeta {
+pub(crate) fn encode_snapshot_meta(meta: &SnapshotMeta, seq: Seq) -> wire::SnapshotMeta {
     wire::SnapshotMeta {
-        last: meta.last_log_id.as_ref().map(from_log_id),
-        membership_log_id: meta.last_membership.log_id().as_ref().map(from_log_id),
-        membership: Some(from_membership(meta.last_membership.membership())),
+        last_log_id: meta.last_log_id.as_ref().map(encode_log_id),
+        membership_log_id: meta.last_membership.log_id().as_ref().map(encode_log_id),
+        membership: Some(encode_membership(meta.last_membership.membership())),
         seq: seq.0,
     }
 }
 
-pub(crate) fn to_snapshot_meta(meta: &wire::SnapshotMeta) -> Result<SnapshotMeta, WireError> {
-    let membership = to_membership(meta.membership.as_ref().ok_or(WireError::Missing("membership"))?)?;
+pub(crate) fn decode_snapshot_meta(meta: &wire::SnapshotMeta) -> Result<SnapshotMeta, WireError> {
+    let membership = decode_membership(meta.membership.as_ref().ok_or(WireError::MissingField("membership"))?)?;
     Ok(SnapshotMeta {
-        last_log_id: meta.last.as_ref().map(to_log_id),
-        last_membership: StoredMembership::new(meta.membership_log_id.as_ref().map(to_log_id), membership),
+        last_log_id: meta.last_log_id.as_ref().map(decode_log_id),
+        last_membership: StoredMembership::new(meta.membership_log_id.as_ref().map(decode_log_id), membership),
     })
 }
 

@@ -4,80 +4,80 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rollcall_proto::ids::{GroupId, NodeId};
-use rollcall_proto::schema::roster::{Place, Placement, command};
-use rollcall_state::roster::plan_in_zones;
+use rollcall_proto::schema::roster::{PlaceShards, ShardPlacement, roster_command};
+use rollcall_state::roster::plan_placements_in_zones;
 use tokio::time::Instant;
 
 use super::roster_membership::RosterMembership;
 use crate::consensus::context::NodeContext;
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::leader_client::LeaderClient;
-use crate::consensus::propose::Proposals;
+use crate::consensus::propose::RosterClient;
 
 /// Shards looked at in one go to see whether their members have settled.
-const LOOKS: usize = 8;
+const MAX_SHARDS_CHECKED_PER_TICK: usize = 8;
 
-pub(crate) struct Planner {
+pub(crate) struct PlacementController {
     context: Arc<NodeContext>,
     group: Arc<RaftGroup>,
-    proposals: Proposals,
+    proposals: RosterClient,
     roster_membership: RosterMembership,
     /// The term the rest belongs to, and since when this node leads in it.
     term: u64,
-    since: Instant,
+    leader_since: Instant,
     /// Shards whose members may not be yet what the roster says. While there are any, none is moved.
     unsettled: BTreeSet<GroupId>,
 }
 
-impl Planner {
-    pub(crate) fn new(context: Arc<NodeContext>, group: Arc<RaftGroup>, proposals: Proposals) -> Self {
+impl PlacementController {
+    pub(crate) fn new(context: Arc<NodeContext>, group: Arc<RaftGroup>, proposals: RosterClient) -> Self {
         let roster_membership =
             RosterMembership { context: context.clone(), group: group.clone(), proposals: proposals.clone() };
-        Planner {
+        PlacementController {
             context,
             group,
             proposals,
             roster_membership,
             term: 0,
-            since: Instant::now(),
+            leader_since: Instant::now(),
             unsettled: BTreeSet::new(),
         }
     }
 
     /// While this node leads the roster.
-    pub(crate) async fn look(&mut self, term: u64) {
+    pub(crate) async fn tick(&mut self, term: u64) {
         if term != self.term {
             self.term = term;
-            self.since = Instant::now();
+            self.leader_since = Instant::now();
             let roster = self.context.replica.roster();
             self.unsettled = roster.placements().iter().map(|placement| placement.shard()).collect();
         }
-        self.place().await;
-        self.roster_membership.look(self.unsettled.is_empty()).await;
+        self.propose_placements().await;
+        self.roster_membership.tick(self.unsettled.is_empty()).await;
     }
 
-    async fn place(&mut self) {
-        self.see_settled().await;
-        let changes = self.changes();
+    async fn propose_placements(&mut self) {
+        self.refresh_unsettled().await;
+        let changes = self.plan_changes();
         if changes.is_empty() {
             return;
         }
         // Leads may pass and new shards begin all at once; what moves data moves alone.
-        let (moving, light) = self.split(changes);
+        let (moving, without_data_move) = self.split_by_data_move(changes);
         let step =
-            if light.is_empty() && self.unsettled.is_empty() { moving.into_iter().take(1).collect() } else { light };
+            if without_data_move.is_empty() && self.unsettled.is_empty() { moving.into_iter().take(1).collect() } else { without_data_move };
         if step.is_empty() {
             return;
         }
-        let shards: Vec<GroupId> = step.iter().map(|placement: &Placement| placement.shard()).collect();
-        let place = Place { placements: step };
-        match self.proposals.ask(command::Kind::Place(place)).await {
+        let shards: Vec<GroupId> = step.iter().map(|placement: &ShardPlacement| placement.shard()).collect();
+        let propose_placements = PlaceShards { placements: step };
+        match self.proposals.propose(roster_command::Kind::PlaceShards(propose_placements)).await {
             Ok(_) => self.unsettled.extend(shards),
             Err(error) => tracing::warn!(%error, "shards could not be placed"),
         }
     }
 
-    fn changes(&self) -> Vec<Placement> {
+    fn plan_changes(&self) -> Vec<ShardPlacement> {
         let members = self.group.members();
         let voters = self.group.voters();
         let roster = self.context.replica.roster();
@@ -85,33 +85,33 @@ impl Planner {
         let nodes: Vec<NodeId> = members.into_keys().filter(stays).collect();
         // The first placement is better made when all are there than mended afterwards.
         let is_waiting_for_zones =
-            self.context.config.zone.is_some() && roster.placements().iter().all(|it| !it.formed);
+            self.context.config.zone.is_some() && roster.placements().iter().all(|placement| !placement.formed);
         let is_known =
             |voter: &NodeId| roster.node(*voter).is_some_and(|node| !is_waiting_for_zones || !node.zone.is_empty());
-        let all_there = voters.iter().all(is_known);
-        if !all_there && self.since.elapsed() < self.context.config.node_timeout {
+        let all_voters_known = voters.iter().all(is_known);
+        if !all_voters_known && self.leader_since.elapsed() < self.context.config.node_timeout {
             return Vec::new();
         }
-        plan_in_zones(&nodes, &roster.zones(), roster.shard_count(), roster.replicas(), roster.placements())
+        plan_placements_in_zones(&nodes, &roster.zones(), roster.shard_count(), roster.replicas(), roster.placements())
     }
 
     /// Those that change who holds a shard that is held already, and the rest.
-    fn split(&self, changes: Vec<Placement>) -> (Vec<Placement>, Vec<Placement>) {
+    fn split_by_data_move(&self, changes: Vec<ShardPlacement>) -> (Vec<ShardPlacement>, Vec<ShardPlacement>) {
         let roster = self.context.replica.roster();
         changes.into_iter().partition(|change| {
             let held = roster.placement(change.shard());
-            held.is_some_and(|held| set(held) != set(change))
+            held.is_some_and(|held| member_set(held) != member_set(change))
         })
     }
 
-    async fn see_settled(&mut self) {
-        let looked: Vec<GroupId> = self.unsettled.iter().copied().take(LOOKS).collect();
-        for shard in looked {
-            let members = LeaderClient::new(self.context.clone(), shard).settled_members().await;
+    async fn refresh_unsettled(&mut self) {
+        let to_check: Vec<GroupId> = self.unsettled.iter().copied().take(MAX_SHARDS_CHECKED_PER_TICK).collect();
+        for shard in to_check {
+            let members = LeaderClient::new(self.context.clone(), shard).stable_voters().await;
             let roster = self.context.replica.roster();
             let placement = roster.placement(shard);
             let settled = placement.is_none_or(|placement| {
-                let placed = set(placement);
+                let placed = member_set(placement);
                 placed.is_empty()
                     || placement.formed
                         && members
@@ -125,6 +125,6 @@ impl Planner {
     }
 }
 
-fn set(placement: &Placement) -> BTreeSet<NodeId> {
+fn member_set(placement: &ShardPlacement) -> BTreeSet<NodeId> {
     placement.members().collect()
 }

@@ -1,26 +1,26 @@
 use rollcall_proto::ids::{Epoch, Seq};
-use rollcall_proto::schema::roster::Disconnected;
+use rollcall_proto::schema::roster::DisconnectedEvent;
 use rollcall_storage::EventLogOptions;
 use tempfile::TempDir;
 
 use super::*;
 
 fn open(dir: &TempDir, memory: usize, retention: u64) -> EventFeed {
-    let log = EventLog::open(dir.path(), EventLogOptions { segment_size: 4 << 10 }).unwrap();
+    let log = EventLog::open(dir.path(), EventLogOptions { segment_size_bytes: 4 << 10 }).unwrap();
     EventFeed::new(log, memory, retention)
 }
 
 /// Also does the work of the background task.
-fn append(feed: &EventFeed, events: Vec<Event>) {
+fn append(feed: &EventFeed, events: Vec<LifecycleEvent>) {
     feed.append(events).unwrap();
     feed.write_backlog().unwrap();
 }
 
-fn event(seq: u64) -> Event {
-    Event { seq, client_id: format!("client-{seq}"), ..Event::default() }
+fn event(seq: u64) -> LifecycleEvent {
+    LifecycleEvent { seq, client_id: format!("client-{seq}"), ..LifecycleEvent::default() }
 }
 
-fn events(seqs: std::ops::RangeInclusive<u64>) -> Vec<Event> {
+fn events(seqs: std::ops::RangeInclusive<u64>) -> Vec<LifecycleEvent> {
     seqs.map(event).collect()
 }
 
@@ -39,25 +39,25 @@ fn seqs(range: std::ops::RangeInclusive<u64>) -> Vec<u64> {
 }
 
 #[test]
-fn memory_and_disk_tell_the_same() {
+fn memory_and_disk_return_same_events() {
     let here = TempDir::new().unwrap();
     let there = TempDir::new().unwrap();
-    let much = open(&here, 1000, 1000);
-    let none = open(&there, 0, 1000);
+    let cached = open(&here, 1000, 1000);
+    let uncached = open(&there, 0, 1000);
     for first in (1..=100).step_by(7) {
-        append(&much, events(first..=first + 6));
-        append(&none, events(first..=first + 6));
+        append(&cached, events(first..=first + 6));
+        append(&uncached, events(first..=first + 6));
     }
     for after in [0, 1, 50, 104, 105, 106, u64::MAX] {
         for limit in [0, 1, 10, 1000] {
-            assert_eq!(read(&much, after, limit), read(&none, after, limit), "after {after}, at most {limit}");
+            assert_eq!(read(&cached, after, limit), read(&uncached, after, limit), "after {after}, at most {limit}");
         }
     }
-    assert_eq!(read(&none, 50, 3), [51, 52, 53]);
+    assert_eq!(read(&uncached, 50, 3), [51, 52, 53]);
 }
 
 #[test]
-fn who_is_behind_the_memory_reads_on_from_disk_without_a_gap() {
+fn reader_behind_cache_continues_from_disk_without_gap() {
     let dir = TempDir::new().unwrap();
     let feed = open(&dir, 10, 1000);
     append(&feed, events(1..=100));
@@ -67,13 +67,13 @@ fn who_is_behind_the_memory_reads_on_from_disk_without_a_gap() {
 }
 
 #[test]
-fn a_replay_of_the_log_adds_nothing() {
+fn log_replay_adds_no_duplicates() {
     let dir = TempDir::new().unwrap();
     let feed = open(&dir, 10, 1000);
     append(&feed, events(1..=20));
-    let heard = feed.watch();
+    let last_seq = feed.watch();
     append(&feed, events(1..=20));
-    assert!(!heard.has_changed().unwrap());
+    assert!(!last_seq.has_changed().unwrap());
     append(&feed, events(15..=25));
     assert_eq!((feed.last().0, read(&feed, 18, 100)), (25, seqs(19..=25)));
     drop(feed);
@@ -83,7 +83,7 @@ fn a_replay_of_the_log_adds_nothing() {
 }
 
 #[test]
-fn a_gap_is_refused_and_changes_nothing() {
+fn append_with_gap_is_rejected() {
     let dir = TempDir::new().unwrap();
     let feed = open(&dir, 10, 1000);
     append(&feed, events(1..=3));
@@ -92,11 +92,11 @@ fn a_gap_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn records_of_another_node_go_on_where_ours_end() {
+fn imported_records_continue_local_log() {
     let dir = TempDir::new().unwrap();
     let feed = open(&dir, 100, 1000);
     append(&feed, events(1..=10));
-    feed.adopt(&raw(8..=20)).unwrap();
+    feed.import(&raw(8..=20)).unwrap();
     assert_eq!((feed.last().0, read(&feed, 0, 100)), (20, seqs(1..=20)));
     append(&feed, events(15..=22));
     assert_eq!(read(&feed, 9, 100), seqs(10..=22));
@@ -104,11 +104,11 @@ fn records_of_another_node_go_on_where_ours_end() {
 }
 
 #[test]
-fn records_behind_a_gap_replace_what_was_here() {
+fn import_after_gap_replaces_local_log() {
     let dir = TempDir::new().unwrap();
     let feed = open(&dir, 100, 1000);
     append(&feed, events(1..=10));
-    feed.adopt(&raw(50..=60)).unwrap();
+    feed.import(&raw(50..=60)).unwrap();
     assert_eq!((feed.first().0, feed.last().0), (50, 60));
     assert_eq!(read(&feed, 0, 100), seqs(50..=60), "nothing of before, and no gap");
     append(&feed, events(61..=62));
@@ -119,16 +119,16 @@ fn records_behind_a_gap_replace_what_was_here() {
 }
 
 #[test]
-fn nothing_adopted_changes_nothing() {
+fn empty_import_changes_nothing() {
     let dir = TempDir::new().unwrap();
     let feed = open(&dir, 100, 1000);
     append(&feed, events(1..=3));
-    feed.adopt(&[]).unwrap();
+    feed.import(&[]).unwrap();
     assert_eq!(read(&feed, 0, 100), [1, 2, 3]);
 }
 
 #[test]
-fn what_comes_from_the_log_and_from_another_node_at_once_has_no_gap_in_memory() {
+fn concurrent_append_and_import_leave_no_gap() {
     for _ in 0..20 {
         let dir = TempDir::new().unwrap();
         let feed = open(&dir, 10_000, 10_000);
@@ -137,7 +137,7 @@ fn what_comes_from_the_log_and_from_another_node_at_once_has_no_gap_in_memory() 
             scope.spawn(|| {
                 for _ in 0..10 {
                     let from = feed.last().0 + 1;
-                    feed.adopt(&raw(from..=from + 30)).unwrap();
+                    feed.import(&raw(from..=from + 30)).unwrap();
                 }
             });
         });
@@ -149,7 +149,7 @@ fn what_comes_from_the_log_and_from_another_node_at_once_has_no_gap_in_memory() 
 }
 
 #[test]
-fn the_oldest_go_and_the_retained_stay() {
+fn retention_drops_only_oldest_events() {
     let dir = TempDir::new().unwrap();
     let feed = open(&dir, 10, 200);
     for seq in 1..=5_000 {
@@ -163,7 +163,7 @@ fn the_oldest_go_and_the_retained_stay() {
 }
 
 #[test]
-fn an_event_is_rendered_once_for_all_its_readers() {
+fn event_is_rendered_once_for_all_readers() {
     let dir = TempDir::new().unwrap();
     let feed = open(&dir, 10, 1000);
     append(&feed, events(1..=1));
@@ -174,12 +174,12 @@ fn an_event_is_rendered_once_for_all_its_readers() {
 }
 
 #[test]
-fn the_events_of_one_client_are_found_from_either_end_also_when_old_ones_have_gone() {
+fn client_events_are_found_in_both_orders_after_pruning() {
     let dir = TempDir::new().unwrap();
     let feed = open(&dir, 10, 200);
-    let of_three = |seq| Event { seq, client_id: format!("client-{}", seq % 3), ..Event::default() };
+    let of_three = |seq| LifecycleEvent { seq, client_id: format!("client-{}", seq % 3), ..LifecycleEvent::default() };
     let found = |client_id: &str, range: Range<u64>, newest_first, limit| {
-        let (records, more) = feed.of_client(client_id, range, newest_first, limit).unwrap();
+        let (records, more) = feed.read_for_client(client_id, range, newest_first, limit).unwrap();
         (records.iter().map(|record| record.event.seq).collect::<Vec<_>>(), more)
     };
     append(&feed, (1..=30).map(of_three).collect());
@@ -195,40 +195,40 @@ fn the_events_of_one_client_are_found_from_either_end_also_when_old_ones_have_go
 }
 
 #[test]
-fn how_a_connection_has_ended_is_found_behind_what_came_later() {
+fn disconnect_is_found_behind_later_events() {
     let dir = TempDir::new().unwrap();
     let feed = open(&dir, 10, 1000);
     let end = |seq: u64, client_id: &str, epoch: u64| {
-        let body = Some(event::Body::Disconnected(Disconnected::default()));
-        Event { seq, client_id: client_id.into(), epoch, body, ..Event::default() }
+        let body = Some(lifecycle_event::Body::Disconnected(DisconnectedEvent::default()));
+        LifecycleEvent { seq, client_id: client_id.into(), epoch, body, ..LifecycleEvent::default() }
     };
     append(&feed, vec![end(1, "a", 1), end(2, "a", 2), end(3, "b", 1)]);
     append(&feed, events(4..=100));
     // Refused since: that is no end of the connection.
     append(&feed, vec![end(101, "b", 0)]);
-    let asked = [("b", Epoch(1)), ("nobody", Epoch(1)), ("a", Epoch(2))];
-    let ends = feed.ends(&asked).unwrap().expect("there is little to read");
+    let connections = [("b", Epoch(1)), ("nobody", Epoch(1)), ("a", Epoch(2))];
+    let ends = feed.find_disconnects(&connections).unwrap().expect("there is little to read");
     let seqs: Vec<_> = ends.iter().map(|end| end.as_ref().map(|end| end.event.seq)).collect();
     assert_eq!(seqs, [Some(3), None, Some(2)]);
 }
 
 #[test]
-fn nobody_waits_until_many_events_have_been_read() {
+fn disconnect_lookup_does_not_wait_for_index_build() {
     let dir = TempDir::new().unwrap();
     let feed = open(&dir, 10, 100_000);
-    append(&feed, events(1..=PIECE as u64 + 100));
-    assert!(feed.ends(&[("client-7", Epoch(0))]).unwrap().is_none());
-    feed.index().unwrap();
-    assert!(feed.ends(&[("client-7", Epoch(0))]).unwrap().is_some());
+    append(&feed, events(1..=EVENTS_PER_READ as u64 + 100));
+    assert!(feed.find_disconnects(&[("client-7", Epoch(0))]).unwrap().is_none());
+    feed.build_client_index().unwrap();
+    assert!(feed.find_disconnects(&[("client-7", Epoch(0))]).unwrap().is_some());
 }
 
 #[test]
-fn events_stay_in_memory_while_the_next_file_is_not_there() {
+fn events_stay_in_memory_until_next_segment_exists() {
     let dir = TempDir::new().unwrap();
     let feed = open(&dir, 10, 10_000);
     feed.append(events(1..=500)).unwrap();
     feed.append(events(501..=1000)).unwrap();
-    let written = feed.log.last();
+    let written = feed.log.last_seq();
     assert!(written < 500 && feed.log.segments().len() == 1, "a second file would have needed a sync");
     assert_eq!(read(&feed, written, 1000), seqs(written + 1..=1000));
     feed.sync().unwrap();

@@ -11,100 +11,100 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::timeout;
 
-use super::{Broker, End, Hello, Reply, Says};
-use crate::cluster::{Cluster, Subscribed};
-use crate::shard::{InboxReader, Most};
-use crate::{Answer, SubscriptionLimits};
+use super::{SimBroker, CloseReason, SimConnect, BrokerPacket, ClientPacket};
+use crate::cluster::{Cluster, SubscribeOutcome};
+use crate::shard::{InboxReader, ReadLimit};
+use crate::{ShardResponseFuture, SubscriptionLimits};
 
 /// Messages read out of an inbox in one turn.
-const PER_TURN: usize = 16;
+const INBOX_READ_BATCH: usize = 16;
 /// How long the last record of an inbox may take.
-const RECORDING: Duration = Duration::from_secs(2);
+const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Retained messages read for a subscription.
-const RETAINED: Most = Most { messages: 16, bytes: usize::MAX };
+const RETAINED_PAGE_LIMIT: ReadLimit = ReadLimit { messages: 16, bytes: usize::MAX };
 
 /// A connection that owns its session.
-pub(super) struct Session {
+pub(super) struct SimSession {
     pub number: u64,
-    pub hello: Hello,
+    pub connect: SimConnect,
     pub epoch: Epoch,
     pub inbox: Option<InboxReader>,
-    pub sent: u64,
+    pub sent_up_to: u64,
 }
 
-impl Session {
+impl SimSession {
     pub(super) async fn run(
         mut self,
-        broker: &Broker,
+        broker: &SimBroker,
         mut incoming: UnboundedReceiver<(String, Bytes)>,
-        mut ended: UnboundedReceiver<End>,
+        mut ended: UnboundedReceiver<CloseReason>,
     ) {
-        let mut behind = self.inbox.is_some();
-        let how = loop {
+        let mut has_backlog = self.inbox.is_some();
+        let close_reason = loop {
             let changed = async {
                 match &self.inbox {
-                    _ if behind => {}
+                    _ if has_backlog => {}
                     Some(inbox) => inbox.changed().await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
                 biased;
-                Some(how) = ended.recv() => break self.last_word(how),
-                says = self.hello.says.recv() => match says {
-                    None => break End::Vanished,
-                    Some(Says::Leave) => break End::Left,
-                    Some(says) => {
-                        let answered = tokio::select! {
+                Some(close_reason) = ended.recv() => break self.resolve_close_reason(close_reason),
+                packet = self.connect.from_client.recv() => match packet {
+                    None => break CloseReason::Vanished,
+                    Some(ClientPacket::Disconnect) => break CloseReason::Left,
+                    Some(packet) => {
+                        let responses = tokio::select! {
                             biased;
-                            Some(how) = ended.recv() => break self.last_word(how),
-                            answered = self.answer(broker, says) => answered,
+                            Some(close_reason) = ended.recv() => break self.resolve_close_reason(close_reason),
+                            responses = self.handle_packet(broker, packet) => responses,
                         };
-                        answered.into_iter().for_each(|told| drop(self.hello.told.send(told)));
+                        responses.into_iter().for_each(|response| drop(self.connect.to_client.send(response)));
                     }
                 },
                 Some((topic, payload)) = incoming.recv() => {
-                    drop(self.hello.told.send(Reply::Message { topic, payload, position: None }));
+                    drop(self.connect.to_client.send(BrokerPacket::Message { topic, payload, position: None }));
                 }
-                () = changed => behind = self.read(),
+                () = changed => has_backlog = self.deliver_from_inbox(),
             }
         };
-        self.give_back(broker, ended, how).await;
+        self.release(broker, ended, close_reason).await;
     }
 
     /// What the client has said until now still counts: it may have left before anybody took its session over.
-    fn last_word(&mut self, how: End) -> End {
-        if how != End::TakenOver {
-            return how;
+    fn resolve_close_reason(&mut self, close_reason: CloseReason) -> CloseReason {
+        if close_reason != CloseReason::TakenOver {
+            return close_reason;
         }
         loop {
-            match self.hello.says.try_recv() {
-                Ok(Says::Leave) => return End::Left,
+            match self.connect.from_client.try_recv() {
+                Ok(ClientPacket::Disconnect) => return CloseReason::Left,
                 Ok(_) => {}
-                Err(TryRecvError::Disconnected) => return End::Vanished,
-                Err(TryRecvError::Empty) => return how,
+                Err(TryRecvError::Disconnected) => return CloseReason::Vanished,
+                Err(TryRecvError::Empty) => return close_reason,
             }
         }
     }
 
     /// What the client is told, the answer last.
-    async fn answer(&self, broker: &Broker, says: Says) -> Vec<Reply> {
+    async fn handle_packet(&self, broker: &SimBroker, packet: ClientPacket) -> Vec<BrokerPacket> {
         let cluster = &broker.cluster;
-        let client_id = &*self.hello.client_id;
-        match says {
-            Says::Subscribe { filter, qos } => {
+        let client_id = &*self.connect.client_id;
+        match packet {
+            ClientPacket::Subscribe { filter, qos } => {
                 let options = Some(SubscriptionOptions { qos: qos as u32, ..SubscriptionOptions::default() });
-                let wanted = vec![Subscription { filter: filter.clone(), options }];
-                match cluster.subscribe(client_id, self.epoch, wanted, SubscriptionLimits::UNLIMITED).await {
-                    Ok(Subscribed::After { .. }) => self.retained(broker, &filter).await,
-                    Ok(Subscribed::TooMany) | Err(_) => vec![Reply::Subscribed(false)],
+                let subscriptions = vec![Subscription { filter: filter.clone(), options }];
+                match cluster.subscribe(client_id, self.epoch, subscriptions, SubscriptionLimits::UNLIMITED).await {
+                    Ok(SubscribeOutcome::Accepted { .. }) => self.read_retained(broker, &filter).await,
+                    Ok(SubscribeOutcome::LimitExceeded) | Err(_) => vec![BrokerPacket::Subscribed(false)],
                 }
             }
-            Says::Unsubscribe(filter) => {
+            ClientPacket::Unsubscribe(filter) => {
                 let done = cluster.unsubscribe(client_id, self.epoch, vec![filter]).await;
-                vec![Reply::Unsubscribed(done.is_ok())]
+                vec![BrokerPacket::Unsubscribed(done.is_ok())]
             }
-            Says::Publish { topic, payload, qos, retain } => {
+            ClientPacket::Publish { topic, payload, qos, retain } => {
                 let topic = topic.into();
                 let publisher = client_id.into();
                 let message = Message {
@@ -115,118 +115,118 @@ impl Session {
                     properties: None,
                     publisher,
                     expires_at: None,
-                    retained_at: 0,
+                    retained_index: 0,
                     recipient: None,
                 };
-                if retain && cluster.has_no_room_for(&message) {
-                    return vec![Reply::Published(false)];
+                if retain && cluster.is_disk_too_full_to_retain(&message) {
+                    return vec![BrokerPacket::Published(false)];
                 }
                 // One that is not taken is not answered, so that its client sends it again.
-                broker.publish(message, self.number).await.map_or(Vec::new(), |()| vec![Reply::Published(true)])
+                broker.publish(message, self.number).await.map_or(Vec::new(), |()| vec![BrokerPacket::Published(true)])
             }
-            Says::Acknowledge(position) => {
+            ClientPacket::Acknowledge(position) => {
                 self.acknowledge(cluster, vec![position], false);
                 Vec::new()
             }
-            Says::Ping => vec![Reply::Pong],
-            Says::Leave => Vec::new(),
+            ClientPacket::Ping => vec![BrokerPacket::Pong],
+            ClientPacket::Disconnect => Vec::new(),
         }
     }
 
     /// The retained messages that match, which are looked up after the SUBACK's barrier.
-    async fn retained(&self, broker: &Broker, filter: &str) -> Vec<Reply> {
-        let mut told = vec![Reply::Subscribed(true)];
+    async fn read_retained(&self, broker: &SimBroker, filter: &str) -> Vec<BrokerPacket> {
+        let mut responses = vec![BrokerPacket::Subscribed(true)];
         // There is only one shard.
         let shard = broker.cluster.shard_of(filter);
         let mut after = None::<String>;
         let mark = loop {
-            if let Ok(mark) = broker.cluster.retained_mark(shard).await {
+            if let Ok(mark) = broker.cluster.retained_read_point(shard).await {
                 break mark;
             }
         };
         loop {
-            let page = broker.cluster.retained(shard, filter, after.as_deref(), RETAINED, mark).await;
+            let page = broker.cluster.read_retained_page(shard, filter, after.as_deref(), RETAINED_PAGE_LIMIT, mark).await;
             let Ok(page) = page else { continue };
-            told.extend(page.messages.iter().map(|message| Reply::Message {
+            responses.extend(page.messages.iter().map(|message| BrokerPacket::Message {
                 topic: message.topic.to_string(),
                 payload: message.payload.clone(),
                 position: None,
             }));
             after = page.next;
             if after.is_none() {
-                return told;
+                return responses;
             }
         }
     }
 
     /// Whether there may be more.
-    fn read(&mut self) -> bool {
+    fn deliver_from_inbox(&mut self) -> bool {
         let Some(inbox) = &mut self.inbox else { return false };
-        let Ok(messages) = inbox.read(PER_TURN) else { return false };
-        let more = messages.len() == PER_TURN;
+        let Ok(messages) = inbox.read(INBOX_READ_BATCH) else { return false };
+        let more = messages.len() == INBOX_READ_BATCH;
         for message in messages {
-            self.sent = self.sent.max(message.position);
+            self.sent_up_to = self.sent_up_to.max(message.position);
             let Some(body) = &message.message else { continue };
             let topic = body.topic.to_string();
             let payload = body.payload.clone();
-            drop(self.hello.told.send(Reply::Message { topic, payload, position: Some(message.position) }));
+            drop(self.connect.to_client.send(BrokerPacket::Message { topic, payload, position: Some(message.position) }));
         }
         more
     }
 
-    fn acknowledge(&self, cluster: &Cluster, done: Vec<u64>, closed: bool) -> Option<Answer> {
+    fn acknowledge(&self, cluster: &Cluster, completed: Vec<u64>, closed: bool) -> Option<ShardResponseFuture> {
         let inbox = self.inbox.as_ref()?;
         let record = Acknowledge {
-            client_id: self.hello.client_id.clone(),
+            client_id: self.connect.client_id.clone(),
             incarnation: inbox.incarnation().0,
             epoch: self.epoch.0,
-            done,
-            sent: self.sent,
+            completed,
+            sent_up_to: self.sent_up_to,
             closed,
             ..Acknowledge::default()
         };
         Some(cluster.acknowledge(inbox.shard(), record))
     }
 
-    pub(super) async fn give_back(self, broker: &Broker, mut ended: UnboundedReceiver<End>, how: End) {
+    pub(super) async fn release(self, broker: &SimBroker, mut ended: UnboundedReceiver<CloseReason>, close_reason: CloseReason) {
         let cluster = &broker.cluster;
         // As in a real connection's `end`.
-        let is_held = cluster.roster().is_held(&self.hello.client_id, self.epoch);
-        let reason = match how {
-            End::TakenOver => Reason::Takeovered,
-            End::Lost if !is_held => return drop(self.hello.told.send(Reply::TakenOver)),
-            End::Lost | End::Fenced => Reason::ServerInternalError,
-            End::Drained => Reason::GoAway,
-            End::Left => Reason::Normal,
-            End::Vanished => Reason::TcpClosed,
+        let is_held = cluster.roster().is_owned_at(&self.connect.client_id, self.epoch);
+        let reason = match close_reason {
+            CloseReason::TakenOver => Reason::Takeovered,
+            CloseReason::Lost if !is_held => return drop(self.connect.to_client.send(BrokerPacket::TakenOver)),
+            CloseReason::Lost | CloseReason::Fenced => Reason::ServerInternalError,
+            CloseReason::Drained => Reason::GoAway,
+            CloseReason::Left => Reason::Normal,
+            CloseReason::Vanished => Reason::TcpClosed,
         };
-        let waits = matches!(how, End::Left | End::Drained | End::TakenOver);
+        let waits = matches!(close_reason, CloseReason::Left | CloseReason::Drained | CloseReason::TakenOver);
         if !waits {
             // At once, whatever the cluster says.
-            let closed = Reply::Closed(turmoil::sim_elapsed().unwrap_or_default());
-            drop(self.hello.told.send(closed));
+            let closed = BrokerPacket::Closed(turmoil::sim_elapsed().unwrap_or_default());
+            drop(self.connect.to_client.send(closed));
         }
-        if let Some(answer) = self.acknowledge(cluster, Vec::new(), true) {
+        if let Some(commit) = self.acknowledge(cluster, Vec::new(), true) {
             // Who comes next is sent again what is not recorded.
-            drop(timeout(RECORDING, answer).await);
+            drop(timeout(FINAL_ACK_TIMEOUT, commit).await);
         }
-        let client_id = self.hello.client_id;
-        let told = self.hello.told;
+        let client_id = self.connect.client_id;
+        let to_client = self.connect.to_client;
         let reason = reason.into();
-        let without_will = how == End::Left;
-        let release = Release { client_id, epoch: self.epoch.0, reason, without_will, ..Release::default() };
-        let successors = broker.connections.successors(self.number).into_iter();
+        let discard_will = close_reason == CloseReason::Left;
+        let release = Release { client_id, epoch: self.epoch.0, reason, discard_will, ..Release::default() };
+        let successors = broker.connections.take_successors(self.number).into_iter();
         let is_awaited = successors.filter_map(|successor| successor.send(release.clone()).ok()).count() > 0;
-        let lost = async { while ended.recv().await.is_some_and(|how| how != End::Lost) {} };
-        if !is_awaited || timeout(RECORDING, lost).await.is_err() {
+        let lost = async { while ended.recv().await.is_some_and(|close_reason| close_reason != CloseReason::Lost) {} };
+        if !is_awaited || timeout(FINAL_ACK_TIMEOUT, lost).await.is_err() {
             // Nobody has come.
-            let reason = if how == End::TakenOver { Reason::ServerInternalError.into() } else { release.reason };
+            let reason = if close_reason == CloseReason::TakenOver { Reason::ServerInternalError.into() } else { release.reason };
             cluster.release(Release { reason, ..release }).await;
         }
-        match how {
-            End::Drained => drop(told.send(Reply::GoAway)),
-            End::TakenOver => drop(told.send(Reply::TakenOver)),
-            End::Lost | End::Fenced | End::Left | End::Vanished => {}
+        match close_reason {
+            CloseReason::Drained => drop(to_client.send(BrokerPacket::GoAway)),
+            CloseReason::TakenOver => drop(to_client.send(BrokerPacket::TakenOver)),
+            CloseReason::Lost | CloseReason::Fenced | CloseReason::Left | CloseReason::Vanished => {}
         }
     }
 }

@@ -5,9 +5,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 use rollcall_proto::ids::LogTime;
 
-use super::effects::Effects;
+use super::effects::ShardEffects;
 use super::entries::MemoryMeter;
-use crate::sorted::SortedMap;
+use crate::sorted_map::SortedMap;
 
 /// A message as some holder refers to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,75 +19,75 @@ pub enum BodyRef {
 
 /// Where the bytes are. That is this node's own affair: it is neither compared nor written to snapshots.
 #[derive(Debug, Clone)]
-enum Place {
+enum BodyLocation {
     Memory(Bytes),
     Spilled,
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Body {
+pub(super) struct StoredBody {
     /// Milliseconds since 1970; 0 never.
     pub expires_at: LogTime,
     /// Inboxes, topics and hand-ons that hold it; never 0 between two commands.
-    pub refs: u32,
+    pub ref_count: u32,
     /// Bytes of the encoded message.
     pub len: u32,
-    place: Place,
+    location: BodyLocation,
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Bodies {
-    bodies: SortedMap<u64, Body>,
+pub(super) struct BodyStore {
+    bodies: SortedMap<u64, StoredBody>,
     /// Ids rise by one per stored body, on every replica alike.
-    next: u64,
+    next_id: u64,
     /// Bytes of all messages.
-    bytes: u64,
+    total_bytes: u64,
     /// Bytes of those in memory.
-    memory: u64,
+    memory_bytes: u64,
     /// Whatever lies before it is spilled.
-    spill_from: u64,
+    spill_cursor: u64,
     /// What the inboxes' references to the messages take.
     entry_memory: MemoryMeter,
 }
 
 /// A message on its way to whoever will hold it: stored when the first of them asks for it, held here until all have.
-pub(super) struct Parcel<'a> {
+pub(super) struct LazyBody<'a> {
     message: &'a [u8],
     expires_at: LogTime,
-    body: Option<u64>,
+    body_id: Option<u64>,
 }
 
-impl<'a> Parcel<'a> {
+impl<'a> LazyBody<'a> {
     pub fn new(message: &'a [u8], expires_at: LogTime) -> Self {
-        Parcel { message, expires_at, body: None }
+        LazyBody { message, expires_at, body_id: None }
     }
 
-    pub fn body(&mut self, bodies: &mut Bodies) -> u64 {
-        *self.body.get_or_insert_with(|| bodies.store(self.message, self.expires_at))
+    pub fn get_or_store(&mut self, bodies: &mut BodyStore) -> u64 {
+        *self.body_id.get_or_insert_with(|| bodies.store(self.message, self.expires_at))
     }
 
-    pub fn close(self, bodies: &mut Bodies, effects: &mut Effects) {
-        if let Some(body) = self.body {
-            bodies.release(body, &mut effects.freed);
+    pub fn release(self, bodies: &mut BodyStore, effects: &mut ShardEffects) {
+        if let Some(body) = self.body_id {
+            bodies.release(body, &mut effects.freed_spilled_bodies);
         }
     }
 }
 
-impl Default for Bodies {
+impl Default for BodyStore {
     fn default() -> Self {
         // 0 is no body.
-        Bodies {
+        BodyStore {
             bodies: SortedMap::default(),
-            next: 1,
-            bytes: 0,
-            memory: 0,
-            spill_from: 1,
+            next_id: 1,
+            total_bytes: 0,
+            memory_bytes: 0,
+            spill_cursor: 1,
             entry_memory: MemoryMeter::default(),
         }
     }
 }
 
-impl Body {
+impl StoredBody {
     pub fn expiry(&self) -> Option<LogTime> {
         (self.expires_at != LogTime::NEVER).then_some(self.expires_at)
     }
@@ -97,52 +97,52 @@ impl Body {
     }
 
     pub fn to_ref(&self, id: u64) -> BodyRef {
-        match &self.place {
-            Place::Memory(bytes) => BodyRef::Memory(bytes.clone()),
-            Place::Spilled => BodyRef::Spilled(id),
+        match &self.location {
+            BodyLocation::Memory(bytes) => BodyRef::Memory(bytes.clone()),
+            BodyLocation::Spilled => BodyRef::Spilled(id),
         }
     }
 }
 
-impl Bodies {
+impl BodyStore {
     /// Held once, by whoever stores it. It is copied, since `message` may be a view of a whole log entry that would
     /// stay alive with it.
     pub fn store(&mut self, message: &[u8], expires_at: LogTime) -> u64 {
-        let id = self.next;
-        self.next += 1;
+        let id = self.next_id;
+        self.next_id += 1;
         self.put(id, Bytes::copy_from_slice(message), expires_at, 1);
         id
     }
 
-    fn put(&mut self, id: u64, message: Bytes, expires_at: LogTime, refs: u32) {
-        self.bytes += message.len() as u64;
-        self.memory += message.len() as u64;
+    fn put(&mut self, id: u64, message: Bytes, expires_at: LogTime, ref_count: u32) {
+        self.total_bytes += message.len() as u64;
+        self.memory_bytes += message.len() as u64;
         let len = message.len() as u32;
-        self.bodies.insert(id, Body { expires_at, refs, len, place: Place::Memory(message) });
+        self.bodies.insert(id, StoredBody { expires_at, ref_count, len, location: BodyLocation::Memory(message) });
     }
 
-    pub fn get(&self, id: u64) -> Option<&Body> {
+    pub fn get(&self, id: u64) -> Option<&StoredBody> {
         self.bodies.get(&id)
     }
 
-    pub fn hold(&mut self, id: u64) {
+    pub fn add_ref(&mut self, id: u64) {
         if let Some(body) = self.bodies.get_mut(&id) {
-            body.refs += 1;
+            body.ref_count += 1;
         }
     }
 
     /// One holder less; with the last one the body goes, and its id into `freed` if its bytes are spilled.
     pub fn release(&mut self, id: u64, freed: &mut Vec<u64>) {
         let Some(body) = self.bodies.get_mut(&id) else { return };
-        body.refs -= 1;
-        if body.refs > 0 {
+        body.ref_count -= 1;
+        if body.ref_count > 0 {
             return;
         }
         let Some(body) = self.bodies.remove(&id) else { return };
-        self.bytes -= u64::from(body.len);
-        match body.place {
-            Place::Memory(bytes) => self.memory -= bytes.len() as u64,
-            Place::Spilled => freed.push(id),
+        self.total_bytes -= u64::from(body.len);
+        match body.location {
+            BodyLocation::Memory(bytes) => self.memory_bytes -= bytes.len() as u64,
+            BodyLocation::Spilled => freed.push(id),
         }
     }
 
@@ -150,17 +150,17 @@ impl Bodies {
         self.bodies.len()
     }
 
-    pub fn next(&self) -> u64 {
-        self.next
+    pub fn next_id(&self) -> u64 {
+        self.next_id
     }
 
     /// Bytes of all messages, wherever they are.
-    pub fn bytes(&self) -> u64 {
-        self.bytes
+    pub fn total_bytes(&self) -> u64 {
+        self.total_bytes
     }
 
-    pub fn memory(&self) -> u64 {
-        self.memory
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
     }
 
     pub fn entry_memory(&self) -> &MemoryMeter {
@@ -168,18 +168,18 @@ impl Bodies {
     }
 
     /// Bytes of memory that are needed even when all messages are spilled.
-    pub fn index_memory(&self) -> u64 {
-        (self.len() * size_of::<(u64, Body)>()) as u64 + self.entry_memory.bytes()
+    pub fn index_memory_bytes(&self) -> u64 {
+        (self.len() * size_of::<(u64, StoredBody)>()) as u64 + self.entry_memory.bytes()
     }
 
-    pub fn to_spill(&self, bytes: u64) -> Vec<(u64, Bytes)> {
+    pub fn spill_candidates(&self, bytes: u64) -> Vec<(u64, Bytes)> {
         let mut chosen = Vec::new();
         let mut gathered = 0;
-        for (id, body) in self.bodies.range_from(Bound::Included(&self.spill_from)) {
+        for (id, body) in self.bodies.range_from(Bound::Included(&self.spill_cursor)) {
             if gathered >= bytes {
                 break;
             }
-            if let Place::Memory(message) = &body.place {
+            if let BodyLocation::Memory(message) = &body.location {
                 gathered += message.len() as u64;
                 chosen.push((*id, message.clone()));
             }
@@ -188,25 +188,25 @@ impl Bodies {
     }
 
     /// Lets go of the bytes; ids that have gone meanwhile are given back.
-    pub fn spilled(&mut self, ids: &[u64]) -> Vec<u64> {
-        let mut gone = Vec::new();
+    pub fn mark_spilled(&mut self, ids: &[u64]) -> Vec<u64> {
+        let mut already_freed = Vec::new();
         for id in ids {
             let Some(body) = self.bodies.get_mut(id) else {
-                gone.push(*id);
+                already_freed.push(*id);
                 continue;
             };
-            if let Place::Memory(bytes) = std::mem::replace(&mut body.place, Place::Spilled) {
-                self.memory -= bytes.len() as u64;
+            if let BodyLocation::Memory(bytes) = std::mem::replace(&mut body.location, BodyLocation::Spilled) {
+                self.memory_bytes -= bytes.len() as u64;
             }
         }
-        let rest = self.bodies.range_from(Bound::Included(&self.spill_from));
-        let first = rest.into_iter().find(|(_, body)| matches!(body.place, Place::Memory(_)));
-        self.spill_from = first.map_or(self.next, |(id, _)| *id);
-        gone
+        let rest = self.bodies.range_from(Bound::Included(&self.spill_cursor));
+        let first = rest.into_iter().find(|(_, body)| matches!(body.location, BodyLocation::Memory(_)));
+        self.spill_cursor = first.map_or(self.next_id, |(id, _)| *id);
+        already_freed
     }
 
     /// In the order of their ids.
-    pub fn iter(&self) -> impl Iterator<Item = (u64, &Body)> {
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &StoredBody)> {
         self.bodies.iter().map(|(id, body)| (*id, body))
     }
 
@@ -216,7 +216,7 @@ impl Bodies {
     }
 
     /// After all are restored.
-    pub fn restore_next(&mut self, next: u64) {
-        self.next = next;
+    pub fn restore_next_id(&mut self, next_id: u64) {
+        self.next_id = next_id;
     }
 }

@@ -14,15 +14,15 @@ use rollcall_proto::ids::LogTime;
 use rollcall_proto::message::SubscriptionIds;
 use rollcall_proto::packet::QoS;
 
-use super::queue::Queued;
+use super::queue::InboxEntry;
 
 /// One in this many messages ends a block.
 const AVERAGE_BLOCK_LEN: u64 = 128;
 
-const EXACTLY_ONCE: u8 = 1;
-const RETAIN: u8 = 1 << 1;
-const RECEIVED: u8 = 1 << 2;
-/// The bits above the flags hold 0 for no subscription ids, or 1 plus an index into [`Block::subscription_ids`].
+const FLAG_EXACTLY_ONCE: u8 = 1;
+const FLAG_RETAIN: u8 = 1 << 1;
+const FLAG_PUBREC_RECEIVED: u8 = 1 << 2;
+/// The bits above the flags hold 0 for no subscription ids, or 1 plus an index into [`EntryBlock::subscription_ids`].
 const FLAG_BITS: u32 = 3;
 const MAX_SUBSCRIPTION_ID_SETS: usize = (u8::MAX >> FLAG_BITS) as usize;
 
@@ -71,16 +71,16 @@ impl Drop for MemoryCharge {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct PackedEntry {
-    /// Relative to [`Segment::base_position`].
+    /// Relative to [`InboxSegment::base_position`].
     position: u8,
     flags: u8,
-    /// Relative to [`Block::base_body`].
+    /// Relative to [`EntryBlock::base_body`].
     body: u16,
 }
 
 /// Up to 256 entries. It has no absolute positions, so inboxes of different lengths can share it.
 #[derive(Debug, Clone)]
-struct Block {
+struct EntryBlock {
     base_body: u64,
     /// Sorted by position, and never empty.
     entries: Vec<PackedEntry>,
@@ -88,7 +88,7 @@ struct Block {
     charge: MemoryCharge,
 }
 
-impl PartialEq for Block {
+impl PartialEq for EntryBlock {
     fn eq(&self, other: &Self) -> bool {
         self.base_body == other.base_body
             && self.entries == other.entries
@@ -96,30 +96,30 @@ impl PartialEq for Block {
     }
 }
 
-impl Eq for Block {}
+impl Eq for EntryBlock {}
 
-impl Hash for Block {
+impl Hash for EntryBlock {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.base_body, &self.entries).hash(state);
         self.subscription_ids.iter().for_each(|ids| ids.as_slice().hash(state));
     }
 }
 
-impl Block {
-    fn unpack(&self, entry: PackedEntry) -> Queued {
-        let received = entry.flags & RECEIVED != 0;
+impl EntryBlock {
+    fn unpack(&self, entry: PackedEntry) -> InboxEntry {
+        let pubrec_received = entry.flags & FLAG_PUBREC_RECEIVED != 0;
         let ids = usize::from(entry.flags >> FLAG_BITS).checked_sub(1);
-        Queued {
-            body: if received { 0 } else { self.base_body + u64::from(entry.body) },
+        InboxEntry {
+            body_id: if pubrec_received { 0 } else { self.base_body + u64::from(entry.body) },
             subscription_ids: ids.map(|index| self.subscription_ids[index].clone()).unwrap_or_default(),
-            qos: if entry.flags & EXACTLY_ONCE != 0 { QoS::ExactlyOnce } else { QoS::AtLeastOnce },
-            retain: entry.flags & RETAIN != 0,
-            received,
+            qos: if entry.flags & FLAG_EXACTLY_ONCE != 0 { QoS::ExactlyOnce } else { QoS::AtLeastOnce },
+            retain: entry.flags & FLAG_RETAIN != 0,
+            pubrec_received,
         }
     }
 
     /// `None` if the block cannot hold the entry. Subscription ids that are new to the block get the next free index.
-    fn pack(&self, position: u64, queued: &Queued) -> Option<PackedEntry> {
+    fn pack(&self, position: u64, queued: &InboxEntry) -> Option<PackedEntry> {
         let ids = if queued.subscription_ids == SubscriptionIds::None {
             0
         } else {
@@ -129,10 +129,10 @@ impl Block {
         if ids > MAX_SUBSCRIPTION_ID_SETS {
             return None;
         }
-        let body = if queued.received { 0 } else { queued.body.checked_sub(self.base_body)? };
-        let flags = (u8::from(queued.qos == QoS::ExactlyOnce) * EXACTLY_ONCE)
-            | (u8::from(queued.retain) * RETAIN)
-            | (u8::from(queued.received) * RECEIVED)
+        let body = if queued.pubrec_received { 0 } else { queued.body_id.checked_sub(self.base_body)? };
+        let flags = (u8::from(queued.qos == QoS::ExactlyOnce) * FLAG_EXACTLY_ONCE)
+            | (u8::from(queued.retain) * FLAG_RETAIN)
+            | (u8::from(queued.pubrec_received) * FLAG_PUBREC_RECEIVED)
             | ((ids as u8) << FLAG_BITS);
         Some(PackedEntry { position: position.try_into().ok()?, flags, body: body.try_into().ok()? })
     }
@@ -143,7 +143,7 @@ impl Block {
         }
         self.entries.push(entry);
         let ids: usize = self.subscription_ids.iter().map(|ids| size_of_val(ids) + size_of_val(ids.as_slice())).sum();
-        self.charge.set(size_of::<Block>() + self.entries.capacity() * size_of::<PackedEntry>() + ids);
+        self.charge.set(size_of::<EntryBlock>() + self.entries.capacity() * size_of::<PackedEntry>() + ids);
     }
 
     /// Whether the block is full, or its last entry is a message after which blocks end.
@@ -162,15 +162,15 @@ fn ends_block(body: u64) -> bool {
 
 /// A block as a part of one inbox.
 #[derive(Debug, Clone)]
-struct Segment {
+struct InboxSegment {
     base_position: u64,
     /// No entry expires before this time. `None` if none expires.
     next_expiry: Option<LogTime>,
-    block: Arc<Block>,
+    block: Arc<EntryBlock>,
 }
 
-impl Segment {
-    fn iter_from(&self, position: u64) -> impl Iterator<Item = (u64, Queued)> {
+impl InboxSegment {
+    fn iter_from(&self, position: u64) -> impl Iterator<Item = (u64, InboxEntry)> {
         let entries = &self.block.entries[self.index_of(position)..];
         entries.iter().map(|entry| (self.base_position + u64::from(entry.position), self.block.unpack(*entry)))
     }
@@ -187,18 +187,18 @@ impl Segment {
 
 /// Complete blocks that other inboxes may share. It lives for one command, or while one snapshot is read.
 #[derive(Default)]
-pub(super) struct BlockPool(HashSet<Arc<Block>>);
+pub(super) struct BlockPool(HashSet<Arc<EntryBlock>>);
 
 /// The entries of an inbox by position. An empty one takes no memory of its own.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Entries {
-    segments: VecDeque<Segment>,
+pub(super) struct PackedQueue {
+    segments: VecDeque<InboxSegment>,
     len: usize,
     /// For `segments`; `None` while there are none.
     charge: Option<MemoryCharge>,
 }
 
-impl Entries {
+impl PackedQueue {
     pub fn len(&self) -> usize {
         self.len
     }
@@ -207,23 +207,23 @@ impl Entries {
         self.len == 0
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (u64, Queued)> {
+    pub fn iter(&self) -> impl Iterator<Item = (u64, InboxEntry)> {
         self.iter_from(0)
     }
 
     /// The entries at and after the position.
-    pub fn iter_from(&self, position: u64) -> impl Iterator<Item = (u64, Queued)> {
-        self.segments.range(self.segment_of(position)..).flat_map(move |segment| segment.iter_from(position))
+    pub fn iter_from(&self, position: u64) -> impl Iterator<Item = (u64, InboxEntry)> {
+        self.segments.range(self.segment_index(position)..).flat_map(move |segment| segment.iter_from(position))
     }
 
-    pub fn get(&self, position: u64) -> Option<Queued> {
+    pub fn get(&self, position: u64) -> Option<InboxEntry> {
         let (segment, index) = self.find(position)?;
         let block = &self.segments[segment].block;
         Some(block.unpack(block.entries[index]))
     }
 
     /// The position must be above all others.
-    pub fn push(&mut self, position: u64, queued: Queued, expires_at: Option<LogTime>, meter: &MemoryMeter) {
+    pub fn push(&mut self, position: u64, queued: InboxEntry, expires_at: Option<LogTime>, meter: &MemoryMeter) {
         let open = self.segments.back().filter(|last| !last.block.is_complete());
         let packed = open.and_then(|last| last.block.pack(position.checked_sub(last.base_position)?, &queued));
         let Some(packed) = packed.or_else(|| self.add_segment(position, &queued, meter)) else { return };
@@ -234,9 +234,9 @@ impl Entries {
     }
 
     /// Adds an empty segment that can hold the entry, and returns the entry packed for it.
-    fn add_segment(&mut self, position: u64, queued: &Queued, meter: &MemoryMeter) -> Option<PackedEntry> {
-        let block = Block {
-            base_body: queued.body,
+    fn add_segment(&mut self, position: u64, queued: &InboxEntry, meter: &MemoryMeter) -> Option<PackedEntry> {
+        let block = EntryBlock {
+            base_body: queued.body_id,
             entries: Vec::new(),
             subscription_ids: Vec::new(),
             charge: meter.charge(0),
@@ -245,8 +245,8 @@ impl Entries {
         if self.segments.is_empty() {
             self.segments.reserve_exact(1);
         }
-        self.segments.push_back(Segment { base_position: position, next_expiry: None, block: Arc::new(block) });
-        self.charge.get_or_insert_with(|| meter.charge(0)).set(self.segments.capacity() * size_of::<Segment>());
+        self.segments.push_back(InboxSegment { base_position: position, next_expiry: None, block: Arc::new(block) });
+        self.charge.get_or_insert_with(|| meter.charge(0)).set(self.segments.capacity() * size_of::<InboxSegment>());
         packed
     }
 
@@ -259,13 +259,13 @@ impl Entries {
         }
     }
 
-    pub fn remove(&mut self, position: u64) -> Option<Queued> {
+    pub fn remove(&mut self, position: u64) -> Option<InboxEntry> {
         let (segment, index) = self.find(position)?;
         let block = &mut self.segments[segment].block;
         let queued = block.unpack(block.entries[index]);
         self.len -= 1;
         if self.len == 0 {
-            *self = Entries::default();
+            *self = PackedQueue::default();
         } else if block.entries.len() == 1 {
             self.segments.remove(segment);
         } else {
@@ -277,7 +277,7 @@ impl Entries {
     /// The entry no longer refers to its message.
     pub fn mark_received(&mut self, position: u64) {
         if let Some((segment, index)) = self.find(position) {
-            Arc::make_mut(&mut self.segments[segment].block).entries[index].flags |= RECEIVED;
+            Arc::make_mut(&mut self.segments[segment].block).entries[index].flags |= FLAG_PUBREC_RECEIVED;
         }
     }
 
@@ -286,7 +286,7 @@ impl Entries {
     pub fn expired(
         &self,
         now: LogTime,
-        expiry_of: impl Fn(u64, &Queued) -> Option<LogTime>,
+        expiry_of: impl Fn(u64, &InboxEntry) -> Option<LogTime>,
     ) -> impl Iterator<Item = u64> {
         let segments = self.segments.iter().filter(move |segment| segment.may_expire_by(now));
         let entries = segments.flat_map(|segment| segment.iter_from(0));
@@ -294,7 +294,7 @@ impl Entries {
     }
 
     /// After expired entries were removed, finds out when the next ones expire.
-    pub fn update_next_expiry(&mut self, now: LogTime, expiry_of: impl Fn(u64, &Queued) -> Option<LogTime>) {
+    pub fn update_next_expiry(&mut self, now: LogTime, expiry_of: impl Fn(u64, &InboxEntry) -> Option<LogTime>) {
         for segment in self.segments.iter_mut().filter(|segment| segment.may_expire_by(now)) {
             segment.next_expiry =
                 segment.iter_from(0).filter_map(|(position, queued)| expiry_of(position, &queued)).min();
@@ -302,13 +302,13 @@ impl Entries {
     }
 
     /// The index of the only segment that can have the position.
-    fn segment_of(&self, position: u64) -> usize {
+    fn segment_index(&self, position: u64) -> usize {
         self.segments.partition_point(|segment| segment.base_position <= position).saturating_sub(1)
     }
 
     /// The index of the entry's segment, and its index in there.
     fn find(&self, position: u64) -> Option<(usize, usize)> {
-        let number = self.segment_of(position);
+        let number = self.segment_index(position);
         let segment = self.segments.get(number)?;
         let index = segment.index_of(position);
         let entry = segment.block.entries.get(index)?;
@@ -330,14 +330,14 @@ mod tests {
 
     use super::*;
 
-    fn queued(body: u64) -> Queued {
-        Queued { body, subscription_ids: SubscriptionIds::None, qos: QoS::AtLeastOnce, retain: false, received: false }
+    fn queued(body_id: u64) -> InboxEntry {
+        InboxEntry { body_id, subscription_ids: SubscriptionIds::None, qos: QoS::AtLeastOnce, retain: false, pubrec_received: false }
     }
 
     #[test]
-    fn a_broadcast_is_stored_once_for_inboxes_that_began_at_different_times() {
+    fn broadcast_is_stored_once_for_inboxes_created_at_different_times() {
         let meter = MemoryMeter::default();
-        let mut inboxes = vec![Entries::default(); 200];
+        let mut inboxes = vec![PackedQueue::default(); 200];
         for number in 1..=10_000 {
             let mut pool = BlockPool::default();
             for entries in inboxes.iter_mut().take(number as usize) {
@@ -345,7 +345,7 @@ mod tests {
                 entries.share_last_block(&mut pool);
             }
         }
-        let total: usize = inboxes.iter().map(Entries::len).sum();
+        let total: usize = inboxes.iter().map(PackedQueue::len).sum();
         assert!(meter.bytes() < total as u64, "{} bytes for {total} entries", meter.bytes());
         drop(inboxes);
         assert_eq!(meter.bytes(), 0);
@@ -361,7 +361,7 @@ mod tests {
             steps in vec((0..8_u8, prop_oneof![50 => 0..4_u64, 1 => 0..100_000_u64], 0..40_u32, any::<u16>()), 0..1_500),
         ) {
             let meter = MemoryMeter::default();
-            let mut entries = Entries::default();
+            let mut entries = PackedQueue::default();
             let mut model = BTreeMap::new();
             let mut last_position = 0;
             let mut last_body = 1;
@@ -371,12 +371,12 @@ mod tests {
                     0 | 1 => prop_assert_eq!(entries.remove(chosen), model.remove(&chosen)),
                     2 => {
                         entries.mark_received(chosen);
-                        model.entry(chosen).and_modify(|it: &mut Queued| *it = Queued { body: 0, received: true, ..it.clone() });
+                        model.entry(chosen).and_modify(|entry: &mut InboxEntry| *entry = InboxEntry { body_id: 0, pubrec_received: true, ..entry.clone() });
                     }
                     _ => {
                         last_position += 1 + gap % 3;
                         last_body += gap;
-                        let new = Queued {
+                        let new = InboxEntry {
                             subscription_ids: if id == 0 { SubscriptionIds::None } else { SubscriptionIds::One(id) },
                             qos: if bits & 1 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce },
                             retain: bits & 2 == 0,

@@ -4,13 +4,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::shard::{Forget, Origin, OriginKind, OriginMark};
+use rollcall_proto::schema::shard::{ForgetOrigins, HandoffOrigin, OriginKind, OriginMarkRecord};
 
-use crate::sorted::SortedMap;
+use crate::sorted_map::SortedMap;
 
 /// Whose messages are numbered together.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Source {
+pub struct OriginKey {
     pub kind: OriginKind,
     pub client_id: Arc<str>,
     pub incarnation: Epoch,
@@ -18,33 +18,33 @@ pub struct Source {
 
 /// How far a source has got. Enqueue and Retain count apart, since one message may come to a shard by both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Mark {
-    pub enqueued: u64,
-    pub retained: u64,
+pub struct OriginMark {
+    pub last_enqueued: u64,
+    pub last_retained: u64,
     /// When the last message came; milliseconds since 1970.
-    pub time: LogTime,
+    pub updated_at: LogTime,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Use {
+pub(super) enum HandoffKind {
     Enqueue,
     Retain,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Origins {
-    marks: SortedMap<Source, Mark>,
+pub(super) struct OriginTracker {
+    marks: SortedMap<OriginKey, OriginMark>,
 }
 
-impl Source {
+impl OriginKey {
     /// `None` if this version does not know the kind.
-    pub(super) fn of(origin: &Origin) -> Option<Source> {
+    pub(super) fn from_origin(origin: &HandoffOrigin) -> Option<OriginKey> {
         let kind = OriginKind::try_from(origin.kind).ok()?;
-        Some(Source { kind, client_id: origin.client_id.as_str().into(), incarnation: origin.incarnation() })
+        Some(OriginKey { kind, client_id: origin.client_id.as_str().into(), incarnation: origin.incarnation() })
     }
 
-    pub fn numbered(&self, number: u64) -> Origin {
-        Origin {
+    pub fn to_origin(&self, number: u64) -> HandoffOrigin {
+        HandoffOrigin {
             kind: self.kind.into(),
             client_id: self.client_id.to_string(),
             incarnation: self.incarnation.0,
@@ -53,68 +53,68 @@ impl Source {
     }
 }
 
-impl Mark {
-    /// An [`Origin`] of this number is forgotten only if nothing has come since.
-    pub fn number(&self) -> u64 {
-        self.enqueued.max(self.retained)
+impl OriginMark {
+    /// An [`HandoffOrigin`] of this number is forgotten only if nothing has come since.
+    pub fn last_number(&self) -> u64 {
+        self.last_enqueued.max(self.last_retained)
     }
 }
 
-impl Origins {
+impl OriginTracker {
     /// Whether the message is new; it counts as taken from now on. What has no origin is always new.
-    pub fn take(&mut self, origin: Option<&Origin>, by: Use, now: LogTime) -> bool {
+    pub fn accept(&mut self, origin: Option<&HandoffOrigin>, kind: HandoffKind, now: LogTime) -> bool {
         let Some(origin) = origin else { return true };
-        let Some(source) = Source::of(origin) else { return false };
-        let mut mark = self.marks.get(&source).copied().unwrap_or_default();
-        let highest = match by {
-            Use::Enqueue => &mut mark.enqueued,
-            Use::Retain => &mut mark.retained,
+        let Some(key) = OriginKey::from_origin(origin) else { return false };
+        let mut mark = self.marks.get(&key).copied().unwrap_or_default();
+        let highest = match kind {
+            HandoffKind::Enqueue => &mut mark.last_enqueued,
+            HandoffKind::Retain => &mut mark.last_retained,
         };
         if origin.number <= *highest {
             return false;
         }
         *highest = origin.number;
-        mark.time = now;
-        self.marks.insert(source, mark);
+        mark.updated_at = now;
+        self.marks.insert(key, mark);
         true
     }
 
     /// How many went.
-    pub fn forget(&mut self, forget: &Forget) -> u64 {
-        let mut gone = 0;
+    pub fn forget(&mut self, forget: &ForgetOrigins) -> u64 {
+        let mut removed = 0;
         for origin in &forget.origins {
-            let Some(source) = Source::of(origin) else { continue };
-            if self.marks.get(&source).is_some_and(|mark| mark.number() <= origin.number) {
-                self.marks.remove(&source);
-                gone += 1;
+            let Some(key) = OriginKey::from_origin(origin) else { continue };
+            if self.marks.get(&key).is_some_and(|mark| mark.last_number() <= origin.number) {
+                self.marks.remove(&key);
+                removed += 1;
             }
         }
-        gone
+        removed
     }
 
-    pub fn after(&self, source: Option<&Source>) -> impl Iterator<Item = (&Source, &Mark)> {
-        self.marks.range_from(source.map_or(Bound::Unbounded, Bound::Excluded))
+    pub fn iter_after(&self, key: Option<&OriginKey>) -> impl Iterator<Item = (&OriginKey, &OriginMark)> {
+        self.marks.range_from(key.map_or(Bound::Unbounded, Bound::Excluded))
     }
 
     pub fn len(&self) -> usize {
         self.marks.len()
     }
 
-    pub fn to_wire(&self) -> impl Iterator<Item = OriginMark> {
-        self.marks.iter().map(|(source, mark)| OriginMark {
-            origin: Some(source.numbered(mark.enqueued)),
-            time: mark.time.0,
-            retained: mark.retained,
+    pub fn records(&self) -> impl Iterator<Item = OriginMarkRecord> {
+        self.marks.iter().map(|(key, mark)| OriginMarkRecord {
+            origin: Some(key.to_origin(mark.last_enqueued)),
+            updated_at_ms: mark.updated_at.0,
+            last_retained: mark.last_retained,
         })
     }
 
     /// `false` if this version does not know its kind.
-    pub fn restore(&mut self, record: &OriginMark) -> bool {
-        let Some((origin, source)) = record.origin.as_ref().and_then(|origin| Some((origin, Source::of(origin)?)))
+    pub fn restore(&mut self, record: &OriginMarkRecord) -> bool {
+        let Some((origin, key)) = record.origin.as_ref().and_then(|origin| Some((origin, OriginKey::from_origin(origin)?)))
         else {
             return false;
         };
-        let mark = Mark { enqueued: origin.number, retained: record.retained, time: LogTime(record.time) };
-        self.marks.insert(source, mark).is_none()
+        let mark = OriginMark { last_enqueued: origin.number, last_retained: record.last_retained, updated_at: LogTime(record.updated_at_ms) };
+        self.marks.insert(key, mark).is_none()
     }
 }

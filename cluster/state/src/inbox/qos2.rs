@@ -2,79 +2,79 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::schema::shard::{Complete, HandOn, HandedOn, Origin, OriginKind, Receive, ShardTargets, outcome};
+use rollcall_proto::schema::shard::{CompleteQos2, Handoff, ConfirmHandoffs, HandoffOrigin, OriginKind, ReceiveQos2, ShardTargets, shard_outcome};
 
 use super::Shard;
-use super::bodies::Parcel;
-use super::effects::{Effects, done, stale};
+use super::bodies::LazyBody;
+use super::effects::{ShardEffects, done, stale};
 
 impl Shard {
-    pub(super) fn receive(&mut self, receive: &Receive, effects: &mut Effects) -> outcome::Kind {
-        let Ok(packet_id) = u16::try_from(receive.packet_id) else { return stale() };
-        if !self.is_held_by(&receive.client_id, receive.incarnation(), receive.epoch()) {
+    pub(super) fn receive_qos2(&mut self, receive_qos2: &ReceiveQos2, effects: &mut ShardEffects) -> shard_outcome::Kind {
+        let Ok(packet_id) = u16::try_from(receive_qos2.packet_id) else { return stale() };
+        if !self.is_opened_by(&receive_qos2.client_id, receive_qos2.incarnation(), receive_qos2.epoch()) {
             return stale();
         }
-        let Some(inbox) = self.inboxes.get_mut(&receive.client_id) else { return stale() };
-        let Err(place) = inbox.held.binary_search(&packet_id) else { return done(0) };
-        inbox.held.insert(place, packet_id);
-        inbox.handed += 1;
-        let origin = Origin {
+        let Some(inbox) = self.inboxes.get_mut(&receive_qos2.client_id) else { return stale() };
+        let Err(index) = inbox.inbound_qos2_ids.binary_search(&packet_id) else { return done(0) };
+        inbox.inbound_qos2_ids.insert(index, packet_id);
+        inbox.inbound_qos2_count += 1;
+        let origin = HandoffOrigin {
             kind: OriginKind::ExactlyOnce.into(),
-            client_id: receive.client_id.clone(),
-            incarnation: receive.incarnation,
-            number: inbox.handed,
+            client_id: receive_qos2.client_id.clone(),
+            incarnation: receive_qos2.incarnation,
+            number: inbox.inbound_qos2_count,
         };
-        let mut parcel = Parcel::new(&receive.message, self.expiry(receive.expires_in));
-        let here = self.number;
-        for targets in receive.targets.iter().filter(|targets| targets.shard() == here) {
-            self.put(&mut parcel, &targets.targets, effects);
+        let mut lazy_body = LazyBody::new(&receive_qos2.message, self.expiry_time(receive_qos2.expires_in_ms));
+        let this_shard = self.number;
+        for targets in receive_qos2.targets.iter().filter(|targets| targets.shard() == this_shard) {
+            self.enqueue_for_targets(&mut lazy_body, &targets.targets, effects);
         }
-        self.keep_hand_on(&mut parcel, origin, &receive.targets, effects);
-        parcel.close(&mut self.bodies, effects);
+        self.queue_handoff(&mut lazy_body, origin, &receive_qos2.targets, effects);
+        lazy_body.release(&mut self.bodies, effects);
         done(1)
     }
 
     /// One for all other shards, if there are any among the targets.
-    fn keep_hand_on(
+    fn queue_handoff(
         &mut self,
-        parcel: &mut Parcel<'_>,
-        origin: Origin,
+        lazy_body: &mut LazyBody<'_>,
+        origin: HandoffOrigin,
         targets: &[ShardTargets],
-        effects: &mut Effects,
+        effects: &mut ShardEffects,
     ) {
         let others: Vec<_> = targets.iter().filter(|targets| targets.shard() != self.number).cloned().collect();
         if others.is_empty() {
             return;
         }
-        let body = parcel.body(&mut self.bodies);
-        self.bodies.hold(body);
-        let number = self.next_hand_on;
-        self.next_hand_on += 1;
-        self.hand_ons.insert(number, Arc::new(HandOn { number, body, origin: Some(origin), targets: others }));
-        effects.hand_ons = true;
+        let body_id = lazy_body.get_or_store(&mut self.bodies);
+        self.bodies.add_ref(body_id);
+        let number = self.next_handoff_number;
+        self.next_handoff_number += 1;
+        self.handoffs.insert(number, Arc::new(Handoff { number, body_id, origin: Some(origin), targets: others }));
+        effects.has_new_handoffs = true;
     }
 
-    pub(super) fn complete(&mut self, complete: &Complete) -> outcome::Kind {
-        if !self.is_held_by(&complete.client_id, complete.incarnation(), complete.epoch()) {
+    pub(super) fn complete_qos2(&mut self, complete_qos2: &CompleteQos2) -> shard_outcome::Kind {
+        if !self.is_opened_by(&complete_qos2.client_id, complete_qos2.incarnation(), complete_qos2.epoch()) {
             return stale();
         }
-        let Ok(packet_id) = u16::try_from(complete.packet_id) else { return stale() };
-        let Some(inbox) = self.inboxes.get_mut(&complete.client_id) else { return stale() };
-        if let Ok(place) = inbox.held.binary_search(&packet_id) {
-            inbox.held.remove(place);
+        let Ok(packet_id) = u16::try_from(complete_qos2.packet_id) else { return stale() };
+        let Some(inbox) = self.inboxes.get_mut(&complete_qos2.client_id) else { return stale() };
+        if let Ok(index) = inbox.inbound_qos2_ids.binary_search(&packet_id) {
+            inbox.inbound_qos2_ids.remove(index);
         }
         done(0)
     }
 
-    pub(super) fn handed_on(&mut self, handed_on: &HandedOn, effects: &mut Effects) -> outcome::Kind {
-        let mut gone = 0;
-        while let Some((number, body)) = self.hand_ons.first().map(|(number, hand_on)| (*number, hand_on.body))
-            && number <= handed_on.up_to
+    pub(super) fn confirm_handoffs(&mut self, confirm_handoffs: &ConfirmHandoffs, effects: &mut ShardEffects) -> shard_outcome::Kind {
+        let mut removed = 0;
+        while let Some((number, body)) = self.handoffs.first().map(|(number, handoff)| (*number, handoff.body_id))
+            && number <= confirm_handoffs.up_to
         {
-            self.hand_ons.remove(&number);
-            self.bodies.release(body, &mut effects.freed);
-            gone += 1;
+            self.handoffs.remove(&number);
+            self.bodies.release(body, &mut effects.freed_spilled_bodies);
+            removed += 1;
         }
-        done(gone)
+        done(removed)
     }
 }

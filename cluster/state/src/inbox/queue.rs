@@ -5,33 +5,33 @@ use std::sync::Arc;
 use rollcall_proto::ids::{Epoch, LogIndex, LogTime};
 use rollcall_proto::message::SubscriptionIds;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::shard::{InboxLimits, Overflow, Target};
+use rollcall_proto::schema::shard::{InboxLimits, Overflow, InboxTarget};
 
-use super::bodies::{Bodies, Body};
-use super::effects::Effects;
-use super::entries::Entries;
+use super::bodies::{BodyStore, StoredBody};
+use super::effects::ShardEffects;
+use super::entries::PackedQueue;
 
 /// Packet ids that inboxes give out: 1 to this. Those above are for what does not come out of an inbox.
-pub const PACKET_IDS: u64 = 32_767;
+pub const MAX_INBOX_PACKET_ID: u64 = 32_767;
 
 /// The packet id under which the message of that position (1 and up) is sent, on whatever node and however often.
-/// As long as no position from the oldest one that is not done with plus [`PACKET_IDS`] on is sent, no two in flight
+/// As long as no position from the oldest one that is not done with plus [`MAX_INBOX_PACKET_ID`] on is sent, no two in flight
 /// share one.
 pub fn packet_id(position: u64) -> u16 {
-    (position.saturating_sub(1) % PACKET_IDS + 1) as u16
+    (position.saturating_sub(1) % MAX_INBOX_PACKET_ID + 1) as u16
 }
 
 /// A message in an inbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Queued {
+pub struct InboxEntry {
     /// 0 once it is received.
-    pub(super) body: u64,
+    pub(super) body_id: u64,
     pub subscription_ids: SubscriptionIds,
     pub qos: QoS,
     /// As the subscriber is to see it.
     pub retain: bool,
     /// Its PUBREC has come: only its PUBREL is still to be sent.
-    pub received: bool,
+    pub pubrec_received: bool,
 }
 
 /// What a persistent session still has to receive, and its QoS 2 state. An idle one takes about 330 bytes: itself, its
@@ -43,16 +43,16 @@ pub struct Inbox {
     pub(super) roster_index: LogIndex,
     pub(super) limits: InboxLimits,
     pub(super) next_position: u64,
-    pub(super) sent: u64,
+    pub(super) sent_up_to: u64,
     /// By position.
-    pub(super) queue: Entries,
+    pub(super) queue: PackedQueue,
     /// Bytes of the messages in the queue that are still kept.
     pub(super) bytes: u64,
     /// Sorted.
-    pub(super) held: Vec<u16>,
-    pub(super) handed: u64,
-    pub(super) events: Option<u64>,
-    pub(super) events_sent: u64,
+    pub(super) inbound_qos2_ids: Vec<u16>,
+    pub(super) inbound_qos2_count: u64,
+    pub(super) events_acked_up_to: Option<u64>,
+    pub(super) events_sent_up_to: u64,
     /// A connection has it open, or had when its node died.
     pub(super) in_use: bool,
     /// Whoever had it open before has not said how far it came.
@@ -61,14 +61,14 @@ pub struct Inbox {
     pub(super) overflowed: bool,
 }
 
-impl Queued {
-    pub(super) fn new(target: &Target, body: u64) -> Self {
-        Queued {
-            body,
+impl InboxEntry {
+    pub(super) fn new(target: &InboxTarget, body_id: u64) -> Self {
+        InboxEntry {
+            body_id,
             subscription_ids: target.subscription_ids.as_slice().into(),
             qos: to_qos(target.qos),
             retain: target.retain,
-            received: false,
+            pubrec_received: false,
         }
     }
 }
@@ -87,54 +87,54 @@ impl Inbox {
     pub(super) fn push(
         &mut self,
         client_id: &Arc<str>,
-        queued: Queued,
+        queued: InboxEntry,
         now: LogTime,
-        bodies: &mut Bodies,
-        effects: &mut Effects,
+        bodies: &mut BodyStore,
+        effects: &mut ShardEffects,
     ) -> bool {
-        let Some(len) = bodies.get(queued.body).map(|body| body.len) else { return false };
-        if self.overflowed || !self.make_room(client_id, u64::from(len), now, bodies, effects) {
+        let Some(len) = bodies.get(queued.body_id).map(|body| body.len) else { return false };
+        if self.overflowed || !self.apply_overflow_policy(client_id, u64::from(len), now, bodies, effects) {
             self.count_dropped(1, effects);
             return false;
         }
         let position = self.next_position;
         self.next_position += 1;
-        bodies.hold(queued.body);
+        bodies.add_ref(queued.body_id);
         self.append(position, queued, bodies);
         true
     }
 
     /// Adds an entry after all others. Its body must be stored, unless it is received.
-    pub(super) fn append(&mut self, position: u64, queued: Queued, bodies: &Bodies) {
-        let body = bodies.get(queued.body);
+    pub(super) fn append(&mut self, position: u64, queued: InboxEntry, bodies: &BodyStore) {
+        let body = bodies.get(queued.body_id);
         self.bytes += body.map_or(0, |body| u64::from(body.len));
-        self.queue.push(position, queued, body.and_then(Body::expiry), bodies.entry_memory());
+        self.queue.push(position, queued, body.and_then(StoredBody::expiry), bodies.entry_memory());
     }
 
     /// By the overflow policy; false where the new message is the one that is dropped.
-    fn make_room(
+    fn apply_overflow_policy(
         &mut self,
         client_id: &Arc<str>,
         len: u64,
         now: LogTime,
-        bodies: &mut Bodies,
-        effects: &mut Effects,
+        bodies: &mut BodyStore,
+        effects: &mut ShardEffects,
     ) -> bool {
         if self.fits(len) {
             return true;
         }
-        self.drop_expired(now, bodies, &mut effects.freed);
+        self.drop_expired(now, bodies, &mut effects.freed_spilled_bodies);
         if self.fits(len) {
             return true;
         }
         match Overflow::try_from(self.limits.overflow).unwrap_or(Overflow::DropNewest) {
             Overflow::DropNewest => false,
-            Overflow::DropOldest => self.drop_until_it_fits(len, bodies, effects),
+            Overflow::DropOldest => self.drop_oldest_until_fits(len, bodies, effects),
             Overflow::EndSession => {
                 let waiting = self.queue.len() as u64;
-                self.overflow(bodies, &mut effects.freed);
+                self.mark_overflowed(bodies, &mut effects.freed_spilled_bodies);
                 self.count_dropped(waiting, effects);
-                effects.overflowed.push((client_id.clone(), self.incarnation));
+                effects.overflowed_sessions.push((client_id.clone(), self.incarnation));
                 false
             }
         }
@@ -146,13 +146,13 @@ impl Inbox {
             && (max_bytes == 0 || self.bytes + len <= max_bytes)
     }
 
-    fn drop_until_it_fits(&mut self, len: u64, bodies: &mut Bodies, effects: &mut Effects) -> bool {
+    fn drop_oldest_until_fits(&mut self, len: u64, bodies: &mut BodyStore, effects: &mut ShardEffects) -> bool {
         if self.limits.max_bytes != 0 && len > self.limits.max_bytes {
             return false;
         }
         while !self.fits(len) {
             let Some(position) = self.oldest_to_drop() else { return false };
-            self.leave(position, bodies, &mut effects.freed);
+            self.remove_entry(position, bodies, &mut effects.freed_spilled_bodies);
             self.count_dropped(1, effects);
         }
         true
@@ -160,68 +160,68 @@ impl Inbox {
 
     /// Rather one that was never sent. A received one is the client's already: what waits is the rest of its handshake.
     fn oldest_to_drop(&self) -> Option<u64> {
-        let mut unsent = self.queue.iter_from(self.sent + 1).filter(|(_, queued)| !queued.received);
-        let mut any = self.queue.iter().filter(|(_, queued)| !queued.received);
+        let mut unsent = self.queue.iter_from(self.sent_up_to + 1).filter(|(_, queued)| !queued.pubrec_received);
+        let mut any = self.queue.iter().filter(|(_, queued)| !queued.pubrec_received);
         unsent.next().or_else(|| any.next()).map(|(position, _)| position)
     }
 
-    fn count_dropped(&mut self, messages: u64, effects: &mut Effects) {
+    fn count_dropped(&mut self, messages: u64, effects: &mut ShardEffects) {
         self.dropped += messages;
-        effects.dropped += messages;
+        effects.dropped_messages += messages;
     }
 
     /// Whether there was such a position.
-    pub(super) fn leave(&mut self, position: u64, bodies: &mut Bodies, freed: &mut Vec<u64>) -> bool {
+    pub(super) fn remove_entry(&mut self, position: u64, bodies: &mut BodyStore, freed: &mut Vec<u64>) -> bool {
         let Some(queued) = self.queue.remove(position) else { return false };
-        self.release_body(queued.body, bodies, freed);
+        self.release_body(queued.body_id, bodies, freed);
         true
     }
 
     /// Only a QoS 2 message is received.
-    pub(super) fn receive(&mut self, position: u64, bodies: &mut Bodies, freed: &mut Vec<u64>) {
-        let queued = self.queue.get(position).filter(|queued| queued.qos == QoS::ExactlyOnce && !queued.received);
+    pub(super) fn mark_pubrec_received(&mut self, position: u64, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
+        let queued = self.queue.get(position).filter(|queued| queued.qos == QoS::ExactlyOnce && !queued.pubrec_received);
         let Some(queued) = queued else { return };
         self.queue.mark_received(position);
-        self.release_body(queued.body, bodies, freed);
+        self.release_body(queued.body_id, bodies, freed);
     }
 
-    fn release_body(&mut self, id: u64, bodies: &mut Bodies, freed: &mut Vec<u64>) {
+    fn release_body(&mut self, id: u64, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
         let Some(body) = bodies.get(id) else { return };
         self.bytes -= u64::from(body.len);
         bodies.release(id, freed);
     }
 
     /// Messages up to this position may have been sent; nothing that is not there yet can have been.
-    pub(super) fn note_sent(&mut self, position: u64) {
-        self.sent = self.sent.max(position.min(self.next_position - 1));
+    pub(super) fn mark_sent(&mut self, position: u64) {
+        self.sent_up_to = self.sent_up_to.max(position.min(self.next_position - 1));
     }
 
     /// How many there were. What is received has nothing left that could expire.
-    pub(super) fn drop_expired(&mut self, now: LogTime, bodies: &mut Bodies, freed: &mut Vec<u64>) -> u64 {
-        let expired: Vec<u64> = self.expired(now, bodies).collect();
+    pub(super) fn drop_expired(&mut self, now: LogTime, bodies: &mut BodyStore, freed: &mut Vec<u64>) -> u64 {
+        let expired: Vec<u64> = self.expired_positions(now, bodies).collect();
         for position in &expired {
-            self.leave(*position, bodies, freed);
+            self.remove_entry(*position, bodies, freed);
         }
-        self.queue.update_next_expiry(now, expiry_of(self.sent, bodies));
+        self.queue.update_next_expiry(now, expiry_of(self.sent_up_to, bodies));
         expired.len() as u64
     }
 
     /// The positions of the messages that have expired.
-    pub(super) fn expired(&self, now: LogTime, bodies: &Bodies) -> impl Iterator<Item = u64> {
-        self.queue.expired(now, expiry_of(self.sent, bodies))
+    pub(super) fn expired_positions(&self, now: LogTime, bodies: &BodyStore) -> impl Iterator<Item = u64> {
+        self.queue.expired(now, expiry_of(self.sent_up_to, bodies))
     }
 
     /// Before it goes, or is emptied.
-    pub(super) fn release_all(&self, bodies: &mut Bodies, freed: &mut Vec<u64>) {
-        for (_, queued) in self.queue.iter().filter(|(_, queued)| queued.body != 0) {
-            bodies.release(queued.body, freed);
+    pub(super) fn release_all(&self, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
+        for (_, queued) in self.queue.iter().filter(|(_, queued)| queued.body_id != 0) {
+            bodies.release(queued.body_id, freed);
         }
     }
 
-    fn overflow(&mut self, bodies: &mut Bodies, freed: &mut Vec<u64>) {
+    fn mark_overflowed(&mut self, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
         self.release_all(bodies, freed);
         self.overflowed = true;
-        self.queue = Entries::default();
+        self.queue = PackedQueue::default();
         self.bytes = 0;
     }
 
@@ -250,8 +250,8 @@ impl Inbox {
     }
 
     /// Messages up to this position may have been sent.
-    pub fn sent(&self) -> u64 {
-        self.sent
+    pub fn sent_up_to(&self) -> u64 {
+        self.sent_up_to
     }
 
     /// Messages that are not done with.
@@ -269,23 +269,23 @@ impl Inbox {
     }
 
     /// Packet ids of the client's own QoS 2 messages that are not complete; sorted.
-    pub fn held(&self) -> &[u16] {
-        &self.held
+    pub fn inbound_qos2_ids(&self) -> &[u16] {
+        &self.inbound_qos2_ids
     }
 
     /// Number of its last QoS 2 message.
-    pub fn handed(&self) -> u64 {
-        self.handed
+    pub fn inbound_qos2_count(&self) -> u64 {
+        self.inbound_qos2_count
     }
 
     /// `seq` of the last lifecycle event that the client is done with.
-    pub fn events(&self) -> Option<u64> {
-        self.events
+    pub fn events_acked_up_to(&self) -> Option<u64> {
+        self.events_acked_up_to
     }
 
     /// Events up to this one may have been sent.
-    pub fn events_sent(&self) -> u64 {
-        self.events_sent
+    pub fn events_sent_up_to(&self) -> u64 {
+        self.events_sent_up_to
     }
 
     /// Whether the connection before the present one may have sent more than is known here: then everything counts as
@@ -306,6 +306,6 @@ impl Inbox {
 }
 
 /// Tells when an entry expires. One that may have been sent does not expire any more [MQTT-4.3.3-7].
-pub(super) fn expiry_of(sent: u64, bodies: &Bodies) -> impl Fn(u64, &Queued) -> Option<LogTime> {
-    move |position, queued| if position > sent { bodies.get(queued.body)?.expiry() } else { None }
+pub(super) fn expiry_of(sent_up_to: u64, bodies: &BodyStore) -> impl Fn(u64, &InboxEntry) -> Option<LogTime> {
+    move |position, queued| if position > sent_up_to { bodies.get(queued.body_id)?.expiry() } else { None }
 }

@@ -4,18 +4,18 @@ use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use rollcall_proto::ids::{Epoch, GroupId, LogTime};
-use rollcall_proto::schema::shard::{HandOn, Outcome};
+use rollcall_proto::schema::shard::{Handoff, ShardOutcome};
 
 use super::Shard;
 use super::bodies::BodyRef;
-use super::origins::{Mark, Source};
-use super::queue::{Inbox, Queued};
+use super::origins::{OriginMark, OriginKey};
+use super::queue::{Inbox, InboxEntry};
 
 /// A message of an inbox with what it takes to send it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Waiting {
+pub struct QueuedMessage {
     pub position: u64,
-    pub queued: Queued,
+    pub entry: InboxEntry,
     /// `None` once it is received: only its PUBREL is to be sent.
     pub body: Option<BodyRef>,
     /// Milliseconds since 1970; 0 never.
@@ -24,9 +24,9 @@ pub struct Waiting {
 
 /// A message for other shards.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Handing {
+pub struct PendingHandoff {
     /// With its number, origin and targets.
-    pub hand_on: Arc<HandOn>,
+    pub handoff: Arc<Handoff>,
     pub body: BodyRef,
     /// Milliseconds since 1970; 0 never.
     pub expires_at: LogTime,
@@ -43,9 +43,9 @@ impl Shard {
     }
 
     /// The epoch, number and outcomes of a node's last batch.
-    pub fn last_outcomes(&self, node: u64) -> Option<(u64, u64, &[Outcome])> {
-        let node = self.nodes.get(&node)?;
-        Some((node.epoch, node.last_number, &node.last_outcomes))
+    pub fn last_outcomes(&self, node: u64) -> Option<(u64, u64, &[ShardOutcome])> {
+        let node = self.proposers.get(&node)?;
+        Some((node.epoch, node.last_batch_number, &node.last_outcomes))
     }
 
     pub fn inbox(&self, client_id: &str) -> Option<&Inbox> {
@@ -62,17 +62,17 @@ impl Shard {
     }
 
     /// What waits after that position, at most `limit`; nothing if it is another incarnation's inbox.
-    pub fn read(&self, client_id: &str, incarnation: Epoch, after: u64, limit: usize) -> Vec<Waiting> {
+    pub fn read_inbox(&self, client_id: &str, incarnation: Epoch, after: u64, limit: usize) -> Vec<QueuedMessage> {
         let Some(inbox) = self.inboxes.get(client_id).filter(|inbox| inbox.incarnation == incarnation) else {
             return Vec::new();
         };
         let rest = inbox.queue.iter_from(after.saturating_add(1)).take(limit);
-        rest.map(|(position, queued)| {
-            let body = self.bodies.get(queued.body);
-            Waiting {
+        rest.map(|(position, entry)| {
+            let body = self.bodies.get(entry.body_id);
+            QueuedMessage {
                 position,
-                body: body.map(|body| body.to_ref(queued.body)),
-                queued,
+                body: body.map(|body| body.to_ref(entry.body_id)),
+                entry,
                 expires_at: body.map_or(LogTime::NEVER, |body| body.expires_at),
             }
         })
@@ -80,11 +80,11 @@ impl Shard {
     }
 
     /// Hand-ons after that number in their order, at most `limit`.
-    pub fn hand_ons(&self, after: u64, limit: usize) -> Vec<Handing> {
-        let rest = self.hand_ons.range_from(Bound::Excluded(&after)).take(limit);
-        rest.filter_map(|(_, hand_on)| {
-            let body = self.bodies.get(hand_on.body)?;
-            Some(Handing { hand_on: hand_on.clone(), body: body.to_ref(hand_on.body), expires_at: body.expires_at })
+    pub fn pending_handoffs(&self, after: u64, limit: usize) -> Vec<PendingHandoff> {
+        let rest = self.handoffs.range_from(Bound::Excluded(&after)).take(limit);
+        rest.filter_map(|(_, handoff)| {
+            let body = self.bodies.get(handoff.body_id)?;
+            Some(PendingHandoff { handoff: handoff.clone(), body: body.to_ref(handoff.body_id), expires_at: body.expires_at })
         })
         .collect()
     }
@@ -96,17 +96,17 @@ impl Shard {
 
     /// Whether a message in one of this shard's inboxes has expired.
     pub fn has_expired(&self, inbox: &Inbox, now: LogTime) -> bool {
-        inbox.expired(now, &self.bodies).next().is_some()
+        inbox.expired_positions(now, &self.bodies).next().is_some()
     }
 
     /// Client ids of inboxes in these pages in which something has expired at `now`; for a Sweep.
-    pub fn expired(&self, pages: Range<usize>, now: LogTime, limit: usize) -> Vec<String> {
+    pub fn inboxes_with_expired(&self, pages: Range<usize>, now: LogTime, limit: usize) -> Vec<String> {
         let expired = self.inboxes(pages).filter(|(_, inbox)| self.has_expired(inbox, now));
         expired.take(limit).map(|(client_id, _)| client_id.to_owned()).collect()
     }
 
     /// Who has handed on messages to this shard, after `after` in their order; for a Forget.
-    pub fn origins(&self, after: Option<&Source>) -> impl Iterator<Item = (&Source, &Mark)> {
-        self.origins.after(after)
+    pub fn origins(&self, after: Option<&OriginKey>) -> impl Iterator<Item = (&OriginKey, &OriginMark)> {
+        self.origins.iter_after(after)
     }
 }

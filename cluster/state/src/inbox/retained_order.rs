@@ -6,48 +6,48 @@
 use bytes::Bytes;
 use prost::Message as _;
 use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::message::Message;
+use rollcall_proto::schema::message::WireMessage;
 use rollcall_proto::schema::shard::RecentRetained;
 
-use crate::pages::fnv1a;
-use crate::sorted::SortedMap;
+use crate::page_map::fnv1a;
+use crate::sorted_map::SortedMap;
 
 /// A message is remembered for one to two periods. A node that is that far behind has long lost its connections.
 const PERIOD_MS: u64 = 30_000;
 
 /// The highest index by the hash of the topic.
-type Indexes = SortedMap<u64, u64>;
+type IndexByTopic = SortedMap<u64, u64>;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct RetainedOrder {
-    current: Indexes,
-    previous: Indexes,
+    current: IndexByTopic,
+    previous: IndexByTopic,
     /// When the current period began.
-    pub since: LogTime,
+    pub period_start: LogTime,
 }
 
 impl RetainedOrder {
     /// Forgets what is older than two periods.
     pub fn advance(&mut self, now: LogTime) {
-        if now >= self.since.after(PERIOD_MS) {
+        if now >= self.period_start.after(PERIOD_MS) {
             self.previous = std::mem::take(&mut self.current);
-            self.since = now;
+            self.period_start = now;
         }
     }
 
     /// Records a live message that is put into inboxes, if it was retained.
     pub fn record(&mut self, message: &Bytes) {
-        if let Some((topic, index)) = decode(message).filter(|(topic, index)| *index > self.newest(*topic)) {
+        if let Some((topic, index)) = topic_hash_and_index(message).filter(|(topic, index)| *index > self.newest_index(*topic)) {
             self.current.insert(topic, index);
         }
     }
 
     /// Whether a value on the copy's topic that was retained after `as_of` has been put into inboxes.
     pub fn is_outdated(&self, copy: &Bytes, as_of: u64) -> bool {
-        decode(copy).is_some_and(|(topic, _)| self.newest(topic) > as_of)
+        topic_hash_and_index(copy).is_some_and(|(topic, _)| self.newest_index(topic) > as_of)
     }
 
-    fn newest(&self, topic: u64) -> u64 {
+    fn newest_index(&self, topic: u64) -> u64 {
         self.current.get(&topic).or_else(|| self.previous.get(&topic)).copied().unwrap_or(0)
     }
 
@@ -55,7 +55,7 @@ impl RetainedOrder {
         self.current.len() + self.previous.len()
     }
 
-    pub fn to_wire(&self) -> impl Iterator<Item = RecentRetained> {
+    pub fn records(&self) -> impl Iterator<Item = RecentRetained> {
         [(&self.current, false), (&self.previous, true)].into_iter().flat_map(|(indexes, previous)| {
             indexes.iter().map(move |(topic, index)| RecentRetained { topic_hash: *topic, index: *index, previous })
         })
@@ -68,21 +68,21 @@ impl RetainedOrder {
 }
 
 /// The hash of the topic, and the index at which the message was retained, or 0.
-fn decode(message: &Bytes) -> Option<(u64, u64)> {
-    let message = Message::decode(message.clone()).ok()?;
-    Some((fnv1a(std::str::from_utf8(&message.topic).ok()?), message.retained_at))
+fn topic_hash_and_index(message: &Bytes) -> Option<(u64, u64)> {
+    let message = WireMessage::decode(message.clone()).ok()?;
+    Some((fnv1a(std::str::from_utf8(&message.topic).ok()?), message.retained_index))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn message(topic: &'static str, retained_at: u64) -> Bytes {
-        Message { topic: topic.into(), retained_at, ..Message::default() }.encode_to_vec().into()
+    fn message(topic: &'static str, retained_index: u64) -> Bytes {
+        WireMessage { topic: topic.into(), retained_index, ..WireMessage::default() }.encode_to_vec().into()
     }
 
     #[test]
-    fn a_copy_is_outdated_by_a_later_value_on_its_topic_for_a_while() {
+    fn newer_value_outdates_copy_for_two_periods() {
         let mut order = RetainedOrder::default();
         for (topic, index) in [("a", 9), ("a", 7), ("b", 0)] {
             order.record(&message(topic, index));

@@ -1,91 +1,91 @@
 //! An inbox from its opening to its end: open, enqueue, acknowledge, sweep, close.
 
 use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::shard::{Acknowledge, Close, Enqueue, Open, Opened, Sweep, Target, outcome};
+use rollcall_proto::schema::shard::{Acknowledge, CloseInbox, Enqueue, OpenInbox, InboxOpened, SweepExpired, InboxTarget, shard_outcome};
 
 use super::Shard;
-use super::bodies::Parcel;
-use super::effects::{Effects, done, stale};
+use super::bodies::LazyBody;
+use super::effects::{ShardEffects, done, stale};
 use super::entries::BlockPool;
-use super::origins::Use;
-use super::queue::{Inbox, Queued};
-use crate::pages::Entry;
+use super::origins::HandoffKind;
+use super::queue::{Inbox, InboxEntry};
+use crate::page_map::PageEntry;
 
 impl Shard {
-    pub(super) fn open(&mut self, open: &Open, effects: &mut Effects) -> outcome::Kind {
+    pub(super) fn open(&mut self, open: &OpenInbox, effects: &mut ShardEffects) -> shard_outcome::Kind {
         let known = self.inboxes.get(&open.client_id).map(|inbox| (inbox.incarnation, inbox.epoch));
         if known.is_some_and(|(incarnation, epoch)| open.incarnation < incarnation.0 || open.epoch < epoch.0) {
             return stale();
         }
         let existed = known.is_some_and(|(incarnation, _)| incarnation == open.incarnation());
         if !existed {
-            self.free(&open.client_id, effects);
+            self.remove_inbox(&open.client_id, effects);
             self.inboxes.insert(&open.client_id, Inbox::new(open.incarnation()));
         }
         if let Some(inbox) = self.inboxes.get_mut(&open.client_id) {
             inbox.unclean = inbox.in_use;
             inbox.in_use = true;
             if inbox.unclean {
-                inbox.note_sent(u64::MAX);
+                inbox.mark_sent(u64::MAX);
             }
             inbox.epoch = open.epoch();
             inbox.roster_index = inbox.roster_index.max(open.roster_index());
             inbox.limits = open.limits.unwrap_or_default();
         }
-        outcome::Kind::Opened(Opened { existed })
+        shard_outcome::Kind::Opened(InboxOpened { existed })
     }
 
-    pub(super) fn enqueue(&mut self, enqueue: &Enqueue, effects: &mut Effects) -> outcome::Kind {
-        if !self.origins.take(enqueue.origin.as_ref(), Use::Enqueue, self.time) {
+    pub(super) fn enqueue(&mut self, enqueue: &Enqueue, effects: &mut ShardEffects) -> shard_outcome::Kind {
+        if !self.origins.accept(enqueue.origin.as_ref(), HandoffKind::Enqueue, self.time) {
             return done(0);
         }
-        let mut parcel = Parcel::new(&enqueue.message, self.expiry(enqueue.expires_in));
-        let taken = self.put(&mut parcel, &enqueue.targets, effects);
-        parcel.close(&mut self.bodies, effects);
-        done(taken)
+        let mut lazy_body = LazyBody::new(&enqueue.message, self.expiry_time(enqueue.expires_in_ms));
+        let accepted = self.enqueue_for_targets(&mut lazy_body, &enqueue.targets, effects);
+        lazy_body.release(&mut self.bodies, effects);
+        done(accepted)
     }
 
     /// Into the inboxes of exactly these incarnations; how many took it.
-    pub(super) fn put(&mut self, parcel: &mut Parcel<'_>, targets: &[Target], effects: &mut Effects) -> u64 {
-        let mut taken = 0;
+    pub(super) fn enqueue_for_targets(&mut self, lazy_body: &mut LazyBody<'_>, targets: &[InboxTarget], effects: &mut ShardEffects) -> u64 {
+        let mut accepted = 0;
         let mut pool = BlockPool::default();
         for target in targets {
-            let Some(Entry { key: client_id, value: inbox }) = self.inboxes.entry_mut(&target.client_id) else {
+            let Some(PageEntry { key: client_id, value: inbox }) = self.inboxes.entry_mut(&target.client_id) else {
                 continue;
             };
             if inbox.incarnation != target.incarnation() {
                 continue;
             }
-            let queued = Queued::new(target, parcel.body(&mut self.bodies));
-            let dropped = effects.dropped;
+            let queued = InboxEntry::new(target, lazy_body.get_or_store(&mut self.bodies));
+            let dropped = effects.dropped_messages;
             if inbox.push(client_id, queued, self.time, &mut self.bodies, effects) {
                 if targets.len() > 1 {
                     inbox.queue.share_last_block(&mut pool);
                 }
-                effects.fill(client_id);
-                taken += 1;
+                effects.wake_inbox(client_id);
+                accepted += 1;
             }
-            if effects.dropped > dropped {
-                effects.full = Some(client_id.clone());
+            if effects.dropped_messages > dropped {
+                effects.full_inbox = Some(client_id.clone());
             }
         }
-        taken
+        accepted
     }
 
-    pub(super) fn acknowledge(&mut self, acknowledge: &Acknowledge, effects: &mut Effects) -> outcome::Kind {
-        if !self.is_held_by(&acknowledge.client_id, acknowledge.incarnation(), acknowledge.epoch()) {
+    pub(super) fn acknowledge(&mut self, acknowledge: &Acknowledge, effects: &mut ShardEffects) -> shard_outcome::Kind {
+        if !self.is_opened_by(&acknowledge.client_id, acknowledge.incarnation(), acknowledge.epoch()) {
             return stale();
         }
         let Some(inbox) = self.inboxes.get_mut(&acknowledge.client_id) else { return stale() };
-        for position in &acknowledge.done {
-            inbox.leave(*position, &mut self.bodies, &mut effects.freed);
+        for position in &acknowledge.completed {
+            inbox.remove_entry(*position, &mut self.bodies, &mut effects.freed_spilled_bodies);
         }
-        for position in &acknowledge.received {
-            inbox.receive(*position, &mut self.bodies, &mut effects.freed);
+        for position in &acknowledge.pubrec_received {
+            inbox.mark_pubrec_received(*position, &mut self.bodies, &mut effects.freed_spilled_bodies);
         }
-        inbox.note_sent(acknowledge.sent);
-        inbox.events = inbox.events.max(acknowledge.events);
-        inbox.events_sent = inbox.events_sent.max(acknowledge.events_sent);
+        inbox.mark_sent(acknowledge.sent_up_to);
+        inbox.events_acked_up_to = inbox.events_acked_up_to.max(acknowledge.events_acked_up_to);
+        inbox.events_sent_up_to = inbox.events_sent_up_to.max(acknowledge.events_sent_up_to);
         if acknowledge.closed {
             inbox.in_use = false;
         }
@@ -93,11 +93,11 @@ impl Shard {
     }
 
     /// Whether that connection is the one that opened the inbox last.
-    pub(super) fn is_held_by(&self, client_id: &str, incarnation: Epoch, epoch: Epoch) -> bool {
+    pub(super) fn is_opened_by(&self, client_id: &str, incarnation: Epoch, epoch: Epoch) -> bool {
         self.inboxes.get(client_id).is_some_and(|inbox| inbox.incarnation == incarnation && inbox.epoch == epoch)
     }
 
-    pub(super) fn sweep(&mut self, sweep: &Sweep, effects: &mut Effects) -> outcome::Kind {
+    pub(super) fn sweep(&mut self, sweep: &SweepExpired, effects: &mut ShardEffects) -> shard_outcome::Kind {
         let now = self.time;
         let mut expired = 0;
         for client_id in &sweep.client_ids {
@@ -106,7 +106,7 @@ impl Shard {
                 continue;
             }
             if let Some(inbox) = self.inboxes.get_mut(client_id) {
-                expired += inbox.drop_expired(now, &mut self.bodies, &mut effects.freed);
+                expired += inbox.drop_expired(now, &mut self.bodies, &mut effects.freed_spilled_bodies);
             }
         }
         for topic in &sweep.topics {
@@ -115,20 +115,20 @@ impl Shard {
         done(expired)
     }
 
-    pub(super) fn close(&mut self, close: &Close, effects: &mut Effects) -> outcome::Kind {
+    pub(super) fn close(&mut self, close: &CloseInbox, effects: &mut ShardEffects) -> shard_outcome::Kind {
         let ended = self.inboxes.get(&close.client_id).is_some_and(|inbox| {
             inbox.incarnation == close.incarnation() && inbox.roster_index <= close.roster_index()
         });
         if ended {
-            self.free(&close.client_id, effects);
+            self.remove_inbox(&close.client_id, effects);
         }
         done(ended.into())
     }
 
     /// The inbox with all that waits in it. What it has received from its client is still handed on.
-    fn free(&mut self, client_id: &str, effects: &mut Effects) {
+    fn remove_inbox(&mut self, client_id: &str, effects: &mut ShardEffects) {
         if let Some(entry) = self.inboxes.remove(client_id) {
-            entry.value.release_all(&mut self.bodies, &mut effects.freed);
+            entry.value.release_all(&mut self.bodies, &mut effects.freed_spilled_bodies);
         }
     }
 }

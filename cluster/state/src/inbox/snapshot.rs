@@ -6,18 +6,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rollcall_proto::ids::{GroupId, LogTime};
-use rollcall_proto::schema::shard::{self as wire, Header};
+use rollcall_proto::schema::shard::{self as wire, ShardSnapshotHeader};
 
 use super::Shard;
-use super::bodies::{Bodies, Body, BodyRef};
+use super::bodies::{BodyStore, StoredBody, BodyRef};
 use super::entries::BlockPool;
-use super::origins::Origins;
-use super::queue::{Inbox, Queued, to_qos};
-use super::topics::Topics;
-use crate::records::{SnapshotError, read_record, write_record};
+use super::origins::OriginTracker;
+use super::queue::{Inbox, InboxEntry, to_qos};
+use super::topics::RetainedTopics;
+use crate::snapshot_records::{SnapshotDecodeError, read_record, write_record};
 
 /// Messages of one inbox in one record, which has a largest size.
-const QUEUED_PER_RECORD: usize = 65_536;
+const MAX_ENTRIES_PER_RECORD: usize = 65_536;
 
 /// Is given messages by their ids; whether it has them elsewhere now.
 pub type SpillBodies<'a> = dyn FnMut(&[(u64, Bytes)]) -> bool + 'a;
@@ -39,53 +39,53 @@ impl Shard {
     fn write_records(
         &self,
         out: &mut impl Write,
-        message_of: &dyn Fn(u64, &Body) -> io::Result<Bytes>,
+        message_of: &dyn Fn(u64, &StoredBody) -> io::Result<Bytes>,
     ) -> io::Result<()> {
         let mut buffer = Vec::new();
         write_record(&self.header(), &mut buffer, out)?;
         for (id, body) in self.bodies.iter() {
-            let record = wire::Body { id, message: message_of(id, body)?, expires_at: body.expires_at.0 };
+            let record = wire::BodyRecord { id, message: message_of(id, body)?, expires_at_ms: body.expires_at.0 };
             write_record(&record, &mut buffer, out)?;
         }
         for entry in self.inboxes.iter() {
-            for part in 0..entry.value.parts() {
+            for part in 0..entry.value.record_count() {
                 write_record(&entry.value.to_wire(&entry.key, part), &mut buffer, out)?;
             }
         }
-        for (topic, body) in self.topics.bodies.iter() {
-            write_record(&wire::Retained { topic: topic.to_string(), body: *body }, &mut buffer, out)?;
+        for (topic, body) in self.retained_topics.body_ids.iter() {
+            write_record(&wire::RetainedRecord { topic: topic.to_string(), body_id: *body }, &mut buffer, out)?;
         }
-        for (_, hand_on) in self.hand_ons.iter() {
-            write_record(&**hand_on, &mut buffer, out)?;
+        for (_, handoff) in self.handoffs.iter() {
+            write_record(&**handoff, &mut buffer, out)?;
         }
-        for mark in self.origins.to_wire() {
+        for mark in self.origins.records() {
             write_record(&mark, &mut buffer, out)?;
         }
-        for recent in self.retained_order.to_wire() {
+        for recent in self.retained_order.records() {
             write_record(&recent, &mut buffer, out)?;
         }
         Ok(())
     }
 
-    fn header(&self) -> Header {
-        Header {
+    fn header(&self) -> ShardSnapshotHeader {
+        ShardSnapshotHeader {
             number: self.number.0,
-            time: self.time.0,
-            next_body: self.bodies.next(),
-            next_hand_on: self.next_hand_on,
-            nodes: self.nodes.values().cloned().collect(),
-            bodies: self.bodies.len() as u64,
-            inboxes: self.inboxes.iter().map(|entry| entry.value.parts() as u64).sum(),
-            retained: self.topics.bodies.len() as u64,
-            hand_ons: self.hand_ons.len() as u64,
-            origins: self.origins.len() as u64,
-            recent_retained: self.retained_order.len() as u64,
-            recent_retained_since: self.retained_order.since.0,
+            log_time_ms: self.time.0,
+            next_body_id: self.bodies.next_id(),
+            next_handoff_number: self.next_handoff_number,
+            nodes: self.proposers.values().cloned().collect(),
+            body_count: self.bodies.len() as u64,
+            inbox_record_count: self.inboxes.iter().map(|entry| entry.value.record_count() as u64).sum(),
+            retained_count: self.retained_topics.body_ids.len() as u64,
+            handoff_count: self.handoffs.len() as u64,
+            origin_count: self.origins.len() as u64,
+            recent_retained_count: self.retained_order.len() as u64,
+            recent_retained_since_ms: self.retained_order.period_start.0,
         }
     }
 
     /// All messages are in memory then.
-    pub fn read_from(input: &mut impl Read) -> Result<Shard, SnapshotError> {
+    pub fn read_from(input: &mut impl Read) -> Result<Shard, SnapshotDecodeError> {
         Self::read_spilling(input, u64::MAX, &mut |_| true)
     }
 
@@ -93,37 +93,37 @@ impl Shard {
     /// it cannot.
     pub fn read_spilling(
         input: &mut impl Read,
-        memory: u64,
+        max_memory_bytes: u64,
         spill: &mut SpillBodies<'_>,
-    ) -> Result<Shard, SnapshotError> {
-        let header: Header = read_record(input)?;
+    ) -> Result<Shard, SnapshotDecodeError> {
+        let header: ShardSnapshotHeader = read_record(input)?;
         let mut shard = Shard::new(GroupId(header.number));
-        shard.time = LogTime(header.time);
-        shard.next_hand_on = header.next_hand_on;
-        shard.nodes = header.nodes.iter().map(|node| (node.id, node.clone())).collect();
-        shard.bodies = read_bodies(&header, input, memory, spill)?;
+        shard.time = LogTime(header.log_time_ms);
+        shard.next_handoff_number = header.next_handoff_number;
+        shard.proposers = header.nodes.iter().map(|node| (node.id, node.clone())).collect();
+        shard.bodies = read_bodies(&header, input, max_memory_bytes, spill)?;
         let mut pool = BlockPool::default();
-        for _ in 0..header.inboxes {
-            shard.read_inbox(read_record(input)?, &mut pool)?;
+        for _ in 0..header.inbox_record_count {
+            shard.restore_inbox(read_record(input)?, &mut pool)?;
         }
-        shard.topics = read_topics(&header, &mut shard.bodies, input)?;
-        for _ in 0..header.hand_ons {
-            let hand_on: wire::HandOn = read_record(input)?;
-            hold(&mut shard.bodies, hand_on.body)?;
-            shard.hand_ons.insert(hand_on.number, Arc::new(hand_on));
+        shard.retained_topics = read_topics(&header, &mut shard.bodies, input)?;
+        for _ in 0..header.handoff_count {
+            let handoff: wire::Handoff = read_record(input)?;
+            add_body_ref(&mut shard.bodies, handoff.body_id)?;
+            shard.handoffs.insert(handoff.number, Arc::new(handoff));
         }
         shard.origins = read_origins(&header, input)?;
-        shard.retained_order.since = LogTime(header.recent_retained_since);
-        for _ in 0..header.recent_retained {
+        shard.retained_order.period_start = LogTime(header.recent_retained_since_ms);
+        for _ in 0..header.recent_retained_count {
             shard.retained_order.restore(&read_record(input)?);
         }
-        if shard.bodies.iter().any(|(_, body)| body.refs == 0) {
-            return Err(SnapshotError::Contradiction("a message that nobody holds"));
+        if shard.bodies.iter().any(|(_, body)| body.ref_count == 0) {
+            return Err(SnapshotDecodeError::Inconsistent("a message that nobody holds"));
         }
         Ok(shard)
     }
 
-    fn read_inbox(&mut self, record: wire::Inbox, pool: &mut BlockPool) -> Result<(), SnapshotError> {
+    fn restore_inbox(&mut self, record: wire::InboxRecord, pool: &mut BlockPool) -> Result<(), SnapshotDecodeError> {
         let client_id = record.client_id.clone();
         let queue = record.queue.clone();
         if self.inboxes.get(&client_id).is_none() {
@@ -131,10 +131,10 @@ impl Shard {
         }
         let Some(inbox) = self.inboxes.get_mut(&client_id) else { return Ok(()) };
         for record in queue {
-            if record.body != 0 {
-                hold(&mut self.bodies, record.body)?;
+            if record.body_id != 0 {
+                add_body_ref(&mut self.bodies, record.body_id)?;
             }
-            inbox.append(record.position, Queued::from_wire(record), &self.bodies);
+            inbox.append(record.position, InboxEntry::from_wire(record), &self.bodies);
             inbox.queue.share_last_block(pool);
         }
         Ok(())
@@ -142,101 +142,101 @@ impl Shard {
 }
 
 fn read_bodies(
-    header: &Header,
+    header: &ShardSnapshotHeader,
     input: &mut impl Read,
-    mut memory: u64,
+    mut max_memory_bytes: u64,
     spill: &mut SpillBodies<'_>,
-) -> Result<Bodies, SnapshotError> {
-    let mut bodies = Bodies::default();
-    for _ in 0..header.bodies {
-        let record: wire::Body = read_record(input)?;
-        bodies.restore(record.id, record.message, LogTime(record.expires_at));
-        if bodies.memory() > memory {
-            let chosen = bodies.to_spill(bodies.memory() - memory / 2);
+) -> Result<BodyStore, SnapshotDecodeError> {
+    let mut bodies = BodyStore::default();
+    for _ in 0..header.body_count {
+        let record: wire::BodyRecord = read_record(input)?;
+        bodies.restore(record.id, record.message, LogTime(record.expires_at_ms));
+        if bodies.memory_bytes() > max_memory_bytes {
+            let chosen = bodies.spill_candidates(bodies.memory_bytes() - max_memory_bytes / 2);
             if spill(&chosen) {
                 let ids: Vec<u64> = chosen.iter().map(|(id, _)| *id).collect();
-                bodies.spilled(&ids);
+                bodies.mark_spilled(&ids);
             } else {
-                memory = u64::MAX;
+                max_memory_bytes = u64::MAX;
             }
         }
     }
-    bodies.restore_next(header.next_body);
+    bodies.restore_next_id(header.next_body_id);
     Ok(bodies)
 }
 
-fn read_topics(header: &Header, bodies: &mut Bodies, input: &mut impl Read) -> Result<Topics, SnapshotError> {
-    let mut topics = Topics::default();
-    for _ in 0..header.retained {
-        let record: wire::Retained = read_record(input)?;
-        hold(bodies, record.body)?;
-        topics.set(record.topic.into(), record.body, bodies);
+fn read_topics(header: &ShardSnapshotHeader, bodies: &mut BodyStore, input: &mut impl Read) -> Result<RetainedTopics, SnapshotDecodeError> {
+    let mut topics = RetainedTopics::default();
+    for _ in 0..header.retained_count {
+        let record: wire::RetainedRecord = read_record(input)?;
+        add_body_ref(bodies, record.body_id)?;
+        topics.insert(record.topic.into(), record.body_id, bodies);
     }
     Ok(topics)
 }
 
-fn read_origins(header: &Header, input: &mut impl Read) -> Result<Origins, SnapshotError> {
-    let mut origins = Origins::default();
-    for _ in 0..header.origins {
+fn read_origins(header: &ShardSnapshotHeader, input: &mut impl Read) -> Result<OriginTracker, SnapshotDecodeError> {
+    let mut origins = OriginTracker::default();
+    for _ in 0..header.origin_count {
         if !origins.restore(&read_record(input)?) {
-            return Err(SnapshotError::Contradiction("an origin twice, or of a kind that this version does not know"));
+            return Err(SnapshotDecodeError::Inconsistent("an origin twice, or of a kind that this version does not know"));
         }
     }
     Ok(origins)
 }
 
 /// Adds a holder to a message.
-fn hold(bodies: &mut Bodies, id: u64) -> Result<(), SnapshotError> {
-    bodies.hold(id);
-    bodies.get(id).map(drop).ok_or(SnapshotError::Contradiction("a message that is held and not there"))
+fn add_body_ref(bodies: &mut BodyStore, id: u64) -> Result<(), SnapshotDecodeError> {
+    bodies.add_ref(id);
+    bodies.get(id).map(drop).ok_or(SnapshotDecodeError::Inconsistent("a message that is held and not there"))
 }
 
 impl Inbox {
     /// Records that its queue takes.
-    fn parts(&self) -> usize {
-        self.queue.len().div_ceil(QUEUED_PER_RECORD).max(1)
+    fn record_count(&self) -> usize {
+        self.queue.len().div_ceil(MAX_ENTRIES_PER_RECORD).max(1)
     }
 
-    fn to_wire(&self, client_id: &str, part: usize) -> wire::Inbox {
-        let queue = self.queue.iter().skip(part * QUEUED_PER_RECORD).take(QUEUED_PER_RECORD);
+    fn to_wire(&self, client_id: &str, part: usize) -> wire::InboxRecord {
+        let queue = self.queue.iter().skip(part * MAX_ENTRIES_PER_RECORD).take(MAX_ENTRIES_PER_RECORD);
         let queue = queue.map(|(position, queued)| queued.to_wire(position)).collect();
         if part > 0 {
-            return wire::Inbox { client_id: client_id.into(), queue, ..wire::Inbox::default() };
+            return wire::InboxRecord { client_id: client_id.into(), queue, ..wire::InboxRecord::default() };
         }
-        wire::Inbox {
+        wire::InboxRecord {
             client_id: client_id.into(),
             incarnation: self.incarnation.0,
             epoch: self.epoch.0,
             roster_index: self.roster_index.0,
             limits: Some(self.limits),
             next_position: self.next_position,
-            sent: self.sent,
+            sent_up_to: self.sent_up_to,
             queue,
-            held: self.held.iter().copied().map(u32::from).collect(),
-            handed: self.handed,
-            events: self.events,
+            inbound_qos2_ids: self.inbound_qos2_ids.iter().copied().map(u32::from).collect(),
+            inbound_qos2_count: self.inbound_qos2_count,
+            events_acked_up_to: self.events_acked_up_to,
             dropped: self.dropped,
             overflowed: self.overflowed,
-            events_sent: self.events_sent,
+            events_sent_up_to: self.events_sent_up_to,
             in_use: self.in_use,
             unclean: self.unclean,
         }
     }
 
     /// All but its queue.
-    fn from_wire(record: wire::Inbox) -> Inbox {
+    fn from_wire(record: wire::InboxRecord) -> Inbox {
         Inbox {
             epoch: record.epoch(),
             roster_index: record.roster_index(),
             limits: record.limits.unwrap_or_default(),
             next_position: record.next_position,
-            sent: record.sent,
-            held: record.held.iter().map(|packet_id| *packet_id as u16).collect(),
-            handed: record.handed,
-            events: record.events,
+            sent_up_to: record.sent_up_to,
+            inbound_qos2_ids: record.inbound_qos2_ids.iter().map(|packet_id| *packet_id as u16).collect(),
+            inbound_qos2_count: record.inbound_qos2_count,
+            events_acked_up_to: record.events_acked_up_to,
             dropped: record.dropped,
             overflowed: record.overflowed,
-            events_sent: record.events_sent,
+            events_sent_up_to: record.events_sent_up_to,
             in_use: record.in_use,
             unclean: record.unclean,
             ..Inbox::new(record.incarnation())
@@ -244,25 +244,25 @@ impl Inbox {
     }
 }
 
-impl Queued {
-    fn to_wire(&self, position: u64) -> wire::Queued {
-        wire::Queued {
+impl InboxEntry {
+    fn to_wire(&self, position: u64) -> wire::InboxEntryRecord {
+        wire::InboxEntryRecord {
             position,
-            body: self.body,
+            body_id: self.body_id,
             qos: self.qos as u32,
             retain: self.retain,
-            received: self.received,
+            pubrec_received: self.pubrec_received,
             subscription_ids: self.subscription_ids.as_slice().to_vec(),
         }
     }
 
-    fn from_wire(record: wire::Queued) -> Queued {
-        Queued {
-            body: record.body,
+    fn from_wire(record: wire::InboxEntryRecord) -> InboxEntry {
+        InboxEntry {
+            body_id: record.body_id,
             subscription_ids: record.subscription_ids.as_slice().into(),
             qos: to_qos(record.qos),
             retain: record.retain,
-            received: record.received,
+            pubrec_received: record.pubrec_received,
         }
     }
 }

@@ -8,7 +8,7 @@ mod model;
 mod opens;
 mod overflows;
 mod qos2;
-mod reread;
+mod round_trip;
 mod retained;
 mod snapshots;
 mod sweeps;
@@ -16,95 +16,95 @@ mod sweeps;
 use bytes::Bytes;
 use prost::Message as _;
 use rollcall_proto::ids::{Epoch, GroupId, LogTime};
-use rollcall_proto::schema::message::Message;
+use rollcall_proto::schema::message::WireMessage;
 use rollcall_proto::schema::shard::{
-    Acknowledge, Batch, Command, Done, Enqueue, Full, InboxLimits, Open, Opened, Origin, OriginKind, Overflow, Receive,
-    Retain, RetainedLimits, ShardTargets, Stale, Target, command, outcome,
+    Acknowledge, ShardBatch, ShardCommand, Done, Enqueue, RetainedLimitReached, InboxLimits, OpenInbox, InboxOpened, HandoffOrigin, OriginKind, Overflow, ReceiveQos2,
+    SetRetained, RetainedLimits, ShardTargets, Stale, InboxTarget, shard_command, shard_outcome,
 };
 
-use super::{BodyRef, Effects, Shard, Waiting};
+use super::{BodyRef, ShardEffects, Shard, QueuedMessage};
 
-pub(super) const STALE: outcome::Kind = outcome::Kind::Stale(Stale {});
+pub(super) const STALE: shard_outcome::Kind = shard_outcome::Kind::Stale(Stale {});
 /// The number of the shard on the bench.
-pub(super) const HERE: GroupId = GroupId(1);
+pub(super) const THIS_SHARD: GroupId = GroupId(1);
 
-pub(super) fn done(count: u64) -> outcome::Kind {
-    outcome::Kind::Done(Done { count })
+pub(super) fn done(count: u64) -> shard_outcome::Kind {
+    shard_outcome::Kind::Done(Done { count })
 }
 
-pub(super) fn opened(existed: bool) -> outcome::Kind {
-    outcome::Kind::Opened(Opened { existed })
+pub(super) fn opened(existed: bool) -> shard_outcome::Kind {
+    shard_outcome::Kind::Opened(InboxOpened { existed })
 }
 
 /// A shard, and the one node that speaks to it.
-pub(super) struct Bench {
+pub(super) struct ShardHarness {
     pub shard: Shard,
     pub now: u64,
     number: u64,
 }
 
-impl Bench {
+impl ShardHarness {
     pub fn new() -> Self {
-        Bench { shard: Shard::new(HERE), now: 1_000_000, number: 0 }
+        ShardHarness { shard: Shard::new(THIS_SHARD), now: 1_000_000, number: 0 }
     }
 
     /// With an inbox of incarnation 1 and epoch 1 for each of them, without limits.
-    pub fn with(client_ids: &[&str]) -> Self {
-        let mut bench = Bench::new();
+    pub fn with_inboxes(client_ids: &[&str]) -> Self {
+        let mut harness = ShardHarness::new();
         for client_id in client_ids {
-            assert_eq!(bench.run(open(client_id, Epoch(1), Epoch(1))).0, opened(false));
+            assert_eq!(harness.run(open(client_id, Epoch(1), Epoch(1))).0, opened(false));
         }
-        bench
+        harness
     }
 
-    pub fn limited(client_id: &str, limits: InboxLimits) -> Self {
-        let mut bench = Bench::new();
-        bench.run(command::Kind::Open(Open { limits: Some(limits), ..opening(client_id, Epoch(1), Epoch(1)) }));
-        bench
+    pub fn with_limited_inbox(client_id: &str, limits: InboxLimits) -> Self {
+        let mut harness = ShardHarness::new();
+        harness.run(shard_command::Kind::Open(OpenInbox { limits: Some(limits), ..open_command(client_id, Epoch(1), Epoch(1)) }));
+        harness
     }
 
     /// One command, in a batch of its own.
-    pub fn run(&mut self, kind: command::Kind) -> (outcome::Kind, Effects) {
+    pub fn run(&mut self, kind: shard_command::Kind) -> (shard_outcome::Kind, ShardEffects) {
         self.number += 1;
         let effects = self.shard.apply(LogTime(self.now), &batch(1, Epoch(1), self.number, [kind]));
-        self.shard.check();
+        self.shard.check_invariants();
         assert_eq!(effects.outcomes.len(), 1);
         (effects.outcomes[0].kind.unwrap(), effects)
     }
 
-    pub fn enqueue(&mut self, client_ids: &[&str], payload: &str) -> (outcome::Kind, Effects) {
-        self.run(command::Kind::Enqueue(enqueue(client_ids, payload)))
+    pub fn enqueue(&mut self, client_ids: &[&str], payload: &str) -> (shard_outcome::Kind, ShardEffects) {
+        self.run(shard_command::Kind::Enqueue(enqueue(client_ids, payload)))
     }
 
     /// With that many milliseconds to live.
-    pub fn enqueue_for(&mut self, millis: u64, client_ids: &[&str], payload: &str) -> (outcome::Kind, Effects) {
-        let enqueue = Enqueue { expires_in: Some(millis), ..enqueue(client_ids, payload) };
-        self.run(command::Kind::Enqueue(enqueue))
+    pub fn enqueue_expiring(&mut self, millis: u64, client_ids: &[&str], payload: &str) -> (shard_outcome::Kind, ShardEffects) {
+        let enqueue = Enqueue { expires_in_ms: Some(millis), ..enqueue(client_ids, payload) };
+        self.run(shard_command::Kind::Enqueue(enqueue))
     }
 
-    pub fn acknowledge(&mut self, client_id: &str, done: &[u64], received: &[u64], sent: u64) -> outcome::Kind {
+    pub fn acknowledge(&mut self, client_id: &str, done: &[u64], received: &[u64], sent_up_to: u64) -> shard_outcome::Kind {
         let acknowledge = Acknowledge {
-            done: done.into(),
-            received: received.into(),
-            sent,
-            ..acknowledging(client_id, Epoch(1), Epoch(1))
+            completed: done.into(),
+            pubrec_received: received.into(),
+            sent_up_to,
+            ..ack_command(client_id, Epoch(1), Epoch(1))
         };
-        self.run(command::Kind::Acknowledge(acknowledge)).0
+        self.run(shard_command::Kind::Acknowledge(acknowledge)).0
     }
 
-    pub fn waiting(&self, client_id: &str) -> Vec<Waiting> {
+    pub fn queued_messages(&self, client_id: &str) -> Vec<QueuedMessage> {
         let incarnation = self.shard.inbox(client_id).unwrap().incarnation();
-        self.shard.read(client_id, incarnation, 0, usize::MAX)
+        self.shard.read_inbox(client_id, incarnation, 0, usize::MAX)
     }
 
     /// Each waiting message as POSITION:PAYLOAD; `-` stands for one that is received.
-    pub fn told(&self, client_id: &str) -> Vec<String> {
-        let tell = |waiting: &Waiting| format!("{}:{}", waiting.position, text(waiting.body.as_ref()));
-        self.waiting(client_id).iter().map(tell).collect()
+    pub fn describe_inbox(&self, client_id: &str) -> Vec<String> {
+        let describe = |waiting: &QueuedMessage| format!("{}:{}", waiting.position, describe_body(waiting.body.as_ref()));
+        self.queued_messages(client_id).iter().map(describe).collect()
     }
 }
 
-fn text(body: Option<&BodyRef>) -> String {
+fn describe_body(body: Option<&BodyRef>) -> String {
     match body {
         Some(BodyRef::Memory(bytes)) => payload(bytes),
         Some(BodyRef::Spilled(id)) => format!("spilled {id}"),
@@ -113,16 +113,16 @@ fn text(body: Option<&BodyRef>) -> String {
 }
 
 pub(super) fn payload(message: &Bytes) -> String {
-    String::from_utf8(Message::decode(message.clone()).unwrap().payload.to_vec()).unwrap()
+    String::from_utf8(WireMessage::decode(message.clone()).unwrap().payload.to_vec()).unwrap()
 }
 
-pub(super) fn batch(node: u64, epoch: Epoch, number: u64, kinds: impl IntoIterator<Item = command::Kind>) -> Batch {
-    let commands = kinds.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
-    Batch { node, node_epoch: epoch.0, number, commands, ..Batch::default() }
+pub(super) fn batch(node: u64, epoch: Epoch, number: u64, kinds: impl IntoIterator<Item = shard_command::Kind>) -> ShardBatch {
+    let commands = kinds.into_iter().map(|kind| ShardCommand { kind: Some(kind) }).collect();
+    ShardBatch { node, node_epoch: epoch.0, number, commands, ..ShardBatch::default() }
 }
 
-pub(super) fn opening(client_id: &str, incarnation: Epoch, epoch: Epoch) -> Open {
-    Open {
+pub(super) fn open_command(client_id: &str, incarnation: Epoch, epoch: Epoch) -> OpenInbox {
+    OpenInbox {
         client_id: client_id.into(),
         incarnation: incarnation.0,
         epoch: epoch.0,
@@ -131,27 +131,27 @@ pub(super) fn opening(client_id: &str, incarnation: Epoch, epoch: Epoch) -> Open
     }
 }
 
-pub(super) fn open(client_id: &str, incarnation: Epoch, epoch: Epoch) -> command::Kind {
-    command::Kind::Open(opening(client_id, incarnation, epoch))
+pub(super) fn open(client_id: &str, incarnation: Epoch, epoch: Epoch) -> shard_command::Kind {
+    shard_command::Kind::Open(open_command(client_id, incarnation, epoch))
 }
 
-pub(super) fn acknowledging(client_id: &str, incarnation: Epoch, epoch: Epoch) -> Acknowledge {
+pub(super) fn ack_command(client_id: &str, incarnation: Epoch, epoch: Epoch) -> Acknowledge {
     Acknowledge { client_id: client_id.into(), incarnation: incarnation.0, epoch: epoch.0, ..Acknowledge::default() }
 }
 
-pub(super) fn at_most(max_messages: u64, max_bytes: u64, overflow: Overflow) -> InboxLimits {
+pub(super) fn inbox_limits(max_messages: u64, max_bytes: u64, overflow: Overflow) -> InboxLimits {
     InboxLimits { max_messages, max_bytes, overflow: overflow.into() }
 }
 
 /// A target at QoS 2 and incarnation 1.
-pub(super) fn target(client_id: &str) -> Target {
-    Target { client_id: client_id.into(), incarnation: 1, qos: 2, ..Target::default() }
+pub(super) fn target(client_id: &str) -> InboxTarget {
+    InboxTarget { client_id: client_id.into(), incarnation: 1, qos: 2, ..InboxTarget::default() }
 }
 
 pub(super) fn message(topic: &str, payload: &str) -> Bytes {
     let topic = Bytes::copy_from_slice(topic.as_bytes());
     let payload = Bytes::copy_from_slice(payload.as_bytes());
-    Message { topic, payload, qos: 2, ..Message::default() }.encode_to_vec().into()
+    WireMessage { topic, payload, qos: 2, ..WireMessage::default() }.encode_to_vec().into()
 }
 
 pub(super) fn enqueue(client_ids: &[&str], payload: &str) -> Enqueue {
@@ -159,25 +159,25 @@ pub(super) fn enqueue(client_ids: &[&str], payload: &str) -> Enqueue {
     Enqueue { message: message("t", payload), targets, ..Enqueue::default() }
 }
 
-pub(super) fn receiving(client_id: &str, packet_id: u32, payload: &str, targets: &[(u32, &[&str])]) -> Receive {
+pub(super) fn receive_command(client_id: &str, packet_id: u32, payload: &str, targets: &[(u32, &[&str])]) -> ReceiveQos2 {
     let targets = targets
         .iter()
         .map(|(shard, ids)| ShardTargets { shard: *shard, targets: ids.iter().map(|id| target(id)).collect() });
-    Receive {
+    ReceiveQos2 {
         client_id: client_id.into(),
         incarnation: 1,
         epoch: 1,
         packet_id,
         message: message("t", payload),
         targets: targets.collect(),
-        ..Receive::default()
+        ..ReceiveQos2::default()
     }
 }
 
-pub(super) fn retain(topic: &str, payload: &str) -> Retain {
-    Retain { message: message(topic, payload), ..Retain::default() }
+pub(super) fn retain(topic: &str, payload: &str) -> SetRetained {
+    SetRetained { message: message(topic, payload), ..SetRetained::default() }
 }
 
-pub(super) fn origin(client_id: &str, incarnation: Epoch, number: u64) -> Origin {
-    Origin { kind: OriginKind::ExactlyOnce.into(), client_id: client_id.into(), incarnation: incarnation.0, number }
+pub(super) fn origin(client_id: &str, incarnation: Epoch, number: u64) -> HandoffOrigin {
+    HandoffOrigin { kind: OriginKind::ExactlyOnce.into(), client_id: client_id.into(), incarnation: incarnation.0, number }
 }

@@ -1,58 +1,58 @@
 //! Events as `apply` makes them: numbered here, and nowhere else.
 
 use rollcall_proto::ids::{Epoch, NodeEpoch, NodeId};
-use rollcall_proto::schema::roster::{Claim, Connected, Disconnected, Event, Reason, TurnedAway, event, outcome};
+use rollcall_proto::schema::roster::{Claim, ConnectedEvent, DisconnectedEvent, LifecycleEvent, Reason, ConnectionRefused, lifecycle_event, roster_outcome};
 
-use super::effects::{Effects, Proposer, done};
-use super::session::{Ending, Session};
+use super::effects::{RosterEffects, ProposingNode, done};
+use super::session::{ConnectionEnd, RosterSession};
 use super::{Roster, level};
 
 /// The node an event names.
 #[derive(Debug, Clone)]
-pub(super) struct Emitter {
+pub(super) struct EventNodeLabel {
     pub address: String,
     pub name: String,
 }
 
-impl From<&Proposer> for Emitter {
-    fn from(proposer: &Proposer) -> Self {
-        Emitter { address: proposer.address.clone(), name: proposer.name.clone() }
+impl From<&ProposingNode> for EventNodeLabel {
+    fn from(proposer: &ProposingNode) -> Self {
+        EventNodeLabel { address: proposer.address.clone(), name: proposer.name.clone() }
     }
 }
 
 impl Roster {
     /// The node that held the connection; where it has died, the survivor that speaks for it.
-    pub(super) fn emitter_for(&self, holder: NodeId, epoch: NodeEpoch, survivor: &Proposer) -> Emitter {
+    pub(super) fn event_node_for(&self, holder: NodeId, epoch: NodeEpoch, survivor: &ProposingNode) -> EventNodeLabel {
         match self.nodes.get(&holder) {
             Some(node) if self.is_current(holder, epoch) => {
-                Emitter { address: node.mqtt_address.clone(), name: node.name.clone() }
+                EventNodeLabel { address: node.mqtt_address.clone(), name: node.name.clone() }
             }
             Some(_) | None => survivor.into(),
         }
     }
 
-    pub(super) fn emit(&mut self, effects: &mut Effects, mut event: Event) {
+    pub(super) fn emit(&mut self, effects: &mut RosterEffects, mut event: LifecycleEvent) {
         self.seq = self.seq.next();
         event.seq = self.seq.0;
-        event.time = self.date;
+        event.time_ms = self.wall_time_ms;
         event.has_unique_id = self.has_unique_ids();
         effects.events.push(event);
     }
 
-    pub(super) fn emit_connected(&mut self, effects: &mut Effects, proposer: &Proposer, claim: &Claim, epoch: Epoch) {
-        let body = event::Body::Connected(Connected {
+    pub(super) fn emit_connected(&mut self, effects: &mut RosterEffects, proposer: &ProposingNode, claim: &Claim, epoch: Epoch) {
+        let body = lifecycle_event::Body::Connected(ConnectedEvent {
             clean_start: claim.clean_start,
-            keep_alive: claim.keep_alive,
+            keep_alive_secs: claim.keep_alive_secs,
             protocol_level: claim.protocol_level,
             sockname: claim.sockname.clone(),
-            device: claim.device && self.level() >= level::DEVICES,
+            device: claim.device && self.level() >= level::REGISTERED_DEVICES,
         });
-        self.emit(effects, of_claim(claim, proposer, epoch, body));
+        self.emit(effects, claim_event(claim, proposer, epoch, body));
     }
 
     /// A Claim that was refused is its own event, as is a connection that came to none.
-    pub(super) fn emit_refused(&mut self, effects: &mut Effects, proposer: &Proposer, claim: &Claim, reason: Reason) {
-        let refused = TurnedAway {
+    pub(super) fn emit_refused(&mut self, effects: &mut RosterEffects, proposer: &ProposingNode, claim: &Claim, reason: Reason) {
+        let refused = ConnectionRefused {
             client_id: claim.client_id.clone(),
             username: claim.username.clone(),
             peername: claim.peername.clone(),
@@ -60,30 +60,30 @@ impl Roster {
             reason: reason.into(),
             detail: String::new(),
         };
-        self.turned_away(proposer, &refused, effects);
+        self.connection_refused(proposer, &refused, effects);
     }
 
     /// It never owned a session, so its epoch is 0.
-    pub(super) fn turned_away(
+    pub(super) fn connection_refused(
         &mut self,
-        proposer: &Proposer,
-        command: &TurnedAway,
-        effects: &mut Effects,
-    ) -> outcome::Kind {
-        let body = event::Body::Disconnected(Disconnected {
+        proposer: &ProposingNode,
+        command: &ConnectionRefused,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
+        let body = lifecycle_event::Body::Disconnected(DisconnectedEvent {
             reason: command.reason,
             detail: command.detail.clone(),
             sockname: command.sockname.clone(),
-            ..Disconnected::default()
+            ..DisconnectedEvent::default()
         });
-        let event = Event {
+        let event = LifecycleEvent {
             client_id: command.client_id.clone(),
             node_address: proposer.address.clone(),
             node_name: proposer.name.clone(),
             username: command.username.clone(),
             peername: command.peername.clone(),
             body: Some(body),
-            ..Event::default()
+            ..LifecycleEvent::default()
         };
         self.emit(effects, event);
         done()
@@ -91,25 +91,25 @@ impl Roster {
 
     pub(super) fn emit_disconnected(
         &mut self,
-        effects: &mut Effects,
+        effects: &mut RosterEffects,
         client_id: &str,
-        session: &Session,
-        emitter: Emitter,
-        ending: &Ending<'_>,
+        session: &RosterSession,
+        node_label: EventNodeLabel,
+        ending: &ConnectionEnd<'_>,
     ) {
-        let body = event::Body::Disconnected(Disconnected {
+        let body = lifecycle_event::Body::Disconnected(DisconnectedEvent {
             reason: ending.reason.into(),
             detail: ending.detail.into(),
             sockname: session.peer.sockname().into(),
             device: session.device,
-            heard_at: ending.heard_at.filter(|_| session.device),
+            last_seen_ms: ending.last_seen_ms.filter(|_| session.device),
         });
-        self.emit(effects, of_session(client_id, session, emitter, body));
+        self.emit(effects, session_event(client_id, session, node_label, body));
     }
 }
 
-fn of_claim(claim: &Claim, proposer: &Proposer, epoch: Epoch, body: event::Body) -> Event {
-    Event {
+fn claim_event(claim: &Claim, proposer: &ProposingNode, epoch: Epoch, body: lifecycle_event::Body) -> LifecycleEvent {
+    LifecycleEvent {
         client_id: claim.client_id.clone(),
         epoch: epoch.0,
         node_address: proposer.address.clone(),
@@ -117,19 +117,19 @@ fn of_claim(claim: &Claim, proposer: &Proposer, epoch: Epoch, body: event::Body)
         username: claim.username.clone(),
         peername: claim.peername.clone(),
         body: Some(body),
-        ..Event::default()
+        ..LifecycleEvent::default()
     }
 }
 
-pub(super) fn of_session(client_id: &str, session: &Session, emitter: Emitter, body: event::Body) -> Event {
-    Event {
+pub(super) fn session_event(client_id: &str, session: &RosterSession, node_label: EventNodeLabel, body: lifecycle_event::Body) -> LifecycleEvent {
+    LifecycleEvent {
         client_id: client_id.into(),
         epoch: session.epoch.0,
-        node_address: emitter.address,
-        node_name: emitter.name,
+        node_address: node_label.address,
+        node_name: node_label.name,
         username: session.peer.username().map(Into::into),
         peername: session.peer.peername().into(),
         body: Some(body),
-        ..Event::default()
+        ..LifecycleEvent::default()
     }
 }

@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
-use super::session::Session;
-use crate::sorted::SortedMap;
+use super::session::RosterSession;
+use crate::sorted_map::SortedMap;
 
 /// How many sessions each client of the registry has.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct SessionsOfClients(SortedMap<Arc<str>, u32>);
+pub(super) struct ClientSessionCounts(SortedMap<Arc<str>, u32>);
 
-impl SessionsOfClients {
-    pub(super) fn of(&self, name: &str) -> u32 {
+impl ClientSessionCounts {
+    pub(super) fn count(&self, name: &str) -> u32 {
         self.0.get(name).copied().unwrap_or_default()
     }
 
     /// One session takes another's place, or nothing's, or leaves it.
-    pub(super) fn replace<'a>(&mut self, old: Option<&'a Session>, new: Option<&'a Session>) {
-        let name = |session: Option<&'a Session>| {
+    pub(super) fn replace<'a>(&mut self, old: Option<&'a RosterSession>, new: Option<&'a RosterSession>) {
+        let name = |session: Option<&'a RosterSession>| {
             session.filter(|session| session.registered).and_then(|session| session.peer.username())
         };
         let old = name(old);
@@ -25,14 +25,14 @@ impl SessionsOfClients {
             return;
         }
         if let Some(old) = old {
-            match self.of(old) {
+            match self.count(old) {
                 0 | 1 => drop(self.0.remove(old)),
-                more => drop(self.0.insert(old.into(), more - 1)),
+                count => drop(self.0.insert(old.into(), count - 1)),
             }
         }
         if let Some(new) = new {
-            let more = self.of(new) + 1;
-            self.0.insert(new.into(), more);
+            let count = self.count(new) + 1;
+            self.0.insert(new.into(), count);
         }
     }
 }
@@ -46,9 +46,9 @@ impl DeviceSessions {
         self.0.get(name)
     }
 
-    /// As [`SessionsOfClients::replace`], of the session under `client_id`.
-    pub(super) fn replace<'a>(&mut self, client_id: &str, old: Option<&'a Session>, new: Option<&'a Session>) {
-        let name = |session: Option<&'a Session>| {
+    /// As [`ClientSessionCounts::replace`], of the session under `client_id`.
+    pub(super) fn replace<'a>(&mut self, client_id: &str, old: Option<&'a RosterSession>, new: Option<&'a RosterSession>) {
+        let name = |session: Option<&'a RosterSession>| {
             session.filter(|session| session.device).and_then(|session| session.peer.username())
         };
         let old = name(old);

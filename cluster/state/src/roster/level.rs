@@ -5,22 +5,22 @@
 //! that have never heard of it.
 
 use bytes::Bytes;
-use rollcall_proto::schema::roster::{RaiseLevel, outcome};
+use rollcall_proto::schema::roster::{RaiseLevel, roster_outcome};
 
 use super::Roster;
-use super::effects::{done, unknown};
+use super::effects::{done, unknown_command};
 
 /// The level of clusters whose log was begun before there were levels: all commands up to `Recovered`.
-pub const FIRST: u32 = 1;
+pub const INITIAL_LEVEL: u32 = 1;
 /// From which on there is a registry.
 pub const REGISTRY: u32 = 3;
 /// From which on sessions belong to clients of the registry, and changes of these are events.
-pub const CLIENTS: u32 = 4;
+pub const REGISTERED_CLIENTS: u32 = 4;
 /// From which on a device of the registry has one session, and its events say that it is one.
-pub const DEVICES: u32 = 5;
+pub const REGISTERED_DEVICES: u32 = 5;
 /// From which on the last word stands: how a connection ended is known before the next one is granted, published wills are
 /// told of when all inboxes have them, what comes too late changes nothing, and the date is set apart from the log's time.
-pub const LAST_WORD: u32 = 6;
+pub const ORDERED_TAKEOVER: u32 = 6;
 /// From which on the registry may hold what comes from other brokers: their password hashes, superusers and kinds of rules.
 /// Older versions could not read these entries, and would judge clients differently.
 pub const MIGRATION: u32 = 7;
@@ -41,7 +41,7 @@ pub const SINK_PLACEMENT: u32 = SUBSCRIPTION_BUDGET;
 /// From which on a policy may be limited to some listeners.
 pub const LISTENER_POLICIES: u32 = SUBSCRIPTION_BUDGET;
 /// The highest that this version knows: 2 is [`RaiseLevel`] itself.
-pub const LEVEL: u32 = SUBSCRIPTION_BUDGET;
+pub const MAX_SUPPORTED_LEVEL: u32 = SUBSCRIPTION_BUDGET;
 
 /// The registry key that marks a cluster which was recovered below [`UNIQUE_IDS`].
 const UNIQUE_IDS_KEY: &str = "features/unique-ids";
@@ -49,7 +49,7 @@ const UNIQUE_IDS_KEY: &str = "features/unique-ids";
 impl Roster {
     /// What the log may hold.
     pub fn level(&self) -> u32 {
-        FIRST + self.raised
+        INITIAL_LEVEL + self.levels_above_first
     }
 
     /// Whether new events and messages get ids that are unique across clusters and restores.
@@ -65,11 +65,11 @@ impl Roster {
     }
 
     /// One by one. Whoever does not know the new level must not go on; that is up to the shell.
-    pub(super) fn raise_level(&mut self, raise: &RaiseLevel) -> outcome::Kind {
+    pub(super) fn raise_level(&mut self, raise: &RaiseLevel) -> roster_outcome::Kind {
         if raise.level != self.level() + 1 {
-            return unknown();
+            return unknown_command();
         }
-        self.raised += 1;
+        self.levels_above_first += 1;
         done()
     }
 }

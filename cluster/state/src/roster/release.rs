@@ -2,38 +2,38 @@
 
 use std::sync::Arc;
 
-use rollcall_proto::schema::roster::{Expire, Kick, NotFound, Overflowed, Reason, Release, outcome};
+use rollcall_proto::schema::roster::{ExpireSessions, KickSession, NotFound, InboxOverflowed, Reason, Release, roster_outcome};
 
 use super::Roster;
-use super::effects::{Effects, Lost, Proposer, RouteChange, done, stale};
-use super::session::{Ending, SESSION_OVERFLOW, Session};
-use crate::pages::Entry;
+use super::effects::{RosterEffects, LostConnection, ProposingNode, RouteChange, done, stale};
+use super::session::{ConnectionEnd, SESSION_OVERFLOW, RosterSession};
+use crate::page_map::PageEntry;
 
 impl Roster {
-    pub(super) fn release(&mut self, proposer: &Proposer, release: &Release, effects: &mut Effects) -> outcome::Kind {
+    pub(super) fn release(&mut self, proposer: &ProposingNode, release: &Release, effects: &mut RosterEffects) -> roster_outcome::Kind {
         let Some(session) = self.sessions.entry(&release.client_id) else { return stale() };
-        if !session.value.is_owned(proposer, release.epoch()) {
+        if !session.value.is_owned_by(proposer, release.epoch()) {
             return stale();
         }
         self.disconnect(proposer, session.clone(), &release.into(), effects);
         done()
     }
 
-    pub(super) fn kick(&mut self, proposer: &Proposer, kick: &Kick, effects: &mut Effects) -> outcome::Kind {
+    pub(super) fn kick(&mut self, proposer: &ProposingNode, kick: &KickSession, effects: &mut RosterEffects) -> roster_outcome::Kind {
         let Some(session) = self.sessions.entry(&kick.client_id).cloned() else {
-            return outcome::Kind::NotFound(NotFound {});
+            return roster_outcome::Kind::NotFound(NotFound {});
         };
-        self.disconnect(proposer, session, &Ending::by(Reason::Kicked), effects);
+        self.disconnect(proposer, session, &ConnectionEnd::new(Reason::Kicked), effects);
         if kick.purge {
-            self.forget(&kick.client_id, effects);
+            self.remove_session(&kick.client_id, effects);
         }
         done()
     }
 
-    pub(super) fn expire(&mut self, expire: &Expire, effects: &mut Effects) -> outcome::Kind {
+    pub(super) fn expire(&mut self, expire: &ExpireSessions, effects: &mut RosterEffects) -> roster_outcome::Kind {
         for client_id in &expire.client_ids {
             if self.sessions.get(client_id).is_some_and(|session| session.is_expired(self.time)) {
-                self.forget(client_id, effects);
+                self.remove_session(client_id, effects);
             }
         }
         done()
@@ -41,36 +41,36 @@ impl Roster {
 
     pub(super) fn overflowed(
         &mut self,
-        proposer: &Proposer,
-        overflowed: &Overflowed,
-        effects: &mut Effects,
-    ) -> outcome::Kind {
+        proposer: &ProposingNode,
+        overflowed: &InboxOverflowed,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
         let client_id = &overflowed.client_id;
         let incarnation = overflowed.incarnation();
         let Some(session) = self.sessions.entry(client_id).filter(|old| old.value.incarnation == incarnation) else {
             return stale();
         };
         let ending =
-            Ending { detail: SESSION_OVERFLOW, session_expiry: Some(0), ..Ending::by(Reason::TooManyConnection) };
+            ConnectionEnd { detail: SESSION_OVERFLOW, session_expiry_secs: Some(0), ..ConnectionEnd::new(Reason::TooManyConnection) };
         self.disconnect(proposer, session.clone(), &ending, effects);
-        self.forget(client_id, effects);
+        self.remove_session(client_id, effects);
         done()
     }
 
     /// Takes the connection away from a session, if it has one, and what ends with that.
     pub(super) fn disconnect(
         &mut self,
-        proposer: &Proposer,
-        session: Arc<Entry<Session>>,
-        ending: &Ending<'_>,
-        effects: &mut Effects,
+        proposer: &ProposingNode,
+        session: Arc<PageEntry<RosterSession>>,
+        ending: &ConnectionEnd<'_>,
+        effects: &mut RosterEffects,
     ) {
         if session.value.owner.is_some() {
             self.end_connection(proposer, &session, ending, effects);
             let client_id = session.key.clone();
             // While it is shared, a change would copy it.
             drop(session);
-            self.leave_offline(&client_id, ending, effects);
+            self.mark_offline(&client_id, ending, effects);
         }
     }
 
@@ -78,66 +78,66 @@ impl Roster {
     /// session and of the will is up to the caller. A dead node's connection ends by its node's death, whatever the occasion.
     pub(super) fn end_connection(
         &mut self,
-        proposer: &Proposer,
-        entry: &Entry<Session>,
-        ending: &Ending<'_>,
-        effects: &mut Effects,
+        proposer: &ProposingNode,
+        entry: &PageEntry<RosterSession>,
+        ending: &ConnectionEnd<'_>,
+        effects: &mut RosterEffects,
     ) {
-        let Entry { key: client_id, value: session } = entry;
+        let PageEntry { key: client_id, value: session } = entry;
         let Some(owner) = session.owner else { return };
-        let living = self.is_current(owner.node, owner.node_epoch);
-        let reason = if living { ending.reason } else { self.reason_of_orphan(owner) };
-        let emitter = self.emitter_for(owner.node, owner.node_epoch, proposer);
-        self.emit_disconnected(effects, client_id, session, emitter, &Ending { reason, ..*ending });
+        let is_current = self.is_current(owner.node, owner.node_epoch);
+        let reason = if is_current { ending.reason } else { self.orphan_disconnect_reason(owner) };
+        let node_label = self.event_node_for(owner.node, owner.node_epoch, proposer);
+        self.emit_disconnected(effects, client_id, session, node_label, &ConnectionEnd { reason, ..*ending });
         self.connections -= 1;
-        self.own_connections.end(session);
-        self.free_slot(owner, living);
-        effects.routes.extend(session.subscriptions.iter().map(|(filter, options)| RouteChange::Remove {
+        self.internal_connections.remove(session);
+        self.uncount_connection(owner, is_current);
+        effects.route_changes.extend(session.subscriptions.iter().map(|(filter, options)| RouteChange::RemoveLive {
             filter: filter.clone(),
             client_id: client_id.clone(),
             owner,
             options: *options,
             durable: session.durable,
         }));
-        effects.lost.push(Lost { client_id: client_id.clone(), owner, epoch: session.epoch, reason });
+        effects.lost_connections.push(LostConnection { client_id: client_id.clone(), owner, epoch: session.epoch, reason });
     }
 
     /// After [`Self::end_connection`]: the session goes on without a connection, or ends; the will waits, or is published.
-    fn leave_offline(&mut self, client_id: &str, ending: &Ending<'_>, effects: &mut Effects) {
+    fn mark_offline(&mut self, client_id: &str, ending: &ConnectionEnd<'_>, effects: &mut RosterEffects) {
         let now = self.time;
         let Some(session) = self.sessions.get_mut(client_id) else { return };
         session.owner = None;
         session.disconnected_at = Some(now);
-        session.session_expiry = ending.expiry_of(session);
+        session.session_expiry_secs = ending.session_expiry_secs_for(session);
         let epoch = session.epoch;
-        let expiry = session.session_expiry;
+        let expiry = session.session_expiry_secs;
         let will = session.will.take();
-        if let Some(will) = will.filter(|_| !ending.without_will) {
-            self.bequeath(client_id, epoch, will, expiry, effects);
+        if let Some(will) = will.filter(|_| !ending.discard_will) {
+            self.schedule_will(client_id, epoch, will, expiry, effects);
         }
         if expiry == 0 {
-            self.forget(client_id, effects);
+            self.remove_session(client_id, effects);
         }
     }
 
-    pub(super) fn forget(&mut self, client_id: &str, effects: &mut Effects) {
+    pub(super) fn remove_session(&mut self, client_id: &str, effects: &mut RosterEffects) {
         if let Some(entry) = self.sessions.remove(client_id) {
             let session = &entry.value;
             self.forgotten_epoch = self.forgotten_epoch.max(session.epoch);
-            self.belongings.replace(Some(session), None);
+            self.client_sessions.replace(Some(session), None);
             self.devices.replace(client_id, Some(session), None);
             self.end_session(&entry, effects);
         }
     }
 
     /// What outlived the connection goes too.
-    pub(super) fn end_session(&mut self, entry: &Entry<Session>, effects: &mut Effects) {
-        let Entry { key: client_id, value: session } = entry;
+    pub(super) fn end_session(&mut self, entry: &PageEntry<RosterSession>, effects: &mut RosterEffects) {
+        let PageEntry { key: client_id, value: session } = entry;
         if session.durable {
-            let unkeep =
-                |filter: &Arc<str>| RouteChange::Unkeep { filter: filter.clone(), client_id: client_id.clone() };
-            effects.routes.extend(session.subscriptions.keys().map(unkeep));
+            let remove_route =
+                |filter: &Arc<str>| RouteChange::RemoveDurable { filter: filter.clone(), client_id: client_id.clone() };
+            effects.route_changes.extend(session.subscriptions.keys().map(remove_route));
         }
-        self.fire_waiting(client_id, effects);
+        self.fire_waiting_will(client_id, effects);
     }
 }

@@ -4,39 +4,39 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use rollcall_proto::ids::{LogTime, NodeId};
-use rollcall_proto::schema::roster::{self as wire, Header, Subscription};
+use rollcall_proto::schema::roster::{self as wire, RosterSnapshotHeader, Subscription};
 
-use super::index::{DeviceSessions, SessionsOfClients};
-use super::own::OwnConnections;
+use super::index::{DeviceSessions, ClientSessionCounts};
+use super::internal::InternalConnections;
 use super::subscription_map::SubscriptionMap;
-use super::will::Wills;
-use super::{Owner, Peer, Roster, Session, registry};
-use crate::pages::PageMap;
-use crate::records::{SnapshotError, read_record, write_record};
-use crate::sorted::SortedMap;
+use super::will::WillStore;
+use super::{SessionOwner, PeerInfo, Roster, RosterSession, registry};
+use crate::page_map::PageMap;
+use crate::snapshot_records::{SnapshotDecodeError, read_record, write_record};
+use crate::sorted_map::SortedMap;
 
 impl Roster {
     pub fn write_to(&self, out: &mut impl Write) -> io::Result<()> {
-        let header = Header {
+        let header = RosterSnapshotHeader {
             cluster_id: self.cluster_id,
             limits: Some(self.limits),
-            time: self.time.0,
+            log_time_ms: self.time.0,
             seq: self.seq.0,
             forgotten_epoch: self.forgotten_epoch.0,
             connections: self.connections,
             nodes: self.nodes.values().cloned().collect(),
             orphans: self.orphans.values().copied().collect(),
-            sessions: self.sessions.len() as u64,
-            wills: self.wills.len() as u64,
-            will_number: self.will_number(),
+            session_count: self.sessions.len() as u64,
+            will_count: self.wills.len() as u64,
+            last_will_number: self.last_will_number(),
             placements: self.placements.clone(),
             replicas: self.replicas,
             removed: self.removed.iter().map(|node| node.0).collect(),
-            levels_above_first: self.raised,
-            entries: self.registry.len() as u64,
+            levels_above_first: self.levels_above_first,
+            registry_entry_count: self.registry.len() as u64,
             wills_delivered: self.wills_delivered(),
             // Left out while it says nothing new, so that nodes without this field have the same hash of the state.
-            date: if self.date == self.time.0 { 0 } else { self.date },
+            wall_time_ms: if self.wall_time_ms == self.time.0 { 0 } else { self.wall_time_ms },
         };
         let mut buffer = Vec::new();
         write_record(&header, &mut buffer, out)?;
@@ -52,70 +52,70 @@ impl Roster {
         Ok(())
     }
 
-    pub fn read_from(input: &mut impl Read) -> Result<Roster, SnapshotError> {
-        let header: Header = read_record(input)?;
+    pub fn read_from(input: &mut impl Read) -> Result<Roster, SnapshotDecodeError> {
+        let header: RosterSnapshotHeader = read_record(input)?;
         let mut sessions = PageMap::default();
-        let mut belongings = SessionsOfClients::default();
+        let mut client_sessions = ClientSessionCounts::default();
         let mut devices = DeviceSessions::default();
-        let mut own_connections = OwnConnections::default();
-        for _ in 0..header.sessions {
-            let record: wire::Session = read_record(input)?;
+        let mut internal_connections = InternalConnections::default();
+        for _ in 0..header.session_count {
+            let record: wire::SessionRecord = read_record(input)?;
             let client_id = record.client_id.clone();
-            let session = Session::from_wire(record);
-            belongings.replace(None, Some(&session));
+            let session = RosterSession::from_wire(record);
+            client_sessions.replace(None, Some(&session));
             devices.replace(&client_id, None, Some(&session));
-            own_connections.begin(&session);
+            internal_connections.add(&session);
             sessions.insert(&client_id, session);
         }
-        let mut wills = Wills::numbered(header.will_number, header.wills_delivered);
-        for _ in 0..header.wills {
+        let mut wills = WillStore::new(header.last_will_number, header.wills_delivered);
+        for _ in 0..header.will_count {
             wills.restore(read_record(input)?);
         }
         let mut registry = SortedMap::default();
-        for _ in 0..header.entries {
+        for _ in 0..header.registry_entry_count {
             registry::restore(&mut registry, read_record(input)?);
         }
         Ok(Roster {
             cluster_id: header.cluster_id,
             limits: header.limits.unwrap_or_default(),
-            time: LogTime(header.time),
-            date: if header.date == 0 { header.time } else { header.date },
+            time: LogTime(header.log_time_ms),
+            wall_time_ms: if header.wall_time_ms == 0 { header.log_time_ms } else { header.wall_time_ms },
             seq: header.seq(),
             forgotten_epoch: header.forgotten_epoch(),
             connections: header.connections,
-            own_connections,
+            internal_connections,
             nodes: header.nodes.into_iter().map(|node| (node.id(), node)).collect(),
             orphans: header.orphans.into_iter().map(|orphans| ((orphans.node(), orphans.epoch()), orphans)).collect(),
             sessions,
-            belongings,
+            client_sessions,
             devices,
             wills,
             placements: header.placements,
             replicas: header.replicas,
             removed: header.removed.into_iter().map(NodeId).collect(),
-            raised: header.levels_above_first,
+            levels_above_first: header.levels_above_first,
             registry,
         })
     }
 }
 
-impl Session {
-    fn to_wire(&self, client_id: &str) -> wire::Session {
-        wire::Session {
+impl RosterSession {
+    fn to_wire(&self, client_id: &str) -> wire::SessionRecord {
+        wire::SessionRecord {
             client_id: client_id.into(),
             epoch: self.epoch.0,
             incarnation: self.incarnation.0,
-            owner: self.owner.map(|owner| wire::Owner {
+            owner: self.owner.map(|owner| wire::OwnerRecord {
                 node: owner.node.0,
                 node_epoch: owner.node_epoch.0,
                 connection: owner.connection,
             }),
-            connected_at: self.connected_at,
-            disconnected_at: self.disconnected_at.map(|at| at.0),
-            session_expiry: self.session_expiry,
+            connected_at_ms: self.connected_at_ms,
+            disconnected_at_ms: self.disconnected_at.map(|at| at.0),
+            session_expiry_secs: self.session_expiry_secs,
             protocol_level: self.protocol_level.into(),
             clean_start: self.clean_start,
-            keep_alive: self.keep_alive.into(),
+            keep_alive_secs: self.keep_alive_secs.into(),
             username: self.peer.username().map(Into::into),
             peername: self.peer.peername().into(),
             sockname: self.peer.sockname().into(),
@@ -131,7 +131,7 @@ impl Session {
         }
     }
 
-    fn from_wire(record: wire::Session) -> Session {
+    fn from_wire(record: wire::SessionRecord) -> RosterSession {
         let epoch = record.epoch();
         let incarnation = record.incarnation();
         let subscriptions: SubscriptionMap = record
@@ -139,21 +139,21 @@ impl Session {
             .into_iter()
             .map(|subscription| (subscription.filter.into(), subscription.options.unwrap_or_default()))
             .collect();
-        Session {
+        RosterSession {
             epoch,
             incarnation,
-            owner: record.owner.map(|owner| Owner {
+            owner: record.owner.map(|owner| SessionOwner {
                 node: owner.node(),
                 node_epoch: owner.node_epoch(),
                 connection: owner.connection,
             }),
-            connected_at: record.connected_at,
-            disconnected_at: record.disconnected_at.map(LogTime),
-            session_expiry: record.session_expiry,
+            connected_at_ms: record.connected_at_ms,
+            disconnected_at: record.disconnected_at_ms.map(LogTime),
+            session_expiry_secs: record.session_expiry_secs,
             protocol_level: record.protocol_level as u8,
             clean_start: record.clean_start,
-            keep_alive: record.keep_alive as u16,
-            peer: Peer::new(record.username.as_deref(), &record.peername, &record.sockname),
+            keep_alive_secs: record.keep_alive_secs as u16,
+            peer: PeerInfo::new(record.username.as_deref(), &record.peername, &record.sockname),
             subscriptions,
             durable: record.durable,
             registered: record.registered,

@@ -4,35 +4,35 @@ use std::sync::Arc;
 
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::schema::roster::{
-    Event, Subscribe, Subscribed, Subscription, SubscriptionOptions, TooMany, Unsubscribe, Unsubscribed, event, outcome,
+    LifecycleEvent, SubscribeCommand, SubscribeResult, Subscription, SubscriptionOptions, TooManySubscriptions, UnsubscribeCommand, UnsubscribeResult, lifecycle_event, roster_outcome,
 };
-use rollcall_proto::topic::EVENTS;
+use rollcall_proto::topic::EVENT_TOPIC_ROOTS;
 
-use super::effects::{Effects, Proposer, RouteChange, stale};
-use super::event::of_session;
-use super::session::{Owner, Session};
+use super::effects::{RosterEffects, ProposingNode, RouteChange, stale};
+use super::event::session_event;
+use super::session::{SessionOwner, RosterSession};
 use super::{Roster, level, subscription_cost};
-use crate::pages::Entry;
+use crate::page_map::PageEntry;
 
 /// Whether a filter is to events alone: they are read from the log by each subscriber, and never routed.
-pub fn is_to_events(filter: &str) -> bool {
-    EVENTS.into_iter().any(|events| filter.strip_prefix(events).is_some_and(|rest| rest.starts_with('/')))
+pub fn is_events_filter(filter: &str) -> bool {
+    EVENT_TOPIC_ROOTS.into_iter().any(|events| filter.strip_prefix(events).is_some_and(|rest| rest.starts_with('/')))
 }
 
 impl Roster {
     /// An event for each filter that is new or has other options; a repeated one changes nothing.
     pub(super) fn subscribe(
         &mut self,
-        proposer: &Proposer,
-        command: &Subscribe,
-        effects: &mut Effects,
-    ) -> outcome::Kind {
+        proposer: &ProposingNode,
+        command: &SubscribeCommand,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
         let after = self.seq;
         let level = self.level();
-        let Some(entry) = self.owned(proposer, &command.client_id, command.epoch()) else { return stale() };
-        let Entry { key: client_id, value: session } = entry;
+        let Some(entry) = self.owned_session_mut(proposer, &command.client_id, command.epoch()) else { return stale() };
+        let PageEntry { key: client_id, value: session } = entry;
         if exceeds_limits(session, command, level) {
-            return outcome::Kind::TooMany(TooMany {});
+            return roster_outcome::Kind::TooManySubscriptions(TooManySubscriptions {});
         }
         let Some(owner) = session.owner else { return stale() };
         let mut existed = Vec::with_capacity(command.subscriptions.len());
@@ -42,7 +42,7 @@ impl Roster {
             let before = session.subscriptions.get(filter).copied();
             existed.push(before.is_some());
             let options = SubscriptionOptions {
-                since: since(filter, before, after.0, level),
+                events_after_seq: events_start_seq(filter, before, after.0, level),
                 ..subscription.options.unwrap_or_default()
             };
             if before == Some(options) {
@@ -50,22 +50,22 @@ impl Roster {
             }
             let filter: Arc<str> = filter.into();
             session.subscriptions.insert(filter.clone(), options);
-            let subscribed = event::Body::Subscribed(told(&filter, options));
-            events.push(of_session(client_id, session, proposer.into(), subscribed));
-            route(session, owner, client_id, filter, options, before, effects);
+            let subscribed = lifecycle_event::Body::Subscribed(subscription_for_event(&filter, options));
+            events.push(session_event(client_id, session, proposer.into(), subscribed));
+            push_route_changes(session, owner, client_id, filter, options, before, effects);
         }
         self.emit_all(events, effects);
-        outcome::Kind::Subscribed(Subscribed { after: after.0, existed })
+        roster_outcome::Kind::Subscribed(SubscribeResult { after_seq: after.0, existed })
     }
 
     pub(super) fn unsubscribe(
         &mut self,
-        proposer: &Proposer,
-        command: &Unsubscribe,
-        effects: &mut Effects,
-    ) -> outcome::Kind {
-        let Some(entry) = self.owned(proposer, &command.client_id, command.epoch()) else { return stale() };
-        let Entry { key: client_id, value: session } = entry;
+        proposer: &ProposingNode,
+        command: &UnsubscribeCommand,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
+        let Some(entry) = self.owned_session_mut(proposer, &command.client_id, command.epoch()) else { return stale() };
+        let PageEntry { key: client_id, value: session } = entry;
         let Some(owner) = session.owner else { return stale() };
         let mut existed = Vec::with_capacity(command.filters.len());
         let mut events = Vec::with_capacity(command.filters.len());
@@ -74,9 +74,9 @@ impl Roster {
             existed.push(removed.is_some());
             let Some(options) = removed else { continue };
             let filter: Arc<str> = filter.as_str().into();
-            let unsubscribed = event::Body::Unsubscribed(told(&filter, options));
-            events.push(of_session(client_id, session, proposer.into(), unsubscribed));
-            effects.routes.push(RouteChange::Remove {
+            let unsubscribed = lifecycle_event::Body::Unsubscribed(subscription_for_event(&filter, options));
+            events.push(session_event(client_id, session, proposer.into(), unsubscribed));
+            effects.route_changes.push(RouteChange::RemoveLive {
                 filter: filter.clone(),
                 client_id: client_id.clone(),
                 owner,
@@ -84,19 +84,19 @@ impl Roster {
                 durable: session.durable,
             });
             if session.durable {
-                effects.routes.push(RouteChange::Unkeep { filter, client_id: client_id.clone() });
+                effects.route_changes.push(RouteChange::RemoveDurable { filter, client_id: client_id.clone() });
             }
         }
         self.emit_all(events, effects);
-        outcome::Kind::Unsubscribed(Unsubscribed { existed })
+        roster_outcome::Kind::Unsubscribed(UnsubscribeResult { existed })
     }
 
     /// The session, if this very connection of the proposer has it.
-    fn owned(&mut self, proposer: &Proposer, client_id: &str, epoch: Epoch) -> Option<&mut Entry<Session>> {
-        self.sessions.entry_mut_if(client_id, |session| session.is_owned(proposer, epoch))
+    fn owned_session_mut(&mut self, proposer: &ProposingNode, client_id: &str, epoch: Epoch) -> Option<&mut PageEntry<RosterSession>> {
+        self.sessions.entry_mut_if(client_id, |session| session.is_owned_by(proposer, epoch))
     }
 
-    fn emit_all(&mut self, events: Vec<Event>, effects: &mut Effects) {
+    fn emit_all(&mut self, events: Vec<LifecycleEvent>, effects: &mut RosterEffects) {
         for event in events {
             self.emit(effects, event);
         }
@@ -104,12 +104,12 @@ impl Roster {
 }
 
 /// As events have it: where the subscriber goes on reading is no part of what happened.
-fn told(filter: &str, options: SubscriptionOptions) -> Subscription {
-    Subscription { filter: filter.into(), options: Some(SubscriptionOptions { since: 0, ..options }) }
+fn subscription_for_event(filter: &str, options: SubscriptionOptions) -> Subscription {
+    Subscription { filter: filter.into(), options: Some(SubscriptionOptions { events_after_seq: 0, ..options }) }
 }
 
 /// Whether the session would have too many subscriptions after the command, or too costly ones.
-fn exceeds_limits(session: &Session, command: &Subscribe, level: u32) -> bool {
+fn exceeds_limits(session: &RosterSession, command: &SubscribeCommand, level: u32) -> bool {
     let mut new: Vec<&str> = command.subscriptions.iter().map(|subscription| &*subscription.filter).collect();
     new.retain(|filter| !session.subscriptions.contains_key(filter));
     new.sort_unstable();
@@ -123,25 +123,25 @@ fn exceeds_limits(session: &Session, command: &Subscribe, level: u32) -> bool {
 }
 
 /// From where a subscription to events reads on: whoever subscribes again misses nothing in between.
-fn since(filter: &str, before: Option<SubscriptionOptions>, last: u64, level: u32) -> u64 {
-    let is_known = level >= level::DEVICES || filter.starts_with(EVENTS[0]);
-    if is_to_events(filter) && is_known { before.map_or(last, |before| before.since) } else { 0 }
+fn events_start_seq(filter: &str, before: Option<SubscriptionOptions>, last: u64, level: u32) -> u64 {
+    let is_known = level >= level::REGISTERED_DEVICES || filter.starts_with(EVENT_TOPIC_ROOTS[0]);
+    if is_events_filter(filter) && is_known { before.map_or(last, |before| before.events_after_seq) } else { 0 }
 }
 
-fn route(
-    session: &Session,
-    owner: Owner,
+fn push_route_changes(
+    session: &RosterSession,
+    owner: SessionOwner,
     client_id: &Arc<str>,
     filter: Arc<str>,
     options: SubscriptionOptions,
     before: Option<SubscriptionOptions>,
-    effects: &mut Effects,
+    effects: &mut RosterEffects,
 ) {
     let client_id = client_id.clone();
     if session.durable {
         let filter = filter.clone();
         let client_id = client_id.clone();
-        effects.routes.push(RouteChange::Keep { filter, client_id, incarnation: session.incarnation, options });
+        effects.route_changes.push(RouteChange::AddDurable { filter, client_id, incarnation: session.incarnation, options });
     }
-    effects.routes.push(RouteChange::Add { filter, client_id, owner, options, durable: session.durable, before });
+    effects.route_changes.push(RouteChange::AddLive { filter, client_id, owner, options, durable: session.durable, before });
 }

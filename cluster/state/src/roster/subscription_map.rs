@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use rollcall_proto::schema::roster::SubscriptionOptions;
 
-use crate::flat::FlatMap;
-use crate::sorted::SortedMap;
+use crate::flat_map::FlatMap;
+use crate::sorted_map::SortedMap;
 
 /// Above this many, an insertion into one sorted vector would move too much.
 const MAX_FLAT_LEN: usize = 32;
@@ -26,10 +26,10 @@ pub fn subscription_cost(filter: &str) -> u64 {
 
 /// Options by filter, sorted by filter.
 #[derive(Debug, Clone)]
-pub struct SubscriptionMap(Storage);
+pub struct SubscriptionMap(SubscriptionStorage);
 
 #[derive(Debug, Clone)]
-enum Storage {
+enum SubscriptionStorage {
     /// What nearly all sessions have.
     Few(FlatMap<Arc<str>, SubscriptionOptions>),
     Many(Box<ManySubscriptions>),
@@ -44,8 +44,8 @@ struct ManySubscriptions {
 impl SubscriptionMap {
     pub fn len(&self) -> usize {
         match &self.0 {
-            Storage::Few(map) => map.len(),
-            Storage::Many(many) => many.map.len(),
+            SubscriptionStorage::Few(map) => map.len(),
+            SubscriptionStorage::Many(many) => many.map.len(),
         }
     }
 
@@ -56,15 +56,15 @@ impl SubscriptionMap {
     /// The sum of [`subscription_cost`] over all filters.
     pub fn cost(&self) -> u64 {
         match &self.0 {
-            Storage::Few(map) => map.keys().map(|filter| subscription_cost(filter)).sum(),
-            Storage::Many(many) => many.cost,
+            SubscriptionStorage::Few(map) => map.keys().map(|filter| subscription_cost(filter)).sum(),
+            SubscriptionStorage::Many(many) => many.cost,
         }
     }
 
     pub fn get(&self, filter: &str) -> Option<&SubscriptionOptions> {
         match &self.0 {
-            Storage::Few(map) => map.get(filter),
-            Storage::Many(many) => many.map.get(filter),
+            SubscriptionStorage::Few(map) => map.get(filter),
+            SubscriptionStorage::Many(many) => many.map.get(filter),
         }
     }
 
@@ -74,8 +74,8 @@ impl SubscriptionMap {
 
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &SubscriptionOptions)> {
         let (few, many) = match &self.0 {
-            Storage::Few(map) => (Some(map.iter()), None),
-            Storage::Many(many) => (None, Some(many.map.iter())),
+            SubscriptionStorage::Few(map) => (Some(map.iter()), None),
+            SubscriptionStorage::Many(many) => (None, Some(many.map.iter())),
         };
         few.into_iter().flatten().chain(many.into_iter().flatten())
     }
@@ -86,21 +86,21 @@ impl SubscriptionMap {
 
     pub(super) fn insert(&mut self, filter: Arc<str>, options: SubscriptionOptions) {
         match &mut self.0 {
-            Storage::Few(map) if map.len() < MAX_FLAT_LEN => drop(map.insert(filter, options)),
-            Storage::Few(map) => {
+            SubscriptionStorage::Few(map) if map.len() < MAX_FLAT_LEN => drop(map.insert(filter, options)),
+            SubscriptionStorage::Few(map) => {
                 let mut many = Box::<ManySubscriptions>::default();
                 map.iter().for_each(|(filter, options)| many.insert(filter.clone(), *options));
                 many.insert(filter, options);
-                self.0 = Storage::Many(many);
+                self.0 = SubscriptionStorage::Many(many);
             }
-            Storage::Many(many) => many.insert(filter, options),
+            SubscriptionStorage::Many(many) => many.insert(filter, options),
         }
     }
 
     pub(super) fn remove(&mut self, filter: &str) -> Option<SubscriptionOptions> {
         match &mut self.0 {
-            Storage::Few(map) => map.remove(filter).map(|(_, options)| options),
-            Storage::Many(many) => many.map.remove(filter).inspect(|_| many.cost -= subscription_cost(filter)),
+            SubscriptionStorage::Few(map) => map.remove(filter).map(|(_, options)| options),
+            SubscriptionStorage::Many(many) => many.map.remove(filter).inspect(|_| many.cost -= subscription_cost(filter)),
         }
     }
 }
@@ -116,7 +116,7 @@ impl ManySubscriptions {
 
 impl Default for SubscriptionMap {
     fn default() -> Self {
-        SubscriptionMap(Storage::Few(FlatMap::default()))
+        SubscriptionMap(SubscriptionStorage::Few(FlatMap::default()))
     }
 }
 

@@ -3,30 +3,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::{SetZone, outcome};
+use rollcall_proto::schema::roster::{SetZone, roster_outcome};
 
 use super::Roster;
-use super::effects::{Proposer, done, unknown};
+use super::effects::{ProposingNode, done, unknown_command};
 use super::level::ZONES;
 
 /// The zone of each node that has one. A node without one shares its zone with nobody.
 #[derive(Clone, Debug, Default)]
-pub struct Zones(BTreeMap<NodeId, String>);
+pub struct NodeZones(BTreeMap<NodeId, String>);
 
-impl FromIterator<(NodeId, String)> for Zones {
+impl FromIterator<(NodeId, String)> for NodeZones {
     fn from_iter<I: IntoIterator<Item = (NodeId, String)>>(nodes: I) -> Self {
-        Zones(nodes.into_iter().filter(|(_, zone)| !zone.is_empty()).collect())
+        NodeZones(nodes.into_iter().filter(|(_, zone)| !zone.is_empty()).collect())
     }
 }
 
-impl Zones {
+impl NodeZones {
     /// The zones that have a node.
     pub fn names(&self) -> BTreeSet<&str> {
         self.0.values().map(String::as_str).collect()
     }
 
     /// How many of the members, other than `node` and `ignored`, are in the zone of `node`.
-    pub fn neighbors(&self, node: NodeId, members: &[NodeId], ignored: Option<NodeId>) -> usize {
+    pub fn count_in_same_zone(&self, node: NodeId, members: &[NodeId], ignored: Option<NodeId>) -> usize {
         let Some(zone) = self.0.get(&node) else { return 0 };
         let others = members.iter().filter(|member| **member != node && Some(**member) != ignored);
         others.filter(|member| self.0.get(member) == Some(zone)).count()
@@ -34,24 +34,24 @@ impl Zones {
 
     /// Negative if the members are spread better over the zones when `new` replaces `old`, and positive if worse.
     pub fn cost_of_swap(&self, members: &[NodeId], old: NodeId, new: NodeId) -> isize {
-        self.neighbors(new, members, Some(old)) as isize - self.neighbors(old, members, None) as isize
+        self.count_in_same_zone(new, members, Some(old)) as isize - self.count_in_same_zone(old, members, None) as isize
     }
 
     /// Whether the members outside that zone are no majority.
-    pub fn depends_on(&self, members: &[NodeId], zone: &str) -> bool {
+    pub fn majority_depends_on(&self, members: &[NodeId], zone: &str) -> bool {
         let outside = members.iter().filter(|member| self.0.get(member).is_none_or(|own| own != zone));
         !members.is_empty() && outside.count() * 2 <= members.len()
     }
 }
 
 impl Roster {
-    pub fn zones(&self) -> Zones {
+    pub fn zones(&self) -> NodeZones {
         self.nodes().map(|node| (node.id(), node.zone.clone())).collect()
     }
 
-    pub(super) fn set_zone(&mut self, proposer: &Proposer, set: &SetZone) -> outcome::Kind {
+    pub(super) fn set_zone(&mut self, proposer: &ProposingNode, set: &SetZone) -> roster_outcome::Kind {
         if self.level() < ZONES {
-            return unknown();
+            return unknown_command();
         }
         if let Some(node) = self.nodes.get_mut(&proposer.node) {
             node.zone.clone_from(&set.zone);

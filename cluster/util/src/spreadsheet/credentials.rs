@@ -3,9 +3,9 @@
 //! A header that is taken for an entry becomes a login that anybody can guess. So many words count as column names, and where a
 //! line could be either, the caller has to ask.
 
-use super::{Row, Table, plain};
+use super::{CsvRow, CsvTable, normalize_column_name};
 
-/// For the column of names, as [`plain`] returns them. If a table has several, the earliest in this list counts.
+/// For the column of names, as [`normalize_column_name`] returns them. If a table has several, the earliest in this list counts.
 const NAME_COLUMNS: &[&str] = &[
     "username",
     "userid",
@@ -78,7 +78,7 @@ const PASSWORD_WORDS: &[&str] = &[
 const SECRET_COLUMNS: &[&str] =
     &["pwd", "pw", "pass", "psw", "secret", "key", "token", "hash", "pin", "senha", "clave", "mdp"];
 
-/// The index of the column with the names. `columns` are as [`plain`] returns them.
+/// The index of the column with the names. `columns` are as [`normalize_column_name`] returns them.
 pub fn name_column(columns: &[String]) -> Option<usize> {
     NAME_COLUMNS.iter().find_map(|name| columns.iter().position(|column| column == name))
 }
@@ -104,18 +104,18 @@ pub fn is_device_header(columns: &[String]) -> bool {
     is_header(columns) || columns.iter().any(is_platforms)
 }
 
-/// What to tell about a [`doubtful_line`] in a table of devices.
-pub const DOUBTFUL_DEVICE: &str =
+/// What to tell about a [`ambiguous_line`] in a table of devices.
+pub const AMBIGUOUS_DEVICE_LINE_MESSAGE: &str =
     "this line could be a device, or not: begin the file with the line DeviceName,DeviceSecret";
 
 /// The first line of the table, if it could be either an entry or not.
-pub fn doubtful_line(table: &Table) -> Option<usize> {
+pub fn ambiguous_line(table: &CsvTable) -> Option<usize> {
     if table.header_line.is_some() {
         // A title has one cell, or is a sentence. Anything else above the header may be an entry.
-        let may_be_entry = |row: &&Row| {
+        let may_be_entry = |row: &&CsvRow| {
             row.cells.iter().filter(|cell| !cell.is_empty()).count() > 1 && !row.cells.concat().contains(' ')
         };
-        return table.title.iter().find(may_be_entry).map(|row| row.line);
+        return table.title_rows.iter().find(may_be_entry).map(|row| row.line);
     }
     let (first, rest) = table.rows.split_first()?;
     (has_column_names(first) || differs_in_shape(first, rest)).then_some(first.line)
@@ -126,16 +126,16 @@ fn has_password_word(column: &str) -> bool {
 }
 
 /// Whether one of two cells without digits is a known name of a column.
-fn has_column_names(row: &Row) -> bool {
-    let columns: Vec<String> = row.cells.iter().map(|cell| plain(cell)).collect();
+fn has_column_names(row: &CsvRow) -> bool {
+    let columns: Vec<String> = row.cells.iter().map(|cell| normalize_column_name(cell)).collect();
     let has_name = name_column(&columns).is_some() || columns.iter().any(|column| has_password_word(column));
     has_name && !columns.iter().any(|column| has_digit(column))
 }
 
 /// Whether the first row has only words, although all others have digits in their passwords and either digits in their names or
 /// hashes as passwords.
-fn differs_in_shape(first: &Row, rest: &[Row]) -> bool {
-    let is_generated = |row: &Row| match &row.cells[..] {
+fn differs_in_shape(first: &CsvRow, rest: &[CsvRow]) -> bool {
+    let is_generated = |row: &CsvRow| match &row.cells[..] {
         [name, secret, ..] => has_digit(secret) && (has_digit(name) || secret.starts_with('$')),
         [name] => has_digit(name),
         [] => false,
@@ -157,9 +157,9 @@ mod tests {
     use super::*;
 
     /// The line of the header, and the doubtful line.
-    fn judge(text: &str) -> (Option<usize>, Option<usize>) {
-        let table = Table::read(text, is_header);
-        (table.header_line, doubtful_line(&table))
+    fn classify(text: &str) -> (Option<usize>, Option<usize>) {
+        let table = CsvTable::parse(text, is_header);
+        (table.header_line, ambiguous_line(&table))
     }
 
     #[test]
@@ -173,25 +173,25 @@ mod tests {
             "SN,Key",
         ] {
             let separator = header.chars().find(|character| ",;\t".contains(*character)).expect("a separator");
-            assert_eq!(judge(&format!("{header}\neve{separator}s3cret")), (Some(1), None), "{header}");
+            assert_eq!(classify(&format!("{header}\neve{separator}s3cret")), (Some(1), None), "{header}");
         }
-        assert_eq!(judge("Our users, March 2026\nname,password\neve,s3cret"), (Some(2), None));
+        assert_eq!(classify("Our users, March 2026\nname,password\neve,s3cret"), (Some(2), None));
     }
 
     #[test]
-    fn a_line_that_could_be_either_is_doubtful() {
+    fn line_that_could_be_header_or_entry_is_ambiguous() {
         for text in ["meter,password\neve,x", "username,geheim\neve,x", "Kennung;Zugang\npump-1;a81c\npump-2;77fe"] {
-            assert_eq!(judge(text), (None, Some(1)), "{text}");
+            assert_eq!(classify(text), (None, Some(1)), "{text}");
         }
-        assert_eq!(judge("eve,s3cret\nuser,pass"), (Some(2), Some(1)), "eve would be skipped as a title");
+        assert_eq!(classify("eve,s3cret\nuser,pass"), (Some(2), Some(1)), "eve would be skipped as a title");
     }
 
     #[test]
-    fn ordinary_entries_are_not_doubtful() {
+    fn ordinary_entries_are_not_ambiguous() {
         for text in
             ["alice,secret\nbob,hunter2", "user1,password1\nuser2,password2", "user,s3cret", "pump-1,a81c\npump-2,77fe"]
         {
-            assert_eq!(judge(text), (None, None), "{text}");
+            assert_eq!(classify(text), (None, None), "{text}");
         }
     }
 }

@@ -2,39 +2,39 @@
 
 use bytes::Bytes;
 
-use super::Turn;
+use super::NextSender;
 use crate::packet::{Auth, Packet};
 use crate::properties::AuthProperties;
 use crate::reason::{DisconnectReason, ReasonCode};
-use crate::session::{Action, Session, Stage};
+use crate::session::{SessionAction, Session, SessionStage};
 
 impl Session {
     /// The method needs another answer of the client, before its claim or to know it anew.
-    pub fn challenge(&mut self, data: Bytes) {
-        if self.step(ReasonCode::ContinueAuthentication, Some(data), Turn::Client) && self.stage == Stage::Claiming {
-            self.stage = Stage::Authenticating;
+    pub fn send_challenge(&mut self, data: Bytes) {
+        if self.send_auth(ReasonCode::ContinueAuthentication, Some(data), NextSender::Client) && self.stage == SessionStage::Claiming {
+            self.stage = SessionStage::Authenticating;
         }
     }
 
     /// The client is who it says. Before the claim is answered, the CONNACK will say so.
-    pub fn authenticated(&mut self, data: Option<Bytes>) {
-        if self.stage == Stage::Claiming {
-            if let Some(exchange) = &mut self.exchange {
-                exchange.turn = Turn::Nobody;
-                self.greeting().authentication_method = Some(exchange.method.clone());
-                self.greeting().authentication_data = data;
+    pub fn complete_authentication(&mut self, data: Option<Bytes>) {
+        if self.stage == SessionStage::Claiming {
+            if let Some(exchange) = &mut self.auth_exchange {
+                exchange.next_sender = NextSender::Nobody;
+                self.connack_properties_mut().authentication_method = Some(exchange.method.clone());
+                self.connack_properties_mut().authentication_data = data;
             }
         } else {
-            self.step(ReasonCode::Success, data, Turn::Nobody);
+            self.send_auth(ReasonCode::Success, data, NextSender::Nobody);
         }
     }
 
     /// Whether an AUTH was due.
-    fn step(&mut self, reason: ReasonCode, authentication_data: Option<Bytes>, next: Turn) -> bool {
-        let Some(exchange) = self.exchange.as_mut().filter(|exchange| exchange.turn == Turn::Server) else {
+    fn send_auth(&mut self, reason: ReasonCode, authentication_data: Option<Bytes>, next: NextSender) -> bool {
+        let Some(exchange) = self.auth_exchange.as_mut().filter(|exchange| exchange.next_sender == NextSender::Server) else {
             return false;
         };
-        exchange.turn = next;
+        exchange.next_sender = next;
         // [MQTT-4.12.0-5]
         let authentication_method = Some(exchange.method.clone());
         let properties = AuthProperties { authentication_method, authentication_data, ..AuthProperties::default() };
@@ -43,36 +43,36 @@ impl Session {
     }
 
     /// What comes before the CONNACK.
-    pub(in crate::session) fn on_answer(&mut self, packet: Packet) {
+    pub(in crate::session) fn on_packet_while_authenticating(&mut self, packet: Packet) {
         if let Packet::Auth(auth) = packet {
             return self.on_auth(*auth);
         }
-        let is_goodbye = matches!(packet, Packet::Disconnect(_));
-        let detail = (!is_goodbye).then_some("neither AUTH nor DISCONNECT before the CONNACK [MQTT-3.1.2-30]");
-        self.finish(DisconnectReason::TcpClosed, detail);
+        let is_disconnect = matches!(packet, Packet::Disconnect(_));
+        let detail = (!is_disconnect).then_some("neither AUTH nor DISCONNECT before the CONNACK [MQTT-3.1.2-30]");
+        self.close_silently(DisconnectReason::TcpClosed, detail);
     }
 
     pub(in crate::session) fn on_auth(&mut self, auth: Auth) {
         let method = auth.properties.authentication_method;
-        let Some(exchange) = self.exchange.as_mut().filter(|exchange| method.as_ref() == Some(&exchange.method)) else {
+        let Some(exchange) = self.auth_exchange.as_mut().filter(|exchange| method.as_ref() == Some(&exchange.method)) else {
             return self.fail_authentication("AUTH without the method of the CONNECT [MQTT-4.12.0-7]");
         };
-        let begins = match (auth.reason, exchange.turn) {
-            (ReasonCode::ContinueAuthentication, Turn::Client) => false,
-            (ReasonCode::ReAuthenticate, Turn::Nobody) => true,
+        let is_reauthentication = match (auth.reason, exchange.next_sender) {
+            (ReasonCode::ContinueAuthentication, NextSender::Client) => false,
+            (ReasonCode::ReAuthenticate, NextSender::Nobody) => true,
             (_, _) => return self.fail_authentication("an AUTH that is not due"),
         };
-        exchange.turn = Turn::Server;
-        if self.stage == Stage::Authenticating {
-            self.stage = Stage::Claiming;
+        exchange.next_sender = NextSender::Server;
+        if self.stage == SessionStage::Authenticating {
+            self.stage = SessionStage::Claiming;
         }
         let data = auth.properties.authentication_data.unwrap_or_default();
-        self.actions.push_back(Action::Authenticate { data, begins });
+        self.actions.push_back(SessionAction::Authenticate { data, is_reauthentication });
     }
 
     fn fail_authentication(&mut self, detail: &'static str) {
-        if self.stage == Stage::Online {
-            self.fail(ReasonCode::ProtocolError, detail);
+        if self.stage == SessionStage::Online {
+            self.fail_protocol(ReasonCode::ProtocolError, detail);
         } else {
             self.refuse_connect(DisconnectReason::TcpClosed, ReasonCode::ProtocolError, Some(detail));
         }

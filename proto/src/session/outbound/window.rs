@@ -3,27 +3,27 @@
 use crate::time::BootTime;
 
 /// The size of the window until the client has shown that it handles more.
-const INITIAL: u16 = 100;
+const MIN_WINDOW_SIZE: u16 = 100;
 
 /// Holds what the client acknowledges in one second. A fast client then never waits for a round trip, and a slow one
 /// does not find its PINGRESP behind a long line of messages.
 #[derive(Debug, Default)]
-pub(super) struct Window {
-    most: u16,
+pub(super) struct InFlightWindow {
+    max_size: u16,
     /// The second of the last PUBACK. It wraps around.
     second: u16,
     /// PUBACKs in that second, and in the last one before it that had any.
-    current: u16,
-    previous: u16,
+    current_acks: u16,
+    previous_acks: u16,
 }
 
-impl Window {
-    pub(super) fn up_to(most: u16) -> Self {
-        Window { most, ..Window::default() }
+impl InFlightWindow {
+    pub(super) fn new(max_size: u16) -> Self {
+        InFlightWindow { max_size, ..InFlightWindow::default() }
     }
 
     pub(super) fn size(&self) -> usize {
-        self.current.max(self.previous).max(INITIAL).min(self.most).into()
+        self.current_acks.max(self.previous_acks).max(MIN_WINDOW_SIZE).min(self.max_size).into()
     }
 
     /// QoS 2 does not count: a client has to remember each such message, however fast it is.
@@ -31,9 +31,9 @@ impl Window {
         let second = (now.as_millis() / 1_000) as u16;
         if second != self.second {
             self.second = second;
-            self.previous = self.current;
-            self.current = 0;
+            self.previous_acks = self.current_acks;
+            self.current_acks = 0;
         }
-        self.current = self.current.saturating_add(1);
+        self.current_acks = self.current_acks.saturating_add(1);
     }
 }

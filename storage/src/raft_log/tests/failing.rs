@@ -1,12 +1,12 @@
 use super::*;
 
-fn failing(dir: &Path) -> (RaftLog, crate::fault::Faults) {
-    let options = small();
+fn open_with_faults(dir: &Path) -> (RaftLog, crate::fault::FaultInjector) {
+    let options = small_options();
     let faults = options.faults.clone();
     (RaftLog::open(dir, options).unwrap(), faults)
 }
 
-fn refuses_everything(log: &RaftLog, words: &str) {
+fn assert_rejects_everything(log: &RaftLog, expected_text: &str) {
     let mut errors = vec![
         append(log, 1, entries(100..101, 8)).unwrap_err(),
         append(log, 9, entries(0..1, 8)).unwrap_err(),
@@ -17,28 +17,28 @@ fn refuses_everything(log: &RaftLog, words: &str) {
         log.read(1, 0..1, u64::MAX).unwrap_err(),
     ];
     let first = errors.remove(0);
-    assert!(first.to_string().contains(words), "{first}");
+    assert!(first.to_string().contains(expected_text), "{first}");
     assert!(errors.iter().all(|error| error.to_string() == first.to_string() && error.kind() == first.kind()));
 }
 
 #[test]
-fn a_failed_sync_is_never_tried_again() {
+fn failed_sync_is_never_retried() {
     let tmp = tempfile::tempdir().unwrap();
-    let (log, faults) = failing(tmp.path());
+    let (log, faults) = open_with_faults(tmp.path());
     append(&log, 1, entries(0..3, 100)).unwrap();
     faults.fail_sync_after(0);
     append(&log, 1, entries(3..4, 100)).unwrap_err();
-    refuses_everything(&log, "Input/output error");
+    assert_rejects_everything(&log, "Input/output error");
     assert_eq!(log.stats().syncs, 1);
     drop(log);
-    let log = RaftLog::open(tmp.path(), small()).unwrap();
-    assert_eq!(all(&log, 1)[..3], entries(0..3, 100));
+    let log = RaftLog::open(tmp.path(), small_options()).unwrap();
+    assert_eq!(read_all(&log, 1)[..3], entries(0..3, 100));
 }
 
 #[test]
-fn those_in_the_batch_and_those_behind_it_are_told_of_the_failure() {
+fn in_flight_and_queued_operations_get_the_error() {
     let tmp = tempfile::tempdir().unwrap();
-    let (log, faults) = failing(tmp.path());
+    let (log, faults) = open_with_faults(tmp.path());
     let (tx, rx) = mpsc::channel();
     let (started, writing) = mpsc::channel();
     let (release, held) = mpsc::channel::<()>();
@@ -62,15 +62,15 @@ fn those_in_the_batch_and_those_behind_it_are_told_of_the_failure() {
 fn a_torn_write_loses_nothing_acknowledged() {
     for torn_at in [0, 1, 30, 124, 125, 126, 200, 300] {
         let tmp = tempfile::tempdir().unwrap();
-        let (log, faults) = failing(tmp.path());
+        let (log, faults) = open_with_faults(tmp.path());
         append(&log, 1, entries(0..3, 100)).unwrap();
         faults.tear_next_write_at(torn_at);
         append(&log, 1, entries(3..6, 100)).unwrap_err();
-        refuses_everything(&log, "Input/output error");
+        assert_rejects_everything(&log, "Input/output error");
         drop(log);
-        let log = RaftLog::open(tmp.path(), small()).unwrap();
+        let log = RaftLog::open(tmp.path(), small_options()).unwrap();
         let whole = 3 + torn_at as u64 / 125;
-        assert_eq!(all(&log, 1), entries(0..whole, 100), "torn at {torn_at}");
+        assert_eq!(read_all(&log, 1), entries(0..whole, 100), "torn at {torn_at}");
         append(&log, 1, entries(whole..9, 100)).unwrap();
     }
 }
@@ -78,16 +78,16 @@ fn a_torn_write_loses_nothing_acknowledged() {
 #[test]
 fn a_full_disk_loses_nothing_acknowledged() {
     let tmp = tempfile::tempdir().unwrap();
-    let (log, faults) = failing(tmp.path());
+    let (log, faults) = open_with_faults(tmp.path());
     faults.fill_disk();
     let mut acknowledged = 0;
     while append(&log, 1, entries(acknowledged..acknowledged + 1, 500)).is_ok() {
         acknowledged += 1;
     }
     assert_eq!(acknowledged, 7, "as many as the first segment holds");
-    refuses_everything(&log, "No space left");
+    assert_rejects_everything(&log, "No space left");
     drop(log);
-    let log = RaftLog::open(tmp.path(), small()).unwrap();
-    assert_eq!(all(&log, 1), entries(0..acknowledged, 500));
+    let log = RaftLog::open(tmp.path(), small_options()).unwrap();
+    assert_eq!(read_all(&log, 1), entries(0..acknowledged, 500));
     append(&log, 1, entries(acknowledged..20, 500)).unwrap();
 }

@@ -1,17 +1,17 @@
 //! The brokers, each as it is out of the box but for the bounds of its queues and windows.
 
-use rollcall_tests::bench::{Broker, Secured};
+use rollcall_tests::bench::{BenchBroker, TlsEndpoint};
 
 pub struct Contestant {
     pub name: &'static str,
-    kind: Kind,
+    product: BrokerProduct,
     nodes: u16,
     /// It does only what this is a part of the name of: some cannot do the rest, or take minutes.
-    pub only: &'static str,
+    pub workload_filter: &'static str,
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum BrokerProduct {
     Rollcall,
     Mosquitto,
     Flashmq,
@@ -23,37 +23,37 @@ enum Kind {
 
 /// In the order of the table's columns. Others are compared with the first.
 pub const CONTESTANTS: [Contestant; 9] = [
-    Contestant { name: "mosquitto", kind: Kind::Mosquitto, nodes: 1, only: "" },
-    Contestant { name: "Rollcall", kind: Kind::Rollcall, nodes: 1, only: "" },
-    Contestant { name: "Rollcall, 3 nodes", kind: Kind::Rollcall, nodes: 3, only: "" },
-    Contestant { name: "FlashMQ", kind: Kind::Flashmq, nodes: 1, only: "" },
-    Contestant { name: "rumqttd", kind: Kind::Peer("rumqttd"), nodes: 1, only: "QoS" },
-    Contestant { name: "RMQTT", kind: Kind::Peer("rmqtt"), nodes: 1, only: "256 B" },
-    Contestant { name: "NATS", kind: Kind::Nats, nodes: 1, only: "QoS" },
-    Contestant { name: "RabbitMQ", kind: Kind::Rabbitmq, nodes: 1, only: "absent" },
-    Contestant { name: "RabbitMQ, 3 nodes", kind: Kind::Rabbitmq, nodes: 3, only: "absent" },
+    Contestant { name: "mosquitto", product: BrokerProduct::Mosquitto, nodes: 1, workload_filter: "" },
+    Contestant { name: "Rollcall", product: BrokerProduct::Rollcall, nodes: 1, workload_filter: "" },
+    Contestant { name: "Rollcall, 3 nodes", product: BrokerProduct::Rollcall, nodes: 3, workload_filter: "" },
+    Contestant { name: "FlashMQ", product: BrokerProduct::Flashmq, nodes: 1, workload_filter: "" },
+    Contestant { name: "rumqttd", product: BrokerProduct::Peer("rumqttd"), nodes: 1, workload_filter: "QoS" },
+    Contestant { name: "RMQTT", product: BrokerProduct::Peer("rmqtt"), nodes: 1, workload_filter: "256 B" },
+    Contestant { name: "NATS", product: BrokerProduct::Nats, nodes: 1, workload_filter: "QoS" },
+    Contestant { name: "RabbitMQ", product: BrokerProduct::Rabbitmq, nodes: 1, workload_filter: "absent" },
+    Contestant { name: "RabbitMQ, 3 nodes", product: BrokerProduct::Rabbitmq, nodes: 3, workload_filter: "absent" },
 ];
 
 /// Messages to one client that wait for their acknowledgement: Rollcall's default.
-const IN_FLIGHT: u16 = 1_000;
+const MAX_IN_FLIGHT: u16 = 1_000;
 
 impl Contestant {
     /// `cargo xtask benchmarks/brokers --long` installs all others.
     pub fn is_installed(&self) -> bool {
-        !matches!(self.kind, Kind::Flashmq) || Broker::has_flashmq()
+        !matches!(self.product, BrokerProduct::Flashmq) || BenchBroker::has_flashmq()
     }
 
-    pub async fn start(&self) -> Broker {
-        match self.kind {
-            Kind::Rollcall => {
+    pub async fn start(&self) -> BenchBroker {
+        match self.product {
+            BrokerProduct::Rollcall => {
                 let queues = ["inbox.max_messages=1000000", "inbox.max_bytes=1GiB"];
-                Broker::rollcall(self.nodes, &queues, (self.nodes == 1).then(Secured::new)).await
+                BenchBroker::rollcall(self.nodes, &queues, (self.nodes == 1).then(TlsEndpoint::new)).await
             }
-            Kind::Mosquitto => Broker::mosquitto(&[&format!("max_inflight_messages {IN_FLIGHT}")]).await,
-            Kind::Flashmq => Broker::flashmq().await,
-            Kind::Nats => Broker::nats(self.nodes, IN_FLIGHT).await,
-            Kind::Rabbitmq => Broker::rabbitmq(self.nodes, IN_FLIGHT).await,
-            Kind::Peer(program) => Broker::peer(program, IN_FLIGHT).await,
+            BrokerProduct::Mosquitto => BenchBroker::mosquitto(&[&format!("max_inflight_messages {MAX_IN_FLIGHT}")]).await,
+            BrokerProduct::Flashmq => BenchBroker::flashmq().await,
+            BrokerProduct::Nats => BenchBroker::nats(self.nodes, MAX_IN_FLIGHT).await,
+            BrokerProduct::Rabbitmq => BenchBroker::rabbitmq(self.nodes, MAX_IN_FLIGHT).await,
+            BrokerProduct::Peer(program) => BenchBroker::peer(program, MAX_IN_FLIGHT).await,
         }
     }
 }

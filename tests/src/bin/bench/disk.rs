@@ -6,18 +6,18 @@ use std::time::{Duration, Instant};
 
 use rollcall_tests::latency::Latencies;
 
-const ROUNDS: usize = 200;
+const SYNC_ROUNDS: usize = 200;
 /// Bytes.
-const WRITTEN: usize = 512;
+const WRITE_BYTES: usize = 512;
 
 /// How long the disk takes for a small write and its `fdatasync`, as a rule.
-pub fn sync_time() -> Duration {
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut file = File::create(folder.path().join("probe")).expect("a file");
+pub fn median_sync_time() -> Duration {
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut file = File::create(dir.path().join("probe")).expect("a file");
     let mut rounds = Latencies::default();
-    for _ in 0..ROUNDS {
+    for _ in 0..SYNC_ROUNDS {
         let started = Instant::now();
-        file.write_all(&[0; WRITTEN]).expect("the disk takes it");
+        file.write_all(&[0; WRITE_BYTES]).expect("the disk takes it");
         file.sync_data().expect("the disk syncs");
         rounds.add(started.elapsed());
     }

@@ -7,19 +7,19 @@ mod contestants;
 mod disk;
 mod plot;
 mod report;
-mod works;
+mod workloads;
 
 use std::path::PathBuf;
 
 use clap::Parser;
 
 use contestants::{CONTESTANTS, Contestant};
-use report::Report;
-use works::{WORKS, Work};
+use report::ComparisonReport;
+use workloads::{WORKLOADS, Workload};
 
 #[derive(Debug, Parser)]
 #[command(about = "What connects, messages and storms cost, beside other brokers.")]
-struct Arguments {
+struct ComparisonArgs {
     /// Each figure is the median of so many.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
@@ -34,33 +34,33 @@ struct Arguments {
     write: Option<PathBuf>,
 }
 
-impl Arguments {
-    fn wants(&self, contestant: &Contestant) -> bool {
+impl ComparisonArgs {
+    fn selects_broker(&self, contestant: &Contestant) -> bool {
         let is_named = self.only.iter().any(|name| contestant.name.starts_with(name.as_str()));
         is_named || self.only.is_empty() && contestant.is_installed()
     }
 
-    fn asks_for(&self, work: &Work) -> bool {
-        self.work.is_empty() || self.work.iter().any(|name| work.name.contains(name.as_str()))
+    fn selects_workload(&self, workload: &Workload) -> bool {
+        self.work.is_empty() || self.work.iter().any(|name| workload.name.contains(name.as_str()))
     }
 }
 
 #[tokio::main(worker_threads = 2)]
 async fn main() {
-    let arguments = Arguments::parse();
-    let mut report = Report::new(disk::sync_time());
-    for contestant in CONTESTANTS.iter().filter(|contestant| arguments.wants(contestant)) {
+    let arguments = ComparisonArgs::parse();
+    let mut report = ComparisonReport::new(disk::median_sync_time());
+    for contestant in CONTESTANTS.iter().filter(|contestant| arguments.selects_broker(contestant)) {
         let mut broker = contestant.start().await;
-        for work in WORKS.iter().filter(|work| arguments.asks_for(work) && work.name.contains(contestant.only)) {
+        for workload in WORKLOADS.iter().filter(|workload| arguments.selects_workload(workload) && workload.name.contains(contestant.workload_filter)) {
             for round in 1..=arguments.rounds {
-                eprintln!("{}: {}, {round} of {}", contestant.name, work.name, arguments.rounds);
+                eprintln!("{}: {}, {round} of {}", contestant.name, workload.name, arguments.rounds);
                 // Later a broker has memory that it has used and kept.
-                if work.tells_memory() {
+                if workload.measures_memory() {
                     drop(broker);
                     broker = contestant.start().await;
                 }
-                let Some(figures) = work.done_by(&broker).await else { break };
-                figures.into_iter().for_each(|(figure, value)| report.add(contestant.name, work, figure, value));
+                let Some(metrics) = workload.measure(&broker).await else { break };
+                metrics.into_iter().for_each(|(metric, value)| report.add(contestant.name, workload, metric, value));
             }
         }
         // After each: what one broker cannot do does not lose what others did.

@@ -4,26 +4,26 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use rollcall_tests::passage;
+use rollcall_tests::doc_section;
 
 use crate::plot;
-use crate::works::{Figure, Work};
+use crate::workloads::{WorkloadMetric, Workload};
 
-pub struct Report {
+pub struct ComparisonReport {
     /// How long this machine's disk takes to sync.
     sync_time: Duration,
     brokers: Vec<&'static str>,
-    rows: Vec<Row>,
+    rows: Vec<ComparisonRow>,
 }
 
-pub struct Row {
-    pub work: &'static str,
-    pub figure: Figure,
+pub struct ComparisonRow {
+    pub workload: &'static str,
+    pub metric: WorkloadMetric,
     /// The values of each broker, in the order of the rounds.
     values: Vec<(&'static str, Vec<f64>)>,
 }
 
-impl Row {
+impl ComparisonRow {
     pub fn median(&self, broker: &str) -> Option<f64> {
         let mut values = self.values.iter().find(|(name, _)| *name == broker)?.1.clone();
         values.sort_unstable_by(f64::total_cmp);
@@ -31,21 +31,21 @@ impl Row {
     }
 }
 
-impl Report {
+impl ComparisonReport {
     pub fn new(sync_time: Duration) -> Self {
-        Report { sync_time, brokers: Vec::new(), rows: Vec::new() }
+        ComparisonReport { sync_time, brokers: Vec::new(), rows: Vec::new() }
     }
 
-    pub fn add(&mut self, broker: &'static str, work: &Work, figure: Figure, value: f64) {
+    pub fn add(&mut self, broker: &'static str, workload: &Workload, metric: WorkloadMetric, value: f64) {
         if !self.brokers.contains(&broker) {
             self.brokers.push(broker);
         }
-        let place = self.rows.iter().position(|row| row.work == work.name && row.figure == figure);
-        let place = place.unwrap_or_else(|| {
-            self.rows.push(Row { work: work.name, figure, values: Vec::new() });
+        let index = self.rows.iter().position(|row| row.workload == workload.name && row.metric == metric);
+        let index = index.unwrap_or_else(|| {
+            self.rows.push(ComparisonRow { workload: workload.name, metric, values: Vec::new() });
             self.rows.len() - 1
         });
-        let values = &mut self.rows[place].values;
+        let values = &mut self.rows[index].values;
         match values.iter_mut().find(|(name, _)| *name == broker) {
             Some((_, values)) => values.push(value),
             None => values.push((broker, vec![value])),
@@ -54,27 +54,27 @@ impl Report {
 
     /// Into the document's part for it, and the plot beside it.
     pub fn write(&self, document: &Path) {
-        passage::rewrite(document, "measured", &self.to_string());
+        doc_section::rewrite(document, "measured", &self.to_string());
         let plot = document.with_extension("svg");
-        std::fs::write(plot, plot::of(&self.brokers, &self.rows)).expect("the plot is written");
+        std::fs::write(plot, plot::render(&self.brokers, &self.rows)).expect("the plot is written");
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for ComparisonReport {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "| | | {} |", self.brokers.join(" | "))?;
         writeln!(out, "|---|---|{}", "--:|".repeat(self.brokers.len()))?;
-        let mut work = "";
+        let mut workload = "";
         for row in &self.rows {
-            let name = if row.work == work { "" } else { row.work };
-            work = row.work;
-            write!(out, "| {name} | {} |", row.figure.unit())?;
-            let yardstick = self.brokers.first().and_then(|first| row.median(first));
+            let name = if row.workload == workload { "" } else { row.workload };
+            workload = row.workload;
+            write!(out, "| {name} | {} |", row.metric.unit())?;
+            let baseline = self.brokers.first().and_then(|first| row.median(first));
             for (index, broker) in self.brokers.iter().enumerate() {
-                match (row.median(broker), yardstick.filter(|of| index > 0 && *of > 0.0)) {
+                match (row.median(broker), baseline.filter(|value| index > 0 && *value > 0.0)) {
                     (None, _) => write!(out, " |")?,
-                    (Some(value), None) => write!(out, " {} |", digits(value))?,
-                    (Some(value), Some(first)) => write!(out, " {} ({:.2}×) |", digits(value), value / first)?,
+                    (Some(value), None) => write!(out, " {} |", format_value(value))?,
+                    (Some(value), Some(first)) => write!(out, " {} ({:.2}×) |", format_value(value), value / first)?,
                 }
             }
             writeln!(out)?;
@@ -84,7 +84,7 @@ impl fmt::Display for Report {
 }
 
 /// Three that say something; thousands are set apart.
-pub fn digits(value: f64) -> String {
+pub fn format_value(value: f64) -> String {
     if value < 10.0 {
         return format!("{value:.2}");
     }

@@ -5,44 +5,44 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
-use rollcall_tests::binary::rollcall;
+use rollcall_tests::binary::rollcall_binary;
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::{command, succeed};
+use rollcall_tests::external::{command, run_successfully};
 use tempfile::TempDir;
 
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Counts {
+pub struct CostCounts {
     pub instructions: f64,
     /// How often memory was asked for.
     pub allocations: f64,
 }
 
-impl Counts {
-    pub fn each(self, of: f64) -> Self {
-        self.times(1.0 / of)
+impl CostCounts {
+    pub fn divided_by(self, divisor: f64) -> Self {
+        self.multiplied_by(1.0 / divisor)
     }
 
-    pub fn times(self, factor: f64) -> Self {
-        Counts { instructions: self.instructions * factor, allocations: self.allocations * factor }
+    pub fn multiplied_by(self, factor: f64) -> Self {
+        CostCounts { instructions: self.instructions * factor, allocations: self.allocations * factor }
     }
 
-    pub fn without(self, other: &Counts) -> Self {
-        Counts {
+    pub fn minus(self, other: &CostCounts) -> Self {
+        CostCounts {
             instructions: self.instructions - other.instructions,
             allocations: self.allocations - other.allocations,
         }
     }
 
-    fn read(text: &str) -> Self {
+    fn parse(text: &str) -> Self {
         let mut names = HashMap::new();
-        let mut counts = Counts::default();
+        let mut counts = CostCounts::default();
         let mut caller = "";
         let mut callee = "";
         for line in text.lines() {
             match line.split_once(['=', ':']) {
                 Some(("fn", name)) => caller = resolve(&mut names, name),
                 Some(("cfn", name)) => callee = resolve(&mut names, name),
-                Some(("calls", rest)) if asks_for_memory(caller, callee) => {
+                Some(("calls", rest)) if is_allocation(caller, callee) => {
                     let times = rest.split(' ').next().and_then(|times| times.parse::<f64>().ok());
                     counts.allocations += times.expect("a number of calls");
                 }
@@ -69,50 +69,50 @@ fn resolve<'a>(names: &mut HashMap<&'a str, &'a str>, written: &'a str) -> &'a s
 }
 
 /// Calls from outside of the allocator, to whichever of its functions.
-fn asks_for_memory(caller: &str, callee: &str) -> bool {
-    let is_allocators = |name: &str| name.trim_start_matches('_').starts_with("mi_");
-    is_allocators(callee) && callee.contains("alloc") && !is_allocators(caller)
+fn is_allocation(caller: &str, callee: &str) -> bool {
+    let is_allocator_function = |name: &str| name.trim_start_matches('_').starts_with("mi_");
+    is_allocator_function(callee) && callee.contains("alloc") && !is_allocator_function(caller)
 }
 
-pub struct Counted {
+pub struct CallgrindNode {
     cluster: TestCluster,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-impl Counted {
+impl CallgrindNode {
     pub async fn start() -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let program = folder.path().join("rollcall");
-        let counts = folder.path().join("counts");
+        let dir = tempfile::tempdir().expect("a folder");
+        let program = dir.path().join("rollcall");
+        let counts = dir.path().join("counts");
         // With several worker threads, the count would depend on which of them happens to find work.
         let script = format!(
             "#!/bin/sh\nTOKIO_WORKER_THREADS=1 exec valgrind --tool=callgrind --callgrind-out-file={} {} \"$@\"\n",
             counts.display(),
-            rollcall().display()
+            rollcall_binary().display()
         );
         std::fs::write(&program, script).expect("a script");
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).expect("it can be run");
-        let cluster = TestCluster::start_changed(1, &[], |spec| spec.program = Some(program.clone())).await;
-        Counted { cluster, folder }
+        let cluster = TestCluster::start_customized(1, &[], |spec| spec.program = Some(program.clone())).await;
+        CallgrindNode { cluster, dir }
     }
 
     pub fn mqtt(&self) -> SocketAddr {
         self.cluster.nodes[0].mqtt()
     }
 
-    async fn tell(&self, what: &str) {
-        succeed(command("vgdb", &[&format!("--pid={}", self.cluster.nodes[0].pid()), what])).await;
+    async fn send_monitor_command(&self, monitor_command: &str) {
+        run_successfully(command("vgdb", &[&format!("--pid={}", self.cluster.nodes[0].pid()), monitor_command])).await;
     }
 
     /// Counts from nothing again.
     pub async fn reset(&self) {
-        self.tell("zero").await;
+        self.send_monitor_command("zero").await;
     }
 
     /// What it has counted since. `profile`: where to keep the counts of each function.
-    pub async fn counts(&self, profile: Option<PathBuf>) -> Counts {
-        self.tell("dump").await;
-        let files = std::fs::read_dir(self.folder.path()).expect("the folder is there");
+    pub async fn dump_counts(&self, profile: Option<PathBuf>) -> CostCounts {
+        self.send_monitor_command("dump").await;
+        let files = std::fs::read_dir(self.dir.path()).expect("the folder is there");
         let files: Vec<PathBuf> = files.map(|file| file.expect("a file").path()).collect();
         let written = files
             .iter()
@@ -124,6 +124,6 @@ impl Counted {
             std::fs::create_dir_all(profile.parent().expect("a folder")).expect("the folder can be made");
             std::fs::write(profile, &text).expect("the profile can be written");
         }
-        Counts::read(&text)
+        CostCounts::parse(&text)
     }
 }

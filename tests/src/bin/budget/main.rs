@@ -13,15 +13,15 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use rollcall_tests::passage;
+use rollcall_tests::doc_section;
 use tokio::time::sleep;
 
-use callgrind::{Counted, Counts};
-use paths::PATHS;
+use callgrind::{CallgrindNode, CostCounts};
+use paths::BUDGETED_PATHS;
 
 #[derive(Debug, Parser)]
 #[command(about = "What a message and a connect cost, in instructions and allocations.")]
-struct Arguments {
+struct BudgetArgs {
     /// Fails where something costs more than it may in a build of the dev profile.
     #[arg(long)]
     check: bool,
@@ -34,44 +34,44 @@ struct Arguments {
 }
 
 /// How long the nodes are watched while nobody is there.
-const IDLE: Duration = Duration::from_secs(2);
+const IDLE_MEASUREMENT_TIME: Duration = Duration::from_secs(2);
 /// Runs differ by three hundredths, and processors by what they copy bytes with.
-const TOLERANCE: f64 = 1.08;
+const BUDGET_TOLERANCE: f64 = 1.08;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    let node = Counted::start().await;
+    let arguments = BudgetArgs::parse();
+    let node = CallgrindNode::start().await;
     node.reset().await;
-    sleep(IDLE).await;
-    let idle = node.counts(None).await.each(IDLE.as_secs_f64());
+    sleep(IDLE_MEASUREMENT_TIME).await;
+    let idle = node.dump_counts(None).await.divided_by(IDLE_MEASUREMENT_TIME.as_secs_f64());
     let mut table = "| | instructions | allocations |\n|---|--:|--:|\n".to_owned();
-    let mut is_kept = true;
-    for (path, row) in PATHS.iter().zip(1..) {
-        let profile = arguments.profiles.as_ref().map(|folder| folder.join(format!("row-{row}")));
+    let mut within_budget = true;
+    for (path, row) in BUDGETED_PATHS.iter().zip(1..) {
+        let profile = arguments.profiles.as_ref().map(|dir| dir.join(format!("row-{row}")));
         let mut clients = path.prepare(node.mqtt()).await;
         // One for warmth.
-        path.walk(&mut clients, 1).await;
+        path.run(&mut clients, 1).await;
         node.reset().await;
         let started = Instant::now();
-        let times = path.walk(&mut clients, path.times).await;
-        let rest = idle.times(started.elapsed().as_secs_f64());
-        let Counts { instructions, allocations } = node.counts(profile).await.without(&rest).each(times as f64);
+        let times = path.run(&mut clients, path.repetitions).await;
+        let idle_cost = idle.multiplied_by(started.elapsed().as_secs_f64());
+        let CostCounts { instructions, allocations } = node.dump_counts(profile).await.minus(&idle_cost).divided_by(times as f64);
         table += &format!("| {} | {instructions:.0} | {allocations:.1} |\n", path.name);
-        let dearer = instructions > path.instructions * TOLERANCE || allocations > path.allocations * TOLERANCE;
-        if arguments.check && dearer {
-            eprintln!("{} may cost {} instructions and {} allocations", path.name, path.instructions, path.allocations);
-            is_kept = false;
+        let over_budget = instructions > path.max_instructions * BUDGET_TOLERANCE || allocations > path.max_allocations * BUDGET_TOLERANCE;
+        if arguments.check && over_budget {
+            eprintln!("{} may cost {} instructions and {} allocations", path.name, path.max_instructions, path.max_allocations);
+            within_budget = false;
         }
     }
     println!("{table}");
     if let Some(document) = &arguments.write {
-        passage::rewrite(document, "budget", &table);
+        doc_section::rewrite(document, "budget", &table);
     }
-    if !is_kept {
+    if !within_budget {
         eprintln!(
             "Look at what has become dearer (--profiles); if it is worth it, its line in tests/src/bin/budget/paths.rs says what it may cost."
         );
     }
-    if is_kept { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if within_budget { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

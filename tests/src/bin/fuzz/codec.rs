@@ -10,28 +10,28 @@ use rand::{Rng, SeedableRng as _};
 use rollcall_proto::codec::{DecodeError, Decoder, encode, encoded_len};
 use rollcall_proto::packet::{Packet, PacketType, Version};
 
-use crate::mutate::{connect, encoded, mutate, packet, version};
+use crate::mutate::{random_connect, encode_to_vec, mutate, random_packet, random_version};
 
-const MAX_PACKET: usize = 4_096;
+const MAX_PACKET_BYTES: usize = 4_096;
 /// A few kilobytes take microseconds; this is a hang.
-const SLOW: Duration = Duration::from_secs(2);
+const HANG_THRESHOLD: Duration = Duration::from_secs(2);
 
-type Decoded = (Vec<(Version, Packet)>, Option<DecodeError>);
+type DecodeResult = (Vec<(Version, Packet)>, Option<DecodeError>);
 
-pub fn run(time: Duration, seed: u64) -> Result<String, String> {
+pub fn run(duration: Duration, seed: u64) -> Result<String, String> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let started = Instant::now();
     let mut inputs = 0_u64;
     let mut packets = 0_u64;
     let mut refused = 0_u64;
-    while started.elapsed() < time {
+    while started.elapsed() < duration {
         for _ in 0..1_000 {
-            let (known, bytes) = input(&mut rng);
-            let began = Instant::now();
-            let judged = catch_unwind(AssertUnwindSafe(|| judge(known, &bytes)));
-            let found = |what: &str| format!("{what}: version {known:?}, bytes {bytes:02x?}");
-            let (decoded, error) = judged.map_err(|_| found("a panic"))?.map_err(|what| found(&what))?;
-            if began.elapsed() > SLOW {
+            let (known_version, bytes) = generate_input(&mut rng);
+            let input_started = Instant::now();
+            let result = catch_unwind(AssertUnwindSafe(|| check_input(known_version, &bytes)));
+            let found = |what: &str| format!("{what}: version {known_version:?}, bytes {bytes:02x?}");
+            let (decoded, error) = result.map_err(|_| found("a panic"))?.map_err(|what| found(&what))?;
+            if input_started.elapsed() > HANG_THRESHOLD {
                 return Err(found("a hang"));
             }
             inputs += 1;
@@ -43,22 +43,22 @@ pub fn run(time: Duration, seed: u64) -> Result<String, String> {
 }
 
 /// Bytes for a connection whose version is known, or for one that begins.
-fn input(rng: &mut SmallRng) -> (Option<Version>, Vec<u8>) {
-    let version = version(rng);
-    let known = rng.random_bool(0.7).then_some(version);
-    let mut bytes = if known.is_none() { encoded(&connect(version, rng), version) } else { Vec::new() };
+fn generate_input(rng: &mut SmallRng) -> (Option<Version>, Vec<u8>) {
+    let version = random_version(rng);
+    let known_version = rng.random_bool(0.7).then_some(version);
+    let mut bytes = if known_version.is_none() { encode_to_vec(&random_connect(version, rng), version) } else { Vec::new() };
     for _ in 0..rng.random_range(0..4) {
-        bytes.extend(encoded(&packet(version, rng), version));
+        bytes.extend(encode_to_vec(&random_packet(version, rng), version));
     }
     mutate(&mut bytes, rng);
-    (known, bytes)
+    (known_version, bytes)
 }
 
-fn judge(known: Option<Version>, bytes: &[u8]) -> Result<(u64, bool), String> {
-    let whole = decode(known, std::iter::once(bytes));
-    let cut = decode(known, bytes.chunks(1));
-    if whole != cut {
-        return Err(format!("byte by byte it is {cut:?} instead of {whole:?}"));
+fn check_input(known_version: Option<Version>, bytes: &[u8]) -> Result<(u64, bool), String> {
+    let whole = decode(known_version, std::iter::once(bytes));
+    let bytewise = decode(known_version, bytes.chunks(1));
+    if whole != bytewise {
+        return Err(format!("byte by byte it is {bytewise:?} instead of {whole:?}"));
     }
     for (version, packet) in &whole.0 {
         check_round_trip(*version, packet)?;
@@ -66,10 +66,10 @@ fn judge(known: Option<Version>, bytes: &[u8]) -> Result<(u64, bool), String> {
     Ok((whole.0.len() as u64, whole.1.is_some()))
 }
 
-fn decode<'a>(known: Option<Version>, chunks: impl Iterator<Item = &'a [u8]>) -> Decoded {
-    let mut decoder = match known {
-        Some(version) => Decoder::with_version(version, MAX_PACKET),
-        None => Decoder::new(MAX_PACKET),
+fn decode<'a>(known_version: Option<Version>, chunks: impl Iterator<Item = &'a [u8]>) -> DecodeResult {
+    let mut decoder = match known_version {
+        Some(version) => Decoder::with_version(version, MAX_PACKET_BYTES),
+        None => Decoder::new(MAX_PACKET_BYTES),
     };
     let mut buf = BytesMut::new();
     let mut packets = Vec::new();
@@ -96,6 +96,6 @@ fn check_round_trip(version: Version, packet: &Packet) -> Result<(), String> {
         PacketType::Connect => Decoder::new(usize::MAX),
         _ => Decoder::with_version(version, usize::MAX),
     };
-    let again = decoder.decode(&mut bytes);
-    if again.as_ref() == Ok(&Some(packet.clone())) { Ok(()) } else { Err(format!("{packet:?} became {again:?}")) }
+    let decoded = decoder.decode(&mut bytes);
+    if decoded.as_ref() == Ok(&Some(packet.clone())) { Ok(()) } else { Err(format!("{packet:?} became {decoded:?}")) }
 }

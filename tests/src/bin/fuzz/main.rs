@@ -14,8 +14,8 @@ use clap::{Parser, ValueEnum};
 
 #[derive(Debug, Parser)]
 #[command(about = "Bytes that are almost MQTT, against the codec or a live broker.")]
-struct Arguments {
-    what: What,
+struct FuzzArgs {
+    what: FuzzTarget,
     #[arg(long, default_value_t = 20)]
     seconds: u64,
     /// Chooses the bytes; who is faster than whom stays open.
@@ -24,28 +24,28 @@ struct Arguments {
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-enum What {
+enum FuzzTarget {
     Codec,
     Live,
 }
 
 #[tokio::main(worker_threads = 2)]
 async fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = FuzzArgs::parse();
     let seed = arguments.seed.unwrap_or_else(rand::random);
-    let time = Duration::from_secs(arguments.seconds);
+    let duration = Duration::from_secs(arguments.seconds);
     eprintln!("fuzz: seed {seed}, {} s", arguments.seconds);
-    let outcome = match arguments.what {
-        What::Codec => codec::run(time, seed),
-        What::Live => live::run(time, seed).await,
+    let result = match arguments.what {
+        FuzzTarget::Codec => codec::run(duration, seed),
+        FuzzTarget::Live => live::run(duration, seed).await,
     };
-    match outcome {
+    match result {
         Ok(report) => {
             println!("fuzz: {report}");
             ExitCode::SUCCESS
         }
-        Err(found) => {
-            println!("fuzz: FOUND {found}");
+        Err(error) => {
+            println!("fuzz: FOUND {error}");
             ExitCode::FAILURE
         }
     }

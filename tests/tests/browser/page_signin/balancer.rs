@@ -12,52 +12,52 @@ use reqwest::Client;
 use reqwest::redirect::Policy;
 use tokio::net::TcpListener;
 
-const LARGEST: usize = 1 << 20;
+const MAX_BODY_BYTES: usize = 1 << 20;
 
-struct Table {
+struct BalancerState {
     http: Client,
     nodes: OnceLock<Vec<String>>,
-    turn: AtomicUsize,
+    request_count: AtomicUsize,
 }
 
-pub struct Balancer {
+pub struct RoundRobinBalancer {
     pub url: String,
-    table: Arc<Table>,
+    state: Arc<BalancerState>,
 }
 
-impl Balancer {
+impl RoundRobinBalancer {
     /// It has an address before it has nodes, because they are told this address when they start.
     pub async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("it is bound"));
         let http = Client::builder().redirect(Policy::none()).build().expect("an HTTP client");
-        let table = Arc::new(Table { http, nodes: OnceLock::new(), turn: AtomicUsize::new(0) });
-        let router = Router::new().fallback(pass_on).with_state(table.clone());
+        let state = Arc::new(BalancerState { http, nodes: OnceLock::new(), request_count: AtomicUsize::new(0) });
+        let router = Router::new().fallback(forward_request).with_state(state.clone());
         tokio::spawn(async move { axum::serve(listener, router).await });
-        Self { url, table }
+        Self { url, state }
     }
 
-    pub fn serve(&self, nodes: Vec<String>) {
-        self.table.nodes.set(nodes).expect("it has none yet");
+    pub fn set_nodes(&self, nodes: Vec<String>) {
+        self.state.nodes.set(nodes).expect("it has none yet");
     }
 
     /// How many requests there were.
-    pub fn requests(&self) -> usize {
-        self.table.turn.load(Ordering::Relaxed)
+    pub fn request_count(&self) -> usize {
+        self.state.request_count.load(Ordering::Relaxed)
     }
 }
 
-async fn pass_on(State(table): State<Arc<Table>>, request: Request) -> Response {
-    let Some(nodes) = table.nodes.get() else { return StatusCode::BAD_GATEWAY.into_response() };
-    let node = &nodes[table.turn.fetch_add(1, Ordering::Relaxed) % nodes.len()];
+async fn forward_request(State(state): State<Arc<BalancerState>>, request: Request) -> Response {
+    let Some(nodes) = state.nodes.get() else { return StatusCode::BAD_GATEWAY.into_response() };
+    let node = &nodes[state.request_count.fetch_add(1, Ordering::Relaxed) % nodes.len()];
     let (mut parts, body) = request.into_parts();
-    let Ok(body) = to_bytes(body, LARGEST).await else { return StatusCode::PAYLOAD_TOO_LARGE.into_response() };
+    let Ok(body) = to_bytes(body, MAX_BODY_BYTES).await else { return StatusCode::PAYLOAD_TOO_LARGE.into_response() };
     for name in [header::CONNECTION, header::CONTENT_LENGTH, header::TRANSFER_ENCODING] {
         parts.headers.remove(name);
     }
     parts.headers.insert("x-forwarded-for", "203.0.113.7".parse().expect("a value"));
     let url = format!("{node}{}", parts.uri.path_and_query().map_or("/", |path| path.as_str()));
-    let answer = table.http.request(parts.method, url).headers(parts.headers).body(body).send().await;
+    let answer = state.http.request(parts.method, url).headers(parts.headers).body(body).send().await;
     let Ok(answer) = answer else { return StatusCode::BAD_GATEWAY.into_response() };
     let mut response = Response::new(Body::empty());
     *response.status_mut() = answer.status();

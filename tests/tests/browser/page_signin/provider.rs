@@ -18,62 +18,62 @@ use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-pub const CLIENT: &str = "rollcall";
-pub const SECRET: &str = "between-us:+%";
+pub const CLIENT_ID: &str = "rollcall";
+pub const CLIENT_SECRET: &str = "between-us:+%";
 /// Everybody's.
-pub const PASSWORD: &str = "open sesame";
+pub const USER_PASSWORD: &str = "open sesame";
 
 type Parameters = HashMap<String, String>;
 
 /// What is wrong with the tokens that it makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
-    Nonce,
+pub enum TokenFault {
+    WrongNonce,
     Expired,
     /// For another program.
-    Audience,
+    WrongAudience,
     /// Signed with a key that is not the provider's.
-    Signature,
+    WrongSignature,
 }
 
-struct Signer {
+struct SigningKey {
     id: String,
     key: KeyPair,
 }
 
-impl Signer {
+impl SigningKey {
     fn new(number: usize) -> Self {
         Self { id: format!("key-{number}"), key: KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key") }
     }
 }
 
-struct Book {
+struct ProviderState {
     issuer: String,
-    signer: Mutex<Signer>,
+    signer: Mutex<SigningKey>,
     /// What was asked for when somebody signed in, by the code that the browser took along.
     codes: Mutex<HashMap<String, Parameters>>,
-    fault: Mutex<Option<Fault>>,
+    fault: Mutex<Option<TokenFault>>,
 }
 
 #[derive(Clone)]
-pub struct Provider(Arc<Book>);
+pub struct MockOidcProvider(Arc<ProviderState>);
 
-fn locked<T>(what: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+fn lock<T>(what: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     what.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Provider {
+impl MockOidcProvider {
     /// The pages of another site than 127.0.0.1: browsers treat `localhost` so.
     pub async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let issuer = format!("http://localhost:{}/realms/plant", listener.local_addr().expect("it is bound").port());
-        let signer = Mutex::new(Signer::new(1));
-        let provider = Provider(Arc::new(Book { issuer, signer, codes: Mutex::default(), fault: Mutex::default() }));
+        let signer = Mutex::new(SigningKey::new(1));
+        let provider = MockOidcProvider(Arc::new(ProviderState { issuer, signer, codes: Mutex::default(), fault: Mutex::default() }));
         let pages = Router::new()
-            .route("/.well-known/openid-configuration", get(discovery))
-            .route("/keys", get(keys))
-            .route("/authorize", get(form).post(sign_in))
-            .route("/token", post(token))
+            .route("/.well-known/openid-configuration", get(discovery_document))
+            .route("/keys", get(jwks))
+            .route("/authorize", get(login_form).post(sign_in))
+            .route("/token", post(exchange_code))
             .with_state(provider.clone());
         let router = Router::new().nest("/realms/plant", pages);
         tokio::spawn(async move { axum::serve(listener, router).await });
@@ -85,19 +85,19 @@ impl Provider {
     }
 
     /// From now on it signs with another key, and does not know the earlier one any more.
-    pub fn change_key(&self) {
-        *locked(&self.0.signer) = Signer::new(2);
+    pub fn rotate_key(&self) {
+        *lock(&self.0.signer) = SigningKey::new(2);
     }
 
-    pub fn fail(&self, fault: Option<Fault>) {
-        *locked(&self.0.fault) = fault;
+    pub fn set_fault(&self, fault: Option<TokenFault>) {
+        *lock(&self.0.fault) = fault;
     }
 
-    fn id_token(&self, asked: &Parameters) -> String {
-        let fault = *locked(&self.0.fault);
-        let signer = locked(&self.0.signer);
+    fn id_token(&self, auth_request: &Parameters) -> String {
+        let fault = *lock(&self.0.fault);
+        let signer = lock(&self.0.signer);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later").as_secs();
-        let user = asked["username"].as_str();
+        let user = auth_request["username"].as_str();
         let groups = match user {
             "ann" => json!(["staff", "mqtt-admins"]),
             "vic" => json!(["staff"]),
@@ -105,25 +105,25 @@ impl Provider {
         };
         let claims = json!({
             "iss": self.0.issuer,
-            "aud": if fault == Some(Fault::Audience) { "another" } else { CLIENT },
+            "aud": if fault == Some(TokenFault::WrongAudience) { "another" } else { CLIENT_ID },
             "sub": format!("id-of-{user}"),
-            "exp": if fault == Some(Fault::Expired) { now - 3600 } else { now + 300 },
+            "exp": if fault == Some(TokenFault::Expired) { now - 3600 } else { now + 300 },
             "iat": now,
-            "nonce": if fault == Some(Fault::Nonce) { "another" } else { &asked["nonce"] },
+            "nonce": if fault == Some(TokenFault::WrongNonce) { "another" } else { &auth_request["nonce"] },
             "preferred_username": user,
             "groups": groups,
         });
         let header = Header { kid: Some(signer.id.clone()), ..Header::new(Algorithm::ES256) };
-        let other = Signer::new(3);
-        let key = if fault == Some(Fault::Signature) { &other.key } else { &signer.key };
+        let other = SigningKey::new(3);
+        let key = if fault == Some(TokenFault::WrongSignature) { &other.key } else { &signer.key };
         encode(&header, &claims, &EncodingKey::from_ec_der(key.serialized_der())).expect("a token")
     }
 }
 
-async fn discovery(State(Provider(book)): State<Provider>) -> Json<Value> {
-    let at = |page: &str| format!("{}/{page}", book.issuer);
+async fn discovery_document(State(MockOidcProvider(state)): State<MockOidcProvider>) -> Json<Value> {
+    let at = |page: &str| format!("{}/{page}", state.issuer);
     Json(json!({
-        "issuer": book.issuer,
+        "issuer": state.issuer,
         "authorization_endpoint": at("authorize"),
         "token_endpoint": at("token"),
         "jwks_uri": at("keys"),
@@ -135,8 +135,8 @@ async fn discovery(State(Provider(book)): State<Provider>) -> Json<Value> {
     }))
 }
 
-async fn keys(State(Provider(book)): State<Provider>) -> Json<Value> {
-    let signer = locked(&book.signer);
+async fn jwks(State(MockOidcProvider(state)): State<MockOidcProvider>) -> Json<Value> {
+    let signer = lock(&state.signer);
     let (x, y) = signer.key.public_key_raw()[1..].split_at(32);
     let [x, y] = [x, y].map(|half| BASE64_URL.encode(half));
     Json(
@@ -145,23 +145,23 @@ async fn keys(State(Provider(book)): State<Provider>) -> Json<Value> {
 }
 
 /// What is wrong with a request to sign in.
-fn complaint(asked: &Parameters) -> Option<&'static str> {
-    let is = |name: &str, value: &str| asked.get(name).is_some_and(|given| given == value);
-    let has = |name: &str| asked.get(name).is_some_and(|given| given.len() >= 20);
+fn first_invalid_parameter(auth_request: &Parameters) -> Option<&'static str> {
+    let is = |name: &str, value: &str| auth_request.get(name).is_some_and(|given| given == value);
+    let has = |name: &str| auth_request.get(name).is_some_and(|given| given.len() >= 20);
     [
         (is("response_type", "code"), "response_type"),
-        (is("client_id", CLIENT), "client_id"),
+        (is("client_id", CLIENT_ID), "client_id"),
         (is("scope", "openid profile email groups"), "scope"),
         (is("code_challenge_method", "S256") && has("code_challenge"), "code_challenge"),
         (has("state") && has("nonce"), "state, nonce"),
-        (asked.get("redirect_uri").is_some_and(|uri| uri.ends_with("/api/v1/signin/callback")), "redirect_uri"),
+        (auth_request.get("redirect_uri").is_some_and(|uri| uri.ends_with("/api/v1/signin/callback")), "redirect_uri"),
     ]
     .into_iter()
     .find_map(|(holds, name)| (!holds).then_some(name))
 }
 
-async fn form(Query(asked): Query<Parameters>) -> Response {
-    if let Some(wrong) = complaint(&asked) {
+async fn login_form(Query(auth_request): Query<Parameters>) -> Response {
+    if let Some(wrong) = first_invalid_parameter(&auth_request) {
         return (StatusCode::BAD_REQUEST, wrong).into_response();
     }
     let form = "<!doctype html><html lang=en><title>Plant</title><h1>Plant</h1><form method=post><label>Name <input name=username></label>
@@ -170,39 +170,39 @@ async fn form(Query(asked): Query<Parameters>) -> Response {
 }
 
 async fn sign_in(
-    State(Provider(book)): State<Provider>,
-    Query(mut asked): Query<Parameters>,
+    State(MockOidcProvider(state)): State<MockOidcProvider>,
+    Query(mut auth_request): Query<Parameters>,
     Form(given): Form<Parameters>,
 ) -> Response {
-    if complaint(&asked).is_some() || given["password"] != PASSWORD {
+    if first_invalid_parameter(&auth_request).is_some() || given["password"] != USER_PASSWORD {
         return StatusCode::FORBIDDEN.into_response();
     }
-    let back = format!("{}?state={}&session_state=1", asked["redirect_uri"], asked["state"]);
+    let back = format!("{}?state={}&session_state=1", auth_request["redirect_uri"], auth_request["state"]);
     if given["username"] == "nobody" {
         return Redirect::to(&format!("{back}&error=access_denied&error_description=You+%3Cb%3Eleft%3C/b%3E"))
             .into_response();
     }
     let code = format!("{:032x}", rand::random::<u128>());
-    asked.extend(given);
-    locked(&book.codes).insert(code.clone(), asked);
+    auth_request.extend(given);
+    lock(&state.codes).insert(code.clone(), auth_request);
     Redirect::to(&format!("{back}&code={code}")).into_response()
 }
 
-async fn token(State(provider): State<Provider>, headers: HeaderMap, Form(given): Form<Parameters>) -> Response {
+async fn exchange_code(State(provider): State<MockOidcProvider>, headers: HeaderMap, Form(given): Form<Parameters>) -> Response {
     let refuse = |error: &str| (StatusCode::BAD_REQUEST, Json(json!({ "error": error }))).into_response();
-    let expected = format!("Basic {}", BASE64_STANDARD.encode(format!("{CLIENT}:between-us%3A%2B%25")));
+    let expected = format!("Basic {}", BASE64_STANDARD.encode(format!("{CLIENT_ID}:between-us%3A%2B%25")));
     if headers.get("authorization").is_none_or(|shown| shown != expected.as_str()) {
         return refuse("invalid_client");
     }
     // A code is good for one time.
-    let Some(asked) = given.get("code").and_then(|code| locked(&provider.0.codes).remove(code)) else {
+    let Some(auth_request) = given.get("code").and_then(|code| lock(&provider.0.codes).remove(code)) else {
         return refuse("invalid_grant");
     };
     let verifier = given.get("code_verifier").map(String::as_str).unwrap_or_default();
     let challenge = BASE64_URL.encode(digest(&SHA256, verifier.as_bytes()));
-    if asked["code_challenge"] != challenge || given.get("redirect_uri") != asked.get("redirect_uri") {
+    if auth_request["code_challenge"] != challenge || given.get("redirect_uri") != auth_request.get("redirect_uri") {
         return refuse("invalid_grant");
     }
-    let id_token = provider.id_token(&asked);
+    let id_token = provider.id_token(&auth_request);
     Json(json!({ "access_token": "unused", "token_type": "Bearer", "id_token": id_token })).into_response()
 }

@@ -12,14 +12,14 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use ring::pbkdf2::{PBKDF2_HMAC_SHA512, derive};
 use rollcall_proto::packet::QoS::AtMostOnce;
-use rollcall_tests::access::{BCRYPT, PASSWORD, may_publish, user};
-use rollcall_tests::client::{Options, RawClient};
-use rollcall_tests::import::{Machine, assert_says, below, connects, free_address};
+use rollcall_tests::access::{BCRYPT_HASH, PASSWORD, may_publish, user_options};
+use rollcall_tests::client::{ClientOptions, RawClient};
+use rollcall_tests::import::{LegacyHost, assert_contains_all, section_under, can_connect, free_address};
 use rollcall_tests::tunnel;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-const IMPORT: &str = "rollcall import mosquitto mosquitto.conf --write out";
+const IMPORT_COMMAND: &str = "rollcall import mosquitto mosquitto.conf --write out";
 
 async fn serve(router: Router) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -42,47 +42,47 @@ fn go_auth_hash() -> String {
 }
 
 #[tokio::test]
-async fn an_open_listener_stays_open_beside_one_that_needs_passwords() {
-    let machine = Machine::new();
+async fn anonymous_listener_stays_open_beside_password_listener() {
+    let machine = LegacyHost::new();
     let open = free_address();
     let guarded = free_address();
-    machine.write("passwords", &format!("ann:{BCRYPT}"));
+    machine.write("passwords", &format!("ann:{BCRYPT_HASH}"));
     let listeners = [(open, "allow_anonymous true"), (guarded, "allow_anonymous false\npassword_file passwords")];
     let listeners = listeners.map(|(address, lines)| format!("listener {} 127.0.0.1\n{lines}\n", address.port()));
     machine.write("mosquitto.conf", &format!("per_listener_settings true\n{}", listeners.concat()));
-    machine.run(IMPORT).await;
+    machine.run(IMPORT_COMMAND).await;
     let _node = machine.start_in_place(&[]).await;
     for (options, at_open, at_guarded) in [
-        (Options::v5("c"), true, false),
-        (user("ann"), true, true),
-        (Options::v5("c").user("ann", "wrong"), true, false),
+        (ClientOptions::v5("c"), true, false),
+        (user_options("ann"), true, true),
+        (ClientOptions::v5("c").credentials("ann", "wrong"), true, false),
     ] {
-        assert_eq!([connects(open, &options).await, connects(guarded, &options).await], [at_open, at_guarded]);
+        assert_eq!([can_connect(open, &options).await, can_connect(guarded, &options).await], [at_open, at_guarded]);
     }
 }
 
 #[tokio::test]
-async fn an_imported_websocket_listener_accepts_any_path() {
-    let machine = Machine::new();
+async fn imported_websocket_listener_accepts_any_path() {
+    let machine = LegacyHost::new();
     let address = free_address();
     machine.write(
         "mosquitto.conf",
         &format!("allow_anonymous true\nlistener {} 127.0.0.1\nprotocol websockets", address.port()),
     );
-    machine.run(IMPORT).await;
+    machine.run(IMPORT_COMMAND).await;
     for (settings, accepted) in
         [(&[][..], &["/", "/mqtt", "/mqtt/", "/ws"][..]), (&["listeners.ws.path=/mqtt"], &["/mqtt", "/mqtt/"])]
     {
         let _node = machine.start_in_place(settings).await;
         for path in ["/", "/mqtt", "/mqtt/", "/ws"] {
             let tunnel = tunnel::websocket(address, path, None).await;
-            assert_eq!(connects(tunnel, &Options::v5("c")).await, accepted.contains(&path), "{path}");
+            assert_eq!(can_connect(tunnel, &ClientOptions::v5("c")).await, accepted.contains(&path), "{path}");
         }
     }
 }
 
 #[tokio::test]
-async fn users_of_both_backends_of_go_auth_can_connect() {
+async fn users_of_both_go_auth_backends_can_connect() {
     let login = post(async |Json(body): Json<Value>| {
         if body["username"] == "web" && body["password"] == PASSWORD {
             StatusCode::OK
@@ -91,7 +91,7 @@ async fn users_of_both_backends_of_go_auth_can_connect() {
         }
     });
     let server = serve(Router::new().route("/login", login).route("/acl", post(async || ()))).await;
-    let machine = Machine::new();
+    let machine = LegacyHost::new();
     let address = free_address();
     machine.write("pw", &format!("local:{}", go_auth_hash()));
     machine.write("acl", "user local\n");
@@ -103,31 +103,31 @@ async fn users_of_both_backends_of_go_auth_can_connect() {
     let plugin = format!("auth_plugin /usr/lib/go-auth.so\n{options}").replace('\n', "\nauth_opt_");
     let plugin = plugin + "\nauth_plugin_deny_special_chars false";
     machine.write("mosquitto.conf", &format!("protocol mqtt\n{plugin}\nlistener {} 127.0.0.1", address.port()));
-    machine.run(IMPORT).await;
+    machine.run(IMPORT_COMMAND).await;
     let _node = machine.start_in_place(&[]).await;
     for name in ["local", "web"] {
-        let options = Options::v5("lamp#1").user(name, PASSWORD);
+        let options = ClientOptions::v5("lamp#1").credentials(name, PASSWORD);
         assert!(may_publish(&mut RawClient::connect(address, &options).await, "a").await, "{name}");
-        assert!(!connects(address, &Options::v5("c").user(name, "wrong")).await, "{name}");
+        assert!(!can_connect(address, &ClientOptions::v5("c").credentials(name, "wrong")).await, "{name}");
     }
-    assert!(!connects(address, &Options::v5("c")).await);
+    assert!(!can_connect(address, &ClientOptions::v5("c")).await);
 }
 
 #[tokio::test]
-async fn the_acl_file_of_go_auth_keeps_its_own_meaning() {
-    let machine = Machine::new();
+async fn go_auth_acl_file_keeps_its_semantics() {
+    let machine = LegacyHost::new();
     let address = free_address();
-    machine.write("pw", &format!("ann:{}\nbob:{BCRYPT}", go_auth_hash()));
+    machine.write("pw", &format!("ann:{}\nbob:{BCRYPT_HASH}", go_auth_hash()));
     machine.write(
         "acl",
         "topic write everybody/%u\nuser ann\ntopic plant/#\ntopic deny plant/secret\nuser bob\ntopic read plant/#",
     );
     let plugin = "auth_plugin go-auth.so\nauth_opt_backends files, mysql\nauth_opt_files_password_path pw\nauth_opt_files_acl_path acl";
     machine.write("mosquitto.conf", &format!("listener {} 127.0.0.1\n{plugin}", address.port()));
-    assert_says(below(&machine.run(IMPORT).await, "LEFT OUT"), &["mysql: its users cannot connect"]);
+    assert_contains_all(section_under(&machine.run(IMPORT_COMMAND).await, "LEFT OUT"), &["mysql: its users cannot connect"]);
     let _node = machine.start_in_place(&[]).await;
     for (name, allowed) in [("ann", ["everybody/ann", "plant/1"]), ("bob", ["everybody/bob"; 2])] {
-        let mut client = RawClient::connect(address, &user(name)).await;
+        let mut client = RawClient::connect(address, &user_options(name)).await;
         for topic in ["everybody/ann", "everybody/bob", "plant/1", "plant/secret"] {
             assert_eq!(may_publish(&mut client, topic).await, allowed.contains(&topic), "{name} {topic}");
         }
@@ -138,12 +138,12 @@ async fn the_acl_file_of_go_auth_keeps_its_own_meaning() {
 
 #[tokio::test]
 async fn dynamic_security_on_one_listener_does_not_restrict_another() {
-    let machine = Machine::new();
+    let machine = LegacyHost::new();
     let open = free_address();
     let guarded = free_address();
     let role =
         json!({ "rolename": "own", "acls": [{ "acltype": "publishClientSend", "topic": "own", "allow": true }] });
-    let client = json!({ "username": "ann", "encoded_password": BCRYPT, "roles": [{ "rolename": "own" }] });
+    let client = json!({ "username": "ann", "encoded_password": BCRYPT_HASH, "roles": [{ "rolename": "own" }] });
     machine.write("roles.json", &json!({ "clients": [client], "roles": [role] }).to_string());
     let plugin = "plugin /lib/mosquitto_dynamic_security.so\nplugin_opt_config_file roles.json";
     let first = open.port();
@@ -152,25 +152,25 @@ async fn dynamic_security_on_one_listener_does_not_restrict_another() {
         "per_listener_settings true\nlistener {first} 127.0.0.1\nallow_anonymous true\nlistener {second} 127.0.0.1\n{plugin}"
     );
     machine.write("mosquitto.conf", &lines);
-    machine.run(IMPORT).await;
+    machine.run(IMPORT_COMMAND).await;
     let node = machine.start_in_place(&[]).await;
-    machine.run(&format!("{IMPORT} --url {}", node.nodes[0].api().base())).await;
-    let mut local = RawClient::connect(open, &Options::v5("local").user("ann", "not checked")).await;
-    let mut remote = RawClient::connect(guarded, &user("ann")).await;
+    machine.run(&format!("{IMPORT_COMMAND} --url {}", node.nodes[0].api().base())).await;
+    let mut local = RawClient::connect(open, &ClientOptions::v5("local").credentials("ann", "not checked")).await;
+    let mut remote = RawClient::connect(guarded, &user_options("ann")).await;
     assert!(may_publish(&mut local, "other").await);
     assert!(may_publish(&mut remote, "own").await);
     assert!(!may_publish(&mut remote, "other").await);
-    assert!(!connects(guarded, &Options::v5("c")).await);
+    assert!(!can_connect(guarded, &ClientOptions::v5("c")).await);
 }
 
 #[tokio::test]
-async fn without_the_cache_of_emqx_a_withdrawn_right_ends_at_once() {
+async fn revoked_permission_applies_immediately_when_emqx_cache_is_disabled() {
     let allows = Arc::new(AtomicBool::new(true));
     let answer = allows.clone();
     let decide =
         move || async move { Json(json!({ "result": if answer.load(Ordering::SeqCst) { "allow" } else { "deny" } })) };
     let server = serve(Router::new().route("/acl", post(decide))).await;
-    let machine = Machine::new();
+    let machine = LegacyHost::new();
     let address = free_address();
     let settings = format!(
         r#"listeners {{ tcp.default.bind = "{address}", ws.default.enable = false }}
@@ -181,7 +181,7 @@ async fn without_the_cache_of_emqx_a_withdrawn_right_ends_at_once() {
     machine.export_emqx("export", &settings);
     machine.run("rollcall import emqx emqx-export.tar.gz --write out").await;
     let _node = machine.start_in_place(&[]).await;
-    let mut client = RawClient::connect(address, &user("ann")).await;
+    let mut client = RawClient::connect(address, &user_options("ann")).await;
     assert!(may_publish(&mut client, "a").await);
     allows.store(false, Ordering::SeqCst);
     assert!(!may_publish(&mut client, "a").await);

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use rollcall_tests::import::{Machine, assert_says, below, documented, free_address};
+use rollcall_tests::import::{LegacyHost, assert_contains_all, section_under, documented_commands, free_address};
 
 #[tokio::test]
-async fn servers_and_tokens_are_taken_over_and_missing_rules_allow_nothing() {
-    let machine = Machine::new();
+async fn http_and_jwt_backends_are_imported_and_unsupported_rules_deny() {
+    let machine = LegacyHost::new();
     let sources = r#"authorization.sources = [
         {type = redis}, {type = http, url = "http://auth.example.org/acl"}, {type = file, rules = "{allow, all}."}]"#;
     machine.export_emqx("export", sources);
@@ -16,7 +16,7 @@ async fn servers_and_tokens_are_taken_over_and_missing_rules_allow_nothing() {
          headers {authorization = "Basic hunter2"}, body {name = "${username}"}}]"#;
     machine.write("emqx.conf", chain);
     let printed = machine.run("rollcall import emqx emqx-export.tar.gz --with emqx.conf --write out").await;
-    assert_says(below(&printed, "LEFT OUT"), &["denies everything in its place", "what it ignores is denied"]);
+    assert_contains_all(section_under(&printed, "LEFT OUT"), &["denies everything in its place", "what it ignores is denied"]);
     assert!(!printed.contains("hunter2"), "{printed}");
     let expected = [
         "default = \"deny\"",
@@ -27,32 +27,32 @@ async fn servers_and_tokens_are_taken_over_and_missing_rules_allow_nothing() {
         "name=${username}",
         "acl_url",
     ];
-    assert_says(&machine.read("out/rollcall.toml"), &expected);
+    assert_contains_all(&machine.read("out/rollcall.toml"), &expected);
 }
 
-const WITH: &str = "rollcall import emqx emqx-export.tar.gz --with etc/emqx.conf --write out";
+const IMPORT_COMMAND: &str = "rollcall import emqx emqx-export.tar.gz --with etc/emqx.conf --write out";
 
 #[tokio::test]
-async fn included_files_are_read_in_their_place() {
-    let machine = Machine::new();
+async fn included_files_are_read_in_place() {
+    let machine = LegacyHost::new();
     machine.export_emqx("export", "");
     machine.write(
         "etc/emqx.conf",
         "include \"conf.d/mqtt.conf\"\nmqtt { include required(\"/gone/qos.conf\") }\ninclude \"optional.conf\"",
     );
     machine.write("etc/conf.d/mqtt.conf", "mqtt.max_clientid_len = 77");
-    assert_says(&machine.error(WITH).await, &["include /gone/qos.conf", "add it with --with"]);
+    assert_contains_all(&machine.run_expecting_error(IMPORT_COMMAND).await, &["include /gone/qos.conf", "add it with --with"]);
     machine.write("copy/qos.conf", "max_qos_allowed = 1");
-    let printed = machine.run(&format!("{WITH} --with copy/qos.conf")).await;
-    assert_says(below(&printed, "ALLOWS MORE"), &["include optional.conf"]);
-    assert_says(&machine.read("out/rollcall.toml"), &["client_id_max_length = 77", "max_qos = 1"]);
+    let printed = machine.run(&format!("{IMPORT_COMMAND} --with copy/qos.conf")).await;
+    assert_contains_all(section_under(&printed, "ALLOWS MORE"), &["include optional.conf"]);
+    assert_contains_all(&machine.read("out/rollcall.toml"), &["client_id_max_length = 77", "max_qos = 1"]);
     machine.write("etc/conf.d/mqtt.conf", "include \"../emqx.conf\"");
-    assert_says(&machine.error(WITH).await, &["include each other"]);
+    assert_contains_all(&machine.run_expecting_error(IMPORT_COMMAND).await, &["include each other"]);
 }
 
 #[tokio::test]
-async fn an_authenticator_whose_refusals_are_lost_is_listed_as_allowing_more() {
-    let machine = Machine::new();
+async fn skipped_authenticator_that_could_deny_is_listed_as_allowing_more() {
+    let machine = LegacyHost::new();
     machine.export_emqx("export", "");
     let chain = r#"authentication = [
         {mechanism = cinfo, checks = [{is_match = "str_eq(username, 'root')", result = deny}]}
@@ -60,16 +60,16 @@ async fn an_authenticator_whose_refusals_are_lost_is_listed_as_allowing_more() {
         {mechanism = password_based, backend = built_in_database}
         {mechanism = password_based, backend = ldap}]"#;
     machine.write("etc/emqx.conf", chain);
-    let printed = machine.run(WITH).await;
-    let wider = below(&printed, "ALLOWS MORE");
-    assert_says(wider, &["cinfo", "redis"]);
+    let printed = machine.run(IMPORT_COMMAND).await;
+    let wider = section_under(&printed, "ALLOWS MORE");
+    assert_contains_all(wider, &["cinfo", "redis"]);
     assert!(!wider.contains("ldap"), "{wider}");
 }
 
 #[tokio::test]
-async fn a_template_is_only_taken_over_if_a_node_starts_with_it() {
+async fn template_is_imported_only_if_node_can_start_with_it() {
     for (placeholder, heading) in [("cert_subject", "DIFFERENT"), ("cert_pem", "LEFT OUT")] {
-        let machine = Machine::new();
+        let machine = LegacyHost::new();
         machine.export_emqx("export", "");
         let server = format!(r#"backend = http, url = "http://127.0.0.1:9/", body.who = "${{{placeholder}}}""#);
         machine.write(
@@ -78,15 +78,15 @@ async fn a_template_is_only_taken_over_if_a_node_starts_with_it() {
                 "listeners.ws.default.enable = false\nauthentication = [{{mechanism = password_based, {server}}}]"
             ),
         );
-        assert_says(below(&machine.run(WITH).await, heading), &[placeholder]);
+        assert_contains_all(section_under(&machine.run(IMPORT_COMMAND).await, heading), &[placeholder]);
         machine.start_in_place(&[&format!("listeners.tcp.bind={}", free_address())]).await;
     }
 }
 
 #[tokio::test]
-async fn a_damaged_export_is_named_and_nothing_is_written() {
-    let machine = Machine::new();
-    let [import, _] = documented("emqx");
+async fn corrupt_export_is_reported_and_nothing_is_written() {
+    let machine = LegacyHost::new();
+    let [import, _] = documented_commands("emqx");
     machine.write("export/mnesia/emqx_banned", "\x01\x02\x03\x04cXM\x0b\x7f\0\0\0bWLA");
     for (settings, expected) in [
         ("a = 1\nb = }", "cluster.hocon in emqx-export.tar.gz: line 2"),
@@ -95,11 +95,11 @@ async fn a_damaged_export_is_named_and_nothing_is_written() {
         ("", "mnesia/emqx_banned in emqx-export.tar.gz"),
     ] {
         machine.export_emqx("export", settings);
-        assert_says(&machine.error(&import).await, &[expected]);
+        assert_contains_all(&machine.run_expecting_error(&import).await, &[expected]);
     }
     let archive = machine.path("emqx-export.tar.gz");
     let whole = fs::read(&archive).expect("the archive");
     fs::write(&archive, &whole[..whole.len() - 5]).expect("the archive is truncated");
-    assert_says(&machine.error(&import).await, &["not a complete .tar.gz"]);
+    assert_contains_all(&machine.run_expecting_error(&import).await, &["not a complete .tar.gz"]);
     assert!(!machine.path("etc").exists());
 }

@@ -1,15 +1,15 @@
 //! What the table says about Mosquitto's settings, and what happens with wrong ones.
 
-use rollcall_tests::access::BCRYPT;
-use rollcall_tests::authority::Authority;
-use rollcall_tests::binary::workspace;
-use rollcall_tests::import::{Machine, assert_says, below};
+use rollcall_tests::access::BCRYPT_HASH;
+use rollcall_tests::authority::TestCa;
+use rollcall_tests::binary::workspace_root;
+use rollcall_tests::import::{LegacyHost, assert_contains_all, section_under};
 
-const IMPORT: &str = "rollcall import mosquitto mosquitto.conf --root . --write out";
+const IMPORT_COMMAND: &str = "rollcall import mosquitto mosquitto.conf --root . --write out";
 
 #[tokio::test]
-async fn every_line_is_in_the_table_and_no_secret_is() {
-    let machine = Machine::new();
+async fn report_lists_every_line_and_no_secret() {
+    let machine = LegacyHost::new();
     let lines = "per_listener_settings true\nmax_packet_size 30000000\nmax_queued_messages 5\nmax_queued_messages 0\n\
         sys_interval 99999\npersistent_client_expiration 2w\nclientid_prefixes a-\nnever_heard_of hunter2\n\
         listener 1883 127.0.0.1\nallow_anonymous true\n\
@@ -18,28 +18,28 @@ async fn every_line_is_in_the_table_and_no_secret_is() {
         connection cloud\naddress cloud.example.org\nremote_username site\nremote_password hunter2\ntopic # both 1 \"\" site/7/";
     machine.write("mosquitto.conf", lines);
     machine.write("config/empty", "");
-    machine.write("config/other", &format!("ann:{BCRYPT}"));
-    machine.run(&format!("{IMPORT} --dry-run")).await;
+    machine.write("config/other", &format!("ann:{BCRYPT_HASH}"));
+    machine.run(&format!("{IMPORT_COMMAND} --dry-run")).await;
     assert!(!machine.path("out").exists());
-    let printed = machine.run(IMPORT).await;
-    (1..=lines.lines().count()).for_each(|number| assert_says(&printed, &[&format!("mosquitto.conf:{number} ")]));
+    let printed = machine.run(IMPORT_COMMAND).await;
+    (1..=lines.lines().count()).for_each(|number| assert_contains_all(&printed, &[&format!("mosquitto.conf:{number} ")]));
     assert!(!printed.contains("hunter2"), "{printed}");
-    assert_says(below(&printed, "ALLOWS MORE"), &["clientid_prefixes"]);
-    assert_says(below(&printed, "LEFT OUT"), &["sys_interval", ":16 listener", "nobody can connect"]);
+    assert_contains_all(section_under(&printed, "ALLOWS MORE"), &["clientid_prefixes"]);
+    assert_contains_all(section_under(&printed, "LEFT OUT"), &["sys_interval", ":16 listener", "nobody can connect"]);
     let written = machine.read("out/rollcall.toml");
-    assert_says(&written, &["anonymous = false", "default = \"deny\"", "0.0.0.0:9001", "max_bytes = \"32MiB\""]);
-    assert_says(&written, &["[bridges.cloud]", "mqtt://cloud.example.org:1883", "# both 1 \"\" site/7/", "hunter2"]);
-    assert_says(&written, &["0.0.0.0:1885", "out/users-2", "anonymous = true"]);
+    assert_contains_all(&written, &["anonymous = false", "default = \"deny\"", "0.0.0.0:9001", "max_bytes = \"32MiB\""]);
+    assert_contains_all(&written, &["[bridges.cloud]", "mqtt://cloud.example.org:1883", "# both 1 \"\" site/7/", "hunter2"]);
+    assert_contains_all(&written, &["0.0.0.0:1885", "out/users-2", "anonymous = true"]);
     assert!(!written.contains(":1884"), "{written}");
 
     machine.write("out/rollcall.toml", "# edited");
-    assert_says(&machine.error(IMPORT).await, &["rollcall.toml exists"]);
+    assert_contains_all(&machine.run_expecting_error(IMPORT_COMMAND).await, &["rollcall.toml exists"]);
     assert_eq!(machine.read("out/rollcall.toml"), "# edited");
 }
 
 #[tokio::test]
-async fn the_server_of_go_auth_is_taken_over() {
-    let machine = Machine::new();
+async fn go_auth_http_backend_is_imported() {
+    let machine = LegacyHost::new();
     let options = [
         "backends http",
         "http_host auth.example.org",
@@ -49,20 +49,20 @@ async fn the_server_of_go_auth_is_taken_over() {
         "http_params_mode form",
     ];
     machine.write("mosquitto.conf", &format!("auth_plugin /go-auth.so\nauth_opt_{}", options.join("\nauth_opt_")));
-    machine.run(IMPORT).await;
+    machine.run(IMPORT_COMMAND).await;
     let expected = ["anonymous = false", "format = \"go-auth\"", "acl_url = \"http://auth.example.org:80/acl\""];
-    assert_says(&machine.read("out/rollcall.toml"), &expected);
+    assert_contains_all(&machine.read("out/rollcall.toml"), &expected);
 }
 
 #[tokio::test]
-async fn every_directive_in_the_guide_has_a_row_of_its_own() {
-    let guide = std::fs::read_to_string(workspace().join("docs/migration.md")).expect("the guide");
+async fn every_documented_directive_has_a_report_row() {
+    let guide = std::fs::read_to_string(workspace_root().join("docs/migration.md")).expect("the guide");
     let table = guide.split("### Directives").nth(1).and_then(|rest| rest.split("\n#").next()).expect("the section");
     let first_cells = table.lines().filter_map(|row| row.strip_prefix("| `")?.split(" | ").next());
     let directives: Vec<_> =
         first_cells.flat_map(|cell| cell.split(", ")).map(|name| name.trim_matches(['`', '*'])).collect();
     assert!(directives.len() > 120, "{directives:?}");
-    let machine = Machine::new();
+    let machine = LegacyHost::new();
     let mut understood = 0;
     for directive in &directives {
         let lines = format!("listener 1883\nconnection far\naddress far:1883\ntopic a\n{directive} 1");
@@ -71,7 +71,7 @@ async fn every_directive_in_the_guide_has_a_row_of_its_own() {
         // A directive that needs a file or another value is known too.
         if output.status.success() {
             let printed = String::from_utf8_lossy(&output.stdout);
-            assert_says(&printed, &[&format!("mosquitto.conf:5 {directive}")]);
+            assert_contains_all(&printed, &[&format!("mosquitto.conf:5 {directive}")]);
             assert!(!printed.contains("this is not a setting"), "{printed}");
             understood += 1;
         }
@@ -80,61 +80,61 @@ async fn every_directive_in_the_guide_has_a_row_of_its_own() {
 }
 
 #[tokio::test]
-async fn lines_of_real_bridges_are_carried_over() {
-    let machine = Machine::new();
+async fn real_world_bridge_settings_are_imported() {
+    let machine = LegacyHost::new();
     let bridge = "connection far\naddress far:1883\ntopic # both \"\" \"\"\ntopic $SYS/broker/# OUT 1 \"\" site/ # a comment\n\
         bridge_outgoing_retain false\nnotification_topic state/far\nbridge_insecure true\nremote_password unused";
     machine.write("mosquitto.conf", bridge);
-    assert_eq!(below(&machine.run(IMPORT).await, "LEFT OUT").matches("mosquitto.conf").count(), 1, "only the password");
+    assert_eq!(section_under(&machine.run(IMPORT_COMMAND).await, "LEFT OUT").matches("mosquitto.conf").count(), 1, "only the password");
     let expected = [
         "# both 0 \"\"",
         "$SYS/broker/# OUT 1 \"\" site/",
         "outgoing_retain = false",
         "notification_topic = \"state/far\"",
     ];
-    assert_says(&machine.read("out/rollcall.toml"), &expected);
+    assert_contains_all(&machine.read("out/rollcall.toml"), &expected);
 }
 
 #[tokio::test]
-async fn the_http_interface_moves_if_a_listener_has_its_port() {
-    let machine = Machine::new();
+async fn http_port_moves_if_a_listener_uses_it() {
+    let machine = LegacyHost::new();
     machine.write("mosquitto.conf", "listener 8080\nprotocol websockets\nlistener 8081 127.0.0.1");
-    assert_says(
-        below(&machine.run(IMPORT).await, "DIFFERENT"),
+    assert_contains_all(
+        section_under(&machine.run(IMPORT_COMMAND).await, "DIFFERENT"),
         &["the port 8080 is in use, so write --url http://127.0.0.1:8082"],
     );
-    assert_says(&machine.read("out/rollcall.toml"), &["[http]\nbind = \"127.0.0.1:8082\""]);
+    assert_contains_all(&machine.read("out/rollcall.toml"), &["[http]\nbind = \"127.0.0.1:8082\""]);
 }
 
 #[tokio::test]
-async fn a_limit_that_cannot_be_carried_over_is_listed_as_allowing_more() {
+async fn unsupported_limit_is_listed_as_allowing_more() {
     for line in
         ["max_packet_size 100", "message_size_limit 512", "max_keepalive 60", "listener 1883\nmax_connections 0"]
     {
-        let machine = Machine::new();
+        let machine = LegacyHost::new();
         machine.write("mosquitto.conf", line);
-        assert_says(below(&machine.run(IMPORT).await, "ALLOWS MORE"), &["mosquitto.conf:"]);
+        assert_contains_all(section_under(&machine.run(IMPORT_COMMAND).await, "ALLOWS MORE"), &["mosquitto.conf:"]);
     }
 }
 
 #[tokio::test]
-async fn what_would_keep_a_node_from_starting_fails_the_import() {
+async fn import_fails_if_node_could_not_start() {
     for (lines, expected) in [
         ("listener 8883\ncertfile one.crt\nkeyfile other.key", "does not belong to the certificate"),
         ("connection far\naddress far:8883\ntopic a\nbridge_cafile ca.pem\nbridge_certfile one.crt", "bridges.far"),
     ] {
-        let machine = Machine::new();
-        let authority = Authority::new(&machine.path(""), "ca");
+        let machine = LegacyHost::new();
+        let authority = TestCa::new(&machine.path(""), "ca");
         authority.issue("one");
         authority.issue("other");
         machine.write("mosquitto.conf", lines);
-        assert_says(&machine.error(IMPORT).await, &["before a node can start", expected]);
+        assert_contains_all(&machine.run_expecting_error(IMPORT_COMMAND).await, &["before a node can start", expected]);
     }
 }
 
 #[tokio::test]
-async fn wrong_input_is_named_and_nothing_is_written() {
-    let machine = Machine::new();
+async fn invalid_input_is_reported_and_nothing_is_written() {
+    let machine = LegacyHost::new();
     machine.write("wrong", "# a comment\nhunter2\n");
     for (lines, expected) in [
         ("\nallow_anonymous maybe", "mosquitto.conf: line 2: allow_anonymous needs true or false"),
@@ -146,15 +146,15 @@ async fn wrong_input_is_named_and_nothing_is_written() {
         ("persistence true\npersistence_file wrong", "not a database of Mosquitto"),
     ] {
         machine.write("mosquitto.conf", lines);
-        let error = machine.error(IMPORT).await;
+        let error = machine.run_expecting_error(IMPORT_COMMAND).await;
         assert!(error.contains(expected) && !error.contains("hunter2"), "{lines}: {error}");
         assert!(!machine.path("out").exists());
     }
 }
 
 #[tokio::test]
-async fn databases_of_mosquitto_1_6_and_of_other_processors_are_read() {
-    let machine = Machine::new();
+async fn databases_of_mosquitto_1_6_and_other_architectures_are_read() {
+    let machine = LegacyHost::new();
     machine.write("mosquitto.conf", "persistence true");
     // After the length of the client id: nothing in format 5; port, length of the username and padding in format 6.
     for (format, more) in [(5, 0), (6, 4), (6, 8)] {
@@ -164,6 +164,6 @@ async fn databases_of_mosquitto_1_6_and_of_other_processors_are_read() {
         let header = b"\0\xB5\0mosquitto db\0\0\0\0\0\0\0".to_vec();
         let database = [header, vec![format], chunk(6, &client), chunk(5, subscription)].concat();
         std::fs::write(machine.path("mosquitto.db"), database).expect("it is written");
-        assert_says(&machine.run(IMPORT).await, &["sessions: 1, subscriptions: 1", "stop Mosquitto"]);
+        assert_contains_all(&machine.run(IMPORT_COMMAND).await, &["sessions: 1, subscriptions: 1", "stop Mosquitto"]);
     }
 }

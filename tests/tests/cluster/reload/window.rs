@@ -3,23 +3,23 @@
 use std::time::Duration;
 
 use rollcall_proto::packet::{Packet, QoS};
-use rollcall_tests::client::{Options, RawClient, SOON, ack};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, ack};
 
-use super::Live;
+use super::ReloadFixture;
 
-pub(super) async fn messages_in_flight(live: &mut Live) {
-    live.set(&[("session.max_inflight", "1")]).await;
-    let mut subscriber = live.client().await;
+pub(super) async fn check_max_inflight_key(fixture: &mut ReloadFixture) {
+    fixture.set(&[("session.max_inflight", "1")]).await;
+    let mut subscriber = fixture.connect_client().await;
     subscriber.subscribe("window", QoS::AtLeastOnce).await;
-    let mut publisher = RawClient::connect(live.mqtt(), &Options::v5("publisher")).await;
+    let mut publisher = RawClient::connect(fixture.mqtt(), &ClientOptions::v5("publisher")).await;
     for payload in [b"1", b"2"] {
         publisher.publish("window", payload, QoS::AtLeastOnce).await;
     }
-    let first = subscriber.unacknowledged().await.packet_id.expect("a packet id");
-    assert_eq!(subscriber.message_within(Duration::from_millis(300)).await, None);
+    let first = subscriber.next_message_without_ack().await.packet_id.expect("a packet id");
+    assert_eq!(subscriber.try_next_message(Duration::from_millis(300)).await, None);
     subscriber.send(&Packet::PubAck(ack(first))).await.expect("it is sent");
-    assert_eq!(subscriber.message(SOON).await.payload, "2");
+    assert_eq!(subscriber.next_message(HANG_TIMEOUT).await.payload, "2");
     subscriber.disconnect().await;
     publisher.disconnect().await;
-    live.unset(&["session.max_inflight"]).await;
+    fixture.unset(&["session.max_inflight"]).await;
 }

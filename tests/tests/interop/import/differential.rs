@@ -7,29 +7,29 @@ mod observe;
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, stream};
-use rollcall_tests::import::{Machine, below};
+use rollcall_tests::import::{LegacyHost, section_under};
 
-use super::mosquitto::start_with;
-use super::pki::Pki;
-use generate::Scenario;
-use observe::{Fact, observe};
+use super::mosquitto::start_mosquitto;
+use super::pki::OpensslPki;
+use generate::ImportScenario;
+use observe::{Observation, observe};
 
-const SCENARIOS: u64 = 200;
+const SCENARIO_COUNT: u64 = 200;
 const CONCURRENT_SCENARIOS: usize = 6;
 /// All clients come from one address, and many have wrong passwords.
-const SETTINGS: &[&str] = &["access.wrong_burst=1000"];
+const NODE_SETTINGS: &[&str] = &["access.wrong_burst=1000"];
 
 #[derive(Default)]
-struct Outcome {
+struct ComparisonResult {
     /// How many facts of each kind hold on both brokers, and how many differ as reported.
     counts: BTreeMap<&'static str, usize>,
     failure: Option<String>,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn imported_configurations_behave_like_mosquitto_or_the_table_says_so() {
-    let pki = Pki::new().await;
-    let passwords = Machine::new();
+async fn imported_configurations_behave_like_mosquitto_or_report_difference() {
+    let pki = OpensslPki::new().await;
+    let passwords = LegacyHost::new();
     for arguments in
         ["-c -b first ann ann", "-b first pump pump", "-c -b second ann ann", "-H sha512 -b second bob bob"]
     {
@@ -37,9 +37,9 @@ async fn imported_configurations_behave_like_mosquitto_or_the_table_says_so() {
     }
     let seeds = match std::env::var("ROLLCALL_SEED") {
         Ok(seed) => vec![seed.parse().expect("a number")],
-        Err(_) => (0..SCENARIOS).collect(),
+        Err(_) => (0..SCENARIO_COUNT).collect(),
     };
-    let runs = stream::iter(&seeds).map(|seed| compare(*seed, &pki, &passwords));
+    let runs = stream::iter(&seeds).map(|seed| compare_brokers(*seed, &pki, &passwords));
     let outcomes: Vec<_> = runs.buffer_unordered(CONCURRENT_SCENARIOS).collect().await;
 
     let mut totals = BTreeMap::<_, usize>::new();
@@ -61,23 +61,23 @@ async fn imported_configurations_behave_like_mosquitto_or_the_table_says_so() {
     }
 }
 
-async fn compare(seed: u64, pki: &Pki, passwords: &Machine) -> Outcome {
-    let machine = Machine::new();
-    let scenario = Scenario::generate(seed, &machine, pki, passwords);
+async fn compare_brokers(seed: u64, pki: &OpensslPki, passwords: &LegacyHost) -> ComparisonResult {
+    let machine = LegacyHost::new();
+    let scenario = ImportScenario::generate(seed, &machine, pki, passwords);
 
-    let far = scenario.start_far_broker(&machine).await;
-    let mut mosquitto = start_with(&machine, "mosquitto.conf", &scenario.addresses()).await;
+    let far = scenario.start_remote_broker(&machine).await;
+    let mut mosquitto = start_mosquitto(&machine, "mosquitto.conf", &scenario.addresses()).await;
     let expected = observe(&scenario, pki).await;
     for process in far.into_iter().collect::<Vec<_>>().iter_mut().chain([&mut mosquitto]) {
         process.kill().await.expect("it ends");
     }
 
     let table = machine.run("rollcall import mosquitto mosquitto.conf --write out").await;
-    let _far = scenario.start_far_broker(&machine).await;
-    let _node = machine.start_in_place(SETTINGS).await;
+    let _far = scenario.start_remote_broker(&machine).await;
+    let _node = machine.start_in_place(NODE_SETTINGS).await;
     let actual = observe(&scenario, pki).await;
 
-    let mut outcome = Outcome::default();
+    let mut outcome = ComparisonResult::default();
     let mut unreported = Vec::new();
     for fact in expected.union(&actual) {
         let kind = match (expected.contains(fact), actual.contains(fact)) {
@@ -106,8 +106,8 @@ async fn compare(seed: u64, pki: &Pki, passwords: &Machine) -> Outcome {
 }
 
 /// Whether a row under the right heading explains the difference. `is_new`: only Rollcall allows it.
-fn is_reported(scenario: &Scenario, fact: &Fact, is_new: bool, table: &str) -> bool {
-    let rows = below(table, if is_new { "ALLOWS MORE" } else { "DIFFERENT" });
+fn is_reported(scenario: &ImportScenario, fact: &Observation, is_new: bool, table: &str) -> bool {
+    let rows = section_under(table, if is_new { "ALLOWS MORE" } else { "DIFFERENT" });
     fact.clients.iter().map(|index| &scenario.clients[*index]).any(|client| {
         let listener = &scenario.listeners[client.listener];
         let reasons = [

@@ -4,45 +4,45 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use rollcall_proto::packet::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
-use rollcall_tests::authority::Authority;
-use rollcall_tests::client::{Options, RawClient, SOON, publication};
+use rollcall_tests::authority::TestCa;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::import::{Machine, TOKEN, assert_says, below, connects, upload};
+use rollcall_tests::import::{LegacyHost, ADMIN_TOKEN, assert_contains_all, section_under, can_connect, upload_command};
 use rollcall_tests::tunnel;
 
-fn client(client_id: &str, user: &str) -> Options {
-    Options::v5(client_id).user(user, "secret")
+fn client_options(client_id: &str, user: &str) -> ClientOptions {
+    ClientOptions::v5(client_id).credentials(user, "secret")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_two_commands_the_clients_of_emqx_have_their_passwords_rights_and_messages_in_a_cluster() {
-    let machine = Machine::new();
+async fn imported_emqx_keeps_passwords_permissions_and_retained_messages() {
+    let machine = LegacyHost::new();
     machine.write("tables.escript", include_str!("tables.escript"));
     machine.run("escript tables.escript").await;
-    let authority = Authority::new(&machine.path(""), "authority");
+    let authority = TestCa::new(&machine.path(""), "authority");
     let issued = authority.issue("localhost");
     let [cert, key] = [issued.cert, issued.key].map(|path| fs::read_to_string(path).expect("PEM"));
     let tls = format!("listeners.ssl.default.ssl_options {{certfile = {cert:?}, keyfile = \"\"\"~\n{key}~\"\"\"}}\n");
     machine.export_emqx("export", &(tls + include_str!("cluster.hocon")));
 
     let written = machine.write_configuration("emqx").await;
-    assert_says(below(&written.0, "TAKEN OVER"), &["users: 4", "block rules: 6", "connect_rate = 500", "\"8MiB\""]);
-    assert_says(below(&written.0, "DIFFERENT"), &["acl.conf:2", "acl.conf:3"]);
+    assert_contains_all(section_under(&written.0, "TAKEN OVER"), &["users: 4", "block rules: 6", "connect_rate = 500", "\"8MiB\""]);
+    assert_contains_all(section_under(&written.0, "DIFFERENT"), &["acl.conf:2", "acl.conf:3"]);
     let left_out = ["mysql", "tcp.tenant", "acceptors", "rules.alarm", "emqx_psk", "retired", "default password"];
-    assert_says(below(&written.0, "LEFT OUT"), &left_out);
-    assert_says(below(&written.0, "ALLOWS MORE"), &["^[0-9]+$", "wildcard_subscription"]);
+    assert_contains_all(section_under(&written.0, "LEFT OUT"), &left_out);
+    assert_contains_all(section_under(&written.0, "ALLOWS MORE"), &["^[0-9]+$", "wildcard_subscription"]);
     assert!(written.0.contains("cloud.example.org") && !written.0.contains("hunter2"));
-    let mut cluster = machine.start(3, &["tls"], &[&format!("http.token={TOKEN}"), "http.operator_token=operator"]);
-    let import = upload("emqx", &cluster, 1);
-    assert_says(&machine.error(&format!("{import} --token operator")).await, &["403"]);
-    assert_says(&machine.run(&import).await, &["users: 4 added", "1 expired"]);
-    cluster.all_ready().await;
-    rights_are_the_same(&cluster).await;
-    messages_are_the_same(&cluster).await;
+    let mut cluster = machine.start(3, &["tls"], &[&format!("http.token={ADMIN_TOKEN}"), "http.operator_token=operator"]);
+    let import = upload_command("emqx", &cluster, 1);
+    assert_contains_all(&machine.run_expecting_error(&format!("{import} --token operator")).await, &["403"]);
+    assert_contains_all(&machine.run(&import).await, &["users: 4 added", "1 expired"]);
+    cluster.wait_until_all_ready().await;
+    assert_permissions_match(&cluster).await;
+    assert_retained_messages_match(&cluster).await;
     let node = &cluster.nodes[0];
     let tls = node.spec.setting("listeners.tls.bind").and_then(|bind| bind.parse().ok()).expect("a port");
     assert!(
-        connects(tunnel::tls(tls, authority.client(&rustls::version::TLS13, None)).await, &client("c", "ann")).await
+        can_connect(tunnel::tls(tls, authority.client_config(&rustls::version::TLS13, None)).await, &client_options("c", "ann")).await
     );
     for (key, status) in [("script", 200), ("retired", 401)] {
         let request = reqwest::Client::builder()
@@ -59,7 +59,7 @@ async fn after_two_commands_the_clients_of_emqx_have_their_passwords_rights_and_
     machine.run(&format!("rollcall ctl --url {} users remove bob", node.api().base())).await;
     let again = machine.run(&import).await;
     assert_eq!([again.matches(": 0 added").count(), again.matches("the cluster keeps").count()], [5, 0], "{again}");
-    assert!(!connects(node.mqtt(), &client("c", "bob")).await);
+    assert!(!can_connect(node.mqtt(), &client_options("c", "bob")).await);
 
     for (name, more) in [("pbkdf2", "mac_fun = sha, iterations = 100"), ("bcrypt", ""), ("plain", "")] {
         let hashing = format!("password_hash_algorithm {{name = {name}, {more}}}");
@@ -67,16 +67,16 @@ async fn after_two_commands_the_clients_of_emqx_have_their_passwords_rights_and_
             format!("authentication = [{{mechanism = password_based, backend = built_in_database, {hashing}}}]");
         machine.export_emqx(name, &settings);
         machine.run(&import).await;
-        assert!(connects(node.mqtt(), &client("c", name)).await, "{name}");
+        assert!(can_connect(node.mqtt(), &client_options("c", name)).await, "{name}");
     }
 }
 
-async fn rights_are_the_same(cluster: &TestCluster) {
+async fn assert_permissions_match(cluster: &TestCluster) {
     let node = cluster.nodes[2].mqtt();
     let refused =
-        [("c", "banned"), ("c", "gateway"), ("noisy*", "ann"), ("test-1", "ann")].map(|(id, user)| client(id, user));
-    for options in refused.into_iter().chain([Options::v5("c"), Options::v5("c").user("ann", "wrong")]) {
-        assert!(!connects(node, &options).await, "{} as {:?}", options.client_id, options.username);
+        [("c", "banned"), ("c", "gateway"), ("noisy*", "ann"), ("test-1", "ann")].map(|(id, user)| client_options(id, user));
+    for options in refused.into_iter().chain([ClientOptions::v5("c"), ClientOptions::v5("c").credentials("ann", "wrong")]) {
+        assert!(!can_connect(node, &options).await, "{} as {:?}", options.client_id, options.username);
     }
     for (id, user, topic, qos, may) in [
         ("noisy-not", "ann", "plant/7", AtLeastOnce, true),
@@ -88,19 +88,19 @@ async fn rights_are_the_same(cluster: &TestCluster) {
         ("x", "bob", "home/bob/locked", AtLeastOnce, false),
         ("c", "bob", "home/ann/lamp", AtLeastOnce, false),
     ] {
-        let answer = RawClient::connect(node, &client(id, user)).await.publish_with(publication(topic, "", qos)).await;
+        let answer = RawClient::connect(node, &client_options(id, user)).await.publish_with(new_publish(topic, "", qos)).await;
         assert_eq!(!answer.is_error(), may, "{id} as {user}: {topic}");
     }
-    let mut ann = RawClient::connect(node, &client("c", "ann")).await;
+    let mut ann = RawClient::connect(node, &client_options("c", "ann")).await;
     for (filter, may) in [("plant/+", true), ("plant/7", false), ("state/#", false), ("$events/#", false)] {
         assert_eq!(!ann.subscribe(filter, AtMostOnce).await.is_error(), may, "{filter}");
     }
 }
 
-async fn messages_are_the_same(cluster: &TestCluster) {
-    let mut bob = RawClient::connect(cluster.nodes[0].mqtt(), &client("reader", "bob")).await;
+async fn assert_retained_messages_match(cluster: &TestCluster) {
+    let mut bob = RawClient::connect(cluster.nodes[0].mqtt(), &client_options("reader", "bob")).await;
     bob.subscribe("large", ExactlyOnce).await;
-    let large = bob.message(SOON).await;
+    let large = bob.next_message(HANG_TIMEOUT).await;
     assert!(large.retain && large.qos == AtLeastOnce && large.payload == [&[255; 70_000][..], b"end"].concat());
     let properties = large.properties.expect("properties");
     assert_eq!((properties.content_type.as_deref(), properties.user.len()), (Some("text/plain"), 1));
@@ -108,7 +108,7 @@ async fn messages_are_the_same(cluster: &TestCluster) {
     bob.subscribe("state/#", AtMostOnce).await;
     let mut missing: BTreeSet<_> = (1..=1_000).map(|n| (format!("state/{n}"), n.to_string().into_bytes())).collect();
     while !missing.is_empty() {
-        let message = bob.message(SOON).await;
+        let message = bob.next_message(HANG_TIMEOUT).await;
         assert!(missing.remove(&(message.topic.to_string(), message.payload.to_vec())), "{message:?}");
     }
 }

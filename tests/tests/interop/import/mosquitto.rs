@@ -10,11 +10,11 @@ use rollcall_proto::packet::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
 use rollcall_proto::packet::{Publish, SubscribeOptions};
 use rollcall_proto::properties::{PublishProperties, SubscribeProperties};
 use rollcall_tests::access::{delete, put};
-use rollcall_tests::authority::Authority;
-use rollcall_tests::client::{Options, RawClient, SOON, publication};
+use rollcall_tests::authority::TestCa;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
 use rollcall_tests::cluster::TestCluster;
-use rollcall_tests::external::Running;
-use rollcall_tests::import::{Machine, assert_says, below, connects, documented, upload};
+use rollcall_tests::external::RunningProgram;
+use rollcall_tests::import::{LegacyHost, assert_contains_all, section_under, can_connect, documented_commands, upload_command};
 use rollcall_tests::patience::until;
 use rollcall_tests::{ports, tunnel};
 use rustix::process::{Pid, Signal, kill_process};
@@ -22,50 +22,50 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::process::Child;
 
-const RETAINED: usize = 1_000;
-const SESSIONS: usize = 100;
-const MAIN: &str = "etc/mosquitto/mosquitto.conf";
-const LOCAL: &str = "etc/mosquitto/conf.d/local.conf";
-const DATABASE: &str = "var/lib/mosquitto/mosquitto.db";
+const RETAINED_COUNT: usize = 1_000;
+const SESSION_COUNT: usize = 100;
+const MAIN_CONFIG: &str = "etc/mosquitto/mosquitto.conf";
+const LOCAL_CONFIG: &str = "etc/mosquitto/conf.d/local.conf";
+const DATABASE_FILE: &str = "var/lib/mosquitto/mosquitto.db";
 
 /// The configuration of Debian's package, with these lines in `conf.d`.
-fn install(lines: &str) -> (Machine, SocketAddr) {
-    let machine = Machine::new();
-    let port = ports::consecutive(1);
-    let packaged = fs::read_to_string(format!("/{MAIN}")).expect("the package mosquitto is installed");
-    machine.write(MAIN, &packaged.replace(" /", " ROOT/"));
+fn install_config(lines: &str) -> (LegacyHost, SocketAddr) {
+    let machine = LegacyHost::new();
+    let port = ports::reserve_consecutive(1);
+    let packaged = fs::read_to_string(format!("/{MAIN_CONFIG}")).expect("the package mosquitto is installed");
+    machine.write(MAIN_CONFIG, &packaged.replace(" /", " ROOT/"));
     for folder in ["etc/mosquitto/conf.d", "run/mosquitto", "var/lib/mosquitto", "var/log/mosquitto"] {
         machine.write(&format!("{folder}/README"), "Not a configuration.");
     }
-    machine.write(LOCAL, &format!("user root\nset_tcp_nodelay true\nlistener {port} 127.0.0.1\n{lines}\n"));
+    machine.write(LOCAL_CONFIG, &format!("user root\nset_tcp_nodelay true\nlistener {port} 127.0.0.1\n{lines}\n"));
     (machine, ([127, 0, 0, 1], port).into())
 }
 
-async fn start(machine: &Machine, address: SocketAddr) -> Child {
-    start_with(machine, MAIN, &[address]).await
+async fn start_packaged_mosquitto(machine: &LegacyHost, address: SocketAddr) -> Child {
+    start_mosquitto(machine, MAIN_CONFIG, &[address]).await
 }
 
 /// Starts Mosquitto with a configuration file, and waits until it listens on all addresses.
-pub async fn start_with(machine: &Machine, file: &str, addresses: &[SocketAddr]) -> Child {
+pub async fn start_mosquitto(machine: &LegacyHost, file: &str, addresses: &[SocketAddr]) -> Child {
     let mut mosquitto = machine.command(&format!("mosquitto -c {file}"));
     let child = mosquitto.stderr(Stdio::null()).spawn().expect("mosquitto must be installed");
     for address in addresses {
         let connect =
             || async { TcpStream::connect(address).await.map_err(|error| format!("{error}:\n{}", machine.read(file))) };
-        until("Mosquitto listens", SOON, connect).await;
+        until("Mosquitto listens", HANG_TIMEOUT, connect).await;
     }
     child
 }
 
-fn hub(client_id: &str) -> Options {
-    Options::v5(client_id).user("hub", "hub-secret")
+fn hub_options(client_id: &str) -> ClientOptions {
+    ClientOptions::v5(client_id).credentials("hub", "hub-secret")
 }
 
-fn device(number: usize) -> Options {
+fn device_options(number: usize) -> ClientOptions {
     let id = format!("device-{number}");
     let user = ["ann", "bob"][number / 2 % 2];
-    let options = if number.is_multiple_of(2) { Options::v5(id) } else { Options::v311(id) };
-    options.user(user, &format!("{user}-secret")).persistent()
+    let options = if number.is_multiple_of(2) { ClientOptions::v5(id) } else { ClientOptions::v311(id) };
+    options.credentials(user, &format!("{user}-secret")).persistent()
 }
 
 fn with_properties(message: Publish) -> Publish {
@@ -81,20 +81,20 @@ fn with_properties(message: Publish) -> Publish {
 }
 
 /// Without what differs from one delivery to the next.
-fn seen(message: Publish) -> String {
+fn normalize_message(message: Publish) -> String {
     let mut properties = message.properties.clone().unwrap_or_default();
     properties.message_expiry = properties.message_expiry.map(|seconds| seconds.div_ceil(1_000));
     format!("{:?}", Publish { packet_id: None, properties: Some(properties), ..message })
 }
 
 /// A Mosquitto with users, rules, TLS, retained messages and sessions, after it was stopped.
-async fn used_mosquitto() -> (Machine, SocketAddr, Authority) {
-    let (machine, address) = install(&format!(
+async fn populate_mosquitto() -> (LegacyHost, SocketAddr, TestCa) {
+    let (machine, address) = install_config(&format!(
         "allow_anonymous false\npassword_file ROOT/passwd\nacl_file ROOT/acl\nmax_queued_messages 5000\n\
          listener {} 127.0.0.1\ncertfile ROOT/tls.crt\nkeyfile ROOT/tls.key",
-        ports::consecutive(1)
+        ports::reserve_consecutive(1)
     ));
-    let authority = Authority::new(&machine.path(""), "authority");
+    let authority = TestCa::new(&machine.path(""), "authority");
     let issued = authority.issue("localhost");
     for (from, to) in [(issued.cert, "tls.crt"), (issued.key, "tls.key")] {
         fs::rename(from, machine.path(to)).expect("it is moved");
@@ -106,10 +106,10 @@ async fn used_mosquitto() -> (Machine, SocketAddr, Authority) {
     for arguments in ["-c -b passwd hub hub-secret", "-b passwd ann ann-secret", "-H sha512 -b passwd bob bob-secret"] {
         machine.run(&format!("mosquitto_passwd {arguments}")).await;
     }
-    let mut mosquitto = start(&machine, address).await;
-    let mut hub = RawClient::connect(address, &hub("hub")).await;
-    for number in 0..SESSIONS {
-        let mut client = RawClient::connect(address, &device(number)).await;
+    let mut mosquitto = start_packaged_mosquitto(&machine, address).await;
+    let mut hub = RawClient::connect(address, &hub_options("hub")).await;
+    for number in 0..SESSION_COUNT {
+        let mut client = RawClient::connect(address, &device_options(number)).await;
         let is_v5 = number.is_multiple_of(2);
         let options = SubscribeOptions { qos: ExactlyOnce, retain_as_published: is_v5, ..Default::default() };
         let properties = SubscribeProperties { subscription_id: is_v5.then_some(300), ..Default::default() };
@@ -117,15 +117,15 @@ async fn used_mosquitto() -> (Machine, SocketAddr, Authority) {
         client.subscribe("team/+", AtLeastOnce).await;
         client.disconnect().await;
     }
-    for number in 0..SESSIONS {
+    for number in 0..SESSION_COUNT {
         let topic = format!("to/device-{number}/set");
         hub.publish(&topic, b"first", AtLeastOnce).await;
-        hub.publish_with(with_properties(publication(topic, [0, 255, number as u8], ExactlyOnce))).await;
+        hub.publish_with(with_properties(new_publish(topic, [0, 255, number as u8], ExactlyOnce))).await;
     }
     hub.publish("team/ann", b"for ann", AtLeastOnce).await;
-    for number in 0..RETAINED {
+    for number in 0..RETAINED_COUNT {
         let message =
-            Publish { retain: true, ..publication(format!("state/{number}"), number.to_string(), AtLeastOnce) };
+            Publish { retain: true, ..new_publish(format!("state/{number}"), number.to_string(), AtLeastOnce) };
         hub.publish_with(if number.is_multiple_of(10) { with_properties(message) } else { message }).await;
     }
     let pid = mosquitto.id().and_then(|id| Pid::from_raw(id as i32)).expect("it runs");
@@ -135,12 +135,12 @@ async fn used_mosquitto() -> (Machine, SocketAddr, Authority) {
 }
 
 /// All that the clients get when they come back. They do not subscribe again.
-async fn come_back(nodes: &[SocketAddr]) -> Vec<String> {
-    let mut hub = RawClient::connect(nodes[0], &hub("hub")).await;
+async fn reconnect_and_collect(nodes: &[SocketAddr]) -> Vec<String> {
+    let mut hub = RawClient::connect(nodes[0], &hub_options("hub")).await;
     hub.subscribe("state/#", AtMostOnce).await;
     let mut all = Vec::new();
-    for _ in 0..RETAINED {
-        all.push(seen(hub.message(SOON).await));
+    for _ in 0..RETAINED_COUNT {
+        all.push(normalize_message(hub.next_message(HANG_TIMEOUT).await));
     }
     all.sort();
     hub.retain("to/device-0/flag", b"retained as published").await;
@@ -151,83 +151,83 @@ async fn come_back(nodes: &[SocketAddr]) -> Vec<String> {
         hub.publish(team, b"end", AtLeastOnce).await;
     }
     let visit = async |number: usize| {
-        let connected = RawClient::try_connect(nodes[number % nodes.len()], &device(number)).await;
+        let connected = RawClient::try_connect(nodes[number % nodes.len()], &device_options(number)).await;
         let (mut client, answer) = connected.expect("an answer");
         assert!(answer.session_present, "device-{number}: {answer:?}");
-        let mut got: Vec<_> = client.messages_before(b"end").await.into_iter().map(seen).collect();
-        got.push(format!("{:?}", client.publish_with(publication("from/device-2", "", AtLeastOnce)).await.is_error()));
+        let mut got: Vec<_> = client.messages_before(b"end").await.into_iter().map(normalize_message).collect();
+        got.push(format!("{:?}", client.publish_with(new_publish("from/device-2", "", AtLeastOnce)).await.is_error()));
         client.disconnect().await;
         got
     };
-    for first in (0..SESSIONS).step_by(10) {
+    for first in (0..SESSION_COUNT).step_by(10) {
         all.extend(join_all((first..first + 10).map(&visit)).await.concat());
     }
-    for wrong in [Options::v5("x"), Options::v5("x").user("ann", "bob-secret"), Options::v5("x").user("eve", "x")] {
-        assert!(!connects(nodes[0], &wrong).await);
+    for wrong in [ClientOptions::v5("x"), ClientOptions::v5("x").credentials("ann", "bob-secret"), ClientOptions::v5("x").credentials("eve", "x")] {
+        assert!(!can_connect(nodes[0], &wrong).await);
     }
     all
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_two_commands_the_clients_of_mosquitto_get_the_same_messages_from_a_cluster() {
-    let (machine, address, authority) = used_mosquitto().await;
+async fn imported_mosquitto_delivers_same_messages_from_cluster() {
+    let (machine, address, authority) = populate_mosquitto().await;
     let written = machine.write_configuration("mosquitto").await;
     let counts = ["(users: 3)", "retained messages: 1000", "sessions: 100, subscriptions: 200, queued messages: 250"];
-    assert_says(below(&written.0, "TAKEN OVER"), &counts);
-    assert_eq!(below(&written.0, "ALLOWS MORE"), "");
-    let mut mosquitto = start(&machine, address).await;
-    let expected = come_back(&[address]).await;
+    assert_contains_all(section_under(&written.0, "TAKEN OVER"), &counts);
+    assert_eq!(section_under(&written.0, "ALLOWS MORE"), "");
+    let mut mosquitto = start_packaged_mosquitto(&machine, address).await;
+    let expected = reconnect_and_collect(&[address]).await;
     mosquitto.kill().await.expect("it ends without saving");
 
     // The import does not wait for the test, and its node dies when the first sessions are being made.
     let mut cluster = machine.start(3, &["tls"], &[]);
-    let mut interrupted = Running::start(machine.command(&upload("mosquitto", &cluster, 2)));
-    interrupted.line_with("retained messages: ", SOON).await;
-    interrupted.line_with(" added, ", 6 * SOON).await;
+    let mut interrupted = RunningProgram::start(machine.command(&upload_command("mosquitto", &cluster, 2)));
+    interrupted.wait_for_line("retained messages: ", HANG_TIMEOUT).await;
+    interrupted.wait_for_line(" added, ", 6 * HANG_TIMEOUT).await;
     let api = cluster.nodes[2].api();
     let begun = async { while api.session("device-0").await.is_none() {} };
-    tokio::time::timeout(SOON, begun).await.expect("a session is made");
+    tokio::time::timeout(HANG_TIMEOUT, begun).await.expect("a session is made");
     cluster.nodes[2].kill();
     drop(interrupted);
     cluster.nodes[2].spawn();
-    assert_says(&machine.run(&upload("mosquitto", &cluster, 2)).await, &["messages: 0 added, 1000 imported before"]);
-    cluster.all_ready().await;
+    assert_contains_all(&machine.run(&upload_command("mosquitto", &cluster, 2)).await, &["messages: 0 added, 1000 imported before"]);
+    cluster.wait_until_all_ready().await;
 
-    let got = come_back(&cluster.nodes.iter().map(|node| node.mqtt()).collect::<Vec<_>>()).await;
+    let got = reconnect_and_collect(&cluster.nodes.iter().map(|node| node.mqtt()).collect::<Vec<_>>()).await;
     got.iter().zip(&expected).for_each(|(got, expected)| assert_eq!(got, expected));
-    assert_eq!([got.len(), expected.len()], [RETAINED + 4 * SESSIONS + 1; 2]);
+    assert_eq!([got.len(), expected.len()], [RETAINED_COUNT + 4 * SESSION_COUNT + 1; 2]);
     let tls = cluster.nodes[0].spec.setting("listeners.tls.bind").and_then(|bind| bind.parse().ok()).expect("a port");
-    assert!(connects(tunnel::tls(tls, authority.client(&rustls::version::TLS13, None)).await, &hub("tls")).await);
+    assert!(can_connect(tunnel::tls(tls, authority.client_config(&rustls::version::TLS13, None)).await, &hub_options("tls")).await);
 
-    machine.save_on_windows(&[MAIN, LOCAL, "passwd", "acl", "tls.crt", "tls.key"]);
+    machine.save_on_windows(&[MAIN_CONFIG, LOCAL_CONFIG, "passwd", "acl", "tls.crt", "tls.key"]);
     assert_eq!(machine.write_configuration("mosquitto").await, written);
-    a_second_run_changes_nothing(&machine, &cluster).await;
-    nothing_is_replaced_or_cut_short(&cluster).await;
-    let whole = fs::read(machine.path(DATABASE)).expect("the database");
-    fs::write(machine.path(DATABASE), &whole[..whole.len() - 3]).expect("it is written");
-    assert_says(&machine.error(&upload("mosquitto", &cluster, 0)).await, &["mosquitto.db", "cut off at byte"]);
+    assert_import_is_idempotent(&machine, &cluster).await;
+    assert_import_never_overwrites_or_truncates(&cluster).await;
+    let whole = fs::read(machine.path(DATABASE_FILE)).expect("the database");
+    fs::write(machine.path(DATABASE_FILE), &whole[..whole.len() - 3]).expect("it is written");
+    assert_contains_all(&machine.run_expecting_error(&upload_command("mosquitto", &cluster, 0)).await, &["mosquitto.db", "cut off at byte"]);
 }
 
-async fn retained(cluster: &TestCluster, topic: &str) -> Value {
+async fn retained_payload(cluster: &TestCluster, topic: &str) -> Value {
     cluster.nodes[0].api().get(&format!("retained?filter={topic}")).await.expect("a list")["items"][0]["payload"]
         .clone()
 }
 
-async fn a_second_run_changes_nothing(machine: &Machine, cluster: &TestCluster) {
+async fn assert_import_is_idempotent(machine: &LegacyHost, cluster: &TestCluster) {
     let node = &cluster.nodes[0];
-    let mut hub = RawClient::connect(node.mqtt(), &hub("hub")).await;
+    let mut hub = RawClient::connect(node.mqtt(), &hub_options("hub")).await;
     hub.retain("state/1", b"newer").await;
     hub.retain("state/2", b"").await;
     assert!(delete(cluster, "sessions/device-3?purge=true").await.is_success());
-    assert!(!machine.run(&documented("mosquitto")[0]).await.contains("was written"));
-    assert_says(&machine.run(&upload("mosquitto", cluster, 1)).await, &["sessions: 0 added, 100 imported before"]);
-    assert_eq!([retained(cluster, "state/1").await, retained(cluster, "state/2").await], [json!("newer"), Value::Null]);
+    assert!(!machine.run(&documented_commands("mosquitto")[0]).await.contains("was written"));
+    assert_contains_all(&machine.run(&upload_command("mosquitto", cluster, 1)).await, &["sessions: 0 added, 100 imported before"]);
+    assert_eq!([retained_payload(cluster, "state/1").await, retained_payload(cluster, "state/2").await], [json!("newer"), Value::Null]);
     assert_eq!(node.api().session("device-3").await, None);
     hub.publish("team/ann", b"the end", AtLeastOnce).await;
-    assert_eq!(RawClient::connect(node.mqtt(), &device(0)).await.messages_before(b"the end").await, []);
+    assert_eq!(RawClient::connect(node.mqtt(), &device_options(0)).await.messages_before(b"the end").await, []);
 }
 
-async fn nothing_is_replaced_or_cut_short(cluster: &TestCluster) {
+async fn assert_import_never_overwrites_or_truncates(cluster: &TestCluster) {
     let send = async |items: Value| {
         let answer =
             cluster.nodes[0].api().request(Method::POST, "/api/v1/import", Some(&json!({ "items": items }))).await;
@@ -239,12 +239,12 @@ async fn nothing_is_replaced_or_cut_short(cluster: &TestCluster) {
     let answer = send(json!([{ "retained": message("state/1") }, session("device-0", 1), expired])).await;
     assert_eq!(answer, json!({ "added": 0, "known": 0, "expired": 1, "kept": ["state/1", "device-0"] }));
     let answer = send(json!([{ "retained": message("new") }, session("long", 5_001)])).await;
-    assert_says(&answer.to_string(), &["long", "raise inbox.max_messages"]);
-    assert_eq!([retained(cluster, "state/1").await, retained(cluster, "new").await], [json!("newer"), Value::Null]);
+    assert_contains_all(&answer.to_string(), &["long", "raise inbox.max_messages"]);
+    assert_eq!([retained_payload(cluster, "state/1").await, retained_payload(cluster, "new").await], [json!("newer"), Value::Null]);
 }
 
 /// Clients, groups and roles. All have the password of the client in `made`.
-fn dynamic_security(made: &Value) -> Value {
+fn dynamic_security_config(made: &Value) -> Value {
     let rule =
         |kind, topic, priority, allow| json!({ "acltype": kind, "topic": topic, "priority": priority, "allow": allow });
     let mut clients = [
@@ -277,19 +277,19 @@ fn dynamic_security(made: &Value) -> Value {
 }
 
 /// What each client may do.
-async fn rights(broker: SocketAddr) -> Vec<String> {
-    let mut hub = RawClient::connect(broker, &hub("hub")).await;
+async fn observe_permissions(broker: SocketAddr) -> Vec<String> {
+    let mut hub = RawClient::connect(broker, &hub_options("hub")).await;
     let mut all = Vec::new();
     for (id, user) in [("1", "ann"), ("2", "bob"), ("one", "a*"), ("two", "a*"), ("3", "amy"), ("4", "off"), ("5", "")]
     {
-        let options = if user.is_empty() { Options::v5(id) } else { Options::v5(id).user(user, "hub-secret") };
+        let options = if user.is_empty() { ClientOptions::v5(id) } else { ClientOptions::v5(id).credentials(user, "hub-secret") };
         let (mut client, answer) = RawClient::try_connect(broker, &options).await.expect("an answer");
         if answer.reason.is_error() {
             all.push(format!("{id} is refused"));
             continue;
         }
         for topic in ["a/open", "a/secret", "b"] {
-            let is_refused = client.publish_with(publication(topic, "", AtLeastOnce)).await.is_error();
+            let is_refused = client.publish_with(new_publish(topic, "", AtLeastOnce)).await.is_error();
             all.push(format!("{id} publishes {topic}: {}", !is_refused));
         }
         if !client.subscribe("a/+", AtLeastOnce).await.is_error() {
@@ -308,46 +308,46 @@ async fn rights(broker: SocketAddr) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_dynamic_security_may_do_what_they_could_before() {
-    let files = Machine::new().run("dpkg --listfiles mosquitto").await;
+async fn dynamic_security_clients_keep_their_permissions() {
+    let files = LegacyHost::new().run("dpkg --listfiles mosquitto").await;
     let plugin = files.lines().find(|file| file.ends_with("dynamic_security.so")).expect("the plugin");
     let (machine, address) =
-        install(&format!("allow_anonymous true\nplugin {plugin}\nplugin_opt_config_file ROOT/roles.json"));
+        install_config(&format!("allow_anonymous true\nplugin {plugin}\nplugin_opt_config_file ROOT/roles.json"));
     machine.run("mosquitto_ctrl dynsec init roles.json hub hub-secret").await;
     let made = serde_json::from_str(&machine.read("roles.json")).expect("JSON");
-    machine.write("roles.json", &format!("{:#}", dynamic_security(&made)));
-    let _mosquitto = start(&machine, address).await;
-    let expected = rights(address).await;
-    assert_says(&expected.join("\n"), &["two is refused", "2 receives 0", "one receives 1", "3 publishes b: false"]);
+    machine.write("roles.json", &format!("{:#}", dynamic_security_config(&made)));
+    let _mosquitto = start_packaged_mosquitto(&machine, address).await;
+    let expected = observe_permissions(address).await;
+    assert_contains_all(&expected.join("\n"), &["two is refused", "2 receives 0", "one receives 1", "3 publishes b: false"]);
 
     let written = machine.write_configuration("mosquitto").await;
     machine.save_on_windows(&["roles.json"]);
     assert_eq!(machine.write_configuration("mosquitto").await, written);
     let mut cluster = machine.start(1, &[], &[]);
-    cluster.all_ready().await;
+    cluster.wait_until_all_ready().await;
     let node = cluster.nodes[0].mqtt();
-    let upload = upload("mosquitto", &cluster, 0);
+    let upload = upload_command("mosquitto", &cluster, 0);
     machine.run(&format!("{upload} --dry-run")).await;
-    assert!(!connects(node, &Options::v5("early")).await, "the rules are not there yet");
+    assert!(!can_connect(node, &ClientOptions::v5("early")).await, "the rules are not there yet");
     machine.run(&upload).await;
-    assert_eq!(rights(node).await, expected);
+    assert_eq!(observe_permissions(node).await, expected);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_without_files_gets_users_and_rules_into_its_registry() {
-    let (machine, _) = install("password_file ROOT/passwd\nacl_file ROOT/acl");
+async fn users_and_rules_are_imported_into_registry_of_cluster_without_files() {
+    let (machine, _) = install_config("password_file ROOT/passwd\nacl_file ROOT/acl");
     machine.write("acl", "pattern readwrite of/%u/#\n");
     machine.run("mosquitto_passwd -c -b passwd hub hub-secret").await;
-    let cluster = TestCluster::spawn_changed(1, &[], |_| {});
+    let cluster = TestCluster::spawn_customized(1, &[], |_| {});
     let node = cluster.nodes[0].mqtt();
-    let upload = upload("mosquitto", &cluster, 0);
-    assert_says(&machine.run(&upload).await, &["users: 1 added", "WARNING", "its access.anonymous"]);
-    let mut client = RawClient::connect(node, &hub("hub")).await;
+    let upload = upload_command("mosquitto", &cluster, 0);
+    assert_contains_all(&machine.run(&upload).await, &["users: 1 added", "WARNING", "its access.anonymous"]);
+    let mut client = RawClient::connect(node, &hub_options("hub")).await;
     for (topic, is_refused) in [("of/hub/a", false), ("of/ann/a", true)] {
-        assert_eq!(client.publish_with(publication(topic, "", AtLeastOnce)).await.is_error(), is_refused);
+        assert_eq!(client.publish_with(new_publish(topic, "", AtLeastOnce)).await.is_error(), is_refused);
     }
     put(&cluster, "users/hub", json!({ "password": "changed" })).await;
     machine.run("mosquitto_passwd -b passwd ann ann-secret").await;
-    assert_says(&machine.run(&upload).await, &["users: 1 added", "hub is left out"]);
-    assert!(!connects(node, &hub("hub")).await);
+    assert_contains_all(&machine.run(&upload).await, &["users: 1 added", "hub is left out"]);
+    assert!(!can_connect(node, &hub_options("hub")).await);
 }

@@ -3,9 +3,9 @@
 use std::fs;
 use std::sync::Arc;
 
-use rollcall_tests::external::{command, succeed};
-use rollcall_tests::import::Machine;
-use rollcall_x509::{ChainVerifier, Profile, RevocationLists, ServerVerifier};
+use rollcall_tests::external::{command, run_successfully};
+use rollcall_tests::import::LegacyHost;
+use rollcall_x509::{ChainVerifier, CertificateProfile, RevocationLists, ServerVerifier};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -13,14 +13,14 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 
-const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+const NEW_KEY_ARGS: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
 const CA_SETTINGS: &str = "[ca]\ndefault_ca = own\n[own]\ndatabase = index.txt\ndefault_md = sha256\ndefault_crl_days = 30\n\
     new_certs_dir = .\nrand_serial = yes\npolicy = any\n[any]\ncommonName = supplied\n";
 
 /// A folder with `NAME.crt` and `NAME.key` for each certificate.
-pub struct Pki(Machine);
+pub struct OpensslPki(LegacyHost);
 
-impl Pki {
+impl OpensslPki {
     /// | name | issuer | |
     /// |---|---|---|
     /// | `root`, `other-root` | itself | both have the same subject |
@@ -31,7 +31,7 @@ impl Pki {
     /// | `pump` | `root` | version 3, with a longer subject |
     /// | `forged` | `other-root` | version 1, `CN=ann` |
     pub async fn new() -> Self {
-        let pki = Pki(Machine::new());
+        let pki = OpensslPki(LegacyHost::new());
         for root in ["root", "other-root"] {
             pki.self_signed(root, "/CN=root").await;
         }
@@ -62,16 +62,16 @@ impl Pki {
     pub async fn openssl(&self, line: &str, more: &[&str]) -> String {
         let mut openssl = command("openssl", &line.split(' ').chain(more.iter().copied()).collect::<Vec<_>>());
         openssl.current_dir(self.0.path(""));
-        String::from_utf8(succeed(openssl).await.stdout).expect("text")
+        String::from_utf8(run_successfully(openssl).await.stdout).expect("text")
     }
 
     pub async fn self_signed(&self, name: &str, subject: &str) {
-        self.openssl(&format!("req -x509 {NEW_KEY} -keyout {name}.key -out {name}.crt -subj"), &[subject]).await;
+        self.openssl(&format!("req -x509 {NEW_KEY_ARGS} -keyout {name}.key -out {name}.crt -subj"), &[subject]).await;
     }
 
     /// Without extensions, the certificate is of version 1.
     pub async fn issue(&self, name: &str, subject: &str, issuer: &str, extensions: &str) {
-        let request = format!("req {NEW_KEY} -utf8 -multivalue-rdn -keyout {name}.key -out {name}.csr -subj");
+        let request = format!("req {NEW_KEY_ARGS} -utf8 -multivalue-rdn -keyout {name}.key -out {name}.csr -subj");
         self.openssl(&request, &[subject]).await;
         self.0.write("extensions", extensions);
         let more: &[&str] = if extensions.is_empty() { &[] } else { &["-extfile", "extensions"] };
@@ -94,7 +94,7 @@ impl Pki {
     ) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate("root")).expect("an authority");
-        let chain = ChainVerifier::new(roots, RevocationLists::default(), Profile::Legacy);
+        let chain = ChainVerifier::new(roots, RevocationLists::default(), CertificateProfile::Legacy);
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
         let builder = builder.with_protocol_versions(&[version]).expect("a version").dangerous();
         let builder =

@@ -6,35 +6,35 @@ use std::os::unix::fs::symlink;
 use std::process::Stdio;
 
 use rollcall_tests::access::may_publish;
-use rollcall_tests::client::{Options, RawClient, SOON};
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
 use rollcall_tests::cluster::TestCluster;
 use rollcall_tests::external::command;
-use rollcall_tests::import::{Machine, assert_says, below, connects, free_address};
+use rollcall_tests::import::{LegacyHost, assert_contains_all, section_under, can_connect, free_address};
 use rollcall_tests::patience::until;
 use rollcall_tests::tunnel;
 use rustls::version::{TLS12, TLS13};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::mosquitto::start_with;
-use super::pki::Pki;
+use super::mosquitto::start_mosquitto;
+use super::pki::OpensslPki;
 
-const IMPORT: &str = "rollcall import mosquitto mosquitto.conf --write out";
+const IMPORT_COMMAND: &str = "rollcall import mosquitto mosquitto.conf --write out";
 
 /// Imports one TLS listener. `PKI` in the lines stands for the folder of the certificates.
-async fn import(pki: &Pki, lines: &str) -> (Machine, SocketAddr, String) {
-    let machine = Machine::new();
+async fn import_tls_listener(pki: &OpensslPki, lines: &str) -> (LegacyHost, SocketAddr, String) {
+    let machine = LegacyHost::new();
     let address = free_address();
     machine.write("acl", "pattern readwrite of/%u\n");
     machine.write(
         "mosquitto.conf",
         &format!("listener {} 127.0.0.1\n{}", address.port(), lines.replace("PKI/", &pki.path(""))),
     );
-    let printed = machine.run(IMPORT).await;
+    let printed = machine.run(IMPORT_COMMAND).await;
     (machine, address, printed)
 }
 
 /// Whether Mosquitto's client, which only knows the root, can publish.
-async fn publishes(pki: &Pki, address: SocketAddr, more: &[&str]) -> bool {
+async fn can_publish(pki: &OpensslPki, address: SocketAddr, more: &[&str]) -> bool {
     let port = address.port().to_string();
     let root = pki.path("root.crt");
     let arguments = ["-h", "localhost", "-p", &port, "--cafile", &root, "-t", "a", "-m", "1", "-q", "1"];
@@ -42,17 +42,17 @@ async fn publishes(pki: &Pki, address: SocketAddr, more: &[&str]) -> bool {
 }
 
 #[tokio::test]
-async fn a_server_certificate_of_version_1_is_served() {
-    let pki = Pki::new().await;
+async fn v1_server_certificate_is_served() {
+    let pki = OpensslPki::new().await;
     let lines = "allow_anonymous true\ncafile PKI/root.crt\ncertfile PKI/old-server.crt\nkeyfile PKI/old-server.key";
-    let (machine, address, _) = import(&pki, lines).await;
+    let (machine, address, _) = import_tls_listener(&pki, lines).await;
     let _node = machine.start_in_place(&[]).await;
-    assert!(publishes(&pki, address, &[]).await);
+    assert!(can_publish(&pki, address, &[]).await);
 }
 
 #[tokio::test]
-async fn the_chain_in_cafile_is_served_and_a_renewal_arrives() {
-    let pki = Pki::new().await;
+async fn chain_in_cafile_is_served_and_renewed() {
+    let pki = OpensslPki::new().await;
     let link = |from: &str, to: &str| {
         let _ = fs::remove_file(pki.path(from));
         symlink(pki.path(to), pki.path(from)).expect("a link");
@@ -61,9 +61,9 @@ async fn the_chain_in_cafile_is_served_and_a_renewal_arrives() {
         link(from, to);
     }
     let lines = "allow_anonymous true\ncertfile PKI/cert.pem\ncafile PKI/chain.pem\nkeyfile PKI/privkey.pem";
-    let (machine, address, _) = import(&pki, lines).await;
+    let (machine, address, _) = import_tls_listener(&pki, lines).await;
     let _node = machine.start_in_place(&["listeners.tls.tls.reload=1s"]).await;
-    assert!(publishes(&pki, address, &[]).await);
+    assert!(can_publish(&pki, address, &[]).await);
 
     pki.issue("next-issuer", "/CN=next issuer", "root", "basicConstraints=critical,CA:TRUE").await;
     pki.issue("renewed", "/CN=server", "next-issuer", "subjectAltName=DNS:localhost").await;
@@ -71,8 +71,8 @@ async fn the_chain_in_cafile_is_served_and_a_renewal_arrives() {
         link(from, to);
     }
     let expected = [pki.certificate("renewed"), pki.certificate("next-issuer")];
-    until("the new chain is served", SOON, || async {
-        let stream = tunnel::encrypted(address, pki.client(&TLS13, None)).await.map_err(|error| error.to_string())?;
+    until("the new chain is served", HANG_TIMEOUT, || async {
+        let stream = tunnel::connect_tls(address, pki.client(&TLS13, None)).await.map_err(|error| error.to_string())?;
         if stream.get_ref().1.peer_certificates() == Some(&expected) { Ok(()) } else { Err("the old one".into()) }
     })
     .await;
@@ -81,21 +81,21 @@ async fn the_chain_in_cafile_is_served_and_a_renewal_arrives() {
     assert!(!machine.read("copied/rollcall.toml").contains(&pki.path("")));
 }
 
-const MUTUAL: &str =
+const MUTUAL_TLS_CONFIG: &str =
     "certfile PKI/fullchain.crt\nkeyfile PKI/server.key\ncafile PKI/root.crt\nrequire_certificate true\n";
 
 #[tokio::test]
-async fn device_certificates_of_version_1_are_accepted_but_still_verified() {
-    let pki = Pki::new().await;
+async fn v1_device_certificates_are_accepted_but_still_verified() {
+    let pki = OpensslPki::new().await;
     let (machine, address, printed) =
-        import(&pki, &format!("{MUTUAL}allow_anonymous true\ncrlfile PKI/root.crl")).await;
-    assert_says(&printed, &["listeners.tls.tls.legacy_certificates = true"]);
+        import_tls_listener(&pki, &format!("{MUTUAL_TLS_CONFIG}allow_anonymous true\ncrlfile PKI/root.crl")).await;
+    assert_contains_all(&printed, &["listeners.tls.tls.legacy_certificates = true"]);
     let accepts = async |version, identity| {
-        connects(tunnel::tls(address, pki.client(version, identity)).await, &Options::v5("c")).await
+        can_connect(tunnel::tls(address, pki.client(version, identity)).await, &ClientOptions::v5("c")).await
     };
 
     let node = machine.start_in_place(&[]).await;
-    assert!(publishes(&pki, address, &["--cert", &pki.path("ann.crt"), "--key", &pki.path("ann.key")]).await);
+    assert!(can_publish(&pki, address, &["--cert", &pki.path("ann.crt"), "--key", &pki.path("ann.key")]).await);
     for version in [&TLS12, &TLS13] {
         for name in ["ann", "pump"] {
             assert!(accepts(version, Some((name, name))).await, "{name}");
@@ -114,39 +114,39 @@ async fn device_certificates_of_version_1_are_accepted_but_still_verified() {
 }
 
 #[tokio::test]
-async fn a_changed_certificate_of_version_1_is_refused() {
-    let pki = Pki::new().await;
+async fn tampered_v1_certificate_is_refused() {
+    let pki = OpensslPki::new().await;
     let mut der = pki.certificate("ann").to_vec();
     let name = der.windows(5).position(|bytes| bytes == b"\x0c\x03ann").expect("the common name");
     der[name + 2..name + 5].copy_from_slice(b"bob");
     fs::write(pki.path("changed.der"), der).expect("it is written");
     pki.openssl("x509 -inform der -in changed.der -out changed.crt", &[]).await;
-    let (machine, address, _) = import(&pki, &format!("{MUTUAL}use_identity_as_username true")).await;
+    let (machine, address, _) = import_tls_listener(&pki, &format!("{MUTUAL_TLS_CONFIG}use_identity_as_username true")).await;
     let _node = machine.start_in_place(&[]).await;
     for (name, is_accepted) in [("ann", true), ("changed", false)] {
         let tunnel = tunnel::tls(address, pki.client(&TLS13, Some((name, "ann")))).await;
-        assert_eq!(connects(tunnel, &Options::v5("c")).await, is_accepted, "{name}");
+        assert_eq!(can_connect(tunnel, &ClientOptions::v5("c")).await, is_accepted, "{name}");
     }
 }
 
 #[tokio::test]
-async fn the_name_in_a_certificate_fills_in_patterns() {
-    let pki = Pki::new().await;
+async fn certificate_name_is_substituted_in_acl_patterns() {
+    let pki = OpensslPki::new().await;
     for (setting, name) in
         [("use_identity_as_username", "pump"), ("use_subject_as_username", r"CN=pump,O=Example\, Inc.,C=DE")]
     {
-        let (machine, address, _) = import(&pki, &format!("{MUTUAL}acl_file acl\n{setting} true")).await;
+        let (machine, address, _) = import_tls_listener(&pki, &format!("{MUTUAL_TLS_CONFIG}acl_file acl\n{setting} true")).await;
         let _node = machine.start_in_place(&[]).await;
         let tunnel = tunnel::tls(address, pki.client(&TLS13, Some(("pump", "pump")))).await;
-        let mut client = RawClient::connect(tunnel, &Options::v5("c").username("ann")).await;
+        let mut client = RawClient::connect(tunnel, &ClientOptions::v5("c").username("ann")).await;
         assert!(may_publish(&mut client, &format!("of/{name}")).await, "{setting}");
         assert!(!may_publish(&mut client, "of/ann").await, "{setting}");
     }
 }
 
 #[tokio::test]
-async fn subjects_are_written_as_openssl_writes_them() {
-    let pki = Pki::new().await;
+async fn subject_format_matches_openssl() {
+    let pki = OpensslPki::new().await;
     for subject in [
         "/C=DE/ST=Bayern/L=München/O=A, B \\+ C/OU=x;y/CN=<pump>/emailAddress=a@example.org",
         "/DC=org/DC=example/UID=7+CN=both/serialNumber=42",
@@ -164,9 +164,9 @@ async fn subjects_are_written_as_openssl_writes_them() {
 /// second half of this test fails, it no longer does: remove the limit from docs/migration.md and from the import's table.
 #[tokio::test]
 async fn every_server_name_that_rustls_parses_gets_the_certificate() {
-    let pki = Pki::new().await;
-    let (machine, address, printed) = import(&pki, "certfile PKI/fullchain.crt\nkeyfile PKI/server.key").await;
-    assert_says(below(&printed, "DIFFERENT"), &["a valid server name or none"]);
+    let pki = OpensslPki::new().await;
+    let (machine, address, printed) = import_tls_listener(&pki, "certfile PKI/fullchain.crt\nkeyfile PKI/server.key").await;
+    assert_contains_all(section_under(&printed, "DIFFERENT"), &["a valid server name or none"]);
     let _node = machine.start_in_place(&[]).await;
     let accepted = ["localhost", "10.0.0.4", "mqtt_broker", "broker.local.", "MQTT-Broker", "::1"];
     for name in accepted.into_iter().chain(["broker:8883", "[broker.local]"]) {
@@ -179,8 +179,8 @@ async fn every_server_name_that_rustls_parses_gets_the_certificate() {
 }
 
 /// Waits until a retained message has come in over the bridge `far`, or the bridge has failed with `error`.
-async fn expect_bridge(node: &TestCluster, error: Option<&str>) {
-    until(&format!("the bridge ends with {error:?}"), SOON, || async {
+async fn wait_for_bridge_result(node: &TestCluster, error: Option<&str>) {
+    until(&format!("the bridge ends with {error:?}"), HANG_TIMEOUT, || async {
         let api = node.nodes[0].api();
         let has_crossed = api.get("retained?filter=state").await?["items"][0].is_object();
         let status = api.get("sinks/far").await?.to_string();
@@ -191,8 +191,8 @@ async fn expect_bridge(node: &TestCluster, error: Option<&str>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bridge_accepts_the_certificates_that_mosquitto_accepts() {
-    let pki = Pki::new().await;
+async fn bridge_accepts_same_certificates_as_mosquitto() {
+    let pki = OpensslPki::new().await;
     pki.issue("by-address", "/CN=127.0.0.1", "root", "").await;
     pki.issue("only-cn", "/CN=127.0.0.1", "root", "basicConstraints=CA:FALSE").await;
     pki.issue("other-name", "/CN=127.0.0.1", "root", "subjectAltName=DNS:solar.example.org").await;
@@ -208,7 +208,7 @@ async fn a_bridge_accepts_the_certificates_that_mosquitto_accepts() {
         ("forged", "root", "bridge_insecure true", Some("BadSignature")),
     ];
     let try_case = async |(server, authority, more, error): (&str, &str, &str, Option<&str>)| {
-        let machine = Machine::new();
+        let machine = LegacyHost::new();
         let plain = free_address();
         let encrypted = free_address();
         let server = pki.path(server);
@@ -218,13 +218,13 @@ async fn a_bridge_accepts_the_certificates_that_mosquitto_accepts() {
             "far.conf",
             &format!("user root\nallow_anonymous true\n{listeners}\ncertfile {server}.crt\nkeyfile {server}.key"),
         );
-        let _far = start_with(&machine, "far.conf", &[plain, encrypted]).await;
-        RawClient::connect(plain, &Options::v5("far")).await.retain("state", b"1").await;
+        let _far = start_mosquitto(&machine, "far.conf", &[plain, encrypted]).await;
+        RawClient::connect(plain, &ClientOptions::v5("far")).await.retain("state", b"1").await;
         let bridge =
             format!("connection far\naddress {encrypted}\ntopic state in 1\nbridge_cafile {authority}.crt\n{more}");
         machine.write("mosquitto.conf", &format!("listener {} 127.0.0.1\n{bridge}", free_address().port()));
-        machine.run(IMPORT).await;
-        expect_bridge(&machine.start_in_place(&[]).await, error).await;
+        machine.run(IMPORT_COMMAND).await;
+        wait_for_bridge_result(&machine.start_in_place(&[]).await, error).await;
     };
     futures_util::future::join_all(cases.map(&try_case)).await;
 }

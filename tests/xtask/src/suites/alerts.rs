@@ -1,10 +1,10 @@
 //! The alert rules and dashboards, against a real Prometheus.
 
 use super::Suite;
-use crate::cargo::Target;
-use crate::context::User;
+use crate::cargo::BuildTarget;
+use crate::context::RunAs;
 use crate::install::Requirement;
-use crate::step::{Form, Load, Step};
+use crate::step::{SuiteForm, CpuLoad, Step};
 
 pub const SUITE: Suite = Suite {
     name: "alerts",
@@ -13,11 +13,11 @@ pub const SUITE: Suite = Suite {
     steps,
 };
 
-fn steps(form: Form) -> Vec<Step> {
+fn steps(form: SuiteForm) -> Vec<Step> {
     // Root mounts the small disks that the tests fill.
-    let step = Step::new("tests", Load::Light, |context| {
-        context.run_main(context.integration_test(User::Root, "alerts", &[])?.arg("--test-threads=1"))
+    let step = Step::new("tests", CpuLoad::Light, |context| {
+        context.run_main(context.integration_test(RunAs::Root, "alerts", &[])?.arg("--test-threads=1"))
     });
     let step = step.installs(&[Requirement::Debian(&["prometheus", "prometheus-alertmanager"])]);
-    vec![step.builds(&[Target::Broker(form.profile()), Target::Test("alerts")])]
+    vec![step.builds(&[BuildTarget::Broker(form.profile()), BuildTarget::Test("alerts")])]
 }

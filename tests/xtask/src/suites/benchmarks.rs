@@ -1,12 +1,12 @@
 //! Measurements, and the tests that assert a speed. They need an idle machine and use a release build.
 
-use super::forwarding::Kafka;
+use super::forwarding::KafkaBroker;
 use super::{Suite, browser};
-use crate::cargo::{Profile, Target};
-use crate::context::{Context, User};
+use crate::cargo::{BuildProfile, BuildTarget};
+use crate::context::{StepContext, RunAs};
 use crate::error::Result;
 use crate::install;
-use crate::step::{Form, Load, Step};
+use crate::step::{SuiteForm, CpuLoad, Step};
 
 pub const SUITE: Suite = Suite {
     name: "benchmarks",
@@ -15,7 +15,7 @@ pub const SUITE: Suite = Suite {
     steps,
 };
 
-const BROKER: Target = Target::Broker(Profile::Release);
+const BROKER: BuildTarget = BuildTarget::Broker(BuildProfile::Release);
 const WRITE_DOCS: &str = "--write=docs/performance.md";
 /// Brokers from Debian: the name in the benchmark, and the package. FlashMQ takes part if `flashmq` is installed.
 const DEBIAN_BROKERS: [(&str, &str); 3] =
@@ -23,34 +23,34 @@ const DEBIAN_BROKERS: [(&str, &str); 3] =
 /// Brokers that are built from `tests/peers`.
 const RUST_BROKERS: [&str; 2] = ["rumqttd", "RMQTT"];
 
-fn steps(form: Form) -> Vec<Step> {
-    let timing = Step::new("timing", Load::Full, timing).installs(browser::REQUIREMENTS);
-    let mut steps = vec![timing.builds(&[BROKER, Target::Test("timing")])];
-    if form == Form::Short {
-        steps.push(Step::tool("brokers", Load::Full, "bench", Profile::Release, &["--only=Rollcall", "--rounds=1"]));
+fn steps(form: SuiteForm) -> Vec<Step> {
+    let timing = Step::new("timing", CpuLoad::Full, timing).installs(browser::REQUIREMENTS);
+    let mut steps = vec![timing.builds(&[BROKER, BuildTarget::Test("timing")])];
+    if form == SuiteForm::Short {
+        steps.push(Step::tool("brokers", CpuLoad::Full, "bench", BuildProfile::Release, &["--only=Rollcall", "--rounds=1"]));
         return steps;
     }
 
-    let forwarding = Step::new("forwarding", Load::Full, forwarding_cost).installs(&Kafka::requirements());
-    steps.push(Step::new("brokers", Load::Full, compare).builds(&[BROKER, Target::Tool("bench", Profile::Release)]));
-    steps.push(forwarding.builds(&[BROKER, Target::Tool("forwarding_cost", Profile::Release)]));
+    let forwarding = Step::new("forwarding", CpuLoad::Full, forwarding_cost).installs(&KafkaBroker::requirements());
+    steps.push(Step::new("brokers", CpuLoad::Full, compare).builds(&[BROKER, BuildTarget::Tool("bench", BuildProfile::Release)]));
+    steps.push(forwarding.builds(&[BROKER, BuildTarget::Tool("forwarding_cost", BuildProfile::Release)]));
     for tool in ["backlog", "growth", "hostile"] {
-        steps.push(Step::tool(tool, Load::Full, tool, Profile::Release, &[]));
+        steps.push(Step::tool(tool, CpuLoad::Full, tool, BuildProfile::Release, &[]));
     }
     for bench in ["codec", "inbox", "reaper", "roster"] {
-        steps.push(Step::new(bench, Load::Full, move |context| {
+        steps.push(Step::new(bench, CpuLoad::Full, move |context| {
             context.run_main(context.cargo().args(["bench", "--locked", "--workspace", "--bench", bench, "--"]))
         }));
     }
     steps
 }
 
-fn timing(context: &Context<'_>) -> Result {
-    context.run_main(context.integration_test(User::Current, "timing", &[])?.args(["--test-threads=1", "--nocapture"]))
+fn timing(context: &StepContext<'_>) -> Result {
+    context.run_main(context.integration_test(RunAs::Current, "timing", &[])?.args(["--test-threads=1", "--nocapture"]))
 }
 
 /// Installs the other brokers that take part, and runs the same load against each.
-fn compare(context: &Context<'_>) -> Result {
+fn compare(context: &StepContext<'_>) -> Result {
     let takes_part = |broker: &str| is_selected(broker, &context.options.step_arguments);
     let packages = DEBIAN_BROKERS.into_iter().filter(|(broker, _)| takes_part(broker)).map(|(_, package)| package);
     install::debian(&context.workspace.root, context.log, &packages.collect::<Vec<_>>())?;
@@ -59,7 +59,7 @@ fn compare(context: &Context<'_>) -> Result {
         cargo.args(["build", "--release", "--locked", "--manifest-path=tests/peers/Cargo.toml"]);
         context.run(cargo.arg("--target-dir=tests/peers/target"))?;
     }
-    context.run_main(context.command(context.binary("bench", Profile::Release)?).arg(WRITE_DOCS))
+    context.run_main(context.command(context.binary("bench", BuildProfile::Release)?).arg(WRITE_DOCS))
 }
 
 /// Returns whether the benchmark's `--only` option, a list of name prefixes, is absent or selects `broker`.
@@ -71,9 +71,9 @@ fn is_selected(broker: &str, arguments: &[String]) -> bool {
     }
 }
 
-fn forwarding_cost(context: &Context<'_>) -> Result {
-    let kafka = Kafka::start(context)?;
-    let mut tool = context.command(context.binary("forwarding_cost", Profile::Release)?);
+fn forwarding_cost(context: &StepContext<'_>) -> Result {
+    let kafka = KafkaBroker::start(context)?;
+    let mut tool = context.command(context.binary("forwarding_cost", BuildProfile::Release)?);
     context.run_main(tool.envs(kafka.environment()).arg(WRITE_DOCS))
 }
 

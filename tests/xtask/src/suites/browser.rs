@@ -1,19 +1,19 @@
 //! The live page in a browser.
 
 use super::{Suite, clients};
-use crate::cargo::Target;
-use crate::context::User;
+use crate::cargo::BuildTarget;
+use crate::context::RunAs;
 use crate::install::Requirement;
-use crate::step::{Form, Load, Step};
+use crate::step::{SuiteForm, CpuLoad, Step};
 
 pub const SUITE: Suite =
     Suite { name: "browser", about: "The live page in Chromium", about_long: "against a release build", steps };
 
 pub const REQUIREMENTS: &[Requirement] = &[Requirement::Debian(&["chromium", "mosquitto-clients"]), clients::NPM];
 
-fn steps(form: Form) -> Vec<Step> {
-    let step = Step::new("tests", Load::Heavy, |context| {
-        context.run_main(context.integration_test(User::Current, "browser", &[])?.arg("--test-threads=1"))
+fn steps(form: SuiteForm) -> Vec<Step> {
+    let step = Step::new("tests", CpuLoad::Heavy, |context| {
+        context.run_main(context.integration_test(RunAs::Current, "browser", &[])?.arg("--test-threads=1"))
     });
-    vec![step.installs(REQUIREMENTS).builds(&[Target::Broker(form.profile()), Target::Test("browser")])]
+    vec![step.installs(REQUIREMENTS).builds(&[BuildTarget::Broker(form.profile()), BuildTarget::Test("browser")])]
 }

@@ -2,9 +2,9 @@
 //! counts rise by a few percent on a busy machine.
 
 use super::Suite;
-use crate::cargo::Profile;
+use crate::cargo::BuildProfile;
 use crate::install::Requirement;
-use crate::step::{Form, Load, Step};
+use crate::step::{SuiteForm, CpuLoad, Step};
 
 pub const SUITE: Suite = Suite {
     name: "budget",
@@ -13,15 +13,15 @@ pub const SUITE: Suite = Suite {
     steps,
 };
 
-fn steps(form: Form) -> Vec<Step> {
+fn steps(form: SuiteForm) -> Vec<Step> {
     // The budgets are those of the dev profile.
-    let mut steps = vec![step("check", Profile::Dev, &["--check"])];
-    if form == Form::Long {
-        steps.push(step("release", Profile::Release, &[]));
+    let mut steps = vec![step("check", BuildProfile::Dev, &["--check"])];
+    if form == SuiteForm::Long {
+        steps.push(step("release", BuildProfile::Release, &[]));
     }
     steps
 }
 
-fn step(name: &'static str, profile: Profile, arguments: &'static [&'static str]) -> Step {
-    Step::tool(name, Load::Full, "budget", profile, arguments).installs(&[Requirement::Debian(&["valgrind"])])
+fn step(name: &'static str, profile: BuildProfile, arguments: &'static [&'static str]) -> Step {
+    Step::tool(name, CpuLoad::Full, "budget", profile, arguments).installs(&[Requirement::Debian(&["valgrind"])])
 }

@@ -4,9 +4,9 @@
 //! uses the programs' defaults, which are the documented promises.
 
 use super::Suite;
-use crate::cargo::Target;
-use crate::context::User;
-use crate::step::{Form, Load, Step};
+use crate::cargo::BuildTarget;
+use crate::context::RunAs;
+use crate::step::{SuiteForm, CpuLoad, Step};
 
 pub const SUITE: Suite = Suite {
     name: "chaos",
@@ -15,32 +15,32 @@ pub const SUITE: Suite = Suite {
     steps,
 };
 
-fn steps(form: Form) -> Vec<Step> {
+fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = match form {
-        Form::Short => short_runs(),
-        Form::Long => long_runs(),
+        SuiteForm::Short => short_runs(),
+        SuiteForm::Long => long_runs(),
     };
     let reconnects: &[&str] = form.pick(&["--devices=1000", "--outage=2", "--most=600"], &[]);
-    steps.push(Step::tool("reconnects", Load::Heavy, "reconnects", form.profile(), reconnects));
+    steps.push(Step::tool("reconnects", CpuLoad::Heavy, "reconnects", form.profile(), reconnects));
     steps.push(simulation(form));
     steps
 }
 
 fn short_runs() -> Vec<Step> {
-    let step = |name, load, arguments| chaos_step(Form::Short, name, load, arguments);
+    let step = |name, load, arguments| chaos_step(SuiteForm::Short, name, load, arguments);
     vec![
         // These two wait until a probe completes a round trip within seconds, which an overloaded machine prevents.
-        step("run", Load::Full, "run --minutes=0.3 --slack=10 --disk=128"),
-        step("durable", Load::Full, "run --profile=durable --minutes=0.3 --all-at-once=1 --subscribers=50 --rate=100"),
-        step("rolling", Load::Heavy, "rolling --connections=200 --most=120"),
-        step("mass", Load::Light, "mass --connections=500 --most-ms=60000"),
-        step("sinks", Load::Light, "sinks --transitions=2000 --kills=1"),
-        step("flood", Load::Heavy, "flood --light --seconds=4 --rate=500 --most-ms=60000"),
+        step("run", CpuLoad::Full, "run --minutes=0.3 --slack=10 --disk=128"),
+        step("durable", CpuLoad::Full, "run --profile=durable --minutes=0.3 --all-at-once=1 --subscribers=50 --rate=100"),
+        step("rolling", CpuLoad::Heavy, "rolling --connections=200 --most=120"),
+        step("mass", CpuLoad::Light, "mass --connections=500 --most-ms=60000"),
+        step("sinks", CpuLoad::Light, "sinks --transitions=2000 --kills=1"),
+        step("flood", CpuLoad::Heavy, "flood --light --seconds=4 --rate=500 --most-ms=60000"),
     ]
 }
 
 fn long_runs() -> Vec<Step> {
-    let step = |name, arguments| chaos_step(Form::Long, name, Load::Heavy, arguments);
+    let step = |name, arguments| chaos_step(SuiteForm::Long, name, CpuLoad::Heavy, arguments);
     vec![
         step("run", "run --nodes=5 --minutes=10"),
         step("durable", "run --profile=durable --nodes=5 --minutes=10 --all-at-once=5"),
@@ -54,11 +54,11 @@ fn long_runs() -> Vec<Step> {
     ]
 }
 
-fn chaos_step(form: Form, name: &'static str, load: Load, arguments: &'static str) -> Step {
+fn chaos_step(form: SuiteForm, name: &'static str, load: CpuLoad, arguments: &'static str) -> Step {
     let profile = form.profile();
     // Without root, `run` cannot mount its small disks, and would leave out the clients that fill them.
     let is_full_run = name == "run";
-    let user = if is_full_run { User::Root } else { User::Current };
+    let user = if is_full_run { RunAs::Root } else { RunAs::Current };
     let step = Step::new(name, load, move |context| {
         let mut chaos = context.command_as(user, context.binary("rollcall-chaos", profile)?);
         chaos.args(arguments.split(' ')).arg("--rollcall").arg(context.broker()?);
@@ -67,16 +67,16 @@ fn chaos_step(form: Form, name: &'static str, load: Load, arguments: &'static st
         }
         context.run_main(&mut chaos)
     });
-    step.builds(&[Target::Broker(profile), Target::Chaos(profile)])
+    step.builds(&[BuildTarget::Broker(profile), BuildTarget::Chaos(profile)])
 }
 
-fn simulation(form: Form) -> Step {
-    let step = Step::new("simulation", Load::Background, move |context| {
+fn simulation(form: SuiteForm) -> Step {
+    let step = Step::new("simulation", CpuLoad::Background, move |context| {
         let mut test = context.unit_test(form.profile(), "every_seed")?;
         if std::env::var_os("ROLLCALL_SEEDS").is_none() {
             test.env("ROLLCALL_SEEDS", form.pick("100", "10000"));
         }
         context.run_main(test.arg("--nocapture"))
     });
-    step.builds(&[Target::UnitTests(form.profile())])
+    step.builds(&[BuildTarget::UnitTests(form.profile())])
 }

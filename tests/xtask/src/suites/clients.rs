@@ -1,10 +1,10 @@
 //! Third-party clients and tools.
 
 use super::Suite;
-use crate::cargo::Target;
-use crate::context::User;
+use crate::cargo::BuildTarget;
+use crate::context::RunAs;
 use crate::install::Requirement;
-use crate::step::{Form, Load, Step};
+use crate::step::{SuiteForm, CpuLoad, Step};
 
 pub const SUITE: Suite = Suite {
     name: "clients",
@@ -24,9 +24,9 @@ const REQUIREMENTS: &[Requirement] = &[
     Requirement::Conda { prefix: "tests/clients/.storage", packages: &["minio-server=2025.01.20.14.49.07"] },
 ];
 
-fn steps(form: Form) -> Vec<Step> {
-    let step = Step::new("tests", Load::Heavy, |context| {
-        context.run_main(context.integration_test(User::Current, "clients", &[])?.arg("--test-threads=1"))
+fn steps(form: SuiteForm) -> Vec<Step> {
+    let step = Step::new("tests", CpuLoad::Heavy, |context| {
+        context.run_main(context.integration_test(RunAs::Current, "clients", &[])?.arg("--test-threads=1"))
     });
-    vec![step.installs(REQUIREMENTS).builds(&[Target::Broker(form.profile()), Target::Test("clients")])]
+    vec![step.installs(REQUIREMENTS).builds(&[BuildTarget::Broker(form.profile()), BuildTarget::Test("clients")])]
 }

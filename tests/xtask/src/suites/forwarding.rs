@@ -2,13 +2,13 @@
 
 mod kafka;
 
-pub use self::kafka::Kafka;
+pub use self::kafka::KafkaBroker;
 use super::Suite;
-use crate::cargo::Target;
-use crate::context::{Context, User};
+use crate::cargo::BuildTarget;
+use crate::context::{StepContext, RunAs};
 use crate::error::Result;
 use crate::install::Requirement;
-use crate::step::{Form, Load, Step};
+use crate::step::{SuiteForm, CpuLoad, Step};
 
 pub const SUITE: Suite = Suite {
     name: "forwarding",
@@ -17,29 +17,29 @@ pub const SUITE: Suite = Suite {
     steps,
 };
 
-fn steps(form: Form) -> Vec<Step> {
-    let mut steps = vec![Step::new("tests", Load::Heavy, all_tests)];
-    if form == Form::Long {
-        steps.push(Step::new("kafka", Load::Heavy, kafka_with_kills).installs(&Kafka::requirements()));
-        steps.push(Step::new("postgres", Load::Heavy, postgres_outage));
+fn steps(form: SuiteForm) -> Vec<Step> {
+    let mut steps = vec![Step::new("tests", CpuLoad::Heavy, all_tests)];
+    if form == SuiteForm::Long {
+        steps.push(Step::new("kafka", CpuLoad::Heavy, kafka_with_kills).installs(&KafkaBroker::requirements()));
+        steps.push(Step::new("postgres", CpuLoad::Heavy, postgres_outage));
     }
     let packages = Requirement::Debian(&["kcat", "mosquitto", "postgresql"]);
-    let targets = [Target::Broker(form.profile()), Target::Test("forwarding")];
+    let targets = [BuildTarget::Broker(form.profile()), BuildTarget::Test("forwarding")];
     steps.into_iter().map(|step| step.installs(&[packages]).builds(&targets)).collect()
 }
 
-fn all_tests(context: &Context<'_>) -> Result {
-    context.run_main(context.integration_test(User::Current, "forwarding", &[])?.arg("--test-threads=2"))
+fn all_tests(context: &StepContext<'_>) -> Result {
+    context.run_main(context.integration_test(RunAs::Current, "forwarding", &[])?.arg("--test-threads=2"))
 }
 
-fn kafka_with_kills(context: &Context<'_>) -> Result {
-    let kafka = Kafka::start(context)?;
-    let mut test = context.integration_test(User::Current, "forwarding", &["kafka::"])?;
+fn kafka_with_kills(context: &StepContext<'_>) -> Result {
+    let kafka = KafkaBroker::start(context)?;
+    let mut test = context.integration_test(RunAs::Current, "forwarding", &["kafka::"])?;
     test.envs(kafka.environment()).envs([("MESSAGES", "1000000"), ("KILLS", "9"), ("KILL_SECONDS", "20")]);
     context.run_main(test.args(["--nocapture", "--test-threads=1"]))
 }
 
-fn postgres_outage(context: &Context<'_>) -> Result {
-    let mut test = context.integration_test(User::Current, "forwarding", &["after_an_outage"])?;
+fn postgres_outage(context: &StepContext<'_>) -> Result {
+    let mut test = context.integration_test(RunAs::Current, "forwarding", &["after_an_outage"])?;
     context.run_main(test.env("OUTAGE_SECONDS", "300").arg("--nocapture"))
 }

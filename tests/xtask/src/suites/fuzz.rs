@@ -1,7 +1,7 @@
 //! Mutated MQTT packets.
 
 use super::Suite;
-use crate::step::{Form, Load, Step};
+use crate::step::{SuiteForm, CpuLoad, Step};
 
 pub const SUITE: Suite = Suite {
     name: "fuzz",
@@ -10,7 +10,7 @@ pub const SUITE: Suite = Suite {
     steps,
 };
 
-fn steps(form: Form) -> Vec<Step> {
+fn steps(form: SuiteForm) -> Vec<Step> {
     let seconds = form.pick("--seconds=10", "--seconds=600");
-    ["codec", "live"].map(|target| Step::tool(target, Load::Heavy, "fuzz", form.profile(), &[target, seconds])).into()
+    ["codec", "live"].map(|target| Step::tool(target, CpuLoad::Heavy, "fuzz", form.profile(), &[target, seconds])).into()
 }

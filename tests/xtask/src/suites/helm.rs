@@ -1,11 +1,11 @@
 //! The Helm chart, against a real Kubernetes API server.
 
 use super::Suite;
-use crate::cargo::Target;
-use crate::context::{Context, User};
+use crate::cargo::BuildTarget;
+use crate::context::{StepContext, RunAs};
 use crate::error::Result;
 use crate::install::Requirement;
-use crate::step::{Form, Load, Step};
+use crate::step::{SuiteForm, CpuLoad, Step};
 
 pub const SUITE: Suite = Suite {
     name: "helm",
@@ -30,21 +30,21 @@ const SHORT_RELEASE_TESTS: &[&str] = &[
     "Releases.test_a_job_makes_what_pods_need_and_an_upgrade_keeps_it",
 ];
 
-fn steps(form: Form) -> Vec<Step> {
+fn steps(form: SuiteForm) -> Vec<Step> {
     let steps = [
-        Step::new("pods", Load::Light, move |context| {
-            run_script(context, User::Root, "test_pods.py", form.pick(&["--short"], &[]))
+        Step::new("pods", CpuLoad::Light, move |context| {
+            run_script(context, RunAs::Root, "test_pods.py", form.pick(&["--short"], &[]))
         }),
-        Step::new("releases", Load::Heavy, move |context| {
-            run_script(context, User::Current, "test_releases.py", form.pick(SHORT_RELEASE_TESTS, &[]))
+        Step::new("releases", CpuLoad::Heavy, move |context| {
+            run_script(context, RunAs::Current, "test_releases.py", form.pick(SHORT_RELEASE_TESTS, &[]))
         }),
-        Step::new("chart", Load::Background, |context| run_script(context, User::Current, "test_chart.py", &[])),
+        Step::new("chart", CpuLoad::Background, |context| run_script(context, RunAs::Current, "test_chart.py", &[])),
     ];
-    steps.map(|step| step.installs(REQUIREMENTS).builds(&[Target::Broker(form.profile())])).into()
+    steps.map(|step| step.installs(REQUIREMENTS).builds(&[BuildTarget::Broker(form.profile())])).into()
 }
 
 /// Runs a test script of `tests/helm` against the broker.
-pub fn run_script(context: &Context<'_>, user: User, script: &str, arguments: &[&str]) -> Result {
+pub fn run_script(context: &StepContext<'_>, user: RunAs, script: &str, arguments: &[&str]) -> Result {
     let mut python = context.command_as(user, context.path(PYTHON));
     context.run_main(python.arg(format!("tests/helm/{script}")).arg(context.broker()?).args(arguments))
 }

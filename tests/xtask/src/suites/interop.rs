@@ -1,10 +1,10 @@
 //! Cluster tests that need other programs, or root.
 
 use super::Suite;
-use crate::cargo::Target;
-use crate::context::User;
+use crate::cargo::BuildTarget;
+use crate::context::RunAs;
 use crate::install::Requirement;
-use crate::step::{Form, Load, Step};
+use crate::step::{SuiteForm, CpuLoad, Step};
 
 pub const SUITE: Suite = Suite {
     name: "interop",
@@ -17,10 +17,10 @@ pub const SUITE: Suite = Suite {
 const PACKAGES: &[&str] =
     &["erlang-base", "erlang-crypto", "erlang-mnesia", "mosquitto", "mosquitto-clients", "openssl"];
 
-fn steps(form: Form) -> Vec<Step> {
-    let step = Step::new("tests", Load::Heavy, |context| {
-        context.run_main(context.integration_test(User::Root, "interop", &[])?.arg("--test-threads=2"))
+fn steps(form: SuiteForm) -> Vec<Step> {
+    let step = Step::new("tests", CpuLoad::Heavy, |context| {
+        context.run_main(context.integration_test(RunAs::Root, "interop", &[])?.arg("--test-threads=2"))
     });
     let step = step.installs(&[Requirement::Debian(PACKAGES)]);
-    vec![step.builds(&[Target::Broker(form.profile()), Target::Test("interop")])]
+    vec![step.builds(&[BuildTarget::Broker(form.profile()), BuildTarget::Test("interop")])]
 }

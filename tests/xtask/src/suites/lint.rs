@@ -4,11 +4,11 @@ mod licences;
 mod scripts;
 
 use super::{Suite, clients};
-use crate::cargo::Target;
-use crate::context::Context;
+use crate::cargo::BuildTarget;
+use crate::context::StepContext;
 use crate::error::{Result, WithPath};
 use crate::install;
-use crate::step::{Form, Load, Step};
+use crate::step::{SuiteForm, CpuLoad, Step};
 use crate::workspace::remove_dir;
 
 pub const SUITE: Suite = Suite {
@@ -21,31 +21,31 @@ pub const SUITE: Suite = Suite {
 const PAGE_DIR: &str = "broker/web/page";
 const FEATURE_SETS: [&str; 5] = ["", "kafka", "postgres", "s3", "tui"];
 
-fn steps(form: Form) -> Vec<Step> {
+fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = vec![
-        Step::new("format", Load::Background, format),
-        Step::new("licences", Load::Background, licences::check),
-        Step::new("page", Load::Background, type_check_page).installs(&[clients::NPM]),
+        Step::new("format", CpuLoad::Background, format),
+        Step::new("licences", CpuLoad::Background, licences::check),
+        Step::new("page", CpuLoad::Background, type_check_page).installs(&[clients::NPM]),
     ];
     steps.extend(scripts::steps());
     // A run that builds every target compiles with Clippy, so the build is the lint.
-    steps.push(Step::new("clippy", Load::Background, check_xtask).builds(&[Target::Everything]));
-    if form == Form::Long {
-        steps.push(Step::new("features", Load::Full, check_features));
+    steps.push(Step::new("clippy", CpuLoad::Background, check_xtask).builds(&[BuildTarget::Everything]));
+    if form == SuiteForm::Long {
+        steps.push(Step::new("features", CpuLoad::Full, check_features));
     }
     steps
 }
 
-fn format(context: &Context<'_>) -> Result {
+fn format(context: &StepContext<'_>) -> Result {
     context.run_main(context.cargo().args(["fmt", "--all", "--check"]))
 }
 
 /// Lints and tests this crate, which the build stages leave out.
-fn check_xtask(context: &Context<'_>) -> Result {
+fn check_xtask(context: &StepContext<'_>) -> Result {
     context.run_main(context.cargo().args(["test", "--locked", "--package=xtask"]))
 }
 
-fn check_features(context: &Context<'_>) -> Result {
+fn check_features(context: &StepContext<'_>) -> Result {
     for features in FEATURE_SETS {
         let mut cargo = context.command("cargo");
         cargo.args(["clippy", "--locked", "--package=rollcall", "--no-default-features", "--features", features]);
@@ -55,7 +55,7 @@ fn check_features(context: &Context<'_>) -> Result {
 }
 
 /// Checks a copy of the page, so that its `node_modules` stay out of the source tree.
-fn type_check_page(context: &Context<'_>) -> Result {
+fn type_check_page(context: &StepContext<'_>) -> Result {
     let copy = context.output_path("page");
     remove_dir(&copy.join("src"))?;
     std::fs::create_dir_all(&copy).with_path(&copy)?;

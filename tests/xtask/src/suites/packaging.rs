@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use super::Suite;
-use crate::cargo::Target;
-use crate::context::{Context, User};
+use crate::cargo::BuildTarget;
+use crate::context::{StepContext, RunAs};
 use crate::error::Result;
 use crate::install::Requirement;
-use crate::step::{Form, Load, Step};
+use crate::step::{SuiteForm, CpuLoad, Step};
 
 pub const SUITE: Suite = Suite {
     name: "packaging",
@@ -22,31 +22,31 @@ const CHECKS: &str = "tests/package_checks.py";
 /// Arguments of `unshare`. All mounts and processes end with the command.
 const NAMESPACES: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
 
-fn steps(form: Form) -> Vec<Step> {
-    let broker = [Target::Broker(form.profile())];
+fn steps(form: SuiteForm) -> Vec<Step> {
+    let broker = [BuildTarget::Broker(form.profile())];
     vec![
-        Step::new("image", Load::Heavy, image).installs(&[Requirement::Debian(IMAGE_PACKAGES)]).builds(&broker),
-        Step::new("deb", Load::Light, deb).installs(&[Requirement::Debian(DEB_PACKAGES)]).builds(&broker),
+        Step::new("image", CpuLoad::Heavy, image).installs(&[Requirement::Debian(IMAGE_PACKAGES)]).builds(&broker),
+        Step::new("deb", CpuLoad::Light, deb).installs(&[Requirement::Debian(DEB_PACKAGES)]).builds(&broker),
     ]
 }
 
 /// Builds the Debian package as `target/xtask/<name>`.
-pub fn build_deb(context: &Context<'_>, name: &str) -> Result<PathBuf> {
+pub fn build_deb(context: &StepContext<'_>, name: &str) -> Result<PathBuf> {
     let package = context.output_path(name);
     context.run(context.command("packaging/deb").arg(context.broker()?).arg(&package))?;
     Ok(package)
 }
 
-fn image(context: &Context<'_>) -> Result {
+fn image(context: &StepContext<'_>) -> Result {
     let architecture = context.log.capture(context.command("dpkg").arg("--print-architecture"))?;
     let sbom = context.output_path("rollcall.cdx.json");
     context.run(context.command("packaging/sbom").arg(architecture.trim()).arg(&sbom))?;
-    context.run(context.command_as(User::Root, "python3").args([CHECKS, "image"]).arg(context.broker()?).arg(sbom))
+    context.run(context.command_as(RunAs::Root, "python3").args([CHECKS, "image"]).arg(context.broker()?).arg(sbom))
 }
 
-fn deb(context: &Context<'_>) -> Result {
+fn deb(context: &StepContext<'_>) -> Result {
     let package = build_deb(context, "packaging.deb")?;
     context.run(context.command("python3").args([CHECKS, "deb"]).arg(&package))?;
-    let mut guide = context.command_as(User::Root, "unshare");
+    let mut guide = context.command_as(RunAs::Root, "unshare");
     context.run(guide.args(NAMESPACES).args(["python3", "tests/server_guide.py"]).arg(package).arg("docs/server.md"))
 }

@@ -1,11 +1,11 @@
 //! The procedures of `docs/recovery.md`, command by command.
 
 use super::{Suite, helm, packaging};
-use crate::cargo::Target;
-use crate::context::{Context, User};
+use crate::cargo::BuildTarget;
+use crate::context::{StepContext, RunAs};
 use crate::error::Result;
 use crate::install::Requirement;
-use crate::step::{Form, Load, Step};
+use crate::step::{SuiteForm, CpuLoad, Step};
 
 pub const SUITE: Suite = Suite {
     name: "recovery",
@@ -14,21 +14,21 @@ pub const SUITE: Suite = Suite {
     steps,
 };
 
-fn steps(form: Form) -> Vec<Step> {
-    let machines = Step::new("machines", Load::Light, move |context| machines(context, form));
-    let kubernetes = Step::new("kubernetes", Load::Heavy, move |context| {
-        helm::run_script(context, User::Root, "test_recovery.py", form.pick(&["majority"], &[]))
+fn steps(form: SuiteForm) -> Vec<Step> {
+    let machines = Step::new("machines", CpuLoad::Light, move |context| machines(context, form));
+    let kubernetes = Step::new("kubernetes", CpuLoad::Heavy, move |context| {
+        helm::run_script(context, RunAs::Root, "test_recovery.py", form.pick(&["majority"], &[]))
     });
-    let broker = [Target::Broker(form.profile())];
+    let broker = [BuildTarget::Broker(form.profile())];
     let packages = Requirement::Debian(&["binutils", "ca-certificates", "iproute2", "openssl", "systemd"]);
     vec![machines.installs(&[packages]).builds(&broker), kubernetes.installs(helm::REQUIREMENTS).builds(&broker)]
 }
 
-fn machines(context: &Context<'_>, form: Form) -> Result {
+fn machines(context: &StepContext<'_>, form: SuiteForm) -> Result {
     let package = packaging::build_deb(context, "recovery.deb")?;
-    let mut python = context.command_as(User::Root, "python3");
+    let mut python = context.command_as(RunAs::Root, "python3");
     python.arg("tests/recovery_machines.py").arg(package);
-    if form == Form::Short {
+    if form == SuiteForm::Short {
         python.arg("--short");
     }
     context.run_main(&mut python)

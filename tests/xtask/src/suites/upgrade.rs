@@ -4,10 +4,10 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::Suite;
-use crate::cargo::{Profile, Target};
-use crate::context::{Context, User};
+use crate::cargo::{BuildProfile, BuildTarget};
+use crate::context::{StepContext, RunAs};
 use crate::error::{Result, WithPath};
-use crate::step::{Form, Load, Step};
+use crate::step::{SuiteForm, CpuLoad, Step};
 
 pub const SUITE: Suite = Suite {
     name: "upgrade",
@@ -19,27 +19,27 @@ pub const SUITE: Suite = Suite {
 /// A released version. Its feature level must be lower than the current one, because the test waits for it to rise.
 const DEFAULT_OLD_COMMIT: &str = "070479c";
 
-fn steps(form: Form) -> Vec<Step> {
-    let broker = Target::Broker(Profile::Dev);
-    let mut steps = vec![Step::new("data", Load::Light, old_data).builds(&[broker, Target::Test("cluster")])];
-    if form == Form::Long {
-        let targets = [broker, Target::Tool("upgrade", Profile::Dev)];
-        steps.push(Step::new("rolling", Load::Heavy, rolling_upgrade).builds(&targets));
+fn steps(form: SuiteForm) -> Vec<Step> {
+    let broker = BuildTarget::Broker(BuildProfile::Dev);
+    let mut steps = vec![Step::new("data", CpuLoad::Light, old_data).builds(&[broker, BuildTarget::Test("cluster")])];
+    if form == SuiteForm::Long {
+        let targets = [broker, BuildTarget::Tool("upgrade", BuildProfile::Dev)];
+        steps.push(Step::new("rolling", CpuLoad::Heavy, rolling_upgrade).builds(&targets));
     }
     steps
 }
 
-fn old_data(context: &Context<'_>) -> Result {
-    context.run_main(&mut context.integration_test(User::Current, "cluster", &["old_formats::"])?)
+fn old_data(context: &StepContext<'_>) -> Result {
+    context.run_main(&mut context.integration_test(RunAs::Current, "cluster", &["old_formats::"])?)
 }
 
-fn rolling_upgrade(context: &Context<'_>) -> Result {
+fn rolling_upgrade(context: &StepContext<'_>) -> Result {
     let old_broker = build_commit(context, context.options.upgrade_from.as_deref().unwrap_or(DEFAULT_OLD_COMMIT))?;
-    context.run_main(context.command(context.binary("upgrade", Profile::Dev)?).arg("--old").arg(old_broker))
+    context.run_main(context.command(context.binary("upgrade", BuildProfile::Dev)?).arg("--old").arg(old_broker))
 }
 
 /// Builds the broker of `revision` below `target/xtask/upgrade`, and returns its path.
-fn build_commit(context: &Context<'_>, revision: &str) -> Result<PathBuf> {
+fn build_commit(context: &StepContext<'_>, revision: &str) -> Result<PathBuf> {
     let mut git = context.command("git");
     let commit = context.log.capture(git.args(["rev-parse", "--verify", &format!("{revision}^{{commit}}")]))?;
     let commit = commit.trim();

@@ -15,43 +15,43 @@ use ureq::http::{HeaderValue, Method, Request};
 use crate::Refusal;
 
 /// After so many failures in a row, the server is not asked for a while.
-pub const FAILURES: u32 = 5;
+pub const MAX_CONSECUTIVE_FAILURES: u32 = 5;
 /// Servers and proxies commonly refuse request lines and headers from about this size on.
 const MAX_ORDINARY_REQUEST_BYTES: usize = 4 << 10;
 /// Errors that a client can cause are logged at most this often.
 const CLIENT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-pub struct Server {
+pub struct AuthServerClient {
     agent: Agent,
     timeout: Duration,
-    pause: Duration,
-    at_once: Semaphore,
-    health: Mutex<Health>,
+    open_duration: Duration,
+    request_permits: Semaphore,
+    breaker: Mutex<CircuitBreaker>,
     client_error_logged_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
-struct Health {
+struct CircuitBreaker {
     failures: u32,
-    paused_until: Option<Instant>,
+    open_until: Option<Instant>,
 }
 
 /// What the server has answered.
-pub struct Reply {
+pub struct AuthServerResponse {
     pub status: u16,
     /// Whether its content type is that of a form.
     pub is_form: bool,
     pub body: Vec<u8>,
 }
 
-impl Server {
-    pub fn new(config: &config::Authenticator, follows_redirects: bool) -> Self {
-        Server {
-            agent: if follows_redirects { web::agent(config.timeout) } else { web::agent_for(config.timeout, None, 0) },
+impl AuthServerClient {
+    pub fn new(config: &config::HttpAuthSection, follows_redirects: bool) -> Self {
+        AuthServerClient {
+            agent: if follows_redirects { web::agent(config.timeout) } else { web::custom_agent(config.timeout, None, 0) },
             timeout: config.timeout,
-            pause: config.pause,
-            at_once: Semaphore::new(config.at_once),
-            health: Mutex::default(),
+            open_duration: config.circuit_breaker_timeout,
+            request_permits: Semaphore::new(config.max_concurrent_requests),
+            breaker: Mutex::default(),
             client_error_logged_at: Mutex::default(),
         }
     }
@@ -60,58 +60,58 @@ impl Server {
     ///
     /// # Errors
     /// [`Refusal::Busy`] if there is no answer, or none that `read` understands.
-    pub async fn ask<T>(
+    pub async fn request<T>(
         &self,
-        key: &'static str,
+        config_key: &'static str,
         request: Request<Vec<u8>>,
-        read: impl FnOnce(Reply) -> Result<T, String>,
+        parse: impl FnOnce(AuthServerResponse) -> Result<T, String>,
     ) -> Result<T, Refusal> {
-        if self.health.lock().paused_until.is_some_and(|until| Instant::now() < until) {
+        if self.breaker.lock().open_until.is_some_and(|until| Instant::now() < until) {
             return Err(Refusal::Busy);
         }
         // Never closed.
-        let Ok(Ok(_turn)) = timeout(self.timeout, self.at_once.acquire()).await else { return Err(Refusal::Busy) };
+        let Ok(Ok(_permit)) = timeout(self.timeout, self.request_permits.acquire()).await else { return Err(Refusal::Busy) };
         let agent = self.agent.clone();
         let is_unusual = is_unusual(&request);
-        let answer = match spawn_blocking(move || send(&agent, key, request)).await {
-            Ok(Ok(Reply { status: 429, .. })) => {
-                self.log_client_error(key, "it answers 429");
+        let result = match spawn_blocking(move || send_blocking(&agent, config_key, request)).await {
+            Ok(Ok(AuthServerResponse { status: 429, .. })) => {
+                self.log_client_error(config_key, "it answers 429");
                 return Err(Refusal::Busy);
             }
-            Ok(Ok(reply)) => read(reply).map_err(|why| format!("{key}: {why}")),
+            Ok(Ok(reply)) => parse(reply).map_err(|error| format!("{config_key}: {error}")),
             Ok(Err(error)) => Err(error.to_string()),
             Err(error) => Err(error.to_string()),
         };
-        match answer {
-            Ok(answer) => {
-                *self.health.lock() = Health::default();
-                Ok(answer)
+        match result {
+            Ok(parsed) => {
+                *self.breaker.lock() = CircuitBreaker::default();
+                Ok(parsed)
             }
             // A stranger must not be able to pause the server for everybody by sending what it cannot handle.
             Err(error) if is_unusual => {
-                self.log_client_error(key, &error);
+                self.log_client_error(config_key, &error);
                 Err(Refusal::Busy)
             }
-            Err(error) => Err(self.failed(&error)),
+            Err(error) => Err(self.record_failure(&error)),
         }
     }
 
     /// Logs an error that concerns only one client. It does not count as a failure of the server.
-    pub fn log_client_error(&self, key: &str, error: &str) {
+    pub fn log_client_error(&self, config_key: &str, error: &str) {
         let mut logged_at = self.client_error_logged_at.lock();
         if logged_at.is_none_or(|at| at.elapsed() >= CLIENT_ERROR_LOG_INTERVAL) {
             *logged_at = Some(Instant::now());
-            tracing::warn!(key, error, "the server of access.http rejected the request about a client");
+            tracing::warn!(config_key, error, "the server of access.http rejected the request about a client");
         }
     }
 
-    pub fn failed(&self, error: &str) -> Refusal {
-        let mut health = self.health.lock();
-        health.failures += 1;
-        if health.failures >= FAILURES {
+    pub fn record_failure(&self, error: &str) -> Refusal {
+        let mut breaker = self.breaker.lock();
+        breaker.failures += 1;
+        if breaker.failures >= MAX_CONSECUTIVE_FAILURES {
             // The count stays: after the pause, a single failure begins the next one.
-            health.paused_until = Some(Instant::now() + self.pause);
-            tracing::warn!(error, pause = ?self.pause, "clients are refused for a while: the server of access.http has failed too often");
+            breaker.open_until = Some(Instant::now() + self.open_duration);
+            tracing::warn!(error, pause = ?self.open_duration, "clients are refused for a while: the server of access.http has failed too often");
         } else {
             tracing::warn!(error, "the server of access.http could not be asked about a client");
         }
@@ -130,15 +130,15 @@ fn is_unusual(request: &Request<Vec<u8>>) -> bool {
     parts.iter().map(|part| part.len()).sum::<usize>() > MAX_ORDINARY_REQUEST_BYTES || parts.iter().any(has_escape)
 }
 
-fn send(agent: &Agent, key: &str, request: Request<Vec<u8>>) -> Result<Reply, WebError> {
-    let answer = if request.method() == Method::GET { agent.run(request.map(drop)) } else { agent.run(request) };
-    let content_type = answer.as_ref().ok().and_then(|answer| answer.headers().get("content-type"));
+fn send_blocking(agent: &Agent, config_key: &str, request: Request<Vec<u8>>) -> Result<AuthServerResponse, WebError> {
+    let response = if request.method() == Method::GET { agent.run(request.map(drop)) } else { agent.run(request) };
+    let content_type = response.as_ref().ok().and_then(|response| response.headers().get("content-type"));
     let is_form = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/x-www-form-urlencoded"));
-    let name = SecretUrl::from(key);
-    let (status, body) = web::read_any(&name, answer)?;
+    let name = SecretUrl::from(config_key);
+    let (status, body) = web::read_status_and_body(&name, response)?;
     // None of these says anything about the client. A redirect often leads to a page for signing in, which answers 200.
     if matches!(status, 300..400 | 500..) {
         return Err(WebError::Status { url: name, status });
     }
-    Ok(Reply { status, is_form, body })
+    Ok(AuthServerResponse { status, is_form, body })
 }

@@ -1,50 +1,50 @@
 //! A request with placeholders such as `${username}` in its URL, its headers and its fields, as EMQX has them.
 
-use rollcall_config::Secret;
+use rollcall_config::SecretString;
 use rollcall_config::access::HttpMethod;
 use rollcall_outbound::web::encoded;
 use serde_json::{Map, Value};
 use ureq::http::header::{AUTHORIZATION, CONTENT_TYPE};
 use ureq::http::{HeaderName, Method, Request};
 
-use crate::policy::filled_in;
+use crate::policy::expand_variables;
 
 /// Placeholders of all requests.
-const OF_CLIENTS: [&str; 8] =
+const COMMON_PLACEHOLDERS: [&str; 8] =
     ["username", "clientid", "peerhost", "cert_common_name", "cert_subject", "proto_name", "mountpoint", "token"];
-const FORM: &str = "application/x-www-form-urlencoded";
+const FORM_CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
 
 /// A request as the configuration describes it.
 #[derive(Clone, Copy)]
-pub struct Settings<'a> {
+pub struct RequestTemplateConfig<'a> {
     /// The key of the URL.
-    pub key: &'static str,
+    pub config_key: &'static str,
     pub url: &'a str,
     pub method: HttpMethod,
     pub headers: &'a [String],
     pub body: &'a [String],
-    pub token: Option<&'a Secret>,
+    pub token: Option<&'a SecretString>,
     /// Placeholders that are sent as fields if the configuration names none.
-    pub usual: &'a [&'a str],
+    pub default_fields: &'a [&'a str],
     /// Placeholders that only this request has. One that ends in a dot is followed by any name.
-    pub special: &'a [&'a str],
+    pub extra_placeholders: &'a [&'a str],
 }
 
-pub struct Template {
-    pub key: &'static str,
+pub struct RequestTemplate {
+    pub config_key: &'static str,
     url: String,
     method: HttpMethod,
     headers: Vec<(HeaderName, String)>,
     fields: Vec<(String, String)>,
-    token: Option<Secret>,
+    token: Option<SecretString>,
 }
 
-impl Template {
+impl RequestTemplate {
     /// # Errors
     /// What is wrong with the settings.
-    pub fn new(settings: Settings<'_>) -> Result<Self, String> {
-        let Settings { key, url, method, headers, body, token, usual, special } = settings;
-        let wrong = |why: &str| format!("the request to {key}: {why}");
+    pub fn new(settings: RequestTemplateConfig<'_>) -> Result<Self, String> {
+        let RequestTemplateConfig { config_key, url, method, headers, body, token, default_fields, extra_placeholders } = settings;
+        let wrong = |why: &str| format!("the request to {config_key}: {why}");
         let header = |line: &String| {
             let (name, value) = line.split_once(':')?;
             Some((name.trim().parse().ok()?, value.trim().to_owned()))
@@ -56,22 +56,22 @@ impl Template {
         let fields = body.iter().map(field).collect::<Option<Vec<_>>>();
         let mut fields = fields.ok_or_else(|| wrong("write each field of the body as \"name=value\""))?;
         if fields.is_empty() && !url.contains("${") {
-            fields.extend(usual.iter().map(|name| ((*name).to_owned(), format!("${{{name}}}"))));
+            fields.extend(default_fields.iter().map(|name| ((*name).to_owned(), format!("${{{name}}}"))));
         }
-        let mut template = Template { key, url: url.to_owned(), method, headers, fields, token: token.cloned() };
+        let mut template = RequestTemplate { config_key, url: url.to_owned(), method, headers, fields, token: token.cloned() };
         if token.is_some() && !template.uses("token") && template.header(&AUTHORIZATION).is_none() {
             template.headers.push((AUTHORIZATION, "Bearer ${token}".into()));
         }
         if method == HttpMethod::Post && template.header(&CONTENT_TYPE).is_none() {
             template.headers.push((CONTENT_TYPE, "application/json".into()));
         }
-        template.check(&[&OF_CLIENTS[..], special].concat()).map_err(|why| wrong(&why))?;
+        template.check(&[&COMMON_PLACEHOLDERS[..], extra_placeholders].concat()).map_err(|why| wrong(&why))?;
         Ok(template)
     }
 
     fn check(&self, known: &[&str]) -> Result<(), String> {
         let is_known =
-            |name: &str| name == "$" || known.iter().any(|it| *it == name || it.ends_with('.') && name.starts_with(it));
+            |name: &str| name == "$" || known.iter().any(|candidate| *candidate == name || candidate.ends_with('.') && name.starts_with(candidate));
         let mut names = self.texts().flat_map(|text| text.split("${").skip(1)).filter_map(|rest| rest.split_once('}'));
         if let Some((name, _)) = names.find(|(name, _)| !is_known(name)) {
             return Err(format!("there is no placeholder ${{{name}}}, only {}", known.join(", ")));
@@ -79,7 +79,7 @@ impl Template {
         if self.url.split(['/', '?']).nth(2).is_some_and(|host| host.contains("${")) {
             return Err("the host must not have a placeholder, or clients could choose the server".into());
         }
-        self.request(&|_| Some("x"))
+        self.render(&|_| Some("x"))
             .map(drop)
             .ok_or_else(|| "the URL or a header is not valid, or a } is missing".into())
     }
@@ -99,14 +99,14 @@ impl Template {
     }
 
     /// A placeholder without a value is empty. `None` if a value cannot stand in its place, such as a line break in a header.
-    pub fn request<'a>(&'a self, values: &dyn Fn(&str) -> Option<&'a str>) -> Option<Request<Vec<u8>>> {
+    pub fn render<'a>(&'a self, values: &dyn Fn(&str) -> Option<&'a str>) -> Option<Request<Vec<u8>>> {
         let value = |name: &str| match name {
             "token" => self.token.as_ref().map_or("", |token| token),
             "proto_name" => "MQTT",
             other => values(other).unwrap_or_default(),
         };
-        let filled = |text: &str| filled_in(text, |name| Some(value(name)));
-        let mut url = filled_in(&self.url, |name| Some(encoded(value(name))))?;
+        let filled = |text: &str| expand_variables(text, |name| Some(value(name)));
+        let mut url = expand_variables(&self.url, |name| Some(encoded(value(name))))?;
         if url.split('?').next()?.split('/').any(|part| matches!(part, "." | "..")) {
             return None;
         }
@@ -127,7 +127,7 @@ impl Template {
                 }
                 (Method::GET, String::new())
             }
-            HttpMethod::Post if self.header(&CONTENT_TYPE)?.starts_with(FORM) => (Method::POST, form.join("&")),
+            HttpMethod::Post if self.header(&CONTENT_TYPE)?.starts_with(FORM_CONTENT_TYPE) => (Method::POST, form.join("&")),
             HttpMethod::Post => (Method::POST, Value::Object(object).to_string()),
         };
         let mut request = Request::builder().method(method).uri(url);
@@ -142,31 +142,31 @@ impl Template {
 mod tests {
     use super::*;
 
-    fn template(url: &str, header: &str) -> Result<Template, String> {
+    fn template(url: &str, header: &str) -> Result<RequestTemplate, String> {
         let headers = &[header.to_owned()];
         let body = &["name=${username}".to_owned()];
-        Template::new(Settings {
-            key: "url",
+        RequestTemplate::new(RequestTemplateConfig {
+            config_key: "url",
             url,
             method: HttpMethod::Get,
             headers,
             body,
             token: None,
-            usual: &[],
-            special: &[],
+            default_fields: &[],
+            extra_placeholders: &[],
         })
     }
 
     #[test]
-    fn what_a_client_calls_itself_stays_in_its_place_in_a_request() {
+    fn client_values_cannot_escape_their_placeholder() {
         let template = template("http://localhost/users/${username}?v=1", "x-user: ${username}").expect("it is good");
-        let url = |name: &'static str| template.request(&|_| Some(name)).map(|request| request.uri().to_string());
+        let url = |name: &'static str| template.render(&|_| Some(name)).map(|request| request.uri().to_string());
         assert_eq!(url("a/b&c=").as_deref(), Some("http://localhost/users/a%2Fb%26c%3D?v=1&name=a%2Fb%26c%3D"));
         assert_eq!([url(".."), url("a\r\nb")], [None, None]);
     }
 
     #[test]
-    fn a_wrong_template_is_refused() {
+    fn invalid_template_is_rejected() {
         for (url, header) in [
             ("${username}/", "a: b"),
             ("localhost/${user}", "a: b"),

@@ -3,23 +3,23 @@
 use std::collections::BTreeMap;
 
 use axum::{extract::State, http::StatusCode};
-use rollcall_cluster::{Cluster, Refused};
+use rollcall_cluster::{Cluster, OperationError};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::topic;
-use rollcall_sinks::definition::{Kind, Sink};
-use rollcall_sinks::journal::{POSITIONS, Position};
-use rollcall_sinks::{Entry, SINKS};
+use rollcall_sinks::definition::{SinkKind, Sink};
+use rollcall_sinks::journal::{POSITIONS_SECTION, SinkPosition};
+use rollcall_sinks::{SinkEntry, SINKS_SECTION};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::extract::{BodyOf, PathOf};
+use crate::extract::{ApiJson, ApiPath};
 use crate::problem::Problem;
-use crate::registry::{decode, encode, find};
+use crate::registry::{decode_entry, encode_entry, find_entry};
 use crate::state::AdminState;
 
 /// How often a replay is tried while the sink stores a newer position at the same moment.
-const ATTEMPTS: u32 = 5;
+const MAX_REPLAY_ATTEMPTS: u32 = 5;
 
 /// Pauses a sink. What it should get waits for it.
 #[utoipa::path(
@@ -32,9 +32,9 @@ const ATTEMPTS: u32 = 5;
         (status = 409, description = "Somebody else changed the entry at the same time, or a node has an earlier version", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn pause_sink(State(state): State<AdminState>, PathOf(name): PathOf<String>) -> Result<StatusCode, Problem> {
-    state.sinks()?.require_upgrade().await?;
-    change(&state, &name, |entry| entry.paused = true).await
+pub async fn pause_sink(State(state): State<AdminState>, ApiPath(name): ApiPath<String>) -> Result<StatusCode, Problem> {
+    state.sinks()?.require_bridge_support().await?;
+    update_sink_entry(&state, &name, |entry| entry.paused = true).await
 }
 
 /// Lets a paused sink go on where it was.
@@ -48,27 +48,27 @@ pub async fn pause_sink(State(state): State<AdminState>, PathOf(name): PathOf<St
         (status = 409, description = "Somebody else changed the entry at the same time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn resume_sink(State(state): State<AdminState>, PathOf(name): PathOf<String>) -> Result<StatusCode, Problem> {
-    change(&state, &name, |entry| entry.paused = false).await
+pub async fn resume_sink(State(state): State<AdminState>, ApiPath(name): ApiPath<String>) -> Result<StatusCode, Problem> {
+    update_sink_entry(&state, &name, |entry| entry.paused = false).await
 }
 
 /// The node that serves a sink starts over whenever its entry changes.
-pub(super) async fn change(
+pub(super) async fn update_sink_entry(
     state: &AdminState,
     name: &str,
-    change: impl FnOnce(&mut Entry),
+    change: impl FnOnce(&mut SinkEntry),
 ) -> Result<StatusCode, Problem> {
-    let before = find(state, SINKS, name)?;
-    let mut entry: Entry = decode(name, &before)?;
+    let before = find_entry(state, SINKS_SECTION, name)?;
+    let mut entry: SinkEntry = decode_entry(name, &before)?;
     change(&mut entry);
-    state.cluster()?.exchange(SINKS, name, Some(before), encode(&entry)?).await?;
+    state.cluster()?.compare_and_swap(SINKS_SECTION, name, Some(before), encode_entry(&entry)?).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Where a replay begins.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Replay {
+#[schema(as = Replay)] pub struct ReplayRequest {
     /// After the event with this `seq`, or after the message at this position.
     after: Option<u64>,
     /// For a Kafka source instead: the next offset for some of its `TOPIC/PARTITION`.
@@ -76,24 +76,24 @@ pub struct Replay {
     offsets: BTreeMap<String, u64>,
 }
 
-impl Replay {
+impl ReplayRequest {
     /// A position only goes back, so that nothing is skipped.
-    fn rewind(&self, cluster: &Cluster, sink: &Sink, mut position: Position) -> Result<Position, String> {
-        let within = |what: &str, wanted: u64, first: u64, last: u64| {
+    fn rewind(&self, cluster: &Cluster, sink: &Sink, mut position: SinkPosition) -> Result<SinkPosition, String> {
+        let check_range = |field: &str, wanted: u64, first: u64, last: u64| {
             (first..=last)
                 .contains(&wanted)
                 .then_some(wanted)
-                .ok_or(format!("{what}: it can be from {first} to {last}"))
+                .ok_or(format!("{field}: it can be from {first} to {last}"))
         };
-        match (self.after, self.offsets.is_empty(), sink.r#type == Kind::KafkaSource) {
-            (Some(after), true, false) if sink.gets_events() => {
-                position.after = within("after", after, cluster.events().first().0.saturating_sub(1), position.after)?;
+        match (self.after, self.offsets.is_empty(), sink.r#type == SinkKind::KafkaSource) {
+            (Some(after), true, false) if sink.receives_events() => {
+                position.after = check_range("after", after, cluster.events().first().0.saturating_sub(1), position.after)?;
             }
             (Some(after), true, false) => {
                 let inbox = position.inbox.as_mut().filter(|_| sink.keep > 0);
                 let inbox = inbox.ok_or("this sink has kept no messages that have arrived: see its field keep")?;
                 inbox.kept -=
-                    inbox.after - within("after", after, inbox.after.saturating_sub(inbox.kept), inbox.after)?;
+                    inbox.after - check_range("after", after, inbox.after.saturating_sub(inbox.kept), inbox.after)?;
                 inbox.after = after;
             }
             (None, false, true) => {
@@ -102,7 +102,7 @@ impl Replay {
                         .offsets
                         .get_mut(partition)
                         .ok_or(format!("the source has no partition {partition}"))?;
-                    *next = within(partition, *offset, 0, *next as u64)? as i64;
+                    *next = check_range(partition, *offset, 0, *next as u64)? as i64;
                 }
             }
             _ => return Err("give offsets for a Kafka source, and after for any other sink".into()),
@@ -116,7 +116,7 @@ impl Replay {
 /// Events can be replayed as long as the log has them, and messages as far as the sink's `keep` reaches.
 #[utoipa::path(
     post, path = "/api/v1/sinks/{name}/replay", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
-    request_body = Replay,
+    request_body = ReplayRequest,
     responses(
         (status = 204, description = "The sink goes on from there"),
         (status = 400, description = "The request is not valid", body = Problem, content_type = "application/problem+json"),
@@ -129,31 +129,31 @@ impl Replay {
 )]
 pub async fn replay_sink(
     State(state): State<AdminState>,
-    PathOf(name): PathOf<String>,
-    BodyOf(replay): BodyOf<Replay>,
+    ApiPath(name): ApiPath<String>,
+    ApiJson(replay): ApiJson<ReplayRequest>,
 ) -> Result<StatusCode, Problem> {
     /// A pull sink stores more with its position.
     #[derive(Default, Deserialize, Serialize)]
-    struct Stored {
+    struct StoredPosition {
         #[serde(flatten)]
-        position: Position,
+        position: SinkPosition,
         #[serde(flatten)]
         rest: serde_json::Map<String, serde_json::Value>,
     }
     let cluster = state.cluster()?;
-    let Entry { sink, .. } = decode(&name, &find(&state, SINKS, &name)?)?;
-    for attempt in 1..=ATTEMPTS {
-        let before = cluster.roster().entry(POSITIONS, &name).cloned();
-        let new = || Stored { position: Position::first(sink.after.unwrap_or_default()), ..Stored::default() };
-        let mut stored = before.as_ref().map(|value| decode(&name, value)).transpose()?.unwrap_or_else(new);
+    let SinkEntry { sink, .. } = decode_entry(&name, &find_entry(&state, SINKS_SECTION, &name)?)?;
+    for attempt in 1..=MAX_REPLAY_ATTEMPTS {
+        let before = cluster.roster().registry_entry(POSITIONS_SECTION, &name).cloned();
+        let new = || StoredPosition { position: SinkPosition::starting_after(sink.after.unwrap_or_default()), ..StoredPosition::default() };
+        let mut stored = before.as_ref().map(|value| decode_entry(&name, value)).transpose()?.unwrap_or_else(new);
         stored.position = replay.rewind(cluster, &sink, stored.position).map_err(Problem::invalid)?;
-        match cluster.exchange(POSITIONS, &name, before, encode(&stored)?).await {
+        match cluster.compare_and_swap(POSITIONS_SECTION, &name, before, encode_entry(&stored)?).await {
             Ok(_) => break,
-            Err(Refused::Now(_)) if attempt < ATTEMPTS => {}
+            Err(OperationError::Rejected(_)) if attempt < MAX_REPLAY_ATTEMPTS => {}
             Err(error) => return Err(error.into()),
         }
     }
-    change(&state, &name, |entry| entry.revision += 1).await
+    update_sink_entry(&state, &name, |entry| entry.revision += 1).await
 }
 
 /// The message for a test delivery.
@@ -184,13 +184,13 @@ pub struct TestMessage {
 )]
 pub async fn test_sink(
     State(state): State<AdminState>,
-    PathOf(name): PathOf<String>,
-    BodyOf(TestMessage { topic, payload }): BodyOf<TestMessage>,
+    ApiPath(name): ApiPath<String>,
+    ApiJson(TestMessage { topic, payload }): ApiJson<TestMessage>,
 ) -> Result<StatusCode, Problem> {
-    let entry = decode(&name, &find(&state, SINKS, &name)?)?;
+    let entry = decode_entry(&name, &find_entry(&state, SINKS_SECTION, &name)?)?;
     let topic = topic.unwrap_or_else(|| "rollcall/test".into());
     topic::validate_name(&topic).map_err(|error| Problem::invalid(format!("topic: {error}")))?;
     let message = Message::from_server(topic, payload.unwrap_or_else(|| r#"{"test":true}"#.into()), QoS::AtLeastOnce);
     let tested = state.sinks()?.test(&name, entry, Message { publisher: "rollcall-test".into(), ..message }).await;
-    tested.map(|()| StatusCode::NO_CONTENT).map_err(|why| Problem::conflict(format!("the test has failed: {why}")))
+    tested.map(|()| StatusCode::NO_CONTENT).map_err(|reason| Problem::conflict(format!("the test has failed: {reason}")))
 }

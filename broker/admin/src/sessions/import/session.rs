@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use rollcall_cluster::{Claimed, Cluster, InboxReader, SubscriptionLimits, Unavailable};
+use rollcall_cluster::{ClaimOutcome, Cluster, InboxReader, SubscriptionLimits, ClusterError};
 use rollcall_core::events::reason_name;
 use rollcall_core::router::Router;
 use rollcall_core::router::mailbox::{Mailbox, MailboxLimits};
@@ -15,22 +15,22 @@ use rollcall_proto::ids::Epoch;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::schema::roster::{Claim, Reason, Release, Subscription, SubscriptionOptions};
 use rollcall_proto::schema::shard::Acknowledge;
-use rollcall_proto::topic::Filter;
+use rollcall_proto::topic::TopicFilter;
 use rollcall_state::message::to_body;
-use rollcall_state::roster::NEVER;
+use rollcall_state::roster::NEVER_EXPIRES;
 use serde::Deserialize;
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
-use super::stored::{ImportedMessage, LAST_SUBSCRIPTION_ID, Outcome, seconds_until};
+use super::stored_message::{ImportedMessage, MAX_SUBSCRIPTION_ID, ImportItemOutcome, seconds_until};
 use crate::problem::Problem;
 
 /// The address of a session whose own client has not connected yet.
-const NOWHERE: &str = "0.0.0.0:0";
+const PLACEHOLDER_ADDRESS: &str = "0.0.0.0:0";
 /// The expiry, in seconds, of a session that is not complete.
-const UNFINISHED: u32 = 1;
+const INCOMPLETE_SESSION_EXPIRY_SECS: u32 = 1;
 /// How long it may take to fill one session.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const FILL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A persistent session whose client is not connected.
 #[derive(Deserialize, ToSchema)]
@@ -62,19 +62,19 @@ pub struct ImportedSubscription {
 }
 
 /// A session that is valid, and has room in an inbox.
-pub(super) struct Checked {
+pub(super) struct ValidatedSession {
     client_id: String,
     username: Option<String>,
-    expiry: u32,
+    expiry_secs: u32,
     subscriptions: Vec<Subscription>,
     messages: Vec<Delivery>,
 }
 
 impl ImportedSubscription {
-    fn read(self) -> Result<Subscription, Problem> {
+    fn validate(self) -> Result<Subscription, Problem> {
         let Self { filter, qos, no_local, retain_as_published, subscription_id } = self;
-        Filter::parse(&filter).map_err(|error| Problem::invalid(format!("{filter:?}: {error}")))?;
-        if qos > 2 || subscription_id > LAST_SUBSCRIPTION_ID {
+        TopicFilter::parse(&filter).map_err(|error| Problem::invalid(format!("{filter:?}: {error}")))?;
+        if qos > 2 || subscription_id > MAX_SUBSCRIPTION_ID {
             return Err(Problem::invalid(format!("{filter:?}: its qos or its subscription_id is too large")));
         }
         let options = SubscriptionOptions { qos, no_local, retain_as_published, subscription_id, ..Default::default() };
@@ -83,14 +83,14 @@ impl ImportedSubscription {
 }
 
 impl ImportedSession {
-    pub(super) fn read(self, cluster: &Cluster) -> Result<Checked, Problem> {
+    pub(super) fn validate(self, cluster: &Cluster) -> Result<ValidatedSession, Problem> {
         let Self { client_id, username, session_expiry, expires_at, subscriptions, messages } = self;
         let is_name = |name: &str| name.len() <= u16::MAX.into() && !name.contains(char::is_control);
         if client_id.is_empty() || !is_name(&client_id) || !username.as_deref().is_none_or(is_name) {
             return Err(Problem::invalid("no client can have this client id or username"));
         }
         let limits = cluster.config().inbox_limits;
-        let messages = messages.into_iter().map(|message| message.read(limits.max_bytes));
+        let messages = messages.into_iter().map(|message| message.into_delivery(limits.max_bytes));
         let messages: Vec<_> = messages.collect::<Result<_, _>>()?;
         let bytes: usize = messages.iter().map(|delivery| to_body(&delivery.message).len()).sum();
         if messages.len() as u64 > limits.max_messages || bytes as u64 > limits.max_bytes {
@@ -99,58 +99,58 @@ impl ImportedSession {
                 messages.len()
             )));
         }
-        let subscriptions = subscriptions.into_iter().map(ImportedSubscription::read).collect::<Result<_, _>>()?;
-        let expiry = session_expiry.unwrap_or(NEVER).min(expires_at.map_or(NEVER, seconds_until));
-        Ok(Checked { client_id, username, expiry, subscriptions, messages })
+        let subscriptions = subscriptions.into_iter().map(ImportedSubscription::validate).collect::<Result<_, _>>()?;
+        let expiry_secs = session_expiry.unwrap_or(NEVER_EXPIRES).min(expires_at.map_or(NEVER_EXPIRES, seconds_until));
+        Ok(ValidatedSession { client_id, username, expiry_secs, subscriptions, messages })
     }
 }
 
-impl Checked {
-    pub(super) async fn store(self, cluster: Cluster, router: Arc<Router>) -> Result<Outcome, Problem> {
+impl ValidatedSession {
+    pub(super) async fn store(self, cluster: Cluster, router: Arc<Router>) -> Result<ImportItemOutcome, Problem> {
         let is_unfinished = match cluster.roster().session(&self.client_id) {
-            _ if self.expiry <= UNFINISHED => return Ok(Outcome::Expired),
+            _ if self.expiry_secs <= INCOMPLETE_SESSION_EXPIRY_SECS => return Ok(ImportItemOutcome::Expired),
             None => false,
-            Some(session) if session.peer.peername() != NOWHERE => return Ok(Outcome::Kept),
-            Some(session) if session.session_expiry > UNFINISHED => return Ok(Outcome::Known),
+            Some(session) if session.peer.peername() != PLACEHOLDER_ADDRESS => return Ok(ImportItemOutcome::Conflict),
+            Some(session) if session.session_expiry_secs > INCOMPLETE_SESSION_EXPIRY_SECS => return Ok(ImportItemOutcome::AlreadyPresent),
             Some(_) => true,
         };
         // A client that connects meanwhile waits until this mailbox is gone, and so finds its session complete.
         let connection = rand::random::<u64>() | (1 << 63);
-        router.register(connection, Arc::new(Mailbox::new(MailboxLimits { messages: 1, bytes: 1 })));
+        router.register(connection, Arc::new(Mailbox::new(MailboxLimits { max_messages: 1, max_bytes: 1 })));
         let claim = Claim {
             client_id: self.client_id.clone(),
             username: self.username.clone(),
             connection,
             protocol_level: 5,
             clean_start: is_unfinished,
-            session_expiry: UNFINISHED,
-            peername: NOWHERE.into(),
-            sockname: NOWHERE.into(),
+            session_expiry_secs: INCOMPLETE_SESSION_EXPIRY_SECS,
+            peername: PLACEHOLDER_ADDRESS.into(),
+            sockname: PLACEHOLDER_ADDRESS.into(),
             ..Claim::default()
         };
-        let outcome = self.visit(&cluster, claim).await;
+        let outcome = self.claim_fill_and_release(&cluster, claim).await;
         router.unregister(connection);
         outcome
     }
 
-    async fn visit(&self, cluster: &Cluster, claim: Claim) -> Result<Outcome, Problem> {
+    async fn claim_fill_and_release(&self, cluster: &Cluster, claim: Claim) -> Result<ImportItemOutcome, Problem> {
         let (epoch, outcome) = match cluster.claim(claim).await? {
-            Claimed::Refused(reason) => {
+            ClaimOutcome::Refused(reason) => {
                 return Err(Problem::unavailable(format!("{:?} is refused: {}", self.client_id, reason_name(reason))));
             }
-            Claimed::Granted { epoch, session_present: false, inbox: Some(inbox) } => {
-                let filled = timeout(TIMEOUT, self.fill(cluster, epoch, &inbox)).await;
-                (epoch, filled.unwrap_or(Err(Unavailable::Timeout)).map(|()| Outcome::Added))
+            ClaimOutcome::Granted { epoch, session_present: false, inbox: Some(inbox) } => {
+                let filled = timeout(FILL_TIMEOUT, self.fill(cluster, epoch, &inbox)).await;
+                (epoch, filled.unwrap_or(Err(ClusterError::Timeout)).map(|()| ImportItemOutcome::Added))
             }
             // Its client was a moment faster.
-            Claimed::Granted { epoch, .. } => (epoch, Ok(Outcome::Kept)),
+            ClaimOutcome::Granted { epoch, .. } => (epoch, Ok(ImportItemOutcome::Conflict)),
         };
         let release = Release {
             client_id: self.client_id.clone(),
             epoch: epoch.0,
             reason: Reason::Normal.into(),
             detail: "imported".into(),
-            session_expiry: Some(if outcome.is_ok() { self.expiry } else { 0 }),
+            session_expiry_secs: Some(if outcome.is_ok() { self.expiry_secs } else { 0 }),
             ..Release::default()
         };
         cluster.release(release).await;
@@ -158,21 +158,21 @@ impl Checked {
         // A release also returns when this node has gone down before it was logged.
         let roster = cluster.roster();
         let session = roster.session(&self.client_id);
-        let is_complete = session.is_some_and(|session| session.epoch != epoch || session.session_expiry > UNFINISHED);
-        if is_complete { Ok(outcome) } else { Err(Unavailable::NotUp.into()) }
+        let is_complete = session.is_some_and(|session| session.epoch != epoch || session.session_expiry_secs > INCOMPLETE_SESSION_EXPIRY_SECS);
+        if is_complete { Ok(outcome) } else { Err(ClusterError::NodeNotUp.into()) }
     }
 
     /// Subscribes last, so that no new message comes before an old one.
-    async fn fill(&self, cluster: &Cluster, epoch: Epoch, inbox: &InboxReader) -> Result<(), Unavailable> {
+    async fn fill(&self, cluster: &Cluster, epoch: Epoch, inbox: &InboxReader) -> Result<(), ClusterError> {
         let shard = inbox.shard();
         let incarnation = inbox.incarnation();
-        let mut answers = Vec::new();
+        let mut pending_commands = Vec::new();
         for delivery in &self.messages {
-            cluster.shards().room(shard).await;
-            if cluster.shards().is_short_of_disk(shard) {
-                return Err(Unavailable::NoRoom);
+            cluster.shards().wait_for_capacity(shard).await;
+            if cluster.shards().is_low_on_disk(shard) {
+                return Err(ClusterError::DiskFull);
             }
-            answers.push(cluster.enqueue_for(shard, &self.client_id, incarnation, delivery, None));
+            pending_commands.push(cluster.enqueue_for(shard, &self.client_id, incarnation, delivery, None));
         }
         // Otherwise the client would get all its messages marked as duplicates.
         let nothing_sent = Acknowledge {
@@ -182,8 +182,8 @@ impl Checked {
             closed: true,
             ..Acknowledge::default()
         };
-        answers.push(cluster.acknowledge(shard, nothing_sent));
-        try_join_all(answers).await?;
+        pending_commands.push(cluster.acknowledge(shard, nothing_sent));
+        try_join_all(pending_commands).await?;
         if !self.subscriptions.is_empty() {
             cluster
                 .subscribe(&self.client_id, epoch, self.subscriptions.clone(), SubscriptionLimits::UNLIMITED)

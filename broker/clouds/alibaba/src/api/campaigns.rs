@@ -5,31 +5,31 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use rollcall_access::registry::{below, parsed};
-use rollcall_admin::extract::{BodyOf, PathOf, QueryOf};
+use rollcall_access::registry::{entries_with_prefix, parse_value};
+use rollcall_admin::extract::{ApiJson, ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
-use rollcall_admin::registry::{decode, encode, find, list, list_below, write, write_all};
+use rollcall_admin::registry::{decode_entry, encode_entry, find_entry, list_entries, list_entries_with_prefix, write_entry, write_entries};
 use rollcall_admin::{AdminState, Problem};
-use rollcall_config::is_name;
+use rollcall_config::is_valid_name;
 use rollcall_state::roster::Roster;
 use rollcall_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::PlatformSlot;
-use crate::platform::campaign::{CAMPAIGNS, Campaign, Counts, Entry, Stage, State as UpgradeState, UPGRADES, Upgrade};
-use crate::platform::firmware::{firmware, is_spread};
+use crate::platform::campaign::{CAMPAIGNS_SECTION, Campaign, UpgradeCounts, CampaignEntry, CampaignStage, UpgradeState as UpgradeState, UPGRADES_SECTION, DeviceUpgrade};
+use crate::platform::firmware::{lookup_firmware, is_replicated};
 
 /// A campaign, and the progress of its devices.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct CampaignView {
     name: String,
-    state: Stage,
+    state: CampaignStage,
     /// Milliseconds since 1970.
     created_at: u64,
     #[serde(flatten)]
     campaign: Campaign,
-    devices: Counts,
+    devices: UpgradeCounts,
 }
 
 /// The progress of one device.
@@ -37,36 +37,36 @@ pub struct CampaignView {
 pub struct UpgradeView {
     device_name: String,
     #[serde(flatten)]
-    upgrade: Upgrade,
+    upgrade: DeviceUpgrade,
 }
 
-fn view(roster: &Roster, name: &str, value: &Bytes) -> Result<CampaignView, Problem> {
-    let Entry { campaign, stage, created_at } = decode(name, value)?;
-    let module = firmware(roster, &campaign.product_key, &campaign.version).and_then(|firmware| firmware.module);
-    let devices = Counts::of(roster, name, &campaign, module.as_deref());
+fn campaign_view(roster: &Roster, name: &str, value: &Bytes) -> Result<CampaignView, Problem> {
+    let CampaignEntry { campaign, stage, created_at } = decode_entry(name, value)?;
+    let module = lookup_firmware(roster, &campaign.product_key, &campaign.version).and_then(|firmware| firmware.module);
+    let devices = UpgradeCounts::compute(roster, name, &campaign, module.as_deref());
     Ok(CampaignView { name: name.to_owned(), state: stage, created_at, campaign, devices })
 }
 
 /// Lists all campaigns by name.
 #[utoipa::path(
-    get, path = "/api/v1/campaigns", tag = "devices", params(ListQuery),
+    get, operation_id = "campaigns", path = "/api/v1/campaigns", tag = "devices", params(ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<CampaignView>),
         (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn campaigns(
+pub async fn list_campaigns(
     State(state): State<AdminState>,
-    QueryOf(query): QueryOf<ListQuery>,
+    ApiQuery(query): ApiQuery<ListQuery>,
 ) -> Result<Json<List<CampaignView>>, Problem> {
     let roster: Roster = state.cluster()?.roster().clone();
-    list(&state, CAMPAIGNS, &query, |name, value| view(&roster, name, value))
+    list_entries(&state, CAMPAIGNS_SECTION, &query, |name, value| campaign_view(&roster, name, value))
 }
 
 /// Shows a campaign and the progress of its devices.
 #[utoipa::path(
-    get, path = "/api/v1/campaigns/{name}", tag = "devices", params(("name" = String, Path, description = "The name of the campaign")),
+    get, operation_id = "campaign", path = "/api/v1/campaigns/{name}", tag = "devices", params(("name" = String, Path, description = "The name of the campaign")),
     responses(
         (status = 200, description = "The entry", body = CampaignView),
         (status = 400, description = "The name has characters that are not allowed", body = Problem, content_type = "application/problem+json"),
@@ -74,13 +74,13 @@ pub async fn campaigns(
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn campaign(
+pub async fn get_campaign(
     State(state): State<AdminState>,
-    PathOf(name): PathOf<String>,
+    ApiPath(name): ApiPath<String>,
 ) -> Result<Json<CampaignView>, Problem> {
-    let value = find(&state, CAMPAIGNS, &name)?;
+    let value = find_entry(&state, CAMPAIGNS_SECTION, &name)?;
     let roster: Roster = state.cluster()?.roster().clone();
-    view(&roster, &name, &value).map(Json)
+    campaign_view(&roster, &name, &value).map(Json)
 }
 
 /// Starts or changes a campaign.
@@ -102,61 +102,61 @@ pub async fn campaign(
 pub async fn set_campaign(
     State(state): State<AdminState>,
     Extension(platform): Extension<PlatformSlot>,
-    PathOf(name): PathOf<String>,
-    BodyOf(campaign): BodyOf<Campaign>,
+    ApiPath(name): ApiPath<String>,
+    ApiJson(campaign): ApiJson<Campaign>,
 ) -> Result<StatusCode, Problem> {
-    if !is_name(&name) {
+    if !is_valid_name(&name) {
         return Err(Problem::bad_request("a campaign's name has 1 to 64 of the characters a-z A-Z 0-9 . _ -"));
     }
-    campaign.check().map_err(Problem::invalid)?;
+    campaign.validate().map_err(Problem::invalid)?;
     let roster: Roster = state.cluster()?.roster().clone();
     if !platform.get()?.serves_firmware() {
-        let why = "devices can only download firmware over HTTPS: set device_http.bind and device_http.tls, or device_http.url";
-        return Err(Problem::conflict(why));
+        let reason = "devices can only download firmware over HTTPS: set device_http.bind and device_http.tls, or device_http.url";
+        return Err(Problem::conflict(reason));
     }
     let product_key = &campaign.product_key;
     let version = &campaign.version;
-    let wanted = firmware(&roster, product_key, version).ok_or_else(|| {
+    let wanted = lookup_firmware(&roster, product_key, version).ok_or_else(|| {
         Problem::invalid(format!("the product {product_key} has no firmware {version}: upload it first"))
     })?;
-    if !is_spread(&roster, &wanted.sha256) {
+    if !is_replicated(&roster, &wanted.sha256) {
         return Err(Problem::conflict("too few nodes have this firmware yet: try again in a moment"));
     }
-    let is_other = |entry: &Entry| {
-        let same = firmware(&roster, &entry.campaign.product_key, &entry.campaign.version);
-        matches!(entry.stage, Stage::Running | Stage::Paused)
+    let is_conflicting = |entry: &CampaignEntry| {
+        let same = lookup_firmware(&roster, &entry.campaign.product_key, &entry.campaign.version);
+        matches!(entry.stage, CampaignStage::Running | CampaignStage::Paused)
             && entry.campaign.product_key == *product_key
             && same.is_some_and(|same| same.module == wanted.module)
     };
-    let others = roster.entries(CAMPAIGNS, None).filter(|(other, _)| *other != name);
-    let mut others = others.filter(|(_, value)| parsed(value).as_ref().is_some_and(is_other));
+    let others = roster.registry_entries(CAMPAIGNS_SECTION, None).filter(|(other, _)| *other != name);
+    let mut others = others.filter(|(_, value)| parse_value(value).as_ref().is_some_and(is_conflicting));
     if let Some((other, _)) = others.next() {
         return Err(Problem::conflict(format!(
             "the campaign {other} is for the same devices: wait until it has finished, or cancel it"
         )));
     }
-    let before = roster.entry(CAMPAIGNS, &name).cloned();
-    let known = before.as_ref().map(|value| decode::<Entry>(&name, value)).transpose()?;
-    if known
+    let before = roster.registry_entry(CAMPAIGNS_SECTION, &name).cloned();
+    let existing = before.as_ref().map(|value| decode_entry::<CampaignEntry>(&name, value)).transpose()?;
+    if existing
         .as_ref()
-        .is_some_and(|known| (&known.campaign.product_key, &known.campaign.version) != (product_key, version))
+        .is_some_and(|existing| (&existing.campaign.product_key, &existing.campaign.version) != (product_key, version))
     {
         return Err(Problem::invalid("a campaign cannot change its product or version: start another one"));
     }
-    let (stage, created_at) = match &known {
-        Some(known) if known.stage != Stage::Finished => (known.stage, known.created_at),
-        Some(known) => (Stage::Running, known.created_at),
-        None => (Stage::Running, wall_ms()),
+    let (stage, created_at) = match &existing {
+        Some(existing) if existing.stage != CampaignStage::Finished => (existing.stage, existing.created_at),
+        Some(existing) => (CampaignStage::Running, existing.created_at),
+        None => (CampaignStage::Running, wall_ms()),
     };
-    let value = encode(&Entry { campaign, stage, created_at })?;
-    state.cluster()?.exchange(CAMPAIGNS, &name, before, value).await?;
-    Ok(if known.is_some() { StatusCode::NO_CONTENT } else { StatusCode::CREATED })
+    let value = encode_entry(&CampaignEntry { campaign, stage, created_at })?;
+    state.cluster()?.compare_and_swap(CAMPAIGNS_SECTION, &name, before, value).await?;
+    Ok(if existing.is_some() { StatusCode::NO_CONTENT } else { StatusCode::CREATED })
 }
 
 /// What to do with a campaign.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Change {
+#[schema(as = Change)] pub enum CampaignAction {
     /// No more devices are notified. Those that already were continue.
     Pause,
     Resume,
@@ -167,7 +167,7 @@ pub enum Change {
 /// Pauses, resumes or cancels a campaign.
 #[utoipa::path(
     post, path = "/api/v1/campaigns/{name}/{change}", tag = "devices",
-    params(("name" = String, Path, description = "The name of the campaign"), ("change" = Change, Path, description = "The action")),
+    params(("name" = String, Path, description = "The name of the campaign"), ("change" = CampaignAction, Path, description = "The action")),
     responses(
         (status = 204, description = "The change was made"),
         (status = 400, description = "The name is not valid, or there is no such action", body = Problem, content_type = "application/problem+json"),
@@ -178,19 +178,19 @@ pub enum Change {
 )]
 pub async fn change_campaign(
     State(state): State<AdminState>,
-    PathOf((name, change)): PathOf<(String, Change)>,
+    ApiPath((name, change)): ApiPath<(String, CampaignAction)>,
 ) -> Result<StatusCode, Problem> {
-    let before = find(&state, CAMPAIGNS, &name)?;
-    let entry: Entry = decode(&name, &before)?;
+    let before = find_entry(&state, CAMPAIGNS_SECTION, &name)?;
+    let entry: CampaignEntry = decode_entry(&name, &before)?;
     let stage = match (entry.stage, change) {
-        (Stage::Running | Stage::Paused, Change::Pause) => Stage::Paused,
-        (Stage::Running | Stage::Paused, Change::Resume) => Stage::Running,
-        (Stage::Running | Stage::Paused | Stage::Cancelled, Change::Cancel) => Stage::Cancelled,
-        (Stage::Cancelled | Stage::Finished, _) => {
+        (CampaignStage::Running | CampaignStage::Paused, CampaignAction::Pause) => CampaignStage::Paused,
+        (CampaignStage::Running | CampaignStage::Paused, CampaignAction::Resume) => CampaignStage::Running,
+        (CampaignStage::Running | CampaignStage::Paused | CampaignStage::Cancelled, CampaignAction::Cancel) => CampaignStage::Cancelled,
+        (CampaignStage::Cancelled | CampaignStage::Finished, _) => {
             return Err(Problem::conflict("the campaign has ended: start another one"));
         }
     };
-    state.cluster()?.exchange(CAMPAIGNS, &name, Some(before), encode(&Entry { stage, ..entry })?).await?;
+    state.cluster()?.compare_and_swap(CAMPAIGNS_SECTION, &name, Some(before), encode_entry(&CampaignEntry { stage, ..entry })?).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -207,16 +207,16 @@ pub async fn change_campaign(
 )]
 pub async fn remove_campaign(
     State(state): State<AdminState>,
-    PathOf(name): PathOf<String>,
+    ApiPath(name): ApiPath<String>,
 ) -> Result<StatusCode, Problem> {
-    find(&state, CAMPAIGNS, &name)?;
-    write(&state, CAMPAIGNS, &name, None).await?;
+    find_entry(&state, CAMPAIGNS_SECTION, &name)?;
+    write_entry(&state, CAMPAIGNS_SECTION, &name, None).await?;
     let prefix = format!("{name}/");
     let upgrades: Vec<(String, Option<Bytes>)> = {
         let roster = state.cluster()?.roster();
-        below(&roster, UPGRADES, &prefix, None).map(|(rest, _)| (format!("{prefix}{rest}"), None)).collect()
+        entries_with_prefix(&roster, UPGRADES_SECTION, &prefix, None).map(|(rest, _)| (format!("{prefix}{rest}"), None)).collect()
     };
-    write_all(&state, UPGRADES, upgrades).await?;
+    write_entries(&state, UPGRADES_SECTION, upgrades).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -234,7 +234,7 @@ pub struct UpgradesQuery {
 
 /// Lists the devices that a campaign has notified, and their progress.
 #[utoipa::path(
-    get, path = "/api/v1/campaigns/{name}/devices", tag = "devices",
+    get, operation_id = "upgrades", path = "/api/v1/campaigns/{name}/devices", tag = "devices",
     params(("name" = String, Path, description = "The name of the campaign"), UpgradesQuery),
     responses(
         (status = 200, description = "One page of the list; with `state` a page may have fewer entries than `limit` although more follow", body = List<UpgradeView>),
@@ -243,17 +243,17 @@ pub struct UpgradesQuery {
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn upgrades(
+pub async fn list_upgrades(
     State(state): State<AdminState>,
-    PathOf(name): PathOf<String>,
-    QueryOf(query): QueryOf<UpgradesQuery>,
+    ApiPath(name): ApiPath<String>,
+    ApiQuery(query): ApiQuery<UpgradesQuery>,
 ) -> Result<Json<List<UpgradeView>>, Problem> {
-    let Entry { campaign, .. } = decode(&name, &find(&state, CAMPAIGNS, &name)?)?;
+    let CampaignEntry { campaign, .. } = decode_entry(&name, &find_entry(&state, CAMPAIGNS_SECTION, &name)?)?;
     let UpgradesQuery { state: wanted, limit, cursor } = query;
     let prefix = format!("{name}/{}/", campaign.product_key);
     let Json(mut page) =
-        list_below(&state, UPGRADES, &prefix, &ListQuery { limit, cursor, search: None }, |device_name, value| {
-            Ok(UpgradeView { device_name: device_name.to_owned(), upgrade: decode(device_name, value)? })
+        list_entries_with_prefix(&state, UPGRADES_SECTION, &prefix, &ListQuery { limit, cursor, search: None }, |device_name, value| {
+            Ok(UpgradeView { device_name: device_name.to_owned(), upgrade: decode_entry(device_name, value)? })
         })?;
     page.items.retain(|item| wanted.is_none_or(|wanted| item.upgrade.state == wanted));
     Ok(Json(page))

@@ -9,27 +9,27 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use rollcall_access::client::ClientState;
-use rollcall_access::registry::parsed;
-use rollcall_admin::extract::{BodyOf, PathOf, QueryOf};
+use rollcall_access::registry::parse_value;
+use rollcall_admin::extract::{ApiJson, ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
-use rollcall_admin::registry::{decode, find, list_below, missing, write};
+use rollcall_admin::registry::{decode_entry, find_entry, list_entries_with_prefix, entry_not_found, write_entry};
 use rollcall_admin::{AdminState, Problem};
 use rollcall_state::roster::Roster;
-use rollcall_util::spreadsheet::Table;
+use rollcall_util::spreadsheet::CsvTable;
 use rollcall_util::spreadsheet::credentials::{
-    DOUBTFUL_DEVICE, doubtful_line, is_device_header, name_column, secret_column,
+    AMBIGUOUS_DEVICE_LINE_MESSAGE, ambiguous_line, is_device_header, name_column, secret_column,
 };
-use rollcall_util::text::decoded;
+use rollcall_util::text::decode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::check_secret;
-use crate::device::registration::new_secret;
-use crate::device::{DEVICES, Device, DeviceId, PRODUCTS};
-use crate::platform::campaign::{VERSIONS, Version};
+use crate::device::registration::generate_secret;
+use crate::device::{DEVICES_SECTION, DeviceEntry, DeviceId, PRODUCTS_SECTION};
+use crate::platform::campaign::{VERSIONS_SECTION, ReportedVersion};
 
 /// Devices of an import that are written at once.
-const AT_ONCE: usize = 256;
+const MAX_CONCURRENT_IMPORTS: usize = 256;
 
 /// A device of a product.
 // Another schema has had the shorter name since the first release.
@@ -64,14 +64,14 @@ pub struct NewDevice {
 
 /// A secret that was generated for a new device.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Secret {
+#[schema(as = Secret)] pub struct GeneratedSecret {
     device_secret: String,
 }
 
 fn device_view(roster: &Roster, id: &DeviceId, value: &Bytes) -> Result<DeviceView, Problem> {
-    let Device { state, created_at, activated_at, .. } = decode(&id.to_string(), value)?;
+    let DeviceEntry { state, created_at, activated_at, .. } = decode_entry(&id.to_string(), value)?;
     let session = roster.session_of_device(&id.username());
-    let version = roster.entry(VERSIONS, &id.to_string()).and_then(parsed::<Version>);
+    let version = roster.registry_entry(VERSIONS_SECTION, &id.to_string()).and_then(parse_value::<ReportedVersion>);
     Ok(DeviceView {
         product_key: id.product_key.to_string(),
         device_name: id.device_name.to_string(),
@@ -84,14 +84,14 @@ fn device_view(roster: &Roster, id: &DeviceId, value: &Bytes) -> Result<DeviceVi
     })
 }
 
-fn id_of(product_key: &str, device_name: &str) -> Result<DeviceId, Problem> {
+fn parse_device_id(product_key: &str, device_name: &str) -> Result<DeviceId, Problem> {
     DeviceId::new(product_key, device_name)
         .ok_or_else(|| Problem::bad_request("a device's name has 1 to 64 of the characters a-z A-Z 0-9 - _ @ . :"))
 }
 
 /// Lists the devices of a product by name.
 #[utoipa::path(
-    get, path = "/api/v1/products/{product_key}/devices", tag = "devices",
+    get, operation_id = "devices", path = "/api/v1/products/{product_key}/devices", tag = "devices",
     params(("product_key" = String, Path, description = "The product's key"), ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<DeviceView>),
@@ -100,20 +100,20 @@ fn id_of(product_key: &str, device_name: &str) -> Result<DeviceId, Problem> {
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn devices(
+pub async fn list_devices(
     State(state): State<AdminState>,
-    PathOf(product_key): PathOf<String>,
-    QueryOf(query): QueryOf<ListQuery>,
+    ApiPath(product_key): ApiPath<String>,
+    ApiQuery(query): ApiQuery<ListQuery>,
 ) -> Result<Json<List<DeviceView>>, Problem> {
-    find(&state, PRODUCTS, &product_key)?;
+    find_entry(&state, PRODUCTS_SECTION, &product_key)?;
     let roster: Roster = state.cluster()?.roster().clone();
-    let begin = format!("{product_key}/");
-    list_below(&state, DEVICES, &begin, &query, |name, value| device_view(&roster, &id_of(&product_key, name)?, value))
+    let prefix = format!("{product_key}/");
+    list_entries_with_prefix(&state, DEVICES_SECTION, &prefix, &query, |name, value| device_view(&roster, &parse_device_id(&product_key, name)?, value))
 }
 
 /// Shows a device.
 #[utoipa::path(
-    get, path = "/api/v1/products/{product_key}/devices/{device_name}", tag = "devices",
+    get, operation_id = "device", path = "/api/v1/products/{product_key}/devices/{device_name}", tag = "devices",
     params(("product_key" = String, Path, description = "The product's key"), ("device_name" = String, Path, description = "The name of the device")),
     responses(
         (status = 200, description = "The entry", body = DeviceView),
@@ -122,19 +122,19 @@ pub async fn devices(
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn device(
+pub async fn get_device(
     State(state): State<AdminState>,
-    PathOf((product_key, device_name)): PathOf<(String, String)>,
+    ApiPath((product_key, device_name)): ApiPath<(String, String)>,
 ) -> Result<Json<DeviceView>, Problem> {
-    let id = id_of(&product_key, &device_name)?;
+    let id = parse_device_id(&product_key, &device_name)?;
     let value = find_device(&state, &id)?;
     let roster: Roster = state.cluster()?.roster().clone();
     device_view(&roster, &id, &value).map(Json)
 }
 
 fn find_device(state: &AdminState, id: &DeviceId) -> Result<Bytes, Problem> {
-    let value = state.cluster()?.roster().entry(DEVICES, &id.to_string()).cloned();
-    value.ok_or_else(|| missing(&format!("products/{}/devices", id.product_key), &id.device_name))
+    let value = state.cluster()?.roster().registry_entry(DEVICES_SECTION, &id.to_string()).cloned();
+    value.ok_or_else(|| entry_not_found(&format!("products/{}/devices", id.product_key), &id.device_name))
 }
 
 /// Creates or changes a device.
@@ -146,7 +146,7 @@ fn find_device(state: &AdminState, id: &DeviceId) -> Result<Bytes, Problem> {
            ("device_name" = String, Path, description = "1 to 64 of a-z A-Z 0-9 - _ @ . :")),
     request_body = NewDevice,
     responses(
-        (status = 201, description = "The device was created; the body has its secret if one was generated", body = Secret),
+        (status = 201, description = "The device was created; the body has its secret if one was generated", body = GeneratedSecret),
         (status = 204, description = "The device was changed"),
         (status = 400, description = "The name or the body is not valid", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "There is no such product", body = Problem, content_type = "application/problem+json"),
@@ -158,39 +158,39 @@ fn find_device(state: &AdminState, id: &DeviceId) -> Result<Bytes, Problem> {
 )]
 pub async fn set_device(
     State(state): State<AdminState>,
-    PathOf((product_key, device_name)): PathOf<(String, String)>,
-    BodyOf(device): BodyOf<NewDevice>,
+    ApiPath((product_key, device_name)): ApiPath<(String, String)>,
+    ApiJson(device): ApiJson<NewDevice>,
 ) -> Result<Response, Problem> {
-    let id = id_of(&product_key, &device_name)?;
-    find(&state, PRODUCTS, &product_key)?;
+    let id = parse_device_id(&product_key, &device_name)?;
+    find_entry(&state, PRODUCTS_SECTION, &product_key)?;
     check_secret(device.device_secret.as_ref())?;
-    Ok(match save(&state, &id, device).await? {
-        Saved::Created(Some(device_secret)) => (StatusCode::CREATED, Json(Secret { device_secret })).into_response(),
-        Saved::Created(None) => StatusCode::CREATED.into_response(),
-        Saved::Changed => StatusCode::NO_CONTENT.into_response(),
+    Ok(match save_device(&state, &id, device).await? {
+        SaveOutcome::Created(Some(device_secret)) => (StatusCode::CREATED, Json(GeneratedSecret { device_secret })).into_response(),
+        SaveOutcome::Created(None) => StatusCode::CREATED.into_response(),
+        SaveOutcome::Changed => StatusCode::NO_CONTENT.into_response(),
     })
 }
 
-enum Saved {
+enum SaveOutcome {
     /// With its secret, if one was generated.
     Created(Option<String>),
     Changed,
 }
 
-async fn save(state: &AdminState, id: &DeviceId, given: NewDevice) -> Result<Saved, Problem> {
+async fn save_device(state: &AdminState, id: &DeviceId, request: NewDevice) -> Result<SaveOutcome, Problem> {
     let cluster = state.cluster()?;
-    let before = cluster.roster().entry(DEVICES, &id.to_string()).cloned();
-    let known = before.as_ref().map(|value| decode::<Device>(&id.to_string(), value)).transpose()?;
-    let is_generated = known.is_none() && given.device_secret.is_none();
-    let mut device = known.unwrap_or_else(|| Device::new(new_secret()));
-    if let Some(secret) = given.device_secret {
+    let before = cluster.roster().registry_entry(DEVICES_SECTION, &id.to_string()).cloned();
+    let existing = before.as_ref().map(|value| decode_entry::<DeviceEntry>(&id.to_string(), value)).transpose()?;
+    let is_generated = existing.is_none() && request.device_secret.is_none();
+    let mut device = existing.unwrap_or_else(|| DeviceEntry::new(generate_secret()));
+    if let Some(secret) = request.device_secret {
         device.device_secret = secret;
     }
-    device.state = given.state.unwrap_or(device.state);
-    if !device.enter(cluster, id, before).await? {
-        return Ok(Saved::Created(is_generated.then_some(device.device_secret)));
+    device.state = request.state.unwrap_or(device.state);
+    if !device.compare_and_store(cluster, id, before).await? {
+        return Ok(SaveOutcome::Created(is_generated.then_some(device.device_secret)));
     }
-    Ok(Saved::Changed)
+    Ok(SaveOutcome::Changed)
 }
 
 /// Removes a device.
@@ -209,12 +209,12 @@ async fn save(state: &AdminState, id: &DeviceId, given: NewDevice) -> Result<Sav
 )]
 pub async fn remove_device(
     State(state): State<AdminState>,
-    PathOf((product_key, device_name)): PathOf<(String, String)>,
+    ApiPath((product_key, device_name)): ApiPath<(String, String)>,
 ) -> Result<StatusCode, Problem> {
-    let id = id_of(&product_key, &device_name)?;
+    let id = parse_device_id(&product_key, &device_name)?;
     find_device(&state, &id)?;
-    write(&state, DEVICES, &id.to_string(), None).await?;
-    write(&state, VERSIONS, &id.to_string(), None).await?;
+    write_entry(&state, DEVICES_SECTION, &id.to_string(), None).await?;
+    write_entry(&state, VERSIONS_SECTION, &id.to_string(), None).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -223,7 +223,7 @@ pub async fn remove_device(
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]
 #[schema(as = Became)]
 #[serde(rename_all = "lowercase")]
-enum Outcome {
+enum LineOutcome {
     Made,
     Changed,
     Refused,
@@ -231,14 +231,14 @@ enum Outcome {
 
 /// The result for one line of the file.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Line {
+#[schema(as = Line)] pub struct ImportLineResult {
     /// The number of the line, from 1.
     line: usize,
     device_name: String,
-    result: Outcome,
+    result: LineOutcome,
     /// Why the line was refused.
     #[serde(skip_serializing_if = "Option::is_none")]
-    why: Option<String>,
+    #[serde(rename = "why")] reason: Option<String>,
     /// The device's secret, if one was generated.
     #[serde(skip_serializing_if = "Option::is_none")]
     device_secret: Option<String>,
@@ -246,8 +246,8 @@ pub struct Line {
 
 /// The result of an import.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Report {
-    items: Vec<Line>,
+#[schema(as = Report)] pub struct DeviceImportReport {
+    items: Vec<ImportLineResult>,
 }
 
 /// Creates or changes many devices from a CSV file.
@@ -255,48 +255,48 @@ pub struct Report {
 /// Each line is `DeviceName,DeviceSecret`; if the secret is missing, one is generated for a new device. The first line may
 /// name the columns, as in the files that the IoT platform exports.
 #[utoipa::path(
-    post, path = "/api/v1/products/{product_key}/devices/import", tag = "devices",
+    post, operation_id = "import", path = "/api/v1/products/{product_key}/devices/import", tag = "devices",
     params(("product_key" = String, Path, description = "The product's key")),
     request_body(content = String, content_type = "text/csv"),
     responses(
-        (status = 200, description = "The result for each line of the file", body = Report),
+        (status = 200, description = "The result for each line of the file", body = DeviceImportReport),
         (status = 400, description = "The body is not text", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "There is no such product", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn import(
+pub async fn import_devices(
     State(state): State<AdminState>,
-    PathOf(product_key): PathOf<String>,
+    ApiPath(product_key): ApiPath<String>,
     bytes: Result<Bytes, axum::extract::rejection::BytesRejection>,
-) -> Result<Json<Report>, Problem> {
+) -> Result<Json<DeviceImportReport>, Problem> {
     let bytes =
         bytes.map_err(|error| Problem::bad_request(format!("{error}; send the file in parts of at most 2 MB")))?;
-    let text = decoded(&bytes).map_err(|error| Problem::bad_request(error.to_string()))?;
-    find(&state, PRODUCTS, &product_key)?;
-    let rows = rows(&text)?;
+    let text = decode(&bytes).map_err(|error| Problem::bad_request(error.to_string()))?;
+    find_entry(&state, PRODUCTS_SECTION, &product_key)?;
+    let rows = parse_csv(&text)?;
     let importing = rows.into_iter().map(|(line, row)| import_row(&state, &product_key, line, row));
-    Ok(Json(Report { items: stream::iter(importing).buffered(AT_ONCE).collect().await }))
+    Ok(Json(DeviceImportReport { items: stream::iter(importing).buffered(MAX_CONCURRENT_IMPORTS).collect().await }))
 }
 
-type Row = HashMap<String, String>;
+type DeviceRow = HashMap<String, String>;
 
 /// The rows with their line numbers; cells by the names of their columns.
 ///
 /// # Errors
 /// If the columns are named, and none has the devices' names; or if the first line may or may not name them.
-fn rows(text: &str) -> Result<Vec<(usize, Row)>, Problem> {
-    let table = Table::read(text, is_device_header);
-    if let Some(line) = doubtful_line(&table) {
-        return Err(Problem::bad_request(format!("line {line}: {DOUBTFUL_DEVICE}")));
+fn parse_csv(text: &str) -> Result<Vec<(usize, DeviceRow)>, Problem> {
+    let table = CsvTable::parse(text, is_device_header);
+    if let Some(line) = ambiguous_line(&table) {
+        return Err(Problem::bad_request(format!("line {line}: {AMBIGUOUS_DEVICE_LINE_MESSAGE}")));
     }
-    let Table { mut columns, rows, .. } = table;
+    let CsvTable { mut columns, rows, .. } = table;
     if columns.is_empty() {
         columns = vec!["devicename".into(), "devicesecret".into()];
     }
-    for (usual, found) in [("devicename", name_column(&columns)), ("devicesecret", secret_column(&columns))] {
-        if let Some(index) = found.filter(|_| !columns.iter().any(|name| name == usual)) {
-            usual.clone_into(&mut columns[index]);
+    for (canonical, found) in [("devicename", name_column(&columns)), ("devicesecret", secret_column(&columns))] {
+        if let Some(index) = found.filter(|_| !columns.iter().any(|name| name == canonical)) {
+            canonical.clone_into(&mut columns[index]);
         }
     }
     if !columns.iter().any(|name| name == "devicename") {
@@ -306,7 +306,7 @@ fn rows(text: &str) -> Result<Vec<(usize, Row)>, Problem> {
     Ok(rows.into_iter().map(|row| (row.line, named(row.cells).collect())).collect())
 }
 
-async fn import_row(state: &AdminState, product_key: &str, line: usize, mut row: Row) -> Line {
+async fn import_row(state: &AdminState, product_key: &str, line: usize, mut row: DeviceRow) -> ImportLineResult {
     let device_name = row.remove("devicename").unwrap_or_default();
     let device_secret = row.remove("devicesecret").filter(|secret| !secret.is_empty());
     let product = row.remove("productkey").unwrap_or_default();
@@ -315,14 +315,14 @@ async fn import_row(state: &AdminState, product_key: &str, line: usize, mut row:
             return Err(Problem::bad_request(format!("the device belongs to another product ({product})")));
         }
         check_secret(device_secret.as_ref())?;
-        save(state, &id_of(product_key, &device_name)?, NewDevice { device_secret, state: None }).await
+        save_device(state, &parse_device_id(product_key, &device_name)?, NewDevice { device_secret, state: None }).await
     };
-    let (result, why, device_secret) = match saving.await {
-        Ok(Saved::Created(secret)) => (Outcome::Made, None, secret),
-        Ok(Saved::Changed) => (Outcome::Changed, None, None),
-        Err(problem) => (Outcome::Refused, Some(problem.detail().to_owned()), None),
+    let (result, reason, device_secret) = match saving.await {
+        Ok(SaveOutcome::Created(secret)) => (LineOutcome::Made, None, secret),
+        Ok(SaveOutcome::Changed) => (LineOutcome::Changed, None, None),
+        Err(problem) => (LineOutcome::Refused, Some(problem.detail().to_owned()), None),
     };
-    Line { line, device_name, result, why, device_secret }
+    ImportLineResult { line, device_name, result, reason, device_secret }
 }
 
 #[cfg(test)]
@@ -330,20 +330,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_may_name_its_columns_in_any_order() {
-        let told = |text: &str| -> Vec<(usize, Option<String>, Option<String>)> {
-            let rows = rows(text).expect("devices").into_iter();
+    fn csv_header_may_list_columns_in_any_order() {
+        let parse = |text: &str| -> Vec<(usize, Option<String>, Option<String>)> {
+            let rows = parse_csv(text).expect("devices").into_iter();
             rows.map(|(line, row)| (line, row.get("devicename").cloned(), row.get("devicesecret").cloned())).collect()
         };
         let some = |text: &str| Some(text.to_owned());
-        assert_eq!(told("a,b\n\nc"), [(1, some("a"), some("b")), (3, some("c"), None)]);
+        assert_eq!(parse("a,b\n\nc"), [(1, some("a"), some("b")), (3, some("c"), None)]);
         for exported in [
             "ProductKey,DeviceSecret,device_name\r\npk,\"s\",d1\r\n",
             "device name;DeviceSecret\nd1;s",
             "device_id,password\nd1,s",
         ] {
-            assert_eq!(told(exported), [(2, some("d1"), some("s"))]);
+            assert_eq!(parse(exported), [(2, some("d1"), some("s"))]);
         }
-        assert!(rows("DeviceSecret\n6b1f4d3c").is_err(), "a secret is no name");
+        assert!(parse_csv("DeviceSecret\n6b1f4d3c").is_err(), "a secret is no name");
     }
 }

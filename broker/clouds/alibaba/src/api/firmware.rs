@@ -6,20 +6,20 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use rollcall_access::registry::parsed;
-use rollcall_admin::extract::{PathOf, QueryOf};
+use rollcall_access::registry::parse_value;
+use rollcall_admin::extract::{ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
-use rollcall_admin::registry::{decode, find, list_below, missing, write};
+use rollcall_admin::registry::{decode_entry, find_entry, list_entries_with_prefix, entry_not_found, write_entry};
 use rollcall_admin::{AdminState, Problem};
-use rollcall_config::is_name;
+use rollcall_config::is_valid_name;
 use rollcall_state::roster::Roster;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::PlatformSlot;
-use crate::device::PRODUCTS;
-use crate::platform::campaign::{CAMPAIGNS, Entry, Stage};
-use crate::platform::firmware::{ExpectedFile, FIRMWARE, Firmware, UploadError, holders, is_spread, name_of};
+use crate::device::PRODUCTS_SECTION;
+use crate::platform::campaign::{CAMPAIGNS_SECTION, CampaignEntry, CampaignStage};
+use crate::platform::firmware::{ExpectedFile, FIRMWARE_SECTION, FirmwareEntry, UploadError, nodes_with_copy, is_replicated, firmware_entry_name};
 
 /// A firmware version of a product.
 #[derive(Debug, Serialize, ToSchema)]
@@ -53,16 +53,16 @@ pub struct UploadQuery {
     module: Option<String>,
 }
 
-fn view(roster: &Roster, version: &str, value: &Bytes) -> Result<FirmwareView, Problem> {
-    let Firmware { size, md5, sha256, module, created_at, .. } = decode(version, value)?;
-    let nodes = holders(roster, &sha256);
-    let safe = is_spread(roster, &sha256);
+fn firmware_view(roster: &Roster, version: &str, value: &Bytes) -> Result<FirmwareView, Problem> {
+    let FirmwareEntry { size, md5, sha256, module, created_at, .. } = decode_entry(version, value)?;
+    let nodes = nodes_with_copy(roster, &sha256);
+    let safe = is_replicated(roster, &sha256);
     Ok(FirmwareView { version: version.to_owned(), size, md5, sha256, module, created_at, nodes, safe })
 }
 
 /// Lists the firmware of a product by version.
 #[utoipa::path(
-    get, path = "/api/v1/products/{product_key}/firmware", tag = "devices",
+    get, operation_id = "all_firmware", path = "/api/v1/products/{product_key}/firmware", tag = "devices",
     params(("product_key" = String, Path, description = "The product's key"), ListQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<FirmwareView>),
@@ -71,19 +71,19 @@ fn view(roster: &Roster, version: &str, value: &Bytes) -> Result<FirmwareView, P
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn all_firmware(
+pub async fn list_firmware(
     State(state): State<AdminState>,
-    PathOf(product_key): PathOf<String>,
-    QueryOf(query): QueryOf<ListQuery>,
+    ApiPath(product_key): ApiPath<String>,
+    ApiQuery(query): ApiQuery<ListQuery>,
 ) -> Result<Json<List<FirmwareView>>, Problem> {
-    find(&state, PRODUCTS, &product_key)?;
+    find_entry(&state, PRODUCTS_SECTION, &product_key)?;
     let roster: Roster = state.cluster()?.roster().clone();
-    list_below(&state, FIRMWARE, &format!("{product_key}/"), &query, |version, value| view(&roster, version, value))
+    list_entries_with_prefix(&state, FIRMWARE_SECTION, &format!("{product_key}/"), &query, |version, value| firmware_view(&roster, version, value))
 }
 
 /// Shows a firmware version.
 #[utoipa::path(
-    get, path = "/api/v1/products/{product_key}/firmware/{version}", tag = "devices",
+    get, operation_id = "firmware", path = "/api/v1/products/{product_key}/firmware/{version}", tag = "devices",
     params(("product_key" = String, Path, description = "The product's key"), ("version" = String, Path, description = "The firmware's version")),
     responses(
         (status = 200, description = "The entry", body = FirmwareView),
@@ -92,25 +92,25 @@ pub async fn all_firmware(
         (status = 503, description = "The node is still starting", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn firmware(
+pub async fn get_firmware(
     State(state): State<AdminState>,
-    PathOf((product_key, version)): PathOf<(String, String)>,
+    ApiPath((product_key, version)): ApiPath<(String, String)>,
 ) -> Result<Json<FirmwareView>, Problem> {
     let value = find_firmware(&state, &product_key, &version)?;
     let roster: Roster = state.cluster()?.roster().clone();
-    view(&roster, &version, &value).map(Json)
+    firmware_view(&roster, &version, &value).map(Json)
 }
 
 fn find_firmware(state: &AdminState, product_key: &str, version: &str) -> Result<Bytes, Problem> {
-    let value = state.cluster()?.roster().entry(FIRMWARE, &name_of(product_key, version)).cloned();
-    value.ok_or_else(|| missing(&format!("products/{product_key}/firmware"), version))
+    let value = state.cluster()?.roster().registry_entry(FIRMWARE_SECTION, &firmware_entry_name(product_key, version)).cloned();
+    value.ok_or_else(|| entry_not_found(&format!("products/{product_key}/firmware"), version))
 }
 
 /// Uploads a firmware version. The body is the file.
 ///
 /// The answer comes when a majority of the nodes has the file.
 #[utoipa::path(
-    put, path = "/api/v1/products/{product_key}/firmware/{version}", tag = "devices",
+    put, operation_id = "upload", path = "/api/v1/products/{product_key}/firmware/{version}", tag = "devices",
     params(("product_key" = String, Path, description = "The product's key"),
            ("version" = String, Path, description = "1 to 64 of a-z A-Z 0-9 . _ -"), UploadQuery),
     request_body(content = String, content_type = "application/octet-stream"),
@@ -125,31 +125,31 @@ fn find_firmware(state: &AdminState, product_key: &str, version: &str) -> Result
         (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn upload(
+pub async fn upload_firmware(
     State(state): State<AdminState>,
     Extension(platform): Extension<PlatformSlot>,
-    PathOf((product_key, version)): PathOf<(String, String)>,
-    QueryOf(query): QueryOf<UploadQuery>,
+    ApiPath((product_key, version)): ApiPath<(String, String)>,
+    ApiQuery(query): ApiQuery<UploadQuery>,
     body: Body,
 ) -> Result<(StatusCode, Json<FirmwareView>), Problem> {
     let UploadQuery { size, md5, sha256, module } = query;
-    if !is_name(&version) || module.as_ref().is_some_and(|module| !is_name(module)) {
+    if !is_valid_name(&version) || module.as_ref().is_some_and(|module| !is_valid_name(module)) {
         return Err(Problem::bad_request("a version or module has 1 to 64 of the characters a-z A-Z 0-9 . _ -"));
     }
-    find(&state, PRODUCTS, &product_key)?;
+    find_entry(&state, PRODUCTS_SECTION, &product_key)?;
     let expected = ExpectedFile { size, md5, sha256, module: module.filter(|module| module != "default") };
-    let uploaded = platform.get()?.upload(&product_key, &version, expected, body.into_data_stream()).await;
+    let uploaded = platform.get()?.upload_firmware(&product_key, &version, expected, body.into_data_stream()).await;
     uploaded.map_err(|error| match error {
         UploadError::TooLarge(_) => Problem::unprocessable(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
-        UploadError::Other(_) => Problem::unprocessable(StatusCode::UNPROCESSABLE_ENTITY, error.to_string()),
-        UploadError::BrokenOff(_) => Problem::bad_request(error.to_string()),
+        UploadError::Mismatch(_) => Problem::unprocessable(StatusCode::UNPROCESSABLE_ENTITY, error.to_string()),
+        UploadError::Interrupted(_) => Problem::bad_request(error.to_string()),
         UploadError::Disk(_) => Problem::internal(error.to_string()),
-        UploadError::Taken => Problem::conflict(error.to_string()),
-        UploadError::NotSpread | UploadError::Unavailable => Problem::unavailable(error.to_string()),
+        UploadError::VersionExists => Problem::conflict(error.to_string()),
+        UploadError::NotReplicated | UploadError::Unavailable => Problem::unavailable(error.to_string()),
     })?;
     let value = find_firmware(&state, &product_key, &version)?;
     let roster: Roster = state.cluster()?.roster().clone();
-    Ok((StatusCode::CREATED, Json(view(&roster, &version, &value)?)))
+    Ok((StatusCode::CREATED, Json(firmware_view(&roster, &version, &value)?)))
 }
 
 /// Removes a firmware version that no running campaign uses.
@@ -166,22 +166,22 @@ pub async fn upload(
 )]
 pub async fn remove_firmware(
     State(state): State<AdminState>,
-    PathOf((product_key, version)): PathOf<(String, String)>,
+    ApiPath((product_key, version)): ApiPath<(String, String)>,
 ) -> Result<StatusCode, Problem> {
     find_firmware(&state, &product_key, &version)?;
-    let using = {
+    let active_campaign = {
         let roster = state.cluster()?.roster();
-        let open = roster.entries(CAMPAIGNS, None).find(|(_, value)| {
-            parsed::<Entry>(value).is_some_and(|entry| {
-                let is_open = matches!(entry.stage, Stage::Running | Stage::Paused);
+        let open = roster.registry_entries(CAMPAIGNS_SECTION, None).find(|(_, value)| {
+            parse_value::<CampaignEntry>(value).is_some_and(|entry| {
+                let is_open = matches!(entry.stage, CampaignStage::Running | CampaignStage::Paused);
                 is_open && entry.campaign.product_key == product_key && entry.campaign.version == version
             })
         });
         open.map(|(name, _)| name.to_owned())
     };
-    if let Some(name) = using {
+    if let Some(name) = active_campaign {
         return Err(Problem::conflict(format!("the campaign {name} uses this firmware: cancel the campaign first")));
     }
-    write(&state, FIRMWARE, &name_of(&product_key, &version), None).await?;
+    write_entry(&state, FIRMWARE_SECTION, &firmware_entry_name(&product_key, &version), None).await?;
     Ok(StatusCode::NO_CONTENT)
 }

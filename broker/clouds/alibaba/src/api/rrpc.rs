@@ -5,30 +5,30 @@ use std::time::Duration;
 use axum::Extension;
 use axum::Json;
 use rollcall_admin::Problem;
-use rollcall_admin::extract::BodyOf;
-use rollcall_admin::message::Encoding;
-use rollcall_admin::registry::missing;
+use rollcall_admin::extract::ApiJson;
+use rollcall_admin::message::PayloadEncoding;
+use rollcall_admin::registry::entry_not_found;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::PlatformSlot;
-use crate::device::{DEVICES, DeviceId};
+use crate::device::{DEVICES_SECTION, DeviceId};
 use crate::platform::calls::CallError;
 
 /// The longest timeout, in milliseconds.
-const LONGEST: u64 = 60_000;
+const MAX_CALL_TIMEOUT_MS: u64 = 60_000;
 
 /// A request to a device.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Call {
+#[schema(as = Call)] pub struct RrpcRequest {
     product_key: String,
     device_name: String,
     /// The content of the request; empty by default.
     #[serde(default)]
     payload: String,
     #[serde(default)]
-    encoding: Encoding,
+    encoding: PayloadEncoding,
     /// One of the device's own topics, such as `/user/get`: the device then gets the request on `/ext/rrpc/ID/user/get`, and
     /// answers there. By default it gets the request on `/sys/{product_key}/{device_name}/rrpc/request/ID`.
     topic: Option<String>,
@@ -43,17 +43,17 @@ fn five_seconds() -> u64 {
 
 /// The response of the device.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Answered {
+#[schema(as = Answered)] pub struct RrpcResponse {
     payload: String,
     /// `plain` if the answer is text, otherwise `base64`.
-    encoding: Encoding,
+    encoding: PayloadEncoding,
 }
 
 /// Sends a request to a device and returns its response (RRPC).
 #[utoipa::path(
-    post, path = "/api/v1/rrpc", tag = "devices", request_body = Call,
+    post, operation_id = "call", path = "/api/v1/rrpc", tag = "devices", request_body = RrpcRequest,
     responses(
-        (status = 200, description = "The response", body = Answered),
+        (status = 200, description = "The response", body = RrpcResponse),
         (status = 400, description = "The body is not JSON", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "There is no such device", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "The device is not connected", body = Problem, content_type = "application/problem+json"),
@@ -63,29 +63,29 @@ pub struct Answered {
         (status = 504, description = "The device did not answer in time", body = Problem, content_type = "application/problem+json"),
     )
 )]
-pub async fn call(
+pub async fn call_device(
     Extension(platform): Extension<PlatformSlot>,
-    BodyOf(call): BodyOf<Call>,
-) -> Result<Json<Answered>, Problem> {
-    let Call { product_key, device_name, payload, encoding, topic, timeout } = call;
+    ApiJson(request): ApiJson<RrpcRequest>,
+) -> Result<Json<RrpcResponse>, Problem> {
+    let RrpcRequest { product_key, device_name, payload, encoding, topic, timeout } = request;
     let platform = platform.get()?.clone();
-    if !(1..=LONGEST).contains(&timeout) {
-        return Err(Problem::invalid(format!("timeout: {timeout} is not from 1 to {LONGEST} (milliseconds)")));
+    if !(1..=MAX_CALL_TIMEOUT_MS).contains(&timeout) {
+        return Err(Problem::invalid(format!("timeout: {timeout} is not from 1 to {MAX_CALL_TIMEOUT_MS} (milliseconds)")));
     }
     if let Some(topic) = &topic {
         rollcall_proto::topic::validate_name(topic)
             .map_err(|error| Problem::invalid(format!("topic: {topic:?}: {error}")))?;
     }
     let device = DeviceId::new(&product_key, &device_name)
-        .filter(|device| platform.cluster.roster().entry(DEVICES, &device.to_string()).is_some())
-        .ok_or_else(|| missing(&format!("products/{product_key}/devices"), &device_name))?;
+        .filter(|device| platform.cluster.roster().registry_entry(DEVICES_SECTION, &device.to_string()).is_some())
+        .ok_or_else(|| entry_not_found(&format!("products/{product_key}/devices"), &device_name))?;
     let payload = encoding.decode(payload)?;
-    let answer = platform.call(&device, topic.as_deref(), payload, Duration::from_millis(timeout)).await;
-    let answer = answer.map_err(|error| match error {
+    let response = platform.call(&device, topic.as_deref(), payload, Duration::from_millis(timeout)).await;
+    let response = response.map_err(|error| match error {
         CallError::Offline => Problem::conflict(error.to_string()),
-        CallError::Silent => Problem::too_late(error.to_string()),
-        CallError::TooMany | CallError::Unavailable(_) => Problem::unavailable(error.to_string()),
+        CallError::Timeout => Problem::gateway_timeout(error.to_string()),
+        CallError::TooManyCalls | CallError::Unavailable(_) => Problem::unavailable(error.to_string()),
     })?;
-    let (payload, encoding) = Encoding::encode(&answer);
-    Ok(Json(Answered { payload, encoding }))
+    let (payload, encoding) = PayloadEncoding::encode(&response);
+    Ok(Json(RrpcResponse { payload, encoding }))
 }

@@ -6,29 +6,29 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use rollcall_access::{Login, NO_ATTRIBUTES, Refusal, Who, Wish};
+use rollcall_access::{Login, NO_ATTRIBUTES, Refusal, Principal, AccessRequest};
 
-use super::behind::{Behind, NotBehind, SubDevice, split_at_device};
-use super::login::what_devices_may;
-use super::{DeviceId, Devices, ShownDevice};
+use super::sub_device::{SubDevices, SubDeviceError, SubDevice, split_at_device};
+use super::login::device_grants;
+use super::{DeviceId, DeviceDirectory, VerifiedDevice};
 
 pub struct ConnectedDevice {
-    devices: Devices,
-    shown: ShownDevice,
-    source: IpAddr,
+    devices: DeviceDirectory,
+    identity: VerifiedDevice,
+    source_ip: IpAddr,
     listener: Box<str>,
     /// Only the connection's own task locks it.
-    sub_devices: Mutex<Behind>,
+    sub_devices: Mutex<SubDevices>,
     /// It has logged in a sub-device on this connection.
     is_gateway: AtomicBool,
 }
 
 impl ConnectedDevice {
-    pub(super) fn new(devices: Devices, shown: ShownDevice, login: Login<'_>) -> Self {
+    pub(super) fn new(devices: DeviceDirectory, identity: VerifiedDevice, login: Login<'_>) -> Self {
         ConnectedDevice {
             devices,
-            shown,
-            source: login.source,
+            identity,
+            source_ip: login.source,
             listener: login.listener.into(),
             sub_devices: Mutex::default(),
             is_gateway: AtomicBool::new(false),
@@ -36,16 +36,16 @@ impl ConnectedDevice {
     }
 
     /// `None` for a device that another crate has authenticated.
-    pub fn of(device: &dyn rollcall_access::Device) -> Option<&Self> {
+    pub fn downcast(device: &dyn rollcall_access::DeviceIdentity) -> Option<&Self> {
         (device as &dyn Any).downcast_ref()
     }
 
     pub fn id(&self) -> &DeviceId {
-        &self.shown.id
+        &self.identity.id
     }
 
-    pub fn shown(&self) -> &ShownDevice {
-        &self.shown
+    pub fn identity(&self) -> &VerifiedDevice {
+        &self.identity
     }
 
     pub fn is_gateway(&self) -> bool {
@@ -56,9 +56,9 @@ impl ConnectedDevice {
     ///
     /// # Errors
     /// If one of them is blocked, or there are too many.
-    pub fn log_in(&self, sub_devices: Vec<ShownDevice>) -> Result<(), NotBehind> {
-        sub_devices.iter().try_for_each(|sub_device| self.check(sub_device, Wish::Connect))?;
-        for id in self.sub_devices.lock().enter(sub_devices)? {
+    pub fn log_in_sub_devices(&self, sub_devices: Vec<VerifiedDevice>) -> Result<(), SubDeviceError> {
+        sub_devices.iter().try_for_each(|sub_device| self.check_sub_device(sub_device, AccessRequest::Connect))?;
+        for id in self.sub_devices.lock().insert_all(sub_devices)? {
             self.devices.index.add_gateway(&id, self.id());
         }
         self.is_gateway.store(true, Ordering::Relaxed);
@@ -66,23 +66,23 @@ impl ConnectedDevice {
     }
 
     /// Returns whether the sub-device was logged in.
-    pub fn log_out(&self, id: &DeviceId) -> bool {
-        let Some(sub_device) = self.sub_devices.lock().leave(id) else { return false };
+    pub fn log_out_sub_device(&self, id: &DeviceId) -> bool {
+        let Some(sub_device) = self.sub_devices.lock().remove(id) else { return false };
         self.devices.index.remove_gateway(id, self.id());
         !sub_device.is_revoked
     }
 
-    pub fn logged_in(&self) -> Vec<DeviceId> {
-        self.sub_devices.lock().iter_mut().filter(|it| !it.is_revoked).map(|it| it.shown.id.clone()).collect()
+    pub fn logged_in_sub_devices(&self) -> Vec<DeviceId> {
+        self.sub_devices.lock().iter_mut().filter(|entry| !entry.is_revoked).map(|entry| entry.identity.id.clone()).collect()
     }
 
     /// Ends the logins of the sub-devices that were disabled, blocked or removed, and returns them with the reason.
-    pub fn revoke_invalid(&self) -> Vec<(DeviceId, NotBehind)> {
+    pub fn revoke_invalid_logins(&self) -> Vec<(DeviceId, SubDeviceError)> {
         let mut revoked = Vec::new();
-        for sub_device in self.sub_devices.lock().iter_mut().filter(|it| !it.is_revoked) {
-            if let Err(reason) = self.check(&sub_device.shown, Wish::Connect) {
+        for sub_device in self.sub_devices.lock().iter_mut().filter(|entry| !entry.is_revoked) {
+            if let Err(reason) = self.check_sub_device(&sub_device.identity, AccessRequest::Connect) {
                 sub_device.is_revoked = true;
-                revoked.push((sub_device.shown.id.clone(), reason));
+                revoked.push((sub_device.identity.id.clone(), reason));
             }
         }
         revoked
@@ -91,55 +91,55 @@ impl ConnectedDevice {
     /// The logged-in sub-device that a topic names.
     pub fn sub_device_of(&self, topic: &str) -> Option<DeviceId> {
         let sub_devices = self.sub_devices.lock();
-        let (sub_device, _) = sub_devices.as_own(topic, self.id())?;
-        (!sub_device.is_revoked && self.check(&sub_device.shown, Wish::Connect).is_ok())
-            .then(|| sub_device.shown.id.clone())
+        let (sub_device, _) = sub_devices.to_gateway_topic(topic, self.id())?;
+        (!sub_device.is_revoked && self.check_sub_device(&sub_device.identity, AccessRequest::Connect).is_ok())
+            .then(|| sub_device.identity.id.clone())
     }
 
     /// Whether the gateway may make this request for the sub-device now. The registry is read each time, so that a change takes
     /// effect before the gateway is revalidated.
-    fn may_act_for(&self, sub_device: &SubDevice, request: Wish<'_>) -> bool {
-        !sub_device.is_revoked && self.check(&sub_device.shown, request).is_ok()
+    fn may_act_for(&self, sub_device: &SubDevice, request: AccessRequest<'_>) -> bool {
+        !sub_device.is_revoked && self.check_sub_device(&sub_device.identity, request).is_ok()
     }
 
     /// A sub-device gets no more through its gateway than it would get itself.
-    fn check(&self, sub_device: &ShownDevice, request: Wish<'_>) -> Result<(), NotBehind> {
-        self.devices.still_knows(sub_device).map_err(|refusal| match refusal {
-            Refusal::Removed => NotBehind::Removed,
-            Refusal::DeviceDisabled => NotBehind::Disabled,
-            _ => NotBehind::Offline,
+    fn check_sub_device(&self, sub_device: &VerifiedDevice, request: AccessRequest<'_>) -> Result<(), SubDeviceError> {
+        self.devices.revalidate(sub_device).map_err(|refusal| match refusal {
+            Refusal::Removed => SubDeviceError::Removed,
+            Refusal::DeviceDisabled => SubDeviceError::Disabled,
+            _ => SubDeviceError::NotLoggedIn,
         })?;
         let username = sub_device.id.username();
-        let (attributes, _) = what_devices_may(&sub_device.id);
-        let who = Who {
+        let (attributes, _) = device_grants(&sub_device.id);
+        let principal = Principal {
             client_id: &username,
             username: Some(&username),
             is_proven: true,
             is_superuser: false,
-            address: self.source,
+            address: self.source_ip,
             listener: &self.listener,
             attributes: [&attributes, &NO_ATTRIBUTES, &NO_ATTRIBUTES],
             client: None,
             policies: &[],
         };
-        if self.devices.directory.denies(who, request) { Err(NotBehind::Disabled) } else { Ok(()) }
+        if self.devices.directory.denies(principal, request) { Err(SubDeviceError::Disabled) } else { Ok(()) }
     }
 }
 
-impl rollcall_access::Device for ConnectedDevice {
+impl rollcall_access::DeviceIdentity for ConnectedDevice {
     fn revalidate(&self) -> Result<(), Refusal> {
-        self.devices.still_knows(&self.shown)
+        self.devices.revalidate(&self.identity)
     }
 
-    fn delegate(&self, request: Wish<'_>) -> Option<String> {
+    fn delegate(&self, request: AccessRequest<'_>) -> Option<String> {
         let sub_devices = self.sub_devices.lock();
-        let (sub_device, own_topic) = sub_devices.as_own(request.topic()?, self.id())?;
+        let (sub_device, own_topic) = sub_devices.to_gateway_topic(request.topic()?, self.id())?;
         self.may_act_for(sub_device, request).then_some(own_topic)
     }
 
-    fn is_foreign(&self, request: Wish<'_>) -> bool {
+    fn is_foreign(&self, request: AccessRequest<'_>) -> bool {
         let Some(topic) = request.topic() else { return false };
-        if let Some((sub_device, _)) = self.sub_devices.lock().as_own(topic, self.id()) {
+        if let Some((sub_device, _)) = self.sub_devices.lock().to_gateway_topic(topic, self.id()) {
             return !self.may_act_for(sub_device, request);
         }
         is_common_to_all_devices(topic)
@@ -156,13 +156,13 @@ fn is_common_to_all_devices(topic: &str) -> bool {
 impl Drop for ConnectedDevice {
     fn drop(&mut self) {
         for sub_device in self.sub_devices.get_mut().iter_mut() {
-            self.devices.index.remove_gateway(&sub_device.shown.id, &self.shown.id);
+            self.devices.index.remove_gateway(&sub_device.identity.id, &self.identity.id);
         }
     }
 }
 
 impl fmt::Debug for ConnectedDevice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.shown.fmt(f)
+        self.identity.fmt(f)
     }
 }

@@ -5,47 +5,47 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rollcall_access::registry::parsed;
-use rollcall_access::{Attributes, DeviceRegistry, Directory, Policy};
-use rollcall_state::roster::Entered;
+use rollcall_access::registry::parse_value;
+use rollcall_access::{ClientAttributes, DeviceRegistry, AccessDirectory, Policy};
+use rollcall_state::roster::RegistryChange;
 
-use super::login::what_devices_may;
-use super::ticket::Tickets;
-use super::{Device, DeviceId, Product};
+use super::login::device_grants;
+use super::ticket::IotIdIndex;
+use super::{DeviceEntry, DeviceId, ProductEntry};
 
-pub const PRODUCTS: &str = "products";
+pub const PRODUCTS_SECTION: &str = "products";
 /// Entries are named `PRODUCT_KEY/DEVICE_NAME`.
-pub const DEVICES: &str = "devices";
+pub const DEVICES_SECTION: &str = "devices";
 
 /// This node's view of all devices. Cheap to clone.
 #[derive(Clone)]
-pub struct Devices {
-    pub(super) directory: Arc<Directory>,
+pub struct DeviceDirectory {
+    pub(super) directory: Arc<AccessDirectory>,
     pub(super) index: Arc<DeviceIndex>,
 }
 
-impl Devices {
+impl DeviceDirectory {
     /// `index` must be the directory's [`DeviceRegistry`].
-    pub fn new(directory: Arc<Directory>, index: Arc<DeviceIndex>) -> Self {
-        Devices { directory, index }
+    pub fn new(directory: Arc<AccessDirectory>, index: Arc<DeviceIndex>) -> Self {
+        DeviceDirectory { directory, index }
     }
 
-    pub fn device_of(&self, id: &DeviceId) -> Option<Device> {
-        self.directory.entry(DEVICES, &id.to_string())
+    pub fn device(&self, id: &DeviceId) -> Option<DeviceEntry> {
+        self.directory.entry(DEVICES_SECTION, &id.to_string())
     }
 
-    pub fn product(&self, key: &str) -> Option<Product> {
-        self.directory.entry(PRODUCTS, key)
+    pub fn product(&self, key: &str) -> Option<ProductEntry> {
+        self.directory.entry(PRODUCTS_SECTION, key)
     }
 
     /// The device that was given this `iotId`.
-    pub(super) fn device_of_ticket(&self, iot_id: &str) -> Option<DeviceId> {
+    pub(super) fn device_by_iot_id(&self, iot_id: &str) -> Option<DeviceId> {
         let cluster = self.directory.cluster()?;
         let mut tickets = self.index.tickets.lock();
         let tickets = tickets.get_or_insert_with(|| {
             // A copy is cheap, and does not hold the roster's lock while the index is built.
             let roster = cluster.roster().clone();
-            Tickets::new(&roster)
+            IotIdIndex::new(&roster)
         });
         tickets.device(iot_id)
     }
@@ -55,7 +55,7 @@ impl Devices {
 #[derive(Default)]
 pub struct DeviceIndex {
     /// `None` until a device logs in with a ticket.
-    tickets: Mutex<Option<Tickets>>,
+    tickets: Mutex<Option<IotIdIndex>>,
     /// For each sub-device that is logged in on this node, its gateways. One gateway may be listed twice while it reconnects.
     gateways: Mutex<HashMap<DeviceId, Vec<DeviceId>>>,
 }
@@ -78,8 +78,8 @@ impl DeviceIndex {
 }
 
 impl DeviceRegistry for DeviceIndex {
-    fn on_entry_changed(&self, change: &Entered) -> Option<String> {
-        if &*change.section != DEVICES {
+    fn on_entry_changed(&self, change: &RegistryChange) -> Option<String> {
+        if &*change.section != DEVICES_SECTION {
             return None;
         }
         if let Some(tickets) = &mut *self.tickets.lock() {
@@ -87,12 +87,12 @@ impl DeviceRegistry for DeviceIndex {
         }
         // Other fields do not matter to a connection.
         let credentials = |value: &Option<Bytes>| {
-            value.as_ref().and_then(parsed::<Device>).map(|device| (device.device_secret, device.state))
+            value.as_ref().and_then(parse_value::<DeviceEntry>).map(|device| (device.device_secret, device.state))
         };
         if credentials(&change.before) == credentials(&change.after) {
             return None;
         }
-        DeviceId::of_entry(&change.name).map(|id| id.username())
+        DeviceId::from_entry_name(&change.name).map(|id| id.username())
     }
 
     fn on_registry_replaced(&self) {
@@ -100,11 +100,11 @@ impl DeviceRegistry for DeviceIndex {
     }
 
     fn gateways_of(&self, username: &str) -> Vec<String> {
-        let Some(id) = DeviceId::of_username(username) else { return Vec::new() };
+        let Some(id) = DeviceId::from_username(username) else { return Vec::new() };
         self.gateways.lock().get(&id).into_iter().flatten().map(DeviceId::username).collect()
     }
 
-    fn grants(&self, username: &str) -> Option<(Attributes, Arc<[Policy]>)> {
-        DeviceId::of_username(username).map(|id| what_devices_may(&id))
+    fn grants(&self, username: &str) -> Option<(ClientAttributes, Arc<[Policy]>)> {
+        DeviceId::from_username(username).map(|id| device_grants(&id))
     }
 }

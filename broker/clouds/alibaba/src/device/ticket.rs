@@ -10,20 +10,20 @@ use rollcall_state::roster::Roster;
 use rollcall_util::clock::wall_ms;
 use sha2::{Digest as _, Sha256};
 
-use super::{DeviceId, ShownDevice};
-use crate::device::DEVICES;
+use super::{DeviceId, VerifiedDevice};
+use crate::device::DEVICES_SECTION;
 
 /// Seconds for which a token is valid.
-const LIFETIME: u64 = 7 * 24 * 3600;
+const TOKEN_TTL_SECS: u64 = 7 * 24 * 3600;
 /// A token begins with the time at which it expires: that many hexadecimal digits.
-const EXPIRY: usize = 10;
+const EXPIRY_DIGITS: usize = 10;
 
 /// All devices by their `iotId`.
-pub struct Tickets(HashMap<String, DeviceId>);
+pub struct IotIdIndex(HashMap<String, DeviceId>);
 
-impl Tickets {
+impl IotIdIndex {
     pub fn new(roster: &Roster) -> Self {
-        Tickets(roster.entries(DEVICES, None).filter_map(|(name, _)| of_entry(name)).collect())
+        IotIdIndex(roster.registry_entries(DEVICES_SECTION, None).filter_map(|(name, _)| index_entry(name)).collect())
     }
 
     pub fn device(&self, iot_id: &str) -> Option<DeviceId> {
@@ -32,7 +32,7 @@ impl Tickets {
 
     /// After the device's entry was written or removed.
     pub fn update(&mut self, name: &str, exists: bool) {
-        let Some((iot_id, device)) = of_entry(name) else { return };
+        let Some((iot_id, device)) = index_entry(name) else { return };
         if exists {
             self.0.insert(iot_id, device);
         } else {
@@ -41,8 +41,8 @@ impl Tickets {
     }
 }
 
-fn of_entry(name: &str) -> Option<(String, DeviceId)> {
-    Some((iot_id(name), DeviceId::of_entry(name)?))
+fn index_entry(name: &str) -> Option<(String, DeviceId)> {
+    Some((iot_id(name), DeviceId::from_entry_name(name)?))
 }
 
 /// 22 characters.
@@ -52,26 +52,26 @@ pub fn iot_id(device: &str) -> String {
 
 /// 53 characters: devices in the field have room for 64.
 fn iot_token(secret: &str, iot_id: &str, expires_at: u64) -> String {
-    let expiry = format!("{expires_at:0EXPIRY$x}");
+    let expiry = format!("{expires_at:0EXPIRY_DIGITS$x}");
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
     let tag = hmac::sign(&key, format!("{iot_id}.{expiry}").as_bytes());
     format!("{expiry}{}", BASE64_URL_SAFE_NO_PAD.encode(tag))
 }
 
 /// `iotId` and `iotToken`.
-pub fn issue(shown: &ShownDevice) -> (String, String) {
-    let id = iot_id(&shown.id.to_string());
-    let token = iot_token(shown.secret(), &id, wall_ms() / 1000 + LIFETIME);
+pub fn issue(device: &VerifiedDevice) -> (String, String) {
+    let id = iot_id(&device.id.to_string());
+    let token = iot_token(device.secret(), &id, wall_ms() / 1000 + TOKEN_TTL_SECS);
     (id, token)
 }
 
 /// Whether a token belongs to the device with this `iotId` and secret, and has not expired.
 pub fn is_valid(iot_token: &str, iot_id: &str, secret: &str) -> bool {
-    let expiry = iot_token.get(..EXPIRY).and_then(|digits| u64::from_str_radix(digits, 16).ok());
+    let expiry = iot_token.get(..EXPIRY_DIGITS).and_then(|digits| u64::from_str_radix(digits, 16).ok());
     let Some(expires_at) = expiry else { return false };
     let expected = self::iot_token(secret, iot_id, expires_at);
-    let is_right = bool::from(subtle::ConstantTimeEq::ct_eq(expected.as_bytes(), iot_token.as_bytes()));
-    is_right && expires_at > wall_ms() / 1000
+    let is_authentic = bool::from(subtle::ConstantTimeEq::ct_eq(expected.as_bytes(), iot_token.as_bytes()));
+    is_authentic && expires_at > wall_ms() / 1000
 }
 
 #[cfg(test)]
@@ -79,16 +79,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_fits_into_the_buffers_of_devices() {
+    fn ticket_fits_into_device_buffers() {
         let id = iot_id("a1B2c3D4e5F/dev01");
         let token = iot_token("secret", &id, 1_800_000_000);
         assert_eq!((id.len(), token.len()), (22, 53));
         assert_ne!(token, iot_token("other", &id, 1_800_000_000));
-        assert!(u64::from_str_radix(&token[..EXPIRY], 16) == Ok(1_800_000_000));
+        assert!(u64::from_str_radix(&token[..EXPIRY_DIGITS], 16) == Ok(1_800_000_000));
     }
 
     #[test]
-    fn a_token_is_valid_for_its_device_until_it_expires() {
+    fn token_is_valid_for_its_device_until_it_expires() {
         let later = wall_ms() / 1000 + 60;
         let token = iot_token("secret", "id", later);
         assert!(is_valid(&token, "id", "secret"));

@@ -4,32 +4,32 @@ use rollcall_core::connection::ClientHandle;
 use rollcall_proto::message::Message;
 use serde_json::Value;
 
-use crate::device::behind::{NotBehind, meant, split_at_device};
-use crate::device::{ConnectedDevice, DeviceId, Devices, Parameters};
-use crate::platform::alink::{self, Step};
+use crate::device::sub_device::{SubDeviceError, device_from_json, split_at_device};
+use crate::device::{ConnectedDevice, DeviceId, DeviceDirectory, ClientIdParameters};
+use crate::platform::alink::{self, GatewayOperation};
 
 /// Carries out a gateway's request, and replies to it.
 pub(super) fn handle_request(
     client: &mut ClientHandle<'_>,
-    devices: &Devices,
+    devices: &DeviceDirectory,
     gateway: &ConnectedDevice,
-    step: Step,
+    operation: GatewayOperation,
     message: &Message,
 ) {
     let request: Value = serde_json::from_slice(&message.payload).unwrap_or_default();
-    let (sub_devices, is_single) = alink::devices(&request["params"]);
-    let result = match step {
-        Step::Login => log_in(devices, gateway, &sub_devices, request["params"]["signMethod"].as_str()),
-        Step::Logout => log_out(client, gateway, &sub_devices, true),
+    let (sub_devices, is_single) = alink::requested_devices(&request["params"]);
+    let result = match operation {
+        GatewayOperation::Login => log_in(devices, gateway, &sub_devices, request["params"]["signMethod"].as_str()),
+        GatewayOperation::Logout => log_out(client, gateway, &sub_devices, true),
         // The topology is not stored: a sub-device's signature is enough.
-        Step::AddTopology => sub_devices.iter().map(|entry| Ok(devices.device_behind(entry, None)?.id)).collect(),
-        Step::DeleteTopology => log_out(client, gateway, &sub_devices, false),
-        Step::GetTopology => Ok(gateway.logged_in()),
-        Step::Register => Err(NotBehind::NoSecrets),
+        GatewayOperation::AddTopology => sub_devices.iter().map(|entry| Ok(devices.authenticate_sub_device(entry, None)?.id)).collect(),
+        GatewayOperation::DeleteTopology => log_out(client, gateway, &sub_devices, false),
+        GatewayOperation::GetTopology => Ok(gateway.logged_in_sub_devices()),
+        GatewayOperation::Register => Err(SubDeviceError::RegistrationUnsupported),
     };
     let topic = alink::reply_topic(&message.topic);
-    let reply = alink::reply(&request, &result, is_single && step != Step::GetTopology);
-    let filters = if step == Step::Login && result.is_ok() { requested_filters(&sub_devices) } else { Vec::new() };
+    let reply = alink::gateway_reply(&request, &result, is_single && operation != GatewayOperation::GetTopology);
+    let filters = if operation == GatewayOperation::Login && result.is_ok() { requested_filters(&sub_devices) } else { Vec::new() };
     if filters.is_empty() {
         client.send(topic, reply);
     } else {
@@ -39,20 +39,20 @@ pub(super) fn handle_request(
 
 /// Tells a gateway that it has published for a device that is not logged in.
 pub(super) fn report_missing_login(client: &mut ClientHandle<'_>, gateway: &ConnectedDevice, message: &Message) {
-    let named = split_at_device(&message.topic).and_then(|(_, name, _)| DeviceId::of_entry(name));
+    let named = split_at_device(&message.topic).and_then(|(_, name, _)| DeviceId::from_entry_name(name));
     let Some(sub_device) = named.filter(|named| named != gateway.id()) else { return };
     let topic = error_topic(gateway);
     // The registry does not say which devices are gateways. One that has just reconnected has not logged in anything yet.
     let is_gateway = gateway.is_gateway() || message.topic.starts_with("/sys/") || client.is_subscribed(&topic);
     if is_gateway && gateway.sub_device_of(&message.topic).is_none() {
-        client.send(topic, alink::error(&sub_device, NotBehind::Offline, &message.payload));
+        client.send(topic, alink::sub_device_error(&sub_device, SubDeviceError::NotLoggedIn, &message.payload));
     }
 }
 
 /// Ends the logins of sub-devices that were disabled, blocked or removed, and tells the gateway.
 pub(super) fn revoke_invalid_logins(client: &mut ClientHandle<'_>, gateway: &ConnectedDevice) {
-    for (sub_device, reason) in gateway.revoke_invalid() {
-        client.send(error_topic(gateway), alink::error(&sub_device, reason, b""));
+    for (sub_device, reason) in gateway.revoke_invalid_logins() {
+        client.send(error_topic(gateway), alink::sub_device_error(&sub_device, reason, b""));
     }
 }
 
@@ -64,22 +64,22 @@ fn error_topic(gateway: &ConnectedDevice) -> String {
 fn requested_filters(sub_devices: &[Value]) -> Vec<String> {
     let wants_subscriptions = |entry: &&Value| {
         let client_id = entry["clientId"].as_str().and_then(|id| id.split_once('|'));
-        client_id.is_some_and(|(_, parameters)| Parameters(parameters.trim_end_matches('|')).want_subscriptions())
+        client_id.is_some_and(|(_, parameters)| ClientIdParameters(parameters.trim_end_matches('|')).requests_auto_subscribe())
     };
-    let ids = sub_devices.iter().filter(wants_subscriptions).filter_map(|entry| meant(entry).ok());
-    ids.flat_map(|id| id.downstream()).collect()
+    let ids = sub_devices.iter().filter(wants_subscriptions).filter_map(|entry| device_from_json(entry).ok());
+    ids.flat_map(|id| id.downstream_filters()).collect()
 }
 
 /// Logs in all of the sub-devices, or none.
 fn log_in(
-    devices: &Devices,
+    devices: &DeviceDirectory,
     gateway: &ConnectedDevice,
     sub_devices: &[Value],
     sign_method: Option<&str>,
-) -> Result<Vec<DeviceId>, NotBehind> {
-    let verified = sub_devices.iter().map(|entry| devices.device_behind(entry, sign_method));
+) -> Result<Vec<DeviceId>, SubDeviceError> {
+    let verified = sub_devices.iter().map(|entry| devices.authenticate_sub_device(entry, sign_method));
     let verified = verified.collect::<Result<Vec<_>, _>>()?;
-    gateway.log_in(verified.clone())?;
+    gateway.log_in_sub_devices(verified.clone())?;
     devices.activate_new(&verified);
     Ok(verified.into_iter().map(|device| device.id).collect())
 }
@@ -90,9 +90,9 @@ fn log_out(
     gateway: &ConnectedDevice,
     sub_devices: &[Value],
     must_be_logged_in: bool,
-) -> Result<Vec<DeviceId>, NotBehind> {
-    let ids = sub_devices.iter().map(meant).collect::<Result<Vec<_>, _>>()?;
-    let logged_out = ids.iter().filter(|id| gateway.log_out(id)).count();
+) -> Result<Vec<DeviceId>, SubDeviceError> {
+    let ids = sub_devices.iter().map(device_from_json).collect::<Result<Vec<_>, _>>()?;
+    let logged_out = ids.iter().filter(|id| gateway.log_out_sub_device(id)).count();
     client.remove_forbidden_subscriptions();
-    if must_be_logged_in && logged_out < ids.len() { Err(NotBehind::Offline) } else { Ok(ids) }
+    if must_be_logged_in && logged_out < ids.len() { Err(SubDeviceError::NotLoggedIn) } else { Ok(ids) }
 }

@@ -9,54 +9,54 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rollcall_cluster::{Cluster, Unavailable};
+use rollcall_cluster::{Cluster, ClusterError};
 use rollcall_core::router::Router;
 use rollcall_core::router::mailbox::{Mailbox, MailboxLimits};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use tokio::time::timeout;
 
-use super::Platform;
+use super::DevicePlatform;
 use crate::device::DeviceId;
 
 /// What the topics of calls on custom topics begin with. The id of the call follows, and then the custom topic.
-pub const CUSTOM_CALLS: &str = "/ext/rrpc/";
+pub const CUSTOM_RRPC_PREFIX: &str = "/ext/rrpc/";
 /// The highest bit is set in the numbers of callers' mailboxes, and not in those of connections.
-const CALLERS: u64 = 1 << 63;
+const CALLER_MAILBOX_BIT: u64 = 1 << 63;
 /// Bits of a call's id that hold the mailbox's number. The next 16 hold the node: devices read the id as a positive
 /// number of 64 bits.
-const NUMBER: u32 = 47;
+const MAILBOX_NUMBER_BITS: u32 = 47;
 /// Enough for the one response.
-const LIMITS: MailboxLimits = MailboxLimits { messages: 4, bytes: 1 << 20 };
+const CALLER_MAILBOX_LIMITS: MailboxLimits = MailboxLimits { max_messages: 4, max_bytes: 1 << 20 };
 
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     #[error("the device is not connected")]
     Offline,
     #[error("the device has not answered in time")]
-    Silent,
+    Timeout,
     #[error("as many calls await their answers as may (devices.calls)")]
-    TooMany,
+    TooManyCalls,
     #[error(transparent)]
-    Unavailable(#[from] Unavailable),
+    Unavailable(#[from] ClusterError),
 }
 
 /// Removes the mailbox when it is dropped.
-struct Caller<'a>(&'a Router, u64);
+struct CallerMailboxGuard<'a>(&'a Router, u64);
 
-impl Drop for Caller<'_> {
+impl Drop for CallerMailboxGuard<'_> {
     fn drop(&mut self) {
         self.0.unregister(self.1);
     }
 }
 
-fn tag_of(node: u64) -> u64 {
+fn node_tag(node: u64) -> u64 {
     node & 0xffff
 }
 
 /// The id of the call that a device answers by publishing on this topic.
-fn answered(topic: &str, device: &DeviceId) -> Option<u64> {
-    let id = match topic.strip_prefix(CUSTOM_CALLS) {
+fn response_call_id(topic: &str, device: &DeviceId) -> Option<u64> {
+    let id = match topic.strip_prefix(CUSTOM_RRPC_PREFIX) {
         Some(rest) => rest.split('/').next()?,
         None => {
             let rest = topic.strip_prefix("/sys/")?.strip_prefix(&*device.product_key)?.strip_prefix('/')?;
@@ -67,20 +67,20 @@ fn answered(topic: &str, device: &DeviceId) -> Option<u64> {
 }
 
 /// Delivers a response to the caller. If the caller no longer waits, the response is dropped.
-fn pass_back(cluster: &Cluster, router: &Router, call: u64, message: &Arc<Message>) {
-    let node = call >> NUMBER;
-    let number = call & ((1 << NUMBER) - 1);
-    let asking = cluster.roster().nodes().find(|known| tag_of(known.id) == node).map(|known| known.id());
-    if let Some(asking) = asking {
-        router.hand(asking, CALLERS | number, message);
+fn forward_response(cluster: &Cluster, router: &Router, call: u64, message: &Arc<Message>) {
+    let node = call >> MAILBOX_NUMBER_BITS;
+    let number = call & ((1 << MAILBOX_NUMBER_BITS) - 1);
+    let caller_node = cluster.roster().nodes().find(|known| node_tag(known.id) == node).map(|known| known.id());
+    if let Some(caller_node) = caller_node {
+        router.try_send_to_connection(caller_node, CALLER_MAILBOX_BIT | number, message);
     }
 }
 
-impl Platform {
+impl DevicePlatform {
     /// Passes a device's response on to the caller. False if the message is no response.
     pub fn take_response(&self, device: &DeviceId, message: &Arc<Message>) -> bool {
-        let Some(call) = answered(&message.topic, device) else { return false };
-        pass_back(&self.cluster, &self.router, call, message);
+        let Some(call) = response_call_id(&message.topic, device) else { return false };
+        forward_response(&self.cluster, &self.router, call, message);
         true
     }
 
@@ -94,22 +94,22 @@ impl Platform {
         device: &DeviceId,
         topic: Option<&str>,
         payload: Bytes,
-        patience: Duration,
+        response_timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        let _place = self.calls.try_acquire().map_err(|_| CallError::TooMany)?;
+        let _permit = self.call_permits.try_acquire().map_err(|_| CallError::TooManyCalls)?;
         let client_id = {
             let roster = self.cluster.roster();
             let session = roster.session_of_device(&device.username());
             session.filter(|(_, session)| session.owner.is_some()).map(|(client_id, _)| client_id.clone())
         };
         let client_id = client_id.ok_or(CallError::Offline)?;
-        let number = rand::random::<u64>() >> (64 - NUMBER);
-        let id = tag_of(self.cluster.me().0) << NUMBER | number;
-        let mailbox = Arc::new(Mailbox::new(LIMITS));
-        self.router.register(CALLERS | number, mailbox.clone());
-        let _caller = Caller(&self.router, CALLERS | number);
+        let number = rand::random::<u64>() >> (64 - MAILBOX_NUMBER_BITS);
+        let id = node_tag(self.cluster.node_id().0) << MAILBOX_NUMBER_BITS | number;
+        let mailbox = Arc::new(Mailbox::new(CALLER_MAILBOX_LIMITS));
+        self.router.register(CALLER_MAILBOX_BIT | number, mailbox.clone());
+        let _caller = CallerMailboxGuard(&self.router, CALLER_MAILBOX_BIT | number);
         let topic = match topic {
-            Some(topic) => format!("{CUSTOM_CALLS}{id}/{}", topic.trim_start_matches('/')),
+            Some(topic) => format!("{CUSTOM_RRPC_PREFIX}{id}/{}", topic.trim_start_matches('/')),
             None => format!("/sys/{device}/rrpc/request/{id}"),
         };
         let request = Message::from_server(topic, payload, QoS::AtMostOnce);
@@ -118,21 +118,21 @@ impl Platform {
             if !routed.is_some_and(|routed| routed.matched) {
                 return Err(CallError::Offline);
             }
-            let mut answers = VecDeque::new();
+            let mut responses = VecDeque::new();
             loop {
-                if mailbox.take(&mut answers).is_some() {
+                if mailbox.take(&mut responses).is_some() {
                     // This node has lost its lease.
-                    return Err(CallError::Unavailable(Unavailable::NotUp));
+                    return Err(CallError::Unavailable(ClusterError::NodeNotUp));
                 }
                 // Another device may have guessed the id.
-                let own = answers.drain(..).find(|answer| *answer.message.publisher == *client_id);
-                if let Some(answer) = own {
-                    return Ok(answer.message.payload.clone());
+                let own = responses.drain(..).find(|response| *response.message.publisher == *client_id);
+                if let Some(response) = own {
+                    return Ok(response.message.payload.clone());
                 }
                 mailbox.changed().await;
             }
         };
-        timeout(patience, calling).await.unwrap_or(Err(CallError::Silent))
+        timeout(response_timeout, calling).await.unwrap_or(Err(CallError::Timeout))
     }
 }
 
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_response_is_known_by_either_topic_and_only_on_the_device_s_own() {
+    fn response_is_recognized_on_custom_and_own_system_topics() {
         let device = DeviceId::new("pk", "dn").expect("a device");
         for (topic, id) in [
             ("/sys/pk/dn/rrpc/response/77", Some(77)),
@@ -151,7 +151,7 @@ mod tests {
             ("/ext/rrpc/x/user/get", None),
             ("/pk/dn/user/update", None),
         ] {
-            assert_eq!(answered(topic, &device), id, "{topic}");
+            assert_eq!(response_call_id(topic, &device), id, "{topic}");
         }
     }
 }

@@ -14,8 +14,8 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Form, Router};
-use rollcall_config::{Config, Dialect};
-use rollcall_core::listener::socket::reachable;
+use rollcall_config::{Config, ListenerDialect};
+use rollcall_core::listener::socket::reachable_address;
 use rollcall_util::clock::wall_ms;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -23,66 +23,66 @@ use subtle::ConstantTimeEq as _;
 use tower::ServiceExt as _;
 use tower_http::services::ServeFile;
 
-use super::Platform;
-use super::firmware::{firmware, name_of};
-use super::notice::signature;
-use crate::device::registration::NotRegistered;
-use crate::device::{DeviceId, Devices, SignMethod, ticket};
+use super::DevicePlatform;
+use super::firmware::{lookup_firmware, firmware_entry_name};
+use super::notification::url_signature;
+use crate::device::registration::RegistrationError;
+use crate::device::{DeviceId, DeviceDirectory, SignMethod, ticket};
 
 /// Anybody can send a request, and a parsed form takes many times its size.
 const MAX_BODY_BYTES: usize = 16 << 10;
 
 #[derive(Clone)]
 pub struct DeviceApi {
-    platform: Arc<Platform>,
-    devices: Devices,
+    platform: Arc<DevicePlatform>,
+    devices: DeviceDirectory,
     /// The host and port at which devices connect by MQTT.
-    mqtt: (Arc<str>, u16),
+    mqtt_endpoint: (Arc<str>, u16),
 }
 
 /// The errors that the platform has codes for.
 #[derive(Clone, Copy)]
-enum Refused {
+enum DeviceApiError {
     /// The product key, the device's name or its secret is wrong.
-    Device,
+    BadCredentials,
     /// The signature by the product's secret is wrong.
-    Signature,
-    Parameter,
+    BadProductSignature,
+    InvalidParameter,
     Internal,
-    NoDevice,
+    UnknownDevice,
     /// The product or the request does not allow this.
-    Kind,
+    NotAllowed,
 }
 
-impl Refused {
-    fn answer(self, why: &str) -> Response {
+impl DeviceApiError {
+    fn to_response(self, reason: &str) -> Response {
         let code = match self {
-            Refused::Device => 400,
-            Refused::Signature => 401,
-            Refused::Parameter => 460,
-            Refused::Internal => 500,
-            Refused::NoDevice => 5001,
-            Refused::Kind => 6200,
+            DeviceApiError::BadCredentials => 400,
+            DeviceApiError::BadProductSignature => 401,
+            DeviceApiError::InvalidParameter => 460,
+            DeviceApiError::Internal => 500,
+            DeviceApiError::UnknownDevice => 5001,
+            DeviceApiError::NotAllowed => 6200,
         };
-        json_of(&json!({ "code": code, "message": why }))
+        json_response(&json!({ "code": code, "message": reason }))
     }
 }
 
-fn json_of(answer: &Value) -> Response {
-    ([(header::CONTENT_TYPE, "application/json;charset=UTF-8")], answer.to_string()).into_response()
+fn json_response(body: &Value) -> Response {
+    ([(header::CONTENT_TYPE, "application/json;charset=UTF-8")], body.to_string()).into_response()
 }
 
-type Fields = Result<Form<BTreeMap<String, String>>, FormRejection>;
+type FormFields = Result<Form<BTreeMap<String, String>>, FormRejection>;
 
 impl DeviceApi {
-    pub fn new(config: &Config, platform: Arc<Platform>, devices: Devices) -> Self {
+    pub fn new(config: &Config, platform: Arc<DevicePlatform>, devices: DeviceDirectory) -> Self {
         let (host, port) = mqtt_address(config);
-        DeviceApi { platform, devices, mqtt: (host.into(), port) }
+        DeviceApi { platform, devices, mqtt_endpoint: (host.into(), port) }
     }
 
-    fn mqtt_access(&self) -> Response {
-        let data = json!({ "resources": { "mqtt": { "host": &*self.mqtt.0, "port": self.mqtt.1 } } });
-        json_of(&json!({ "code": 200, "data": data, "message": "success" }))
+    fn mqtt_endpoint_response(&self) -> Response {
+        let data = json!({ "resources": { "mqtt": { "host": &*self.mqtt_endpoint.0, "port": self.mqtt_endpoint.1 } } });
+        json_response(&json!({ "code": 200, "data": data, "message": "success" }))
     }
 
     pub fn routes(self) -> Router {
@@ -100,14 +100,14 @@ impl DeviceApi {
 /// `device_http.mqtt`; if that is not set, this node's first listener for such devices; if there is none, its first
 /// listener.
 fn mqtt_address(config: &Config) -> (String, u16) {
-    let given = config.device_http.mqtt.as_deref().and_then(|address| address.rsplit_once(':'));
+    let given = config.device_http.advertise_mqtt.as_deref().and_then(|address| address.rsplit_once(':'));
     if let Some((host, port)) = given.and_then(|(host, port)| Some((host, port.parse().ok()?))) {
         return (host.to_owned(), port);
     }
     let mut listeners = config.listeners.values();
-    let own = listeners.clone().find(|listener| listener.dialect == Dialect::Alibaba).or_else(|| listeners.next());
+    let own = listeners.clone().find(|listener| listener.dialect == ListenerDialect::Alibaba).or_else(|| listeners.next());
     own.map_or_else(Default::default, |listener| {
-        let address = reachable(listener.bind);
+        let address = reachable_address(listener.bind);
         let advertised = config.node.advertise_mqtt.as_deref().and_then(|address| address.rsplit_once(':'));
         (advertised.map_or_else(|| address.ip().to_string(), |(host, _)| host.to_owned()), address.port())
     })
@@ -115,75 +115,75 @@ fn mqtt_address(config: &Config) -> (String, u16) {
 
 /// Where a device connects by MQTT, which it may ask before anything else. The answer is the same for all, so nobody
 /// learns which devices there are.
-async fn bootstrap(State(api): State<DeviceApi>, fields: Fields) -> Response {
+async fn bootstrap(State(api): State<DeviceApi>, fields: FormFields) -> Response {
     let device =
         |fields: &BTreeMap<String, String>| DeviceId::new(fields.get("productKey")?, fields.get("deviceName")?);
     if fields.is_ok_and(|Form(fields)| device(&fields).is_some()) {
-        return api.mqtt_access();
+        return api.mqtt_endpoint_response();
     }
-    Refused::Parameter.answer("request parameter error")
+    DeviceApiError::InvalidParameter.to_response("request parameter error")
 }
 
 /// There are no regions: all nodes are good for all devices.
 async fn bootstrap_in_region(State(api): State<DeviceApi>) -> Response {
-    api.mqtt_access()
+    api.mqtt_endpoint_response()
 }
 
 /// The fields that are not signed; all others are, in the order of their names.
-const UNSIGNED: [&str; 4] = ["version", "sign", "resources", "signmethod"];
+const UNSIGNED_FIELDS: [&str; 4] = ["version", "sign", "resources", "signmethod"];
 
-async fn authenticate(State(api): State<DeviceApi>, fields: Fields) -> Response {
-    let Ok(Form(fields)) = fields else { return Refused::Parameter.answer("request parameter error") };
+async fn authenticate(State(api): State<DeviceApi>, fields: FormFields) -> Response {
+    let Ok(Form(fields)) = fields else { return DeviceApiError::InvalidParameter.to_response("request parameter error") };
     let field = |name: &str| fields.get(name).map(String::as_str).filter(|text| !text.is_empty());
     let method = field("signmethod").or(field("signMethod"));
     let (Some(product_key), Some(device_name), Some(sign), Some(_), Some(method)) =
         (field("productKey"), field("deviceName"), field("sign"), field("clientId"), SignMethod::parse(method))
     else {
-        return Refused::Parameter.answer("request parameter error");
+        return DeviceApiError::InvalidParameter.to_response("request parameter error");
     };
     if field("resources").is_some_and(|resources| !resources.split(',').any(|resource| resource == "mqtt")) {
-        return Refused::Kind.answer("only the resource mqtt is served");
+        return DeviceApiError::NotAllowed.to_response("only the resource mqtt is served");
     }
-    let signed = fields.iter().filter(|(name, _)| !UNSIGNED.contains(&name.to_lowercase().as_str()));
+    let signed = fields.iter().filter(|(name, _)| !UNSIGNED_FIELDS.contains(&name.to_lowercase().as_str()));
     let content: String = signed.flat_map(|(name, value)| [name.as_str(), value.as_str()]).collect();
-    let shown = DeviceId::new(product_key, device_name)
-        .and_then(|id| api.devices.signed_device(id, method, &content, sign).ok());
-    let Some(shown) = shown else { return Refused::Device.answer("ProductKey, DeviceName or DeviceSecret is wrong") };
-    let (iot_id, iot_token) = ticket::issue(&shown);
-    let mqtt = json!({ "host": &*api.mqtt.0, "port": api.mqtt.1 });
+    let device = DeviceId::new(product_key, device_name)
+        .and_then(|id| api.devices.verify_device_signature(id, method, &content, sign).ok());
+    let Some(device) = device else { return DeviceApiError::BadCredentials.to_response("ProductKey, DeviceName or DeviceSecret is wrong") };
+    let (iot_id, iot_token) = ticket::issue(&device);
+    let mqtt = json!({ "host": &*api.mqtt_endpoint.0, "port": api.mqtt_endpoint.1 });
     let data = json!({ "iotId": iot_id, "iotToken": iot_token, "resources": { "mqtt": mqtt } });
-    json_of(&json!({ "code": 200, "data": data, "message": "success" }))
+    json_response(&json!({ "code": 200, "data": data, "message": "success" }))
 }
 
-async fn register(State(api): State<DeviceApi>, fields: Fields) -> Response {
-    let Ok(Form(fields)) = fields else { return Refused::Parameter.answer("request parameter error") };
+async fn register(State(api): State<DeviceApi>, fields: FormFields) -> Response {
+    let Ok(Form(fields)) = fields else { return DeviceApiError::InvalidParameter.to_response("request parameter error") };
     let field = |name: &str| fields.get(name).map(String::as_str).filter(|text| !text.is_empty());
     let method = SignMethod::parse(field("signMethod").or(field("signmethod")));
     let id = field("productKey").zip(field("deviceName")).and_then(|(pk, dn)| DeviceId::new(pk, dn));
     let (Some(id), Some(random), Some(sign), Some(method)) = (id, field("random"), field("sign"), method) else {
-        return Refused::Parameter.answer("request parameter error");
+        return DeviceApiError::InvalidParameter.to_response("request parameter error");
     };
     match api.devices.register_device(&id, method, random, sign).await {
         Ok(secret) => {
             let data =
                 json!({ "deviceName": &*id.device_name, "deviceSecret": secret, "productKey": &*id.product_key });
-            json_of(&json!({ "code": 200, "data": data, "message": "success" }))
+            json_response(&json!({ "code": 200, "data": data, "message": "success" }))
         }
-        Err(why) => {
-            let refused = match why {
-                NotRegistered::Signature => Refused::Signature,
-                NotRegistered::Off => Refused::Kind,
-                NotRegistered::Unknown => Refused::NoDevice,
-                NotRegistered::Activated => Refused::Device,
-                NotRegistered::Unavailable => Refused::Internal,
+        Err(reason) => {
+            let refused = match reason {
+                RegistrationError::BadSignature => DeviceApiError::BadProductSignature,
+                RegistrationError::Disabled => DeviceApiError::NotAllowed,
+                RegistrationError::UnknownDevice => DeviceApiError::UnknownDevice,
+                RegistrationError::AlreadyActivated => DeviceApiError::BadCredentials,
+                RegistrationError::Unavailable => DeviceApiError::Internal,
             };
-            refused.answer(&why.to_string())
+            refused.to_response(&reason.to_string())
         }
     }
 }
 
 #[derive(Deserialize)]
-struct Signed {
+struct DownloadQuery {
     expires: u64,
     signature: String,
 }
@@ -192,21 +192,21 @@ struct Signed {
 async fn download(
     State(api): State<DeviceApi>,
     Path((product_key, version)): Path<(String, String)>,
-    Query(signed): Query<Signed>,
+    Query(signed): Query<DownloadQuery>,
     request: Request,
 ) -> Response {
     let cluster = &api.platform.cluster;
-    let found = firmware(&cluster.roster(), &product_key, &version);
+    let found = lookup_firmware(&cluster.roster(), &product_key, &version);
     let Some(found) = found else { return (StatusCode::NOT_FOUND, "there is no such firmware").into_response() };
-    let expected = signature(&found, &name_of(&product_key, &version), signed.expires);
-    let is_right = bool::from(expected.as_bytes().ct_eq(signed.signature.as_bytes()));
-    if !is_right || signed.expires <= wall_ms() / 1000 {
+    let expected = url_signature(&found, &firmware_entry_name(&product_key, &version), signed.expires);
+    let is_authentic = bool::from(expected.as_bytes().ct_eq(signed.signature.as_bytes()));
+    if !is_authentic || signed.expires <= wall_ms() / 1000 {
         return (StatusCode::FORBIDDEN, "the address is not good, or no longer: ask for another").into_response();
     }
     let Some(path) = cluster.files().path(&found.sha256) else {
         // This node is still fetching it from another one.
-        let again = [(header::RETRY_AFTER, "1")];
-        return (StatusCode::SERVICE_UNAVAILABLE, again, "this node does not have it yet").into_response();
+        let retry_after = [(header::RETRY_AFTER, "1")];
+        return (StatusCode::SERVICE_UNAVAILABLE, retry_after, "this node does not have it yet").into_response();
     };
     match ServeFile::new(path).oneshot(request).await {
         Ok(response) => response.into_response(),

@@ -6,189 +6,189 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rollcall_access::registry::parsed;
+use rollcall_access::registry::parse_value;
 use rollcall_state::roster::Roster;
 use rollcall_util::clock::wall_ms;
 
-use super::Platform;
-use super::campaign::{CAMPAIGNS, Campaign, Entry, Stage, State, UPGRADES, Upgrade, upgrade_name, versions};
-use super::firmware::{Firmware, firmware};
+use super::DevicePlatform;
+use super::campaign::{CAMPAIGNS_SECTION, Campaign, CampaignEntry, CampaignStage, UpgradeState, UPGRADES_SECTION, DeviceUpgrade, upgrade_entry_name, reported_versions};
+use super::firmware::{FirmwareEntry, lookup_firmware};
 use crate::device::DeviceId;
 
 /// Between two looks at the running campaigns.
-const LOOK: Duration = Duration::from_millis(200);
-/// What one notification takes from [`Run::allowance`].
-const ONE: u64 = 1_000;
+const TICK_INTERVAL: Duration = Duration::from_millis(200);
+/// What one notification takes from [`CampaignScan::rate_tokens`].
+const TOKENS_PER_NOTIFICATION: u64 = 1_000;
 /// Devices that are looked at before the next campaign has its turn.
-const PAGE: usize = 5_000;
+const MAX_DEVICES_PER_TICK: usize = 5_000;
 
 /// The progress of one campaign through its devices. It begins again at the first device after each round.
-struct Run {
-    began: u64,
+struct CampaignScan {
+    started_at_ms: u64,
     /// The last device that was looked at.
     after: Option<String>,
     /// In this round, a device was found that has yet to be notified or is upgrading.
-    is_awaited: bool,
+    has_pending_device: bool,
     /// A device of the product has reported its version. Before that, the campaign cannot be finished.
     has_devices: bool,
     /// How many devices may be notified now, in thousandths.
-    allowance: u64,
+    rate_tokens: u64,
 }
 
 /// What has to be done about one device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Due {
+enum DueAction {
     Nothing,
     /// It is upgrading, or offline.
-    Later,
+    Wait,
     Notify,
     /// The node that led before has noted that it was notified, but may have died before that was done.
     NotifyAgain,
     /// It has not reported anything for too long.
-    GiveUp,
+    MarkFailed,
     /// It runs the new version, but the registry does not say so yet.
-    Succeeded,
+    MarkSucceeded,
 }
 
-impl Platform {
-    pub(super) async fn drive(self: Arc<Self>) {
-        let mut runs = BTreeMap::<String, Run>::new();
-        let mut pace = self.cluster.replica().pace(LOOK);
+impl DevicePlatform {
+    pub(super) async fn drive_campaigns(self: Arc<Self>) {
+        let mut scans = BTreeMap::<String, CampaignScan>::new();
+        let mut pace = self.cluster.replica().ticker(TICK_INTERVAL);
         loop {
-            pace.next_look(!runs.is_empty()).await;
-            let running = self.running();
-            runs.retain(|name, _| running.iter().any(|(running, _)| running == name));
+            pace.tick(!scans.is_empty()).await;
+            let running = self.running_campaigns();
+            scans.retain(|name, _| running.iter().any(|(running, _)| running == name));
             for (name, entry) in running {
-                let new = Run { began: wall_ms(), after: None, is_awaited: false, has_devices: false, allowance: 0 };
-                self.step(runs.entry(name.clone()).or_insert(new), &name, entry).await;
+                let new = CampaignScan { started_at_ms: wall_ms(), after: None, has_pending_device: false, has_devices: false, rate_tokens: 0 };
+                self.tick_campaign(scans.entry(name.clone()).or_insert(new), &name, entry).await;
             }
         }
     }
 
     /// The running campaigns; none if another node leads.
-    fn running(&self) -> Vec<(String, Entry)> {
-        if self.cluster.leading().is_none() || self.cluster.readiness().is_err() {
+    fn running_campaigns(&self) -> Vec<(String, CampaignEntry)> {
+        if self.cluster.leader_term().is_none() || self.cluster.readiness().is_err() {
             return Vec::new();
         }
         let roster = self.cluster.roster();
-        let entries = roster.entries(CAMPAIGNS, None);
-        let entries = entries.filter_map(|(name, value)| Some((name.to_owned(), parsed::<Entry>(value)?)));
-        entries.filter(|(_, entry)| entry.stage == Stage::Running).collect()
+        let entries = roster.registry_entries(CAMPAIGNS_SECTION, None);
+        let entries = entries.filter_map(|(name, value)| Some((name.to_owned(), parse_value::<CampaignEntry>(value)?)));
+        entries.filter(|(_, entry)| entry.stage == CampaignStage::Running).collect()
     }
 
-    async fn step(&self, run: &mut Run, name: &str, entry: Entry) {
+    async fn tick_campaign(&self, scan: &mut CampaignScan, name: &str, entry: CampaignEntry) {
         let campaign = &entry.campaign;
-        let roster = self.roster();
+        let roster = self.roster_snapshot();
         // The firmware was removed. Operators see that in the campaign.
-        let Some(firmware) = firmware(&roster, &campaign.product_key, &campaign.version) else { return };
-        let each_look = u64::from(campaign.rate) * LOOK.as_millis() as u64;
-        run.allowance = (run.allowance + each_look).min(u64::from(campaign.rate) * ONE);
-        let (work, is_round_over) = self.gather(run, &roster, (name, campaign), firmware.module.as_deref());
-        if is_round_over && !std::mem::take(&mut run.is_awaited) && run.has_devices {
-            self.finish(name, &entry).await;
+        let Some(firmware) = lookup_firmware(&roster, &campaign.product_key, &campaign.version) else { return };
+        let tokens_per_tick = u64::from(campaign.rate) * TICK_INTERVAL.as_millis() as u64;
+        scan.rate_tokens = (scan.rate_tokens + tokens_per_tick).min(u64::from(campaign.rate) * TOKENS_PER_NOTIFICATION);
+        let (work, is_round_over) = self.collect_due_actions(scan, &roster, (name, campaign), firmware.module.as_deref());
+        if is_round_over && !std::mem::take(&mut scan.has_pending_device) && scan.has_devices {
+            self.finish_campaign(name, &entry).await;
         }
-        join_all(work.into_iter().map(|(device, due)| self.carry_out(name, campaign, &firmware, device, due))).await;
+        join_all(work.into_iter().map(|(device, due)| self.execute_action(name, campaign, &firmware, device, due))).await;
     }
 
     /// What has to be done about the next devices, and whether the round is over. It stops when no more devices may be
     /// notified now.
-    fn gather(
+    fn collect_due_actions(
         &self,
-        run: &mut Run,
+        scan: &mut CampaignScan,
         roster: &Roster,
         (name, campaign): (&str, &Campaign),
         module: Option<&str>,
-    ) -> (Vec<(DeviceId, Due)>, bool) {
-        let begin = format!("{}/", campaign.product_key);
-        let after = run.after.take();
+    ) -> (Vec<(DeviceId, DueAction)>, bool) {
+        let prefix = format!("{}/", campaign.product_key);
+        let after = scan.after.take();
         let mut last = after.clone();
         let mut work = Vec::new();
-        let mut devices = versions(roster, &begin, module, after.as_deref());
-        for _ in 0..PAGE {
-            let Some((place, device, version)) = devices.next() else { return (work, true) };
-            run.has_devices = true;
-            let due = self.due(roster, run.began, (name, campaign), &device, &version.version);
-            run.is_awaited |= matches!(due, Due::Later | Due::Notify | Due::NotifyAgain);
-            if matches!(due, Due::Notify | Due::NotifyAgain) {
-                if run.allowance < ONE {
+        let mut devices = reported_versions(roster, &prefix, module, after.as_deref());
+        for _ in 0..MAX_DEVICES_PER_TICK {
+            let Some((entry_name, device, version)) = devices.next() else { return (work, true) };
+            scan.has_devices = true;
+            let due = self.due_action(roster, scan.started_at_ms, (name, campaign), &device, &version.version);
+            scan.has_pending_device |= matches!(due, DueAction::Wait | DueAction::Notify | DueAction::NotifyAgain);
+            if matches!(due, DueAction::Notify | DueAction::NotifyAgain) {
+                if scan.rate_tokens < TOKENS_PER_NOTIFICATION {
                     break;
                 }
-                run.allowance -= ONE;
+                scan.rate_tokens -= TOKENS_PER_NOTIFICATION;
             }
-            last = Some(place.to_owned());
-            if !matches!(due, Due::Nothing | Due::Later) {
+            last = Some(entry_name.to_owned());
+            if !matches!(due, DueAction::Nothing | DueAction::Wait) {
                 work.push((device, due));
             }
         }
-        run.after = last;
+        scan.after = last;
         (work, false)
     }
 
-    fn due(
+    fn due_action(
         &self,
         roster: &Roster,
-        began: u64,
+        started_at_ms: u64,
         (name, campaign): (&str, &Campaign),
         device: &DeviceId,
         version: &str,
-    ) -> Due {
-        let upgrade = roster.entry(UPGRADES, &upgrade_name(name, device)).and_then(parsed::<Upgrade>);
+    ) -> DueAction {
+        let upgrade = roster.registry_entry(UPGRADES_SECTION, &upgrade_entry_name(name, device)).and_then(parse_value::<DeviceUpgrade>);
         let is_online = || {
             let session = roster.session_of_device(&device.username());
             session.is_some_and(|(_, session)| session.owner.is_some())
         };
         match upgrade {
-            None if !campaign.wants(name, device, version) => Due::Nothing,
-            None if is_online() => Due::Notify,
-            None => Due::Later,
-            Some(upgrade) if !upgrade.is_under_way() => Due::Nothing,
-            Some(_) if version == campaign.version => Due::Succeeded,
+            None if !campaign.targets(name, device, version) => DueAction::Nothing,
+            None if is_online() => DueAction::Notify,
+            None => DueAction::Wait,
+            Some(upgrade) if !upgrade.is_in_progress() => DueAction::Nothing,
+            Some(_) if version == campaign.version => DueAction::MarkSucceeded,
             Some(upgrade) if upgrade.changed_at + self.config.upgrade_timeout.as_millis() as u64 <= wall_ms() => {
-                Due::GiveUp
+                DueAction::MarkFailed
             }
-            Some(upgrade) if upgrade.state == State::Notified && upgrade.changed_at < began && is_online() => {
-                Due::NotifyAgain
+            Some(upgrade) if upgrade.state == UpgradeState::Notified && upgrade.changed_at < started_at_ms && is_online() => {
+                DueAction::NotifyAgain
             }
-            Some(_) => Due::Later,
+            Some(_) => DueAction::Wait,
         }
     }
 
-    async fn carry_out(&self, name: &str, campaign: &Campaign, firmware: &Firmware, device: DeviceId, due: Due) {
+    async fn execute_action(&self, name: &str, campaign: &Campaign, firmware: &FirmwareEntry, device: DeviceId, due: DueAction) {
         match due {
-            Due::Nothing | Due::Later => {}
+            DueAction::Nothing | DueAction::Wait => {}
             // The entry is written first, because the device's reports are added to it.
-            Due::Notify => {
-                if self.write(UPGRADES, &upgrade_name(name, &device), None, &Upgrade::new(State::Notified)).await {
-                    self.notify(&device, &campaign.version, firmware).await;
+            DueAction::Notify => {
+                if self.compare_and_store(UPGRADES_SECTION, &upgrade_entry_name(name, &device), None, &DeviceUpgrade::new(UpgradeState::Notified)).await {
+                    self.notify_device(&device, &campaign.version, firmware).await;
                 }
             }
-            Due::NotifyAgain => {
+            DueAction::NotifyAgain => {
                 let again =
-                    |upgrade: &Upgrade| (upgrade.state == State::Notified).then(|| Upgrade::new(State::Notified));
-                self.change(name, &device, again).await;
-                self.notify(&device, &campaign.version, firmware).await;
+                    |upgrade: &DeviceUpgrade| (upgrade.state == UpgradeState::Notified).then(|| DeviceUpgrade::new(UpgradeState::Notified));
+                self.update_upgrade(name, &device, again).await;
+                self.notify_device(&device, &campaign.version, firmware).await;
             }
-            Due::GiveUp => {
+            DueAction::MarkFailed => {
                 let detail = "it said nothing for too long (devices.upgrade_timeout)".to_owned();
-                let fail = |upgrade: &Upgrade| {
-                    let failed = Upgrade { detail: detail.clone(), step: upgrade.step, ..Upgrade::new(State::Failed) };
-                    upgrade.is_under_way().then_some(failed)
+                let fail = |upgrade: &DeviceUpgrade| {
+                    let failed = DeviceUpgrade { detail: detail.clone(), step: upgrade.step, ..DeviceUpgrade::new(UpgradeState::Failed) };
+                    upgrade.is_in_progress().then_some(failed)
                 };
-                self.change(name, &device, fail).await;
+                self.update_upgrade(name, &device, fail).await;
             }
-            Due::Succeeded => {
-                let succeed = |upgrade: &Upgrade| upgrade.is_under_way().then(|| Upgrade::new(State::Succeeded));
-                self.change(name, &device, succeed).await;
+            DueAction::MarkSucceeded => {
+                let succeed = |upgrade: &DeviceUpgrade| upgrade.is_in_progress().then(|| DeviceUpgrade::new(UpgradeState::Succeeded));
+                self.update_upgrade(name, &device, succeed).await;
             }
         }
     }
 
     /// After a round in which there was no device to wait for.
-    async fn finish(&self, name: &str, entry: &Entry) {
-        let before = self.cluster.roster().entry(CAMPAIGNS, name).cloned();
-        if before.as_ref().and_then(parsed::<Entry>).as_ref() == Some(entry) {
-            let finished = Entry { stage: Stage::Finished, ..entry.clone() };
-            if self.write(CAMPAIGNS, name, before, &finished).await {
+    async fn finish_campaign(&self, name: &str, entry: &CampaignEntry) {
+        let before = self.cluster.roster().registry_entry(CAMPAIGNS_SECTION, name).cloned();
+        if before.as_ref().and_then(parse_value::<CampaignEntry>).as_ref() == Some(entry) {
+            let finished = CampaignEntry { stage: CampaignStage::Finished, ..entry.clone() };
+            if self.compare_and_store(CAMPAIGNS_SECTION, name, before, &finished).await {
                 tracing::info!(campaign = name, "every device has its firmware, or has failed");
             }
         }

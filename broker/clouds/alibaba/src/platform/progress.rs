@@ -2,46 +2,46 @@
 
 use std::sync::Arc;
 
-use rollcall_access::registry::parsed;
+use rollcall_access::registry::parse_value;
 use rollcall_util::clock::wall_ms;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-use super::Platform;
+use super::DevicePlatform;
 use super::campaign::{
-    CAMPAIGNS, Entry, Stage, State, UPGRADES, Upgrade, VERSIONS, Version, upgrade_name, version_name,
+    CAMPAIGNS_SECTION, CampaignEntry, CampaignStage, UpgradeState, UPGRADES_SECTION, DeviceUpgrade, VERSIONS_SECTION, ReportedVersion, upgrade_entry_name, version_entry_name,
 };
-use super::firmware::{Firmware, firmware};
-use super::reports::{Kind, Report};
+use super::firmware::{FirmwareEntry, lookup_firmware};
+use super::reports::{OtaReportKind, OtaReport};
 use crate::device::DeviceId;
 
 /// Characters of a version, and bytes of a module's name.
-const LONGEST: usize = 64;
+const MAX_NAME_LEN: usize = 64;
 
 /// Some devices write the number as text.
-fn step_of(params: &Value) -> Option<i32> {
+fn parse_step(params: &Value) -> Option<i32> {
     let step = &params["step"];
     step.as_str().map_or_else(|| step.as_i64().and_then(|step| step.try_into().ok()), |text| text.trim().parse().ok())
 }
 
-fn module_of(params: &Value) -> Option<&str> {
+fn parse_module(params: &Value) -> Option<&str> {
     params["module"]
         .as_str()
-        .filter(|module| !["", "default"].contains(module) && module.len() <= LONGEST && !module.contains('/'))
+        .filter(|module| !["", "default"].contains(module) && module.len() <= MAX_NAME_LEN && !module.contains('/'))
 }
 
-impl Platform {
-    pub(super) async fn handle_reports(self: Arc<Self>, mut heard: mpsc::Receiver<Report>) {
-        while let Some(Report { device, kind, payload, handled }) = heard.recv().await {
-            let Ok(said) = serde_json::from_slice::<Value>(&payload) else {
+impl DevicePlatform {
+    pub(super) async fn handle_reports(self: Arc<Self>, mut reports: mpsc::Receiver<OtaReport>) {
+        while let Some(OtaReport { device, kind, payload, handled }) = reports.recv().await {
+            let Ok(body) = serde_json::from_slice::<Value>(&payload) else {
                 tracing::debug!(%device, ?kind, "a device's report is no JSON");
                 continue;
             };
-            let params = &said["params"];
+            let params = &body["params"];
             match kind {
-                Kind::Version => self.version_reported(&device, params).await,
-                Kind::Progress => self.progress_reported(&device, params).await,
-                Kind::Request | Kind::Get => self.firmware_requested(&device, kind, &said).await,
+                OtaReportKind::Version => self.on_version_reported(&device, params).await,
+                OtaReportKind::Progress => self.on_progress_reported(&device, params).await,
+                OtaReportKind::Request | OtaReportKind::Get => self.on_firmware_requested(&device, kind, &body).await,
             }
             drop(handled);
         }
@@ -49,72 +49,72 @@ impl Platform {
 
     /// The device runs the version of its campaign, which is a success. Or it still runs another one after it was
     /// notified: it may have missed that, and is notified again.
-    async fn version_reported(&self, device: &DeviceId, params: &Value) {
+    async fn on_version_reported(&self, device: &DeviceId, params: &Value) {
         let version =
-            params["version"].as_str().filter(|version| !version.is_empty() && version.chars().count() <= LONGEST);
+            params["version"].as_str().filter(|version| !version.is_empty() && version.chars().count() <= MAX_NAME_LEN);
         let Some(version) = version else { return };
-        let module = module_of(params);
-        let name = version_name(device, module_of(params));
-        let before = self.cluster.roster().entry(VERSIONS, &name).cloned();
-        if before.as_ref().and_then(parsed::<Version>).is_none_or(|known| known.version != version) {
-            self.write(VERSIONS, &name, before, &Version { version: version.into(), reported_at: wall_ms() }).await;
+        let module = parse_module(params);
+        let name = version_entry_name(device, parse_module(params));
+        let before = self.cluster.roster().registry_entry(VERSIONS_SECTION, &name).cloned();
+        if before.as_ref().and_then(parse_value::<ReportedVersion>).is_none_or(|known| known.version != version) {
+            self.compare_and_store(VERSIONS_SECTION, &name, before, &ReportedVersion { version: version.into(), reported_at: wall_ms() }).await;
         }
-        for (name, entry, firmware) in self.open_campaigns(device, module) {
-            let is_there = entry.campaign.version == version;
-            let changed = self.change(&name, device, |upgrade| {
-                let has_come = is_there && upgrade.state != State::Succeeded;
-                has_come.then(|| Upgrade { step: upgrade.step, ..Upgrade::new(State::Succeeded) })
+        for (name, entry, firmware) in self.active_campaigns(device, module) {
+            let runs_target_version = entry.campaign.version == version;
+            let changed = self.update_upgrade(&name, device, |upgrade| {
+                let has_just_succeeded = runs_target_version && upgrade.state != UpgradeState::Succeeded;
+                has_just_succeeded.then(|| DeviceUpgrade { step: upgrade.step, ..DeviceUpgrade::new(UpgradeState::Succeeded) })
             });
             let upgrade = changed.await;
-            if !is_there && entry.stage == Stage::Running && upgrade.is_some_and(|upgrade| upgrade.is_under_way()) {
-                self.notify(device, &entry.campaign.version, &firmware).await;
+            if !runs_target_version && entry.stage == CampaignStage::Running && upgrade.is_some_and(|upgrade| upgrade.is_in_progress()) {
+                self.notify_device(device, &entry.campaign.version, &firmware).await;
             }
         }
     }
 
-    async fn progress_reported(&self, device: &DeviceId, params: &Value) {
-        let Some(step) = step_of(params) else { return };
+    async fn on_progress_reported(&self, device: &DeviceId, params: &Value) {
+        let Some(step) = parse_step(params) else { return };
         let detail = params["desc"].as_str().unwrap_or_default();
-        for (name, ..) in self.open_campaigns(device, module_of(params)) {
-            self.change(&name, device, |upgrade| upgrade.at_step(step, detail)).await;
+        for (name, ..) in self.active_campaigns(device, parse_module(params)) {
+            self.update_upgrade(&name, device, |upgrade| upgrade.with_progress(step, detail)).await;
         }
     }
 
-    async fn firmware_requested(&self, device: &DeviceId, kind: Kind, said: &Value) {
-        let params = &said["params"];
-        let module = module_of(params);
+    async fn on_firmware_requested(&self, device: &DeviceId, kind: OtaReportKind, body: &Value) {
+        let params = &body["params"];
+        let module = parse_module(params);
         let known = || {
             let roster = self.cluster.roster();
-            parsed::<Version>(roster.entry(VERSIONS, &version_name(device, module))?).map(|known| known.version)
+            parse_value::<ReportedVersion>(roster.registry_entry(VERSIONS_SECTION, &version_entry_name(device, module))?).map(|known| known.version)
         };
         let version = params["version"].as_str().map(str::to_owned).or_else(known).unwrap_or_default();
-        let campaigns = self.open_campaigns(device, module);
+        let campaigns = self.active_campaigns(device, module);
         let found = campaigns
             .iter()
-            .find(|(name, entry, _)| entry.stage == Stage::Running && entry.campaign.wants(name, device, &version));
+            .find(|(name, entry, _)| entry.stage == CampaignStage::Running && entry.campaign.targets(name, device, &version));
         if let Some((name, ..)) = found {
-            let name = upgrade_name(name, device);
-            if self.cluster.roster().entry(UPGRADES, &name).is_none() {
-                self.write(UPGRADES, &name, None, &Upgrade::new(State::Notified)).await;
+            let name = upgrade_entry_name(name, device);
+            if self.cluster.roster().registry_entry(UPGRADES_SECTION, &name).is_none() {
+                self.compare_and_store(UPGRADES_SECTION, &name, None, &DeviceUpgrade::new(UpgradeState::Notified)).await;
             }
         }
         let found = found.map(|(_, entry, firmware)| (&*entry.campaign.version, firmware));
         match (kind, found) {
-            (Kind::Get, found) => self.answer_get(device, &said["id"], found).await,
-            (_, Some((version, firmware))) => drop(self.notify(device, version, firmware).await),
+            (OtaReportKind::Get, found) => self.reply_to_firmware_get(device, &body["id"], found).await,
+            (_, Some((version, firmware))) => drop(self.notify_device(device, version, firmware).await),
             (_, None) => {}
         }
     }
 
     /// The campaigns for the device's product that are not over, with their firmware.
-    fn open_campaigns(&self, device: &DeviceId, module: Option<&str>) -> Vec<(String, Entry, Firmware)> {
+    fn active_campaigns(&self, device: &DeviceId, module: Option<&str>) -> Vec<(String, CampaignEntry, FirmwareEntry)> {
         let roster = self.cluster.roster();
-        let entries = roster.entries(CAMPAIGNS, None).filter_map(|(name, value)| Some((name, parsed::<Entry>(value)?)));
+        let entries = roster.registry_entries(CAMPAIGNS_SECTION, None).filter_map(|(name, value)| Some((name, parse_value::<CampaignEntry>(value)?)));
         let open = entries.filter(|(_, entry)| {
-            *entry.campaign.product_key == *device.product_key && matches!(entry.stage, Stage::Running | Stage::Paused)
+            *entry.campaign.product_key == *device.product_key && matches!(entry.stage, CampaignStage::Running | CampaignStage::Paused)
         });
         let with_firmware = open.filter_map(|(name, entry)| {
-            let firmware = firmware(&roster, &entry.campaign.product_key, &entry.campaign.version)?;
+            let firmware = lookup_firmware(&roster, &entry.campaign.product_key, &entry.campaign.version)?;
             (firmware.module.as_deref() == module).then(|| (name.to_owned(), entry, firmware))
         });
         with_firmware.collect()
@@ -122,19 +122,19 @@ impl Platform {
 
     /// Changes the progress of a device in a campaign, and returns it. `change` is called again if somebody else has
     /// changed the entry in the meantime.
-    pub(super) async fn change(
+    pub(super) async fn update_upgrade(
         &self,
         campaign: &str,
         device: &DeviceId,
-        change: impl Fn(&Upgrade) -> Option<Upgrade>,
-    ) -> Option<Upgrade> {
-        const ATTEMPTS: u32 = 5;
-        let name = upgrade_name(campaign, device);
-        for _ in 0..ATTEMPTS {
-            let before = self.cluster.roster().entry(UPGRADES, &name).cloned();
-            let upgrade: Upgrade = parsed(before.as_ref()?)?;
+        change: impl Fn(&DeviceUpgrade) -> Option<DeviceUpgrade>,
+    ) -> Option<DeviceUpgrade> {
+        const MAX_ATTEMPTS: u32 = 5;
+        let name = upgrade_entry_name(campaign, device);
+        for _ in 0..MAX_ATTEMPTS {
+            let before = self.cluster.roster().registry_entry(UPGRADES_SECTION, &name).cloned();
+            let upgrade: DeviceUpgrade = parse_value(before.as_ref()?)?;
             let Some(changed) = change(&upgrade) else { return Some(upgrade) };
-            if self.write(UPGRADES, &name, before, &changed).await {
+            if self.compare_and_store(UPGRADES_SECTION, &name, before, &changed).await {
                 return Some(changed);
             }
         }
@@ -150,9 +150,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_may_be_a_number_or_text() {
-        assert_eq!(step_of(&json!({ "step": "50" })), Some(50));
-        assert_eq!(step_of(&json!({ "step": -2 })), Some(-2));
-        assert_eq!((step_of(&json!({})), step_of(&json!({ "step": "half" }))), (None, None));
+    fn step_may_be_a_number_or_a_string() {
+        assert_eq!(parse_step(&json!({ "step": "50" })), Some(50));
+        assert_eq!(parse_step(&json!({ "step": -2 })), Some(-2));
+        assert_eq!((parse_step(&json!({})), parse_step(&json!({ "step": "half" }))), (None, None));
     }
 }

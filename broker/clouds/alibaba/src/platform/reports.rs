@@ -12,10 +12,10 @@ use tokio::sync::{mpsc, oneshot};
 use crate::device::DeviceId;
 
 /// Queues, and so reports that are handled at the same time.
-const AT_ONCE: usize = 64;
+const REPORT_QUEUE_COUNT: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum OtaReportKind {
     Version,
     Progress,
     /// The device asks for firmware. `Get` is answered even if there is none.
@@ -23,24 +23,24 @@ pub enum Kind {
     Get,
 }
 
-pub struct Report {
+pub struct OtaReport {
     pub device: DeviceId,
-    pub kind: Kind,
+    pub kind: OtaReportKind,
     pub payload: Bytes,
     /// Dropped once the report was handled.
     pub handled: oneshot::Sender<()>,
 }
 
 /// All reports of one device go through the same queue, and so stay in order.
-pub struct Reports {
-    queues: Vec<mpsc::Sender<Report>>,
+pub struct OtaReportQueues {
+    queues: Vec<mpsc::Sender<OtaReport>>,
     hasher: RandomState,
     dropped: Counter,
 }
 
 /// Only topics of the device itself count: `/ota/device/…/{ProductKey}/{DeviceName}` and
 /// `/sys/{ProductKey}/{DeviceName}/…`.
-fn kind_of(topic: &str, device: &DeviceId) -> Option<Kind> {
+fn classify_topic(topic: &str, device: &DeviceId) -> Option<OtaReportKind> {
     let (rest, is_ota) = match topic.strip_prefix("/ota/device/") {
         Some(rest) => (rest, true),
         None => (topic.strip_prefix("/sys/")?, false),
@@ -48,33 +48,33 @@ fn kind_of(topic: &str, device: &DeviceId) -> Option<Kind> {
     let DeviceId { product_key, device_name } = device;
     if !is_ota {
         let rest = rest.strip_prefix(&**product_key)?.strip_prefix('/')?.strip_prefix(&**device_name)?;
-        return (rest == "/thing/ota/firmware/get").then_some(Kind::Get);
+        return (rest == "/thing/ota/firmware/get").then_some(OtaReportKind::Get);
     }
-    let (kind, of) = rest.split_once('/')?;
-    let is_own = of.strip_prefix(&**product_key).and_then(|of| of.strip_prefix('/')) == Some(&**device_name);
+    let (kind, device_levels) = rest.split_once('/')?;
+    let is_own = device_levels.strip_prefix(&**product_key).and_then(|device_levels| device_levels.strip_prefix('/')) == Some(&**device_name);
     match kind {
-        "inform" if is_own => Some(Kind::Version),
-        "progress" if is_own => Some(Kind::Progress),
-        "request" if is_own => Some(Kind::Request),
+        "inform" if is_own => Some(OtaReportKind::Version),
+        "progress" if is_own => Some(OtaReportKind::Progress),
+        "request" if is_own => Some(OtaReportKind::Request),
         _ => None,
     }
 }
 
-impl Reports {
+impl OtaReportQueues {
     /// `room`: how many reports may wait.
-    pub fn new(room: usize) -> (Self, Vec<mpsc::Receiver<Report>>) {
-        let (queues, heard) = (0..AT_ONCE).map(|_| mpsc::channel(room.div_ceil(AT_ONCE))).unzip();
-        (Reports { queues, hasher: RandomState::new(), dropped: table::DEVICE_REPORTS_DROPPED.counter(&[]) }, heard)
+    pub fn new(capacity: usize) -> (Self, Vec<mpsc::Receiver<OtaReport>>) {
+        let (queues, receivers) = (0..REPORT_QUEUE_COUNT).map(|_| mpsc::channel(capacity.div_ceil(REPORT_QUEUE_COUNT))).unzip();
+        (OtaReportQueues { queues, hasher: RandomState::new(), dropped: table::DEVICE_REPORTS_DROPPED.counter(&[]) }, receivers)
     }
 
     /// `None` if the message is no report. The channel closes once the report was handled, or dropped.
     pub fn submit(&self, device: &DeviceId, message: &Message) -> Option<oneshot::Receiver<()>> {
-        let kind = kind_of(&message.topic, device)?;
+        let kind = classify_topic(&message.topic, device)?;
         let (handled, waiting) = oneshot::channel();
-        let queue = &self.queues[self.hasher.hash_one(device) as usize % AT_ONCE];
+        let queue = &self.queues[self.hasher.hash_one(device) as usize % REPORT_QUEUE_COUNT];
         // A copy, because the payload is a part of a larger buffer that would be kept with it.
         let report =
-            Report { device: device.clone(), kind, payload: Bytes::copy_from_slice(&message.payload), handled };
+            OtaReport { device: device.clone(), kind, payload: Bytes::copy_from_slice(&message.payload), handled };
         if queue.try_send(report).is_err() {
             self.dropped.increment(1);
         }
@@ -87,18 +87,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_is_known_by_its_topic_which_names_the_device() {
+    fn reports_are_recognized_only_on_the_devices_own_topics() {
         let device = DeviceId::new("pk", "dn").expect("a device");
         for (topic, kind) in [
-            ("/ota/device/inform/pk/dn", Some(Kind::Version)),
-            ("/ota/device/progress/pk/dn", Some(Kind::Progress)),
-            ("/ota/device/request/pk/dn", Some(Kind::Request)),
-            ("/sys/pk/dn/thing/ota/firmware/get", Some(Kind::Get)),
+            ("/ota/device/inform/pk/dn", Some(OtaReportKind::Version)),
+            ("/ota/device/progress/pk/dn", Some(OtaReportKind::Progress)),
+            ("/ota/device/request/pk/dn", Some(OtaReportKind::Request)),
+            ("/sys/pk/dn/thing/ota/firmware/get", Some(OtaReportKind::Get)),
             ("/ota/device/inform/pk/other", None),
             ("/ota/device/upgrade/pk/dn", None),
             ("/sys/pk/dn/thing/event/property/post", None),
         ] {
-            assert_eq!(kind_of(topic, &device), kind, "{topic}");
+            assert_eq!(classify_topic(topic, &device), kind, "{topic}");
         }
     }
 }

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use rollcall_access::{Directory, Judged, judged_by_file};
-use rollcall_config::{ClientAuth, ListenerTls, ServerTls};
+use rollcall_access::{AccessDirectory, CertificateVerdict, verdict_from_listener_ca};
+use rollcall_config::{ClientAuth, ListenerTlsSection, HttpTlsSection};
 use rollcall_telemetry::table;
-use rollcall_util::pem::{Looked, PemError, expires_at, keep_fresh};
-use rollcall_x509::{ChainVerifier, Profile, RevocationError};
+use rollcall_util::pem::{ReloadStatus, PemError, chain_expiry_secs, reload_periodically};
+use rollcall_x509::{ChainVerifier, CertificateProfile, RevocationError};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -27,7 +27,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use files::{FileContents, Loaded, TlsFiles};
+use files::{TlsFileContents, ParsedTlsFiles, TlsFiles};
 pub use stream::TlsStream;
 
 #[derive(Debug, thiserror::Error)]
@@ -42,44 +42,44 @@ pub enum TlsError {
 
 /// The certificate and key of a listener, and the authorities that it accepts clients' certificates of: as they were in
 /// the files when these were last good.
-pub struct Identity {
+pub struct TlsIdentity {
     files: TlsFiles,
-    certified: ArcSwap<CertifiedKey>,
-    clients: Option<Arc<Clients>>,
+    certified_key: ArcSwap<CertifiedKey>,
+    client_verifier: Option<Arc<ClientVerifier>>,
     /// What the files had in them at the last look, so that a bad one is logged once.
-    seen: Mutex<FileContents>,
+    last_contents: Mutex<TlsFileContents>,
 }
 
-impl fmt::Debug for Identity {
+impl fmt::Debug for TlsIdentity {
     /// Leaves out the key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the certificate in {}", self.files.cert.display())
     }
 }
 
-impl ResolvesServerCert for Identity {
+impl ResolvesServerCert for TlsIdentity {
     /// The same certificate for every host name.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        note(|presented| presented.host = hello.server_name().map(Into::into));
-        Some(self.certified.load_full())
+        update_handshake_info(|info| info.host = hello.server_name().map(Into::into));
+        Some(self.certified_key.load_full())
     }
 }
 
-impl Identity {
-    fn load(files: TlsFiles, auth: ClientAuth, directory: &Arc<Directory>) -> Result<Self, TlsError> {
+impl TlsIdentity {
+    fn load(files: TlsFiles, auth: ClientAuth, directory: &Arc<AccessDirectory>) -> Result<Self, TlsError> {
         let contents = files.read()?;
-        let Loaded { certified, verifier } = files.parse(&contents)?;
-        let judge = match verifier {
-            Some(verifier) => Judge::File(ArcSwap::from_pointee(verifier)),
-            None => Judge::Registry(directory.clone()),
+        let ParsedTlsFiles { certified, verifier } = files.parse(&contents)?;
+        let trust = match verifier {
+            Some(verifier) => TrustSource::File(ArcSwap::from_pointee(verifier)),
+            None => TrustSource::Registry(directory.clone()),
         };
-        let clients = (auth != ClientAuth::None).then(|| Arc::new(Clients { auth, profile: files.profile, judge }));
-        Ok(Identity { files, certified: ArcSwap::from_pointee(certified), clients, seen: Mutex::new(contents) })
+        let client_verifier = (auth != ClientAuth::None).then(|| Arc::new(ClientVerifier { auth, profile: files.profile, trust }));
+        Ok(TlsIdentity { files, certified_key: ArcSwap::from_pointee(certified), client_verifier, last_contents: Mutex::new(contents) })
     }
 
     /// When the certificate in use expires, in seconds since 1970.
     pub fn expires_at(&self) -> Option<i64> {
-        expires_at(&self.certified.load())
+        chain_expiry_secs(&self.certified_key.load())
     }
 
     /// Reads the files again. Returns whether they have changed.
@@ -88,95 +88,95 @@ impl Identity {
     /// [`TlsError`] if they have changed and are bad: the old contents stay in use.
     pub fn reload(&self) -> Result<bool, TlsError> {
         let contents = self.files.read()?;
-        let mut seen = self.seen.lock();
-        if *seen == contents {
+        let mut last_contents = self.last_contents.lock();
+        if *last_contents == contents {
             return Ok(false);
         }
         let loaded = self.files.parse(&contents);
-        *seen = contents;
-        let Loaded { certified, verifier } = loaded?;
-        self.certified.store(Arc::new(certified));
-        if let (Some(Judge::File(current)), Some(verifier)) = (self.clients.as_ref().map(|c| &c.judge), verifier) {
+        *last_contents = contents;
+        let ParsedTlsFiles { certified, verifier } = loaded?;
+        self.certified_key.store(Arc::new(certified));
+        if let (Some(TrustSource::File(current)), Some(verifier)) = (self.client_verifier.as_ref().map(|c| &c.trust), verifier) {
             current.store(Arc::new(verifier));
         }
         Ok(true)
     }
 }
 
-impl Identity {
+impl TlsIdentity {
     /// Reads the files again every so often, and reports when the certificate in use expires. Runs for ever.
-    pub async fn keep(self: Arc<Self>, of: String, every: Duration) {
-        let expiry = table::CERT_EXPIRY.gauge(&[&of]);
-        let look = move || Looked { reloaded: self.reload(), expires_at: self.expires_at() };
-        keep_fresh(&of, every, expiry, look).await;
+    pub async fn reload_periodically(self: Arc<Self>, config_key: String, interval: Duration) {
+        let expiry = table::CERT_EXPIRY.gauge(&[&config_key]);
+        let check = move || ReloadStatus { reloaded: self.reload(), expires_at_secs: self.expires_at() };
+        reload_periodically(&config_key, interval, expiry, check).await;
     }
 }
 
 /// Verifies clients' certificates by the authorities that are accepted at the moment of the handshake.
-struct Clients {
+struct ClientVerifier {
     auth: ClientAuth,
-    profile: Profile,
-    judge: Judge,
+    profile: CertificateProfile,
+    trust: TrustSource,
 }
 
-enum Judge {
+enum TrustSource {
     File(ArcSwap<ChainVerifier>),
-    Registry(Arc<Directory>),
+    Registry(Arc<AccessDirectory>),
 }
 
 /// What a client has presented in its handshake.
 #[derive(Default)]
-pub struct Presented {
+pub struct HandshakeInfo {
     /// Its certificate, if there was one, and whether that is good.
-    pub judged: Option<Judged>,
+    pub verdict: Option<CertificateVerdict>,
     /// The host name that it has connected to.
     pub host: Option<Box<str>>,
 }
 
 tokio::task_local! {
     /// For the handshake that this task is in.
-    static PRESENTED: RefCell<Presented>;
+    static HANDSHAKE_INFO: RefCell<HandshakeInfo>;
 }
 
 /// Does nothing outside of [`accept`], where nobody needs it.
-fn note(note: impl FnOnce(&mut Presented)) {
-    let _ = PRESENTED.try_with(|presented| note(&mut presented.borrow_mut()));
+fn update_handshake_info(update_handshake_info: impl FnOnce(&mut HandshakeInfo)) {
+    let _ = HANDSHAKE_INFO.try_with(|info| update_handshake_info(&mut info.borrow_mut()));
 }
 
 /// Shakes hands, and returns what the client has presented.
-pub async fn accept(acceptor: &TlsAcceptor, stream: TcpStream) -> (io::Result<TlsStream>, Presented) {
+pub async fn accept(acceptor: &TlsAcceptor, stream: TcpStream) -> (io::Result<TlsStream>, HandshakeInfo) {
     let handshake = async {
         let accepted = TlsStream::accept(acceptor.config().clone(), stream).await;
-        (accepted, PRESENTED.with(RefCell::take))
+        (accepted, HANDSHAKE_INFO.with(RefCell::take))
     };
-    PRESENTED.scope(RefCell::default(), handshake).await
+    HANDSHAKE_INFO.scope(RefCell::default(), handshake).await
 }
 
-impl Judge {
-    fn judge(
+impl TrustSource {
+    fn verify(
         &self,
         device: &CertificateDer<'_>,
         issuers: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> (Result<(), rustls::Error>, Option<Judged>) {
+    ) -> (Result<(), rustls::Error>, Option<CertificateVerdict>) {
         match self {
-            Judge::File(verifier) => {
+            TrustSource::File(verifier) => {
                 let verified = verifier.load().verify_client(device, issuers, now);
-                let judged = judged_by_file(device, issuers, &verified);
-                (verified, judged)
+                let verdict = verdict_from_listener_ca(device, issuers, &verified);
+                (verified, verdict)
             }
-            Judge::Registry(directory) => directory.judge(device, issuers, now),
+            TrustSource::Registry(directory) => directory.verify_certificate(device, issuers, now),
         }
     }
 }
 
-impl fmt::Debug for Clients {
+impl fmt::Debug for ClientVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "clients' certificates: {:?}", self.auth)
     }
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.auth == ClientAuth::Required
     }
@@ -192,8 +192,8 @@ impl ClientCertVerifier for Clients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let (verified, judged) = self.judge.judge(end_entity, intermediates, now);
-        note(|presented| presented.judged = judged);
+        let (verified, verdict) = self.trust.verify(end_entity, intermediates, now);
+        update_handshake_info(|info| info.verdict = verdict);
         verified.map(|()| ClientCertVerified::assertion())
     }
 
@@ -216,7 +216,7 @@ impl ClientCertVerifier for Clients {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        Profile::signature_schemes()
+        CertificateProfile::signature_schemes()
     }
 }
 
@@ -224,17 +224,17 @@ impl ClientCertVerifier for Clients {
 ///
 /// # Errors
 /// [`TlsError`], which names the file.
-pub fn acceptor(
-    tls: &ListenerTls,
+pub fn listener_acceptor(
+    tls: &ListenerTlsSection,
     cert: &Path,
     key: &Path,
-    directory: &Arc<Directory>,
-) -> Result<(TlsAcceptor, Arc<Identity>), TlsError> {
+    directory: &Arc<AccessDirectory>,
+) -> Result<(TlsAcceptor, Arc<TlsIdentity>), TlsError> {
     let files = TlsFiles {
         chain: tls.chain.clone(),
         client_ca: tls.client_ca.clone().filter(|_| tls.client_auth != ClientAuth::None),
         crl: tls.crl.clone(),
-        profile: Profile::from_setting(tls.legacy_certificates),
+        profile: CertificateProfile::from_setting(tls.legacy_certificates),
         ..TlsFiles::new(cert, key)
     };
     load_acceptor(files, tls.client_auth, directory)
@@ -243,13 +243,13 @@ pub fn acceptor(
 fn load_acceptor(
     files: TlsFiles,
     client_auth: ClientAuth,
-    directory: &Arc<Directory>,
-) -> Result<(TlsAcceptor, Arc<Identity>), TlsError> {
-    let identity = Arc::new(Identity::load(files, client_auth, directory)?);
+    directory: &Arc<AccessDirectory>,
+) -> Result<(TlsAcceptor, Arc<TlsIdentity>), TlsError> {
+    let identity = Arc::new(TlsIdentity::load(files, client_auth, directory)?);
     let provider = Arc::new(ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let builder = match identity.clients.clone() {
-        Some(clients) => builder.with_client_cert_verifier(clients),
+    let builder = match identity.client_verifier.clone() {
+        Some(client_verifier) => builder.with_client_cert_verifier(client_verifier),
         None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(identity.clone());
@@ -265,7 +265,7 @@ fn load_acceptor(
 ///
 /// # Errors
 /// [`TlsError`], which names the file.
-pub fn server(tls: &ServerTls) -> Result<Option<(TlsAcceptor, Arc<Identity>)>, TlsError> {
+pub fn server_acceptor(tls: &HttpTlsSection) -> Result<Option<(TlsAcceptor, Arc<TlsIdentity>)>, TlsError> {
     let (Some(cert), Some(key)) = (&tls.cert, &tls.key) else { return Ok(None) };
     load_acceptor(TlsFiles::new(cert, key), ClientAuth::None, &Arc::default()).map(Some)
 }

@@ -14,50 +14,50 @@ use tokio_tungstenite::tungstenite::http::{HeaderValue, StatusCode, header};
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use super::Layers;
+use super::LayeredStream;
 
 /// Subprotocols that are MQTT, the standard's own first [MQTT-6.0.0-3].
-const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
+const MQTT_SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 /// The value of `listeners.NAME.path` that accepts every path.
 const ANY_PATH: &str = "*";
 /// Bytes of one frame to the client.
-const LONGEST_FRAME: usize = 64 << 10;
+const MAX_OUTBOUND_FRAME_BYTES: usize = 64 << 10;
 /// Bytes of the buffer that frames are read into.
-const READ_BUFFER: usize = 4 << 10;
+const READ_BUFFER_BYTES: usize = 4 << 10;
 
 /// A client's stream of bytes.
-pub struct WebSocket<S> {
+pub struct WebSocketByteStream<S> {
     inner: WebSocketStream<S>,
     /// What is left of the last frame.
     frame: Bytes,
-    closed: bool,
+    received_close_frame: bool,
 }
 
 /// Shakes hands with a client that asks for MQTT at `path`. A frame may be somewhat larger than `max_packet` bytes.
 ///
 /// # Errors
 /// The client has gone, or has asked for something else and got an HTTP error.
-pub async fn accept<S>(stream: S, path: &str, max_packet: usize) -> Result<WebSocket<S>, Box<Error>>
+pub async fn accept<S>(stream: S, path: &str, max_packet_bytes: usize) -> Result<WebSocketByteStream<S>, Box<Error>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let longest = max_packet.saturating_add(LONGEST_FRAME);
+    let max_inbound_bytes = max_packet_bytes.saturating_add(MAX_OUTBOUND_FRAME_BYTES);
     let config = WebSocketConfig::default()
-        .read_buffer_size(READ_BUFFER)
+        .read_buffer_size(READ_BUFFER_BYTES)
         .write_buffer_size(0)
-        .max_message_size(Some(longest))
-        .max_frame_size(Some(longest));
+        .max_message_size(Some(max_inbound_bytes))
+        .max_frame_size(Some(max_inbound_bytes));
     // The type is the library's.
     #[allow(clippy::result_large_err)]
-    let check = |request: &Request, response: Response| welcome(request, response, path);
+    let check = |request: &Request, response: Response| check_upgrade_request(request, response, path);
     let inner = tokio_tungstenite::accept_hdr_async_with_config(stream, check, Some(config)).await;
-    Ok(WebSocket { inner: inner.map_err(Box::new)?, frame: Bytes::new(), closed: false })
+    Ok(WebSocketByteStream { inner: inner.map_err(Box::new)?, frame: Bytes::new(), received_close_frame: false })
 }
 
 #[allow(clippy::result_large_err)]
-fn welcome(request: &Request, mut response: Response, path: &str) -> Result<Response, ErrorResponse> {
-    let refuse = |status, why: &str| {
-        let mut refusal = ErrorResponse::new(Some(why.to_owned()));
+fn check_upgrade_request(request: &Request, mut response: Response, path: &str) -> Result<Response, ErrorResponse> {
+    let refuse = |status, reason: &str| {
+        let mut refusal = ErrorResponse::new(Some(reason.to_owned()));
         *refusal.status_mut() = status;
         refusal
     };
@@ -67,29 +67,29 @@ fn welcome(request: &Request, mut response: Response, path: &str) -> Result<Resp
     let offered = request.headers().get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
     let offered: Vec<&str> =
         offered.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(',').map(str::trim)).collect();
-    let Some(chosen) = SUBPROTOCOLS.into_iter().find(|known| offered.contains(known)) else {
+    let Some(chosen) = MQTT_SUBPROTOCOLS.into_iter().find(|known| offered.contains(known)) else {
         return Err(refuse(StatusCode::BAD_REQUEST, "ask for the subprotocol mqtt\n"));
     };
     response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(chosen));
     Ok(response)
 }
 
-impl<S: AsyncRead + AsyncWrite + AsFd + Unpin> AsFd for WebSocket<S> {
+impl<S: AsyncRead + AsyncWrite + AsFd + Unpin> AsFd for WebSocketByteStream<S> {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.inner.get_ref().as_fd()
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + AsFd + Send + Unpin> Layers for WebSocket<S> {
-    fn has_said_goodbye(&self) -> bool {
-        self.closed
+impl<S: AsyncRead + AsyncWrite + AsFd + Send + Unpin> LayeredStream for WebSocketByteStream<S> {
+    fn is_closed_gracefully(&self) -> bool {
+        self.received_close_frame
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocket<S> {
-    fn poll_read(mut self: Pin<&mut Self>, task: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketByteStream<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         while self.frame.is_empty() {
-            match ready!(Pin::new(&mut self.inner).poll_next(task)) {
+            match ready!(Pin::new(&mut self.inner).poll_next(cx)) {
                 Some(Ok(Message::Binary(frame))) => self.frame = frame,
                 Some(Ok(Message::Text(_))) => {
                     // [MQTT-6.0.0-1]
@@ -98,45 +98,45 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocket<S> {
                 // Pings are answered by the library.
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {}
                 Some(Ok(Message::Close(_))) => {
-                    self.closed = true;
+                    self.received_close_frame = true;
                     return Poll::Ready(Ok(()));
                 }
-                Some(Err(error)) => return Poll::Ready(Err(to_io(error))),
+                Some(Err(error)) => return Poll::Ready(Err(to_io_error(error))),
                 None => return Poll::Ready(Ok(())),
             }
         }
-        let count = self.frame.len().min(into.remaining());
-        into.put_slice(&self.frame[..count]);
+        let count = self.frame.len().min(buffer.remaining());
+        buffer.put_slice(&self.frame[..count]);
         self.frame.advance(count);
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocket<S> {
-    fn poll_write(mut self: Pin<&mut Self>, task: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(Pin::new(&mut self.inner).poll_ready(task)).map_err(to_io)?;
-        let count = bytes.len().min(LONGEST_FRAME);
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocketByteStream<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(Pin::new(&mut self.inner).poll_ready(cx)).map_err(to_io_error)?;
+        let count = bytes.len().min(MAX_OUTBOUND_FRAME_BYTES);
         let frame = Message::Binary(Bytes::copy_from_slice(&bytes[..count]));
-        Pin::new(&mut self.inner).start_send(frame).map_err(to_io)?;
+        Pin::new(&mut self.inner).start_send(frame).map_err(to_io_error)?;
         Poll::Ready(Ok(count))
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_flush(task).map_err(to_io)
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(cx).map_err(to_io_error)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match ready!(Pin::new(&mut self.inner).poll_close(task)) {
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match ready!(Pin::new(&mut self.inner).poll_close(cx)) {
             // The layer below has its own way to end.
             Ok(()) | Err(Error::ConnectionClosed | Error::AlreadyClosed) => {
-                Pin::new(self.inner.get_mut()).poll_shutdown(task)
+                Pin::new(self.inner.get_mut()).poll_shutdown(cx)
             }
-            Err(error) => Poll::Ready(Err(to_io(error))),
+            Err(error) => Poll::Ready(Err(to_io_error(error))),
         }
     }
 }
 
-fn to_io(error: Error) -> io::Error {
+fn to_io_error(error: Error) -> io::Error {
     match error {
         Error::Io(error) => error,
         other => io::Error::other(other),

@@ -2,15 +2,15 @@
 
 use rdkafka::Offset;
 
-use super::{ConsumerClient, Cursor, FetchError, Fetcher};
+use super::{ConsumerClient, PartitionCursor, KafkaFetchError, KafkaFetcher};
 
-impl Fetcher {
+impl KafkaFetcher {
     /// Gives every partition a cursor, and returns the partitions. `is_out_of_range`: Kafka has refused one of the cursors.
-    pub(super) fn place_cursors(
+    pub(super) fn initialize_cursors(
         &mut self,
         client: &ConsumerClient,
         is_out_of_range: bool,
-    ) -> Result<Vec<String>, FetchError> {
+    ) -> Result<Vec<String>, KafkaFetchError> {
         let partitions = client.partitions(&self.topics.names)?;
         if is_out_of_range {
             self.repair_cursors(client, &partitions)?;
@@ -25,10 +25,10 @@ impl Fetcher {
             }
         };
         let new = partitions.iter().filter(|name| !self.cursors.contains_key(*name));
-        let starts = client.look_up(new.map(|name| (name, start_of(name))))?;
-        self.cursors.extend(starts.into_iter().map(|(name, next)| (name, Cursor { next, max_timestamp: None })));
+        let starts = client.resolve_offsets(new.map(|name| (name, start_of(name))))?;
+        self.cursors.extend(starts.into_iter().map(|(name, next)| (name, PartitionCursor { next, max_timestamp: None })));
         match partitions.iter().find(|name| !self.cursors.contains_key(*name)) {
-            Some(name) => Err(FetchError::Kafka(format!("Kafka names no offset for {name}"))),
+            Some(name) => Err(KafkaFetchError::Kafka(format!("Kafka names no offset for {name}"))),
             None => Ok(partitions),
         }
     }
@@ -36,21 +36,21 @@ impl Fetcher {
     /// A cursor is before the beginning if retention has removed records. It is behind the end if the partition was truncated
     /// or its topic was created anew: then the source goes on with the first record that is newer than all that it has read,
     /// so that it neither replays old commands nor skips new ones.
-    fn repair_cursors(&mut self, client: &ConsumerClient, partitions: &[String]) -> Result<(), FetchError> {
+    fn repair_cursors(&mut self, client: &ConsumerClient, partitions: &[String]) -> Result<(), KafkaFetchError> {
         let known = || partitions.iter().filter_map(|name| Some((name, *self.cursors.get(name)?)));
-        let beginnings = client.look_up(known().map(|(name, _)| (name, Offset::Beginning)))?;
+        let beginnings = client.resolve_offsets(known().map(|(name, _)| (name, Offset::Beginning)))?;
         // The ends come first: a record that arrives between the two requests is then found by one of them.
-        let ends = client.look_up(known().map(|(name, _)| (name, Offset::End)))?;
+        let ends = client.resolve_offsets(known().map(|(name, _)| (name, Offset::End)))?;
         let timestamps =
-            known().filter_map(|(name, it)| Some((name, Offset::Offset(it.max_timestamp?.saturating_add(1)))));
-        let newer = client.look_up(timestamps)?;
-        let ranges = known().filter_map(|(name, it)| Some((name, it.next, *beginnings.get(name)?, *ends.get(name)?)));
+            known().filter_map(|(name, cursor)| Some((name, Offset::Offset(cursor.max_timestamp?.saturating_add(1)))));
+        let newer = client.resolve_offsets(timestamps)?;
+        let ranges = known().filter_map(|(name, cursor)| Some((name, cursor.next, *beginnings.get(name)?, *ends.get(name)?)));
         let ranges: Vec<_> = ranges.collect();
         // Then the library has noticed a truncation by the leader's epoch, and the partition has grown again since.
         let are_all_in_range = ranges.iter().all(|(_, next, beginning, end)| (beginning..=end).contains(&next));
         for (name, next, beginning, end) in ranges {
             let repaired = if next < beginning {
-                self.intake.lock().missed += (beginning - next) as u64;
+                self.ingress.lock().missed += (beginning - next) as u64;
                 beginning
             } else if next > end || are_all_in_range {
                 newer.get(name).copied().unwrap_or(end).min(next)

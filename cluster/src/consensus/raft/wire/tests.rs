@@ -6,7 +6,7 @@ use super::*;
 
 fn log_id() -> impl Strategy<Value = LogId> {
     (any::<u64>(), any::<u64>(), any::<u64>())
-        .prop_map(|(term, node, index)| to_log_id(&wire::LogId { term, node, index }))
+        .prop_map(|(term, node, index)| decode_log_id(&wire::LogId { term, node, index }))
 }
 
 fn vote() -> impl Strategy<Value = Vote> {
@@ -16,8 +16,8 @@ fn vote() -> impl Strategy<Value = Vote> {
     })
 }
 
-fn membership() -> impl Strategy<Value = Membership<NodeId, Member>> {
-    let member = ("[a-z0-9.:]{0,20}", "\\PC{0,8}").prop_map(|(rpc_address, name)| Member { rpc_address, name });
+fn membership() -> impl Strategy<Value = Membership<NodeId, MemberInfo>> {
+    let member = ("[a-z0-9.:]{0,20}", "\\PC{0,8}").prop_map(|(rpc_address, name)| MemberInfo { rpc_address, name });
     (btree_map(any::<u64>().prop_map(NodeId), member, 1..6), vec(vec(any::<prop::sample::Index>(), 1..6), 1..3))
         .prop_map(|(members, configs)| {
             let ids: Vec<NodeId> = members.keys().copied().collect();
@@ -27,14 +27,14 @@ fn membership() -> impl Strategy<Value = Membership<NodeId, Member>> {
         })
 }
 
-fn entry() -> impl Strategy<Value = Entry> {
+fn entry() -> impl Strategy<Value = RaftLogEntry> {
     let stamped = (any::<u64>(), vec(any::<u8>(), 0..50))
-        .prop_map(|(time, batch)| EntryPayload::Normal(Stamped { time: LogTime(time), batch: batch.into() }));
+        .prop_map(|(time, batch)| EntryPayload::Normal(StampedBatch { time: LogTime(time), batch: batch.into() }));
     let payload = prop_oneof![Just(EntryPayload::Blank), stamped, membership().prop_map(EntryPayload::Membership)];
-    (log_id(), payload).prop_map(|(log_id, payload)| Entry { log_id, payload })
+    (log_id(), payload).prop_map(|(log_id, payload)| RaftLogEntry { log_id, payload })
 }
 
-fn over_the_wire<M: prost::Message + Default>(message: &M) -> M {
+fn round_trip<M: prost::Message + Default>(message: &M) -> M {
     M::decode(message.encode_to_vec().as_slice()).unwrap()
 }
 
@@ -43,14 +43,14 @@ proptest! {
 
     #[test]
     fn an_entry_is_the_same_behind_the_wire(entry in entry()) {
-        let arrived = to_entry(over_the_wire(&from_entry(&entry))).unwrap();
+        let arrived = decode_entry(round_trip(&encode_entry(&entry))).unwrap();
         prop_assert_eq!(arrived.log_id, entry.log_id);
         prop_assert_eq!(arrived.payload, entry.payload);
     }
 
     #[test]
     fn a_vote_is_the_same_behind_the_wire(vote in vote()) {
-        prop_assert_eq!(to_vote(Some(over_the_wire(&from_vote(&vote)))).unwrap(), vote);
+        prop_assert_eq!(decode_vote(Some(round_trip(&encode_vote(&vote)))).unwrap(), vote);
     }
 
     #[test]
@@ -61,20 +61,20 @@ proptest! {
         seq in any::<u64>(),
     ) {
         let meta = SnapshotMeta { last_log_id, last_membership: StoredMembership::new(at, membership) };
-        let arrived = over_the_wire(&from_snapshot_meta(&meta, Seq(seq)));
-        prop_assert_eq!((to_snapshot_meta(&arrived).unwrap(), arrived.seq), (meta, seq));
+        let arrived = round_trip(&encode_snapshot_meta(&meta, Seq(seq)));
+        prop_assert_eq!((decode_snapshot_meta(&arrived).unwrap(), arrived.seq), (meta, seq));
     }
 }
 
 #[test]
-fn what_is_missing_is_named() {
-    assert!(to_vote(None).unwrap_err().to_string().contains("vote"));
-    assert!(to_entry(wire::Entry::default()).unwrap_err().to_string().contains("log id"));
-    assert!(to_snapshot_meta(&wire::SnapshotMeta::default()).unwrap_err().to_string().contains("membership"));
+fn error_names_the_missing_field() {
+    assert!(decode_vote(None).unwrap_err().to_string().contains("vote"));
+    assert!(decode_entry(wire::RaftEntry::default()).unwrap_err().to_string().contains("log id"));
+    assert!(decode_snapshot_meta(&wire::SnapshotMeta::default()).unwrap_err().to_string().contains("membership"));
 }
 
 #[test]
-fn a_voter_that_is_no_member_is_refused() {
-    let membership = wire::Membership { configs: vec![wire::Voters { ids: vec![1] }], members: Vec::new() };
-    assert!(matches!(to_membership(&membership), Err(WireError::Membership(_))));
+fn voter_that_is_not_a_member_is_rejected() {
+    let membership = wire::RaftMembership { configs: vec![wire::VoterSet { ids: vec![1] }], members: Vec::new() };
+    assert!(matches!(decode_membership(&membership), Err(WireError::InvalidMembership(_))));
 }

@@ -3,69 +3,69 @@ use rollcall_proto::ids::Epoch;
 use super::*;
 
 #[test]
-fn acknowledged_messages_leave_from_anywhere_and_positions_are_never_used_again() {
-    let mut bench = Bench::with(&["x"]);
+fn ack_removes_any_position_and_positions_are_not_reused() {
+    let mut harness = ShardHarness::with_inboxes(&["x"]);
     for payload in ["a", "b", "c", "d"] {
-        bench.enqueue(&["x"], payload);
+        harness.enqueue(&["x"], payload);
     }
-    assert_eq!(bench.acknowledge("x", &[2, 4, 99], &[], 4), done(0));
-    assert_eq!(bench.told("x"), ["1:a", "3:c"]);
-    bench.enqueue(&["x"], "e");
-    assert_eq!(bench.told("x"), ["1:a", "3:c", "5:e"]);
-    assert_eq!(bench.shard.body_count(), 3);
+    assert_eq!(harness.acknowledge("x", &[2, 4, 99], &[], 4), done(0));
+    assert_eq!(harness.describe_inbox("x"), ["1:a", "3:c"]);
+    harness.enqueue(&["x"], "e");
+    assert_eq!(harness.describe_inbox("x"), ["1:a", "3:c", "5:e"]);
+    assert_eq!(harness.shard.body_count(), 3);
 }
 
 #[test]
-fn a_received_message_waits_for_its_pubcomp_without_its_body() {
-    let mut bench = Bench::with(&["x"]);
-    bench.enqueue(&["x"], "a");
-    bench.acknowledge("x", &[], &[1], 1);
-    let waiting = &bench.waiting("x")[0];
-    assert!(waiting.queued.received && waiting.body.is_none());
-    assert_eq!((bench.shard.body_count(), bench.shard.inbox("x").unwrap().bytes()), (0, 0));
-    bench.acknowledge("x", &[], &[1], 1);
-    bench.acknowledge("x", &[1], &[], 1);
-    assert!(bench.told("x").is_empty());
+fn pubrec_frees_body_and_keeps_entry_until_pubcomp() {
+    let mut harness = ShardHarness::with_inboxes(&["x"]);
+    harness.enqueue(&["x"], "a");
+    harness.acknowledge("x", &[], &[1], 1);
+    let waiting = &harness.queued_messages("x")[0];
+    assert!(waiting.entry.pubrec_received && waiting.body.is_none());
+    assert_eq!((harness.shard.body_count(), harness.shard.inbox("x").unwrap().bytes()), (0, 0));
+    harness.acknowledge("x", &[], &[1], 1);
+    harness.acknowledge("x", &[1], &[], 1);
+    assert!(harness.describe_inbox("x").is_empty());
 }
 
 #[test]
-fn only_a_message_of_qos_2_is_received() {
-    let mut bench = Bench::with(&["x"]);
-    let targets = vec![Target { qos: 1, ..target("x") }];
-    bench.run(command::Kind::Enqueue(Enqueue { targets, ..enqueue(&[], "a") }));
-    bench.acknowledge("x", &[], &[1, 7], 1);
-    assert_eq!(bench.told("x"), ["1:a"]);
+fn pubrec_is_ignored_below_qos_2() {
+    let mut harness = ShardHarness::with_inboxes(&["x"]);
+    let targets = vec![InboxTarget { qos: 1, ..target("x") }];
+    harness.run(shard_command::Kind::Enqueue(Enqueue { targets, ..enqueue(&[], "a") }));
+    harness.acknowledge("x", &[], &[1, 7], 1);
+    assert_eq!(harness.describe_inbox("x"), ["1:a"]);
 }
 
 #[test]
-fn what_was_sent_and_which_events_were_read_never_goes_back() {
-    let mut bench = Bench::with(&["x"]);
+fn sent_position_and_event_cursor_never_decrease() {
+    let mut harness = ShardHarness::with_inboxes(&["x"]);
     for payload in ["a", "b", "c"] {
-        bench.enqueue(&["x"], payload);
+        harness.enqueue(&["x"], payload);
     }
-    let mut tell = |sent, events| {
-        let acknowledge = Acknowledge { sent, events, ..acknowledging("x", Epoch(1), Epoch(1)) };
-        bench.run(command::Kind::Acknowledge(acknowledge));
-        let inbox = bench.shard.inbox("x").unwrap();
-        (inbox.sent(), inbox.events())
+    let mut ack = |sent_up_to, events_acked_up_to| {
+        let acknowledge = Acknowledge { sent_up_to, events_acked_up_to, ..ack_command("x", Epoch(1), Epoch(1)) };
+        harness.run(shard_command::Kind::Acknowledge(acknowledge));
+        let inbox = harness.shard.inbox("x").unwrap();
+        (inbox.sent_up_to(), inbox.events_acked_up_to())
     };
-    assert_eq!(tell(2, None), (2, None));
-    assert_eq!(tell(1, Some(50)), (2, Some(50)));
-    assert_eq!(tell(0, Some(49)), (2, Some(50)));
-    assert_eq!(tell(99, None), (3, Some(50)), "what is not there yet was not sent");
+    assert_eq!(ack(2, None), (2, None));
+    assert_eq!(ack(1, Some(50)), (2, Some(50)));
+    assert_eq!(ack(0, Some(49)), (2, Some(50)));
+    assert_eq!(ack(99, None), (3, Some(50)), "what is not there yet was not sent");
 }
 
 #[test]
-fn only_the_connection_that_opened_the_inbox_last_acknowledges() {
-    let mut bench = Bench::with(&["x"]);
-    bench.enqueue(&["x"], "a");
-    bench.run(open("x", Epoch(1), Epoch(3)));
+fn ack_from_other_connection_is_stale() {
+    let mut harness = ShardHarness::with_inboxes(&["x"]);
+    harness.enqueue(&["x"], "a");
+    harness.run(open("x", Epoch(1), Epoch(3)));
     for (client_id, incarnation, epoch) in [("x", 1, 1), ("x", 1, 4), ("x", 2, 3), ("unknown", 1, 3)] {
-        let acknowledge = Acknowledge { done: vec![1], ..acknowledging(client_id, Epoch(incarnation), Epoch(epoch)) };
-        assert_eq!(bench.run(command::Kind::Acknowledge(acknowledge)).0, STALE);
+        let acknowledge = Acknowledge { completed: vec![1], ..ack_command(client_id, Epoch(incarnation), Epoch(epoch)) };
+        assert_eq!(harness.run(shard_command::Kind::Acknowledge(acknowledge)).0, STALE);
     }
-    assert_eq!(bench.told("x"), ["1:a"]);
-    let acknowledge = Acknowledge { done: vec![1], ..acknowledging("x", Epoch(1), Epoch(3)) };
-    assert_eq!(bench.run(command::Kind::Acknowledge(acknowledge)).0, done(0));
-    assert!(bench.told("x").is_empty());
+    assert_eq!(harness.describe_inbox("x"), ["1:a"]);
+    let acknowledge = Acknowledge { completed: vec![1], ..ack_command("x", Epoch(1), Epoch(3)) };
+    assert_eq!(harness.run(shard_command::Kind::Acknowledge(acknowledge)).0, done(0));
+    assert!(harness.describe_inbox("x").is_empty());
 }

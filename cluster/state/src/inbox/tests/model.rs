@@ -1,29 +1,29 @@
 //! Any commands in any order, against a shard written down as naively as can be.
 
 mod naive;
-mod wishes;
+mod strategies;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::reread::{bytes, reread};
+use super::round_trip::{snapshot_bytes, round_trip};
 use super::*;
-use naive::Naive;
+use naive::NaiveShard;
 use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::shard::Outcome;
-use wishes::{FILTERS, IDS, Step, step, to_command};
+use rollcall_proto::schema::shard::ShardOutcome;
+use strategies::{FILTERS, CLIENT_IDS, ModelStep, step, to_command};
 
 /// The shard on one node, which spills messages as it likes.
-struct Replica {
+struct TestReplica {
     shard: Shard,
     disk: BTreeMap<u64, Bytes>,
 }
 
-impl Replica {
+impl TestReplica {
     /// Spills while it reads, as there is more than fits.
-    fn read(snapshot: &[u8]) -> Replica {
+    fn read(snapshot: &[u8]) -> TestReplica {
         const MEMORY: u64 = 60;
         let mut disk = BTreeMap::new();
         let mut spill = |bodies: &[(u64, Bytes)]| {
@@ -31,23 +31,23 @@ impl Replica {
             true
         };
         let shard = Shard::read_spilling(&mut &*snapshot, MEMORY, &mut spill).unwrap();
-        assert!(shard.memory() <= MEMORY);
-        Replica { shard, disk }
+        assert!(shard.body_memory_bytes() <= MEMORY);
+        TestReplica { shard, disk }
     }
 
-    fn apply(&mut self, now: u64, batch: &Batch) -> Effects {
+    fn apply(&mut self, now: u64, batch: &ShardBatch) -> ShardEffects {
         let effects = self.shard.apply(LogTime(now), batch);
-        for id in &effects.freed {
+        for id in &effects.freed_spilled_bodies {
             assert!(self.disk.remove(id).is_some(), "{id} was not spilled, or is freed again");
         }
         effects
     }
 
     fn spill(&mut self, bytes: u64) {
-        let chosen = self.shard.to_spill(bytes);
+        let chosen = self.shard.spill_candidates(bytes);
         let ids: Vec<u64> = chosen.iter().map(|(id, _)| *id).collect();
         self.disk.extend(chosen);
-        assert!(self.shard.spilled(&ids).is_empty());
+        assert!(self.shard.mark_spilled(&ids).is_empty());
     }
 
     fn bytes(&self) -> Vec<u8> {
@@ -59,16 +59,16 @@ impl Replica {
 
 /// The log as several nodes write it.
 #[derive(Default)]
-struct Author {
+struct LogBuilder {
     now: u64,
     epochs: BTreeMap<u64, u64>,
     numbers: BTreeMap<u64, u64>,
     /// With its answers.
-    log: Vec<(Batch, Vec<Outcome>)>,
+    log: Vec<(ShardBatch, Vec<ShardOutcome>)>,
 }
 
-impl Author {
-    fn write(&mut self, node: u64, kinds: Vec<command::Kind>) -> Batch {
+impl LogBuilder {
+    fn write(&mut self, node: u64, kinds: Vec<shard_command::Kind>) -> ShardBatch {
         let number = self.numbers.entry(node).or_default();
         *number += 1;
         batch(node, Epoch(*self.epochs.entry(node).or_insert(1)), *number, kinds)
@@ -80,89 +80,89 @@ impl Author {
     }
 }
 
-fn agrees(shard: &Shard, naive: &Naive) {
-    for id in IDS {
-        assert_eq!(naive::seen(shard, id), naive.inboxes.get(id).map(|inbox| inbox.seen(naive.time)), "{id}");
+fn assert_matches_model(shard: &Shard, naive: &NaiveShard) {
+    for id in CLIENT_IDS {
+        assert_eq!(naive::describe(shard, id), naive.inboxes.get(id).map(|inbox| inbox.describe(naive.time)), "{id}");
     }
     assert_eq!(shard.inbox_count(), naive.inboxes.len());
     for filter in FILTERS {
-        let page = shard.retained(filter, None, 100, None, shard.time());
-        let found: Vec<_> = page.items.iter().map(|item| (item.topic.to_string(), text(Some(&item.body)))).collect();
+        let page = shard.find_retained(filter, None, 100, None, shard.time());
+        let found: Vec<_> = page.items.iter().map(|item| (item.topic.to_string(), describe_body(Some(&item.body)))).collect();
         assert_eq!(found, naive.retained(filter), "{filter}");
     }
-    let handing: Vec<_> = shard.hand_ons(0, 1000).iter().map(naive::handed).collect();
-    assert_eq!(handing, naive.hand_ons);
+    let handoffs: Vec<_> = shard.pending_handoffs(0, 1000).iter().map(naive::summarize_handoff).collect();
+    assert_eq!(handoffs, naive.handoffs);
     let marks: BTreeSet<_> = shard.origins(None).map(|(source, mark)| naive::mark(source, mark)).collect();
     assert_eq!(marks, naive.marks());
 }
 
 /// What a batch that was logged before does when it comes again: nothing.
-fn again(shard: &Shard, batch: &Batch, outcomes: &[Outcome]) -> Effects {
+fn expected_retry_effects(shard: &Shard, batch: &ShardBatch, outcomes: &[ShardOutcome]) -> ShardEffects {
     let (epoch, number, _) = shard.last_outcomes(batch.node).unwrap();
     let outcomes = match (batch.node_epoch < epoch, batch.number < number) {
-        (true, _) => vec![Outcome { kind: Some(STALE) }; batch.commands.len()],
+        (true, _) => vec![ShardOutcome { kind: Some(STALE) }; batch.commands.len()],
         (false, true) => Vec::new(),
         (false, false) => outcomes.to_vec(),
     };
-    Effects { outcomes, ..Effects::default() }
+    ShardEffects { outcomes, ..ShardEffects::default() }
 }
 
 /// One replica keeps everything in memory, the other spills; a third goes on from a snapshot made halfway.
-fn live_through(steps: &[Step]) {
-    let mut plain = Replica { shard: Shard::new(HERE), disk: BTreeMap::new() };
-    let mut spilling = Replica { shard: Shard::new(HERE), disk: BTreeMap::new() };
+fn run_steps(steps: &[ModelStep]) {
+    let mut plain = TestReplica { shard: Shard::new(THIS_SHARD), disk: BTreeMap::new() };
+    let mut spilling = TestReplica { shard: Shard::new(THIS_SHARD), disk: BTreeMap::new() };
     let mut copy = None;
-    let mut naive = Naive::new(1_000);
-    let mut author = Author { now: 1_000, ..Author::default() };
+    let mut naive = NaiveShard::new(1_000);
+    let mut log_builder = LogBuilder { now: 1_000, ..LogBuilder::default() };
     for (at, step) in steps.iter().enumerate() {
         if at == steps.len() / 2 {
-            copy = Some(Replica::read(&spilling.bytes()));
+            copy = Some(TestReplica::read(&spilling.bytes()));
         }
         match step {
-            Step::Wait { millis } => author.now += millis,
-            Step::NextEpoch { node } => author.next_epoch(*node),
-            Step::Spill { bytes } => spilling.spill(*bytes),
-            Step::Again { back } => {
-                let Some((batch, outcomes)) = author.log.iter().rev().nth(*back) else { continue };
-                let expected = again(&plain.shard, batch, outcomes);
+            ModelStep::Wait { millis } => log_builder.now += millis,
+            ModelStep::NextEpoch { node } => log_builder.next_epoch(*node),
+            ModelStep::Spill { bytes } => spilling.spill(*bytes),
+            ModelStep::Retry { back } => {
+                let Some((batch, outcomes)) = log_builder.log.iter().rev().nth(*back) else { continue };
+                let expected = expected_retry_effects(&plain.shard, batch, outcomes);
                 for replica in [Some(&mut plain), Some(&mut spilling), copy.as_mut()].into_iter().flatten() {
-                    assert_eq!(replica.apply(author.now, batch), expected);
+                    assert_eq!(replica.apply(log_builder.now, batch), expected);
                 }
-                naive.apply(author.now, &[]);
+                naive.apply(log_builder.now, &[]);
             }
-            Step::Batch { node, wishes } => {
-                let kinds: Vec<_> = wishes.iter().map(|wish| to_command(&naive, wish)).collect();
-                let told = naive.apply(author.now, &kinds);
-                let batch = author.write(*node, kinds);
-                let effects = plain.apply(author.now, &batch);
-                author.log.push((batch.clone(), effects.outcomes.clone()));
-                told.is(&effects);
-                agrees(&plain.shard, &naive);
+            ModelStep::Batch { node, actions } => {
+                let kinds: Vec<_> = actions.iter().map(|action| to_command(&naive, action)).collect();
+                let expected = naive.apply(log_builder.now, &kinds);
+                let batch = log_builder.write(*node, kinds);
+                let effects = plain.apply(log_builder.now, &batch);
+                log_builder.log.push((batch.clone(), effects.outcomes.clone()));
+                expected.assert_matches(&effects);
+                assert_matches_model(&plain.shard, &naive);
                 for other in [Some(&mut spilling), copy.as_mut()].into_iter().flatten() {
-                    assert_eq!(other.apply(author.now, &batch).without_freed(), effects.without_freed());
+                    assert_eq!(other.apply(log_builder.now, &batch).without_freed(), effects.without_freed());
                 }
             }
         }
-        plain.shard.check();
+        plain.shard.check_invariants();
     }
-    spilling.shard.check();
-    let expected = bytes(&plain.shard);
+    spilling.shard.check_invariants();
+    let expected = snapshot_bytes(&plain.shard);
     assert!(expected == spilling.bytes(), "where messages lie is no part of the state");
     assert!(copy.is_none_or(|copy| copy.bytes() == expected), "a snapshot carries everything");
-    assert!(bytes(&reread(&plain.shard)) == expected);
+    assert!(snapshot_bytes(&round_trip(&plain.shard)) == expected);
 }
 
-impl Effects {
-    fn without_freed(&self) -> Effects {
-        Effects {
+impl ShardEffects {
+    fn without_freed(&self) -> ShardEffects {
+        ShardEffects {
             outcomes: self.outcomes.clone(),
-            filled: self.filled.clone(),
-            freed: Vec::new(),
-            hand_ons: self.hand_ons,
-            retained: self.retained.clone(),
-            dropped: self.dropped,
-            full: self.full.clone(),
-            overflowed: self.overflowed.clone(),
+            woken_inboxes: self.woken_inboxes.clone(),
+            freed_spilled_bodies: Vec::new(),
+            has_new_handoffs: self.has_new_handoffs,
+            retained_changes: self.retained_changes.clone(),
+            dropped_messages: self.dropped_messages,
+            full_inbox: self.full_inbox.clone(),
+            overflowed_sessions: self.overflowed_sessions.clone(),
         }
     }
 }
@@ -171,7 +171,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_is_logged_the_shard_does_what_a_naive_one_does(steps in vec(step(), 1..80)) {
-        live_through(&steps);
+    fn shard_matches_naive_model(steps in vec(step(), 1..80)) {
+        run_steps(&steps);
     }
 }

@@ -1,101 +1,101 @@
 use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::shard::Close;
+use rollcall_proto::schema::shard::CloseInbox;
 
 use super::*;
 
-fn close(client_id: &str, incarnation: Epoch, roster_index: u64) -> command::Kind {
-    command::Kind::Close(Close { client_id: client_id.into(), incarnation: incarnation.0, roster_index })
+fn close(client_id: &str, incarnation: Epoch, roster_index: u64) -> shard_command::Kind {
+    shard_command::Kind::Close(CloseInbox { client_id: client_id.into(), incarnation: incarnation.0, roster_index })
 }
 
 #[test]
-fn a_resumed_session_finds_its_inbox_under_the_new_epoch_and_limits() {
-    let mut bench = Bench::with(&["x"]);
-    bench.enqueue(&["x"], "a");
-    let limits = at_most(7, 70, Overflow::EndSession);
-    let again = Open { limits: Some(limits), roster_index: 40, ..opening("x", Epoch(1), Epoch(4)) };
-    assert_eq!(bench.run(command::Kind::Open(again)).0, opened(true));
-    let inbox = bench.shard.inbox("x").unwrap();
+fn resumed_session_keeps_inbox_with_new_epoch_and_limits() {
+    let mut harness = ShardHarness::with_inboxes(&["x"]);
+    harness.enqueue(&["x"], "a");
+    let limits = inbox_limits(7, 70, Overflow::EndSession);
+    let again = OpenInbox { limits: Some(limits), roster_index: 40, ..open_command("x", Epoch(1), Epoch(4)) };
+    assert_eq!(harness.run(shard_command::Kind::Open(again)).0, opened(true));
+    let inbox = harness.shard.inbox("x").unwrap();
     assert_eq!((inbox.incarnation(), inbox.epoch(), inbox.roster_index()), (Epoch(1), Epoch(4), 40));
     assert_eq!(inbox.limits(), limits);
-    assert_eq!(bench.told("x"), ["1:a"]);
+    assert_eq!(harness.describe_inbox("x"), ["1:a"]);
 }
 
 #[test]
-fn what_was_there_counts_as_sent_unless_the_last_connection_said_how_far_it_came() {
-    let mut bench = Bench::with(&["x"]);
+fn unclean_reopen_marks_all_entries_as_sent() {
+    let mut harness = ShardHarness::with_inboxes(&["x"]);
     for payload in ["a", "b", "c"] {
-        bench.enqueue(&["x"], payload);
+        harness.enqueue(&["x"], payload);
     }
-    let last_word = Acknowledge { sent: 1, events_sent: 9, closed: true, ..acknowledging("x", Epoch(1), Epoch(1)) };
-    bench.run(command::Kind::Acknowledge(last_word));
-    bench.run(open("x", Epoch(1), Epoch(2)));
-    let inbox = bench.shard.inbox("x").unwrap();
-    assert_eq!((inbox.is_unclean(), inbox.sent(), inbox.events_sent()), (false, 1, 9));
+    let final_ack = Acknowledge { sent_up_to: 1, events_sent_up_to: 9, closed: true, ..ack_command("x", Epoch(1), Epoch(1)) };
+    harness.run(shard_command::Kind::Acknowledge(final_ack));
+    harness.run(open("x", Epoch(1), Epoch(2)));
+    let inbox = harness.shard.inbox("x").unwrap();
+    assert_eq!((inbox.is_unclean(), inbox.sent_up_to(), inbox.events_sent_up_to()), (false, 1, 9));
     // This one dies with its node.
-    bench.run(open("x", Epoch(1), Epoch(3)));
-    let inbox = bench.shard.inbox("x").unwrap();
-    assert_eq!((inbox.is_unclean(), inbox.sent()), (true, 3));
+    harness.run(open("x", Epoch(1), Epoch(3)));
+    let inbox = harness.shard.inbox("x").unwrap();
+    assert_eq!((inbox.is_unclean(), inbox.sent_up_to()), (true, 3));
 }
 
 #[test]
-fn the_same_connection_may_open_again() {
-    let mut bench = Bench::with(&["x"]);
-    assert_eq!(bench.run(open("x", Epoch(1), Epoch(1))).0, opened(true));
+fn same_connection_can_reopen() {
+    let mut harness = ShardHarness::with_inboxes(&["x"]);
+    assert_eq!(harness.run(open("x", Epoch(1), Epoch(1))).0, opened(true));
 }
 
 #[test]
-fn a_higher_incarnation_finds_a_new_inbox_and_frees_the_old_one() {
-    let mut bench = Bench::with(&["x"]);
-    bench.enqueue(&["x"], "a");
-    bench.run(command::Kind::Receive(receiving("x", 9, "b", &[])));
-    assert_eq!(bench.run(open("x", Epoch(3), Epoch(3))).0, opened(false));
-    let inbox = bench.shard.inbox("x").unwrap();
-    assert_eq!((inbox.incarnation(), inbox.next_position(), inbox.handed()), (Epoch(3), 1, 0));
-    assert!(inbox.is_empty() && inbox.held().is_empty());
-    assert_eq!((bench.shard.inbox_count(), bench.shard.body_count()), (1, 0));
+fn higher_incarnation_replaces_inbox() {
+    let mut harness = ShardHarness::with_inboxes(&["x"]);
+    harness.enqueue(&["x"], "a");
+    harness.run(shard_command::Kind::ReceiveQos2(receive_command("x", 9, "b", &[])));
+    assert_eq!(harness.run(open("x", Epoch(3), Epoch(3))).0, opened(false));
+    let inbox = harness.shard.inbox("x").unwrap();
+    assert_eq!((inbox.incarnation(), inbox.next_position(), inbox.inbound_qos2_count()), (Epoch(3), 1, 0));
+    assert!(inbox.is_empty() && inbox.inbound_qos2_ids().is_empty());
+    assert_eq!((harness.shard.inbox_count(), harness.shard.body_count()), (1, 0));
 }
 
 #[test]
-fn an_older_connection_or_session_opens_nothing() {
-    let mut bench = Bench::new();
-    bench.run(open("x", Epoch(3), Epoch(5)));
+fn open_with_older_epoch_or_incarnation_is_stale() {
+    let mut harness = ShardHarness::new();
+    harness.run(open("x", Epoch(3), Epoch(5)));
     for (incarnation, epoch) in [(3, 4), (2, 5), (2, 9), (4, 4)] {
-        assert_eq!(bench.run(open("x", Epoch(incarnation), Epoch(epoch))).0, STALE);
+        assert_eq!(harness.run(open("x", Epoch(incarnation), Epoch(epoch))).0, STALE);
     }
-    let inbox = bench.shard.inbox("x").unwrap();
+    let inbox = harness.shard.inbox("x").unwrap();
     assert_eq!((inbox.incarnation(), inbox.epoch()), (Epoch(3), Epoch(5)));
 }
 
 #[test]
-fn a_closed_inbox_is_gone_with_all_that_waited() {
-    let mut bench = Bench::with(&["x", "y"]);
-    bench.enqueue(&["x"], "a");
-    bench.enqueue(&["x", "y"], "b");
-    assert_eq!(bench.run(close("x", Epoch(1), 1)).0, done(1));
-    assert!(bench.shard.inbox("x").is_none());
-    assert_eq!(bench.shard.body_count(), 1, "what y still has to receive stays");
-    assert_eq!(bench.enqueue(&["x"], "c").0, done(0));
+fn close_removes_inbox_and_its_messages() {
+    let mut harness = ShardHarness::with_inboxes(&["x", "y"]);
+    harness.enqueue(&["x"], "a");
+    harness.enqueue(&["x", "y"], "b");
+    assert_eq!(harness.run(close("x", Epoch(1), 1)).0, done(1));
+    assert!(harness.shard.inbox("x").is_none());
+    assert_eq!(harness.shard.body_count(), 1, "what y still has to receive stays");
+    assert_eq!(harness.enqueue(&["x"], "c").0, done(0));
 }
 
 #[test]
-fn an_inbox_opened_later_or_for_another_session_is_not_closed() {
-    let mut bench = Bench::new();
-    bench.run(command::Kind::Open(Open { roster_index: 50, ..opening("x", Epoch(4), Epoch(4)) }));
+fn close_skips_inbox_opened_later_or_of_other_incarnation() {
+    let mut harness = ShardHarness::new();
+    harness.run(shard_command::Kind::Open(OpenInbox { roster_index: 50, ..open_command("x", Epoch(4), Epoch(4)) }));
     for (incarnation, roster_index) in [(4, 49), (3, 60), (5, 60)] {
-        assert_eq!(bench.run(close("x", Epoch(incarnation), roster_index)).0, done(0));
+        assert_eq!(harness.run(close("x", Epoch(incarnation), roster_index)).0, done(0));
     }
-    assert_eq!(bench.run(close("unknown", Epoch(1), 60)).0, done(0));
-    assert_eq!(bench.run(close("x", Epoch(4), 50)).0, done(1));
+    assert_eq!(harness.run(close("unknown", Epoch(1), 60)).0, done(0));
+    assert_eq!(harness.run(close("x", Epoch(4), 50)).0, done(1));
 }
 
 #[test]
-fn the_inboxes_can_be_looked_through_page_by_page() {
+fn paging_visits_every_inbox() {
     let ids: Vec<String> = (0..500).map(|number| format!("c{number}")).collect();
-    let bench = Bench::with(&ids.iter().map(String::as_str).collect::<Vec<_>>());
-    let half = crate::pages::PAGES / 2;
+    let harness = ShardHarness::with_inboxes(&ids.iter().map(String::as_str).collect::<Vec<_>>());
+    let half = crate::page_map::PAGE_COUNT / 2;
     let mut seen: Vec<&str> = [0..half, half..2 * half]
         .into_iter()
-        .flat_map(|pages| bench.shard.inboxes(pages).map(|(client_id, _)| client_id))
+        .flat_map(|pages| harness.shard.inboxes(pages).map(|(client_id, _)| client_id))
         .collect();
     seen.sort_unstable();
     let mut all: Vec<&str> = ids.iter().map(String::as_str).collect();
@@ -104,6 +104,6 @@ fn the_inboxes_can_be_looked_through_page_by_page() {
 }
 
 #[test]
-fn an_idle_inbox_is_small() {
+fn idle_inbox_is_small() {
     assert!(size_of::<crate::inbox::Inbox>() <= 200, "{} bytes", size_of::<crate::inbox::Inbox>());
 }

@@ -1,105 +1,105 @@
 use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::shard::{Close, Complete, HandedOn};
+use rollcall_proto::schema::shard::{CloseInbox, CompleteQos2, ConfirmHandoffs};
 
 use super::*;
 
-fn receive(packet_id: u32, payload: &str, targets: &[(u32, &[&str])]) -> command::Kind {
-    command::Kind::Receive(receiving("p", packet_id, payload, targets))
+fn receive(packet_id: u32, payload: &str, targets: &[(u32, &[&str])]) -> shard_command::Kind {
+    shard_command::Kind::ReceiveQos2(receive_command("p", packet_id, payload, targets))
 }
 
-fn complete(packet_id: u32) -> command::Kind {
-    command::Kind::Complete(Complete { client_id: "p".into(), incarnation: 1, epoch: 1, packet_id })
+fn complete(packet_id: u32) -> shard_command::Kind {
+    shard_command::Kind::CompleteQos2(CompleteQos2 { client_id: "p".into(), incarnation: 1, epoch: 1, packet_id })
 }
 
-fn numbers(bench: &Bench) -> Vec<u64> {
-    bench.shard.hand_ons(0, 10).iter().map(|handing| handing.hand_on.number).collect()
-}
-
-#[test]
-fn a_packet_id_is_taken_once_until_it_is_complete() {
-    let mut bench = Bench::with(&["p", "x"]);
-    assert_eq!(bench.run(receive(7, "a", &[(HERE.0, &["x"])])).0, done(1));
-    let (outcome, effects) = bench.run(receive(7, "a", &[(HERE.0, &["x"]), (2, &["y"])]));
-    assert_eq!((outcome, effects.filled.len(), effects.hand_ons), (done(0), 0, false));
-    assert_eq!(bench.shard.inbox("p").unwrap().held(), [7]);
-    assert_eq!(bench.run(complete(7)).0, done(0));
-    assert_eq!(bench.run(complete(7)).0, done(0), "a PUBREL may come again");
-    assert!(bench.shard.inbox("p").unwrap().held().is_empty());
-    assert_eq!(bench.run(receive(7, "b", &[(HERE.0, &["x"])])).0, done(1));
-    assert_eq!(bench.told("x"), ["1:a", "2:b"]);
-    assert_eq!(bench.shard.inbox("p").unwrap().handed(), 2);
+fn handoff_numbers(harness: &ShardHarness) -> Vec<u64> {
+    harness.shard.pending_handoffs(0, 10).iter().map(|pending| pending.handoff.number).collect()
 }
 
 #[test]
-fn targets_of_this_shard_get_it_at_once_and_all_others_by_one_hand_on() {
-    let mut bench = Bench::with(&["p", "x"]);
-    let (_, effects) = bench.run(receive(1, "a", &[(2, &["y", "z"]), (HERE.0, &["x"]), (3, &["w"])]));
-    assert_eq!((effects.filled, effects.hand_ons), (vec!["x".into()], true));
-    let handing = &bench.shard.hand_ons(0, 10)[0];
-    assert_eq!(handing.hand_on.number, 1);
-    assert_eq!(handing.hand_on.origin, Some(origin("p", Epoch(1), 1)));
+fn duplicate_packet_id_is_ignored_until_pubrel() {
+    let mut harness = ShardHarness::with_inboxes(&["p", "x"]);
+    assert_eq!(harness.run(receive(7, "a", &[(THIS_SHARD.0, &["x"])])).0, done(1));
+    let (outcome, effects) = harness.run(receive(7, "a", &[(THIS_SHARD.0, &["x"]), (2, &["y"])]));
+    assert_eq!((outcome, effects.woken_inboxes.len(), effects.has_new_handoffs), (done(0), 0, false));
+    assert_eq!(harness.shard.inbox("p").unwrap().inbound_qos2_ids(), [7]);
+    assert_eq!(harness.run(complete(7)).0, done(0));
+    assert_eq!(harness.run(complete(7)).0, done(0), "a PUBREL may come again");
+    assert!(harness.shard.inbox("p").unwrap().inbound_qos2_ids().is_empty());
+    assert_eq!(harness.run(receive(7, "b", &[(THIS_SHARD.0, &["x"])])).0, done(1));
+    assert_eq!(harness.describe_inbox("x"), ["1:a", "2:b"]);
+    assert_eq!(harness.shard.inbox("p").unwrap().inbound_qos2_count(), 2);
+}
+
+#[test]
+fn local_targets_are_enqueued_and_remote_ones_share_one_handoff() {
+    let mut harness = ShardHarness::with_inboxes(&["p", "x"]);
+    let (_, effects) = harness.run(receive(1, "a", &[(2, &["y", "z"]), (THIS_SHARD.0, &["x"]), (3, &["w"])]));
+    assert_eq!((effects.woken_inboxes, effects.has_new_handoffs), (vec!["x".into()], true));
+    let pending = &harness.shard.pending_handoffs(0, 10)[0];
+    assert_eq!(pending.handoff.number, 1);
+    assert_eq!(pending.handoff.origin, Some(origin("p", Epoch(1), 1)));
     assert_eq!(
-        handing.hand_on.targets.iter().map(|to| (to.shard, to.targets.len())).collect::<Vec<_>>(),
+        pending.handoff.targets.iter().map(|to| (to.shard, to.targets.len())).collect::<Vec<_>>(),
         [(2, 2), (3, 1)]
     );
-    assert_eq!(text(Some(&handing.body)), "a");
-    assert_eq!(bench.shard.body_count(), 1);
+    assert_eq!(describe_body(Some(&pending.body)), "a");
+    assert_eq!(harness.shard.body_count(), 1);
 }
 
 #[test]
-fn a_message_for_this_shard_alone_is_handed_on_to_nobody() {
-    let mut bench = Bench::with(&["p", "x"]);
-    bench.run(receive(1, "a", &[(HERE.0, &["x"])]));
-    bench.run(receive(2, "b", &[]));
-    assert!(numbers(&bench).is_empty());
-    assert_eq!(bench.shard.inbox("p").unwrap().handed(), 2);
-    assert_eq!(bench.shard.body_count(), 1, "what nobody is to get is not kept");
+fn local_only_message_creates_no_handoff() {
+    let mut harness = ShardHarness::with_inboxes(&["p", "x"]);
+    harness.run(receive(1, "a", &[(THIS_SHARD.0, &["x"])]));
+    harness.run(receive(2, "b", &[]));
+    assert!(handoff_numbers(&harness).is_empty());
+    assert_eq!(harness.shard.inbox("p").unwrap().inbound_qos2_count(), 2);
+    assert_eq!(harness.shard.body_count(), 1, "what nobody is to get is not kept");
 }
 
 #[test]
-fn hand_ons_are_numbered_through_the_shard_and_go_when_they_are_taken() {
-    let mut bench = Bench::with(&["p", "q"]);
-    bench.run(receive(1, "a", &[(2, &["y"])]));
-    bench.run(command::Kind::Receive(receiving("q", 1, "b", &[(2, &["y"])])));
-    bench.run(receive(2, "c", &[(2, &["y"])]));
-    assert_eq!(numbers(&bench), [1, 2, 3]);
-    assert_eq!(bench.shard.hand_ons(1, 1)[0].hand_on.number, 2);
-    assert_eq!(bench.run(command::Kind::HandedOn(HandedOn { up_to: 2 })).0, done(2));
-    assert_eq!(bench.run(command::Kind::HandedOn(HandedOn { up_to: 2 })).0, done(0));
-    assert_eq!((numbers(&bench), bench.shard.body_count()), (vec![3], 1));
-    bench.run(command::Kind::HandedOn(HandedOn { up_to: 3 }));
-    bench.run(receive(3, "d", &[(2, &["y"])]));
-    assert_eq!(numbers(&bench), [4], "a number is never used again");
+fn handoffs_are_numbered_per_shard_and_removed_when_confirmed() {
+    let mut harness = ShardHarness::with_inboxes(&["p", "q"]);
+    harness.run(receive(1, "a", &[(2, &["y"])]));
+    harness.run(shard_command::Kind::ReceiveQos2(receive_command("q", 1, "b", &[(2, &["y"])])));
+    harness.run(receive(2, "c", &[(2, &["y"])]));
+    assert_eq!(handoff_numbers(&harness), [1, 2, 3]);
+    assert_eq!(harness.shard.pending_handoffs(1, 1)[0].handoff.number, 2);
+    assert_eq!(harness.run(shard_command::Kind::ConfirmHandoffs(ConfirmHandoffs { up_to: 2 })).0, done(2));
+    assert_eq!(harness.run(shard_command::Kind::ConfirmHandoffs(ConfirmHandoffs { up_to: 2 })).0, done(0));
+    assert_eq!((handoff_numbers(&harness), harness.shard.body_count()), (vec![3], 1));
+    harness.run(shard_command::Kind::ConfirmHandoffs(ConfirmHandoffs { up_to: 3 }));
+    harness.run(receive(3, "d", &[(2, &["y"])]));
+    assert_eq!(handoff_numbers(&harness), [4], "a number is never used again");
 }
 
 #[test]
-fn hand_ons_outlive_their_publishers_inbox() {
-    let mut bench = Bench::with(&["p"]);
-    bench.run(receive(1, "a", &[(2, &["y"])]));
-    bench.run(open("p", Epoch(2), Epoch(2)));
-    assert_eq!(numbers(&bench), [1]);
-    bench.run(command::Kind::Close(Close { client_id: "p".into(), incarnation: 2, roster_index: 9 }));
-    assert_eq!(numbers(&bench), [1]);
-    assert_eq!(text(Some(&bench.shard.hand_ons(0, 1)[0].body)), "a");
+fn handoffs_outlive_publisher_inbox() {
+    let mut harness = ShardHarness::with_inboxes(&["p"]);
+    harness.run(receive(1, "a", &[(2, &["y"])]));
+    harness.run(open("p", Epoch(2), Epoch(2)));
+    assert_eq!(handoff_numbers(&harness), [1]);
+    harness.run(shard_command::Kind::Close(CloseInbox { client_id: "p".into(), incarnation: 2, roster_index: 9 }));
+    assert_eq!(handoff_numbers(&harness), [1]);
+    assert_eq!(describe_body(Some(&harness.shard.pending_handoffs(0, 1)[0].body)), "a");
 }
 
 #[test]
-fn only_the_connection_that_opened_the_inbox_last_publishes_and_completes() {
-    let mut bench = Bench::with(&["p", "x"]);
-    bench.run(receive(1, "a", &[]));
-    bench.run(open("p", Epoch(1), Epoch(2)));
-    assert_eq!(bench.run(receive(2, "b", &[(HERE.0, &["x"]), (2, &["y"])])).0, STALE);
-    assert_eq!(bench.run(complete(1)).0, STALE);
-    assert_eq!(bench.shard.inbox("p").unwrap().held(), [1]);
-    assert!(bench.told("x").is_empty() && numbers(&bench).is_empty());
-    let unknown = receiving("unknown", 1, "c", &[(HERE.0, &["x"])]);
-    assert_eq!(bench.run(command::Kind::Receive(unknown)).0, STALE);
+fn qos2_commands_from_other_connection_are_stale() {
+    let mut harness = ShardHarness::with_inboxes(&["p", "x"]);
+    harness.run(receive(1, "a", &[]));
+    harness.run(open("p", Epoch(1), Epoch(2)));
+    assert_eq!(harness.run(receive(2, "b", &[(THIS_SHARD.0, &["x"]), (2, &["y"])])).0, STALE);
+    assert_eq!(harness.run(complete(1)).0, STALE);
+    assert_eq!(harness.shard.inbox("p").unwrap().inbound_qos2_ids(), [1]);
+    assert!(harness.describe_inbox("x").is_empty() && handoff_numbers(&harness).is_empty());
+    let unknown = receive_command("unknown", 1, "c", &[(THIS_SHARD.0, &["x"])]);
+    assert_eq!(harness.run(shard_command::Kind::ReceiveQos2(unknown)).0, STALE);
 }
 
 #[test]
-fn a_hand_on_tells_when_its_message_expires() {
-    let mut bench = Bench::with(&["p"]);
-    let receive = Receive { expires_in: Some(30), ..receiving("p", 1, "a", &[(2, &["y"])]) };
-    bench.run(command::Kind::Receive(receive));
-    assert_eq!(bench.shard.hand_ons(0, 1)[0].expires_at, LogTime(bench.now + 30));
+fn handoff_carries_message_expiry() {
+    let mut harness = ShardHarness::with_inboxes(&["p"]);
+    let receive = ReceiveQos2 { expires_in_ms: Some(30), ..receive_command("p", 1, "a", &[(2, &["y"])]) };
+    harness.run(shard_command::Kind::ReceiveQos2(receive));
+    assert_eq!(harness.shard.pending_handoffs(0, 1)[0].expires_at, LogTime(harness.now + 30));
 }

@@ -1,64 +1,64 @@
 use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::shard::Sweep;
+use rollcall_proto::schema::shard::SweepExpired;
 
 use super::*;
-use crate::pages::PAGES;
+use crate::page_map::PAGE_COUNT;
 
-fn sweep(client_ids: &[&str]) -> command::Kind {
+fn sweep(client_ids: &[&str]) -> shard_command::Kind {
     let client_ids = client_ids.iter().map(|client_id| client_id.to_string()).collect();
-    command::Kind::Sweep(Sweep { client_ids, ..Sweep::default() })
+    shard_command::Kind::Sweep(SweepExpired { client_ids, ..SweepExpired::default() })
 }
 
 #[test]
-fn a_sweep_frees_what_has_expired_by_the_logs_time_in_the_inboxes_it_names() {
-    let mut bench = Bench::with(&["x", "y"]);
+fn sweep_removes_expired_messages_from_named_inboxes() {
+    let mut harness = ShardHarness::with_inboxes(&["x", "y"]);
     for client_id in ["x", "y"] {
-        bench.enqueue_for(10, &[client_id], "a");
-        bench.enqueue(&[client_id], "b");
-        bench.enqueue_for(11, &[client_id], "c");
+        harness.enqueue_expiring(10, &[client_id], "a");
+        harness.enqueue(&[client_id], "b");
+        harness.enqueue_expiring(11, &[client_id], "c");
     }
-    bench.now += 10;
-    assert_eq!(bench.run(sweep(&["x", "unknown"])).0, done(1));
-    assert_eq!(bench.told("x"), ["2:b", "3:c"]);
-    assert_eq!(bench.told("y").len(), 3);
-    assert_eq!(bench.shard.inbox("x").unwrap().dropped(), 0, "expired is not dropped");
+    harness.now += 10;
+    assert_eq!(harness.run(sweep(&["x", "unknown"])).0, done(1));
+    assert_eq!(harness.describe_inbox("x"), ["2:b", "3:c"]);
+    assert_eq!(harness.describe_inbox("y").len(), 3);
+    assert_eq!(harness.shard.inbox("x").unwrap().dropped(), 0, "expired is not dropped");
 }
 
 #[test]
-fn only_inboxes_in_which_something_has_expired_are_named() {
-    let mut bench = Bench::with(&["x", "y", "z"]);
-    bench.enqueue_for(10, &["x"], "a");
-    bench.enqueue(&["y"], "b");
-    bench.enqueue_for(20, &["z"], "c");
-    assert!(bench.shard.expired(0..PAGES, LogTime(bench.now + 9), 10).is_empty());
-    assert_eq!(bench.shard.expired(0..PAGES, LogTime(bench.now + 10), 10), ["x"]);
-    assert_eq!(bench.shard.expired(0..PAGES, LogTime(bench.now + 20), 1).len(), 1);
-    bench.acknowledge("x", &[1], &[], 1);
-    assert!(bench.shard.expired(0..PAGES, LogTime(bench.now + 10), 10).is_empty(), "it has left");
+fn only_inboxes_with_expired_messages_are_listed() {
+    let mut harness = ShardHarness::with_inboxes(&["x", "y", "z"]);
+    harness.enqueue_expiring(10, &["x"], "a");
+    harness.enqueue(&["y"], "b");
+    harness.enqueue_expiring(20, &["z"], "c");
+    assert!(harness.shard.inboxes_with_expired(0..PAGE_COUNT, LogTime(harness.now + 9), 10).is_empty());
+    assert_eq!(harness.shard.inboxes_with_expired(0..PAGE_COUNT, LogTime(harness.now + 10), 10), ["x"]);
+    assert_eq!(harness.shard.inboxes_with_expired(0..PAGE_COUNT, LogTime(harness.now + 20), 1).len(), 1);
+    harness.acknowledge("x", &[1], &[], 1);
+    assert!(harness.shard.inboxes_with_expired(0..PAGE_COUNT, LogTime(harness.now + 10), 10).is_empty(), "it has left");
 }
 
 #[test]
-fn a_received_message_does_not_expire() {
-    let mut bench = Bench::with(&["x"]);
-    bench.enqueue_for(10, &["x"], "a");
-    bench.acknowledge("x", &[], &[1], 1);
-    bench.now += 10;
-    assert!(bench.shard.expired(0..PAGES, LogTime(bench.now), 10).is_empty());
-    assert_eq!(bench.run(sweep(&["x"])).0, done(0));
-    assert_eq!(bench.told("x"), ["1:-"]);
+fn entry_does_not_expire_after_pubrec() {
+    let mut harness = ShardHarness::with_inboxes(&["x"]);
+    harness.enqueue_expiring(10, &["x"], "a");
+    harness.acknowledge("x", &[], &[1], 1);
+    harness.now += 10;
+    assert!(harness.shard.inboxes_with_expired(0..PAGE_COUNT, LogTime(harness.now), 10).is_empty());
+    assert_eq!(harness.run(sweep(&["x"])).0, done(0));
+    assert_eq!(harness.describe_inbox("x"), ["1:-"]);
 }
 
 #[test]
-fn what_may_have_been_sent_does_not_expire() {
+fn possibly_sent_message_does_not_expire() {
     // [MQTT-4.3.3-7]
-    let mut bench = Bench::with(&["x"]);
+    let mut harness = ShardHarness::with_inboxes(&["x"]);
     for payload in ["a", "b", "c"] {
-        bench.enqueue_for(10, &["x"], payload);
+        harness.enqueue_expiring(10, &["x"], payload);
     }
-    bench.acknowledge("x", &[], &[], 2);
-    bench.now += 10;
-    assert_eq!(bench.shard.expired(0..PAGES, LogTime(bench.now), 10), ["x"]);
-    assert_eq!(bench.run(sweep(&["x"])).0, done(1));
-    assert_eq!(bench.told("x"), ["1:a", "2:b"]);
-    assert!(bench.shard.expired(0..PAGES, LogTime(bench.now), 10).is_empty());
+    harness.acknowledge("x", &[], &[], 2);
+    harness.now += 10;
+    assert_eq!(harness.shard.inboxes_with_expired(0..PAGE_COUNT, LogTime(harness.now), 10), ["x"]);
+    assert_eq!(harness.run(sweep(&["x"])).0, done(1));
+    assert_eq!(harness.describe_inbox("x"), ["1:a", "2:b"]);
+    assert!(harness.shard.inboxes_with_expired(0..PAGE_COUNT, LogTime(harness.now), 10).is_empty());
 }

@@ -1,69 +1,69 @@
 use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch, NodeId, Seq};
-use rollcall_proto::schema::roster::{Conflict, Limits, NodeDown, Stale};
+use rollcall_proto::schema::roster::{Conflict, ConnectionLimits, NodeDown, Stale};
 
 use super::*;
 
-const STALE: outcome::Kind = outcome::Kind::Stale(Stale {});
+const STALE: roster_outcome::Kind = roster_outcome::Kind::Stale(Stale {});
 
 #[test]
-fn a_repeated_batch_changes_nothing_and_gets_the_same_answers() {
-    let mut bench = Bench::new();
-    let claims = ["x", "y"].map(|client_id| command::Kind::Claim(clean(client_id)));
-    let batch = bench.next(A, claims);
-    let first = bench.apply(&batch);
-    let again = bench.apply(&batch);
+fn retried_batch_is_idempotent_and_returns_same_outcomes() {
+    let mut harness = RosterHarness::new();
+    let claims = ["x", "y"].map(|client_id| roster_command::Kind::Claim(clean_claim(client_id)));
+    let batch = harness.next_batch(A, claims);
+    let first = harness.apply(&batch);
+    let again = harness.apply(&batch);
     assert_eq!(again.outcomes, first.outcomes);
-    assert!(again.events.is_empty() && again.lost.is_empty() && again.routes.is_empty());
-    assert_eq!((bench.roster.seq(), bench.roster.connections()), (Seq(2), 2));
+    assert!(again.events.is_empty() && again.lost_connections.is_empty() && again.route_changes.is_empty());
+    assert_eq!((harness.roster.seq(), harness.roster.connections()), (Seq(2), 2));
 }
 
 #[test]
-fn a_repeated_batch_is_not_carried_out_even_after_others_have_undone_it() {
-    let mut bench = Bench::new();
-    let claim = bench.next(A, [command::Kind::Claim(clean("x"))]);
-    bench.apply(&claim);
-    bench.granted(B, clean("x"));
-    bench.apply(&claim);
-    assert_eq!(bench.roster.session("x").unwrap().owner.unwrap().node, B, "the retry must not take it back");
+fn retried_claim_does_not_undo_later_takeover() {
+    let mut harness = RosterHarness::new();
+    let claim = harness.next_batch(A, [roster_command::Kind::Claim(clean_claim("x"))]);
+    harness.apply(&claim);
+    harness.claim_granted(B, clean_claim("x"));
+    harness.apply(&claim);
+    assert_eq!(harness.roster.session("x").unwrap().owner.unwrap().node, B, "the retry must not take it back");
 }
 
 #[test]
-fn an_older_number_is_passed_over_without_answers() {
-    let mut bench = Bench::new();
-    let older = bench.next(A, [command::Kind::Claim(clean("x"))]);
-    bench.apply(&older);
-    bench.granted(A, clean("y"));
-    assert!(bench.apply(&older).outcomes.is_empty());
-    assert_eq!(bench.roster.seq(), Seq(2));
+fn older_batch_is_ignored_without_outcomes() {
+    let mut harness = RosterHarness::new();
+    let older = harness.next_batch(A, [roster_command::Kind::Claim(clean_claim("x"))]);
+    harness.apply(&older);
+    harness.claim_granted(A, clean_claim("y"));
+    assert!(harness.apply(&older).outcomes.is_empty());
+    assert_eq!(harness.roster.seq(), Seq(2));
 }
 
 #[test]
-fn numbers_may_skip_but_not_go_back() {
-    let mut bench = Bench::new();
-    let claim = |id: &str| [command::Kind::Claim(clean(id))];
-    assert_eq!(bench.apply(&batch(A, Epoch(1), 10, claim("x"))).events.len(), 1);
-    assert_eq!(bench.apply(&batch(A, Epoch(1), 9, claim("y"))).events.len(), 0);
-    assert!(bench.roster.session("y").is_none());
+fn batch_numbers_may_skip_but_not_decrease() {
+    let mut harness = RosterHarness::new();
+    let claim = |id: &str| [roster_command::Kind::Claim(clean_claim(id))];
+    assert_eq!(harness.apply(&batch(A, Epoch(1), 10, claim("x"))).events.len(), 1);
+    assert_eq!(harness.apply(&batch(A, Epoch(1), 9, claim("y"))).events.len(), 0);
+    assert!(harness.roster.session("y").is_none());
 }
 
 #[test]
-fn numbers_begin_anew_with_each_epoch() {
-    let mut bench = Bench::new();
+fn batch_numbers_restart_per_node_epoch() {
+    let mut harness = RosterHarness::new();
     for client_id in ["x", "y", "z"] {
-        bench.granted(A, clean(client_id));
+        harness.claim_granted(A, clean_claim(client_id));
     }
-    bench.up(A, 78);
-    let effects = bench.apply(&batch(A, Epoch(2), 1, [command::Kind::Claim(clean("w"))]));
+    harness.start_node(A, 78);
+    let effects = harness.apply(&batch(A, Epoch(2), 1, [roster_command::Kind::Claim(clean_claim("w"))]));
     assert_eq!(effects.events.len(), 1);
 }
 
 #[test]
-fn every_command_of_an_ended_or_unknown_epoch_is_stale() {
-    let mut bench = Bench::new();
-    bench.up(A, 78);
-    let kinds = || [command::Kind::Claim(clean("x")), command::Kind::SetLimits(Limits::default())];
+fn commands_of_ended_or_unknown_epoch_are_stale() {
+    let mut harness = RosterHarness::new();
+    harness.start_node(A, 78);
+    let kinds = || [roster_command::Kind::Claim(clean_claim("x")), roster_command::Kind::SetLimits(ConnectionLimits::default())];
     for (node, epoch) in [(A, 1), (A, 3), (NodeId(9), 1)] {
-        let effects = bench.apply(&batch(node, Epoch(epoch), 1, kinds()));
+        let effects = harness.apply(&batch(node, Epoch(epoch), 1, kinds()));
         assert!(effects.outcomes.iter().all(|outcome| outcome.kind == Some(STALE)));
         assert_eq!(effects.outcomes.len(), 2);
         assert!(effects.events.is_empty());
@@ -71,37 +71,37 @@ fn every_command_of_an_ended_or_unknown_epoch_is_stale() {
 }
 
 #[test]
-fn a_batch_without_an_epoch_can_only_bring_a_node_up() {
-    let mut bench = Bench::new();
+fn batch_without_epoch_can_only_start_node() {
+    let mut harness = RosterHarness::new();
     let kinds = [
-        command::Kind::Claim(clean("x")),
-        command::Kind::NodeDown(NodeDown { node: B.0, epoch: 1 }),
-        command::Kind::SetLimits(Limits { max_connections: Some(0), max_connections_per_node: None }),
+        roster_command::Kind::Claim(clean_claim("x")),
+        roster_command::Kind::NodeDown(NodeDown { node: B.0, epoch: 1 }),
+        roster_command::Kind::SetLimits(ConnectionLimits { max_connections: Some(0), max_connections_per_node: None }),
     ];
-    let effects = bench.apply(&batch(A, Epoch(0), 77, kinds));
+    let effects = harness.apply(&batch(A, Epoch(0), 77, kinds));
     assert!(effects.outcomes.iter().all(|outcome| outcome.kind == Some(STALE)));
-    assert!(bench.roster.is_current(B, NodeEpoch(1)) && bench.roster.session("x").is_none());
-    assert_eq!(bench.roster.limits(), Limits::default());
+    assert!(harness.roster.is_current(B, NodeEpoch(1)) && harness.roster.session("x").is_none());
+    assert_eq!(harness.roster.limits(), ConnectionLimits::default());
 }
 
 #[test]
-fn a_command_this_version_does_not_know_keeps_its_place_among_the_answers() {
-    let mut bench = Bench::new();
-    let mut batch = bench.next(A, [command::Kind::Claim(clean("x")), command::Kind::Claim(clean("y"))]);
-    batch.commands.insert(1, Command { kind: None });
-    let outcomes = bench.apply(&batch).outcomes;
-    assert!(matches!(outcomes[1].kind, Some(outcome::Kind::Conflict(Conflict { .. }))));
-    assert!(matches!(outcomes[2].kind, Some(outcome::Kind::Granted(_))));
+fn unknown_command_keeps_outcomes_aligned() {
+    let mut harness = RosterHarness::new();
+    let mut batch = harness.next_batch(A, [roster_command::Kind::Claim(clean_claim("x")), roster_command::Kind::Claim(clean_claim("y"))]);
+    batch.commands.insert(1, RosterCommand { kind: None });
+    let outcomes = harness.apply(&batch).outcomes;
+    assert!(matches!(outcomes[1].kind, Some(roster_outcome::Kind::Conflict(Conflict { .. }))));
+    assert!(matches!(outcomes[2].kind, Some(roster_outcome::Kind::Granted(_))));
 }
 
 #[test]
-fn time_never_goes_back() {
-    let mut bench = Bench::new();
-    let ahead = bench.now + 60_000;
-    bench.now = ahead;
-    bench.granted(A, clean("x"));
-    bench.now = 1;
-    let (_, effects) = bench.claim(A, clean("y"));
-    assert_eq!(effects.events[0].time, ahead);
-    assert_eq!(bench.roster.time(), LogTime(ahead));
+fn log_time_never_decreases() {
+    let mut harness = RosterHarness::new();
+    let ahead = harness.now + 60_000;
+    harness.now = ahead;
+    harness.claim_granted(A, clean_claim("x"));
+    harness.now = 1;
+    let (_, effects) = harness.claim(A, clean_claim("y"));
+    assert_eq!(effects.events[0].time_ms, ahead);
+    assert_eq!(harness.roster.time(), LogTime(ahead));
 }

@@ -1,9 +1,9 @@
 use super::*;
-use crate::roster::level::{CLIENTS, DEVICES};
+use crate::roster::level::{REGISTERED_CLIENTS, REGISTERED_DEVICES};
 
 /// A claim for the registry's device `name`.
-fn of_device(name: &str, client_id: &str) -> Claim {
-    Claim { username: Some(name.into()), device: true, ..lasting(client_id) }
+fn device_claim(name: &str, client_id: &str) -> Claim {
+    Claim { username: Some(name.into()), device: true, ..persistent_claim(client_id) }
 }
 
 fn client_id_of(roster: &Roster, name: &str) -> Option<String> {
@@ -11,59 +11,59 @@ fn client_id_of(roster: &Roster, name: &str) -> Option<String> {
 }
 
 #[test]
-fn a_device_has_one_session_whatever_it_calls_itself() {
-    let mut bench = Bench::at_level(DEVICES);
-    bench.granted(A, of_device("pump", "1"));
-    bench.roster = restored(&bench.roster);
-    let (_, effects) = bench.claim(B, of_device("pump", "2"));
-    let ended: Vec<_> = effects.lost.iter().map(|lost| (&*lost.client_id, lost.reason)).collect();
+fn device_has_one_session_regardless_of_client_id() {
+    let mut harness = RosterHarness::at_level(REGISTERED_DEVICES);
+    harness.claim_granted(A, device_claim("pump", "1"));
+    harness.roster = snapshot_round_trip(&harness.roster);
+    let (_, effects) = harness.claim(B, device_claim("pump", "2"));
+    let ended: Vec<_> = effects.lost_connections.iter().map(|lost| (&*lost.client_id, lost.reason)).collect();
     assert_eq!(ended, [("1", Reason::Takeovered)]);
-    assert_eq!((bench.roster.session_count(), bench.roster.connections()), (1, 1));
-    assert_eq!(client_id_of(&bench.roster, "pump").as_deref(), Some("2"));
+    assert_eq!((harness.roster.session_count(), harness.roster.connections()), (1, 1));
+    assert_eq!(client_id_of(&harness.roster, "pump").as_deref(), Some("2"));
     // Another device takes the id, and with it the session.
-    bench.granted(C, of_device("fan", "2"));
-    assert_eq!(client_id_of(&bench.roster, "pump"), None);
-    assert_eq!(client_id_of(&bench.roster, "fan").as_deref(), Some("2"));
-    bench.granted(C, of_device("pump", "1"));
-    assert_eq!(bench.roster.session_count(), 2);
+    harness.claim_granted(C, device_claim("fan", "2"));
+    assert_eq!(client_id_of(&harness.roster, "pump"), None);
+    assert_eq!(client_id_of(&harness.roster, "fan").as_deref(), Some("2"));
+    harness.claim_granted(C, device_claim("pump", "1"));
+    assert_eq!(harness.roster.session_count(), 2);
 }
 
 #[test]
-fn a_device_that_comes_back_as_another_client_needs_no_slot_of_its_own() {
-    let mut bench = Bench::at_level(DEVICES);
-    bench.run(A, command::Kind::SetLimits(Limits { max_connections: Some(1), max_connections_per_node: Some(1) }));
-    bench.granted(A, of_device("pump", "1"));
-    assert!(matches!(bench.claim(A, of_device("fan", "2")).0, outcome::Kind::Refused(_)));
-    bench.granted(A, of_device("pump", "2"));
-    assert_eq!(bench.roster.connections(), 1);
+fn device_with_new_client_id_is_exempt_from_connection_limit() {
+    let mut harness = RosterHarness::at_level(REGISTERED_DEVICES);
+    harness.run(A, roster_command::Kind::SetLimits(ConnectionLimits { max_connections: Some(1), max_connections_per_node: Some(1) }));
+    harness.claim_granted(A, device_claim("pump", "1"));
+    assert!(matches!(harness.claim(A, device_claim("fan", "2")).0, roster_outcome::Kind::Refused(_)));
+    harness.claim_granted(A, device_claim("pump", "2"));
+    assert_eq!(harness.roster.connections(), 1);
 }
 
 #[test]
-fn a_device_s_end_says_when_it_was_heard_of_last_and_others_do_not() {
-    let mut bench = Bench::at_level(DEVICES);
-    for (claim, heard_at) in [(of_device("pump", "1"), Some(7)), (lasting("2"), None)] {
+fn only_device_disconnect_has_last_seen_time() {
+    let mut harness = RosterHarness::at_level(REGISTERED_DEVICES);
+    for (claim, last_seen_ms) in [(device_claim("pump", "1"), Some(7)), (persistent_claim("2"), None)] {
         let client_id = claim.client_id.clone();
         let is_device = claim.device;
-        let epoch = bench.granted(A, claim);
+        let epoch = harness.claim_granted(A, claim);
         let release = Release {
             client_id,
             epoch: epoch.0,
             reason: Reason::TcpClosed.into(),
-            heard_at: Some(7),
+            last_seen_ms: Some(7),
             ..Release::default()
         };
-        let (_, effects) = bench.run(A, command::Kind::Release(release));
-        let Some(event::Body::Disconnected(end)) = &effects.events[0].body else { panic!("{:?}", effects.events) };
-        assert_eq!((end.device, end.heard_at), (is_device, heard_at));
+        let (_, effects) = harness.run(A, roster_command::Kind::Release(release));
+        let Some(lifecycle_event::Body::Disconnected(end)) = &effects.events[0].body else { panic!("{:?}", effects.events) };
+        assert_eq!((end.device, end.last_seen_ms), (is_device, last_seen_ms));
     }
 }
 
 #[test]
-fn below_its_level_a_device_is_a_client_as_any_other() {
-    let mut bench = Bench::at_level(CLIENTS);
-    bench.granted(A, of_device("pump", "1"));
-    let (_, effects) = bench.claim(B, of_device("pump", "2"));
-    assert!(effects.lost.is_empty() && client_id_of(&bench.roster, "pump").is_none());
-    let Some(event::Body::Connected(connected)) = &effects.events[0].body else { panic!("{:?}", effects.events) };
+fn device_is_ordinary_client_below_feature_level() {
+    let mut harness = RosterHarness::at_level(REGISTERED_CLIENTS);
+    harness.claim_granted(A, device_claim("pump", "1"));
+    let (_, effects) = harness.claim(B, device_claim("pump", "2"));
+    assert!(effects.lost_connections.is_empty() && client_id_of(&harness.roster, "pump").is_none());
+    let Some(lifecycle_event::Body::Connected(connected)) = &effects.events[0].body else { panic!("{:?}", effects.events) };
     assert!(!connected.device);
 }

@@ -1,115 +1,115 @@
 use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::roster::{Claim, Expire, Kick, Unsubscribe};
+use rollcall_proto::schema::roster::{Claim, ExpireSessions, KickSession, UnsubscribeCommand};
 
 use super::*;
 
-fn kept(bench: &Bench) -> Vec<String> {
-    let changes: Vec<_> = bench.roster.routes().filter(|change| matches!(change, RouteChange::Keep { .. })).collect();
-    routed(&changes)
+fn durable_routes(harness: &RosterHarness) -> Vec<String> {
+    let changes: Vec<_> = harness.roster.routes().filter(|change| matches!(change, RouteChange::AddDurable { .. })).collect();
+    describe_routes(&changes)
 }
 
 #[test]
-fn a_session_is_durable_if_it_is_to_outlive_its_connection() {
-    let mut bench = Bench::new();
-    assert_eq!(bench.claim(A, clean("x")).0, grant(Epoch(1), false, Epoch(1), false));
-    assert_eq!(bench.claim(A, Claim { session_expiry: 1, ..clean("y") }).0, grant(Epoch(1), false, Epoch(1), true));
+fn session_with_nonzero_expiry_is_durable() {
+    let mut harness = RosterHarness::new();
+    assert_eq!(harness.claim(A, clean_claim("x")).0, grant(Epoch(1), false, Epoch(1), false));
+    assert_eq!(harness.claim(A, Claim { session_expiry_secs: 1, ..clean_claim("y") }).0, grant(Epoch(1), false, Epoch(1), true));
 }
 
 #[test]
-fn a_durable_session_resumed_for_the_last_time_is_still_durable() {
-    let mut bench = Bench::new();
-    let epoch = bench.granted(A, lasting("x"));
-    bench.subscribe(A, "x", epoch, &["a"]);
-    bench.release(A, "x", epoch);
-    let (outcome, effects) = bench.claim(B, Claim { session_expiry: 0, ..lasting("x") });
+fn durable_session_resumed_with_zero_expiry_stays_durable() {
+    let mut harness = RosterHarness::new();
+    let epoch = harness.claim_granted(A, persistent_claim("x"));
+    harness.subscribe(A, "x", epoch, &["a"]);
+    harness.release(A, "x", epoch);
+    let (outcome, effects) = harness.claim(B, Claim { session_expiry_secs: 0, ..persistent_claim("x") });
     assert_eq!(outcome, grant(Epoch(2), true, Epoch(1), true), "what was queued is still due");
-    assert_eq!(routed(&effects.routes), ["add a 2"]);
-    let (_, effects) = bench.release(B, "x", Epoch(2));
-    assert_eq!(routed(&effects.routes), ["remove a 2", "unkeep a"]);
-    assert!(bench.roster.session("x").is_none());
+    assert_eq!(describe_routes(&effects.route_changes), ["add a 2"]);
+    let (_, effects) = harness.release(B, "x", Epoch(2));
+    assert_eq!(describe_routes(&effects.route_changes), ["remove a 2", "unkeep a"]);
+    assert!(harness.roster.session("x").is_none());
 }
 
 #[test]
-fn what_ends_with_its_connection_is_not_revived_by_a_disconnect() {
-    let mut bench = Bench::new();
-    let epoch = bench.granted(A, clean("x"));
-    bench.run(A, command::Kind::Release(Release { session_expiry: Some(10), ..release("x", epoch) }));
-    assert!(bench.roster.session("x").is_none());
+fn disconnect_cannot_extend_zero_expiry() {
+    let mut harness = RosterHarness::new();
+    let epoch = harness.claim_granted(A, clean_claim("x"));
+    harness.run(A, roster_command::Kind::Release(Release { session_expiry_secs: Some(10), ..release("x", epoch) }));
+    assert!(harness.roster.session("x").is_none());
 }
 
 #[test]
-fn only_a_durable_sessions_subscriptions_are_kept() {
-    let mut bench = Bench::new();
-    for (claim, expected) in [(clean("x"), vec!["add a 1"]), (lasting("y"), vec!["keep a of 1", "add a 1"])] {
+fn only_durable_sessions_get_durable_routes() {
+    let mut harness = RosterHarness::new();
+    for (claim, expected) in [(clean_claim("x"), vec!["add a 1"]), (persistent_claim("y"), vec!["keep a of 1", "add a 1"])] {
         let client_id = claim.client_id.clone();
-        let epoch = bench.granted(A, claim);
-        let (_, effects) = bench.subscribe(A, &client_id, epoch, &["a"]);
-        assert_eq!(routed(&effects.routes), expected);
+        let epoch = harness.claim_granted(A, claim);
+        let (_, effects) = harness.subscribe(A, &client_id, epoch, &["a"]);
+        assert_eq!(describe_routes(&effects.route_changes), expected);
     }
-    assert_eq!(kept(&bench), ["keep a of 1"]);
+    assert_eq!(durable_routes(&harness), ["keep a of 1"]);
 }
 
 #[test]
-fn kept_routes_stay_while_the_session_is_offline_and_when_it_moves() {
-    let mut bench = Bench::new();
-    let epoch = bench.granted(A, lasting("x"));
-    bench.subscribe(A, "x", epoch, &["a"]);
-    assert_eq!(routed(&bench.release(A, "x", epoch).1.routes), ["remove a 1"]);
-    assert_eq!(kept(&bench), ["keep a of 1"]);
-    assert_eq!(routed(&bench.claim(B, lasting("x")).1.routes), ["add a 2"]);
-    assert_eq!(routed(&bench.claim(C, lasting("x")).1.routes), ["remove a 2", "add a 3"]);
-    assert_eq!(kept(&bench), ["keep a of 1"], "of the incarnation in which it began");
+fn durable_routes_survive_disconnect_and_takeover() {
+    let mut harness = RosterHarness::new();
+    let epoch = harness.claim_granted(A, persistent_claim("x"));
+    harness.subscribe(A, "x", epoch, &["a"]);
+    assert_eq!(describe_routes(&harness.release(A, "x", epoch).1.route_changes), ["remove a 1"]);
+    assert_eq!(durable_routes(&harness), ["keep a of 1"]);
+    assert_eq!(describe_routes(&harness.claim(B, persistent_claim("x")).1.route_changes), ["add a 2"]);
+    assert_eq!(describe_routes(&harness.claim(C, persistent_claim("x")).1.route_changes), ["remove a 2", "add a 3"]);
+    assert_eq!(durable_routes(&harness), ["keep a of 1"], "of the incarnation in which it began");
 }
 
 #[test]
-fn an_unsubscribe_ends_the_live_and_the_kept_route() {
-    let mut bench = Bench::new();
-    for (claim, expected) in [(clean("x"), vec!["remove a 1"]), (lasting("y"), vec!["remove a 1", "unkeep a"])] {
+fn unsubscribe_removes_live_and_durable_route() {
+    let mut harness = RosterHarness::new();
+    for (claim, expected) in [(clean_claim("x"), vec!["remove a 1"]), (persistent_claim("y"), vec!["remove a 1", "unkeep a"])] {
         let client_id = claim.client_id.clone();
-        let epoch = bench.granted(A, claim);
-        bench.subscribe(A, &client_id, epoch, &["a"]);
-        let unsubscribe = Unsubscribe { client_id, epoch: epoch.0, filters: vec!["a".into(), "never".into()] };
-        assert_eq!(routed(&bench.run(A, command::Kind::Unsubscribe(unsubscribe)).1.routes), expected);
+        let epoch = harness.claim_granted(A, claim);
+        harness.subscribe(A, &client_id, epoch, &["a"]);
+        let unsubscribe = UnsubscribeCommand { client_id, epoch: epoch.0, filters: vec!["a".into(), "never".into()] };
+        assert_eq!(describe_routes(&harness.run(A, roster_command::Kind::Unsubscribe(unsubscribe)).1.route_changes), expected);
     }
 }
 
 #[test]
-fn whatever_ends_an_offline_session_ends_its_kept_routes() {
-    let expire = command::Kind::Expire(Expire { client_ids: vec!["x".into()] });
-    let purge = command::Kind::Kick(Kick { client_id: "x".into(), purge: true });
-    let anew = command::Kind::Claim(clean("x"));
-    let late = command::Kind::Claim(lasting("x"));
-    for (later, end) in [(3_600_000, expire), (0, purge), (0, anew), (3_600_000, late)] {
-        let mut bench = Bench::new();
-        let epoch = bench.granted(A, lasting("x"));
-        bench.subscribe(A, "x", epoch, &["a", "b"]);
-        bench.release(A, "x", epoch);
-        bench.now += later;
-        let (_, effects) = bench.run(B, end);
-        assert_eq!(routed(&effects.routes), ["unkeep a", "unkeep b"]);
-        assert!(kept(&bench).is_empty());
+fn ending_offline_session_removes_durable_routes() {
+    let expire = roster_command::Kind::Expire(ExpireSessions { client_ids: vec!["x".into()] });
+    let purge = roster_command::Kind::Kick(KickSession { client_id: "x".into(), purge: true });
+    let clean_start = roster_command::Kind::Claim(clean_claim("x"));
+    let late = roster_command::Kind::Claim(persistent_claim("x"));
+    for (later, end) in [(3_600_000, expire), (0, purge), (0, clean_start), (3_600_000, late)] {
+        let mut harness = RosterHarness::new();
+        let epoch = harness.claim_granted(A, persistent_claim("x"));
+        harness.subscribe(A, "x", epoch, &["a", "b"]);
+        harness.release(A, "x", epoch);
+        harness.now += later;
+        let (_, effects) = harness.run(B, end);
+        assert_eq!(describe_routes(&effects.route_changes), ["unkeep a", "unkeep b"]);
+        assert!(durable_routes(&harness).is_empty());
     }
 }
 
 #[test]
-fn another_incarnation_keeps_its_own_subscriptions() {
-    let mut bench = Bench::new();
-    let epoch = bench.granted(A, lasting("x"));
-    bench.subscribe(A, "x", epoch, &["a"]);
-    let epoch = bench.granted(A, Claim { clean_start: true, ..lasting("x") });
-    assert!(kept(&bench).is_empty());
-    bench.subscribe(A, "x", epoch, &["a"]);
-    assert_eq!(kept(&bench), ["keep a of 2"]);
+fn new_incarnation_has_own_durable_routes() {
+    let mut harness = RosterHarness::new();
+    let epoch = harness.claim_granted(A, persistent_claim("x"));
+    harness.subscribe(A, "x", epoch, &["a"]);
+    let epoch = harness.claim_granted(A, Claim { clean_start: true, ..persistent_claim("x") });
+    assert!(durable_routes(&harness).is_empty());
+    harness.subscribe(A, "x", epoch, &["a"]);
+    assert_eq!(durable_routes(&harness), ["keep a of 2"]);
 }
 
 #[test]
-fn a_snapshot_knows_what_is_durable_and_what_the_connection_would_leave() {
-    let mut bench = Bench::new();
-    let will = rollcall_proto::schema::roster::Will { delay: 7, ..Default::default() };
-    bench.granted(A, Claim { will: Some(will), ..lasting("x") });
-    bench.granted(A, clean("y"));
-    let copy = restored(&bench.roster);
+fn snapshot_keeps_durable_flag_and_will() {
+    let mut harness = RosterHarness::new();
+    let will = rollcall_proto::schema::roster::SessionWill { delay_secs: 7, ..Default::default() };
+    harness.claim_granted(A, Claim { will: Some(will), ..persistent_claim("x") });
+    harness.claim_granted(A, clean_claim("y"));
+    let copy = snapshot_round_trip(&harness.roster);
     for client_id in ["x", "y"] {
-        assert_eq!(copy.session(client_id), bench.roster.session(client_id));
+        assert_eq!(copy.session(client_id), harness.roster.session(client_id));
     }
 }

@@ -1,30 +1,30 @@
 use rollcall_proto::schema::roster::{Conflict, Done, RaiseLevel};
 
 use super::*;
-use crate::roster::level::{FIRST, LEVEL};
+use crate::roster::level::{INITIAL_LEVEL, MAX_SUPPORTED_LEVEL};
 
-fn raise(bench: &mut Bench, level: u32) -> outcome::Kind {
-    bench.run(A, command::Kind::RaiseLevel(RaiseLevel { level })).0
+fn raise(harness: &mut RosterHarness, level: u32) -> roster_outcome::Kind {
+    harness.run(A, roster_command::Kind::RaiseLevel(RaiseLevel { level })).0
 }
 
 #[test]
-fn the_level_rises_one_by_one_and_is_kept_by_snapshots() {
-    let mut bench = Bench::new();
-    assert_eq!(bench.roster.level(), FIRST);
-    for level in FIRST + 1..=LEVEL {
-        assert_eq!(raise(&mut bench, level), outcome::Kind::Done(Done {}));
-        assert_eq!((bench.roster.level(), restored(&bench.roster).level()), (level, level));
+fn level_rises_by_one_and_survives_snapshots() {
+    let mut harness = RosterHarness::new();
+    assert_eq!(harness.roster.level(), INITIAL_LEVEL);
+    for level in INITIAL_LEVEL + 1..=MAX_SUPPORTED_LEVEL {
+        assert_eq!(raise(&mut harness, level), roster_outcome::Kind::Done(Done {}));
+        assert_eq!((harness.roster.level(), snapshot_round_trip(&harness.roster).level()), (level, level));
     }
 }
 
 #[test]
-fn a_level_that_is_not_the_next_one_is_answered_as_by_versions_that_know_none() {
-    let mut bench = Bench::new();
-    let batch = Batch { commands: vec![Command { kind: None }], ..bench.next(A, []) };
-    let of_old_versions = bench.apply(&batch).outcomes[0].kind.clone().unwrap();
-    assert!(matches!(&of_old_versions, outcome::Kind::Conflict(Conflict { .. })));
-    for level in [0, FIRST, FIRST + 2] {
-        assert_eq!(raise(&mut bench, level), of_old_versions);
-        assert_eq!(bench.roster.level(), FIRST);
+fn non_consecutive_level_is_treated_as_unknown_command() {
+    let mut harness = RosterHarness::new();
+    let batch = RosterBatch { commands: vec![RosterCommand { kind: None }], ..harness.next_batch(A, []) };
+    let old_version_outcome = harness.apply(&batch).outcomes[0].kind.clone().unwrap();
+    assert!(matches!(&old_version_outcome, roster_outcome::Kind::Conflict(Conflict { .. })));
+    for level in [0, INITIAL_LEVEL, INITIAL_LEVEL + 2] {
+        assert_eq!(raise(&mut harness, level), old_version_outcome);
+        assert_eq!(harness.roster.level(), INITIAL_LEVEL);
     }
 }

@@ -1,142 +1,142 @@
 use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::roster::{Found, Limits, NodeDown, Reason};
+use rollcall_proto::schema::roster::{InitCluster, ConnectionLimits, NodeDown, Reason};
 
 use super::*;
-use crate::roster::level::LAST_WORD;
-use crate::roster::{CLUSTERS_OWN, SessionFilter};
+use crate::roster::level::ORDERED_TAKEOVER;
+use crate::roster::{INTERNAL_USERNAME, SessionFilter};
 
-fn at_most(max_connections: u64) -> Limits {
-    Limits { max_connections: Some(max_connections), max_connections_per_node: None }
+fn cluster_limit(max_connections: u64) -> ConnectionLimits {
+    ConnectionLimits { max_connections: Some(max_connections), max_connections_per_node: None }
 }
 
-fn per_node(most: u64) -> Limits {
-    Limits { max_connections: None, max_connections_per_node: Some(most) }
+fn node_limit(max: u64) -> ConnectionLimits {
+    ConnectionLimits { max_connections: None, max_connections_per_node: Some(max) }
 }
 
-const FULL: outcome::Kind = outcome::Kind::Refused(Reason::TooManyConnection as i32);
+const LIMIT_REACHED: roster_outcome::Kind = roster_outcome::Kind::Refused(Reason::TooManyConnection as i32);
 
 #[test]
-fn the_claim_beyond_the_limit_is_refused_whichever_node_makes_it_and_is_an_event() {
-    let mut bench = Bench::with_limits(at_most(2));
-    bench.granted(A, clean("x"));
-    bench.granted(B, clean("y"));
+fn claim_over_limit_is_refused_on_any_node_and_emits_event() {
+    let mut harness = RosterHarness::with_limits(cluster_limit(2));
+    harness.claim_granted(A, clean_claim("x"));
+    harness.claim_granted(B, clean_claim("y"));
     for node in [A, B, C] {
-        let (outcome, effects) = bench.claim(node, clean("z"));
-        assert_eq!(outcome, FULL);
-        assert_eq!(told(&effects), [format!("z 0 disconnected TooManyConnection on node-{node}")]);
+        let (outcome, effects) = harness.claim(node, clean_claim("z"));
+        assert_eq!(outcome, LIMIT_REACHED);
+        assert_eq!(describe_events(&effects), [format!("z 0 disconnected TooManyConnection on node-{node}")]);
         assert_eq!(effects.events[0].peername, "192.0.2.7:50000");
     }
-    assert!(bench.roster.session("z").is_none());
-    bench.release(A, "x", Epoch(1));
-    bench.granted(C, clean("z"));
+    assert!(harness.roster.session("z").is_none());
+    harness.release(A, "x", Epoch(1));
+    harness.claim_granted(C, clean_claim("z"));
 }
 
 #[test]
-fn many_claims_of_one_batch_get_exactly_the_slots_there_are() {
-    let mut bench = Bench::with_limits(at_most(3));
-    let kinds = (0..10).map(|number| command::Kind::Claim(clean(&format!("c{number}"))));
-    let batch = bench.next(A, kinds);
-    let outcomes = bench.apply(&batch).outcomes;
-    let refused = outcomes.iter().filter(|outcome| outcome.kind == Some(FULL)).count();
-    assert_eq!((refused, bench.roster.connections()), (7, 3));
+fn limit_is_exact_within_one_batch() {
+    let mut harness = RosterHarness::with_limits(cluster_limit(3));
+    let kinds = (0..10).map(|number| roster_command::Kind::Claim(clean_claim(&format!("c{number}"))));
+    let batch = harness.next_batch(A, kinds);
+    let outcomes = harness.apply(&batch).outcomes;
+    let refused = outcomes.iter().filter(|outcome| outcome.kind == Some(LIMIT_REACHED)).count();
+    assert_eq!((refused, harness.roster.connections()), (7, 3));
 }
 
 #[test]
-fn a_takeover_needs_no_slot_of_its_own() {
-    let mut bench = Bench::with_limits(at_most(1));
-    bench.granted(A, clean("x"));
-    bench.granted(B, clean("x"));
-    assert_eq!(bench.roster.connections(), 1);
+fn takeover_is_exempt_from_cluster_limit() {
+    let mut harness = RosterHarness::with_limits(cluster_limit(1));
+    harness.claim_granted(A, clean_claim("x"));
+    harness.claim_granted(B, clean_claim("x"));
+    assert_eq!(harness.roster.connections(), 1);
 }
 
 #[test]
-fn an_offline_session_holds_no_slot_and_needs_one_to_come_back() {
-    let mut bench = Bench::with_limits(at_most(1));
-    let epoch = bench.granted(A, lasting("x"));
-    bench.release(A, "x", epoch);
-    bench.granted(A, clean("y"));
-    assert_eq!(bench.claim(A, lasting("x")).0, FULL);
-    assert!(bench.roster.session("x").is_some(), "the refusal does not end the session");
+fn offline_session_is_not_counted_until_it_reconnects() {
+    let mut harness = RosterHarness::with_limits(cluster_limit(1));
+    let epoch = harness.claim_granted(A, persistent_claim("x"));
+    harness.release(A, "x", epoch);
+    harness.claim_granted(A, clean_claim("y"));
+    assert_eq!(harness.claim(A, persistent_claim("x")).0, LIMIT_REACHED);
+    assert!(harness.roster.session("x").is_some(), "the refusal does not end the session");
 }
 
 #[test]
-fn a_nodes_own_limit_counts_its_own_connections_only() {
-    let mut bench = Bench::with_limits(per_node(1));
-    bench.granted(A, clean("x"));
-    assert_eq!(bench.claim(A, clean("y")).0, FULL);
-    bench.granted(B, clean("y"));
-    bench.granted(A, clean("x"));
-    let (outcome, _) = bench.claim(A, clean("y"));
-    assert_eq!(outcome, FULL, "a takeover from another node needs a place on this one");
-    assert!(bench.is_online("y"));
+fn node_limit_counts_only_that_node() {
+    let mut harness = RosterHarness::with_limits(node_limit(1));
+    harness.claim_granted(A, clean_claim("x"));
+    assert_eq!(harness.claim(A, clean_claim("y")).0, LIMIT_REACHED);
+    harness.claim_granted(B, clean_claim("y"));
+    harness.claim_granted(A, clean_claim("x"));
+    let (outcome, _) = harness.claim(A, clean_claim("y"));
+    assert_eq!(outcome, LIMIT_REACHED, "a takeover from another node needs a place on this one");
+    assert!(harness.is_online("y"));
 }
 
 #[test]
-fn what_a_restarted_node_held_before_takes_no_place_on_it_but_a_slot_of_the_cluster() {
-    let both = Limits { max_connections: Some(2), max_connections_per_node: Some(1) };
-    let mut bench = Bench::with_limits(both);
-    bench.granted(A, lasting("x"));
-    bench.granted(B, lasting("b"));
-    bench.up(A, 78);
-    assert_eq!(bench.claim(A, clean("y")).0, FULL, "the orphan still counts");
-    assert_eq!(bench.granted(A, lasting("x")), Epoch(2), "but its own client takes it over");
-    assert_eq!(bench.roster.connections(), 2);
+fn orphans_count_towards_cluster_limit_but_not_node_limit() {
+    let both = ConnectionLimits { max_connections: Some(2), max_connections_per_node: Some(1) };
+    let mut harness = RosterHarness::with_limits(both);
+    harness.claim_granted(A, persistent_claim("x"));
+    harness.claim_granted(B, persistent_claim("b"));
+    harness.start_node(A, 78);
+    assert_eq!(harness.claim(A, clean_claim("y")).0, LIMIT_REACHED, "the orphan still counts");
+    assert_eq!(harness.claim_granted(A, persistent_claim("x")), Epoch(2), "but its own client takes it over");
+    assert_eq!(harness.roster.connections(), 2);
 }
 
 #[test]
-fn the_slots_of_a_dead_node_are_taken_until_they_are_reaped() {
-    let mut bench = Bench::with_limits(at_most(1));
-    bench.granted(A, clean("x"));
-    bench.run(B, command::Kind::NodeDown(NodeDown { node: A.0, epoch: 1 }));
-    assert_eq!(bench.claim(B, clean("y")).0, FULL);
-    super::nodes::reap_all(&mut bench, B, A, Epoch(1), 100);
-    bench.granted(B, clean("y"));
+fn connections_of_dead_node_count_until_reaped() {
+    let mut harness = RosterHarness::with_limits(cluster_limit(1));
+    harness.claim_granted(A, clean_claim("x"));
+    harness.run(B, roster_command::Kind::NodeDown(NodeDown { node: A.0, epoch: 1 }));
+    assert_eq!(harness.claim(B, clean_claim("y")).0, LIMIT_REACHED);
+    super::nodes::reap_all(&mut harness, B, A, Epoch(1), 100);
+    harness.claim_granted(B, clean_claim("y"));
 }
 
 #[test]
-fn a_limit_lowered_below_the_count_closes_nobody_and_lets_nobody_in() {
-    let mut bench = Bench::new();
+fn lowered_limit_keeps_existing_connections_and_refuses_new_ones() {
+    let mut harness = RosterHarness::new();
     for client_id in ["x", "y", "z"] {
-        bench.granted(A, clean(client_id));
+        harness.claim_granted(A, clean_claim(client_id));
     }
-    bench.run(B, command::Kind::SetLimits(at_most(1)));
-    assert_eq!(bench.roster.connections(), 3);
-    assert_eq!(bench.claim(B, clean("new")).0, FULL);
-    assert_eq!(bench.granted(B, clean("x")), Epoch(2), "a takeover is no new connection");
-    bench.release(A, "y", Epoch(1));
-    bench.release(A, "z", Epoch(1));
-    assert_eq!(bench.claim(B, clean("new")).0, FULL);
-    bench.release(B, "x", Epoch(2));
-    bench.granted(B, clean("new"));
+    harness.run(B, roster_command::Kind::SetLimits(cluster_limit(1)));
+    assert_eq!(harness.roster.connections(), 3);
+    assert_eq!(harness.claim(B, clean_claim("new")).0, LIMIT_REACHED);
+    assert_eq!(harness.claim_granted(B, clean_claim("x")), Epoch(2), "a takeover is no new connection");
+    harness.release(A, "y", Epoch(1));
+    harness.release(A, "z", Epoch(1));
+    assert_eq!(harness.claim(B, clean_claim("new")).0, LIMIT_REACHED);
+    harness.release(B, "x", Epoch(2));
+    harness.claim_granted(B, clean_claim("new"));
 }
 
 #[test]
-fn limits_are_founded_once_and_a_later_founding_changes_nothing() {
+fn second_init_does_not_change_limits() {
     let mut roster = Roster::default();
-    for (node, most) in [(A, 7), (B, 8)] {
-        let found = Found { cluster_id: node.0, limits: Some(at_most(most)), ..Found::default() };
-        roster.apply(LogTime(1), &batch(node, Epoch(0), 1, [command::Kind::Found(found)]));
+    for (node, max) in [(A, 7), (B, 8)] {
+        let found = InitCluster { cluster_id: node.0, limits: Some(cluster_limit(max)), ..InitCluster::default() };
+        roster.apply(LogTime(1), &batch(node, Epoch(0), 1, [roster_command::Kind::InitCluster(found)]));
     }
-    assert_eq!((roster.cluster_id(), roster.limits()), (A.0, at_most(7)));
+    assert_eq!((roster.cluster_id(), roster.limits()), (A.0, cluster_limit(7)));
 }
 
 #[test]
-fn the_clusters_own_sessions_take_nobodys_place() {
-    let mut bench = Bench::at_level(LAST_WORD);
-    let limits = Limits { max_connections: Some(1), max_connections_per_node: Some(1) };
-    bench.run(A, command::Kind::SetLimits(limits));
-    let own = |name: &str| Claim { username: Some(CLUSTERS_OWN.into()), registered: true, ..lasting(name) };
-    bench.granted(A, own("$sink/a"));
-    bench.granted(A, clean("x"));
-    assert_eq!(bench.claim(A, clean("y")).0, FULL);
-    let epoch = bench.granted(A, own("$sink/b"));
-    assert_eq!(bench.roster.connections(), 1);
-    let copy = restored(&bench.roster);
+fn internal_sessions_do_not_count_towards_limits() {
+    let mut harness = RosterHarness::at_level(ORDERED_TAKEOVER);
+    let limits = ConnectionLimits { max_connections: Some(1), max_connections_per_node: Some(1) };
+    harness.run(A, roster_command::Kind::SetLimits(limits));
+    let internal_claim = |name: &str| Claim { username: Some(INTERNAL_USERNAME.into()), registered: true, ..persistent_claim(name) };
+    harness.claim_granted(A, internal_claim("$sink/a"));
+    harness.claim_granted(A, clean_claim("x"));
+    assert_eq!(harness.claim(A, clean_claim("y")).0, LIMIT_REACHED);
+    let epoch = harness.claim_granted(A, internal_claim("$sink/b"));
+    assert_eq!(harness.roster.connections(), 1);
+    let copy = snapshot_round_trip(&harness.roster);
     assert_eq!(copy.connections(), 1);
-    let listed: Vec<_> = copy.list(&SessionFilter::default(), None, 10).items.iter().map(|(id, _)| *id).collect();
+    let listed: Vec<_> = copy.list_sessions(&SessionFilter::default(), None, 10).items.iter().map(|(id, _)| *id).collect();
     assert_eq!(listed, ["x"]);
-    bench.release(A, "$sink/b", epoch);
-    bench.release(A, "x", Epoch(1));
-    assert_eq!(bench.roster.connections(), 0);
-    bench.granted(A, clean("y"));
+    harness.release(A, "$sink/b", epoch);
+    harness.release(A, "x", Epoch(1));
+    assert_eq!(harness.roster.connections(), 0);
+    harness.claim_granted(A, clean_claim("y"));
 }

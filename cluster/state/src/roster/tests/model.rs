@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use rollcall_proto::schema::roster::{
-    Claim, DropWills, Expire, FireWills, Kick, Limits, MatchWills, NodeDown, NodeDraining, NodeStopped, Overflowed,
-    Reap, Unsubscribe, Will,
+    Claim, DropWills, ExpireSessions, FireWills, KickSession, ConnectionLimits, MatchWills, NodeDown, NodeDraining, NodeStopped, InboxOverflowed,
+    ReapOrphans, UnsubscribeCommand, SessionWill,
 };
 
 use super::*;
 use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch, NodeId};
-use watcher::Watcher;
-use wills::Estate;
+use watcher::EffectsWatcher;
+use wills::WillTracker;
 
 const NODES: [NodeId; 3] = [A, B, C];
-const IDS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+const CLIENT_IDS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 const FILTERS: [&str; 5] = ["s/1", "s/2", "s/+", "#", "$events/#"];
 /// One less than there are.
 const MAX_FILTERS: u32 = 4;
@@ -26,31 +26,31 @@ const TOPICS: [&str; 3] = ["s/1", "s/2", "t"];
 
 /// What one node may ask for; ids, filters and nodes by their place in the lists above.
 #[derive(Debug, Clone)]
-enum Wish {
+enum RosterAction {
     Claim { id: usize, clean_start: bool, expiry: u32, will: Option<(u32, bool)> },
-    Release { id: usize, behind: u64, expiry: Option<u32>, without_will: bool },
-    Subscribe { id: usize, behind: u64, filters: Vec<(usize, u32)> },
-    Unsubscribe { id: usize, behind: u64, filters: Vec<usize> },
+    Release { id: usize, lag: u64, expiry: Option<u32>, discard_will: bool },
+    Subscribe { id: usize, lag: u64, filters: Vec<(usize, u32)> },
+    Unsubscribe { id: usize, lag: u64, filters: Vec<usize> },
     Kick { id: usize, purge: bool },
     ExpireAll,
     Draining,
     Stopped,
     Down { node: usize },
     Reap { limit: u32 },
-    Overflowed { id: usize, behind: u64 },
+    Overflowed { id: usize, lag: u64 },
     FireAll,
     MatchAll,
     DropFirst,
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum ModelStep {
     Batch {
         node: usize,
-        wishes: Vec<Wish>,
+        actions: Vec<RosterAction>,
     },
     /// A batch that was logged before is logged again.
-    Again {
+    Retry {
         back: usize,
     },
     Up {
@@ -66,201 +66,201 @@ enum Step {
     },
 }
 
-fn wish() -> impl Strategy<Value = Wish> {
-    let id = || 0..IDS.len();
+fn action() -> impl Strategy<Value = RosterAction> {
+    let id = || 0..CLIENT_IDS.len();
     // Mostly the session's present epoch.
-    let behind = || prop_oneof![6 => Just(0_u64), 1 => 1..3_u64];
+    let lag = || prop_oneof![6 => Just(0_u64), 1 => 1..3_u64];
     let expiry = || prop_oneof![Just(0), Just(10), Just(u32::MAX)];
     let will = || (prop_oneof![Just(0), Just(5), Just(60)], any::<bool>());
     prop_oneof![
         12 => (id(), any::<bool>(), expiry(), proptest::option::of(will()))
-            .prop_map(|(id, clean_start, expiry, will)| Wish::Claim { id, clean_start, expiry, will }),
-        5 => (id(), behind(), proptest::option::of(expiry()), any::<bool>())
-            .prop_map(|(id, behind, expiry, without_will)| Wish::Release { id, behind, expiry, without_will }),
-        6 => (id(), behind(), vec((0..FILTERS.len(), 0..3_u32), 0..4))
-            .prop_map(|(id, behind, filters)| Wish::Subscribe { id, behind, filters }),
-        4 => (id(), behind(), vec(0..FILTERS.len(), 0..4))
-            .prop_map(|(id, behind, filters)| Wish::Unsubscribe { id, behind, filters }),
-        3 => (id(), any::<bool>()).prop_map(|(id, purge)| Wish::Kick { id, purge }),
-        2 => Just(Wish::ExpireAll),
-        1 => Just(Wish::Draining),
-        1 => Just(Wish::Stopped),
-        2 => (0..NODES.len()).prop_map(|node| Wish::Down { node }),
-        2 => (1..4_u32).prop_map(|limit| Wish::Reap { limit }),
-        1 => (id(), behind()).prop_map(|(id, behind)| Wish::Overflowed { id, behind }),
-        3 => Just(Wish::FireAll),
-        2 => Just(Wish::MatchAll),
-        1 => Just(Wish::DropFirst),
+            .prop_map(|(id, clean_start, expiry, will)| RosterAction::Claim { id, clean_start, expiry, will }),
+        5 => (id(), lag(), proptest::option::of(expiry()), any::<bool>())
+            .prop_map(|(id, lag, expiry, discard_will)| RosterAction::Release { id, lag, expiry, discard_will }),
+        6 => (id(), lag(), vec((0..FILTERS.len(), 0..3_u32), 0..4))
+            .prop_map(|(id, lag, filters)| RosterAction::Subscribe { id, lag, filters }),
+        4 => (id(), lag(), vec(0..FILTERS.len(), 0..4))
+            .prop_map(|(id, lag, filters)| RosterAction::Unsubscribe { id, lag, filters }),
+        3 => (id(), any::<bool>()).prop_map(|(id, purge)| RosterAction::Kick { id, purge }),
+        2 => Just(RosterAction::ExpireAll),
+        1 => Just(RosterAction::Draining),
+        1 => Just(RosterAction::Stopped),
+        2 => (0..NODES.len()).prop_map(|node| RosterAction::Down { node }),
+        2 => (1..4_u32).prop_map(|limit| RosterAction::Reap { limit }),
+        1 => (id(), lag()).prop_map(|(id, lag)| RosterAction::Overflowed { id, lag }),
+        3 => Just(RosterAction::FireAll),
+        2 => Just(RosterAction::MatchAll),
+        1 => Just(RosterAction::DropFirst),
     ]
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = ModelStep> {
     let node = || 0..NODES.len();
     let limit = || proptest::option::of(0..6_u64);
     prop_oneof![
-        16 => (node(), vec(wish(), 1..6)).prop_map(|(node, wishes)| Step::Batch { node, wishes }),
-        3 => (1..4_usize).prop_map(|back| Step::Again { back }),
-        4 => (node(), 1..4_u64).prop_map(|(node, boot)| Step::Up { node, boot }),
-        1 => (limit(), limit()).prop_map(|(all, node)| Step::Limits { all, node }),
-        2 => (0..20_000_u64).prop_map(|millis| Step::Wait { millis }),
+        16 => (node(), vec(action(), 1..6)).prop_map(|(node, actions)| ModelStep::Batch { node, actions }),
+        3 => (1..4_usize).prop_map(|back| ModelStep::Retry { back }),
+        4 => (node(), 1..4_u64).prop_map(|(node, boot)| ModelStep::Up { node, boot }),
+        1 => (limit(), limit()).prop_map(|(all, node)| ModelStep::Limits { all, node }),
+        2 => (0..20_000_u64).prop_map(|millis| ModelStep::Wait { millis }),
     ]
 }
 
 /// The counts against the sessions themselves.
-fn limits_hold(before: &Roster, after: &Roster) {
+fn assert_limits_hold(before: &Roster, after: &Roster) {
     let limits = after.limits();
     if after.connections() > before.connections() {
-        assert!(limits.max_connections.is_none_or(|most| after.connections() <= most));
+        assert!(limits.max_connections.is_none_or(|max| after.connections() <= max));
     }
     for node in after.nodes() {
         let earlier = before.node(NodeId(node.id)).filter(|earlier| earlier.epoch == node.epoch);
         if node.connections > earlier.map_or(0, |earlier| earlier.connections) {
-            assert!(limits.max_connections_per_node.is_none_or(|most| node.connections <= most));
+            assert!(limits.max_connections_per_node.is_none_or(|max| node.connections <= max));
         }
     }
 }
 
 /// Turns wishes into batches as the nodes would make them, and keeps the log.
-struct Author {
-    log: Vec<(u64, Batch)>,
+struct LogBuilder {
+    log: Vec<(u64, RosterBatch)>,
     now: u64,
     numbers: BTreeMap<(NodeId, u64), u64>,
 }
 
-impl Author {
-    fn write(&mut self, roster: &Roster, step: &Step) -> Option<Batch> {
+impl LogBuilder {
+    fn write(&mut self, roster: &Roster, step: &ModelStep) -> Option<RosterBatch> {
         match step {
-            Step::Batch { node, wishes } => {
+            ModelStep::Batch { node, actions } => {
                 let node = roster.node(NODES[*node])?;
-                let kinds: Vec<_> = wishes.iter().map(|wish| to_command(roster, wish)).collect();
-                Some(self.number(NodeId(node.id), Epoch(node.epoch), kinds))
+                let kinds: Vec<_> = actions.iter().map(|action| to_command(roster, action)).collect();
+                Some(self.next_batch(NodeId(node.id), Epoch(node.epoch), kinds))
             }
-            Step::Again { back } => self.log.iter().rev().nth(*back).map(|(_, batch)| batch.clone()),
-            Step::Up { node, boot } => {
-                let kind = command::Kind::NodeUp(arrival(NODES[*node], *boot));
+            ModelStep::Retry { back } => self.log.iter().rev().nth(*back).map(|(_, batch)| batch.clone()),
+            ModelStep::Up { node, boot } => {
+                let kind = roster_command::Kind::NodeUp(node_up_command(NODES[*node], *boot));
                 Some(batch(NODES[*node], Epoch(0), *boot, [kind]))
             }
-            Step::Limits { all, node } => {
-                let limits = Limits { max_connections: *all, max_connections_per_node: *node };
+            ModelStep::Limits { all, node } => {
+                let limits = ConnectionLimits { max_connections: *all, max_connections_per_node: *node };
                 let proposer = roster.nodes().find(|node| roster.is_current(NodeId(node.id), NodeEpoch(node.epoch)))?;
-                Some(self.number(NodeId(proposer.id), Epoch(proposer.epoch), [command::Kind::SetLimits(limits)]))
+                Some(self.next_batch(NodeId(proposer.id), Epoch(proposer.epoch), [roster_command::Kind::SetLimits(limits)]))
             }
-            Step::Wait { millis } => {
+            ModelStep::Wait { millis } => {
                 self.now += millis;
                 None
             }
         }
     }
 
-    fn number(&mut self, node: NodeId, epoch: Epoch, kinds: impl IntoIterator<Item = command::Kind>) -> Batch {
+    fn next_batch(&mut self, node: NodeId, epoch: Epoch, kinds: impl IntoIterator<Item = roster_command::Kind>) -> RosterBatch {
         let number = self.numbers.entry((node, epoch.0)).or_default();
         *number += 1;
         batch(node, epoch, *number, kinds)
     }
 }
 
-fn to_command(roster: &Roster, wish: &Wish) -> command::Kind {
-    let epoch = |id: &usize, behind: &u64| {
-        roster.session(IDS[*id]).map_or(1, |session| session.epoch.0).saturating_sub(*behind)
+fn to_command(roster: &Roster, action: &RosterAction) -> roster_command::Kind {
+    let epoch = |id: &usize, lag: &u64| {
+        roster.session(CLIENT_IDS[*id]).map_or(1, |session| session.epoch.0).saturating_sub(*lag)
     };
-    match wish {
-        Wish::Claim { id, clean_start, expiry, will } => command::Kind::Claim(Claim {
+    match action {
+        RosterAction::Claim { id, clean_start, expiry, will } => roster_command::Kind::Claim(Claim {
             clean_start: *clean_start,
-            session_expiry: *expiry,
-            will: will.map(|(delay, retain)| Will { delay, retain, ..Will::default() }),
-            ..clean(IDS[*id])
+            session_expiry_secs: *expiry,
+            will: will.map(|(delay_secs, retain)| SessionWill { delay_secs, retain, ..SessionWill::default() }),
+            ..clean_claim(CLIENT_IDS[*id])
         }),
-        Wish::Release { id, behind, expiry, without_will } => command::Kind::Release(Release {
-            session_expiry: *expiry,
-            without_will: *without_will,
-            ..release(IDS[*id], Epoch(epoch(id, behind)))
+        RosterAction::Release { id, lag, expiry, discard_will } => roster_command::Kind::Release(Release {
+            session_expiry_secs: *expiry,
+            discard_will: *discard_will,
+            ..release(CLIENT_IDS[*id], Epoch(epoch(id, lag)))
         }),
-        Wish::Subscribe { id, behind, filters } => command::Kind::Subscribe(Subscribe {
-            client_id: IDS[*id].into(),
-            epoch: epoch(id, behind),
+        RosterAction::Subscribe { id, lag, filters } => roster_command::Kind::Subscribe(SubscribeCommand {
+            client_id: CLIENT_IDS[*id].into(),
+            epoch: epoch(id, lag),
             subscriptions: filters.iter().map(|(filter, qos)| subscription(FILTERS[*filter], *qos)).collect(),
             max_filters: MAX_FILTERS,
             max_bytes: 0,
         }),
-        Wish::Unsubscribe { id, behind, filters } => command::Kind::Unsubscribe(Unsubscribe {
-            client_id: IDS[*id].into(),
-            epoch: epoch(id, behind),
+        RosterAction::Unsubscribe { id, lag, filters } => roster_command::Kind::Unsubscribe(UnsubscribeCommand {
+            client_id: CLIENT_IDS[*id].into(),
+            epoch: epoch(id, lag),
             filters: filters.iter().map(|filter| FILTERS[*filter].into()).collect(),
         }),
-        Wish::Kick { id, purge } => command::Kind::Kick(Kick { client_id: IDS[*id].into(), purge: *purge }),
-        Wish::ExpireAll => command::Kind::Expire(Expire { client_ids: IDS.map(String::from).to_vec() }),
-        Wish::Draining => command::Kind::NodeDraining(NodeDraining {}),
-        Wish::Stopped => command::Kind::NodeStopped(NodeStopped {}),
-        Wish::Down { node } => {
+        RosterAction::Kick { id, purge } => roster_command::Kind::Kick(KickSession { client_id: CLIENT_IDS[*id].into(), purge: *purge }),
+        RosterAction::ExpireAll => roster_command::Kind::Expire(ExpireSessions { client_ids: CLIENT_IDS.map(String::from).to_vec() }),
+        RosterAction::Draining => roster_command::Kind::NodeDraining(NodeDraining {}),
+        RosterAction::Stopped => roster_command::Kind::NodeStopped(NodeStopped {}),
+        RosterAction::Down { node } => {
             let node = NODES[*node];
-            command::Kind::NodeDown(NodeDown { node: node.0, epoch: roster.node(node).map_or(0, |node| node.epoch) })
+            roster_command::Kind::NodeDown(NodeDown { node: node.0, epoch: roster.node(node).map_or(0, |node| node.epoch) })
         }
-        Wish::Reap { limit } => {
+        RosterAction::Reap { limit } => {
             let of = roster.orphans().next();
             let (node, epoch) = of.map_or((A, 1), |orphans| (NodeId(orphans.node), orphans.epoch));
-            command::Kind::Reap(Reap { node: node.0, epoch, limit: *limit })
+            roster_command::Kind::Reap(ReapOrphans { node: node.0, epoch, limit: *limit })
         }
-        Wish::Overflowed { id, behind } => {
-            let incarnation = roster.session(IDS[*id]).map_or(1, |session| session.incarnation.0);
-            let incarnation = incarnation.saturating_sub(*behind);
-            command::Kind::Overflowed(Overflowed { client_id: IDS[*id].into(), incarnation })
+        RosterAction::Overflowed { id, lag } => {
+            let incarnation = roster.session(CLIENT_IDS[*id]).map_or(1, |session| session.incarnation.0);
+            let incarnation = incarnation.saturating_sub(*lag);
+            roster_command::Kind::Overflowed(InboxOverflowed { client_id: CLIENT_IDS[*id].into(), incarnation })
         }
-        Wish::FireAll => command::Kind::FireWills(FireWills { wills: roster.due_wills(LogTime(u64::MAX), usize::MAX) }),
-        Wish::MatchAll => {
-            command::Kind::MatchWills(MatchWills { wills: roster.firing().map(|will| will.id()).collect() })
+        RosterAction::FireAll => roster_command::Kind::FireWills(FireWills { wills: roster.due_wills(LogTime(u64::MAX), usize::MAX) }),
+        RosterAction::MatchAll => {
+            roster_command::Kind::MatchWills(MatchWills { wills: roster.firing_wills().map(|will| will.id()).collect() })
         }
-        Wish::DropFirst => {
-            let first = roster.matched_after(0).next();
-            command::Kind::DropWills(DropWills { numbers: first.map(|will| will.number).into_iter().collect() })
+        RosterAction::DropFirst => {
+            let first = roster.matched_wills_after(0).next();
+            roster_command::Kind::DropWills(DropWills { numbers: first.map(|will| will.number).into_iter().collect() })
         }
     }
 }
 
-fn bytes(roster: &Roster) -> Vec<u8> {
+fn snapshot_bytes(roster: &Roster) -> Vec<u8> {
     let mut bytes = Vec::new();
     roster.write_to(&mut bytes).unwrap();
     bytes
 }
 
 /// All three up, then the steps; the copy made of a snapshot halfway must go on exactly as the original.
-fn live_through(steps: &[Step]) {
+fn run_steps(steps: &[ModelStep]) {
     let mut roster = Roster::default();
     let mut copy: Option<Roster> = None;
-    let mut watcher = Watcher::new();
-    let mut estate = Estate::default();
-    let mut author = Author { log: Vec::new(), now: 1_000, numbers: BTreeMap::new() };
-    let ups = (0..NODES.len()).map(|node| Step::Up { node, boot: 1 }).collect::<Vec<_>>();
+    let mut watcher = EffectsWatcher::new();
+    let mut will_tracker = WillTracker::default();
+    let mut log_builder = LogBuilder { log: Vec::new(), now: 1_000, numbers: BTreeMap::new() };
+    let ups = (0..NODES.len()).map(|node| ModelStep::Up { node, boot: 1 }).collect::<Vec<_>>();
     for (at, step) in ups.iter().chain(steps).enumerate() {
         if at == ups.len() + steps.len() / 2 {
-            copy = Some(Roster::read_from(&mut bytes(&roster).as_slice()).unwrap());
+            copy = Some(Roster::read_from(&mut snapshot_bytes(&roster).as_slice()).unwrap());
         }
-        let Some(batch) = author.write(&roster, step) else { continue };
-        author.log.push((author.now, batch.clone()));
+        let Some(batch) = log_builder.write(&roster, step) else { continue };
+        log_builder.log.push((log_builder.now, batch.clone()));
         let before = roster.clone();
-        let effects = roster.apply(LogTime(author.now), &batch);
-        watcher.follow(&effects);
-        watcher.agrees_with(&roster);
-        estate.follow(&batch, &effects, &roster);
-        roster.check();
-        limits_hold(&before, &roster);
+        let effects = roster.apply(LogTime(log_builder.now), &batch);
+        watcher.observe(&effects);
+        watcher.assert_matches(&roster);
+        will_tracker.observe(&batch, &effects, &roster);
+        roster.check_invariants();
+        assert_limits_hold(&before, &roster);
         if let Some(copy) = &mut copy {
-            assert_eq!(format!("{:?}", copy.apply(LogTime(author.now), &batch)), format!("{effects:?}"));
+            assert_eq!(format!("{:?}", copy.apply(LogTime(log_builder.now), &batch)), format!("{effects:?}"));
         }
     }
-    watcher.routes_are_those_of(&roster);
-    assert_eq!(copy.map(|copy| bytes(&copy)), Some(bytes(&roster)), "a snapshot carries everything");
+    watcher.assert_routes_match(&roster);
+    assert_eq!(copy.map(|copy| snapshot_bytes(&copy)), Some(snapshot_bytes(&roster)), "a snapshot carries everything");
     let mut replayed = Roster::default();
-    for (time, batch) in &author.log {
+    for (time, batch) in &log_builder.log {
         replayed.apply(LogTime(*time), batch);
     }
-    assert_eq!(bytes(&replayed), bytes(&roster), "the same log, the same state");
+    assert_eq!(snapshot_bytes(&replayed), snapshot_bytes(&roster), "the same log, the same state");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_the_nodes_ask_for_the_roster_keeps_its_promises(steps in vec(step(), 1..80)) {
-        live_through(&steps);
+    fn roster_invariants_hold_for_any_commands(steps in vec(step(), 1..80)) {
+        run_steps(&steps);
     }
 }

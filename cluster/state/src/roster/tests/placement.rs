@@ -1,85 +1,85 @@
 use rollcall_proto::ids::{Epoch, GroupId, NodeId, Slot};
-use rollcall_proto::schema::roster::{Done, Place, Placement};
+use rollcall_proto::schema::roster::{Done, PlaceShards, ShardPlacement};
 
 use super::*;
-use crate::roster::{SLOTS, slot_of};
+use crate::roster::{SLOT_COUNT, slot_of};
 
 /// Nodes A, B and C in a cluster of that many shards.
-fn founded(shards: u32) -> Bench {
-    let mut bench = Bench { now: 1, ..Bench::default() };
-    let found = Found { cluster_id: 9, shards, replicas: 3, ..Found::default() };
-    let effects = bench.apply(&batch(A, Epoch(0), 1, [command::Kind::Found(found)]));
-    assert_eq!(effects.placed, shards > 0);
+fn with_shards(shards: u32) -> RosterHarness {
+    let mut harness = RosterHarness { now: 1, ..RosterHarness::default() };
+    let found = InitCluster { cluster_id: 9, shards, replicas: 3, ..InitCluster::default() };
+    let effects = harness.apply(&batch(A, Epoch(0), 1, [roster_command::Kind::InitCluster(found)]));
+    assert_eq!(effects.placements_changed, shards > 0);
     for node in [A, B, C] {
-        bench.up(node, 77);
+        harness.start_node(node, 77);
     }
-    bench
+    harness
 }
 
-fn placement(shard: GroupId, members: &[NodeId]) -> Placement {
-    Placement { shard: shard.0, members: members.iter().map(|member| member.0).collect(), formed: false }
+fn placement(shard: GroupId, members: &[NodeId]) -> ShardPlacement {
+    ShardPlacement { shard: shard.0, members: members.iter().map(|member| member.0).collect(), formed: false }
 }
 
-fn place(placements: &[Placement]) -> command::Kind {
-    command::Kind::Place(Place { placements: placements.to_vec() })
-}
-
-#[test]
-fn shards_and_replicas_are_founded_once() {
-    let mut bench = founded(4);
-    let later = Found { cluster_id: 8, shards: 7, replicas: 5, ..Found::default() };
-    assert!(!bench.run(A, command::Kind::Found(later)).1.placed);
-    assert_eq!((bench.roster.shard_count(), bench.roster.replicas()), (4, 3));
-    assert_eq!(bench.roster.placements().iter().map(|p| p.shard).collect::<Vec<_>>(), [1, 2, 3, 4]);
-    assert!(bench.roster.placements().iter().all(|placement| placement.members.is_empty()));
+fn place(placements: &[ShardPlacement]) -> roster_command::Kind {
+    roster_command::Kind::PlaceShards(PlaceShards { placements: placements.to_vec() })
 }
 
 #[test]
-fn a_place_replaces_the_members_of_the_shards_it_names() {
-    let mut bench = founded(2);
-    let (outcome, effects) = bench.run(A, place(&[placement(GroupId(2), &[B, A])]));
-    assert_eq!((outcome, effects.placed), (outcome::Kind::Done(Done {}), true));
-    bench.run(A, place(&[placement(GroupId(1), &[C])]));
-    assert_eq!(bench.roster.placements(), [placement(GroupId(1), &[C]), placement(GroupId(2), &[B, A])]);
+fn second_init_does_not_change_shards_or_replicas() {
+    let mut harness = with_shards(4);
+    let later = InitCluster { cluster_id: 8, shards: 7, replicas: 5, ..InitCluster::default() };
+    assert!(!harness.run(A, roster_command::Kind::InitCluster(later)).1.placements_changed);
+    assert_eq!((harness.roster.shard_count(), harness.roster.replicas()), (4, 3));
+    assert_eq!(harness.roster.placements().iter().map(|p| p.shard).collect::<Vec<_>>(), [1, 2, 3, 4]);
+    assert!(harness.roster.placements().iter().all(|placement| placement.members.is_empty()));
 }
 
 #[test]
-fn a_shard_that_was_formed_stays_formed() {
-    let mut bench = founded(1);
-    bench.run(A, place(&[Placement { formed: true, ..placement(GroupId(1), &[A, B]) }]));
-    bench.run(A, place(&[placement(GroupId(1), &[A, C])]));
-    assert_eq!(bench.roster.placements(), [Placement { formed: true, ..placement(GroupId(1), &[A, C]) }]);
+fn place_shards_replaces_members_of_named_shards() {
+    let mut harness = with_shards(2);
+    let (outcome, effects) = harness.run(A, place(&[placement(GroupId(2), &[B, A])]));
+    assert_eq!((outcome, effects.placements_changed), (roster_outcome::Kind::Done(Done {}), true));
+    harness.run(A, place(&[placement(GroupId(1), &[C])]));
+    assert_eq!(harness.roster.placements(), [placement(GroupId(1), &[C]), placement(GroupId(2), &[B, A])]);
 }
 
 #[test]
-fn a_place_that_cannot_be_is_refused_whole() {
-    let mut bench = founded(2);
-    let wrong = [
+fn formed_shard_stays_formed() {
+    let mut harness = with_shards(1);
+    harness.run(A, place(&[ShardPlacement { formed: true, ..placement(GroupId(1), &[A, B]) }]));
+    harness.run(A, place(&[placement(GroupId(1), &[A, C])]));
+    assert_eq!(harness.roster.placements(), [ShardPlacement { formed: true, ..placement(GroupId(1), &[A, C]) }]);
+}
+
+#[test]
+fn invalid_placement_rejects_whole_command() {
+    let mut harness = with_shards(2);
+    let invalid = [
         placement(GroupId(0), &[A]),
         placement(GroupId(3), &[A]),
         placement(GroupId(2), &[]),
         placement(GroupId(2), &[A, B, A]),
         placement(GroupId(2), &[A, NodeId(99)]),
     ];
-    for wrong in wrong {
-        let (outcome, effects) = bench.run(A, place(&[placement(GroupId(1), &[A]), wrong.clone()]));
-        assert!(matches!(outcome, outcome::Kind::Conflict(_)), "{wrong:?}: {outcome:?}");
-        assert!(!effects.placed && bench.roster.placements()[0].members.is_empty());
+    for invalid in invalid {
+        let (outcome, effects) = harness.run(A, place(&[placement(GroupId(1), &[A]), invalid.clone()]));
+        assert!(matches!(outcome, roster_outcome::Kind::Conflict(_)), "{invalid:?}: {outcome:?}");
+        assert!(!effects.placements_changed && harness.roster.placements()[0].members.is_empty());
     }
 }
 
 #[test]
-fn a_keys_shard_is_the_same_everywhere_and_forever() {
+fn slot_and_shard_of_key_are_stable() {
     assert_eq!(["", "a", "device/7", "ä"].map(slot_of), [805, 3212, 3897, 1410].map(Slot));
-    let roster = founded(3).roster;
+    let roster = with_shards(3).roster;
     assert_eq!(["", "a", "device/7", "ä"].map(|key| roster.shard_of(key)), [1, 3, 3, 2].map(GroupId));
-    assert_eq!(founded(0).roster.shard_of("a"), GroupId(0));
+    assert_eq!(with_shards(0).roster.shard_of("a"), GroupId(0));
 }
 
 #[test]
-fn slots_fall_onto_shards_in_equal_runs() {
-    for shards in [1, 2, 3, 16, 64, SLOTS] {
-        let roster = founded(shards).roster;
+fn slots_are_divided_evenly_among_shards() {
+    for shards in [1, 2, 3, 16, 64, SLOT_COUNT] {
+        let roster = with_shards(shards).roster;
         let mut slots = std::collections::BTreeMap::<u32, u32>::new();
         let mut seen = std::collections::BTreeSet::new();
         for number in 0..60_000 {
@@ -88,18 +88,18 @@ fn slots_fall_onto_shards_in_equal_runs() {
                 *slots.entry(roster.shard_of(&key).0).or_default() += 1;
             }
         }
-        assert_eq!(seen.len(), SLOTS as usize, "every slot is met");
+        assert_eq!(seen.len(), SLOT_COUNT as usize, "every slot is met");
         assert_eq!((slots.len(), slots.keys().min(), slots.keys().max()), (shards as usize, Some(&1), Some(&shards)));
-        let even = SLOTS / shards;
+        let even = SLOT_COUNT / shards;
         assert!(slots.values().all(|count| (even..=even + 1).contains(count)), "{slots:?}");
     }
 }
 
 #[test]
-fn a_snapshot_carries_the_placements() {
-    let mut bench = founded(2);
-    bench.run(A, place(&[Placement { formed: true, ..placement(GroupId(2), &[B, A]) }]));
-    let copy = restored(&bench.roster);
-    assert_eq!(copy.placements(), bench.roster.placements());
+fn snapshot_keeps_placements() {
+    let mut harness = with_shards(2);
+    harness.run(A, place(&[ShardPlacement { formed: true, ..placement(GroupId(2), &[B, A]) }]));
+    let copy = snapshot_round_trip(&harness.roster);
+    assert_eq!(copy.placements(), harness.roster.placements());
     assert_eq!((copy.replicas(), copy.shard_count()), (3, 2));
 }

@@ -4,16 +4,16 @@ use std::ops::Range;
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 use rollcall_proto::ids::NodeId;
-use rollcall_proto::schema::roster::Placement;
+use rollcall_proto::schema::roster::ShardPlacement;
 
-use crate::roster::plan;
+use crate::roster::plan_placements;
 
 fn nodes(ids: Range<u64>) -> Vec<NodeId> {
     ids.map(NodeId).collect()
 }
 
 /// Carries out one step as the cluster would, and forms what is new.
-fn step(current: &mut Vec<Placement>, changes: Vec<Placement>) {
+fn apply_changes(current: &mut Vec<ShardPlacement>, changes: Vec<ShardPlacement>) {
     for change in changes {
         match current.iter_mut().find(|placement| placement.shard == change.shard) {
             Some(known) => *known = change,
@@ -24,10 +24,10 @@ fn step(current: &mut Vec<Placement>, changes: Vec<Placement>) {
 }
 
 /// Steps until nothing is left to do; how many replicas were brought somewhere.
-fn settle(nodes: &[NodeId], shards: u32, replicas: u32, current: &mut Vec<Placement>) -> usize {
+fn converge(nodes: &[NodeId], shards: u32, replicas: u32, current: &mut Vec<ShardPlacement>) -> usize {
     let mut moves = 0;
     for _ in 0..1_000 {
-        let changes = plan(nodes, shards, replicas, current);
+        let changes = plan_placements(nodes, shards, replicas, current);
         if changes.is_empty() {
             return moves;
         }
@@ -43,14 +43,14 @@ fn settle(nodes: &[NodeId], shards: u32, replicas: u32, current: &mut Vec<Placem
                 assert!(after.len() >= enough, "{before:?} became {after:?}");
             }
         }
-        step(current, changes);
+        apply_changes(current, changes);
     }
     panic!("it never settles: {current:?}");
 }
 
 /// Replicas and leads of each node.
-fn spread(nodes: &[NodeId], current: &[Placement]) -> (Vec<usize>, Vec<usize>) {
-    let count = |of: &dyn Fn(&Placement) -> Vec<NodeId>| {
+fn spread(nodes: &[NodeId], current: &[ShardPlacement]) -> (Vec<usize>, Vec<usize>) {
+    let count = |of: &dyn Fn(&ShardPlacement) -> Vec<NodeId>| {
         let mut counts: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
         for member in current.iter().flat_map(of) {
             *counts.entry(member).or_default() += 1;
@@ -62,21 +62,21 @@ fn spread(nodes: &[NodeId], current: &[Placement]) -> (Vec<usize>, Vec<usize>) {
     (loads, leads)
 }
 
-fn uneven(counts: &[usize]) -> usize {
+fn imbalance(counts: &[usize]) -> usize {
     counts.iter().max().unwrap() - counts.iter().min().unwrap()
 }
 
-fn settled(nodes: &[NodeId], shards: u32, replicas: u32) -> Vec<Placement> {
+fn converged_placements(nodes: &[NodeId], shards: u32, replicas: u32) -> Vec<ShardPlacement> {
     let mut current = Vec::new();
-    settle(nodes, shards, replicas, &mut current);
+    converge(nodes, shards, replicas, &mut current);
     current
 }
 
 #[test]
-fn in_a_small_cluster_every_node_holds_everything_and_leads_its_part() {
+fn small_cluster_replicates_fully_and_balances_leaders() {
     for nodes in [nodes(7..8), nodes(7..9), nodes(7..10)] {
         let nodes = &nodes[..];
-        let current = settled(nodes, 6, 3);
+        let current = converged_placements(nodes, 6, 3);
         let (loads, leads) = spread(nodes, &current);
         assert_eq!(loads, vec![6; nodes.len()]);
         assert_eq!(leads, vec![6 / nodes.len(); nodes.len()]);
@@ -85,95 +85,95 @@ fn in_a_small_cluster_every_node_holds_everything_and_leads_its_part() {
 
 #[test]
 fn without_nodes_nothing_is_planned() {
-    assert!(plan(&[], 4, 3, &[]).is_empty());
+    assert!(plan_placements(&[], 4, 3, &[]).is_empty());
 }
 
 #[test]
-fn the_first_plan_is_the_whole_plan() {
-    let changes = plan(&nodes(1..6), 8, 3, &[]);
+fn first_plan_places_all_replicas() {
+    let changes = plan_placements(&nodes(1..6), 8, 3, &[]);
     assert_eq!(changes.len(), 8);
     assert!(changes.iter().all(|placement| placement.members.len() == 3 && !placement.formed));
 }
 
 #[test]
-fn the_order_in_which_nodes_are_named_does_not_matter() {
+fn plan_is_independent_of_node_order() {
     assert_eq!(
-        plan(&[NodeId(3), NodeId(1), NodeId(2), NodeId(4), NodeId(4)], 9, 3, &[]),
-        plan(&nodes(1..5), 9, 3, &[])
+        plan_placements(&[NodeId(3), NodeId(1), NodeId(2), NodeId(4), NodeId(4)], 9, 3, &[]),
+        plan_placements(&nodes(1..5), 9, 3, &[])
     );
 }
 
 #[test]
-fn a_fourth_node_takes_its_share_and_no_more() {
-    let mut current = settled(&nodes(1..4), 8, 3);
-    assert_eq!(settle(&nodes(1..5), 8, 3, &mut current), 6, "24 replicas over 4 nodes");
+fn added_node_gets_its_share_with_minimal_moves() {
+    let mut current = converged_placements(&nodes(1..4), 8, 3);
+    assert_eq!(converge(&nodes(1..5), 8, 3, &mut current), 6, "24 replicas over 4 nodes");
     let (loads, leads) = spread(&nodes(1..5), &current);
     assert_eq!((loads, leads), (vec![6; 4], vec![2; 4]));
 }
 
 #[test]
-fn a_node_that_leaves_is_replaced_wherever_it_was_and_nothing_else_moves() {
-    let mut current = settled(&nodes(1..5), 8, 3);
-    assert_eq!(settle(&nodes(1..4), 8, 3, &mut current), 6);
+fn only_replicas_of_leaving_node_move() {
+    let mut current = converged_placements(&nodes(1..5), 8, 3);
+    assert_eq!(converge(&nodes(1..4), 8, 3, &mut current), 6);
     let (loads, leads) = spread(&nodes(1..4), &current);
     assert_eq!(loads, [8; 3]);
-    assert!(uneven(&leads) <= 1, "{leads:?}");
+    assert!(imbalance(&leads) <= 1, "{leads:?}");
 }
 
 #[test]
-fn a_cluster_that_grows_fills_up_its_shards_one_member_at_a_time() {
-    let mut current = settled(&nodes(1..2), 4, 3);
-    let changes = plan(&nodes(1..4), 4, 3, &current);
+fn growing_cluster_adds_one_member_per_step() {
+    let mut current = converged_placements(&nodes(1..2), 4, 3);
+    let changes = plan_placements(&nodes(1..4), 4, 3, &current);
     assert!(changes.iter().all(|placement| placement.members.len() == 2));
-    settle(&nodes(1..4), 4, 3, &mut current);
+    converge(&nodes(1..4), 4, 3, &mut current);
     assert_eq!(spread(&nodes(1..4), &current).0, vec![4; 3]);
 }
 
 #[test]
-fn a_shard_that_may_be_forming_is_left_alone() {
-    let forming = Placement { shard: 1, members: vec![1, 2, 9], formed: false };
-    let changes = plan(&nodes(1..4), 2, 3, std::slice::from_ref(&forming));
+fn forming_shard_is_not_changed() {
+    let forming = ShardPlacement { shard: 1, members: vec![1, 2, 9], formed: false };
+    let changes = plan_placements(&nodes(1..4), 2, 3, std::slice::from_ref(&forming));
     assert_eq!(changes.iter().map(|placement| placement.shard).collect::<Vec<_>>(), [2]);
-    let formed = Placement { formed: true, ..forming };
-    let changes = plan(&nodes(1..4), 1, 3, &[formed]);
+    let formed = ShardPlacement { formed: true, ..forming };
+    let changes = plan_placements(&nodes(1..4), 1, 3, &[formed]);
     assert!(matches!(&changes[..], [change] if change.members == [1, 2, 3] && change.formed));
 }
 
 #[test]
-fn the_last_member_is_never_taken_away() {
-    let current = [Placement { shard: 1, members: vec![9], formed: true }];
-    assert_eq!(plan(&nodes(1..2), 1, 1, &current)[0].members, [1], "replaced in one step");
+fn last_member_is_replaced_not_removed() {
+    let current = [ShardPlacement { shard: 1, members: vec![9], formed: true }];
+    assert_eq!(plan_placements(&nodes(1..2), 1, 1, &current)[0].members, [1], "replaced in one step");
 }
 
 proptest! {
     #[test]
-    fn any_placement_settles_evenly_in_small_steps(
+    fn any_placement_converges_to_balance_in_small_steps(
         nodes in btree_set(1..12_u64, 1..9),
         shards in 1..20_u32,
         replicas in 1..5_u32,
         members in vec(btree_set(1..12_u64, 1..6), 0..20),
     ) {
         let nodes: Vec<NodeId> = nodes.into_iter().map(NodeId).collect();
-        let mut current: Vec<Placement> = (1..=shards)
+        let mut current: Vec<ShardPlacement> = (1..=shards)
             .zip(members)
-            .map(|(shard, members)| Placement { shard, members: members.into_iter().collect(), formed: true })
+            .map(|(shard, members)| ShardPlacement { shard, members: members.into_iter().collect(), formed: true })
             .collect();
-        settle(&nodes, shards, replicas, &mut current);
+        converge(&nodes, shards, replicas, &mut current);
         let (loads, leads) = spread(&nodes, &current);
         prop_assert_eq!(loads.len(), nodes.len(), "nobody else holds anything");
         let size = nodes.len().min(replicas as usize);
         prop_assert!(current.len() == shards as usize && current.iter().all(|p| p.members.len() == size));
-        prop_assert!(uneven(&loads) <= 1 && uneven(&leads) <= 1, "{loads:?} {leads:?}");
+        prop_assert!(imbalance(&loads) <= 1 && imbalance(&leads) <= 1, "{loads:?} {leads:?}");
     }
 }
 
 /// Carries out one change at a time, as the roster's leader does.
-fn settle_in_zones(nodes: &[NodeId], zones: &crate::roster::Zones, placements: &mut [Placement]) {
+fn converge_in_zones(nodes: &[NodeId], zones: &crate::roster::NodeZones, placements: &mut [ShardPlacement]) {
     for _ in 0..200 {
-        let changes = crate::roster::plan_in_zones(nodes, zones, placements.len() as u32, 3, placements);
+        let changes = crate::roster::plan_placements_in_zones(nodes, zones, placements.len() as u32, 3, placements);
         let Some(change) = changes.into_iter().next() else { return };
         let place = change.shard as usize - 1;
-        placements[place] = Placement { formed: true, ..change };
+        placements[place] = ShardPlacement { formed: true, ..change };
     }
     panic!("the plan does not come to an end");
 }
@@ -182,17 +182,17 @@ fn settle_in_zones(nodes: &[NodeId], zones: &crate::roster::Zones, placements: &
 fn no_shard_depends_on_one_of_three_zones() {
     for zone_of_node in ["aabbcc", "abcabc", "aaaabc", "aabbbcccc", "abcd"] {
         let all = nodes(1..zone_of_node.len() as u64 + 1);
-        let zones: crate::roster::Zones = all.iter().copied().zip(zone_of_node.chars().map(String::from)).collect();
+        let zones: crate::roster::NodeZones = all.iter().copied().zip(zone_of_node.chars().map(String::from)).collect();
         for is_placed_before_zones in [false, true] {
-            let mut placements: Vec<_> = (1..=12).map(|shard| Placement { shard, ..Placement::default() }).collect();
+            let mut placements: Vec<_> = (1..=12).map(|shard| ShardPlacement { shard, ..ShardPlacement::default() }).collect();
             if is_placed_before_zones {
-                settle_in_zones(&all, &crate::roster::Zones::default(), &mut placements);
+                converge_in_zones(&all, &crate::roster::NodeZones::default(), &mut placements);
             }
-            settle_in_zones(&all, &zones, &mut placements);
+            converge_in_zones(&all, &zones, &mut placements);
             for placement in &placements {
                 let members: Vec<NodeId> = placement.members().collect();
                 assert!(
-                    zones.names().iter().all(|zone| !zones.depends_on(&members, zone)),
+                    zones.names().iter().all(|zone| !zones.majority_depends_on(&members, zone)),
                     "{zone_of_node}: {members:?}"
                 );
             }

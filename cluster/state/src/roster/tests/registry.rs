@@ -1,92 +1,92 @@
 use bytes::Bytes;
 use rollcall_proto::schema::roster::{
-    Certificate, CertificateRejected, CertificateStep, Expected, Register, Registered,
+    CertificateEvent, CertificateRejected, CertificateStep, ExpectedValue, SetRegistryEntry, RegistryUpdated,
 };
 
 use super::*;
-use crate::roster::Entered;
+use crate::roster::RegistryChange;
 use crate::roster::level::REGISTRY;
 
-fn enter(bench: &mut Bench, section: &str, name: &str, value: Option<&'static str>) -> (outcome::Kind, Effects) {
+fn set_entry(harness: &mut RosterHarness, section: &str, name: &str, value: Option<&'static str>) -> (roster_outcome::Kind, RosterEffects) {
     let value = value.map(|text| Bytes::from_static(text.as_bytes()));
-    bench.run(
+    harness.run(
         A,
-        command::Kind::Register(Register { section: section.into(), name: name.into(), value, ..Register::default() }),
+        roster_command::Kind::SetRegistryEntry(SetRegistryEntry { section: section.into(), name: name.into(), value, ..SetRegistryEntry::default() }),
     )
 }
 
-fn existed(existed: bool) -> outcome::Kind {
-    outcome::Kind::Registered(Registered { existed })
+fn existed(existed: bool) -> roster_outcome::Kind {
+    roster_outcome::Kind::RegistryUpdated(RegistryUpdated { existed })
 }
 
-fn at_level() -> Bench {
-    Bench::at_level(REGISTRY)
+fn with_registry() -> RosterHarness {
+    RosterHarness::at_level(REGISTRY)
 }
 
 #[test]
-fn entries_are_kept_by_section_and_name_and_in_snapshots() {
-    let mut bench = at_level();
-    let (outcome, effects) = enter(&mut bench, "users", "b", Some("1"));
-    let entered =
-        Entered { section: "users".into(), name: "b".into(), before: None, after: Some(Bytes::from_static(b"1")) };
-    assert_eq!((outcome, effects.registered), (existed(false), vec![entered]));
+fn entries_are_keyed_by_section_and_name_and_survive_snapshots() {
+    let mut harness = with_registry();
+    let (outcome, effects) = set_entry(&mut harness, "users", "b", Some("1"));
+    let change =
+        RegistryChange { section: "users".into(), name: "b".into(), before: None, after: Some(Bytes::from_static(b"1")) };
+    assert_eq!((outcome, effects.registry_changes), (existed(false), vec![change]));
     for name in ["a", "c", "a/b"] {
-        enter(&mut bench, "users", name, Some("2"));
+        set_entry(&mut harness, "users", name, Some("2"));
     }
-    enter(&mut bench, "user", "z", Some("3"));
-    let (outcome, effects) = enter(&mut bench, "users", "b", Some("1"));
-    assert_eq!((outcome, effects.registered), (existed(true), vec![]), "nothing has changed");
-    assert_eq!(enter(&mut bench, "users", "c", None).0, existed(true));
-    assert_eq!(enter(&mut bench, "users", "c", None).0, existed(false));
-    for roster in [&bench.roster, &restored(&bench.roster)] {
-        let names = |after| roster.entries("users", after).map(|(name, _)| name).collect::<Vec<_>>();
+    set_entry(&mut harness, "user", "z", Some("3"));
+    let (outcome, effects) = set_entry(&mut harness, "users", "b", Some("1"));
+    assert_eq!((outcome, effects.registry_changes), (existed(true), vec![]), "nothing has changed");
+    assert_eq!(set_entry(&mut harness, "users", "c", None).0, existed(true));
+    assert_eq!(set_entry(&mut harness, "users", "c", None).0, existed(false));
+    for roster in [&harness.roster, &snapshot_round_trip(&harness.roster)] {
+        let names = |after| roster.registry_entries("users", after).map(|(name, _)| name).collect::<Vec<_>>();
         assert_eq!(names(None), ["a", "a/b", "b"]);
         assert_eq!(names(Some("a")), ["a/b", "b"]);
-        assert_eq!(roster.entry("users", "b").map(|value| &value[..]), Some(&b"1"[..]));
-        assert_eq!(roster.entry("user", "b"), None);
+        assert_eq!(roster.registry_entry("users", "b").map(|value| &value[..]), Some(&b"1"[..]));
+        assert_eq!(roster.registry_entry("user", "b"), None);
     }
 }
 
 #[test]
-fn a_certificate_is_registered_once_and_each_change_is_an_event() {
-    let mut bench = at_level();
-    let mut enter = |step: CertificateStep, expected: Option<&'static str>, value: &'static str| {
+fn certificate_is_registered_once_and_each_change_emits_event() {
+    let mut harness = with_registry();
+    let mut set_entry = |step: CertificateStep, expected: Option<&'static str>, value: &'static str| {
         let certificate =
-            Certificate { step: step.into(), sn: "1b".into(), status: value.into(), ..Certificate::default() };
-        let register = Register {
+            CertificateEvent { step: step.into(), sn: "1b".into(), status: value.into(), ..CertificateEvent::default() };
+        let register = SetRegistryEntry {
             section: "device-certificates".into(),
             name: "1b".into(),
             value: Some(Bytes::from_static(value.as_bytes())),
-            expected: Some(Expected { value: expected.map(|text| Bytes::from_static(text.as_bytes())) }),
+            expected: Some(ExpectedValue { value: expected.map(|text| Bytes::from_static(text.as_bytes())) }),
             certificate: Some(certificate),
             peername: "10.0.0.9:40000".into(),
-            ..Register::default()
+            ..SetRegistryEntry::default()
         };
-        let (outcome, effects) = bench.run(A, command::Kind::Register(register));
+        let (outcome, effects) = harness.run(A, roster_command::Kind::SetRegistryEntry(register));
         (outcome, effects.events)
     };
-    let (outcome, events) = enter(CertificateStep::Registered, None, "pending");
+    let (outcome, events) = set_entry(CertificateStep::Registered, None, "pending");
     assert_eq!((outcome, events.len(), &*events[0].peername), (existed(false), 1, "10.0.0.9:40000"));
-    let (outcome, events) = enter(CertificateStep::Registered, None, "pending");
-    assert!(matches!(outcome, outcome::Kind::Conflict(_)) && events.is_empty(), "another was first");
-    assert_eq!(enter(CertificateStep::Changed, Some("pending"), "active").1.len(), 1);
-    assert_eq!(enter(CertificateStep::Changed, Some("active"), "active").1.len(), 0, "nothing has changed");
-    assert!(matches!(enter(CertificateStep::Changed, Some("pending"), "revoked").0, outcome::Kind::Conflict(_)));
+    let (outcome, events) = set_entry(CertificateStep::Registered, None, "pending");
+    assert!(matches!(outcome, roster_outcome::Kind::Conflict(_)) && events.is_empty(), "another was first");
+    assert_eq!(set_entry(CertificateStep::Changed, Some("pending"), "active").1.len(), 1);
+    assert_eq!(set_entry(CertificateStep::Changed, Some("active"), "active").1.len(), 0, "nothing has changed");
+    assert!(matches!(set_entry(CertificateStep::Changed, Some("pending"), "revoked").0, roster_outcome::Kind::Conflict(_)));
 }
 
 #[test]
-fn a_rejected_certificate_is_an_event_and_nothing_else() {
-    let certificate = Certificate { step: CertificateStep::Rejected.into(), ..Certificate::default() };
+fn rejected_certificate_only_emits_event() {
+    let certificate = CertificateEvent { step: CertificateStep::Rejected.into(), ..CertificateEvent::default() };
     let rejected = CertificateRejected { certificate: Some(certificate), peername: "10.0.0.9:40000".into() };
-    let (_, effects) = at_level().run(A, command::Kind::CertificateRejected(rejected.clone()));
+    let (_, effects) = with_registry().run(A, roster_command::Kind::CertificateRejected(rejected.clone()));
     assert_eq!(effects.events.len(), 1);
-    let (outcome, effects) = Bench::new().run(A, command::Kind::CertificateRejected(rejected));
-    assert!(matches!(outcome, outcome::Kind::Conflict(_)) && effects.events.is_empty(), "below its level");
+    let (outcome, effects) = RosterHarness::new().run(A, roster_command::Kind::CertificateRejected(rejected));
+    assert!(matches!(outcome, roster_outcome::Kind::Conflict(_)) && effects.events.is_empty(), "below its level");
 }
 
 #[test]
-fn below_its_level_the_registry_is_answered_as_by_versions_that_have_none() {
-    let mut bench = Bench::new();
-    assert!(matches!(enter(&mut bench, "users", "a", Some("1")).0, outcome::Kind::Conflict(_)));
-    assert_eq!(bench.roster.entry("users", "a"), None);
+fn registry_command_is_unknown_below_feature_level() {
+    let mut harness = RosterHarness::new();
+    assert!(matches!(set_entry(&mut harness, "users", "a", Some("1")).0, roster_outcome::Kind::Conflict(_)));
+    assert_eq!(harness.roster.registry_entry("users", "a"), None);
 }

@@ -1,97 +1,97 @@
 use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::roster::{Stale, Subscribed, TooMany, Unsubscribe, Unsubscribed};
+use rollcall_proto::schema::roster::{Stale, SubscribeResult, TooManySubscriptions, UnsubscribeCommand, UnsubscribeResult};
 
 use super::*;
 use crate::roster::RouteChange;
 
-fn unsubscribe(client_id: &str, epoch: Epoch, filters: &[&str]) -> command::Kind {
+fn unsubscribe(client_id: &str, epoch: Epoch, filters: &[&str]) -> roster_command::Kind {
     let filters = filters.iter().map(|filter| filter.to_string()).collect();
-    command::Kind::Unsubscribe(Unsubscribe { client_id: client_id.into(), epoch: epoch.0, filters })
+    roster_command::Kind::Unsubscribe(UnsubscribeCommand { client_id: client_id.into(), epoch: epoch.0, filters })
 }
 
 #[test]
-fn each_new_filter_is_one_route_and_one_event() {
-    let mut bench = Bench::new();
-    let epoch = bench.granted(A, lasting("x"));
-    let before = bench.roster.seq();
-    let (outcome, effects) = bench.subscribe(A, "x", epoch, &["a", "b/#"]);
-    assert_eq!(outcome, outcome::Kind::Subscribed(Subscribed { after: before.0, existed: vec![false, false] }));
-    assert_eq!(told(&effects), ["x 1 subscribed a on node-1", "x 1 subscribed b/# on node-1"]);
-    assert_eq!(routed(&effects.routes), ["keep a of 1", "add a 1", "keep b/# of 1", "add b/# 1"]);
-    let added = RouteChange::Add {
+fn each_new_filter_adds_route_and_event() {
+    let mut harness = RosterHarness::new();
+    let epoch = harness.claim_granted(A, persistent_claim("x"));
+    let before = harness.roster.seq();
+    let (outcome, effects) = harness.subscribe(A, "x", epoch, &["a", "b/#"]);
+    assert_eq!(outcome, roster_outcome::Kind::Subscribed(SubscribeResult { after_seq: before.0, existed: vec![false, false] }));
+    assert_eq!(describe_events(&effects), ["x 1 subscribed a on node-1", "x 1 subscribed b/# on node-1"]);
+    assert_eq!(describe_routes(&effects.route_changes), ["keep a of 1", "add a 1", "keep b/# of 1", "add b/# 1"]);
+    let added = RouteChange::AddLive {
         filter: "a".into(),
         client_id: "x".into(),
-        owner: bench.roster.session("x").unwrap().owner.unwrap(),
+        owner: harness.roster.session("x").unwrap().owner.unwrap(),
         options: SubscriptionOptions { qos: 1, ..SubscriptionOptions::default() },
         durable: true,
         before: None,
     };
-    assert_eq!(effects.routes[1], added);
+    assert_eq!(effects.route_changes[1], added);
 }
 
 #[test]
-fn subscribing_again_is_an_event_only_with_other_options() {
-    let mut bench = Bench::new();
-    let epoch = bench.granted(A, lasting("x"));
-    bench.subscribe(A, "x", epoch, &["a"]);
-    let (_, effects) = bench.subscribe(A, "x", epoch, &["a"]);
-    assert!(effects.events.is_empty() && effects.routes.is_empty());
-    let other = Subscribe {
+fn resubscribe_emits_event_only_if_options_differ() {
+    let mut harness = RosterHarness::new();
+    let epoch = harness.claim_granted(A, persistent_claim("x"));
+    harness.subscribe(A, "x", epoch, &["a"]);
+    let (_, effects) = harness.subscribe(A, "x", epoch, &["a"]);
+    assert!(effects.events.is_empty() && effects.route_changes.is_empty());
+    let other = SubscribeCommand {
         client_id: "x".into(),
         epoch: epoch.0,
         subscriptions: vec![subscription("a", 2)],
         max_filters: 0,
         max_bytes: 0,
     };
-    let (_, effects) = bench.run(A, command::Kind::Subscribe(other));
-    assert_eq!(told(&effects), ["x 1 subscribed a on node-1"]);
-    let before = match effects.routes[..] {
-        [RouteChange::Keep { .. }, RouteChange::Add { before: Some(before), options, .. }] if options.qos == 2 => {
+    let (_, effects) = harness.run(A, roster_command::Kind::Subscribe(other));
+    assert_eq!(describe_events(&effects), ["x 1 subscribed a on node-1"]);
+    let before = match effects.route_changes[..] {
+        [RouteChange::AddDurable { .. }, RouteChange::AddLive { before: Some(before), options, .. }] if options.qos == 2 => {
             before
         }
-        _ => panic!("{:?}", effects.routes),
+        _ => panic!("{:?}", effects.route_changes),
     };
     assert_eq!(before.qos, 1);
 }
 
 #[test]
-fn unsubscribing_tells_for_each_filter_whether_it_was_there() {
-    let mut bench = Bench::new();
-    let epoch = bench.granted(A, lasting("x"));
-    bench.subscribe(A, "x", epoch, &["a", "b"]);
-    let (outcome, effects) = bench.run(A, unsubscribe("x", epoch, &["a", "never", "a"]));
-    assert_eq!(outcome, outcome::Kind::Unsubscribed(Unsubscribed { existed: vec![true, false, false] }));
-    assert_eq!(told(&effects), ["x 1 unsubscribed a on node-1"]);
-    assert_eq!(routed(&effects.routes), ["remove a 1", "unkeep a"]);
-    let left: Vec<_> = bench.roster.session("x").unwrap().subscriptions.keys().cloned().collect();
+fn unsubscribe_reports_whether_each_filter_existed() {
+    let mut harness = RosterHarness::new();
+    let epoch = harness.claim_granted(A, persistent_claim("x"));
+    harness.subscribe(A, "x", epoch, &["a", "b"]);
+    let (outcome, effects) = harness.run(A, unsubscribe("x", epoch, &["a", "never", "a"]));
+    assert_eq!(outcome, roster_outcome::Kind::Unsubscribed(UnsubscribeResult { existed: vec![true, false, false] }));
+    assert_eq!(describe_events(&effects), ["x 1 unsubscribed a on node-1"]);
+    assert_eq!(describe_routes(&effects.route_changes), ["remove a 1", "unkeep a"]);
+    let left: Vec<_> = harness.roster.session("x").unwrap().subscriptions.keys().cloned().collect();
     assert_eq!(left, ["b".into()]);
 }
 
 #[test]
 fn only_the_owner_may_change_the_subscriptions() {
-    let mut bench = Bench::new();
-    let old = bench.granted(A, lasting("x"));
-    bench.subscribe(A, "x", old, &["a"]);
-    let epoch = bench.granted(B, lasting("x"));
-    let count = bench.roster.seq();
-    for (node, of) in [(A, old), (A, epoch), (B, old), (C, epoch)] {
-        assert_eq!(bench.subscribe(node, "x", of, &["b"]).0, outcome::Kind::Stale(Stale {}));
-        assert_eq!(bench.run(node, unsubscribe("x", of, &["a"])).0, outcome::Kind::Stale(Stale {}));
+    let mut harness = RosterHarness::new();
+    let old = harness.claim_granted(A, persistent_claim("x"));
+    harness.subscribe(A, "x", old, &["a"]);
+    let epoch = harness.claim_granted(B, persistent_claim("x"));
+    let count = harness.roster.seq();
+    for (node, epoch_used) in [(A, old), (A, epoch), (B, old), (C, epoch)] {
+        assert_eq!(harness.subscribe(node, "x", epoch_used, &["b"]).0, roster_outcome::Kind::Stale(Stale {}));
+        assert_eq!(harness.run(node, unsubscribe("x", epoch_used, &["a"])).0, roster_outcome::Kind::Stale(Stale {}));
     }
-    bench.release(B, "x", epoch);
-    assert_eq!(bench.subscribe(B, "x", epoch, &["b"]).0, outcome::Kind::Stale(Stale {}), "offline");
-    assert_eq!(bench.roster.seq(), count.next(), "the disconnect alone is an event");
-    assert_eq!(bench.roster.session("x").unwrap().subscriptions.len(), 1);
+    harness.release(B, "x", epoch);
+    assert_eq!(harness.subscribe(B, "x", epoch, &["b"]).0, roster_outcome::Kind::Stale(Stale {}), "offline");
+    assert_eq!(harness.roster.seq(), count.next(), "the disconnect alone is an event");
+    assert_eq!(harness.roster.session("x").unwrap().subscriptions.len(), 1);
 }
 
 #[test]
-fn the_same_filter_twice_in_one_subscribe_ends_with_the_last_options() {
-    let mut bench = Bench::new();
-    let epoch = bench.granted(A, lasting("x"));
+fn duplicate_filter_in_subscribe_keeps_last_options() {
+    let mut harness = RosterHarness::new();
+    let epoch = harness.claim_granted(A, persistent_claim("x"));
     let subscriptions = vec![subscription("a", 0), subscription("a", 2)];
-    let (_, effects) = bench.run(
+    let (_, effects) = harness.run(
         A,
-        command::Kind::Subscribe(Subscribe {
+        roster_command::Kind::Subscribe(SubscribeCommand {
             client_id: "x".into(),
             epoch: epoch.0,
             subscriptions,
@@ -100,38 +100,38 @@ fn the_same_filter_twice_in_one_subscribe_ends_with_the_last_options() {
         }),
     );
     assert_eq!(effects.events.len(), 2);
-    let mut news = Vec::new();
-    for change in &effects.routes {
-        if let RouteChange::Add { before, .. } = change {
-            news.push(before.is_none());
+    let mut is_new = Vec::new();
+    for change in &effects.route_changes {
+        if let RouteChange::AddLive { before, .. } = change {
+            is_new.push(before.is_none());
         }
     }
-    assert_eq!(news, [true, false]);
-    assert_eq!(bench.roster.session("x").unwrap().subscriptions["a"].qos, 2);
+    assert_eq!(is_new, [true, false]);
+    assert_eq!(harness.roster.session("x").unwrap().subscriptions["a"].qos, 2);
 }
 
 #[test]
-fn live_routes_are_those_of_the_online_sessions() {
-    let mut bench = Bench::new();
+fn only_online_sessions_have_live_routes() {
+    let mut harness = RosterHarness::new();
     for (node, client_id) in [(A, "on"), (B, "off")] {
-        let epoch = bench.granted(node, lasting(client_id));
-        bench.subscribe(node, client_id, epoch, &["a"]);
+        let epoch = harness.claim_granted(node, persistent_claim(client_id));
+        harness.subscribe(node, client_id, epoch, &["a"]);
     }
-    bench.release(B, "off", Epoch(1));
-    let live = bench.roster.routes().filter(|change| matches!(change, RouteChange::Add { .. }));
-    assert_eq!(routed(&live.collect::<Vec<_>>()), ["add a 1"]);
+    harness.release(B, "off", Epoch(1));
+    let live = harness.roster.routes().filter(|change| matches!(change, RouteChange::AddLive { .. }));
+    assert_eq!(describe_routes(&live.collect::<Vec<_>>()), ["add a 1"]);
 }
 
 #[test]
-fn a_subscribe_that_would_hold_too_many_filters_changes_nothing() {
-    let mut bench = Bench::new();
-    let epoch = bench.granted(A, lasting("x"));
-    bench.subscribe(A, "x", epoch, &["a", "b"]);
+fn subscribe_over_filter_limit_changes_nothing() {
+    let mut harness = RosterHarness::new();
+    let epoch = harness.claim_granted(A, persistent_claim("x"));
+    harness.subscribe(A, "x", epoch, &["a", "b"]);
     let mut with = |filters: &[&str], max_filters| {
         let subscriptions = filters.iter().map(|filter| subscription(filter, 2)).collect();
-        bench.run(
+        harness.run(
             A,
-            command::Kind::Subscribe(Subscribe {
+            roster_command::Kind::Subscribe(SubscribeCommand {
                 client_id: "x".into(),
                 epoch: epoch.0,
                 subscriptions,
@@ -141,48 +141,48 @@ fn a_subscribe_that_would_hold_too_many_filters_changes_nothing() {
         )
     };
     let (outcome, effects) = with(&["c", "d"], 3);
-    assert_eq!(outcome, outcome::Kind::TooMany(TooMany {}));
-    assert!(effects.events.is_empty() && effects.routes.is_empty());
+    assert_eq!(outcome, roster_outcome::Kind::TooManySubscriptions(TooManySubscriptions {}));
+    assert!(effects.events.is_empty() && effects.route_changes.is_empty());
     assert_eq!(with(&["a", "c", "c"], 3).1.events.len(), 2, "what is there already, or is named twice, counts once");
-    assert_eq!(with(&["d"], 3).0, outcome::Kind::TooMany(TooMany {}));
-    assert!(matches!(with(&["d"], 0).0, outcome::Kind::Subscribed(_)), "0 is no bound");
+    assert_eq!(with(&["d"], 3).0, roster_outcome::Kind::TooManySubscriptions(TooManySubscriptions {}));
+    assert!(matches!(with(&["d"], 0).0, roster_outcome::Kind::Subscribed(_)), "0 is no bound");
 }
 
 #[test]
-fn the_answer_says_of_each_filter_whether_it_was_subscribed() {
-    let mut bench = Bench::new();
-    let epoch = bench.granted(A, lasting("x"));
-    bench.subscribe(A, "x", epoch, &["a"]);
-    let (outcome, _) = bench.subscribe(A, "x", epoch, &["b", "a", "b"]);
-    let outcome::Kind::Subscribed(Subscribed { existed, .. }) = outcome else { panic!("{outcome:?}") };
+fn subscribe_reports_whether_each_filter_existed() {
+    let mut harness = RosterHarness::new();
+    let epoch = harness.claim_granted(A, persistent_claim("x"));
+    harness.subscribe(A, "x", epoch, &["a"]);
+    let (outcome, _) = harness.subscribe(A, "x", epoch, &["b", "a", "b"]);
+    let roster_outcome::Kind::Subscribed(SubscribeResult { existed, .. }) = outcome else { panic!("{outcome:?}") };
     assert_eq!(existed, [false, true, true], "in the order of the command, which may repeat a filter");
 }
 
 #[test]
-fn a_subscription_to_events_knows_the_last_event_before_it() {
-    let mut bench = Bench::new();
-    let epoch = bench.granted(A, lasting("x"));
-    let since = |bench: &Bench, filter: &str| bench.roster.session("x").unwrap().subscriptions[filter].since;
-    let (_, effects) = bench.subscribe(A, "x", epoch, &["a", "$events/#"]);
-    assert_eq!((since(&bench, "$events/#"), since(&bench, "a")), (1, 0), "before all events of its own command");
-    let told: Vec<_> = effects.events.iter().map(|event| event.body.clone().unwrap()).collect();
-    assert!(told.contains(&event::Body::Subscribed(subscription("$events/#", 1))), "told without it: {told:?}");
-    let (_, effects) = bench.subscribe(A, "x", epoch, &["$events/#"]);
-    assert!(effects.events.is_empty() && effects.routes.is_empty(), "it is no other option");
-    let again = Subscribe {
+fn events_subscription_records_start_seq() {
+    let mut harness = RosterHarness::new();
+    let epoch = harness.claim_granted(A, persistent_claim("x"));
+    let since = |harness: &RosterHarness, filter: &str| harness.roster.session("x").unwrap().subscriptions[filter].events_after_seq;
+    let (_, effects) = harness.subscribe(A, "x", epoch, &["a", "$events/#"]);
+    assert_eq!((since(&harness, "$events/#"), since(&harness, "a")), (1, 0), "before all events of its own command");
+    let bodies: Vec<_> = effects.events.iter().map(|event| event.body.clone().unwrap()).collect();
+    assert!(bodies.contains(&lifecycle_event::Body::Subscribed(subscription("$events/#", 1))), "told without it: {bodies:?}");
+    let (_, effects) = harness.subscribe(A, "x", epoch, &["$events/#"]);
+    assert!(effects.events.is_empty() && effects.route_changes.is_empty(), "it is no other option");
+    let again = SubscribeCommand {
         client_id: "x".into(),
         epoch: epoch.0,
         subscriptions: vec![Subscription {
             filter: "$events/#".into(),
-            options: Some(SubscriptionOptions { since: 99, ..SubscriptionOptions::default() }),
+            options: Some(SubscriptionOptions { events_after_seq: 99, ..SubscriptionOptions::default() }),
         }],
         max_filters: 0,
         max_bytes: 0,
     };
-    bench.run(A, command::Kind::Subscribe(again));
-    assert_eq!(since(&bench, "$events/#"), 1, "what was subscribed is subscribed since then");
-    let (_, effects) = bench.run(A, unsubscribe("x", epoch, &["$events/#"]));
-    assert_eq!(effects.events[0].body, Some(event::Body::Unsubscribed(subscription("$events/#", 0))));
-    bench.subscribe(A, "x", epoch, &["$events/#"]);
-    assert_eq!(since(&bench, "$events/#"), bench.roster.seq().0 - 1, "it begins anew");
+    harness.run(A, roster_command::Kind::Subscribe(again));
+    assert_eq!(since(&harness, "$events/#"), 1, "what was subscribed is subscribed since then");
+    let (_, effects) = harness.run(A, unsubscribe("x", epoch, &["$events/#"]));
+    assert_eq!(effects.events[0].body, Some(lifecycle_event::Body::Unsubscribed(subscription("$events/#", 0))));
+    harness.subscribe(A, "x", epoch, &["$events/#"]);
+    assert_eq!(since(&harness, "$events/#"), harness.roster.seq().0 - 1, "it begins anew");
 }

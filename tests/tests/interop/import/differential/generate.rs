@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
-use rollcall_tests::import::{Machine, free_address};
+use rollcall_tests::import::{LegacyHost, free_address};
 use tokio::process::Child;
 
-use crate::import::mosquitto::start_with;
-use crate::import::pki::Pki;
+use crate::import::mosquitto::start_mosquitto;
+use crate::import::pki::OpensslPki;
 
 const CLIENTS_PER_LISTENER: usize = 7;
 const PUMP_SUBJECT: &str = r"CN=pump,O=Example\, Inc.,C=DE";
@@ -25,7 +25,7 @@ const CREDENTIALS: [(Option<&str>, Option<&str>); 8] = [
     (Some("eve"), Some("eve")),
 ];
 
-pub struct Listener {
+pub struct ListenerSpec {
     pub address: SocketAddr,
     pub is_tls: bool,
     pub is_websocket: bool,
@@ -36,7 +36,7 @@ pub struct Listener {
 }
 
 #[derive(Debug)]
-pub struct Client {
+pub struct ClientSpec {
     pub listener: usize,
     pub id: String,
     pub username: Option<&'static str>,
@@ -46,44 +46,44 @@ pub struct Client {
     pub path: &'static str,
 }
 
-pub struct Scenario {
-    pub listeners: Vec<Listener>,
-    pub clients: Vec<Client>,
+pub struct ImportScenario {
+    pub listeners: Vec<ListenerSpec>,
+    pub clients: Vec<ClientSpec>,
     /// The plain listener of the broker at the other end of the bridge, and the one that the bridge uses.
-    pub far: Option<[SocketAddr; 2]>,
+    pub remote_addresses: Option<[SocketAddr; 2]>,
 }
 
-struct Generator<'a> {
+struct ScenarioGenerator<'a> {
     random: StdRng,
-    pki: &'a Pki,
+    pki: &'a OpensslPki,
     lines: Vec<String>,
 }
 
-impl Scenario {
+impl ImportScenario {
     /// Writes the files into `machine`. `passwords` has the password files `first` and `second`.
-    pub fn generate(seed: u64, machine: &Machine, pki: &Pki, passwords: &Machine) -> Self {
-        let mut generator = Generator { random: StdRng::seed_from_u64(seed), pki, lines: vec!["user root".into()] };
+    pub fn generate(seed: u64, machine: &LegacyHost, pki: &OpensslPki, passwords: &LegacyHost) -> Self {
+        let mut generator = ScenarioGenerator { random: StdRng::seed_from_u64(seed), pki, lines: vec!["user root".into()] };
         for (index, file) in ["first", "second"].into_iter().enumerate() {
             machine.write(&format!("passwords-{index}"), &passwords.read(file));
-            machine.write(&format!("acl-{index}"), &generator.acl());
+            machine.write(&format!("acl-{index}"), &generator.generate_acl());
         }
-        let listeners = generator.listeners();
-        let far = generator.chance(0.3).then(|| generator.bridge(machine));
-        let clients = generator.clients(&listeners);
+        let listeners = generator.add_listeners();
+        let remote_addresses = generator.chance(0.3).then(|| generator.add_bridge(machine));
+        let clients = generator.generate_clients(&listeners);
         machine.write("mosquitto.conf", &generator.lines.join("\n"));
-        Scenario { listeners, clients, far }
+        ImportScenario { listeners, clients, remote_addresses }
     }
 
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.listeners.iter().map(|listener| listener.address).collect()
     }
 
-    pub async fn start_far_broker(&self, machine: &Machine) -> Option<Child> {
-        Some(start_with(machine, "far.conf", &self.far?).await)
+    pub async fn start_remote_broker(&self, machine: &LegacyHost) -> Option<Child> {
+        Some(start_mosquitto(machine, "far.conf", &self.remote_addresses?).await)
     }
 }
 
-impl Generator<'_> {
+impl ScenarioGenerator<'_> {
     fn chance(&mut self, probability: f64) -> bool {
         self.random.random_bool(probability)
     }
@@ -93,7 +93,7 @@ impl Generator<'_> {
     }
 
     /// Adds lines with this probability. `PKI/` stands for the folder of the certificates.
-    fn maybe(&mut self, probability: f64, lines: &str) -> bool {
+    fn maybe_add(&mut self, probability: f64, lines: &str) -> bool {
         let is_added = self.chance(probability);
         if is_added {
             self.lines.push(lines.replace("PKI/", &self.pki.path("")));
@@ -103,10 +103,10 @@ impl Generator<'_> {
 
     fn add_one_of(&mut self, options: &[&str]) {
         let lines = self.pick(options);
-        self.maybe(1.0, lines);
+        self.maybe_add(1.0, lines);
     }
 
-    fn acl(&mut self) -> String {
+    fn generate_acl(&mut self) -> String {
         // The observer needs these topics to know when all messages have arrived.
         let mut text = "pattern readwrite sync/#\n".to_owned();
         let subject = format!("user {PUMP_SUBJECT}");
@@ -127,44 +127,44 @@ impl Generator<'_> {
         text.replace("deny #", "deny secret")
     }
 
-    fn security(&mut self) {
+    fn add_security(&mut self) {
         self.add_one_of(&["allow_anonymous true", "allow_anonymous true", "allow_anonymous false", ""]);
         self.add_one_of(&["password_file ROOT/passwords-0", "password_file ROOT/passwords-1", ""]);
         self.add_one_of(&["acl_file ROOT/acl-0", "acl_file ROOT/acl-1", ""]);
     }
 
-    fn listeners(&mut self) -> Vec<Listener> {
-        let is_per_listener = self.maybe(0.5, "per_listener_settings true");
-        self.maybe(1.0, "set_tcp_nodelay true");
-        self.maybe(0.2, "protocol mqtt");
-        self.maybe(0.1, "clientid_prefixes device");
-        self.maybe(0.2, "max_queued_messages 2000\nmax_packet_size 100000");
+    fn add_listeners(&mut self) -> Vec<ListenerSpec> {
+        let is_per_listener = self.maybe_add(0.5, "per_listener_settings true");
+        self.maybe_add(1.0, "set_tcp_nodelay true");
+        self.maybe_add(0.2, "protocol mqtt");
+        self.maybe_add(0.1, "clientid_prefixes device");
+        self.maybe_add(0.2, "max_queued_messages 2000\nmax_packet_size 100000");
         let security_position = self.random.random_range(0..3);
         let count = self.random.random_range(1..=3);
         let mut listeners = Vec::new();
         for index in 0..count {
             // Mosquitto 2.0.11 does not start with WebSocket listeners alone.
-            listeners.push(self.listener(if index == 0 { 0.0 } else { 0.4 }));
+            listeners.push(self.add_listener(if index == 0 { 0.0 } else { 0.4 }));
             if is_per_listener || index == security_position % count {
-                self.security();
+                self.add_security();
             }
         }
         listeners
     }
 
-    fn listener(&mut self, websocket_probability: f64) -> Listener {
+    fn add_listener(&mut self, websocket_probability: f64) -> ListenerSpec {
         let address = free_address();
         self.lines.push(format!("listener {} 127.0.0.1", address.port()));
-        let mut listener = Listener {
+        let mut listener = ListenerSpec {
             address,
-            is_websocket: self.maybe(websocket_probability, "protocol websockets\nsocket_domain ipv4"),
-            replaces_client_id: self.maybe(0.15, "use_username_as_clientid true"),
+            is_websocket: self.maybe_add(websocket_probability, "protocol websockets\nsocket_domain ipv4"),
+            replaces_client_id: self.maybe_add(0.15, "use_username_as_clientid true"),
             is_tls: self.chance(0.5),
             requires_tls13: false,
             name_setting: None,
         };
         if !listener.is_tls {
-            self.maybe(0.1, "cafile PKI/root.crt\nrequire_certificate true\nuse_identity_as_username true");
+            self.maybe_add(0.1, "cafile PKI/root.crt\nrequire_certificate true\nuse_identity_as_username true");
             return listener;
         }
         self.add_one_of(&[
@@ -173,10 +173,10 @@ impl Generator<'_> {
             "certfile PKI/server.crt\nkeyfile PKI/server.key\ncafile PKI/bundle.crt",
         ]);
         // libwebsockets makes the TLS context of a WebSocket listener, and is not given the version or the list.
-        listener.requires_tls13 = !listener.is_websocket && self.maybe(0.15, "tls_version tlsv1.3");
-        if self.maybe(0.6, "require_certificate true") {
+        listener.requires_tls13 = !listener.is_websocket && self.maybe_add(0.15, "tls_version tlsv1.3");
+        if self.maybe_add(0.6, "require_certificate true") {
             if !listener.is_websocket {
-                self.maybe(0.4, "crlfile PKI/root.crl");
+                self.maybe_add(0.4, "crlfile PKI/root.crl");
             }
             listener.name_setting =
                 self.pick(&[None, Some("use_identity_as_username"), Some("use_subject_as_username")]);
@@ -185,39 +185,39 @@ impl Generator<'_> {
         listener
     }
 
-    fn bridge(&mut self, machine: &Machine) -> [SocketAddr; 2] {
+    fn add_bridge(&mut self, machine: &LegacyHost) -> [SocketAddr; 2] {
         let addresses = [free_address(), free_address()];
         let [plain, bridged] = addresses.map(|address| address.port());
         let mut far = format!(
             "user root\nallow_anonymous true\nset_tcp_nodelay true\nlistener {plain} 127.0.0.1\nlistener {bridged} 127.0.0.1\n"
         );
         self.lines.push(format!("connection far\naddress 127.0.0.1:{bridged}"));
-        if self.maybe(0.5, "bridge_cafile PKI/root.crt") {
+        if self.maybe_add(0.5, "bridge_cafile PKI/root.crt") {
             let [certificate, key] =
                 self.pick(&[["fullchain.crt", "server.key"], ["old-server.crt", "old-server.key"]]);
             far += &format!("certfile {}\nkeyfile {}\n", self.pki.path(certificate), self.pki.path(key));
-            self.maybe(if key == "server.key" { 0.3 } else { 1.0 }, "bridge_insecure true");
-            if self.maybe(0.5, "bridge_certfile PKI/ann.crt\nbridge_keyfile PKI/ann.key") {
+            self.maybe_add(if key == "server.key" { 0.3 } else { 1.0 }, "bridge_insecure true");
+            if self.maybe_add(0.5, "bridge_certfile PKI/ann.crt\nbridge_keyfile PKI/ann.key") {
                 far += &format!("require_certificate true\ncafile {}\n", self.pki.path("root.crt"));
             }
         }
         machine.write("far.conf", &far);
         self.add_one_of(&["", "bridge_protocol_version mqttv311", "bridge_protocol_version mqttv50"]);
-        self.maybe(0.5, "notifications false");
-        self.maybe(0.3, "bridge_outgoing_retain false");
-        self.maybe(0.3, "remote_clientid site-7\ncleansession true");
+        self.maybe_add(0.5, "notifications false");
+        self.maybe_add(0.3, "bridge_outgoing_retain false");
+        self.maybe_add(0.3, "remote_clientid site-7\ncleansession true");
         // One QoS for all lines keeps the messages in order.
         let qos = self.pick(&["0", "1", "\"\""]);
         for pattern in ["public/#", "users/+", "secret"] {
             let direction = self.pick(&["in", "out", "both", "BOTH"]);
             let prefixes = self.pick(&["", "\"\" site/", "\"\" \"\"", "# a comment"]);
-            self.maybe(0.7, &format!("topic {pattern} {direction} {qos} {prefixes}"));
+            self.maybe_add(0.7, &format!("topic {pattern} {direction} {qos} {prefixes}"));
         }
         self.lines.push(format!("topic sync/out out {qos}\ntopic sync/in in {qos}"));
         addresses
     }
 
-    fn clients(&mut self, listeners: &[Listener]) -> Vec<Client> {
+    fn generate_clients(&mut self, listeners: &[ListenerSpec]) -> Vec<ClientSpec> {
         let mut clients = Vec::new();
         let mut replaced_ids = BTreeSet::new();
         for (index, listener) in listeners.iter().enumerate() {
@@ -231,7 +231,7 @@ impl Generator<'_> {
                     continue;
                 }
                 let prefix = self.pick(&["device-", "device-", "device-", "device/", "other-"]);
-                clients.push(Client {
+                clients.push(ClientSpec {
                     listener: index,
                     id: format!("{prefix}{index}{number}"),
                     username,

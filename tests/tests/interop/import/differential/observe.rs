@@ -4,54 +4,54 @@ use std::collections::BTreeSet;
 
 use rollcall_proto::packet::Publish;
 use rollcall_proto::packet::QoS::{AtLeastOnce, AtMostOnce};
-use rollcall_tests::client::{Options, RawClient, publication};
+use rollcall_tests::client::{ClientOptions, RawClient, new_publish};
 use rollcall_tests::tunnel;
 use rustls::version::{TLS12, TLS13};
 
-use super::generate::{Client, Scenario};
-use crate::import::pki::Pki;
+use super::generate::{ClientSpec, ImportScenario};
+use crate::import::pki::OpensslPki;
 
 const TOPICS: [&str; 6] = ["public/news", "public/a/b", "users/ann", "users/pump", "users/eve", "secret"];
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub struct Fact {
+pub struct Observation {
     pub kind: &'static str,
     /// The client that it is about, and the publisher if it has received a message. These are indexes in the scenario.
     pub clients: Vec<usize>,
     topic: String,
 }
 
-impl Fact {
+impl Observation {
     fn new(kind: &'static str, client: usize, topic: &str) -> Self {
-        Fact { kind, clients: vec![client], topic: topic.into() }
+        Observation { kind, clients: vec![client], topic: topic.into() }
     }
 
     /// The payload of a message is the index of its publisher, unless it comes from the far broker.
-    fn of_message(kind: &'static str, receiver: Option<usize>, message: &Publish) -> Self {
+    fn from_message(kind: &'static str, receiver: Option<usize>, message: &Publish) -> Self {
         let publisher = String::from_utf8_lossy(&message.payload).parse().ok();
-        Fact { kind, clients: receiver.into_iter().chain(publisher).collect(), topic: message.topic.to_string() }
+        Observation { kind, clients: receiver.into_iter().chain(publisher).collect(), topic: message.topic.to_string() }
     }
 
-    pub fn describe(&self, scenario: &Scenario) -> String {
+    pub fn describe(&self, scenario: &ImportScenario) -> String {
         let clients: Vec<_> = self.clients.iter().map(|index| &scenario.clients[*index]).collect();
         format!("{} {}: {clients:?}", self.kind, self.topic)
     }
 }
 
-pub async fn observe(scenario: &Scenario, pki: &Pki) -> BTreeSet<Fact> {
+pub async fn observe(scenario: &ImportScenario, pki: &OpensslPki) -> BTreeSet<Observation> {
     let mut facts = BTreeSet::new();
     let mut connected = Vec::new();
     for (index, client) in scenario.clients.iter().enumerate() {
         let connection = connect(scenario, client, pki).await;
-        facts.insert(Fact::new(if connection.is_some() { "connects" } else { "is refused" }, index, ""));
+        facts.insert(Observation::new(if connection.is_some() { "connects" } else { "is refused" }, index, ""));
         connected.extend(connection.map(|connection| (index, connection)));
     }
     if connected.is_empty() {
         return facts;
     }
     let mut far = None;
-    if let Some([plain, _]) = scenario.far {
-        let mut observer = RawClient::connect(plain, &Options::v5("observer")).await;
+    if let Some([plain, _]) = scenario.remote_addresses {
+        let mut observer = RawClient::connect(plain, &ClientOptions::v5("observer")).await;
         observer.retain("sync/in", b"ready").await;
         far = Some(observer);
     }
@@ -67,38 +67,38 @@ pub async fn observe(scenario: &Scenario, pki: &Pki) -> BTreeSet<Fact> {
             far.publish(&format!("site/{topic}"), b"far", AtLeastOnce).await;
         }
         far.publish("sync/in", b"end", AtLeastOnce).await;
-        collect("is bridged", &mut connected, &mut facts).await;
+        record_deliveries("is bridged", &mut connected, &mut facts).await;
         far.subscribe("#", AtMostOnce).await;
     }
     for (index, client) in &mut connected {
         let own = [format!("clients/{}", scenario.clients[*index].id), "clients/ann".to_owned()];
         for topic in TOPICS.into_iter().chain(own.iter().map(String::as_str)) {
-            if !client.publish_with(publication(topic, index.to_string(), AtLeastOnce)).await.is_error() {
-                facts.insert(Fact::new("publishes", *index, topic));
+            if !client.publish_with(new_publish(topic, index.to_string(), AtLeastOnce)).await.is_error() {
+                facts.insert(Observation::new("publishes", *index, topic));
             }
         }
     }
     connected[0].1.publish("sync/out", b"end", AtLeastOnce).await;
-    collect("receives", &mut connected, &mut facts).await;
+    record_deliveries("receives", &mut connected, &mut facts).await;
     if let Some(far) = &mut far {
         let messages = far.messages_before(b"end").await;
-        facts.extend(messages.iter().filter(|it| !is_sync(it)).map(|it| Fact::of_message("is bridged", None, it)));
+        facts.extend(messages.iter().filter(|it| !is_sync_message(it)).map(|it| Observation::from_message("is bridged", None, it)));
     }
     facts
 }
 
-fn is_sync(message: &Publish) -> bool {
+fn is_sync_message(message: &Publish) -> bool {
     message.topic.starts_with("sync/")
 }
 
-async fn collect(kind: &'static str, connected: &mut [(usize, RawClient)], facts: &mut BTreeSet<Fact>) {
+async fn record_deliveries(kind: &'static str, connected: &mut [(usize, RawClient)], facts: &mut BTreeSet<Observation>) {
     for (index, client) in connected {
         let messages = client.messages_before(b"end").await;
-        facts.extend(messages.iter().filter(|it| !is_sync(it)).map(|it| Fact::of_message(kind, Some(*index), it)));
+        facts.extend(messages.iter().filter(|it| !is_sync_message(it)).map(|it| Observation::from_message(kind, Some(*index), it)));
     }
 }
 
-async fn connect(scenario: &Scenario, client: &Client, pki: &Pki) -> Option<RawClient> {
+async fn connect(scenario: &ImportScenario, client: &ClientSpec, pki: &OpensslPki) -> Option<RawClient> {
     let listener = &scenario.listeners[client.listener];
     let version = if client.uses_tls12 { &TLS12 } else { &TLS13 };
     let tls = listener.is_tls.then(|| pki.client(version, client.certificate.map(|name| (name, name))));
@@ -107,10 +107,10 @@ async fn connect(scenario: &Scenario, client: &Client, pki: &Pki) -> Option<RawC
         (false, Some(tls)) => tunnel::tls(listener.address, tls).await,
         (false, None) => listener.address,
     };
-    let options = Options {
+    let options = ClientOptions {
         username: client.username.map(Into::into),
         password: client.password.map(Into::into),
-        ..Options::v5(&*client.id)
+        ..ClientOptions::v5(&*client.id)
     };
     let (connection, answer) = RawClient::try_connect(address, &options).await.ok()?;
     (!answer.reason.is_error()).then_some(connection)

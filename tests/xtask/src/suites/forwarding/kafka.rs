@@ -7,10 +7,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::context::Context;
+use crate::context::StepContext;
 use crate::error::{Error, Result, WithPath};
 use crate::install::Requirement;
-use crate::process::{KillOnDrop, Log};
+use crate::process::{KillOnDrop, JobLog};
 
 const ADDRESS_VARIABLE: &str = "KAFKA";
 /// A fixed port is safe here, because long forms run one step at a time.
@@ -19,12 +19,12 @@ const LIBRDKAFKA_PREFIX: &str = "tests/clients/.librdkafka";
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub struct Kafka {
+pub struct KafkaBroker {
     environment: Vec<(&'static str, OsString)>,
     _tansu: Option<KillOnDrop>,
 }
 
-impl Kafka {
+impl KafkaBroker {
     pub fn requirements() -> Vec<Requirement> {
         let mut requirements = vec![Requirement::Debian(&["kcat"])];
         if std::env::var_os(ADDRESS_VARIABLE).is_none() {
@@ -33,7 +33,7 @@ impl Kafka {
         requirements
     }
 
-    pub fn start(context: &Context<'_>) -> Result<Self> {
+    pub fn start(context: &StepContext<'_>) -> Result<Self> {
         if std::env::var_os(ADDRESS_VARIABLE).is_some() {
             return Ok(Self { environment: Vec::new(), _tansu: None });
         }
@@ -55,7 +55,7 @@ impl Kafka {
         let url = format!("tcp://{TANSU_ADDRESS}");
         let mut tansu = context.command(root.join("bin/tansu"));
         tansu.args(["broker", "--listener-url", &url, "--advertised-listener-url", &url]);
-        let tansu = Log::create(&context.workspace.log_path("tansu"), None)?.spawn(&mut tansu)?;
+        let tansu = JobLog::create(&context.workspace.log_path("tansu"), None)?.spawn(&mut tansu)?;
         let started = Instant::now();
         while TcpStream::connect(TANSU_ADDRESS).is_err() {
             if started.elapsed() > START_TIMEOUT {

@@ -6,12 +6,12 @@ use std::iter::Peekable;
 
 use serde_json::Value;
 
-use crate::context::Context;
+use crate::context::StepContext;
 use crate::error::{Error, Result, WithPath};
 
 const CRATES_IO: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
-pub fn check(context: &Context<'_>) -> Result {
+pub fn check(context: &StepContext<'_>) -> Result {
     let path = context.path("deny.toml");
     let policy: toml::Table = toml::from_str(&std::fs::read_to_string(&path).with_path(&path)?)?;
     let policy = serde_json::to_value(policy)?;
@@ -68,17 +68,17 @@ fn items(array: &Value) -> impl Iterator<Item = &Value> {
 fn is_satisfied(expression: &str, allowed: &[&str]) -> bool {
     // `/` is the old spelling of OR.
     let expression = expression.replace('/', " OR ").replace('(', " ( ").replace(')', " ) ");
-    let mut parser = Parser { tokens: expression.split_whitespace().peekable(), allowed };
+    let mut parser = SpdxParser { tokens: expression.split_whitespace().peekable(), allowed };
     parser.alternatives() == Some(true) && parser.tokens.next().is_none()
 }
 
 /// Evaluates an SPDX expression by recursive descent. Each method returns `None` for a syntax error.
-struct Parser<'a> {
+struct SpdxParser<'a> {
     tokens: Peekable<std::str::SplitWhitespace<'a>>,
     allowed: &'a [&'a str],
 }
 
-impl Parser<'_> {
+impl SpdxParser<'_> {
     fn alternatives(&mut self) -> Option<bool> {
         let mut satisfied = self.conjunction()?;
         while self.tokens.next_if_eq(&"OR").is_some() {

@@ -6,10 +6,10 @@ use std::io::Read;
 use std::path::Path;
 use std::process::Command;
 
-use crate::context::Context;
+use crate::context::StepContext;
 use crate::error::{Error, Result, WithPath};
 use crate::install::Requirement;
-use crate::step::{Load, Step};
+use crate::step::{CpuLoad, Step};
 
 const EXEMPT_LIST: &str = "tests/lint/exempt.txt";
 const TOOLS_PREFIX: &str = "tests/lint/.tools";
@@ -58,15 +58,15 @@ impl Language {
 
 pub fn steps() -> [Step; 4] {
     let steps = [
-        Step::new("python", Load::Background, python),
-        Step::new("javascript", Load::Background, javascript),
-        Step::new("shell", Load::Background, shell),
-        Step::new("workflows", Load::Background, workflows),
+        Step::new("python", CpuLoad::Background, python),
+        Step::new("javascript", CpuLoad::Background, javascript),
+        Step::new("shell", CpuLoad::Background, shell),
+        Step::new("workflows", CpuLoad::Background, workflows),
     ];
     steps.map(|step| step.installs(&[TOOLS]))
 }
 
-fn python(context: &Context<'_>) -> Result {
+fn python(context: &StepContext<'_>) -> Result {
     let files = files(context, Language::Python)?;
     let ruff_options = ["--no-cache", "--config=tests/lint/ruff.toml"];
     run_on(context, tool(context, "ruff").arg("check").args(ruff_options), &files)?;
@@ -80,27 +80,27 @@ fn python(context: &Context<'_>) -> Result {
     Ok(())
 }
 
-fn javascript(context: &Context<'_>) -> Result {
+fn javascript(context: &StepContext<'_>) -> Result {
     let mut biome = tool(context, "biome");
     biome.args(["lint", "--error-on-warnings", "--colors=off", "--config-path=tests/lint/biome.json"]);
     run_on(context, &mut biome, &files(context, Language::JavaScript)?)
 }
 
-fn shell(context: &Context<'_>) -> Result {
+fn shell(context: &StepContext<'_>) -> Result {
     run_on(context, &mut tool(context, "shellcheck"), &files(context, Language::Shell)?)
 }
 
-fn workflows(context: &Context<'_>) -> Result {
+fn workflows(context: &StepContext<'_>) -> Result {
     let shellcheck = context.path(TOOLS_PREFIX).join("bin/shellcheck");
     context.run(tool(context, "actionlint").arg("-shellcheck").arg(shellcheck))
 }
 
-fn tool(context: &Context<'_>, name: &str) -> Command {
+fn tool(context: &StepContext<'_>, name: &str) -> Command {
     context.command(context.path(TOOLS_PREFIX).join("bin").join(name))
 }
 
 /// Runs a linter on `files`. Without arguments it would lint the whole directory, so it is not run for an empty list.
-fn run_on(context: &Context<'_>, linter: &mut Command, files: &[String]) -> Result {
+fn run_on(context: &StepContext<'_>, linter: &mut Command, files: &[String]) -> Result {
     if files.is_empty() {
         context.log.line("no files to lint: all files in this language are exempt");
         return Ok(());
@@ -109,7 +109,7 @@ fn run_on(context: &Context<'_>, linter: &mut Command, files: &[String]) -> Resu
 }
 
 /// Lists the tracked and untracked files in `language` that are not exempt.
-fn files(context: &Context<'_>, language: Language) -> Result<Vec<String>> {
+fn files(context: &StepContext<'_>, language: Language) -> Result<Vec<String>> {
     let exempt_path = context.path(EXEMPT_LIST);
     let exempt = fs::read_to_string(&exempt_path).with_path(&exempt_path)?;
     let exempt: BTreeSet<_> = exempt.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();

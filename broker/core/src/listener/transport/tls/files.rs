@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use rollcall_util::pem::{Contents, append_issuers};
-use rollcall_x509::{ChainVerifier, Profile, RevocationLists};
+use rollcall_util::pem::{PemFile, append_issuers};
+use rollcall_x509::{ChainVerifier, CertificateProfile, RevocationLists};
 use rustls::sign::CertifiedKey;
 
 use super::TlsError;
@@ -15,20 +15,20 @@ pub struct TlsFiles {
     /// Set if clients are asked for certificates, and the accepted authorities are not those of the registry.
     pub client_ca: Option<PathBuf>,
     pub crl: Option<PathBuf>,
-    pub profile: Profile,
+    pub profile: CertificateProfile,
 }
 
 #[derive(PartialEq, Eq)]
-pub struct FileContents {
-    cert: Contents,
-    key: Contents,
-    chain: Option<Contents>,
-    client_ca: Option<Contents>,
-    crl: Option<Contents>,
+pub struct TlsFileContents {
+    cert: PemFile,
+    key: PemFile,
+    chain: Option<PemFile>,
+    client_ca: Option<PemFile>,
+    crl: Option<PemFile>,
 }
 
 /// The parsed contents of the files, if all of them are good.
-pub struct Loaded {
+pub struct ParsedTlsFiles {
     pub certified: CertifiedKey,
     pub verifier: Option<ChainVerifier>,
 }
@@ -42,33 +42,33 @@ impl TlsFiles {
             chain: None,
             client_ca: None,
             crl: None,
-            profile: Profile::Strict,
+            profile: CertificateProfile::Strict,
         }
     }
 
-    pub fn read(&self) -> Result<FileContents, TlsError> {
-        let optional = |path: &Option<PathBuf>| path.as_deref().map(Contents::read).transpose();
-        Ok(FileContents {
-            cert: Contents::read(&self.cert)?,
-            key: Contents::read(&self.key)?,
+    pub fn read(&self) -> Result<TlsFileContents, TlsError> {
+        let optional = |path: &Option<PathBuf>| path.as_deref().map(PemFile::read).transpose();
+        Ok(TlsFileContents {
+            cert: PemFile::read(&self.cert)?,
+            key: PemFile::read(&self.key)?,
             chain: optional(&self.chain)?,
             client_ca: optional(&self.client_ca)?,
             crl: optional(&self.crl)?,
         })
     }
 
-    pub fn parse(&self, contents: &FileContents) -> Result<Loaded, TlsError> {
-        let mut certified = contents.cert.with_key(&contents.key)?;
+    pub fn parse(&self, contents: &TlsFileContents) -> Result<ParsedTlsFiles, TlsError> {
+        let mut certified = contents.cert.certified_key(&contents.key)?;
         if let Some(chain) = &contents.chain {
             append_issuers(&mut certified.cert, &chain.certificates()?);
         }
-        let Some(authorities) = &contents.client_ca else { return Ok(Loaded { certified, verifier: None }) };
+        let Some(authorities) = &contents.client_ca else { return Ok(ParsedTlsFiles { certified, verifier: None }) };
         let revoked = match self.crl.as_ref().zip(contents.crl.as_ref()) {
-            Some((path, crl)) => RevocationLists::parse(&crl.text()?, &authorities.certificates()?)
+            Some((path, crl)) => RevocationLists::parse(&crl.normalized_text()?, &authorities.certificates()?)
                 .map_err(|source| TlsError::Revocation { path: path.clone(), source })?,
             None => RevocationLists::default(),
         };
-        let verifier = ChainVerifier::new(authorities.authorities()?, revoked, self.profile);
-        Ok(Loaded { certified, verifier: Some(verifier) })
+        let verifier = ChainVerifier::new(authorities.root_store()?, revoked, self.profile);
+        Ok(ParsedTlsFiles { certified, verifier: Some(verifier) })
     }
 }

@@ -15,19 +15,19 @@ use rustls::unbuffered::{ConnectionState, EncodeError, UnbufferedStatus};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::listener::transport::{Layers, release};
+use crate::listener::transport::{LayeredStream, free_if_empty};
 
 /// Bytes that are read from the socket at once.
-const READ: usize = 4 << 10;
+const READ_CHUNK_BYTES: usize = 4 << 10;
 /// Most bytes that may be read before a message is complete. The longest messages are those of handshakes with many
 /// certificates.
-const LONGEST: usize = 64 << 10;
+const MAX_INCOMPLETE_MESSAGE_BYTES: usize = 64 << 10;
 /// Bytes that are encrypted at once, and then sent before more are.
-const WRITE: usize = 64 << 10;
+const WRITE_CHUNK_BYTES: usize = 64 << 10;
 /// Most bytes that a record takes besides its content.
-const OVERHEAD: usize = 64;
+const MAX_RECORD_OVERHEAD_BYTES: usize = 64;
 /// Bytes in a record, at most [RFC 8446 §5.1].
-const RECORD: usize = 16 << 10;
+const MAX_RECORD_BYTES: usize = 16 << 10;
 
 pub struct TlsStream {
     socket: TcpStream,
@@ -35,18 +35,18 @@ pub struct TlsStream {
     /// Read from the socket and not yet handled: part of a record.
     incoming: BytesMut,
     /// Decrypted and not yet asked for.
-    plain: BytesMut,
+    plaintext: BytesMut,
     /// Encrypted and not yet sent.
     outgoing: BytesMut,
     /// The client has announced that it sends no more.
-    ended: bool,
-    closed: bool,
+    peer_closed: bool,
+    close_notify_queued: bool,
     /// Why the connection is broken. rustls must not be asked again then: it would handle the same bytes once more.
     failure: Option<Box<rustls::Error>>,
 }
 
 /// What to do with the connection once all that has come is handled.
-enum Wish<'a> {
+enum TlsOperation<'a> {
     Read,
     Write(&'a [u8]),
     Close,
@@ -60,20 +60,20 @@ impl TlsStream {
     pub async fn accept(config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<Self> {
         let tls = UnbufferedServerConnection::new(config).map_err(io::Error::other)?;
         let incoming = BytesMut::new();
-        let plain = BytesMut::new();
+        let plaintext = BytesMut::new();
         let outgoing = BytesMut::new();
         let mut stream =
-            TlsStream { socket, tls, incoming, plain, outgoing, ended: false, closed: false, failure: None };
+            TlsStream { socket, tls, incoming, plaintext, outgoing, peer_closed: false, close_notify_queued: false, failure: None };
         while stream.tls.is_handshaking() {
-            let shaken = std::future::poll_fn(|task| stream.poll_fill(task)).await;
+            let filled = std::future::poll_fn(|cx| stream.poll_fill(cx)).await;
             stream.flush().await?;
-            shaken?;
+            filled?;
         }
         Ok(stream)
     }
 
     /// Handles everything that has come, and then fulfils the wish.
-    fn proceed(&mut self, wish: Wish<'_>) -> io::Result<()> {
+    fn process_records(&mut self, operation: TlsOperation<'_>) -> io::Result<()> {
         let mut is_done = false;
         // After an error, the only thing left to do is to send the client an alert.
         while !is_done && (self.failure.is_none() || self.tls.wants_write()) {
@@ -81,26 +81,26 @@ impl TlsStream {
             match state {
                 Ok(ConnectionState::ReadTraffic(mut traffic)) => {
                     while let Some(record) = traffic.next_record() {
-                        self.plain.extend_from_slice(record.map_err(io::Error::other)?.payload);
+                        self.plaintext.extend_from_slice(record.map_err(io::Error::other)?.payload);
                     }
                 }
                 Ok(ConnectionState::EncodeTlsData(mut data)) => {
                     if let Err(EncodeError::InsufficientSize(needed)) = data.encode(&mut []) {
-                        append(&mut self.outgoing, needed.required_size, |room| data.encode(room))?;
+                        append_with(&mut self.outgoing, needed.required_size, |room| data.encode(room))?;
                     }
                 }
                 // `outgoing` is sent before anything else.
                 Ok(ConnectionState::TransmitTlsData(data)) => data.done(),
-                Ok(ConnectionState::PeerClosed) => self.ended = true,
+                Ok(ConnectionState::PeerClosed) => self.peer_closed = true,
                 Ok(ConnectionState::WriteTraffic(mut traffic)) => {
                     is_done = true;
-                    match wish {
-                        Wish::Read => {}
-                        Wish::Write(plain) => {
-                            let room = plain.len() + OVERHEAD * (1 + plain.len() / RECORD);
-                            append(&mut self.outgoing, room, |room| traffic.encrypt(plain, room))?;
+                    match operation {
+                        TlsOperation::Read => {}
+                        TlsOperation::Write(plaintext) => {
+                            let room = plaintext.len() + MAX_RECORD_OVERHEAD_BYTES * (1 + plaintext.len() / MAX_RECORD_BYTES);
+                            append_with(&mut self.outgoing, room, |room| traffic.encrypt(plaintext, room))?;
                         }
-                        Wish::Close => append(&mut self.outgoing, OVERHEAD, |room| traffic.queue_close_notify(room))?,
+                        TlsOperation::Close => append_with(&mut self.outgoing, MAX_RECORD_OVERHEAD_BYTES, |room| traffic.queue_close_notify(room))?,
                     }
                 }
                 Ok(_) => is_done = true,
@@ -109,45 +109,45 @@ impl TlsStream {
             // At most what is there: `advance` would panic otherwise, and a client must not be able to cause that.
             self.incoming.advance(discard.min(self.incoming.len()));
         }
-        release(&mut self.incoming);
-        self.check()
+        free_if_empty(&mut self.incoming);
+        self.check_failure()
     }
 
-    fn check(&self) -> io::Result<()> {
+    fn check_failure(&self) -> io::Result<()> {
         self.failure.clone().map_or(Ok(()), |error| Err(io::Error::new(io::ErrorKind::InvalidData, *error)))
     }
 
     /// Reads once from the socket, and handles it.
-    fn poll_fill(&mut self, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.check()?;
-        self.incoming.reserve(READ);
-        let read = pin!(self.socket.read_buf(&mut self.incoming)).poll(task);
+    fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_failure()?;
+        self.incoming.reserve(READ_CHUNK_BYTES);
+        let read = pin!(self.socket.read_buf(&mut self.incoming)).poll(cx);
         if read.is_pending() {
-            release(&mut self.incoming);
+            free_if_empty(&mut self.incoming);
         }
         if ready!(read)? == 0 {
             return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
         }
-        self.proceed(Wish::Read)?;
-        let is_too_long = self.incoming.len() > LONGEST;
+        self.process_records(TlsOperation::Read)?;
+        let is_too_long = self.incoming.len() > MAX_INCOMPLETE_MESSAGE_BYTES;
         Poll::Ready(if is_too_long { Err(io::ErrorKind::InvalidData.into()) } else { Ok(()) })
     }
 
-    fn poll_send(&mut self, task: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.outgoing.is_empty() {
-            let count = ready!(Pin::new(&mut self.socket).poll_write(task, &self.outgoing))?;
+            let count = ready!(Pin::new(&mut self.socket).poll_write(cx, &self.outgoing))?;
             if count == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.outgoing.advance(count);
         }
-        release(&mut self.outgoing);
+        free_if_empty(&mut self.outgoing);
         Poll::Ready(Ok(()))
     }
 }
 
 /// Has at most `room` bytes written to the end of the buffer.
-fn append<E: Error + Send + Sync + 'static>(
+fn append_with<E: Error + Send + Sync + 'static>(
     bytes: &mut BytesMut,
     room: usize,
     write: impl FnOnce(&mut [u8]) -> Result<usize, E>,
@@ -159,7 +159,7 @@ fn append<E: Error + Send + Sync + 'static>(
     written.map(drop).map_err(io::Error::other)
 }
 
-impl Layers for TlsStream {}
+impl LayeredStream for TlsStream {}
 
 impl AsFd for TlsStream {
     fn as_fd(&self) -> BorrowedFd<'_> {
@@ -168,41 +168,41 @@ impl AsFd for TlsStream {
 }
 
 impl AsyncRead for TlsStream {
-    fn poll_read(mut self: Pin<&mut Self>, task: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        while self.plain.is_empty() && !self.ended {
-            let filled = ready!(self.poll_fill(task));
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        while self.plaintext.is_empty() && !self.peer_closed {
+            let filled = ready!(self.poll_fill(cx));
             // What came before a damaged record counts. The error is for the next call.
-            if self.plain.is_empty() {
+            if self.plaintext.is_empty() {
                 filled?;
             }
         }
-        let count = self.plain.len().min(into.remaining());
-        into.put_slice(&self.plain[..count]);
-        self.plain.advance(count);
-        release(&mut self.plain);
+        let count = self.plaintext.len().min(buffer.remaining());
+        buffer.put_slice(&self.plaintext[..count]);
+        self.plaintext.advance(count);
+        free_if_empty(&mut self.plaintext);
         Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for TlsStream {
-    fn poll_write(mut self: Pin<&mut Self>, task: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_send(task))?;
-        let count = bytes.len().min(WRITE);
-        self.proceed(Wish::Write(&bytes[..count]))?;
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_send(cx))?;
+        let count = bytes.len().min(WRITE_CHUNK_BYTES);
+        self.process_records(TlsOperation::Write(&bytes[..count]))?;
         Poll::Ready(Ok(count))
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_send(task)
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_send(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.closed && self.failure.is_none() {
-            self.closed = true;
-            self.proceed(Wish::Close)?;
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.close_notify_queued && self.failure.is_none() {
+            self.close_notify_queued = true;
+            self.process_records(TlsOperation::Close)?;
         }
-        ready!(self.poll_send(task))?;
-        Pin::new(&mut self.socket).poll_shutdown(task)
+        ready!(self.poll_send(cx))?;
+        Pin::new(&mut self.socket).poll_shutdown(cx)
     }
 }
 

@@ -3,29 +3,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::shard::{Close, Complete, Forget, HandedOn, Sweep};
+use rollcall_proto::schema::shard::{CloseInbox, CompleteQos2, ForgetOrigins, ConfirmHandoffs, SweepExpired};
 use rollcall_proto::topic::matches;
 
 use super::super::*;
-use crate::inbox::{Handing, Mark, Source};
+use crate::inbox::{PendingHandoff, OriginMark, OriginKey};
 
 #[derive(Debug, Clone)]
-struct Item {
+struct NaiveEntry {
     position: u64,
     message: Bytes,
     expires_at: u64,
-    target: Target,
+    target: InboxTarget,
     received: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct NaiveInbox {
-    open: Open,
+    open: OpenInbox,
     next_position: u64,
     sent: u64,
-    items: Vec<Item>,
-    held: BTreeSet<u32>,
-    handed: u64,
+    items: Vec<NaiveEntry>,
+    inbound_qos2_ids: BTreeSet<u32>,
+    inbound_qos2_count: u64,
     events: Option<u64>,
     /// Sent events, whether it is open, and whether it was when it was opened.
     events_sent: u64,
@@ -36,44 +36,44 @@ pub(super) struct NaiveInbox {
 }
 
 /// Kind, client id, incarnation, and whether it is of Retain.
-type Key = (i32, String, u64, bool);
+type MarkKey = (i32, String, u64, bool);
 /// Number, payload, origin, how many targets.
-type Handed = (u64, String, Origin, usize);
+type HandoffSummary = (u64, String, HandoffOrigin, usize);
 
 #[derive(Debug)]
-pub(super) struct Naive {
+pub(super) struct NaiveShard {
     pub time: u64,
     pub inboxes: BTreeMap<String, NaiveInbox>,
     retained: BTreeMap<String, (Bytes, u64)>,
-    pub hand_ons: Vec<Handed>,
-    next_hand_on: u64,
-    marks: BTreeMap<Key, u64>,
-    report: Report,
+    pub handoffs: Vec<HandoffSummary>,
+    next_handoff_number: u64,
+    marks: BTreeMap<MarkKey, u64>,
+    effects: ExpectedEffects,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Report {
-    outcomes: Vec<outcome::Kind>,
+pub(super) struct ExpectedEffects {
+    outcomes: Vec<shard_outcome::Kind>,
     filled: BTreeSet<String>,
-    hand_ons: bool,
+    handoffs: bool,
     dropped: u64,
     overflowed: Vec<(String, Epoch)>,
 }
 
-impl Report {
-    pub fn is(&self, effects: &Effects) {
+impl ExpectedEffects {
+    pub fn assert_matches(&self, effects: &ShardEffects) {
         let outcomes: Vec<_> = effects.outcomes.iter().map(|outcome| outcome.kind.unwrap()).collect();
         assert_eq!(outcomes, self.outcomes);
-        assert_eq!(effects.filled.iter().map(|id| id.to_string()).collect::<BTreeSet<_>>(), self.filled);
-        let overflowed: Vec<_> = effects.overflowed.iter().map(|(id, at)| (id.to_string(), *at)).collect();
+        assert_eq!(effects.woken_inboxes.iter().map(|id| id.to_string()).collect::<BTreeSet<_>>(), self.filled);
+        let overflowed: Vec<_> = effects.overflowed_sessions.iter().map(|(id, at)| (id.to_string(), *at)).collect();
         assert_eq!(
-            (effects.hand_ons, effects.dropped, overflowed),
-            (self.hand_ons, self.dropped, self.overflowed.clone())
+            (effects.has_new_handoffs, effects.dropped_messages, overflowed),
+            (self.handoffs, self.dropped, self.overflowed.clone())
         );
     }
 }
 
-fn is_over(expires_at: u64, now: u64) -> bool {
+fn is_expired(expires_at: u64, now: u64) -> bool {
     expires_at != 0 && expires_at <= now
 }
 
@@ -87,12 +87,12 @@ impl NaiveInbox {
 
     fn drop_expired(&mut self, now: u64) -> u64 {
         let before = self.items.len();
-        self.items.retain(|item| item.received || item.position <= self.sent || !is_over(item.expires_at, now));
+        self.items.retain(|item| item.received || item.position <= self.sent || !is_expired(item.expires_at, now));
         (before - self.items.len()) as u64
     }
 
     /// Whether it took it, and how many were dropped.
-    fn push(&mut self, target: &Target, message: &Bytes, expires_at: u64, now: u64) -> (bool, u64) {
+    fn push(&mut self, target: &InboxTarget, message: &Bytes, expires_at: u64, now: u64) -> (bool, u64) {
         let limits = self.open.limits.unwrap();
         if self.overflowed {
             return (false, 1);
@@ -123,76 +123,76 @@ impl NaiveInbox {
         self.next_position += 1;
         let message = message.clone();
         let target = target.clone();
-        self.items.push(Item { position, message, expires_at, target, received: false });
+        self.items.push(NaiveEntry { position, message, expires_at, target, received: false });
         (true, dropped)
     }
 
-    pub fn seen(&self, now: u64) -> String {
-        let item = |item: &Item| {
+    pub fn describe(&self, now: u64) -> String {
+        let item = |item: &NaiveEntry| {
             let (payload, expires_at) =
                 if item.received { ("-".into(), 0) } else { (payload(&item.message), item.expires_at) };
-            let Target { qos, retain, subscription_ids, .. } = &item.target;
+            let InboxTarget { qos, retain, subscription_ids, .. } = &item.target;
             format!("{}:{payload} {expires_at} {qos} {retain} {subscription_ids:?}", item.position)
         };
         let items: Vec<_> = self.items.iter().map(item).collect();
-        let over = |item: &Item| !item.received && item.position > self.sent && is_over(item.expires_at, now);
+        let over = |item: &NaiveEntry| !item.received && item.position > self.sent && is_expired(item.expires_at, now);
         let over = self.items.iter().any(over);
         format!(
             "{:?} {:?} {} {} {} {:?} {} {} {over}",
-            self.open, items, self.next_position, self.sent, self.handed, self.held, self.dropped, self.overflowed
+            self.open, items, self.next_position, self.sent, self.inbound_qos2_count, self.inbound_qos2_ids, self.dropped, self.overflowed
         ) + &format!("{:?} {} {}", self.events, self.events_sent, self.unclean)
     }
 }
 
 /// The same of the shard's.
-pub(super) fn seen(shard: &Shard, client_id: &str) -> Option<String> {
+pub(super) fn describe(shard: &Shard, client_id: &str) -> Option<String> {
     let inbox = shard.inbox(client_id)?;
-    let open = Open {
+    let open = OpenInbox {
         client_id: client_id.into(),
         incarnation: inbox.incarnation().0,
         epoch: inbox.epoch().0,
         roster_index: inbox.roster_index(),
         limits: Some(inbox.limits()),
     };
-    let item = |waiting: &Waiting| {
-        let queued = &waiting.queued;
+    let item = |waiting: &QueuedMessage| {
+        let queued = &waiting.entry;
         let qos = queued.qos as u32;
         let ids = queued.subscription_ids.as_slice();
-        let payload = text(waiting.body.as_ref());
+        let payload = describe_body(waiting.body.as_ref());
         format!("{}:{payload} {} {qos} {} {ids:?}", waiting.position, waiting.expires_at, queued.retain)
     };
-    let items: Vec<_> = shard.read(client_id, inbox.incarnation(), 0, 1000).iter().map(item).collect();
-    let held: BTreeSet<u32> = inbox.held().iter().copied().map(u32::from).collect();
+    let items: Vec<_> = shard.read_inbox(client_id, inbox.incarnation(), 0, 1000).iter().map(item).collect();
+    let inbound_qos2_ids: BTreeSet<u32> = inbox.inbound_qos2_ids().iter().copied().map(u32::from).collect();
     let over = shard.has_expired(inbox, shard.time());
     let next = inbox.next_position();
-    let sent = inbox.sent();
-    let handed = inbox.handed();
+    let sent = inbox.sent_up_to();
+    let inbound_qos2_count = inbox.inbound_qos2_count();
     let dropped = inbox.dropped();
     Some(
-        format!("{open:?} {items:?} {next} {sent} {handed} {held:?} {dropped} {} {over}", inbox.is_overflowed())
-            + &format!("{:?} {} {}", inbox.events(), inbox.events_sent(), inbox.is_unclean()),
+        format!("{open:?} {items:?} {next} {sent} {inbound_qos2_count} {inbound_qos2_ids:?} {dropped} {} {over}", inbox.is_overflowed())
+            + &format!("{:?} {} {}", inbox.events_acked_up_to(), inbox.events_sent_up_to(), inbox.is_unclean()),
     )
 }
 
-pub(super) fn handed(handing: &Handing) -> Handed {
-    let hand_on = &handing.hand_on;
-    (hand_on.number, text(Some(&handing.body)), hand_on.origin.clone().unwrap(), hand_on.targets.len())
+pub(super) fn summarize_handoff(pending: &PendingHandoff) -> HandoffSummary {
+    let handoff = &pending.handoff;
+    (handoff.number, describe_body(Some(&pending.body)), handoff.origin.clone().unwrap(), handoff.targets.len())
 }
 
-pub(super) fn mark(source: &Source, mark: &Mark) -> (i32, String, u64, u64, u64) {
-    (source.kind.into(), source.client_id.to_string(), source.incarnation.0, mark.enqueued, mark.retained)
+pub(super) fn mark(source: &OriginKey, mark: &OriginMark) -> (i32, String, u64, u64, u64) {
+    (source.kind.into(), source.client_id.to_string(), source.incarnation.0, mark.last_enqueued, mark.last_retained)
 }
 
-impl Naive {
+impl NaiveShard {
     pub fn new(time: u64) -> Self {
-        Naive {
+        NaiveShard {
             time,
             inboxes: BTreeMap::new(),
             retained: BTreeMap::new(),
-            hand_ons: Vec::new(),
-            next_hand_on: 1,
+            handoffs: Vec::new(),
+            next_handoff_number: 1,
             marks: BTreeMap::new(),
-            report: Report::default(),
+            effects: ExpectedEffects::default(),
         }
     }
 
@@ -205,62 +205,62 @@ impl Naive {
     }
 
     pub fn retained(&self, filter: &str) -> Vec<(String, String)> {
-        let live = self.retained.iter().filter(|(_, (_, expires_at))| !is_over(*expires_at, self.time));
+        let live = self.retained.iter().filter(|(_, (_, expires_at))| !is_expired(*expires_at, self.time));
         let matching = live.filter(|(topic, _)| matches(filter, topic));
         matching.map(|(topic, (message, _))| (topic.clone(), payload(message))).collect()
     }
 
     pub fn marks(&self) -> BTreeSet<(i32, String, u64, u64, u64)> {
-        let of = |(kind, id, incarnation, _): &Key, retain| {
+        let of = |(kind, id, incarnation, _): &MarkKey, retain| {
             self.marks.get(&(*kind, id.clone(), *incarnation, retain)).copied().unwrap_or(0)
         };
         self.marks.keys().map(|key| (key.0, key.1.clone(), key.2, of(key, false), of(key, true))).collect()
     }
 
-    pub fn apply(&mut self, now: u64, kinds: &[command::Kind]) -> Report {
+    pub fn apply(&mut self, now: u64, kinds: &[shard_command::Kind]) -> ExpectedEffects {
         self.time = self.time.max(now);
         for kind in kinds {
             let outcome = self.command(kind);
-            self.report.outcomes.push(outcome);
+            self.effects.outcomes.push(outcome);
         }
-        std::mem::take(&mut self.report)
+        std::mem::take(&mut self.effects)
     }
 
-    fn command(&mut self, kind: &command::Kind) -> outcome::Kind {
-        use command::Kind;
+    fn command(&mut self, kind: &shard_command::Kind) -> shard_outcome::Kind {
+        use shard_command::Kind;
         match kind {
             Kind::Open(open) => self.open(open),
             Kind::Enqueue(enqueue) => self.enqueue(enqueue),
             Kind::Acknowledge(acknowledge) => self.acknowledge(acknowledge),
-            Kind::Receive(receive) => self.receive(receive),
-            Kind::Complete(Complete { client_id, incarnation, epoch, packet_id }) => {
-                let Some(inbox) = self.fenced(client_id, Epoch(*incarnation), Epoch(*epoch)) else { return STALE };
-                inbox.held.remove(packet_id);
+            Kind::ReceiveQos2(receive) => self.receive(receive),
+            Kind::CompleteQos2(CompleteQos2 { client_id, incarnation, epoch, packet_id }) => {
+                let Some(inbox) = self.inbox_opened_by(client_id, Epoch(*incarnation), Epoch(*epoch)) else { return STALE };
+                inbox.inbound_qos2_ids.remove(packet_id);
                 done(0)
             }
-            Kind::HandedOn(HandedOn { up_to }) => {
-                let before = self.hand_ons.len();
-                self.hand_ons.retain(|(number, ..)| number > up_to);
-                done((before - self.hand_ons.len()) as u64)
+            Kind::ConfirmHandoffs(ConfirmHandoffs { up_to }) => {
+                let before = self.handoffs.len();
+                self.handoffs.retain(|(number, ..)| number > up_to);
+                done((before - self.handoffs.len()) as u64)
             }
             Kind::Retain(retain) => self.retain(retain),
-            Kind::Close(Close { client_id, incarnation, roster_index }) => {
+            Kind::Close(CloseInbox { client_id, incarnation, roster_index }) => {
                 let closes = self.inboxes.get(client_id).is_some_and(|inbox| {
                     inbox.open.incarnation == *incarnation && inbox.open.roster_index <= *roster_index
                 });
                 done(u64::from(closes && self.inboxes.remove(client_id).is_some()))
             }
-            Kind::Sweep(Sweep { .. }) => {
+            Kind::Sweep(SweepExpired { .. }) => {
                 let retained = self.retained.len();
-                self.retained.retain(|_, (_, expires_at)| !is_over(*expires_at, self.time));
+                self.retained.retain(|_, (_, expires_at)| !is_expired(*expires_at, self.time));
                 let queued: u64 = self.inboxes.values_mut().map(|inbox| inbox.drop_expired(self.time)).sum();
                 done(queued + (retained - self.retained.len()) as u64)
             }
-            Kind::Forget(Forget { origins }) => done(origins.iter().map(|origin| self.forget(origin)).sum()),
+            Kind::ForgetOrigins(ForgetOrigins { origins }) => done(origins.iter().map(|origin| self.forget(origin)).sum()),
         }
     }
 
-    fn open(&mut self, open: &Open) -> outcome::Kind {
+    fn open(&mut self, open: &OpenInbox) -> shard_outcome::Kind {
         let known = self.inboxes.get(&open.client_id).map(|inbox| inbox.open.clone());
         if known.as_ref().is_some_and(|known| open.epoch < known.epoch || open.incarnation < known.incarnation) {
             return STALE;
@@ -284,15 +284,15 @@ impl Naive {
         expires_in.map_or(0, |millis| self.time + millis)
     }
 
-    fn is_new(&mut self, origin: Option<&Origin>, retain: bool) -> bool {
-        let Some(Origin { kind, client_id, incarnation, number }) = origin else { return true };
+    fn is_new(&mut self, origin: Option<&HandoffOrigin>, retain: bool) -> bool {
+        let Some(HandoffOrigin { kind, client_id, incarnation, number }) = origin else { return true };
         let highest = self.marks.entry((*kind, client_id.clone(), *incarnation, retain)).or_default();
         let is_new = number > highest;
         *highest = *number.max(highest);
         is_new
     }
 
-    fn forget(&mut self, Origin { kind, client_id, incarnation, number }: &Origin) -> u64 {
+    fn forget(&mut self, HandoffOrigin { kind, client_id, incarnation, number }: &HandoffOrigin) -> u64 {
         let keys = [false, true].map(|retain| (*kind, client_id.clone(), *incarnation, retain));
         let highest = keys.iter().filter_map(|key| self.marks.get(key)).max();
         let forgets = highest.is_some_and(|highest| highest <= number);
@@ -300,14 +300,14 @@ impl Naive {
         forgets.into()
     }
 
-    fn enqueue(&mut self, enqueue: &Enqueue) -> outcome::Kind {
+    fn enqueue(&mut self, enqueue: &Enqueue) -> shard_outcome::Kind {
         if !self.is_new(enqueue.origin.as_ref(), false) {
             return done(0);
         }
-        done(self.put(&enqueue.message, self.expiry(enqueue.expires_in), &enqueue.targets))
+        done(self.put(&enqueue.message, self.expiry(enqueue.expires_in_ms), &enqueue.targets))
     }
 
-    fn put(&mut self, message: &Bytes, expires_at: u64, targets: &[Target]) -> u64 {
+    fn put(&mut self, message: &Bytes, expires_at: u64, targets: &[InboxTarget]) -> u64 {
         let mut count = 0;
         for target in targets {
             let Some(inbox) = self.inboxes.get_mut(&target.client_id) else { continue };
@@ -317,69 +317,69 @@ impl Naive {
             let before = inbox.overflowed;
             let (taken, dropped) = inbox.push(target, message, expires_at, self.time);
             inbox.dropped += dropped;
-            self.report.dropped += dropped;
+            self.effects.dropped += dropped;
             if inbox.overflowed && !before {
-                self.report.overflowed.push((target.client_id.clone(), Epoch(target.incarnation)));
+                self.effects.overflowed.push((target.client_id.clone(), Epoch(target.incarnation)));
             }
             if taken {
-                self.report.filled.insert(target.client_id.clone());
+                self.effects.filled.insert(target.client_id.clone());
                 count += 1;
             }
         }
         count
     }
 
-    fn fenced(&mut self, client_id: &str, incarnation: Epoch, epoch: Epoch) -> Option<&mut NaiveInbox> {
+    fn inbox_opened_by(&mut self, client_id: &str, incarnation: Epoch, epoch: Epoch) -> Option<&mut NaiveInbox> {
         let inbox = self.inboxes.get_mut(client_id)?;
         (inbox.open.incarnation() == incarnation && inbox.open.epoch() == epoch).then_some(inbox)
     }
 
-    fn acknowledge(&mut self, acknowledge: &Acknowledge) -> outcome::Kind {
-        let Acknowledge { client_id, incarnation, epoch, done: gone, received, sent, events, events_sent, closed } =
+    fn acknowledge(&mut self, acknowledge: &Acknowledge) -> shard_outcome::Kind {
+        let Acknowledge { client_id, incarnation, epoch, completed: gone, pubrec_received, sent_up_to, events_acked_up_to, events_sent_up_to, closed } =
             acknowledge;
-        let Some(inbox) = self.fenced(client_id, Epoch(*incarnation), Epoch(*epoch)) else { return STALE };
+        let Some(inbox) = self.inbox_opened_by(client_id, Epoch(*incarnation), Epoch(*epoch)) else { return STALE };
         inbox.items.retain(|item| !gone.contains(&item.position));
-        for item in inbox.items.iter_mut().filter(|item| received.contains(&item.position)) {
+        for item in inbox.items.iter_mut().filter(|item| pubrec_received.contains(&item.position)) {
             item.received |= item.target.qos == 2;
         }
-        inbox.sent = inbox.sent.max(*sent.min(&(inbox.next_position - 1)));
-        inbox.events = inbox.events.max(*events);
-        inbox.events_sent = inbox.events_sent.max(*events_sent);
+        inbox.sent = inbox.sent.max(*sent_up_to.min(&(inbox.next_position - 1)));
+        inbox.events = inbox.events.max(*events_acked_up_to);
+        inbox.events_sent = inbox.events_sent.max(*events_sent_up_to);
         inbox.in_use &= !closed;
         done(0)
     }
 
-    fn receive(&mut self, receive: &Receive) -> outcome::Kind {
-        let Some(inbox) = self.fenced(&receive.client_id, Epoch(receive.incarnation), Epoch(receive.epoch)) else {
+    fn receive(&mut self, receive: &ReceiveQos2) -> shard_outcome::Kind {
+        let Some(inbox) = self.inbox_opened_by(&receive.client_id, Epoch(receive.incarnation), Epoch(receive.epoch)) else {
             return STALE;
         };
-        if !inbox.held.insert(receive.packet_id) {
+        if !inbox.inbound_qos2_ids.insert(receive.packet_id) {
             return done(0);
         }
-        inbox.handed += 1;
-        let origin = origin(&receive.client_id, Epoch(receive.incarnation), inbox.handed);
-        let expires_at = self.expiry(receive.expires_in);
-        let (here, others): (Vec<_>, Vec<_>) = receive.targets.iter().partition(|targets| targets.shard() == HERE);
+        inbox.inbound_qos2_count += 1;
+        let origin = origin(&receive.client_id, Epoch(receive.incarnation), inbox.inbound_qos2_count);
+        let expires_at = self.expiry(receive.expires_in_ms);
+        let (here, others): (Vec<_>, Vec<_>) = receive.targets.iter().partition(|targets| targets.shard() == THIS_SHARD);
         for targets in here {
             self.put(&receive.message, expires_at, &targets.targets);
         }
         if !others.is_empty() {
-            self.hand_ons.push((self.next_hand_on, payload(&receive.message), origin, others.len()));
-            self.next_hand_on += 1;
-            self.report.hand_ons = true;
+            self.handoffs.push((self.next_handoff_number, payload(&receive.message), origin, others.len()));
+            self.next_handoff_number += 1;
+            self.effects.handoffs = true;
         }
         done(1)
     }
 
-    fn retain(&mut self, retain: &Retain) -> outcome::Kind {
+    fn retain(&mut self, retain: &SetRetained) -> shard_outcome::Kind {
         if !self.is_new(retain.origin.as_ref(), true) {
             return done(0);
         }
-        let message = Message::decode(retain.message.clone()).unwrap();
+        let message = WireMessage::decode(retain.message.clone()).unwrap();
         let topic = String::from_utf8(message.topic.to_vec()).unwrap();
         self.retained.remove(&topic);
         if !message.payload.is_empty() {
-            self.retained.insert(topic, (retain.message.clone(), self.expiry(retain.expires_in)));
+            self.retained.insert(topic, (retain.message.clone(), self.expiry(retain.expires_in_ms)));
         }
         done(1)
     }

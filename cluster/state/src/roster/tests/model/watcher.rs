@@ -4,45 +4,45 @@ use std::sync::Arc;
 use rollcall_proto::ids::Seq;
 
 use super::*;
-use crate::roster::{Owner, RouteChange};
-use crate::routes::Routes;
+use crate::roster::{SessionOwner, RouteChange};
+use crate::routes::RouteTable;
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Presence {
+struct ClientPresence {
     online: Option<u64>,
     last: u64,
 }
 
 /// By filter and client id.
-type Live = BTreeMap<(Arc<str>, Arc<str>), (Owner, bool, SubscriptionOptions)>;
-type Kept = BTreeMap<(Arc<str>, Arc<str>), (u64, SubscriptionOptions)>;
+type LiveRoutes = BTreeMap<(Arc<str>, Arc<str>), (SessionOwner, bool, SubscriptionOptions)>;
+type DurableRoutes = BTreeMap<(Arc<str>, Arc<str>), (u64, SubscriptionOptions)>;
 
 /// What an outsider knows who reads effects only.
-pub(super) struct Watcher {
+pub(super) struct EffectsWatcher {
     seq: u64,
-    clients: BTreeMap<String, Presence>,
-    live: Live,
-    kept: Kept,
-    routes: Vec<Routes>,
+    clients: BTreeMap<String, ClientPresence>,
+    live: LiveRoutes,
+    kept: DurableRoutes,
+    routes: Vec<RouteTable>,
 }
 
-impl Watcher {
+impl EffectsWatcher {
     pub(super) fn new() -> Self {
-        Watcher {
+        EffectsWatcher {
             seq: 0,
             clients: BTreeMap::new(),
-            live: Live::new(),
-            kept: Kept::new(),
-            routes: NODES.iter().map(|node| Routes::new(*node)).collect(),
+            live: LiveRoutes::new(),
+            kept: DurableRoutes::new(),
+            routes: NODES.iter().map(|node| RouteTable::new(*node)).collect(),
         }
     }
 
-    pub(super) fn follow(&mut self, effects: &Effects) {
+    pub(super) fn observe(&mut self, effects: &RosterEffects) {
         for event in &effects.events {
-            self.hear(event);
+            self.observe_event(event);
         }
-        for change in &effects.routes {
-            self.route(change);
+        for change in &effects.route_changes {
+            self.observe_route_change(change);
             for routes in &mut self.routes {
                 routes.change(change);
             }
@@ -50,59 +50,59 @@ impl Watcher {
         let ends = effects
             .events
             .iter()
-            .filter(|event| event.epoch != 0 && matches!(event.body, Some(event::Body::Disconnected(_))));
+            .filter(|event| event.epoch != 0 && matches!(event.body, Some(lifecycle_event::Body::Disconnected(_))));
         let ends: Vec<_> = ends.map(|event| (event.client_id.clone(), event.epoch())).collect();
-        let lost: Vec<_> = effects.lost.iter().map(|lost| (lost.client_id.to_string(), lost.epoch)).collect();
+        let lost: Vec<_> = effects.lost_connections.iter().map(|lost| (lost.client_id.to_string(), lost.epoch)).collect();
         assert_eq!(ends, lost, "each lost connection is one event, and the other way round");
     }
 
-    fn hear(&mut self, event: &Event) {
+    fn observe_event(&mut self, event: &LifecycleEvent) {
         assert_eq!(event.seq, self.seq + 1, "a gap");
         self.seq = event.seq;
         let client = self.clients.entry(event.client_id.clone()).or_default();
         match event.body.as_ref().unwrap() {
-            event::Body::Connected(_) => {
+            lifecycle_event::Body::Connected(_) => {
                 assert_eq!(client.online, None, "connected twice: {event:?}");
                 assert!(event.epoch > client.last, "epochs rise: {event:?} after {client:?}");
-                *client = Presence { online: Some(event.epoch), last: event.epoch };
+                *client = ClientPresence { online: Some(event.epoch), last: event.epoch };
             }
-            event::Body::Disconnected(_) if event.epoch == 0 => {}
-            event::Body::Disconnected(_) => {
+            lifecycle_event::Body::Disconnected(_) if event.epoch == 0 => {}
+            lifecycle_event::Body::Disconnected(_) => {
                 assert_eq!(client.online.take(), Some(event.epoch), "{event:?}");
             }
-            event::Body::Subscribed(_) | event::Body::Unsubscribed(_) => {
+            lifecycle_event::Body::Subscribed(_) | lifecycle_event::Body::Unsubscribed(_) => {
                 assert_eq!(client.online, Some(event.epoch), "{event:?}");
             }
-            event::Body::Certificate(_) | event::Body::Client(_) => panic!("the model has no registry: {event:?}"),
+            lifecycle_event::Body::Certificate(_) | lifecycle_event::Body::Client(_) => panic!("the model has no registry: {event:?}"),
         }
     }
 
-    fn route(&mut self, change: &RouteChange) {
+    fn observe_route_change(&mut self, change: &RouteChange) {
         match change.clone() {
-            RouteChange::Add { filter, client_id, owner, options, durable, before } => {
+            RouteChange::AddLive { filter, client_id, owner, options, durable, before } => {
                 let known = self.live.insert((filter, client_id), (owner, durable, options));
                 assert_eq!(known, before.map(|before| (owner, durable, before)), "{change:?}");
             }
-            RouteChange::Remove { filter, client_id, owner, options, durable } => {
+            RouteChange::RemoveLive { filter, client_id, owner, options, durable } => {
                 let known = self.live.remove(&(filter, client_id));
                 assert_eq!(known, Some((owner, durable, options)), "{change:?}");
             }
-            RouteChange::Keep { filter, client_id, incarnation, options } => {
+            RouteChange::AddDurable { filter, client_id, incarnation, options } => {
                 let known = self.kept.insert((filter, client_id), (incarnation.0, options));
                 assert!(known.is_none_or(|known| known.0 == incarnation.0), "{change:?} without an end");
                 assert_ne!(known, Some((incarnation.0, options)), "{change:?} changes nothing");
             }
-            RouteChange::Unkeep { filter, client_id } => {
+            RouteChange::RemoveDurable { filter, client_id } => {
                 assert!(self.kept.remove(&(filter, client_id)).is_some(), "{change:?}");
             }
         }
     }
 
-    pub(super) fn agrees_with(&self, roster: &Roster) {
+    pub(super) fn assert_matches(&self, roster: &Roster) {
         assert_eq!(roster.seq(), Seq(self.seq));
-        let mut live = Live::new();
-        let mut kept = Kept::new();
-        for id in IDS {
+        let mut live = LiveRoutes::new();
+        let mut kept = DurableRoutes::new();
+        for id in CLIENT_IDS {
             let session = roster.session(id);
             let online = session.filter(|session| session.owner.is_some()).map(|session| session.epoch.0);
             assert_eq!(self.clients.get(id).copied().unwrap_or_default().online, online, "{id}");
@@ -123,21 +123,21 @@ impl Watcher {
         assert_eq!(self.kept, kept);
     }
 
-    pub(super) fn routes_are_those_of(&self, roster: &Roster) {
+    pub(super) fn assert_routes_match(&self, roster: &Roster) {
         for (routes, node) in self.routes.iter().zip(NODES) {
-            let mut rebuilt = Routes::new(node);
+            let mut rebuilt = RouteTable::new(node);
             for change in roster.routes() {
                 rebuilt.change(&change);
             }
             for topic in TOPICS {
-                assert_eq!(matched(routes, topic), matched(&rebuilt, topic), "{topic} on {node}");
+                assert_eq!(matching_routes(routes, topic), matching_routes(&rebuilt, topic), "{topic} on {node}");
             }
         }
     }
 }
 
 /// Every filter that matches; two of them may have the same subscribers.
-fn matched(routes: &Routes, topic: &str) -> Vec<String> {
+fn matching_routes(routes: &RouteTable, topic: &str) -> Vec<String> {
     let mut found = Vec::new();
     routes.for_each_match(topic, |route| found.push(format!("{route:?}")));
     found.sort();

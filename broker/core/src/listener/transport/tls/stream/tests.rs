@@ -9,9 +9,9 @@ use super::*;
 
 /// A server and a client that trusts it.
 fn configs(version: &'static SupportedProtocolVersion) -> (Arc<ServerConfig>, Arc<ClientConfig>) {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let cert: CertificateDer<'static> = made.cert.into();
-    let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
+    let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let cert: CertificateDer<'static> = generated.cert.into();
+    let key = PrivateKeyDer::try_from(generated.signing_key.serialize_der()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(cert.clone()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -27,12 +27,12 @@ async fn sockets() -> (TcpStream, TcpStream) {
     (listener.accept().await.unwrap().0, client)
 }
 
-fn held(stream: &TlsStream) -> usize {
-    stream.incoming.capacity() + stream.plain.capacity() + stream.outgoing.capacity()
+fn buffer_capacity(stream: &TlsStream) -> usize {
+    stream.incoming.capacity() + stream.plaintext.capacity() + stream.outgoing.capacity()
 }
 
 #[tokio::test]
-async fn a_megabyte_goes_both_ways_and_leaves_no_buffer() {
+async fn megabyte_round_trip_leaves_no_buffers_allocated() {
     let sent: Vec<u8> = (0..1_000_000_u32).map(|number| (number % 251) as u8).collect();
     for version in [&TLS12, &TLS13] {
         let (server, client) = configs(version);
@@ -49,13 +49,13 @@ async fn a_megabyte_goes_both_ways_and_leaves_no_buffer() {
             back
         });
         let mut stream = TlsStream::accept(server, socket).await.unwrap();
-        let mut came = vec![0; sent.len()];
-        stream.read_exact(&mut came).await.unwrap();
-        assert!(came == sent);
-        assert_eq!(held(&stream), 0);
-        stream.write_all(&came).await.unwrap();
+        let mut received = vec![0; sent.len()];
+        stream.read_exact(&mut received).await.unwrap();
+        assert!(received == sent);
+        assert_eq!(buffer_capacity(&stream), 0);
+        stream.write_all(&received).await.unwrap();
         stream.flush().await.unwrap();
-        assert_eq!(held(&stream), 0);
+        assert_eq!(buffer_capacity(&stream), 0);
         assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
         stream.shutdown().await.unwrap();
         assert!(client.await.unwrap() == sent);
@@ -63,7 +63,7 @@ async fn a_megabyte_goes_both_ways_and_leaves_no_buffer() {
 }
 
 #[tokio::test]
-async fn who_speaks_no_tls_is_told_so() {
+async fn plaintext_client_receives_an_alert() {
     let (server, _) = configs(&TLS13);
     let (socket, mut client) = sockets().await;
     client.write_all(b"\x10\x0e\x00\x04MQTT\x04\x02\x00\x3c\x00\x02ab").await.unwrap();
@@ -75,7 +75,7 @@ async fn who_speaks_no_tls_is_told_so() {
 }
 
 #[tokio::test]
-async fn a_client_that_goes_without_a_word_is_an_error() {
+async fn eof_without_close_notify_is_an_error() {
     let (server, client) = configs(&TLS13);
     let (socket, other) = sockets().await;
     let client = tokio::spawn(async move {
@@ -87,13 +87,13 @@ async fn a_client_that_goes_without_a_word_is_an_error() {
     });
     let mut stream = TlsStream::accept(server, socket).await.unwrap();
     client.await.unwrap();
-    let mut came = Vec::new();
-    let ended = stream.read_to_end(&mut came).await.unwrap_err();
-    assert_eq!((ended.kind(), &came[..]), (io::ErrorKind::UnexpectedEof, &b"last"[..]));
+    let mut received = Vec::new();
+    let error = stream.read_to_end(&mut received).await.unwrap_err();
+    assert_eq!((error.kind(), &received[..]), (io::ErrorKind::UnexpectedEof, &b"last"[..]));
 }
 
 #[tokio::test]
-async fn a_damaged_record_ends_the_stream_with_one_alert_after_what_came_before_it() {
+async fn corrupt_record_fails_with_one_alert_after_earlier_data() {
     for version in [&TLS12, &TLS13] {
         let (server, client) = configs(version);
         let (socket, other) = sockets().await;
@@ -103,22 +103,22 @@ async fn a_damaged_record_ends_the_stream_with_one_alert_after_what_came_before_
         let mut client = client.unwrap();
         let (socket, tls) = client.get_mut();
         let mut records = Vec::new();
-        for said in ["goodbye", "damaged"] {
-            io::Write::write_all(&mut tls.writer(), said.as_bytes()).unwrap();
+        for text in ["goodbye", "damaged"] {
+            io::Write::write_all(&mut tls.writer(), text.as_bytes()).unwrap();
             tls.write_tls(&mut records).unwrap();
         }
         *records.last_mut().unwrap() ^= 1;
         socket.write_all(&records).await.unwrap();
 
-        let mut came = Vec::new();
-        let ended = stream.read_to_end(&mut came).await.unwrap_err();
-        assert_eq!((ended.kind(), &came[..]), (io::ErrorKind::InvalidData, &b"goodbye"[..]));
+        let mut received = Vec::new();
+        let error = stream.read_to_end(&mut received).await.unwrap_err();
+        assert_eq!((error.kind(), &received[..]), (io::ErrorKind::InvalidData, &b"goodbye"[..]));
         // Although the client sends nothing more.
         let again = stream.read(&mut [0]).now_or_never().expect("it does not wait");
         assert_eq!(again.unwrap_err().kind(), io::ErrorKind::InvalidData);
         assert_eq!(stream.write(b"late").await.unwrap_err().kind(), io::ErrorKind::InvalidData);
         stream.shutdown().await.unwrap();
-        let told = client.read(&mut [0]).await.unwrap_err();
-        assert_eq!(told.to_string(), "received fatal alert: BadRecordMac");
+        let alert = client.read(&mut [0]).await.unwrap_err();
+        assert_eq!(alert.to_string(), "received fatal alert: BadRecordMac");
     }
 }

@@ -1,0 +1,188 @@
+//! The answers of servers that were written for EMQX 5 or for mosquitto-go-auth.
+
+use percent_encoding::percent_decode_str;
+use rollcall_config::access::GoAuthResponseMode;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use super::server::AuthServerResponse;
+use crate::emqx::RuleTopics;
+use crate::{PolicyAction, PolicyEffect, Policy, Proof};
+
+type ResponseFields = Map<String, Value>;
+
+/// Whether a server for mosquitto-go-auth says yes.
+pub fn parse_go_auth_response(reply: &AuthServerResponse, response: GoAuthResponseMode) -> Result<bool, String> {
+    if !(200..300).contains(&reply.status) {
+        return Ok(false);
+    }
+    Ok(match response {
+        GoAuthResponseMode::Status => true,
+        GoAuthResponseMode::Text => reply.body == b"ok",
+        // Go ignores the case of names, and many of these servers write `Ok`.
+        GoAuthResponseMode::Json => {
+            parse_json_object(&reply.body)?.iter().any(|(name, value)| name.eq_ignore_ascii_case("ok") && *value == true)
+        }
+    })
+}
+
+/// Whether a server for EMQX allows it, or `None` for `ignore`; and all fields of its answer.
+pub fn parse_emqx_response(reply: &AuthServerResponse) -> Result<(Option<bool>, ResponseFields), String> {
+    let fields = match reply.status {
+        200 if reply.is_form => parse_json_object(&reply.body).unwrap_or_else(|_| parse_form(&reply.body)),
+        200 => parse_json_object(&reply.body)?,
+        status => return Ok(((status == 204).then_some(true), ResponseFields::new())),
+    };
+    let result = match fields.get("result").and_then(Value::as_str) {
+        Some("allow") => Some(true),
+        Some("deny") => Some(false),
+        _ => None,
+    };
+    Ok((result, fields))
+}
+
+fn parse_json_object(body: &[u8]) -> Result<ResponseFields, String> {
+    serde_json::from_slice(body).map_err(|_| "the answer is not a JSON object".into())
+}
+
+fn parse_form(body: &[u8]) -> ResponseFields {
+    let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned();
+    let body = String::from_utf8_lossy(body);
+    let pairs = body.trim().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.map(|(name, value)| (decode(name), decode(value).into())).collect()
+}
+
+/// What EMQX's fields say about a client that is allowed.
+#[derive(Deserialize)]
+struct EmqxClientFields {
+    #[serde(default)]
+    is_superuser: Value,
+    client_attrs: Option<ResponseFields>,
+    /// Seconds since 1970.
+    expire_at: Option<u64>,
+    acl: Option<Vec<EmqxAclRule>>,
+}
+
+/// EMQX ignores other fields.
+#[derive(Deserialize)]
+struct EmqxAclRule {
+    permission: PolicyEffect,
+    action: String,
+    topic: Option<String>,
+    #[serde(default)]
+    topics: Vec<String>,
+    #[serde(default)]
+    qos: Value,
+    #[serde(default)]
+    retain: Value,
+}
+
+/// # Errors
+/// If a field cannot be used.
+pub fn build_proof(fields: ResponseFields) -> Result<Proof, String> {
+    let allowed: EmqxClientFields = serde_json::from_value(Value::Object(fields)).map_err(|error| error.to_string())?;
+    // These brokers have no permission to connect, so `access.default` is only about topics for such a client.
+    let mut policies = vec![Policy::new(PolicyEffect::Allow, PolicyAction::Connect, Vec::new())];
+    for rule in allowed.acl.unwrap_or_default() {
+        policies.extend(rule.to_policies()?);
+    }
+    let attributes = allowed.client_attrs.into_iter().flatten();
+    Ok(Proof {
+        is_superuser: is_true(&allowed.is_superuser),
+        attributes: attributes
+            .filter_map(|(name, value)| Some((format!("Claim.{name}"), value.as_str()?.to_owned())))
+            .collect(),
+        policies: policies.into(),
+        expires_at: allowed.expire_at.map(|seconds| seconds.min(u32::MAX.into()) * 1_000),
+        ..Proof::of_bearer()
+    })
+}
+
+/// A number, also if it is written as a string.
+fn as_integer(value: &Value) -> Option<u64> {
+    value.as_u64().or_else(|| value.as_str()?.parse().ok())
+}
+
+fn is_true(value: &Value) -> bool {
+    *value == true || *value == "true" || as_integer(value).is_some_and(|number| number >= 1)
+}
+
+impl EmqxAclRule {
+    /// One level, a list, or levels with commas between them. Empty stands for all.
+    fn qos(&self) -> Result<Vec<u8>, String> {
+        let levels = match &self.qos {
+            Value::Null => Vec::new(),
+            Value::String(text) => text.split(',').map(Value::from).collect(),
+            Value::Array(levels) => levels.clone(),
+            level => vec![level.clone()],
+        };
+        let levels = levels.iter().map(|level| u8::try_from(as_integer(level)?).ok()).collect::<Option<_>>();
+        levels.ok_or_else(|| format!("acl: qos: {} is not a list of 0, 1 and 2", self.qos))
+    }
+
+    fn retain(&self) -> Result<Option<bool>, String> {
+        match (&self.retain, self.retain.as_str(), as_integer(&self.retain)) {
+            (Value::Null, ..) | (_, Some("all"), _) => Ok(None),
+            (Value::Bool(true), ..) | (_, Some("true"), _) | (.., Some(1)) => Ok(Some(true)),
+            (Value::Bool(false), ..) | (_, Some("false"), _) | (.., Some(0)) => Ok(Some(false)),
+            (other, ..) => Err(format!("acl: retain: {other} is none of true, false and \"all\"")),
+        }
+    }
+
+    fn to_policies(&self) -> Result<Vec<Policy>, String> {
+        let actions = match self.action.as_str() {
+            "publish" | "pub" => vec![PolicyAction::Publish],
+            "subscribe" | "sub" => vec![PolicyAction::Subscribe],
+            "all" => vec![PolicyAction::Publish, PolicyAction::Subscribe],
+            other => return Err(format!("acl: {other:?} is none of publish, subscribe and all")),
+        };
+        if self.qos.as_array().is_some_and(Vec::is_empty) {
+            // In EMQX, such a rule matches nothing.
+            return Ok(Vec::new());
+        }
+        let qos = self.qos()?;
+        let retain = if actions == [PolicyAction::Subscribe] { None } else { self.retain()? };
+        let mut topics = RuleTopics::new(self.permission).with_attributes();
+        self.topic.iter().chain(&self.topics).for_each(|topic| topics.add(topic));
+        let policies = topics.into_policies().into_iter().map(|(matching, resources)| {
+            let plain = Policy::new(self.permission, PolicyAction::Publish, resources);
+            let policy = Policy { actions: actions.clone(), matching, qos: qos.clone(), retain, ..plain };
+            policy.check().map(|()| policy)
+        });
+        policies.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn parse_conditions(extra: Value) -> Result<(Vec<u8>, Option<bool>), String> {
+        let mut rule = json!({ "permission": "allow", "action": "publish", "topic": "a/#" });
+        rule.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
+        let proof = build_proof(ResponseFields::from_iter([("acl".to_owned(), json!([rule]))]))?;
+        Ok((proof.policies[1].qos.clone(), proof.policies[1].retain))
+    }
+
+    /// The forms are those of `emqx_authz_rule_raw.erl` in EMQX 5.8.9.
+    #[test]
+    fn acl_rules_parse_in_every_form_that_emqx_accepts() {
+        assert_eq!(parse_conditions(json!({ "qos": 1, "retain": "all", "id": 7 })), Ok((vec![1], None)));
+        assert_eq!(parse_conditions(json!({ "qos": "0,1", "retain": 0 })), Ok((vec![0, 1], Some(false))));
+        assert_eq!(parse_conditions(json!({ "qos": ["1", 2], "retain": "true" })), Ok((vec![1, 2], Some(true))));
+        assert_eq!(parse_conditions(json!({ "qos": null, "retain": "1" })), Ok((vec![], Some(true))));
+        for bad in [json!({ "qos": 3 }), json!({ "qos": "one" }), json!({ "retain": 2 })] {
+            assert!(parse_conditions(bad.clone()).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn form_encoded_response_is_parsed() {
+        let reply = AuthServerResponse { status: 200, is_form: true, body: b"result=allow&is_superuser=2&note=a+b%21".to_vec() };
+        let (result, fields) = parse_emqx_response(&reply).expect("a form");
+        assert_eq!((result, &fields["note"]), (Some(true), &json!("a b!")));
+        assert!(build_proof(fields).expect("a proof").is_superuser);
+    }
+}

@@ -1,0 +1,138 @@
+//! What a policy says to one client.
+
+use rollcall_proto::packet::QoS;
+use rollcall_proto::topic;
+
+use super::{PolicyAction, CLIENT_ID_VARIABLE, ESCAPED_DOLLAR, PolicyEffect, ResourceMatch, Policy, USERNAME_VARIABLE, expand_variables};
+use crate::Principal;
+use crate::principal::{RuleSubject, matches_name_pattern};
+
+/// A policy with its variables replaced for one client.
+#[derive(Clone, Debug)]
+pub struct ResolvedPolicy {
+    pub effect: PolicyEffect,
+    publish: bool,
+    subscribe: bool,
+    pub receive: bool,
+    matching: Option<ResourceMatch>,
+    matches_all_topics: bool,
+    resources: Vec<String>,
+    /// A resource with a variable that has no usable value for this client.
+    pub unresolved_resource: Option<String>,
+    qos: Vec<u8>,
+    retain: Option<bool>,
+}
+
+impl ResolvedPolicy {
+    pub fn has_topic_actions(&self) -> bool {
+        self.publish || self.subscribe || self.receive
+    }
+
+    pub fn matches_publish(&self, topic: &str, qos: QoS, retain: bool) -> bool {
+        self.publish && self.matches_message(topic, qos, retain)
+    }
+
+    pub fn matches_receive(&self, topic: &str, qos: QoS, retain: bool) -> bool {
+        self.receive && self.matches_message(topic, qos, retain)
+    }
+
+    fn matches_message(&self, topic: &str, qos: QoS, retain: bool) -> bool {
+        let matches = |resource: &String| match self.matching {
+            Some(ResourceMatch::Exact) => resource == topic,
+            Some(ResourceMatch::Within) | None => topic::matches(resource, topic),
+        };
+        self.matches_qos(qos)
+            && self.retain.is_none_or(|wanted| wanted == retain)
+            && (self.matches_all_topics || self.resources.iter().any(matches))
+    }
+
+    /// To allow a subscription, the policy must cover all topics that the filter matches. To deny it, one is enough.
+    pub fn matches_subscribe(&self, filter: &str, qos: QoS) -> bool {
+        let matches = |resource: &String| match (self.matching, self.effect) {
+            (Some(ResourceMatch::Exact), _) => resource == filter,
+            (Some(ResourceMatch::Within), _) | (None, PolicyEffect::Allow) => topic::covers(resource, filter),
+            (None, PolicyEffect::Deny) => topic::overlap(resource, filter),
+        };
+        self.subscribe && self.matches_qos(qos) && (self.matches_all_topics || self.resources.iter().any(matches))
+    }
+
+    fn matches_qos(&self, qos: QoS) -> bool {
+        self.qos.is_empty() || self.qos.contains(&(qos as u8))
+    }
+}
+
+impl Policy {
+    /// The one user or client that it is about, if it is about one alone.
+    pub fn exact_subject(&self) -> Option<RuleSubject<'_>> {
+        RuleSubject::from_patterns(&self.username, &self.client_id, self.literal)
+    }
+
+    /// The username that counts for this policy: without proof, only for one that denies.
+    fn effective_username<'a>(&self, principal: Principal<'a>) -> Option<&'a str> {
+        principal.username.filter(|_| principal.is_proven || self.effect == PolicyEffect::Deny)
+    }
+
+    /// Whether this policy is about the client at all.
+    pub fn applies_to(&self, principal: Principal<'_>) -> bool {
+        let matches = |pattern: &Option<String>, text: Option<&str>| {
+            pattern.as_ref().is_none_or(|pattern| text.is_some_and(|text| matches_name_pattern(pattern, self.literal, text)))
+        };
+        matches(&self.username, self.effective_username(principal))
+            && matches(&self.client_id, Some(principal.client_id))
+            && self.anonymous.is_none_or(|anonymous| anonymous != (principal.is_proven && principal.username.is_some()))
+            && self.ip.as_ref().is_none_or(|ip| ip.contains(principal.address))
+            && (self.listeners.is_empty() || self.listeners.iter().any(|name| name == principal.listener))
+            && self.file.as_ref().is_none_or(|file| file.applies_to(principal.listener))
+    }
+
+    /// The policy with the client's values in place of its variables.
+    pub fn resolve_for(&self, principal: Principal<'_>) -> ResolvedPolicy {
+        let matches_all_topics = self.resources.is_empty();
+        let value = |name: &str| match name {
+            USERNAME_VARIABLE => self.effective_username(principal),
+            CLIENT_ID_VARIABLE => Some(principal.client_id),
+            other => principal.attributes.iter().find_map(|attributes| attributes.get(other)).map(String::as_str),
+        };
+        // A value with characters that mean something in a filter counts as missing.
+        let plain = |name: &str| value(name).filter(|text| !text.is_empty() && !text.contains(['/', '+', '#']));
+        let mut resources = Vec::with_capacity(self.resources.len());
+        let mut unresolved_resource = None;
+        for resource in &self.resources {
+            match expand_variables(resource, plain).filter(|expanded| expanded.starts_with('$') == is_reserved(resource)) {
+                Some(expanded) => resources.push(expanded),
+                None => {
+                    unresolved_resource = Some(resource.clone());
+                    if self.effect == PolicyEffect::Deny {
+                        resources.extend(widen_denied_resource(resource, value));
+                    }
+                }
+            }
+        }
+        ResolvedPolicy {
+            effect: self.effect,
+            publish: self.actions.contains(&PolicyAction::Publish),
+            subscribe: self.actions.contains(&PolicyAction::Subscribe),
+            receive: self.actions.contains(&PolicyAction::Receive),
+            matching: self.matching,
+            matches_all_topics,
+            resources,
+            unresolved_resource,
+            qos: self.qos.clone(),
+            retain: self.retain,
+        }
+    }
+}
+
+/// Whether the resource is for topics like `$events/…`, whatever values its variables have.
+fn is_reserved(resource: &str) -> bool {
+    resource.starts_with('$') && !resource.starts_with("${") || resource.starts_with(ESCAPED_DOLLAR)
+}
+
+/// What is denied if a variable has no usable value: all values in its place, and also the value itself if it has
+/// several levels.
+fn widen_denied_resource<'a>(resource: &str, value: impl Fn(&str) -> Option<&'a str>) -> impl Iterator<Item = String> {
+    let any =
+        resource.split('/').map(|level| if level.contains("${") { "+" } else { level }).collect::<Vec<_>>().join("/");
+    let itself = expand_variables(resource, |name| value(name).filter(|text| !text.contains(['+', '#'])));
+    itself.into_iter().chain([any])
+}

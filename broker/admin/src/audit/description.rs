@@ -1,0 +1,141 @@
+//! What a request asks for, in words.
+
+use axum::extract::Query;
+use axum::http::Uri;
+use percent_encoding::percent_decode_str;
+
+use crate::sessions::KickQuery;
+
+/// What the entries of a list are called.
+const COLLECTION_NOUNS: [(&str, &str); 13] = [
+    ("users", "the user"),
+    ("policies", "the policy"),
+    ("block-rules", "the block rule"),
+    ("client-groups", "the group of clients"),
+    ("topic-spaces", "the topic space"),
+    ("permission-bindings", "the permission binding"),
+    ("clients", "the registered client"),
+    ("ca-certificates", "the authority"),
+    ("device-certificates", "the device certificate"),
+    ("sinks", "the sink"),
+    ("products", "the product"),
+    ("campaigns", "the campaign"),
+    ("nodes", "the node"),
+];
+
+/// Requests with words of their own. `{}` stands for a name in the path.
+const ROUTE_TEMPLATES: [(&str, &str, &str); 27] = [
+    ("GET", "backup", "take a backup"),
+    ("POST", "signin", "sign in with a token"),
+    ("DELETE", "signin", "sign out"),
+    ("PUT", "limits", "change the limits on connections"),
+    ("POST", "reload", "reload the configuration"),
+    ("POST", "rebalance", "spread the clients evenly over the nodes"),
+    ("POST", "publish", "publish a message"),
+    ("POST", "import", "import data from another broker"),
+    ("POST", "rrpc", "send a request to a device"),
+    ("DELETE", "retained", "clear retained messages"),
+    ("DELETE", "sessions/{}", "disconnect {}"),
+    ("POST", "sessions", "disconnect, block or forget several clients"),
+    ("POST", "ca-certificates", "add an authority"),
+    ("POST", "ca-certificates/registration-code", "ask for the registration code for a new authority"),
+    ("PUT", "ca-certificates/{}/crl", "import the revocation list of the authority {}"),
+    ("POST", "device-certificates", "add a device certificate"),
+    ("POST", "sinks/{}/dead-letters/retry", "send the dead letters of the sink {} again"),
+    ("POST", "sinks/{}/pause", "pause the sink {}"),
+    ("POST", "sinks/{}/resume", "resume the sink {}"),
+    ("POST", "sinks/{}/replay", "replay the sink {}"),
+    ("POST", "sinks/{}/test", "test the sink {}"),
+    ("DELETE", "sinks/{}/dead-letters", "delete the dead letters of the sink {}"),
+    ("PUT", "products/{}/devices/{}", "save the device {}/{}"),
+    ("DELETE", "products/{}/devices/{}", "remove the device {}/{}"),
+    ("POST", "products/{}/devices/import", "import devices of the product {}"),
+    ("PUT", "products/{}/firmware/{}", "upload firmware of the product {}: {}"),
+    ("DELETE", "products/{}/firmware/{}", "remove firmware of the product {}: {}"),
+];
+
+/// The same for EMQX's API. `*` stands for a part of the path that is not told.
+const EMQX_ROUTE_TEMPLATES: [(&str, &str, &str); 7] = [
+    ("POST", "/api/v5/login", "sign in with an API key"),
+    ("DELETE", "/api/v5/clients/{}", "end the session of {}"),
+    ("POST", "/api/v5/authentication/*/users", "add a user"),
+    ("PUT", "/api/v5/authentication/*/users/{}", "save the user {}"),
+    ("DELETE", "/api/v5/authentication/*/users/{}", "remove the user {}"),
+    ("POST", "/api/v5/banned", "add a block rule"),
+    ("DELETE", "/api/v5/banned/*/{}", "remove the block rules for {}"),
+];
+
+/// A route that has no words yet is shown as it is.
+pub fn describe_request(method: &str, uri: &Uri) -> String {
+    let path = uri.path();
+    // Parsed as the handler does, so that no other spelling of the query hides what is done.
+    let is_purge = method == "DELETE" && Query::<KickQuery>::try_from_uri(uri).is_ok_and(|query| query.purge);
+    if let Some(name) = path.strip_prefix("/api/v1/sessions/").filter(|_| is_purge) {
+        return format!("end the session of {}", decoded(name));
+    }
+    let relative_path = path.trim_start_matches("/api/v1/");
+    let describe_route = |(route_method, route, template): &(&str, &str, &str)| {
+        let names = if *route_method == method { match_route(route, relative_path) } else { None };
+        names.map(|names| fill_template(template, &names))
+    };
+    if let Some(description) = ROUTE_TEMPLATES.iter().chain(&EMQX_ROUTE_TEMPLATES).find_map(describe_route) {
+        return description;
+    }
+    let parts: Vec<&str> = relative_path.split('/').collect();
+    let verb = match (method, parts.len()) {
+        ("PUT", 2) => Some("save"),
+        ("DELETE", 2) => Some("remove"),
+        ("POST", 3) => Some(parts[2]),
+        _ => None,
+    };
+    let noun = COLLECTION_NOUNS.iter().find(|(list, _)| *list == parts[0]).map(|(_, noun)| noun);
+    match (verb, noun) {
+        (Some(verb), Some(noun)) => format!("{verb} {noun} {}", decoded(parts[1])),
+        _ => format!("{method} {path}"),
+    }
+}
+
+/// What stands in a path where its route has `{}`; `None` if it is another route.
+fn match_route(route: &str, path: &str) -> Option<Vec<String>> {
+    let mut expected = route.split('/');
+    let mut actual = path.split('/');
+    let mut names = Vec::new();
+    loop {
+        match (expected.next(), actual.next()) {
+            (None, None) => return Some(names),
+            (Some("{}"), Some(name)) => names.push(decoded(name)),
+            (Some(expected), Some(actual)) if expected == "*" || expected == actual => {}
+            _ => return None,
+        }
+    }
+}
+
+fn fill_template(template: &str, names: &[String]) -> String {
+    names.iter().fold(template.to_owned(), |text, name| text.replacen("{}", &name.replace("{}", ""), 1))
+}
+
+fn decoded(name: &str) -> String {
+    percent_decode_str(name).decode_utf8_lossy().into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_get_human_readable_descriptions() {
+        for (method, path, expected) in [
+            ("PUT", "users/eve%20b", "save the user eve b"),
+            ("DELETE", "sessions/pump-7", "disconnect pump-7"),
+            ("POST", "nodes/node-1/drain", "drain the node node-1"),
+            ("POST", "device-certificates/1b/revoke", "revoke the device certificate 1b"),
+            ("PUT", "products/a/devices/b", "save the device a/b"),
+            ("DELETE", "sessions/a?purge=true", "end the session of a"),
+            ("DELETE", "sessions/a?%70urge=%74rue", "end the session of a"),
+            ("PUT", "limits", "change the limits on connections"),
+            ("POST", "something/new", "POST /api/v1/something/new"),
+        ] {
+            assert_eq!(describe_request(method, &format!("/api/v1/{path}").parse().expect("a URI")), expected);
+        }
+    }
+}

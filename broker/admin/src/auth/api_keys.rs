@@ -1,0 +1,129 @@
+//! The keys for `/api/v5`, in the format of EMQX's bootstrap file: `FILE_NAME_FORMAT:SECRET:ROLE` on each line.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use rollcall_util::clock::wall_ms;
+use rollcall_util::text::{self, hex};
+use sha2::{Digest as _, Sha256};
+use subtle::ConstantTimeEq as _;
+
+use super::role::Role;
+
+/// Keys in one file.
+const MAX_API_KEYS: usize = 1_000;
+/// Marks a secret as EMQX stores it, in hexadecimal: the salt, then SHA-256 of salt and secret.
+const HASHED_SECRET_PREFIX: &str = "$emqx$";
+const SALT_DIGITS: usize = 8;
+const DIGEST_DIGITS: usize = 64;
+
+pub struct ApiKey {
+    pub role: Role,
+    /// EMQX's role `publisher`.
+    pub is_publish_only: bool,
+    salt: u32,
+    /// In lowercase hexadecimal.
+    pub(super) digest: String,
+    /// In seconds since 1970.
+    expires_at_secs: u64,
+}
+
+impl ApiKey {
+    /// The fields after the name. An error quotes none of them: any may be a part of the secret.
+    fn parse(secret: &str, rest: &[&str]) -> Result<Self, &'static str> {
+        let (role, is_publish_only) = match rest.first().copied() {
+            None | Some("administrator") => (Role::Admin, false),
+            Some("operator") => (Role::Operator, false),
+            Some("publisher") => (Role::Operator, true),
+            Some("viewer") => (Role::Viewer, false),
+            Some(_) => return Err("the role must be administrator, operator, publisher or viewer"),
+        };
+        let expires_at_secs = match rest {
+            [] | [_] => Some(u64::MAX),
+            [_, last] => last.strip_prefix("expires=").and_then(|seconds| seconds.parse().ok()),
+            _ => None,
+        };
+        let expires_at_secs = expires_at_secs.ok_or("only expires=SECONDS may follow the role; scopes are not supported")?;
+        let (salt, digest) = match secret.strip_prefix(HASHED_SECRET_PREFIX) {
+            Some(hash) => parse_salted_hash(hash).ok_or("$emqx$ must be followed by 72 hexadecimal digits")?,
+            None => (0, hash_secret(0, secret)),
+        };
+        Ok(Self { role, is_publish_only, salt, digest, expires_at_secs })
+    }
+}
+
+fn parse_salted_hash(hash: &str) -> Option<(u32, String)> {
+    let (salt, digest) = hash.split_at_checked(SALT_DIGITS)?;
+    let is_well_formed = digest.len() == DIGEST_DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit());
+    is_well_formed.then_some((u32::from_str_radix(salt, 16).ok()?, digest.to_ascii_lowercase()))
+}
+
+fn hash_secret(salt: u32, secret: &str) -> String {
+    hex(&Sha256::new().chain_update(salt.to_be_bytes()).chain_update(secret).finalize())
+}
+
+/// By name.
+#[derive(Default)]
+pub struct ApiKeys(BTreeMap<String, ApiKey>);
+
+impl ApiKeys {
+    /// # Errors
+    /// Why the file cannot be read, or what is wrong on which line.
+    pub fn read(path: &Path) -> Result<Self, String> {
+        Self::parse(&text::read(path).map_err(|error| error.to_string())?)
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let mut keys = Self::default();
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+            if !line.is_empty() && !line.starts_with('#') {
+                keys.add_line(line).map_err(|why| format!("line {number}: {why}"))?;
+            }
+        }
+        Ok(keys)
+    }
+
+    fn add_line(&mut self, line: &str) -> Result<(), String> {
+        let fields: Vec<&str> = line.split(':').map(str::trim).collect();
+        let (name, key) = match &fields[..] {
+            [name, secret, rest @ ..] if !name.is_empty() && !secret.is_empty() => (name, ApiKey::parse(secret, rest)?),
+            _ => return Err("write NAME:SECRET or NAME:SECRET:ROLE".into()),
+        };
+        if self.0.insert((*name).to_owned(), key).is_some() {
+            return Err("an earlier line has the same name".into());
+        }
+        if self.0.len() > MAX_API_KEYS { Err(format!("a file may have {MAX_API_KEYS} keys")) } else { Ok(()) }
+    }
+
+    /// The key with this name, unless it has expired.
+    pub fn get(&self, name: &str) -> Option<&ApiKey> {
+        self.0.get(name).filter(|key| key.expires_at_secs >= wall_ms() / 1000)
+    }
+
+    /// The same, if this is its secret.
+    pub fn verify(&self, name: &str, secret: &str) -> Option<&ApiKey> {
+        self.get(name).filter(|key| hash_secret(key.salt, secret).as_bytes().ct_eq(key.digest.as_bytes()).into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parse_error_names_the_line_without_leaking_the_secret() {
+        for invalid_line in [
+            "s3cret",
+            ":s3cret",
+            "b:",
+            "a:s3cret",
+            "b:half:s3cret",
+            "b:$emqx$s3cret",
+            "b:s3cret:viewer:monitoring",
+            "b:s3cret:viewer:expires=1:more",
+        ] {
+            let error = ApiKeys::parse(&format!("# keys\na:good\n{invalid_line}\n")).err().expect(invalid_line);
+            assert!(error.starts_with("line 3: ") && !error.contains("s3cret"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! What only one node can tell: its log, and its configuration.
+
+use axum::http::Uri;
+use axum::response::{IntoResponse as _, Response};
+use axum::{Json, extract::State};
+use rollcall_config::SettingView;
+use rollcall_proto::ids::NodeId;
+use rollcall_telemetry::log_tail::{TailLine, MAX_TAIL_LINES, LOG_TAIL};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use tracing::Level;
+use utoipa::{IntoParams, ToSchema};
+
+use super::nodes::node_id_by_name;
+use crate::extract::{ApiPath, ApiQuery};
+use crate::problem::Problem;
+use crate::state::AdminState;
+use crate::{paging, relay};
+
+/// The node with this name; `None` if it is the one that answers.
+fn remote_node_id(state: &AdminState, name: &str) -> Result<Option<NodeId>, Problem> {
+    let cluster = state.cluster()?;
+    let node = node_id_by_name(&cluster.roster(), name)?;
+    Ok((node != cluster.node_id()).then_some(node))
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct LogQuery {
+    /// Only lines that are at least as important: `error`, `warn`, `info`, `debug` or `trace`.
+    level: Option<String>,
+    /// Only lines that contain this, in small or capital letters.
+    search: Option<String>,
+    /// Only the last lines: 1 to 5000, 100 by default.
+    limit: Option<usize>,
+}
+
+/// The last lines of a node's log.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Log)] pub struct LogLineList {
+    /// The oldest comes first.
+    items: Vec<LogLine>,
+    /// Always null: the whole list is on one page.
+    next: Option<String>,
+}
+
+/// A line of a log.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct LogLine {
+    /// Milliseconds since 1970.
+    at: u64,
+    /// `error`, `warn`, `info`, `debug` or `trace`.
+    level: String,
+    /// The part of the program; `audit` for requests that may change something.
+    target: String,
+    /// What has happened.
+    message: String,
+    /// The details, by their names.
+    #[schema(value_type = Object)]
+    fields: Map<String, Value>,
+}
+
+impl LogLine {
+    fn new(line: &TailLine) -> Self {
+        let all: Map<String, Value> = serde_json::from_str(&line.json).unwrap_or_default();
+        let text = |name: &str| all.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
+        let target = text("target");
+        let message = text("message");
+        let is_detail = |name: &str| !["timestamp", "level", "target", "message"].contains(&name);
+        let fields = all.into_iter().filter(|(name, _)| is_detail(name)).collect();
+        LogLine { at: line.at_ms, level: line.level.to_string().to_lowercase(), target, message, fields }
+    }
+}
+
+/// Returns the last lines of a node's log.
+///
+/// The node keeps up to 5000 lines and 2 MiB in memory. They may name clients and topics, so this needs the role operator.
+#[utoipa::path(
+    get, operation_id = "log", path = "/api/v1/nodes/{name}/log", tag = "nodes",
+    params(("name" = String, Path, description = "The node"), LogQuery),
+    responses(
+        (status = 200, description = "The lines", body = LogLineList),
+        (status = 400, description = "A query parameter is unknown or has a wrong value", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "There is no such node", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "The node cannot be reached", body = Problem, content_type = "application/problem+json"),
+    )
+)]
+pub async fn get_node_log(
+    State(state): State<AdminState>,
+    ApiPath(name): ApiPath<String>,
+    ApiQuery(query): ApiQuery<LogQuery>,
+    uri: Uri,
+) -> Result<Response, Problem> {
+    if let Some(node) = remote_node_id(&state, &name)? {
+        return relay::forward_get(&state, node, relay::path_and_query(&uri)).await;
+    }
+    let level = match &query.level {
+        Some(level) => level.parse().map_err(|_| {
+            Problem::bad_request(format!("level={level}: it must be error, warn, info, debug or trace"))
+        })?,
+        None => Level::TRACE,
+    };
+    let limit = paging::validate_limit(query.limit, MAX_TAIL_LINES)?;
+    let lines = LOG_TAIL.find(level, query.search.as_deref().unwrap_or_default(), limit);
+    Ok(Json(LogLineList { items: lines.iter().map(LogLine::new).collect(), next: None }).into_response())
+}
+
+/// All keys of the configuration.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Settings)] pub struct SettingList {
+    items: Vec<SettingView>,
+    /// Always null: the whole list is on one page.
+    next: Option<String>,
+}
+
+/// Returns the configuration that is in force on a node, without secrets.
+#[utoipa::path(
+    get, operation_id = "configuration", path = "/api/v1/nodes/{name}/configuration", tag = "nodes",
+    params(("name" = String, Path, description = "The node")),
+    responses(
+        (status = 200, description = "All keys and their values", body = SettingList),
+        (status = 404, description = "There is no such node", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "The node cannot be reached", body = Problem, content_type = "application/problem+json"),
+    )
+)]
+pub async fn get_node_configuration(
+    State(state): State<AdminState>,
+    ApiPath(name): ApiPath<String>,
+    uri: Uri,
+) -> Result<Response, Problem> {
+    if let Some(node) = remote_node_id(&state, &name)? {
+        return relay::forward_get(&state, node, relay::path_and_query(&uri)).await;
+    }
+    Ok(Json(SettingList { items: state.reloader()?.settings(), next: None }).into_response())
+}

@@ -1,0 +1,258 @@
+//! Messages as they are published, for somebody who looks on.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{ConnectInfo, State};
+use axum::{Extension, response::Response};
+use bytes::{BufMut as _, Bytes, BytesMut};
+use bytestring::ByteString;
+use futures_util::stream;
+use parking_lot::Mutex;
+use rollcall_core::connection::reader::{self, RetainedReader, ReaderOptions};
+use rollcall_core::router::internal_session::InternalSession;
+use rollcall_proto::message::Delivery;
+use rollcall_proto::packet::QoS;
+use rollcall_proto::topic::{self, TopicFilter};
+use rollcall_util::clock::wall_ms;
+use serde::Serialize;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{
+    events::{SSE_KEEP_ALIVE_INTERVAL, SSE_KEEP_ALIVE_COMMENT, sse_response},
+    extract::ApiQuery,
+    message::MessageView,
+    problem::Problem,
+    state::{AdminState, MAX_MESSAGE_STREAMS},
+};
+
+const MAX_FILTERS: usize = 100;
+/// Bytes of a payload that are sent.
+const MAX_PAYLOAD_BYTES: usize = 1 << 20;
+/// Bytes that wait for a client that is slow. What comes then is dropped, and counted.
+const MAX_BUFFERED_BYTES: usize = 8 << 20;
+/// For so long messages are gathered, so that many go out together.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "it only describes the query, whose names may be repeated")]
+struct MessagesQuery {
+    /// A topic, or a filter such as `plant/7/#`. Repeat it for up to 100 filters.
+    filter: Vec<String>,
+    /// The highest QoS at which messages come: 0, 1 or 2. One for all filters, or one for each of them. By default 2, so
+    /// that each message has the QoS it was published with.
+    qos: Option<Vec<u8>>,
+    /// Whether the messages that are retained already come, too.
+    retained: Option<bool>,
+}
+
+/// A message in a stream.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ReceivedView {
+    #[serde(flatten)]
+    message: MessageView,
+    /// Whether only the first megabyte of the payload is here.
+    truncated: bool,
+    /// Whether it was published as retained.
+    retain: bool,
+    /// When this node got the message, in milliseconds since 1970. Null if it was retained before the stream began.
+    received_at: Option<u64>,
+}
+
+/// Streams messages from all nodes as they are published.
+///
+/// Each is a `data` line with JSON. If the client reads too slowly, messages are dropped: then there is an event `dropped`, which
+/// says how many. Messages for a single client are not in the stream, nor are lifecycle events.
+///
+/// The stream has a session of its own, with a client id that begins with `$messages/`. It counts towards no limit and is not
+/// among the sessions, but there are events about it.
+#[utoipa::path(
+    get, operation_id = "messages", path = "/api/v1/messages", tag = "messages", params(MessagesQuery),
+    responses(
+        (status = 200, description = "A stream of messages", body = ReceivedView, content_type = "text/event-stream"),
+        (status = 400, description = "A filter is missing or not valid, or a query parameter is unknown", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "The node cannot serve clients, or has too many streams", body = Problem, content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn stream_messages(
+    State(state): State<AdminState>,
+    peer: Option<Extension<ConnectInfo<SocketAddr>>>,
+    ApiQuery(query): ApiQuery<Vec<(String, String)>>,
+) -> Result<Response, Problem> {
+    let request = parse_query(&query)?;
+    let cluster = state.cluster()?;
+    cluster.readiness().map_err(|reason| Problem::not_ready(reason.to_string()))?;
+    let permit = state.message_stream_permits.clone().try_acquire_owned();
+    let permit = permit.map_err(|_| Problem::too_many_message_streams(MAX_MESSAGE_STREAMS))?;
+    let peername = peer.map(|Extension(ConnectInfo(peer))| peer.to_string()).unwrap_or_default();
+    let (session, retained) = reader::open(cluster, state.router()?, peername, request).await?;
+    let buffer = Arc::new(StreamBuffer::default());
+    let mut pump_task = JoinSet::new();
+    pump_task.spawn(pump_messages(session, retained, buffer.clone()));
+    let reader = SseMessageStream { buffer, _pump_task: pump_task, _permit: permit };
+    let chunks = stream::unfold(reader, |reader| async move { Some((reader.buffer.next_chunk().await?, reader)) });
+    Ok(sse_response("messages", chunks))
+}
+
+/// One stream. Its session ends when this is dropped.
+struct SseMessageStream {
+    buffer: Arc<StreamBuffer>,
+    _pump_task: JoinSet<()>,
+    _permit: OwnedSemaphorePermit,
+}
+
+fn parse_query(query: &[(String, String)]) -> Result<ReaderOptions, Problem> {
+    let mut filters = Vec::new();
+    let mut qos = Vec::new();
+    let mut retained = false;
+    for (name, value) in query {
+        let reject = |reason: &str| Problem::bad_request(format!("{name}={value}: {reason}"));
+        match name.as_str() {
+            "filter" => {
+                let filter = TopicFilter::parse(value).map_err(|error| reject(&error.to_string()))?;
+                if filter.group.is_some() {
+                    return Err(reject("a shared subscription would take messages from its other members"));
+                }
+                if topic::is_event_topic(value) {
+                    return Err(reject("GET /api/v1/events has the events"));
+                }
+                filters.push(ByteString::from(value.as_str()));
+            }
+            "qos" => {
+                let given = value.parse().ok().and_then(QoS::from_bits);
+                qos.push(given.ok_or_else(|| reject("it must be 0, 1 or 2"))?);
+            }
+            "retained" => retained = value.parse().map_err(|_| reject("it must be true or false"))?,
+            _ => return Err(reject("there is no such parameter; use filter, qos and retained")),
+        }
+    }
+    if filters.is_empty() || filters.len() > MAX_FILTERS {
+        return Err(Problem::bad_request(format!(
+            "filter: send 1 to {MAX_FILTERS} of them, such as filter=plant/%23"
+        )));
+    }
+    let qos = match *qos {
+        [] => vec![QoS::ExactlyOnce; filters.len()],
+        [one] => vec![one; filters.len()],
+        _ if qos.len() == filters.len() => qos,
+        _ => return Err(Problem::bad_request("qos: send one for all filters, or one for each")),
+    };
+    Ok(ReaderOptions { filters: filters.into_iter().zip(qos).collect(), retained })
+}
+
+/// Writes down what comes, until the session ends.
+async fn pump_messages(session: InternalSession, mut retained: RetainedReader, buffer: Arc<StreamBuffer>) {
+    let live = async {
+        let mut messages = VecDeque::new();
+        loop {
+            session.mailbox.changed().await;
+            let end = session.mailbox.take(&mut messages);
+            messages.drain(..).for_each(|delivery| buffer.push(&delivery, Some(wall_ms())));
+            if end.is_some() {
+                return;
+            }
+        }
+    };
+    let already_retained = async {
+        loop {
+            buffer.wait_for_space().await;
+            let Some(page) = retained.next_page().await else { break };
+            page.iter().for_each(|delivery| buffer.push(delivery, None));
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        () = live => {}
+        () = already_retained => {}
+    }
+    buffer.close();
+}
+
+/// What is written for the client, and not sent yet.
+#[derive(Default)]
+struct StreamBuffer {
+    state: Mutex<StreamBufferState>,
+    filled: Notify,
+    emptied: Notify,
+}
+
+#[derive(Default)]
+struct StreamBufferState {
+    text: BytesMut,
+    /// Messages for which there was no room after the text.
+    dropped: u64,
+    is_closed: bool,
+}
+
+impl StreamBuffer {
+    fn push(&self, delivery: &Delivery, received_at: Option<u64>) {
+        {
+            let mut state = self.state.lock();
+            if state.text.len() >= MAX_BUFFERED_BYTES {
+                state.dropped += 1;
+                return;
+            }
+            let message = &delivery.message;
+            let view = ReceivedView {
+                message: MessageView::new(message, delivery.qos, MAX_PAYLOAD_BYTES),
+                truncated: message.payload.len() > MAX_PAYLOAD_BYTES,
+                retain: delivery.retain,
+                received_at,
+            };
+            write_sse_data(&mut state.text, &view);
+        }
+        self.filled.notify_one();
+    }
+
+    /// Waits until half of the room is free.
+    async fn wait_for_space(&self) {
+        while self.state.lock().text.len() > MAX_BUFFERED_BYTES / 2 {
+            self.emptied.notified().await;
+        }
+    }
+
+    fn close(&self) {
+        self.state.lock().is_closed = true;
+        self.filled.notify_one();
+    }
+
+    /// Everything that waits, or a comment that keeps the connection open. `None` at the end.
+    async fn next_chunk(&self) -> Option<Bytes> {
+        while self.is_empty() {
+            if timeout(SSE_KEEP_ALIVE_INTERVAL, self.filled.notified()).await.is_err() {
+                return Some(Bytes::from_static(SSE_KEEP_ALIVE_COMMENT));
+            }
+        }
+        sleep(BATCH_DELAY).await;
+        let mut state = self.state.lock();
+        let mut text = state.text.split();
+        let dropped = std::mem::take(&mut state.dropped);
+        if dropped > 0 {
+            text.put_slice(b"event: dropped\n");
+            write_sse_data(&mut text, &serde_json::json!({ "dropped": dropped }));
+        }
+        self.emptied.notify_one();
+        (!text.is_empty()).then(|| text.freeze())
+    }
+
+    /// Whether there is nothing to take yet.
+    fn is_empty(&self) -> bool {
+        let state = self.state.lock();
+        state.text.is_empty() && !state.is_closed
+    }
+}
+
+fn write_sse_data(text: &mut BytesMut, data: &impl Serialize) {
+    text.put_slice(b"data: ");
+    // It has only strings and numbers, and there is room for them.
+    if let Err(error) = serde_json::to_writer((&mut *text).writer(), data) {
+        tracing::error!(%error, "a message cannot be written as JSON");
+    }
+    text.put_slice(b"\n\n");
+}

@@ -1,0 +1,101 @@
+//! What operators do with several clients at once.
+
+use axum::{Extension, Json, extract::State};
+use futures_util::future::try_join_all;
+use rollcall_access::{BLOCK_RULES_SECTION, BlockRule};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::audit::AuditDetail;
+use crate::extract::ApiJson;
+use crate::paging;
+use crate::problem::Problem;
+use crate::registry::{check_name, encode_entry, write_entries};
+use crate::state::AdminState;
+
+/// Characters of the name of a block rule.
+const MAX_RULE_NAME_CHARS: usize = 256;
+
+/// Several clients, and what to do with them.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = SeveralClients)] pub struct BulkActionRequest {
+    #[schema(inline)]
+    action: ClientAction,
+    /// The client ids: 1 to 1000.
+    clientids: Vec<String>,
+}
+
+#[derive(Clone, Copy, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ClientAction {
+    /// Close the connection. Most clients connect again.
+    Disconnect,
+    /// Add a block rule `client ID` for exactly this client. If it is connected, it is disconnected within a second.
+    Block,
+    /// Close the connection and end the session, with its subscriptions and queued messages.
+    Forget,
+}
+
+/// What was done.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Concerned)] pub struct BulkActionResponse {
+    /// How many clients were blocked, or had a session.
+    clients: usize,
+}
+
+/// Disconnects, blocks or forgets several clients.
+#[utoipa::path(
+    post, operation_id = "change", path = "/api/v1/sessions", tag = "sessions", request_body = BulkActionRequest,
+    responses(
+        (status = 200, description = "It was done", body = BulkActionResponse),
+        (status = 400, description = "The body is not JSON, or a client id cannot be part of a rule's name", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The body is too large", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "The body was not sent as application/json", body = Problem, content_type = "application/problem+json"),
+        (status = 422, description = "The body is not valid, or a client cannot be blocked by its id", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "The cluster could not decide in time", body = Problem, content_type = "application/problem+json"),
+    )
+)]
+pub async fn apply_bulk_action(
+    State(state): State<AdminState>,
+    ApiJson(request): ApiJson<BulkActionRequest>,
+) -> Result<(Extension<AuditDetail>, Json<BulkActionResponse>), Problem> {
+    let BulkActionRequest { action, clientids } = request;
+    if !(1..=paging::MAX_PAGE_SIZE).contains(&clientids.len()) {
+        return Err(Problem::invalid(format!("clientids: send 1 to {} of them", paging::MAX_PAGE_SIZE)));
+    }
+    let clients = match action {
+        ClientAction::Disconnect => kick_all(&state, &clientids, false).await?,
+        ClientAction::Forget => kick_all(&state, &clientids, true).await?,
+        ClientAction::Block => {
+            let rules = clientids.iter().map(|client_id| block_rule_entry(client_id)).collect::<Result<_, _>>()?;
+            write_entries(&state, BLOCK_RULES_SECTION, rules).await?;
+            clientids.len()
+        }
+    };
+    let verb = match action {
+        ClientAction::Disconnect => "disconnect",
+        ClientAction::Forget => "end the sessions of",
+        ClientAction::Block => "block",
+    };
+    let audit_detail = AuditDetail::Description(format!("{verb} {} clients: {}", clientids.len(), clientids.join(", ")));
+    Ok((Extension(audit_detail), Json(BulkActionResponse { clients })))
+}
+
+async fn kick_all(state: &AdminState, clientids: &[String], purge: bool) -> Result<usize, Problem> {
+    let cluster = state.cluster()?;
+    let ended = try_join_all(clientids.iter().map(|client_id| cluster.kick(client_id, purge))).await?;
+    Ok(ended.into_iter().filter(|existed| *existed).count())
+}
+
+/// A block rule, with its name.
+fn block_rule_entry(client_id: &str) -> Result<(String, Option<bytes::Bytes>), Problem> {
+    let block = BlockRule::for_client(client_id).ok_or_else(|| {
+        let reason =
+            "its id has * or ? in it, and would stand for others too: enter a block rule for its username or address";
+        Problem::invalid(format!("\"{client_id}\" cannot be blocked by itself: {reason}"))
+    })?;
+    let name = format!("client {client_id}");
+    check_name(&name, MAX_RULE_NAME_CHARS)?;
+    Ok((name, encode_entry(&block)?))
+}

@@ -1,0 +1,476 @@
+//! A provider of OpenID Connect: the authorization code flow with PKCE. Requests go only to the configured issuer, and to the
+//! endpoints that it names for itself.
+//!
+//! Everything here blocks.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD, prelude::BASE64_URL_SAFE_NO_PAD as BASE64_URL};
+use jsonwebtoken::{Validation, decode, decode_header};
+use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use ring::{digest, hmac};
+use rollcall_access::keys::{HMAC_ALGORITHMS, VerificationKey, JsonWebKeySet};
+use rollcall_config as config;
+use rollcall_outbound::SecretUrl;
+use rollcall_outbound::web::{self, WebError};
+use rollcall_util::text;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use tokio::sync::Semaphore;
+use ureq::Agent;
+
+use crate::auth::credentials::API_KEY_PREFIX;
+use crate::auth::role::Role;
+
+/// How long each request to the provider may take.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long what the provider says about itself is used.
+const METADATA_TTL: Duration = Duration::from_secs(300);
+/// Seconds by which its clock may differ from ours.
+const CLOCK_LEEWAY_SECS: u64 = 60;
+/// People who may wait for the provider at the same time.
+const MAX_CONCURRENT_SIGN_INS: usize = 16;
+/// Characters of a name that are shown.
+const MAX_DISPLAY_CHARS: usize = 100;
+
+#[derive(Debug, thiserror::Error)]
+pub enum OidcError {
+    #[error("the provider cannot be asked: {0}")]
+    Request(#[from] WebError),
+    #[error("http.oidc.ca cannot be read: {0}")]
+    ReadCaFile(std::io::Error),
+    #[error("{url} says that its issuer is {found}: http.oidc.issuer has to be exactly that")]
+    IssuerMismatch { url: SecretUrl, found: String },
+    #[error("the provider names {0}, which is not protected by https://")]
+    InsecureEndpoint(String),
+    #[error("too many people are signing in at the moment: try again")]
+    TooManySignIns,
+    #[error("the provider refuses: {0}")]
+    Refused(String),
+    #[error(
+        "what the provider says about you is not valid ({0}). Try again; if it stays so, an administrator has to look at http.oidc"
+    )]
+    InvalidToken(String),
+    #[error(
+        "{user}, the provider knows you, but you have no role here: the claim {claim} has {found}. An administrator can give such people \
+         a role with http.oidc.admins, operators or viewers"
+    )]
+    NoRole { user: String, claim: String, found: String },
+    #[error(
+        "{user}, you are in more groups than fit into a token, so the provider has left out the claim {claim} (Entra ID calls this a \
+         group overage). An administrator can send only the groups that are assigned to this application, or use app roles with \
+         http.oidc.claim = \"roles\""
+    )]
+    GroupOverage { user: String, claim: String },
+}
+
+/// What the provider says about itself.
+#[derive(Clone, Debug, Deserialize)]
+struct ProviderMetadata {
+    issuer: String,
+    authorization_endpoint: String,
+    token_endpoint: String,
+    jwks_uri: String,
+    userinfo_endpoint: Option<String>,
+    #[serde(default)]
+    scopes_supported: Vec<String>,
+    token_endpoint_auth_methods_supported: Option<Vec<String>>,
+}
+
+struct OidcTokens {
+    id_token: String,
+    /// For the UserInfo endpoint.
+    access_token: Option<String>,
+}
+
+/// One attempt to sign in. The browser keeps its ticket in a cookie. What the provider gets follows from it and from a key that all
+/// nodes know, so that any node can finish what another has begun, and nobody else can.
+pub struct SignInAttempt {
+    pub state: String,
+    nonce: String,
+    verifier: String,
+}
+
+impl SignInAttempt {
+    fn new(key: &str, ticket: &str) -> Self {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
+        let part = |name: &str| BASE64_URL.encode(hmac::sign(&key, format!("rollcall {name} {ticket}").as_bytes()));
+        SignInAttempt { state: part("state"), nonce: part("nonce"), verifier: part("verifier") }
+    }
+}
+
+/// Somebody whom the provider knows.
+#[derive(Debug, PartialEq)]
+pub struct OidcUser {
+    pub name: String,
+    /// The provider's own, unchanging id for them.
+    pub subject: String,
+    pub role: Role,
+    /// Those of their groups that have a role.
+    pub groups: Vec<String>,
+}
+
+pub struct OidcProvider {
+    config: config::OidcSection,
+    issuer: String,
+    client_id: String,
+    /// Where people reach the page.
+    url: String,
+    cached_metadata: Mutex<Option<(Instant, ProviderMetadata)>>,
+    /// One for each person who may wait for the provider at the same time.
+    pub permits: Arc<Semaphore>,
+}
+
+impl OidcProvider {
+    /// `None` if none is configured. `url`: where people reach the page.
+    pub fn new(config: &config::OidcSection, url: &str) -> Option<Self> {
+        let issuer = config.issuer.clone()?;
+        let client_id = config.client_id.clone()?;
+        let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_SIGN_INS));
+        Some(Self { config: config.clone(), issuer, client_id, url: url.to_owned(), cached_metadata: Mutex::default(), permits })
+    }
+
+    /// Where a browser begins: at the address to which the provider sends it back, because its cookies are only valid there.
+    pub fn start_url(&self) -> String {
+        format!("{}/api/v1/signin/start", self.url)
+    }
+
+    fn redirect_uri(&self) -> String {
+        format!("{}/api/v1/signin/callback", self.url)
+    }
+
+    /// Whether browsers reach the page by TLS.
+    pub fn is_secure(&self) -> bool {
+        self.url.starts_with("https://")
+    }
+
+    /// The name of its host, for people.
+    pub fn host_name(&self) -> &str {
+        let host = self.issuer.rsplit('@').next().unwrap_or(&self.issuer);
+        let host = host.split("://").nth(1).unwrap_or(host);
+        host.split(['/', ':']).next().unwrap_or(host)
+    }
+
+    pub fn derive_attempt(&self, ticket: &str) -> SignInAttempt {
+        SignInAttempt::new(self.config.session_key.as_deref().unwrap_or_default(), ticket)
+    }
+
+    /// Where the browser goes to sign in.
+    ///
+    /// # Errors
+    /// [`OidcError`], if the provider does not say where.
+    pub fn authorization_url(&self, attempt: &SignInAttempt) -> Result<String, OidcError> {
+        let provider = self.metadata(&self.http_agent()?)?;
+        let offers_groups = provider.scopes_supported.iter().any(|scope| scope == "groups");
+        let default_scopes = if offers_groups { "openid profile email groups" } else { "openid profile email" };
+        let challenge = BASE64_URL.encode(digest::digest(&digest::SHA256, attempt.verifier.as_bytes()));
+        let redirect_uri = self.redirect_uri();
+        let query = [
+            ("response_type", "code"),
+            ("client_id", &self.client_id),
+            ("redirect_uri", &redirect_uri),
+            ("scope", self.config.scopes.as_deref().unwrap_or(default_scopes)),
+            ("state", &attempt.state),
+            ("nonce", &attempt.nonce),
+            ("code_challenge", &challenge),
+            ("code_challenge_method", "S256"),
+        ];
+        let query = query.map(|(name, value)| format!("{name}={}", encoded(value))).join("&");
+        let address = provider.authorization_endpoint;
+        Ok(format!("{address}{}{query}", if address.contains('?') { '&' } else { '?' }))
+    }
+
+    /// Who has signed in: `code` is what the provider gave the browser.
+    ///
+    /// # Errors
+    /// [`OidcError`]
+    pub fn complete_sign_in(&self, attempt: &SignInAttempt, code: &str) -> Result<OidcUser, OidcError> {
+        let agent = self.http_agent()?;
+        let provider = self.metadata(&agent)?;
+        let tokens = self.exchange_code(&agent, &provider, attempt, code)?;
+        // Asked for each time: people seldom sign in, and providers change their keys.
+        let keys = web::read_ok_body(&provider.jwks_uri.as_str().into(), agent.get(&provider.jwks_uri).call())?;
+        let mut claims = self.verify_id_token(&provider.issuer, &keys, &tokens.id_token, &attempt.nonce)?;
+        // In the code flow, the claims of the scopes need not be in the ID token [OpenID Connect Core 1.0 §5.4].
+        let lacks_claim = claim_values(&claims, self.role_claim()).is_empty() && !has_overage(&claims, self.role_claim());
+        if let (Some(url), Some(token), true) = (&provider.userinfo_endpoint, &tokens.access_token, lacks_claim) {
+            let user_info = fetch_user_info(&agent, url, token)?;
+            merge_user_info(&mut claims, user_info)?;
+        }
+        self.user_from_claims(&claims)
+    }
+
+    fn role_claim(&self) -> &str {
+        self.config.role_claim.as_deref().unwrap_or("groups")
+    }
+
+    fn http_agent(&self) -> Result<Agent, OidcError> {
+        let issuer = self.config.ca.as_ref().map(|file| text::read(file).map_err(OidcError::ReadCaFile)).transpose()?;
+        Ok(web::custom_agent(REQUEST_TIMEOUT, issuer.as_deref(), 0))
+    }
+
+    fn metadata(&self, agent: &Agent) -> Result<ProviderMetadata, OidcError> {
+        if let Some((since, metadata)) = &*self.cached_metadata.lock()
+            && since.elapsed() < METADATA_TTL
+        {
+            return Ok(metadata.clone());
+        }
+        let url = SecretUrl::from(format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/')));
+        let body = web::read_ok_body(&url, agent.get(url.expose()).call())?;
+        let found: ProviderMetadata =
+            serde_json::from_slice(&body).map_err(|source| WebError::InvalidJson { url: url.clone(), source })?;
+        if found.issuer.trim_end_matches('/') != self.issuer.trim_end_matches('/') {
+            return Err(OidcError::IssuerMismatch { url, found: found.issuer });
+        }
+        let endpoints = [&found.authorization_endpoint, &found.token_endpoint, &found.jwks_uri];
+        if let Some(exposed) = endpoints.into_iter().find(|url| !web::is_confidential(url)) {
+            return Err(OidcError::InsecureEndpoint(exposed.clone()));
+        }
+        *self.cached_metadata.lock() = Some((Instant::now(), found.clone()));
+        Ok(found)
+    }
+
+    /// The tokens for a code.
+    fn exchange_code(&self, agent: &Agent, provider: &ProviderMetadata, attempt: &SignInAttempt, code: &str) -> Result<OidcTokens, OidcError> {
+        let redirect_uri = self.redirect_uri();
+        let mut form = vec![
+            ("grant_type", "authorization_code"),
+            ("code", code),
+            ("redirect_uri", &redirect_uri),
+            ("code_verifier", &attempt.verifier),
+        ];
+        let mut request = agent.post(&provider.token_endpoint).header("accept", "application/json");
+        let methods = provider.token_endpoint_auth_methods_supported.as_deref();
+        // Without this list, it is the header [OpenID Connect Discovery 1.0 §3].
+        let takes_header = methods.is_none_or(|methods| methods.iter().any(|method| method == "client_secret_basic"));
+        match &self.config.client_secret {
+            Some(secret) if takes_header => {
+                let both = format!("{}:{}", encoded(&self.client_id), encoded(secret));
+                request = request.header("authorization", format!("Basic {}", BASE64_STANDARD.encode(both)));
+            }
+            Some(secret) => form.extend([("client_id", self.client_id.as_str()), ("client_secret", secret)]),
+            None => form.push(("client_id", &self.client_id)),
+        }
+        let url = &SecretUrl::from(provider.token_endpoint.as_str());
+        let (status, body) = web::read_status_and_body(url, request.send_form(form))?;
+        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        match body["id_token"].as_str() {
+            Some(token) if status == 200 => {
+                Ok(OidcTokens { id_token: token.to_owned(), access_token: body["access_token"].as_str().map(str::to_owned) })
+            }
+            _ if body["error"].is_string() => {
+                Err(OidcError::Refused(format_oauth_error(&body["error"], &body["error_description"])))
+            }
+            _ => Err(WebError::Status { url: url.clone(), status }.into()),
+        }
+    }
+
+    /// Checks an ID token [OpenID Connect Core 1.0 §3.1.3.7].
+    fn verify_id_token(&self, issuer: &str, keys: &[u8], token: &str, nonce: &str) -> Result<Map<String, Value>, OidcError> {
+        let invalid = |reason: &str| OidcError::InvalidToken(reason.to_owned());
+        let header = decode_header(token).map_err(|_| invalid("it is no signed token"))?;
+        if HMAC_ALGORITHMS.contains(&header.alg) {
+            return Err(invalid("it is signed with a shared secret: choose a signing key at the provider"));
+        }
+        let keys: JsonWebKeySet = serde_json::from_slice(keys).map_err(|_| invalid("the provider's keys cannot be read"))?;
+        let keys = keys.keys.into_iter().filter_map(VerificationKey::from_jwk).filter(|key| key.matches_header(&header));
+        let mut last_error = invalid("the provider does not have the key that signed it");
+        for key in keys {
+            let mut validation = Validation::new(header.alg);
+            validation.leeway = CLOCK_LEEWAY_SECS;
+            validation.validate_nbf = true;
+            validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
+            validation.set_issuer(&[issuer]);
+            validation.set_audience(&[&self.client_id]);
+            match decode::<Map<String, Value>>(token, &key.key, &validation) {
+                Ok(decoded) => {
+                    let claims = decoded.claims;
+                    if claims.get("nonce").and_then(Value::as_str) != Some(nonce) {
+                        return Err(invalid("it was made for another attempt to sign in"));
+                    }
+                    let is_for_other = claims.get("azp").is_some_and(|party| *party != *self.client_id);
+                    return if is_for_other { Err(invalid("it was made for another program")) } else { Ok(claims) };
+                }
+                Err(error) => last_error = OidcError::InvalidToken(error.to_string()),
+            }
+        }
+        Err(last_error)
+    }
+
+    fn user_from_claims(&self, claims: &Map<String, Value>) -> Result<OidcUser, OidcError> {
+        let subject = display_text(claims.get("sub")).unwrap_or_default();
+        let names = ["preferred_username", "email", "name"].into_iter();
+        // In the list of changes, tokens are called `http.…` and keys `API key …`: nobody may look like one.
+        let mut names = names
+            .filter_map(|name| display_text(claims.get(name)))
+            .filter(|name| !name.starts_with("http.") && !name.starts_with(API_KEY_PREFIX));
+        let name = names.next().unwrap_or_else(|| subject.clone());
+        let claim = self.role_claim();
+        let found = claim_values(claims, claim);
+        let has_role = |group: &&String| Role::from_groups(&self.config, std::slice::from_ref(group)).is_some();
+        match Role::from_groups(&self.config, &found) {
+            // Only these are kept, as a cookie has little room.
+            Some(role) => Ok(OidcUser { name, subject, role, groups: found.iter().filter(has_role).cloned().collect() }),
+            None if has_overage(claims, claim) => Err(OidcError::GroupOverage { user: name, claim: claim.to_owned() }),
+            None => {
+                let found = if found.is_empty() { "no value".to_owned() } else { found.join(", ") };
+                Err(OidcError::NoRole { user: name, claim: claim.to_owned(), found: found.chars().take(300).collect() })
+            }
+        }
+    }
+}
+
+fn fetch_user_info(agent: &Agent, url: &str, access_token: &str) -> Result<Map<String, Value>, OidcError> {
+    if !web::is_confidential(url) {
+        return Err(OidcError::InsecureEndpoint(url.to_owned()));
+    }
+    let request = agent.get(url).header("accept", "application/json");
+    let url = SecretUrl::from(url);
+    let body = web::read_ok_body(&url, request.header("authorization", format!("Bearer {access_token}")).call())?;
+    Ok(serde_json::from_slice(&body).map_err(|source| WebError::InvalidJson { url, source })?)
+}
+
+/// Adds the claims that the ID token lacks.
+fn merge_user_info(claims: &mut Map<String, Value>, mut user_info: Map<String, Value>) -> Result<(), OidcError> {
+    // [OpenID Connect Core 1.0 §5.3.2]
+    if user_info.get("sub") != claims.get("sub") {
+        return Err(OidcError::InvalidToken("its UserInfo is about another person".into()));
+    }
+    // The confirmation of one address must not count for another.
+    if claims.get("email").is_some_and(|email| user_info.get("email") != Some(email)) {
+        user_info.remove("email_verified");
+    }
+    for (name, value) in user_info {
+        claims.entry(name).or_insert(value);
+    }
+    Ok(())
+}
+
+/// Whether the token refers to another source for the claim, as Entra ID does for more than 200 groups.
+fn has_overage(claims: &Map<String, Value>, claim: &str) -> bool {
+    let is_elsewhere = claims.get("_claim_names").is_some_and(|names| names.get(claim).is_some());
+    is_elsewhere || claim == "groups" && claims.contains_key("hasgroups") && !claims.contains_key(claim)
+}
+
+/// An error as the provider tells it.
+pub fn format_oauth_error(error: &Value, description: &Value) -> String {
+    let texts = [error, description].into_iter().filter_map(|text| display_text(Some(text)));
+    texts.collect::<Vec<_>>().join(": ")
+}
+
+/// A text that others have written, short enough to show.
+fn display_text(value: Option<&Value>) -> Option<String> {
+    let text: String = value?.as_str()?.chars().filter(|c| !c.is_control()).take(MAX_DISPLAY_CHARS).collect();
+    (!text.is_empty()).then_some(text)
+}
+
+/// The values of a claim; `a.b` is `b` in `a`, unless there is a claim with this whole name.
+fn claim_values(claims: &Map<String, Value>, claim: &str) -> Vec<String> {
+    let is_verified = claims.get("email_verified").is_some_and(|value| *value == true || *value == "true");
+    if claim == "email" && !is_verified {
+        return Vec::new();
+    }
+    let inner = || {
+        let (first, rest) = claim.split_once('.')?;
+        rest.split('.').try_fold(claims.get(first)?, |value, name| value.get(name))
+    };
+    match claims.get(claim).or_else(inner) {
+        Some(Value::String(text)) => vec![text.clone()],
+        Some(Value::Array(items)) => items.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn encoded(text: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn provider(claim: &str) -> OidcProvider {
+        let config = config::OidcSection {
+            issuer: Some("https://login.example.org/".into()),
+            client_id: Some("rollcall".into()),
+            client_secret: None,
+            session_key: Some("0123456789abcdef0123456789abcdef".into()),
+            scopes: None,
+            role_claim: Some(claim.into()),
+            admins: vec!["ops".into(), "ann@example.org".into()],
+            operators: vec!["shift".into()],
+            viewers: vec!["staff".into()],
+            ca: None,
+        };
+        OidcProvider::new(&config, "https://mqtt.example.org").expect("it is configured")
+    }
+
+    fn role(claim: &str, claims: Value) -> Option<Role> {
+        provider(claim).user_from_claims(claims.as_object().expect("an object")).ok().map(|user| user.role)
+    }
+
+    #[test]
+    fn role_is_the_highest_one_granted_by_the_claim() {
+        assert_eq!(role("groups", json!({ "sub": "1", "groups": ["staff", "ops"] })), Some(Role::Admin));
+        assert_eq!(role("groups", json!({ "sub": "1", "groups": "shift" })), Some(Role::Operator));
+        assert_eq!(
+            role("realm_access.roles", json!({ "sub": "1", "realm_access": { "roles": ["staff"] } })),
+            Some(Role::Viewer)
+        );
+        assert_eq!(
+            role("https://a.b/roles", json!({ "sub": "1", "https://a.b/roles": ["staff"] })),
+            Some(Role::Viewer)
+        );
+        assert_eq!(role("groups", json!({ "sub": "1", "groups": ["others"] })), None);
+        assert_eq!(role("groups", json!({ "sub": "1" })), None);
+    }
+
+    fn object(value: Value) -> Map<String, Value> {
+        serde_json::from_value(value).expect("an object")
+    }
+
+    #[test]
+    fn user_info_is_merged_only_for_the_same_subject_and_email() {
+        let mut claims = object(json!({ "sub": "1", "email": "ann@example.org" }));
+        assert!(merge_user_info(&mut claims, object(json!({ "sub": "2", "groups": ["ops"] }))).is_err());
+        let user_info = json!({ "sub": "1", "groups": ["ops"], "email": "eve@example.org", "email_verified": true });
+        merge_user_info(&mut claims, object(user_info)).expect("the same person");
+        assert_eq!(claims, object(json!({ "sub": "1", "email": "ann@example.org", "groups": ["ops"] })));
+    }
+
+    #[test]
+    fn group_overage_error_suggests_app_roles() {
+        let claims = object(json!({ "sub": "1", "_claim_names": { "groups": "src1" } }));
+        let error = provider("groups").user_from_claims(&claims).expect_err("no role").to_string();
+        assert!(error.contains("group overage") && error.contains("app roles"), "{error}");
+    }
+
+    #[test]
+    fn user_name_cannot_impersonate_a_token() {
+        let claims = json!({ "sub": "7", "preferred_username": "http.token", "name": "Ann", "groups": ["ops"] });
+        let user = provider("groups").user_from_claims(claims.as_object().expect("an object")).expect("she has a role");
+        assert_eq!((user.name.as_str(), user.subject.as_str()), ("Ann", "7"));
+    }
+
+    #[test]
+    fn email_claim_counts_only_if_verified() {
+        let claims = |verified: Value| json!({ "sub": "1", "email": "ann@example.org", "email_verified": verified });
+        assert_eq!(role("email", claims(json!(true))), Some(Role::Admin));
+        assert_eq!(role("email", claims(json!(false))), None);
+        assert_eq!(role("email", json!({ "sub": "1", "email": "ann@example.org" })), None);
+    }
+
+    #[test]
+    fn all_nodes_derive_the_same_attempt_from_a_ticket() {
+        let first_node = provider("groups").derive_attempt("1.a");
+        let second_node = provider("groups").derive_attempt("1.a");
+        assert_eq!((&first_node.state, &first_node.nonce, &first_node.verifier), (&second_node.state, &second_node.nonce, &second_node.verifier));
+        assert!(first_node.state != first_node.nonce && first_node.nonce != first_node.verifier && first_node.verifier.len() == 43);
+        assert_ne!(first_node.state, provider("groups").derive_attempt("1.b").state);
+    }
+}

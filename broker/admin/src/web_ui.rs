@@ -1,0 +1,47 @@
+//! The live page, and the runbooks that alerts link to. They are built together with the program, and are part of it: the page from
+//! `broker/web/page/`, the runbooks from `docs/`.
+
+use axum::http::Method;
+use axum::{
+    http::header::{
+        CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
+    },
+    response::IntoResponse,
+    routing::get,
+};
+use rollcall_http::StaticFile;
+
+use crate::ApiRoutes;
+
+const HTML_CONTENT_TYPE: &str = "text/html; charset=utf-8";
+
+/// The page loads nothing from other sites, and no other site can show it in a frame. Images may be in messages, too.
+const WEB_UI_CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// The files need no token: they contain nothing secret, and the page asks for its data with a token.
+pub(super) fn add_routes(routes: ApiRoutes, files: &'static [StaticFile]) -> ApiRoutes {
+    files.iter().fold(routes, |routes, file| {
+        routes.undocumented_route(None, Method::GET, file.path, get(async move || with_security_headers(file.content_type, file.text)))
+    })
+}
+
+/// A page with what `body` says, for browsers that have come here from another site.
+pub(super) fn html_page(body: &str) -> impl IntoResponse {
+    let head = r#"<!doctype html><html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width">
+        <title>Rollcall</title><link rel="stylesheet" href="/page.css"></head>"#;
+    with_security_headers(HTML_CONTENT_TYPE, format!("{head}<body>{body}</body></html>"))
+}
+
+fn with_security_headers(content_type: &'static str, text: impl IntoResponse) -> impl IntoResponse {
+    let headers = [
+        (CONTENT_TYPE, content_type),
+        (CONTENT_SECURITY_POLICY, WEB_UI_CSP),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (X_FRAME_OPTIONS, "DENY"),
+        (REFERRER_POLICY, "no-referrer"),
+        // Another version of the program may have another page.
+        (CACHE_CONTROL, "no-cache"),
+    ];
+    (headers, text)
+}

@@ -1,0 +1,71 @@
+//! An authority in a folder, with the certificates that it has issued.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rcgen::KeyPair;
+use rollcall_util::text;
+
+use super::authority::{CertificateAuthority, PemPair, parse_private_key};
+use super::error::CertsError;
+use super::file::{CertificateFile, FileVisibility, CertificateSubject, write_atomically};
+
+pub struct CertificateDir {
+    path: PathBuf,
+    authority: CertificateAuthority,
+}
+
+/// The files of a new certificate.
+pub struct IssuedFiles {
+    pub cert: PathBuf,
+    pub key: PathBuf,
+}
+
+fn read_key(path: &Path) -> Result<KeyPair, CertsError> {
+    parse_private_key(path, &text::read(path).map_err(|source| CertsError::Io { path: path.into(), source })?)
+}
+
+impl CertificateDir {
+    pub fn open_or_create(path: &Path) -> Result<Self, CertsError> {
+        let cert = path.join("ca.pem");
+        let key = path.join("ca.key");
+        if !cert.exists() && !key.exists() {
+            fs::create_dir_all(path).map_err(|source| CertsError::Io { path: path.into(), source })?;
+            let generated = CertificateAuthority::generate()?;
+            write_atomically(&key, &generated.key, FileVisibility::Owner)?;
+            write_atomically(&cert, &generated.cert, FileVisibility::Public)?;
+            println!("created a new authority: others have to trust {}; keep {} secret", cert.display(), key.display());
+        }
+        Self::open(path)
+    }
+
+    pub fn open(path: &Path) -> Result<Self, CertsError> {
+        let cert = path.join("ca.pem");
+        let key = path.join("ca.key");
+        if let Some(path) = [&cert, &key].into_iter().find(|path| !path.exists()) {
+            return Err(CertsError::MissingAuthority { path: path.clone() });
+        }
+        let authority = CertificateAuthority::new(&CertificateFile::read(&cert)?, read_key(&key)?)?;
+        Ok(CertificateDir { path: path.into(), authority })
+    }
+
+    pub fn issue(&self, file_stem: &str, subject: &CertificateSubject, validity: Duration) -> Result<IssuedFiles, CertsError> {
+        // IPv6 addresses contain colons, which are a bad idea in file names.
+        let file_stem = file_stem.replace([':', '*'], "_");
+        let issued = IssuedFiles { cert: self.path.join(format!("{file_stem}.pem")), key: self.path.join(format!("{file_stem}.key")) };
+        if let Some(path) = [&issued.cert, &issued.key].into_iter().find(|path| path.exists()) {
+            return Err(CertsError::AlreadyExists { path: path.clone() });
+        }
+        let PemPair { cert, key } = self.authority.issue(subject, validity)?;
+        write_atomically(&issued.key, &key, FileVisibility::Service)?;
+        write_atomically(&issued.cert, &cert, FileVisibility::Public)?;
+        Ok(issued)
+    }
+
+    /// Keeps the key, so that the two files always belong together, whenever somebody reads them.
+    pub fn renew(&self, certificate: &CertificateFile, validity: Duration) -> Result<(), CertsError> {
+        let key = read_key(&certificate.path.with_extension("key"))?;
+        write_atomically(&certificate.path, &self.authority.sign(&certificate.subject, &key, validity)?, FileVisibility::Public)
+    }
+}

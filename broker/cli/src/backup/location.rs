@@ -1,0 +1,195 @@
+//! Where backups are: in files, in object storage, or on their way through a pipe.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chrono::{NaiveDateTime, Utc};
+
+use super::bucket::Bucket;
+
+/// The names of backups in a folder. In this order, the newest is the last.
+const FILE_NAME_FORMAT: &str = "rollcall-%Y%m%dT%H%M%SZ.backup";
+/// What is added to the name of a file until it is complete.
+const PARTIAL_EXTENSION: &str = "part";
+/// Nobody writes to an unfinished file any more that has not changed for so long.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BackupLocation {
+    /// Standard output or standard input.
+    Stdio,
+    /// A file or a folder.
+    Disk(PathBuf),
+    /// An object or, if the key is empty or ends with a slash, a folder of objects.
+    ObjectStorage { bucket: String, key: String },
+}
+
+impl BackupLocation {
+    /// Understands an argument of the command line.
+    pub fn parse(argument: PathBuf) -> Result<Self, &'static str> {
+        if argument == Path::new("-") {
+            return Ok(BackupLocation::Stdio);
+        }
+        let Some(address) = argument.to_str().and_then(|text| text.strip_prefix("s3://")) else {
+            return Ok(BackupLocation::Disk(argument));
+        };
+        let (bucket, key) = address.split_once('/').unwrap_or((address, ""));
+        // In a URL, these would lead to another object.
+        if bucket.is_empty() || key.split('/').any(|part| part == "." || part == "..") {
+            return Err("object storage is written as s3://BUCKET/PATH");
+        }
+        Ok(BackupLocation::ObjectStorage { bucket: bucket.into(), key: key.into() })
+    }
+
+    pub fn is_dir(&self) -> bool {
+        match self {
+            BackupLocation::Stdio => false,
+            BackupLocation::Disk(path) => path.as_os_str().as_bytes().ends_with(b"/") || path.is_dir(),
+            BackupLocation::ObjectStorage { key, .. } => key.is_empty() || key.ends_with('/'),
+        }
+    }
+
+    fn join(&self, name: &str) -> Self {
+        match self {
+            BackupLocation::Stdio => BackupLocation::Stdio,
+            BackupLocation::Disk(dir) => BackupLocation::Disk(dir.join(name)),
+            BackupLocation::ObjectStorage { bucket, key } => BackupLocation::ObjectStorage { bucket: bucket.clone(), key: format!("{key}{name}") },
+        }
+    }
+
+    /// Where a new backup goes. In a folder, it is named after the time.
+    pub fn resolve_destination(&self) -> Self {
+        if self.is_dir() { self.join(&Utc::now().format(FILE_NAME_FORMAT).to_string()) } else { self.clone() }
+    }
+
+    /// The backup to read. In a folder, it is the newest.
+    pub fn resolve_newest(&self) -> io::Result<Self> {
+        if !self.is_dir() {
+            return Ok(self.clone());
+        }
+        let none = || io::Error::new(io::ErrorKind::NotFound, "it contains no backup (rollcall-….backup)");
+        self.list_backups()?.pop().ok_or_else(none)
+    }
+
+    /// The backups in this folder, the oldest first.
+    fn list_backups(&self) -> io::Result<Vec<Self>> {
+        let mut names = match self {
+            BackupLocation::Stdio => vec![],
+            BackupLocation::Disk(dir) => list_file_names(dir)?,
+            BackupLocation::ObjectStorage { bucket, key } => Bucket::open(bucket)?.list(key)?,
+        };
+        names.retain(|name| NaiveDateTime::parse_from_str(name, FILE_NAME_FORMAT).is_ok());
+        names.sort();
+        Ok(names.iter().map(|name| self.join(name)).collect())
+    }
+
+    /// Removes all but the newest backups from this folder, and what interrupted ones have left. `latest` always stays.
+    pub fn prune(&self, latest: &Self, keep: usize) -> io::Result<()> {
+        let mut others = self.list_backups()?;
+        others.retain(|backup| backup != latest);
+        others.truncate((others.len() + 1).saturating_sub(keep));
+        others.iter().try_for_each(Self::remove)?;
+        if let BackupLocation::Disk(dir) = self {
+            for name in list_file_names(dir)? {
+                let backup = name.strip_suffix(PARTIAL_EXTENSION).and_then(|name| name.strip_suffix('.'));
+                let path = dir.join(&name);
+                if backup.is_some_and(|name| NaiveDateTime::parse_from_str(name, FILE_NAME_FORMAT).is_ok()) && is_abandoned(&path) {
+                    fs::remove_file(path)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn remove(&self) -> io::Result<()> {
+        match self {
+            BackupLocation::Stdio => Ok(()),
+            BackupLocation::Disk(path) => fs::remove_file(path),
+            BackupLocation::ObjectStorage { bucket, key } => Bucket::open(bucket)?.remove(key),
+        }
+    }
+
+    /// The content, and its length if that is known.
+    pub fn read(&self) -> io::Result<(Box<dyn Read>, Option<u64>)> {
+        match self {
+            BackupLocation::Stdio => Ok((Box::new(io::stdin().lock()), None)),
+            BackupLocation::Disk(path) => {
+                let file = File::open(path)?;
+                let length = file.metadata()?.len();
+                Ok((Box::new(file), Some(length)))
+            }
+            BackupLocation::ObjectStorage { bucket, key } => Bucket::open(bucket)?.read(key),
+        }
+    }
+}
+
+/// The name of a file until it is complete.
+pub fn partial_path(path: &Path) -> PathBuf {
+    path.with_added_extension(PARTIAL_EXTENSION)
+}
+
+fn list_file_names(dir: &Path) -> io::Result<Vec<String>> {
+    let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().into_string()));
+    // A name that is not text is not ours.
+    Ok(names.collect::<io::Result<Vec<_>>>()?.into_iter().flatten().collect())
+}
+
+fn is_abandoned(file: &Path) -> bool {
+    let changed = file.metadata().and_then(|metadata| metadata.modified());
+    changed.is_ok_and(|time| time.elapsed().is_ok_and(|since| since > ABANDONED_AFTER))
+}
+
+impl fmt::Display for BackupLocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            BackupLocation::Stdio => f.write_str("-"),
+            BackupLocation::Disk(path) => path.display().fmt(f),
+            BackupLocation::ObjectStorage { bucket, key } => write!(f, "s3://{bucket}/{key}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn location(argument: &str) -> BackupLocation {
+        BackupLocation::parse(argument.into()).unwrap()
+    }
+
+    #[test]
+    fn s3_url_requires_bucket_and_rejects_dot_segments() {
+        assert_eq!(location("s3://b/a/c.backup"), BackupLocation::ObjectStorage { bucket: "b".into(), key: "a/c.backup".into() });
+        assert!(
+            location("s3://b").is_dir() && location("s3://b/daily/").is_dir() && !location("s3://b/daily").is_dir()
+        );
+        assert!(BackupLocation::parse("s3:///a".into()).is_err() && BackupLocation::parse("s3://b/../c".into()).is_err());
+    }
+
+    #[test]
+    fn prune_keeps_newest_backups_and_unrelated_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let days = ["20260101", "20260102", "20260103", "20260104"];
+        let name = |day: &str| format!("rollcall-{day}T000000Z.backup");
+        for file in days.map(name).iter().map(String::as_str).chain(["rollcall-mine.backup", "notes"]) {
+            fs::write(dir.path().join(file), "").unwrap();
+        }
+        let interrupted = File::create(dir.path().join("rollcall-20251231T000000Z.backup.part")).unwrap();
+        interrupted.set_modified(std::time::SystemTime::now() - 2 * ABANDONED_AFTER).unwrap();
+        File::create(dir.path().join("rollcall-20260105T000000Z.backup.part")).unwrap();
+
+        let location = BackupLocation::Disk(dir.path().into());
+        // Written by a clock that was wrong.
+        location.prune(&location.join(&name(days[0])), 3).unwrap();
+        let mut left = list_file_names(dir.path()).unwrap();
+        left.sort();
+        let [first, _, third, fourth] = days.map(name);
+        let running = "rollcall-20260105T000000Z.backup.part".to_owned();
+        assert_eq!(left, ["notes".into(), first, third, fourth.clone(), running, "rollcall-mine.backup".into()]);
+        assert_eq!(location.resolve_newest().unwrap(), location.join(&fourth));
+    }
+}

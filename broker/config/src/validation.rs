@@ -1,0 +1,287 @@
+//! Checks that the values of different keys fit together.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
+
+use rollcall_outbound::web;
+
+use super::{
+    error::{ConfigError, ConfigErrors},
+    value_type::REDACTED,
+    resolve::ResolvedSetting,
+    source::ValueOrigin,
+    typed::{ClientAuth, Config, ListenerSection, OidcSection, ProxyProtocol, UsernameSource},
+};
+
+type SettingsByName = BTreeMap<String, ResolvedSetting>;
+
+pub(super) fn validate(config: &Config, settings: &SettingsByName) -> Result<(), ConfigErrors> {
+    let mut validator = Validator { settings, errors: Vec::new() };
+    check_timing(config, &mut validator);
+    check_listeners(config, &mut validator);
+    check_membership(config, &mut validator);
+    check_cluster_tls(config, &mut validator);
+    check_http_auth(config, &mut validator);
+    check_oidc(&config.http.oidc, &mut validator);
+    check_http_tls(config, &mut validator);
+    check_bind_addresses(config, &mut validator);
+    if validator.errors.is_empty() { Ok(()) } else { Err(ConfigErrors(validator.errors)) }
+}
+
+struct Validator<'a> {
+    settings: &'a SettingsByName,
+    errors: Vec<ConfigError>,
+}
+
+impl Validator<'_> {
+    fn require(&mut self, condition: bool, key: &str, rule: impl FnOnce(&Self) -> String) {
+        if condition {
+            return;
+        }
+        let rule = rule(self);
+        let origin = self.settings.get(key).map_or(ValueOrigin::Default, |setting| setting.origin.clone());
+        self.errors.push(ConfigError::Conflict { key: key.to_owned(), value: self.display_value(key), origin, rule });
+    }
+
+    fn display_value(&self, key: &str) -> String {
+        let setting = self.settings.get(key);
+        match setting.and_then(|setting| setting.value.as_ref()) {
+            Some(_) if setting.is_some_and(ResolvedSetting::is_secret) => REDACTED.to_owned(),
+            Some(value) => value.to_string(),
+            None => "(not set)".to_owned(),
+        }
+    }
+
+    /// `lesser` must be strictly below `greater`, both durations.
+    fn require_below(&mut self, condition: bool, lesser: &str, greater: &str) {
+        self.require(condition, lesser, |validator| format!("must be below {greater} = {}", validator.display_value(greater)));
+    }
+}
+
+fn check_timing(config: &Config, validator: &mut Validator<'_>) {
+    const ELECTIONS_PER_ROUTE_LEASE: u32 = 3;
+    let cluster = &config.cluster;
+    validator.require_below(cluster.heartbeat_interval < cluster.election_timeout, "cluster.heartbeat", "cluster.election");
+    validator.require(
+        cluster.route_lease >= cluster.election_timeout * ELECTIONS_PER_ROUTE_LEASE,
+        "cluster.route_lease",
+        |validator| {
+            format!(
+                "must be at least {ELECTIONS_PER_ROUTE_LEASE} times cluster.election = {}",
+                validator.display_value("cluster.election")
+            )
+        },
+    );
+    validator.require_below(cluster.route_lease < cluster.lease, "cluster.route_lease", "cluster.lease");
+    validator.require_below(cluster.lease < cluster.node_timeout, "cluster.lease", "cluster.node_timeout");
+    validator.require_below(cluster.batch_interval < cluster.route_lease, "cluster.batch_interval", "cluster.route_lease");
+    validator.require_below(cluster.batch_interval < cluster.claim_timeout, "cluster.batch_interval", "cluster.claim_timeout");
+}
+
+fn check_listeners(config: &Config, validator: &mut Validator<'_>) {
+    for (name, listener) in &config.listeners {
+        let key = |leaf: &str| format!("listeners.{name}.{leaf}");
+        validator.require(listener.keep_alive_min <= listener.keep_alive_max, &key("keep_alive_min"), |validator| {
+            format!("must not be above {} = {}", key("keep_alive_max"), validator.display_value(&key("keep_alive_max")))
+        });
+        check_transport(&key, listener, validator);
+        for (buffer_bytes, buffer_key) in [
+            (config.inbox.max_bytes, "inbox.max_bytes"),
+            (config.cluster.link_window_bytes, "cluster.link_window_bytes"),
+        ] {
+            validator.require(listener.max_packet_size <= buffer_bytes, &key("max_packet"), |validator| {
+                format!("must not be above {buffer_key} = {}, or such a packet could never be sent on", validator.display_value(buffer_key))
+            });
+        }
+    }
+}
+
+fn check_transport(key: &impl Fn(&str) -> String, listener: &ListenerSection, validator: &mut Validator<'_>) {
+    let tls = &listener.tls;
+    let is_encrypted = listener.r#type.is_encrypted();
+    let requests_certificate = tls.client_auth != ClientAuth::None;
+    let for_encrypted = |_: &Validator<'_>| "is for listeners of type tls and wss".to_owned();
+    for (leaf, file) in [("tls.cert", &tls.cert), ("tls.key", &tls.key), ("tls.client_ca", &tls.client_ca)] {
+        validator.require(is_encrypted || file.is_none(), &key(leaf), for_encrypted);
+        if is_encrypted && leaf != "tls.client_ca" && file.is_none() {
+            let rule = "a listener needs it that speaks TLS".to_owned();
+            validator.errors.push(ConfigError::MissingKey { key: key(leaf), rule });
+        }
+    }
+    validator.require(is_encrypted || !requests_certificate, &key("tls.client_auth"), for_encrypted);
+    validator.require(!is_encrypted || tls.client_ca.is_none() || requests_certificate, &key("tls.client_ca"), |_| {
+        format!("is of no use while {} = none: set that to optional or required", key("tls.client_auth"))
+    });
+    validator.require(is_encrypted || tls.chain.is_none(), &key("tls.chain"), for_encrypted);
+    for (leaf, is_set) in [("tls.crl", tls.crl.is_some()), ("tls.legacy_certificates", tls.legacy_certificates)] {
+        validator.require(!is_set || tls.client_ca.is_some(), &key(leaf), |_| format!("needs {}", key("tls.client_ca")));
+    }
+    validator.require(requests_certificate || tls.username_from == UsernameSource::Connect, &key("tls.username_from"), |_| {
+        format!("needs client certificates: set {} to optional or required", key("tls.client_auth"))
+    });
+    if listener.proxy_protocol != ProxyProtocol::Off && listener.trusted_proxies.is_empty() {
+        let rule =
+            "with proxy_protocol it says who may speak for others; list the load balancer's addresses".to_owned();
+        validator.errors.push(ConfigError::MissingKey { key: key("trusted_proxies"), rule });
+    }
+}
+
+fn check_membership(config: &Config, validator: &mut Validator<'_>) {
+    // An even number needs a larger majority, but does not survive more losses.
+    for (number, key) in
+        [(config.cluster.replicas as usize, "cluster.replicas"), (config.cluster.voters, "cluster.voters")]
+    {
+        validator.require(number % 2 == 1, key, |_| "must be an odd number".to_owned());
+    }
+    let peers = &config.cluster.peers;
+    if peers.is_empty() {
+        return;
+    }
+    let own_address = config.cluster.advertised_rpc();
+    validator.require(peers.contains(&own_address), "cluster.peers", |_| {
+        format!("must list this node too, by its cluster.rpc_advertise (or cluster.rpc_bind) = \"{own_address}\"")
+    });
+    let name_is_default = validator.settings.get("node.name").is_none_or(|s| s.origin == ValueOrigin::Default);
+    if name_is_default && peers.len() > 1 {
+        validator.errors.push(ConfigError::MissingKey {
+            key: "node.name".to_owned(),
+            rule: "with several cluster.peers each node needs a name of its own".to_owned(),
+        });
+    }
+    if config.cluster.rpc_advertise.is_none() && config.cluster.rpc_bind.ip().is_unspecified() {
+        validator.errors.push(ConfigError::MissingKey {
+            key: "cluster.rpc_advertise".to_owned(),
+            rule: format!("other nodes cannot reach the wildcard cluster.rpc_bind = \"{}\"", config.cluster.rpc_bind),
+        });
+    }
+}
+
+/// TLS between nodes needs all three files. Without TLS, the port must be on loopback, or `cluster.plaintext` set.
+fn check_cluster_tls(config: &Config, validator: &mut Validator<'_>) {
+    let cluster = &config.cluster;
+    let tls = &config.cluster.tls;
+    let files = [("cluster.tls.ca", &tls.ca), ("cluster.tls.cert", &tls.cert), ("cluster.tls.key", &tls.key)];
+    if files.iter().any(|(_, file)| file.is_some()) {
+        for (key, _) in files.iter().filter(|(_, file)| file.is_none()) {
+            let rule = "cluster.tls.ca, cluster.tls.cert and cluster.tls.key belong together".to_owned();
+            validator.errors.push(ConfigError::MissingKey { key: (*key).to_owned(), rule });
+        }
+        let rule = |_: &Validator<'_>| "contradicts cluster.tls: nodes speak either with TLS or without".to_owned();
+        validator.require(!cluster.plaintext, "cluster.plaintext", rule);
+        return;
+    }
+    let rule = |_: &Validator<'_>| {
+        "is reached by more than this machine, and nodes would speak without TLS: set cluster.tls.ca, cluster.tls.cert and \
+         cluster.tls.key, or cluster.plaintext = true where the network is trusted"
+            .to_owned()
+    };
+    validator.require(cluster.plaintext || cluster.rpc_bind.ip().is_loopback(), "cluster.rpc_bind", rule);
+}
+
+/// Each role needs a token of its own. Without any token, the port must be on loopback, or `http.open` set.
+fn check_http_auth(config: &Config, validator: &mut Validator<'_>) {
+    let http = &config.http;
+    let tokens = [
+        ("http.token", &http.token),
+        ("http.operator_token", &http.operator_token),
+        ("http.viewer_token", &http.viewer_token),
+        ("http.metrics_token", &http.metrics_token),
+    ];
+    let set: Vec<_> = tokens.into_iter().filter(|(_, token)| token.is_some()).collect();
+    for (index, (key, token)) in set.iter().enumerate() {
+        if let Some((other, _)) = set[..index].iter().find(|(_, taken)| taken == token) {
+            validator.require(false, key, |_| format!("is the same as {other}: give each its own"));
+        }
+    }
+    let rule = |_: &Validator<'_>| {
+        "is reached by more than this machine, and everybody could change everything: set http.token, or http.open = true \
+         where the network is trusted"
+            .to_owned()
+    };
+    let requires_auth = !set.is_empty() || http.oidc.issuer.is_some();
+    validator.require(http.allow_unauthenticated || requires_auth || http.bind.ip().is_loopback(), "http.bind", rule);
+}
+
+/// Characters of the key that signs cookies.
+const MIN_SESSION_KEY_CHARS: usize = 32;
+
+/// Signing in by a provider needs to know who Rollcall is there, a key that all nodes share, and who gets which role.
+fn check_oidc(oidc: &OidcSection, validator: &mut Validator<'_>) {
+    let Some(issuer) = &oidc.issuer else { return };
+    validator.require(web::is_confidential(issuer), "http.oidc.issuer", |_| {
+        "must begin with https://, or others could read along who signs in; http:// is only for a provider on this machine".to_owned()
+    });
+    let mut need = |is_set: bool, key: &str, rule: &str| {
+        if !is_set {
+            validator.errors.push(ConfigError::MissingKey { key: key.to_owned(), rule: rule.to_owned() });
+        }
+    };
+    need(oidc.client_id.is_some(), "http.oidc.client_id", "the provider of http.oidc.issuer has to know who asks");
+    need(
+        oidc.session_key.is_some(),
+        "http.oidc.session_key",
+        "with http.oidc.issuer all nodes need the same key, so that each accepts who has signed in at another: `openssl rand -hex 32` \
+         makes one",
+    );
+    let has_roles = [&oidc.admins, &oidc.operators, &oidc.viewers].iter().any(|values| !values.is_empty());
+    need(
+        has_roles,
+        "http.oidc.admins",
+        "nobody could sign in: say in http.oidc.admins, operators or viewers who has which role",
+    );
+    let is_long_enough = oidc.session_key.as_ref().is_none_or(|key| key.len() >= MIN_SESSION_KEY_CHARS);
+    validator.require(is_long_enough, "http.oidc.session_key", |_| {
+        format!("must have at least {MIN_SESSION_KEY_CHARS} characters: `openssl rand -hex 32` makes one")
+    });
+}
+
+/// TLS needs a certificate and a key. Without TLS for devices, the port must be on loopback, or `device_http.plaintext`
+/// set.
+fn check_http_tls(config: &Config, validator: &mut Validator<'_>) {
+    let devices = &config.device_http;
+    for (section, tls) in [("http", &config.http.tls), ("device_http", &devices.tls)] {
+        let missing = match (&tls.cert, &tls.key) {
+            (Some(_), None) => "key",
+            (None, Some(_)) => "cert",
+            (_, _) => continue,
+        };
+        let rule = format!("{section}.tls.cert and {section}.tls.key belong together");
+        validator.errors.push(ConfigError::MissingKey { key: format!("{section}.tls.{missing}"), rule });
+    }
+    let is_loopback = devices.bind.is_none_or(|bind| bind.ip().is_loopback());
+    let rule = |_: &Validator<'_>| {
+        "is reached by more than this machine, and devices would show their secrets to everybody on the way: set device_http.tls.cert \
+         and device_http.tls.key, or device_http.plaintext = true where a load balancer speaks TLS"
+            .to_owned()
+    };
+    validator.require(is_loopback || devices.plaintext || devices.tls.cert.is_some(), "device_http.bind", rule);
+    let host = devices.advertise_mqtt.as_deref().and_then(|address| address.rsplit_once(':')).map_or(0, |(host, _)| host.len());
+    validator.require(host <= 64, "device_http.mqtt", |_| {
+        "has a host of more than 64 characters: devices cannot keep it".to_owned()
+    });
+}
+
+fn check_bind_addresses(config: &Config, validator: &mut Validator<'_>) {
+    let mut binds =
+        vec![("cluster.rpc_bind".to_owned(), config.cluster.rpc_bind), ("http.bind".to_owned(), config.http.bind)];
+    binds.extend(config.device_http.bind.map(|bind| ("device_http.bind".to_owned(), bind)));
+    binds.extend(config.listeners.iter().map(|(name, l)| (format!("listeners.{name}.bind"), l.bind)));
+    for (index, (key, bind)) in binds.iter().enumerate() {
+        let is_taken = |(other, taken): &&(String, SocketAddr)| {
+            // Two listeners can divide a port between IPv4 and IPv6.
+            let is_dual_stack_pair = other.starts_with("listeners.") && taken.is_ipv4() != bind.is_ipv4();
+            addresses_conflict(*taken, *bind) && !is_dual_stack_pair
+        };
+        if let Some((other, taken)) = binds[..index].iter().find(is_taken) {
+            validator.require(false, key, |_| format!("is already taken by {other} = \"{taken}\""));
+        }
+    }
+}
+
+/// Whether two sockets cannot both be bound. Port 0 stands for any free port, and so never collides.
+pub fn addresses_conflict(a: SocketAddr, b: SocketAddr) -> bool {
+    let overlap = |a: IpAddr, b: IpAddr| a == b || a.is_unspecified() || b.is_unspecified();
+    a.port() != 0 && a.port() == b.port() && overlap(a.ip(), b.ip())
+}

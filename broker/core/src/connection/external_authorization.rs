@@ -1,0 +1,156 @@
+//! Wills, publishes, subscriptions and deliveries that wait until the operator's server has said whether they are allowed
+//! (`access.http.acl_url`). Nothing overtakes what waits.
+
+use futures_util::FutureExt as _;
+use futures_util::future::maybe_done;
+use rollcall_access::{Refusal, AccessRequest};
+use rollcall_proto::message::Delivery;
+use rollcall_proto::packet::PacketId;
+use rollcall_proto::reason::{DisconnectReason, ReasonCode};
+use rollcall_proto::session::{SessionClose, ConnectRequest, SubscribeRequest};
+use rollcall_proto::time::BootTime;
+use rollcall_state::inbox::MAX_INBOX_PACKET_ID;
+use rollcall_util::clock::boottime;
+
+use super::Connection;
+use super::publish_queue::{AuthorizerResponse, DeferredInput, InboundPublish};
+use super::requests::ConnectionResponse;
+use super::restrictions::PermissionCheck;
+
+impl Connection {
+    /// Claims the session once it is known whether the client may have its will.
+    pub(super) fn authorize_will_externally(&mut self, request: Box<ConnectRequest>) {
+        let Some(will) = request.will.clone() else { return self.claim(*request) };
+        let verdict = self.authorization.decide(AccessRequest::to_leave(&will));
+        self.requests.push(async move { ConnectionResponse::WillAuthorized(request, verdict.resolve(AccessRequest::to_leave(&will)).await) });
+    }
+
+    pub(super) fn on_will_authorized(&mut self, mut request: Box<ConnectRequest>, decision: Result<bool, Refusal>) {
+        match decision.and_then(|is_allowed| if is_allowed { Ok(()) } else { self.listener.access.handle_forbidden_will(&mut request) }) {
+            Ok(()) => self.claim(*request),
+            Err(refusal) => self.refuse(refusal),
+        }
+    }
+
+    pub(super) fn authorize_publish_externally(&mut self, publication: InboundPublish) {
+        match self.authorization.decide(AccessRequest::to_publish(&publication.message)) {
+            PermissionCheck::Known(true) => self.handle_authorized_publish(publication),
+            PermissionCheck::Known(false) => self.reject_forbidden_publish(&publication),
+            PermissionCheck::NeedsAuthorizer(authorizer) => {
+                let authorizing = async move {
+                    let decision = authorizer.authorize(AccessRequest::to_publish(&publication.message)).await;
+                    AuthorizerResponse::Publish(publication, decision)
+                };
+                self.defer(DeferredInput::Authorization(Box::pin(maybe_done(authorizing.boxed()))));
+            }
+        }
+    }
+
+    pub(super) fn authorize_subscribe_externally(&mut self, request: SubscribeRequest) {
+        let verdicts = request
+            .filters
+            .iter()
+            .map(|(filter, options)| self.authorization.decide(AccessRequest::Subscribe { filter, qos: options.qos }));
+        let verdicts: Vec<PermissionCheck> = verdicts.collect();
+        let authorizing = async move {
+            let mut allowed = Vec::with_capacity(verdicts.len());
+            for ((filter, options), verdict) in request.filters.iter().zip(verdicts) {
+                let Ok(is_allowed) = verdict.resolve(AccessRequest::Subscribe { filter, qos: options.qos }).await else { break };
+                allowed.push(is_allowed);
+            }
+            let is_complete = allowed.len() == request.filters.len();
+            AuthorizerResponse::Subscribe(request, is_complete.then_some(allowed))
+        };
+        // Everything before the SUBSCRIBE has been handled, but later packets may be waiting already.
+        self.publishing.push_front(DeferredInput::Authorization(Box::pin(maybe_done(authorizing.boxed()))));
+        if self.publishing.blocks_reading() {
+            self.session.pause_keep_alive(boottime());
+        }
+    }
+
+    pub(super) fn on_authorizer_response(&mut self, response: AuthorizerResponse) {
+        match response {
+            // A policy may have changed meanwhile.
+            AuthorizerResponse::Publish(publication, Ok(true)) if self.authorization.may_publish(&publication.message) => {
+                self.handle_authorized_publish(publication);
+            }
+            AuthorizerResponse::Publish(publication, Ok(_)) => self.reject_forbidden_publish(&publication),
+            // A client of 3.x is disconnected by this code, and so publishes the message again.
+            AuthorizerResponse::Publish(publication, Err(_)) => {
+                self.listener.meters.dropped.forbidden.increment(1);
+                self.acknowledge(publication.token, ReasonCode::UnspecifiedError);
+            }
+            AuthorizerResponse::Subscribe(request, Some(allowed)) => self.subscribe_allowed(request, allowed),
+            AuthorizerResponse::Subscribe(request, None) => {
+                self.session.acknowledge_subscribe(request.packet_id, &vec![ReasonCode::UnspecifiedError; request.filters.len()]);
+            }
+        }
+    }
+
+    /// Delivers a message if the client may receive it. `id`: its packet id, if it is a numbered one.
+    pub(super) fn authorize_and_deliver(&mut self, id: Option<PacketId>, delivery: Delivery, now: BootTime) {
+        if !self.authorization.has_pending_deliveries()
+            && let Some(is_allowed) = self.check_delivery(id, &delivery)
+        {
+            self.deliver_if_allowed(is_allowed, id, delivery, now);
+        } else if let Some(held) = self.authorization.pending_deliveries_mut() {
+            held.push_back((id, delivery));
+        }
+    }
+
+    /// `None` if the server is asked now.
+    fn check_delivery(&mut self, id: Option<PacketId>, delivery: &Delivery) -> Option<bool> {
+        let request = AccessRequest::to_receive(&delivery.message);
+        if delivery.message.recipient.is_none() && self.authorization.is_foreign(request) {
+            return Some(false);
+        }
+        let is_from_inbox = id.is_some_and(|id| u64::from(id.get()) <= MAX_INBOX_PACKET_ID);
+        let may_read = if is_from_inbox { self.decide_stored_delivery(delivery) } else { PermissionCheck::Known(true) };
+        match (may_read, self.authorization.decide(request)) {
+            (PermissionCheck::Known(false), _) | (_, PermissionCheck::Known(false)) => Some(false),
+            (PermissionCheck::Known(true), PermissionCheck::Known(true)) => Some(true),
+            (may_read, may_receive) => {
+                let delivery = delivery.clone();
+                let authorizing = async move {
+                    let may_read = may_read.resolve(AccessRequest::to_subscribe_for(&delivery)).await?;
+                    Ok(may_read && may_receive.resolve(AccessRequest::to_receive(&delivery.message)).await?)
+                };
+                self.requests.push(authorizing.map(ConnectionResponse::DeliveryAuthorized));
+                None
+            }
+        }
+    }
+
+    /// The server has answered about the first of the deliveries that wait.
+    pub(super) fn on_delivery_authorized(&mut self, decision: Result<bool, Refusal>) -> Option<Box<SessionClose>> {
+        let mut decision = decision.ok();
+        if decision.is_none() {
+            // The message can be neither sent nor dropped. A persistent session keeps it.
+            self.session.disconnect(DisconnectReason::ServerInternalError, None);
+            return None;
+        }
+        while let Some((id, delivery)) = self.authorization.pending_deliveries_mut()?.pop_front() {
+            let Some(is_allowed) = decision.take().or_else(|| self.check_delivery(id, &delivery)) else {
+                self.authorization.pending_deliveries_mut()?.push_front((id, delivery));
+                return None;
+            };
+            self.deliver_if_allowed(is_allowed, id, delivery, boottime());
+        }
+        self.authorization.pending_deliveries_mut()?.shrink_to_fit();
+        // Stored messages first, so that a steady stream of live ones cannot keep them waiting.
+        self.send_stored();
+        self.process_mailbox()
+    }
+
+    fn deliver_if_allowed(&mut self, is_allowed: bool, id: Option<PacketId>, delivery: Delivery, now: BootTime) {
+        match (is_allowed, id) {
+            (true, Some(id)) => self.send_numbered(id, delivery, now),
+            (true, None) => self.send_delivery(delivery, now),
+            (false, Some(id)) => {
+                self.listener.meters.dropped.forbidden.increment(1);
+                self.on_settled(id);
+            }
+            (false, None) => {}
+        }
+    }
+}

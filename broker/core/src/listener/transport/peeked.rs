@@ -1,0 +1,61 @@
+//! A stream whose first byte was read to find out what the client wants.
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+
+use super::LayeredStream;
+
+pub struct PeekedStream<S> {
+    /// Until it is read again.
+    first_byte: Option<u8>,
+    inner: S,
+}
+
+impl<S: AsyncRead + Unpin> PeekedStream<S> {
+    /// Also returns the first byte.
+    ///
+    /// # Errors
+    /// The client has gone.
+    pub async fn new(mut inner: S) -> io::Result<(u8, Self)> {
+        let first_byte = inner.read_u8().await?;
+        Ok((first_byte, PeekedStream { first_byte: Some(first_byte), inner }))
+    }
+}
+
+impl<S: AsFd> AsFd for PeekedStream<S> {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.inner.as_fd()
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + AsFd + Send + Unpin> LayeredStream for PeekedStream<S> {}
+
+impl<S: AsyncRead + Unpin> AsyncRead for PeekedStream<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if buffer.remaining() > 0
+            && let Some(first_byte) = self.first_byte.take()
+        {
+            buffer.put_slice(&[first_byte]);
+            return Poll::Ready(Ok(()));
+        }
+        Pin::new(&mut self.inner).poll_read(cx, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for PeekedStream<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.inner).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(cx)
+    }
+}

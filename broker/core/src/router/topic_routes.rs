@@ -1,0 +1,147 @@
+//! Where the messages of one topic go, found out once and cached.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytestring::ByteString;
+use dashmap::DashMap;
+use rollcall_cluster::Cluster;
+use rollcall_proto::ids::NodeId;
+use rollcall_proto::message::{Delivery, Message};
+use rollcall_proto::packet::QoS;
+use rollcall_state::routes::LocalSubscription;
+use rollcall_state::targets::{TargetCollector, DurableTargets};
+use rollcall_state::delivery_options::{MatchingSubscriptions, DeliveryOptions};
+
+use super::shared::SharedSubscriptionGroup;
+use crate::router::mailbox::Mailbox;
+
+/// One subscriber on this node, all its matching subscriptions taken together.
+#[derive(Debug, Clone)]
+pub(super) struct LocalSubscriber {
+    pub mailbox: Arc<Mailbox>,
+    /// Messages above QoS 0 reach it through its inbox.
+    pub durable: bool,
+    pub client_id: Arc<str>,
+    pub options: DeliveryOptions,
+}
+
+/// Where a topic's messages go.
+#[derive(Debug, Default)]
+pub(super) struct TopicRoutes {
+    /// The generation of the routes that were matched.
+    pub generation: u64,
+    pub topic: ByteString,
+    pub local: Vec<LocalSubscriber>,
+    /// Other nodes with a live subscription.
+    pub nodes: Vec<NodeId>,
+    /// Those of them that also need messages above QoS 0, as not all of their subscribers have inboxes.
+    pub live_nodes: Vec<NodeId>,
+    pub durable: DurableTargets,
+    pub shared_groups: Vec<SharedSubscriptionGroup>,
+}
+
+impl TopicRoutes {
+    pub(super) fn new(cluster: &Cluster, connections: &DashMap<u64, Arc<Mailbox>>, topic: &str) -> Self {
+        let replica = cluster.replica();
+        let mut subscribers = LocalSubscribersBuilder::default();
+        let mut targets_builder = TargetCollector::default();
+        let mut nodes = BTreeSet::new();
+        let mut live_nodes = BTreeSet::new();
+        let mut shared_groups = Vec::new();
+        // Read before the routes: a change in between makes this match outdated, but never wrong.
+        let generation = replica.routes_generation();
+        replica.routes().for_each_match(topic, |route| {
+            nodes.extend(route.remote.keys().copied());
+            live_nodes.extend(route.remote.iter().filter(|(_, remote)| remote.live_only > 0).map(|(node, _)| *node));
+            targets_builder.add(route);
+            for (client_id, local) in &route.local {
+                if let Some(mailbox) = connections.get(&local.connection) {
+                    subscribers.add(client_id, local, mailbox.value());
+                }
+            }
+            shared_groups
+                .extend(route.shared.iter().map(|(share, group)| SharedSubscriptionGroup::new(cluster, connections, share, group)));
+        });
+        TopicRoutes {
+            generation,
+            // A copy, as the topic would keep the buffer that the PUBLISH was read into.
+            topic: ByteString::from(topic),
+            local: subscribers.finish(),
+            nodes: nodes.into_iter().collect(),
+            live_nodes: live_nodes.into_iter().collect(),
+            durable: targets_builder.finish(|client_id| cluster.shard_of(client_id)),
+            shared_groups,
+        }
+    }
+
+    /// Estimates the bytes that it takes in the cache.
+    pub(super) fn weight(&self) -> usize {
+        let members: usize = self.shared_groups.iter().map(SharedSubscriptionGroup::member_count).sum();
+        let subscribers = self.local.len() + self.durable.session_count() + members;
+        size_of::<TopicRoutes>() + self.topic.len() + subscribers * size_of::<LocalSubscriber>()
+    }
+
+    pub(super) fn is_for(&self, topic: &str, generation: u64) -> bool {
+        self.generation == generation && *self.topic == *topic
+    }
+}
+
+impl LocalSubscriber {
+    /// Whether [`Self::delivery`] gives one.
+    pub(super) fn receives_live(&self, message: &Message) -> bool {
+        let options = self.options.for_message(|| *self.client_id == *message.publisher);
+        options.is_some_and(|options| self.is_live_at(message.qos.min(options.qos)))
+    }
+
+    fn is_live_at(&self, qos: QoS) -> bool {
+        !self.durable || qos == QoS::AtMostOnce
+    }
+
+    /// `None` if the subscriber does not get the message, or finds it in its inbox.
+    pub(super) fn delivery(&self, message: &Arc<Message>) -> Option<Delivery> {
+        let options = self.options.for_message(|| *self.client_id == *message.publisher)?;
+        let qos = message.qos.min(options.qos);
+        self.is_live_at(qos).then(|| Delivery {
+            message: message.clone(),
+            qos,
+            retain: message.retain && options.retain_as_published,
+            dup: false,
+            subscription_ids: options.subscription_ids.clone(),
+            share: None,
+        })
+    }
+}
+
+/// Live subscribers of this node by their connections, each with all its matching subscriptions.
+#[derive(Default)]
+struct LocalSubscribersBuilder(BTreeMap<u64, SubscriberMatches>);
+
+struct SubscriberMatches {
+    mailbox: Arc<Mailbox>,
+    durable: bool,
+    client_id: Arc<str>,
+    matching: MatchingSubscriptions,
+}
+
+impl LocalSubscribersBuilder {
+    fn add(&mut self, client_id: &Arc<str>, local: &LocalSubscription, mailbox: &Arc<Mailbox>) {
+        let matches = self.0.entry(local.connection).or_insert_with(|| SubscriberMatches {
+            mailbox: mailbox.clone(),
+            durable: local.durable,
+            client_id: client_id.clone(),
+            matching: MatchingSubscriptions::default(),
+        });
+        matches.matching.add(&local.options);
+    }
+
+    fn finish(self) -> Vec<LocalSubscriber> {
+        let finish = |SubscriberMatches { mailbox, durable, client_id, matching }| LocalSubscriber {
+            mailbox,
+            durable,
+            client_id,
+            options: matching.finish(),
+        };
+        self.0.into_values().map(finish).collect()
+    }
+}

@@ -1,0 +1,53 @@
+//! What is inside one node: its log, and its configuration.
+
+use clap::Args;
+use rollcall_terminal::{TextTable, format_value, format_field};
+use serde_json::Value;
+
+use super::error::CtlError;
+use super::client::{AdminClient, encoded, query_suffix};
+
+#[derive(Debug, Args)]
+pub(super) struct LogArgs {
+    /// The name of the node
+    name: String,
+    /// Only lines that are at least as important
+    #[arg(long, value_parser = ["error", "warn", "info", "debug", "trace"])]
+    level: Option<String>,
+    /// Only lines that contain this
+    #[arg(long)]
+    search: Option<String>,
+    /// How many lines
+    #[arg(long, value_name = "NUMBER", default_value_t = 100)]
+    last: u16,
+}
+
+impl AdminClient<'_> {
+    pub(super) fn show_log(&self, args: &LogArgs) -> Result<(), CtlError> {
+        let LogArgs { name, level, search, last } = args;
+        let more = query_suffix(&[("level", level.as_deref()), ("search", search.as_deref())]);
+        let list = self.get(&format!("nodes/{}/log?limit={last}{more}", encoded(name)))?;
+        for line in list["items"].as_array().into_iter().flatten() {
+            self.print(line, print_log_line);
+        }
+        Ok(())
+    }
+
+    pub(super) fn show_configuration(&self, name: &str, changed: bool) -> Result<(), CtlError> {
+        let list = self.get(&format!("nodes/{}/configuration", encoded(name)))?;
+        let mut table = TextTable::new(&["key", "value", "origin"]);
+        let is_shown = |setting: &&Value| !changed || setting["is_default"] == false;
+        for setting in list["items"].as_array().into_iter().flatten().filter(is_shown) {
+            self.print(setting, |setting| table.push_json(setting));
+        }
+        self.print_table(&table);
+        Ok(())
+    }
+}
+
+fn print_log_line(line: &Value) {
+    let fields = line["fields"].as_object().into_iter().flatten();
+    let fields: String = fields.map(|(name, value)| format!(" {name}={}", format_value(value))).collect();
+    let level = format_value(&line["level"]).to_uppercase();
+    println!("{} {level:5} {}{fields}", format_field("logged_at", &line["at"]), format_value(&line["message"]));
+}

@@ -1,0 +1,214 @@
+//! Messages of clients as CloudEvents, as Azure Event Grid sends them.
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use chrono::DateTime;
+use rollcall_proto::message::Message;
+use rollcall_proto::packet::QoS;
+use rollcall_proto::properties::PublishProperties;
+use rollcall_state::message::{from_body, to_body};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde_json::value::RawValue;
+use serde_json::{Map, Value};
+
+use super::cloudevents::{CloudEventSource, format_rfc3339};
+use super::definition::{PayloadDetection, Sink};
+use super::record::SinkRecord;
+
+const EVENT_TYPE: &str = "MQTT.EventPublished";
+/// Variables in a sink's enrichments.
+const TOPIC_VARIABLE: &str = "${mqtt.message.topicName}";
+const CLIENT_ID_VARIABLE: &str = "${client.sessionName}";
+
+/// A message as a CloudEvent. In this form, it is also stored as a dead letter.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct MessageEvent {
+    pub id: String,
+    /// The client id of who published it.
+    pub publisher: String,
+    /// All attributes but the content type.
+    pub attributes: Map<String, Value>,
+    pub content_type: Option<String>,
+    /// Whether the payload is text in UTF-8: by the payload format indicator, or because it is JSON of which the publisher says
+    /// nothing.
+    is_text: bool,
+    #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
+    pub payload: Bytes,
+    /// In a dead letter: the rest of the message, encoded as in an inbox. Those of earlier versions lack it.
+    #[serde(default, serialize_with = "to_base64", deserialize_with = "from_base64")]
+    head: Bytes,
+}
+
+fn to_base64<S: Serializer>(payload: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&BASE64_STANDARD.encode(payload))
+}
+
+fn from_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+    BASE64_STANDARD.decode(String::deserialize(deserializer)?).map(Bytes::from).map_err(de::Error::custom)
+}
+
+/// The JSON form of a message.
+#[derive(Serialize)]
+pub struct StructuredMessageEvent<'a> {
+    #[serde(flatten)]
+    attributes: &'a Map<String, Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    datacontenttype: Option<&'a str>,
+    #[serde(flatten)]
+    data: PayloadData<'a>,
+}
+
+#[derive(Serialize)]
+pub enum PayloadData<'a> {
+    /// The payload itself, so that no number and no space in it changes.
+    #[serde(rename = "data")]
+    Json(&'a RawValue),
+    #[serde(rename = "data")]
+    Text(&'a str),
+    #[serde(rename = "data_base64")]
+    Bytes(String),
+}
+
+impl<'a> PayloadData<'a> {
+    /// JSON, text or bytes, by what the payload looks like.
+    pub fn detect(payload: &'a [u8]) -> Self {
+        let Ok(text) = std::str::from_utf8(payload) else { return PayloadData::Bytes(BASE64_STANDARD.encode(payload)) };
+        serde_json::from_str(text).map_or(PayloadData::Text(text), PayloadData::Json)
+    }
+}
+
+impl MessageEvent {
+    pub fn new(SinkRecord { id, timestamp_ms, message, .. }: &SinkRecord, sink: &Sink, source: &CloudEventSource) -> Self {
+        let mut attributes = Map::new();
+        let fixed = [
+            ("specversion", "1.0".to_owned()),
+            ("id", id.clone()),
+            ("time", format_rfc3339(*timestamp_ms)),
+            ("type", EVENT_TYPE.to_owned()),
+            ("source", source.path().to_owned()),
+            ("subject", message.topic.to_string()),
+        ];
+        let enriched = sink.enrichments.iter().map(|(name, value)| {
+            (name.as_str(), value.replace(TOPIC_VARIABLE, &message.topic).replace(CLIENT_ID_VARIABLE, &message.publisher))
+        });
+        attributes.extend(fixed.into_iter().chain(enriched).map(|(name, value)| (name.to_owned(), value.into())));
+        let properties = message.properties.as_deref();
+        let content_type = properties.and_then(|properties| properties.content_type.as_ref());
+        let format = properties.and_then(|properties| properties.payload_format);
+        let is_undeclared = format.is_none() && content_type.is_none();
+        let is_detected = is_undeclared && sink.payload == PayloadDetection::Detected && is_valid_json(&message.payload);
+        MessageEvent {
+            id: id.clone(),
+            publisher: message.publisher.to_string(),
+            attributes,
+            content_type: content_type.map(ToString::to_string),
+            is_text: format == Some(true) || is_detected,
+            payload: message.payload.clone(),
+            head: Bytes::new(),
+        }
+    }
+
+    /// With all that [`Self::record`] needs.
+    pub fn with_head_of(self, message: &Message) -> Self {
+        MessageEvent { head: to_body(&Message { payload: Bytes::new(), ..message.clone() }), ..self }
+    }
+
+    /// The record that a dead letter was made of.
+    pub fn to_record(&self) -> SinkRecord {
+        let attribute = |name| self.attributes.get(name).and_then(Value::as_str).unwrap_or_default();
+        let head = from_body(self.head.clone(), None).filter(|_| !self.head.is_empty()).unwrap_or_else(|| {
+            let content_type = self.content_type.clone().map(Into::into);
+            let payload_format = Some(self.is_text);
+            let properties = Some(Box::new(PublishProperties { content_type, payload_format, ..Default::default() }));
+            let message = Message::from_server(attribute("subject"), Bytes::new(), QoS::AtLeastOnce);
+            Message { properties, publisher: self.publisher.clone().into(), ..message }
+        });
+        let time = DateTime::parse_from_rfc3339(attribute("time")).map_or(0, |time| time.timestamp_millis());
+        SinkRecord::new(self.id.clone(), None, time as u64, Message { payload: self.payload.clone(), ..head }.into())
+    }
+
+    pub fn to_structured(&self) -> StructuredMessageEvent<'_> {
+        StructuredMessageEvent { attributes: &self.attributes, datacontenttype: self.content_type.as_deref(), data: self.data() }
+    }
+
+    /// A payload that is JSON or text becomes `data`: as JSON if it is JSON, and else as a string.
+    fn data(&self) -> PayloadData<'_> {
+        let is_json = self.content_type.as_deref().map(is_json);
+        let text = std::str::from_utf8(&self.payload).ok().filter(|_| self.is_text || is_json == Some(true));
+        let Some(text) = text else { return PayloadData::Bytes(BASE64_STANDARD.encode(&self.payload)) };
+        let json = serde_json::from_str(text).ok().filter(|_| is_json != Some(false));
+        json.map_or(PayloadData::Text(text), PayloadData::Json)
+    }
+}
+
+fn is_valid_json(payload: &[u8]) -> bool {
+    serde_json::from_slice::<IgnoredAny>(payload).is_ok()
+}
+
+/// Whether this content type is JSON, as CloudEvents defines it.
+fn is_json(content_type: &str) -> bool {
+    let kind = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    kind.ends_with("/json") || kind.ends_with("+json")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rollcall_config::EventNodeFormat;
+
+    /// The part of the event that follows from the payload.
+    fn data(payload: &[u8], content_type: Option<&'static str>, is_text: bool) -> String {
+        data_for("type = \"webhook\"\npayload = \"declared\"", payload, content_type, is_text)
+    }
+
+    fn data_for(sink: &str, payload: &[u8], content_type: Option<&'static str>, is_text: bool) -> String {
+        let properties = PublishProperties {
+            content_type: content_type.map(Into::into),
+            payload_format: is_text.then_some(true),
+            ..PublishProperties::default()
+        };
+        let message = Message {
+            topic: "campus/17".into(),
+            payload: payload.to_vec().into(),
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            properties: Some(Box::new(properties)),
+            publisher: "pump".into(),
+            expires_at: None,
+            retained_index: 0,
+            recipient: None,
+        };
+        let sink: Sink = toml::from_str(sink).expect("a sink");
+        let source = CloudEventSource::new(None, "ns", 1, EventNodeFormat::Name);
+        let event = MessageEvent::new(&SinkRecord::without_position(message.clone().into()), &sink, &source);
+        assert_eq!(*event.clone().with_head_of(&message).to_record().message, message);
+        let stored = serde_json::to_string(&event).expect("JSON");
+        let again: MessageEvent = serde_json::from_str(&stored).expect("what was stored");
+        let text = serde_json::to_string(&MessageEvent::new(&again.to_record(), &sink, &source).to_structured()).expect("JSON");
+        assert_eq!(text, serde_json::to_string(&event.to_structured()).expect("JSON"), "a dead letter without a head");
+        let (_, data) = text.split_once(r#""subject":"campus/17","#).expect("a subject");
+        data.trim_end_matches('}').to_owned()
+    }
+
+    #[test]
+    fn payload_is_encoded_like_azure_and_preserved_exactly() {
+        let json = Some("application/json; charset=utf-8");
+        assert_eq!(data(b"[1]", None, false), r#""data_base64":"WzFd""#, "as of all clients of MQTT 3");
+        assert_eq!(data(b"[9007199254740993, 1.10]", None, true), r#""data":[9007199254740993, 1.10]"#);
+        let large = br#"[123456789012345678901234567890,1e400]"#;
+        assert!(data(large, json, false).ends_with(r#","data":[123456789012345678901234567890,1e400]"#));
+        assert_eq!(data(b"42", Some("text/plain"), true), r#""datacontenttype":"text/plain","data":"42""#);
+        assert_eq!(data(b"42", Some("text/plain"), false), r#""datacontenttype":"text/plain","data_base64":"NDI=""#);
+        assert_eq!(data(b"warm", None, true), r#""data":"warm""#, "no JSON");
+        assert_eq!(data(&[0, 255], None, true), r#""data_base64":"AP8=""#, "no text either");
+    }
+
+    #[test]
+    fn undeclared_json_payload_is_detected_by_default() {
+        let data = |payload: &[u8]| data_for("type = \"webhook\"", payload, None, false);
+        assert_eq!(data(b"[9007199254740993, 1.10]"), r#""data":[9007199254740993, 1.10]"#);
+        assert_eq!(data(b"warm"), r#""data_base64":"d2FybQ==""#);
+    }
+}

@@ -1,0 +1,257 @@
+//! Coarse samples of the last 30 days. They are in a file too, and so outlast a restart.
+//!
+//! Each period has its place in the file, which follows from the time alone. So a clock that was wrong for an hour spoils
+//! an hour's places, and no more; what seems to be from the future is left out until its time has come and replaces it.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use rollcall_proto::schema::node::ActivitySample;
+
+pub const MINUTE_MS: u64 = 60_000;
+/// Of each period in milliseconds, so many are kept: a day of minutes, and 30 days of ten minutes.
+pub const TIERS: [(u64, usize); 2] = [(MINUTE_MS, 1_440), (10 * MINUTE_MS, 4_320)];
+/// Eight numbers and their checksum.
+const RECORD_BYTES: usize = 8 * 8 + 4;
+const FILE_BYTES: usize = (TIERS[0].1 + TIERS[1].1) * RECORD_BYTES;
+
+/// Where a record belongs in the file.
+pub type RecordWrite = (u64, [u8; RECORD_BYTES]);
+
+/// The samples of one period so far.
+#[derive(Clone, Copy, Default)]
+struct PeriodAggregate {
+    last: ActivitySample,
+    connections: u64,
+    count: u64,
+}
+
+impl PeriodAggregate {
+    fn with(self, last: &ActivitySample) -> Self {
+        PeriodAggregate { last: *last, connections: self.connections + last.connections, count: self.count + 1 }
+    }
+
+    /// One sample for all: the mean of the connections, and the latest of everything else.
+    fn sample(&self) -> ActivitySample {
+        ActivitySample { connections: (self.connections + self.count / 2) / self.count.max(1), ..self.last }
+    }
+
+    fn contains(&self, at: u64, period_ms: u64) -> bool {
+        self.count > 0 && self.last.time_ms / period_ms == at / period_ms
+    }
+}
+
+/// One sample for each `step`, which is in milliseconds.
+pub fn downsample(samples: &[ActivitySample], step_ms: u64) -> Vec<ActivitySample> {
+    let step_ms = step_ms.max(1);
+    let periods = samples.chunk_by(|one, next| one.time_ms / step_ms == next.time_ms / step_ms);
+    periods.map(|period| period.iter().fold(PeriodAggregate::default(), PeriodAggregate::with).sample()).collect()
+}
+
+pub struct SampleArchive {
+    /// Of all tiers, one after the other. Those that are empty have the time 0.
+    slots: Vec<ActivitySample>,
+    /// What was counted before this start of the node, so that totals go on.
+    baseline: ActivitySample,
+    current_periods: [PeriodAggregate; 2],
+}
+
+impl Default for SampleArchive {
+    fn default() -> Self {
+        SampleArchive::parse(&[])
+    }
+}
+
+impl SampleArchive {
+    /// Opens the file or creates it.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub fn open(path: &Path) -> io::Result<(File, SampleArchive)> {
+        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+        let mut bytes = Vec::with_capacity(FILE_BYTES);
+        (&file).take(FILE_BYTES as u64).read_to_end(&mut bytes)?;
+        if bytes.len() < FILE_BYTES {
+            // Written in full now, so that later on a full disk has room for it.
+            bytes.resize(FILE_BYTES, 0);
+            file.write_all_at(&bytes, 0)?;
+        }
+        Ok((file, SampleArchive::parse(&bytes)))
+    }
+
+    /// Records that are damaged or in a wrong place count as empty.
+    fn parse(bytes: &[u8]) -> Self {
+        let mut records = bytes.chunks_exact(RECORD_BYTES);
+        let mut slots: Vec<ActivitySample> = Vec::with_capacity(TIERS[0].1 + TIERS[1].1);
+        for (tier, (_, count)) in TIERS.iter().enumerate() {
+            for slot in 0..*count {
+                let found = records.next().and_then(decode);
+                slots.push(found.filter(|sample| slot_index(tier, sample.time_ms) == slot).unwrap_or_default());
+            }
+        }
+        let max_of = |field: fn(&ActivitySample) -> u64| slots.iter().map(field).max().unwrap_or_default();
+        let baseline = ActivitySample {
+            messages_received: max_of(|sample| sample.messages_received),
+            messages_sent: max_of(|sample| sample.messages_sent),
+            bytes_received: max_of(|sample| sample.bytes_received),
+            bytes_sent: max_of(|sample| sample.bytes_sent),
+            cpu_time_ms: max_of(|sample| sample.cpu_time_ms),
+            ..ActivitySample::default()
+        };
+        SampleArchive { slots, baseline, current_periods: Default::default() }
+    }
+
+    /// Takes a sample whose totals are those since the start of the node. Returns what has to be written.
+    pub fn add(&mut self, sample: &ActivitySample) -> Vec<RecordWrite> {
+        let sample = ActivitySample {
+            messages_received: self.baseline.messages_received + sample.messages_received,
+            messages_sent: self.baseline.messages_sent + sample.messages_sent,
+            bytes_received: self.baseline.bytes_received + sample.bytes_received,
+            bytes_sent: self.baseline.bytes_sent + sample.bytes_sent,
+            cpu_time_ms: self.baseline.cpu_time_ms + sample.cpu_time_ms,
+            ..*sample
+        };
+        let [minute, longer] = &mut self.current_periods;
+        if minute.count == 0 || minute.contains(sample.time_ms, MINUTE_MS) {
+            *minute = minute.with(&sample);
+            return Vec::new();
+        }
+        let whole = minute.sample();
+        *minute = PeriodAggregate::default().with(&sample);
+        let begun = if longer.contains(whole.time_ms, TIERS[1].0) { *longer } else { PeriodAggregate::default() };
+        *longer = begun.with(&whole);
+        let longer = longer.sample();
+        vec![self.put(0, whole), self.put(1, longer)]
+    }
+
+    fn put(&mut self, tier: usize, sample: ActivitySample) -> RecordWrite {
+        let slot = slot_index(tier, sample.time_ms) + if tier == 0 { 0 } else { TIERS[0].1 };
+        self.slots[slot] = sample;
+        ((slot * RECORD_BYTES) as u64, encode(&sample))
+    }
+
+    /// The samples after that time, the oldest first: of minutes if `step` is shorter than ten of them. Times are in
+    /// milliseconds.
+    pub fn samples_after(&self, samples_after: u64, step_ms: u64, now: u64) -> Vec<ActivitySample> {
+        let (minutes, longer) = self.slots.split_at(TIERS[0].1);
+        let (slots, (period_ms, count)) = if step_ms < TIERS[1].0 { (minutes, TIERS[0]) } else { (longer, TIERS[1]) };
+        let oldest = samples_after.max(now.saturating_sub(period_ms * count as u64));
+        let mut found: Vec<_> =
+            slots.iter().filter(|sample| sample.time_ms > oldest && sample.time_ms <= now).copied().collect();
+        found.sort_unstable_by_key(|sample| sample.time_ms);
+        found
+    }
+}
+
+fn slot_index(tier: usize, at: u64) -> usize {
+    let (period_ms, count) = TIERS[tier];
+    (at / period_ms) as usize % count
+}
+
+fn encode(sample: &ActivitySample) -> [u8; RECORD_BYTES] {
+    let ActivitySample { time_ms, connections, messages_received, messages_sent, bytes_received, bytes_sent, cpu_time_ms, resident_bytes } =
+        *sample;
+    let numbers = [time_ms, connections, messages_received, messages_sent, bytes_received, bytes_sent, cpu_time_ms, resident_bytes];
+    let mut record = [0; RECORD_BYTES];
+    record.chunks_exact_mut(8).zip(numbers).for_each(|(bytes, number)| bytes.copy_from_slice(&number.to_le_bytes()));
+    let checksum = crc32fast::hash(&record[..RECORD_BYTES - 4]);
+    record[RECORD_BYTES - 4..].copy_from_slice(&checksum.to_le_bytes());
+    record
+}
+
+fn decode(record: &[u8]) -> Option<ActivitySample> {
+    let (numbers, checksum) = record.split_at(RECORD_BYTES - 4);
+    let mut numbers = numbers.as_chunks().0.iter().map(|bytes| u64::from_le_bytes(*bytes));
+    let mut next = || numbers.next();
+    let sample = ActivitySample {
+        time_ms: next()?,
+        connections: next()?,
+        messages_received: next()?,
+        messages_sent: next()?,
+        bytes_received: next()?,
+        bytes_sent: next()?,
+        cpu_time_ms: next()?,
+        resident_bytes: next()?,
+    };
+    (sample.time_ms > 0 && crc32fast::hash(&record[..RECORD_BYTES - 4]).to_le_bytes() == checksum).then_some(sample)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_MS: u64 = 1_800_000_000_000;
+    const DAY_MS: u64 = 1_440 * MINUTE_MS;
+
+    fn sample(time_ms: u64, connections: u64, messages_received: u64) -> ActivitySample {
+        ActivitySample { time_ms, connections, messages_received, ..ActivitySample::default() }
+    }
+
+    /// A sample every 30 s from one time to the other, and their records in a file.
+    fn run(archive: &mut SampleArchive, file: &mut [u8], times: std::ops::Range<u64>) {
+        for (number, at) in times.step_by(30_000).enumerate() {
+            for (slot, record) in archive.add(&sample(at, 10 * (number as u64 % 2), number as u64)) {
+                file[slot as usize..][..RECORD_BYTES].copy_from_slice(&record);
+            }
+        }
+    }
+
+    fn times(samples: &[ActivitySample]) -> Vec<u64> {
+        samples.iter().map(|sample| (NOW_MS - sample.time_ms) / MINUTE_MS).collect()
+    }
+
+    #[test]
+    fn archive_keeps_one_day_of_minutes_and_30_days_of_ten_minutes() {
+        let mut archive = SampleArchive::default();
+        let mut file = vec![0; FILE_BYTES];
+        run(&mut archive, &mut file, NOW_MS - 40 * DAY_MS..NOW_MS + MINUTE_MS);
+        let minutes = archive.samples_after(0, MINUTE_MS, NOW_MS);
+        let longer = archive.samples_after(0, 10 * MINUTE_MS, NOW_MS);
+        assert_eq!((minutes.len(), longer.len()), (1_440, 4_320));
+        assert!(minutes.iter().all(|sample| sample.connections == 5), "the mean: {minutes:?}");
+        assert!(minutes.is_sorted_by_key(|sample| sample.time_ms));
+        assert_eq!(archive.samples_after(NOW_MS - 5 * MINUTE_MS, MINUTE_MS, NOW_MS).len(), 5);
+        assert_eq!(downsample(&longer, DAY_MS).len(), 31);
+    }
+
+    #[test]
+    fn samples_and_totals_survive_restart() {
+        let mut archive = SampleArchive::default();
+        let mut file = vec![0; FILE_BYTES];
+        run(&mut archive, &mut file, NOW_MS - 60 * MINUTE_MS..NOW_MS - 30 * MINUTE_MS);
+        let mut again = SampleArchive::parse(&file);
+        assert_eq!(again.samples_after(0, MINUTE_MS, NOW_MS), archive.samples_after(0, MINUTE_MS, NOW_MS));
+        run(&mut again, &mut file, NOW_MS - 20 * MINUTE_MS..NOW_MS);
+        let all = again.samples_after(0, MINUTE_MS, NOW_MS);
+        assert!(all.len() >= 48 && all.is_sorted_by_key(|sample| sample.messages_received), "{all:?}");
+    }
+
+    #[test]
+    fn torn_write_loses_only_that_record() {
+        let mut archive = SampleArchive::default();
+        let mut file = vec![0; FILE_BYTES];
+        run(&mut archive, &mut file, NOW_MS - 10 * MINUTE_MS..NOW_MS);
+        let torn = slot_index(0, NOW_MS - 5 * MINUTE_MS);
+        let whole = times(&archive.samples_after(0, MINUTE_MS, NOW_MS));
+        file[torn * RECORD_BYTES + 20..][..RECORD_BYTES - 20].fill(0);
+        let left = times(&SampleArchive::parse(&file).samples_after(0, MINUTE_MS, NOW_MS));
+        assert_eq!(left.len(), whole.len() - 1);
+        assert!(SampleArchive::parse(&file[..FILE_BYTES / 2]).samples_after(0, MINUTE_MS, NOW_MS).len() >= left.len() - 1);
+    }
+
+    #[test]
+    fn temporary_clock_skew_loses_only_that_period() {
+        for skewed_time in [NOW_MS - 400 * DAY_MS, NOW_MS + 400 * DAY_MS, NOW_MS + 3 * DAY_MS] {
+            let mut archive = SampleArchive::default();
+            let mut file = vec![0; FILE_BYTES];
+            run(&mut archive, &mut file, NOW_MS - DAY_MS..NOW_MS - 20 * MINUTE_MS);
+            run(&mut archive, &mut file, skewed_time..skewed_time + 10 * MINUTE_MS);
+            run(&mut archive, &mut file, NOW_MS - 10 * MINUTE_MS..NOW_MS + MINUTE_MS);
+            let minutes = archive.samples_after(0, MINUTE_MS, NOW_MS);
+            assert!(minutes.len() >= 1_440 - 22, "{}", minutes.len());
+            assert!(minutes.iter().all(|sample| sample.time_ms <= NOW_MS && sample.time_ms > NOW_MS - DAY_MS));
+        }
+    }
+}

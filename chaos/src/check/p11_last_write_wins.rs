@@ -1,0 +1,210 @@
+//! P11: the last word stands. The end of a connection is decided before the next one's CONNACK, old values never follow newer ones,
+//! and what everybody received last is what is retained, on every node. What was refused never comes into force.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use crate::check::p9_rolling_restart::disconnect_reasons;
+use crate::check::verdict::Verdict;
+use crate::history::{RunTime, ValueComparison, GracefulDisconnect, RunHistory};
+use crate::run::schedule::FaultKind;
+
+/// Until a value that was acknowledged has come to everybody, time under faults not counted.
+const MAX_PROPAGATION_DELAY: Duration = Duration::from_secs(5);
+/// Violations of one kind that are told in words, so that there is room for the other kinds.
+const MAX_EXAMPLES_PER_CHECK: usize = 3;
+
+pub fn check(history: &RunHistory) -> Verdict {
+    let mut verdict = Verdict::new("P11 the last word stands");
+    for sub_check in [check_disconnect_reasons, check_wills_withdrawn, check_sessions_ended, check_value_order, check_final_values, check_rejected_limits] {
+        let mut partial = Verdict::new(verdict.promise);
+        sub_check(history, &mut partial);
+        partial.examples.truncate(MAX_EXAMPLES_PER_CHECK);
+        verdict.checked += partial.checked;
+        verdict.violations += partial.violations;
+        verdict.examples.append(&mut partial.examples);
+    }
+    verdict
+}
+
+/// Those whose DISCONNECT must have been heard, also by the node of the next connection.
+fn undisturbed_disconnects(history: &RunHistory) -> impl Iterator<Item = &GracefulDisconnect> {
+    let had_fault = |disconnect: &GracefulDisconnect, node| history.had_fault(node, disconnect.disconnected_at, disconnect.reconnected_at, FaultKind::may_lose_client_packets);
+    history.graceful_disconnects.iter().filter(move |disconnect| !had_fault(disconnect, disconnect.node) && !had_fault(disconnect, disconnect.next_node))
+}
+
+fn describe(GracefulDisconnect { client_id, peer, node, disconnected_at, .. }: &GracefulDisconnect) -> String {
+    format!("{client_id} from {peer} said DISCONNECT to node-{node} at {disconnected_at:.2?}")
+}
+
+/// A DISCONNECT is no death, however soon the client is back.
+fn check_disconnect_reasons(history: &RunHistory, verdict: &mut Verdict) {
+    let reasons = disconnect_reasons(history);
+    for disconnect in undisturbed_disconnects(history) {
+        let logged = reasons.get(&(disconnect.client_id.as_str(), disconnect.peer.as_str()));
+        // A client may come from the same address again.
+        let is_normal = logged.is_some_and(|reasons| reasons.contains(&"normal"));
+        verdict.expect(is_normal, || format!("{}, its events say {logged:?}", describe(disconnect)));
+    }
+}
+
+fn check_wills_withdrawn(history: &RunHistory, verdict: &mut Verdict) {
+    let seen: HashSet<(&str, &str)> = history.arrivals.iter().map(|arrival| (&*arrival.topic, &*arrival.text)).collect();
+    for disconnect in undisturbed_disconnects(history) {
+        let was_published = seen.contains(&(&*disconnect.topic, &*disconnect.will));
+        verdict.expect(!was_published, || format!("{}, and its will «{}» came", describe(disconnect), disconnect.will));
+    }
+}
+
+fn check_sessions_ended(history: &RunHistory, verdict: &mut Verdict) {
+    for disconnect in undisturbed_disconnects(history) {
+        verdict.expect(!disconnect.session_survived, || format!("{} with expiry 0, and its session was there afterwards", describe(disconnect)));
+    }
+}
+
+/// What came to the subscriber at each node never goes back behind a value that was sent when the older one was settled already.
+fn check_value_order(history: &RunHistory, verdict: &mut Verdict) {
+    let values: HashMap<(&str, &str), (RunTime, Option<RunTime>)> =
+        history.values.iter().map(|value| ((&*value.topic, &*value.text), (value.sent_at, value.settled_at))).collect();
+    let mut newest: HashMap<(usize, &str), (RunTime, &str)> = HashMap::new();
+    for arrival in &history.arrivals {
+        let Some(&(sent, settled)) = values.get(&(&*arrival.topic, &*arrival.text)) else {
+            verdict.expect(false, || format!("{}: «{}» came, which nobody published", arrival.topic, arrival.text));
+            continue;
+        };
+        let topic = &arrival.topic;
+        let text = &arrival.text;
+        let node = arrival.node;
+        let at = arrival.at;
+        let newest = newest.entry((node, topic)).or_insert((sent, text));
+        verdict.expect(settled.is_none_or(|settled| settled >= newest.0), || {
+            format!("{topic}: «{text}» came to node-{node} at {at:.2?}, after «{}», which is newer", newest.1)
+        });
+        *newest = (*newest).max((sent, text));
+    }
+}
+
+fn check_final_values(history: &RunHistory, verdict: &mut Verdict) {
+    for comparison in &history.comparisons {
+        let ValueComparison { topic, expected, from, to, retained, received } = comparison;
+        let last = expected.as_ref().or_else(|| retained.iter().find_map(|(_, value)| value.as_ref()));
+        let differ = |values: &[(usize, Option<String>)]| values.iter().any(|(_, value)| value.as_ref() != last);
+        let describe = |what: &str, values: &[(usize, Option<String>)]| {
+            let actual =
+                values.iter().map(|(node, value)| format!("{} at node-{node}", value.as_deref().unwrap_or("nothing")));
+            let wanted = expected.as_ref().or(last).map_or("some value", String::as_str);
+            let actual = actual.collect::<Vec<_>>().join(", ");
+            format!("{topic}: acknowledged at {from:.2?}, and silent until {to:.2?}: «{wanted}», but {what} {actual}")
+        };
+        verdict.expect(!differ(retained), || describe("retained is", retained));
+        // Who stays at a node may have to hear of it yet, as long as there was a fault.
+        if !differ(received) || *to >= history.deadline_excluding_faults(*from, MAX_PROPAGATION_DELAY) {
+            verdict.expect(!differ(received), || describe("last received was", received));
+        }
+    }
+}
+
+fn check_rejected_limits(history: &RunHistory, verdict: &mut Verdict) {
+    for rejection in &history.rejected_limit_changes {
+        let seen = history.limits_seen.get(&rejection.limit);
+        verdict.expect(seen.is_none(), || {
+            format!(
+                "node-{} refused the limit {} at {:.2?}, and it was in force (when and where): {seen:.2?}",
+                rejection.node, rejection.limit, rejection.responded_at
+            )
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::fixtures::{event, secs, span};
+    use crate::history::{ValueArrival, LoggedEvent, LoggedEventKind, RejectedLimitChange, RetainedValue};
+
+    /// Broken by what the log says of a goodbye, by its will, and by its session.
+    fn disconnect_violations(reason: &str, will_published: bool, session_survived: bool, fault: Option<FaultKind>) -> u64 {
+        let client_id = "a".to_owned();
+        let peer = "a".to_owned();
+        let topic = "t".to_owned();
+        let will = "offline 1".to_owned();
+        let values = vec![value("offline 1", 5, Some(11))];
+        let arrivals = if will_published { vec![arrival(0, "offline 1", 11)] } else { Vec::new() };
+        let graceful_disconnects =
+            vec![GracefulDisconnect { client_id, peer, node: 0, disconnected_at: secs(10), next_node: 1, reconnected_at: secs(11), topic, will, session_survived }];
+        let events = vec![LoggedEvent { reason: reason.into(), ..event(1, LoggedEventKind::Disconnected, "a", 1) }];
+        let spans = fault.map(|fault| span(fault, &[0], 9, 12)).into_iter().collect();
+        check(&RunHistory { graceful_disconnects, values, arrivals, events, spans, ..RunHistory::default() }).violations
+    }
+
+    fn value(text: &str, sent: u64, settled: Option<u64>) -> RetainedValue {
+        RetainedValue { topic: "t".into(), text: text.into(), sent_at: secs(sent), settled_at: settled.map(secs) }
+    }
+
+    fn arrival(node: usize, text: &str, at: u64) -> ValueArrival {
+        ValueArrival { node, topic: "t".into(), text: text.into(), at: secs(at) }
+    }
+
+    #[test]
+    fn graceful_disconnect_treated_as_ungraceful_is_a_violation_despite_clock_jumps() {
+        assert_eq!(disconnect_violations("normal", false, false, None), 0);
+        assert_eq!(disconnect_violations("takeovered", false, false, None), 1);
+        assert_eq!(disconnect_violations("normal", true, false, None), 1);
+        assert_eq!(disconnect_violations("normal", false, true, None), 1);
+        assert_eq!(disconnect_violations("tcp_closed", true, true, Some(FaultKind::ClockJump)), 3);
+        assert_eq!(disconnect_violations("tcp_closed", true, false, Some(FaultKind::Kill)), 0, "nobody may have heard it");
+    }
+
+    fn order_violations(arrivals: &[(usize, &str)]) -> u64 {
+        let values = vec![value("online 1", 1, Some(2)), value("offline 1", 3, Some(5)), value("online 2", 6, Some(7))];
+        let arrivals = arrivals.iter().map(|(node, text)| arrival(*node, text, 8)).collect();
+        check(&RunHistory { values, arrivals, ..RunHistory::default() }).violations
+    }
+
+    #[test]
+    fn stale_will_after_newer_value_is_a_violation() {
+        assert_eq!(order_violations(&[(0, "online 1"), (0, "offline 1"), (0, "online 2")]), 0);
+        assert_eq!(order_violations(&[(0, "online 1"), (0, "online 2"), (0, "offline 1")]), 1);
+        assert_eq!(order_violations(&[(0, "online 2"), (1, "offline 1")]), 0, "another node may be behind");
+        assert_eq!(order_violations(&[(0, "online 3")]), 1, "nobody published it");
+    }
+
+    #[test]
+    fn concurrent_values_may_arrive_in_any_order() {
+        let values = vec![value("a", 1, Some(4)), value("b", 2, Some(3)), value("never answered", 0, None)];
+        let arrivals = ["b", "a", "b", "never answered"].map(|text| arrival(0, text, 5)).to_vec();
+        assert_eq!(check(&RunHistory { values, arrivals, ..RunHistory::default() }).violations, 0);
+    }
+
+    fn comparison_violations(expected: Option<&str>, retained: [&str; 2], received: [&str; 2], faulty: bool) -> u64 {
+        let each = |values: [&str; 2]| (0..).zip(values.map(|value| Some(value.to_owned()))).collect();
+        let topic = "t".to_owned();
+        let expected = expected.map(str::to_owned);
+        let retained = each(retained);
+        let received = each(received);
+        let comparisons = vec![ValueComparison { topic, expected, from: secs(10), to: secs(16), retained, received }];
+        let spans = if faulty { vec![span(FaultKind::Partition, &[1], 11, 15)] } else { Vec::new() };
+        check(&RunHistory { comparisons, spans, ..RunHistory::default() }).violations
+    }
+
+    #[test]
+    fn final_value_other_than_the_acknowledged_one_is_a_violation() {
+        assert_eq!(comparison_violations(Some("2"), ["2", "2"], ["2", "2"], false), 0);
+        assert_eq!(comparison_violations(Some("2"), ["2", "1"], ["2", "2"], false), 1);
+        assert_eq!(comparison_violations(Some("2"), ["2", "2"], ["2", "1"], false), 1);
+        assert_eq!(comparison_violations(Some("2"), ["2", "2"], ["2", "1"], true), 0, "it may not have come yet");
+        assert_eq!(comparison_violations(Some("2"), ["2", "1"], ["2", "2"], true), 1, "what is retained was decided before");
+        assert_eq!(comparison_violations(None, ["1", "1"], ["1", "1"], false), 0);
+        assert_eq!(comparison_violations(None, ["1", "1"], ["1", "2"], false), 1);
+        assert_eq!(comparison_violations(None, ["1", "2"], ["1", "1"], false), 1);
+    }
+
+    #[test]
+    fn rejected_change_that_takes_effect_is_a_violation() {
+        let refused = |limit| {
+            let rejected_limit_changes = vec![RejectedLimitChange { node: 0, responded_at: secs(5), limit: 7 }];
+            check(&RunHistory { rejected_limit_changes, limits_seen: [(limit, (secs(9), 1))].into(), ..RunHistory::default() }).violations
+        };
+        assert_eq!((refused(8), refused(7)), (0, 1));
+    }
+}

@@ -1,0 +1,123 @@
+//! The session state of one subscriber, kept across its connections, and what it has received. Pure.
+
+use std::collections::BTreeMap;
+
+use crate::durable::check::ReceivedMessages;
+use crate::durable::plan::{StreamPlan, StreamId, parse_payload};
+use crate::mqtt::wire::{PublishPacket, AckReply};
+
+#[derive(Debug, Default)]
+pub struct SubscriberSession {
+    /// QoS 2 messages recorded and not yet released, by packet id: one that comes again under its id is the same one.
+    awaiting_pubrel: BTreeMap<u16, (StreamId, u32)>,
+    pub received: ReceivedMessages,
+}
+
+impl SubscriberSession {
+    /// Records a message, and tells what to answer once that is done.
+    ///
+    /// # Errors
+    /// No message that the workload sends, so that nobody can say what was delivered.
+    pub fn handle_publish(&mut self, plan: &StreamPlan, handle_publish: &PublishPacket) -> Result<AckReply, String> {
+        let Some((stream, number)) = parse_payload(&handle_publish.payload) else {
+            return Err(format!("a message that nobody sent: {handle_publish:02x?}"));
+        };
+        if handle_publish.qos != stream.qos || handle_publish.topic != plan.topic(stream.publisher, stream.topic) {
+            return Err(format!("number {number} of {stream} at QoS {} on {}", handle_publish.qos, handle_publish.topic));
+        }
+        if handle_publish.qos == 1 {
+            self.record(stream, number);
+            return Ok(AckReply::PubAck(handle_publish.packet_id));
+        }
+        match self.awaiting_pubrel.insert(handle_publish.packet_id, (stream, number)) {
+            None => self.record(stream, number),
+            Some(held) if held == (stream, number) => {}
+            Some((other, before)) => {
+                return Err(format!(
+                    "number {number} of {stream} under packet id {}, which number {before} of {other} still has",
+                    handle_publish.packet_id
+                ));
+            }
+        }
+        Ok(AckReply::PubRec(handle_publish.packet_id))
+    }
+
+    fn record(&mut self, stream: StreamId, number: u32) {
+        self.received.0.entry(stream).or_default().push(number);
+    }
+
+    /// PUBREL. One for an id that is not held was answered before, on a connection that broke.
+    pub fn handle_pubrel(&mut self, packet_id: u16) -> AckReply {
+        self.awaiting_pubrel.remove(&packet_id);
+        AckReply::PubComp(packet_id)
+    }
+
+    /// The broker has begun a new session: its packet ids mean other messages.
+    pub fn reset_packet_ids(&mut self) {
+        self.awaiting_pubrel.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::durable::plan::encode_payload;
+
+    const QOS_1: StreamId = StreamId { publisher: 0, topic: 0, qos: 1 };
+    const QOS_2: StreamId = StreamId { publisher: 0, topic: 0, qos: 2 };
+
+    fn plan() -> StreamPlan {
+        StreamPlan { root: "d".into(), publishers: 1, topics: 1, subscribers: 1 }
+    }
+
+    fn message(stream: StreamId, packet_id: u16, number: u32) -> PublishPacket {
+        let payload = encode_payload(stream, number);
+        PublishPacket { qos: stream.qos, duplicate: false, retain: false, packet_id, topic: "d/0/0".into(), payload }
+    }
+
+    #[test]
+    fn qos_1_message_is_recorded_on_every_delivery() {
+        let mut session = SubscriberSession::default();
+        for _ in 0..2 {
+            assert_eq!(session.handle_publish(&plan(), &message(QOS_1, 7, 0)), Ok(AckReply::PubAck(7)));
+        }
+        assert_eq!(session.received.0[&QOS_1], [0, 0]);
+    }
+
+    #[test]
+    fn qos_2_message_is_recorded_once_until_pubrel() {
+        let mut session = SubscriberSession::default();
+        for _ in 0..2 {
+            assert_eq!(session.handle_publish(&plan(), &message(QOS_2, 7, 0)), Ok(AckReply::PubRec(7)));
+        }
+        assert_eq!(session.received.0[&QOS_2], [0]);
+        assert_eq!(session.handle_pubrel(7), AckReply::PubComp(7));
+        assert_eq!(session.handle_pubrel(7), AckReply::PubComp(7), "again after a broken connection");
+        session.handle_publish(&plan(), &message(QOS_2, 7, 0)).unwrap();
+        assert_eq!(session.received.0[&QOS_2], [0, 0], "after its release it is another delivery");
+        assert_eq!(session.received.count(), 2);
+    }
+
+    #[test]
+    fn reuse_of_unreleased_packet_id_is_rejected() {
+        let mut session = SubscriberSession::default();
+        session.handle_publish(&plan(), &message(QOS_2, 7, 0)).unwrap();
+        assert!(session.handle_publish(&plan(), &message(QOS_2, 7, 1)).is_err());
+        session.reset_packet_ids();
+        assert!(session.handle_publish(&plan(), &message(QOS_2, 7, 2)).is_ok());
+    }
+
+    #[test]
+    fn altered_message_is_rejected() {
+        let mut session = SubscriberSession::default();
+        let good = message(QOS_2, 7, 0);
+        for altered in [
+            PublishPacket { qos: 1, ..good.clone() },
+            PublishPacket { topic: "d/0/1".into(), ..good.clone() },
+            PublishPacket { payload: b"0.0.2".to_vec(), ..good.clone() },
+        ] {
+            assert!(session.handle_publish(&plan(), &altered).is_err(), "{altered:?}");
+        }
+        assert!(session.handle_publish(&plan(), &good).is_ok());
+    }
+}

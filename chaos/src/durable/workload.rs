@@ -1,0 +1,192 @@
+//! Starts and stops the publishers and subscribers of the streams, and records what they sent and received.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::durable::check::{DeliveryAudit, SentMessages};
+use crate::durable::dial::SessionDialer;
+use crate::durable::subscriber_session::SubscriberSession;
+use crate::durable::publisher_session::PublisherSession;
+use crate::durable::phase::WorkloadPhase;
+use crate::durable::plan::StreamPlan;
+use crate::durable::publisher::StreamPublisher;
+use crate::durable::subscriber::StreamSubscriber;
+use crate::durable::stats::WorkloadStats;
+use crate::history::{OperationKind, OperationRecord, DurableHistory, RunRecorder};
+use crate::mqtt::wire::MqttVersion;
+
+/// Until every subscriber has its SUBACK.
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long nothing new has come before what is missing counts as lost, at least.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// For the whole drain, or as long as the faults lasted if that is longer.
+const MIN_DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long nothing has come at all before the run is over: a late duplicate is still seen.
+const QUIET_PERIOD: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub struct DurableWorkload {
+    plan: Arc<StreamPlan>,
+    ports: Arc<[u16]>,
+    stats: Arc<WorkloadStats>,
+    phase: watch::Sender<WorkloadPhase>,
+    started: Instant,
+    inboxes: Vec<Arc<Mutex<SubscriberSession>>>,
+    subscribers: Vec<StreamSubscriber>,
+    subscribing: JoinSet<()>,
+    publishing: JoinSet<PublisherSession>,
+}
+
+impl DurableWorkload {
+    pub fn new(plan: StreamPlan, ports: Arc<[u16]>, rng: &mut SmallRng) -> Self {
+        let plan = Arc::new(plan);
+        let stats = Arc::new(WorkloadStats::default());
+        let (phase, _) = watch::channel(WorkloadPhase::Publishing);
+        let inboxes: Vec<Arc<Mutex<SubscriberSession>>> = (0..plan.subscribers).map(|_| Arc::default()).collect();
+        let subscriber = |(number, inbox): (usize, &Arc<Mutex<SubscriberSession>>)| {
+            let client_id = format!("{}-subscriber-{number}", plan.root);
+            let version = plan.version(number);
+            StreamSubscriber {
+                number,
+                plan: Arc::clone(&plan),
+                dialer: SessionDialer::new(client_id, version, &ports, &stats, SmallRng::from_rng(rng)),
+                state: Arc::clone(inbox),
+                phase: phase.subscribe(),
+                stats: Arc::clone(&stats),
+                rng: SmallRng::from_rng(rng),
+                link: None,
+            }
+        };
+        let subscribers = inboxes.iter().enumerate().map(subscriber).collect();
+        Self {
+            plan,
+            ports,
+            stats,
+            phase,
+            started: Instant::now(),
+            inboxes,
+            subscribers,
+            subscribing: JoinSet::new(),
+            publishing: JoinSet::new(),
+        }
+    }
+
+    pub fn stats(&self) -> &WorkloadStats {
+        &self.stats
+    }
+
+    /// Every subscriber begins its session and subscribes.
+    ///
+    /// # Errors
+    /// One could not.
+    pub async fn subscribe_all(&mut self) -> Result<(), String> {
+        let mut tasks = JoinSet::new();
+        for mut subscriber in self.subscribers.drain(..) {
+            tasks.spawn(async move { subscriber.create_session().await.map(|()| subscriber) });
+        }
+        let all = async {
+            while let Some(result) = tasks.join_next().await {
+                self.subscribers.push(result.map_err(|error| error.to_string())??);
+            }
+            Ok(())
+        };
+        let timed_out = |_| Err(format!("not all subscribers have their SUBACK within {SUBSCRIBE_TIMEOUT:?}"));
+        tokio::time::timeout(SUBSCRIBE_TIMEOUT, all).await.unwrap_or_else(timed_out)
+    }
+
+    /// Lets subscribers come and go, and publishers publish.
+    pub fn start(&mut self, rate: f64, max_in_flight: usize, rng: &mut SmallRng) {
+        self.started = Instant::now();
+        for subscriber in self.subscribers.drain(..) {
+            self.subscribing.spawn(subscriber.run());
+        }
+        for number in 0..self.plan.publishers {
+            let client_id = format!("{}-publisher-{number}", self.plan.root);
+            let version = if number.is_multiple_of(2) { MqttVersion::V5 } else { MqttVersion::V311 };
+            let publisher = StreamPublisher {
+                number,
+                plan: Arc::clone(&self.plan),
+                dialer: SessionDialer::new(client_id, version, &self.ports, &self.stats, SmallRng::from_rng(rng)),
+                state: PublisherSession::new(self.started),
+                phase: self.phase.subscribe(),
+                stats: Arc::clone(&self.stats),
+                rng: SmallRng::from_rng(rng),
+                rate: rate / f64::from(self.plan.publishers),
+                max_in_flight,
+            };
+            self.publishing.spawn(publisher.run());
+        }
+    }
+
+    /// Waits for the last acknowledgements and deliveries, then records the result. Call it after the last fault.
+    ///
+    /// # Errors
+    /// A client panicked.
+    pub async fn finish(mut self, recorder: &RunRecorder) -> Result<(), String> {
+        let run_time = self.started.elapsed();
+        self.phase.send_replace(WorkloadPhase::AwaitingAcks);
+        let mut sent = SentMessages::default();
+        let mut unacknowledged = 0;
+        let mut operations = Vec::new();
+        while let Some(outbox) = self.publishing.join_next().await {
+            let outbox = outbox.map_err(|error| error.to_string())?;
+            unacknowledged += outbox.len();
+            sent.0.extend(outbox.sent.0);
+            for (at, latency) in outbox.ack_latencies {
+                operations.push(OperationRecord { kind: OperationKind::Queue, ended_at: recorder.to_run_time(at), latency: Some(latency) });
+            }
+        }
+        eprintln!("chaos: all publishers are done, all subscribers come");
+        self.phase.send_replace(WorkloadPhase::Draining);
+        self.drain(&sent, run_time.max(MIN_DRAIN_TIMEOUT)).await;
+        self.phase.send_replace(WorkloadPhase::Done);
+        while let Some(result) = self.subscribing.join_next().await {
+            result.map_err(|error| error.to_string())?;
+        }
+        let received = self.inboxes.iter().map(|inbox| std::mem::take(&mut inbox.lock().received)).collect();
+        let durable = DurableHistory { started_at: recorder.to_run_time(self.started), plan: (*self.plan).clone(), sent, received, unacknowledged };
+        recorder.update(|history| {
+            history.durable = Some(durable);
+            history.operations.extend(operations);
+            history.findings.extend(self.stats.findings());
+        });
+        Ok(())
+    }
+
+    /// Waits until nothing is owed any more, or nothing new has come for too long; then until nothing comes at all.
+    async fn drain(&self, sent: &SentMessages, timeout: Duration) {
+        let started = Instant::now();
+        let mut missing = u64::MAX;
+        let mut delivered = 0;
+        let mut last_progress = started;
+        let mut last_arrival = started;
+        loop {
+            let now = Instant::now();
+            let audit = self.audit(sent);
+            if audit.lost.count < missing {
+                missing = audit.lost.count;
+                last_progress = now;
+            }
+            if audit.delivered > delivered {
+                delivered = audit.delivered;
+                last_arrival = now;
+            }
+            let is_complete = missing == 0 && last_arrival.elapsed() > QUIET_PERIOD;
+            if is_complete || last_progress.elapsed() > STALL_TIMEOUT || started.elapsed() > timeout {
+                return;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn audit(&self, sent: &SentMessages) -> DeliveryAudit {
+        let guards: Vec<_> = self.inboxes.iter().map(|inbox| inbox.lock()).collect();
+        DeliveryAudit::compute(&self.plan, sent, guards.iter().map(|inbox| &inbox.received))
+    }
+}

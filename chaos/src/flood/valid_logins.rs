@@ -1,0 +1,97 @@
+//! Clients with right passwords, at a steady pace.
+
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::cluster::ChaosCluster;
+use crate::load::recorded::clean_connect;
+use crate::mqtt::link::{MqttConnection, ConnectionError};
+use crate::mqtt::wire::{self, Login, MqttVersion};
+
+/// Whose password the flood guesses, too.
+pub const KNOWN_USERNAME: &str = "known";
+const PASSWORD: &str = "right";
+/// The password's hash, by argon2id with the least memory and time that there can be.
+const CHEAP_PASSWORD_HASH: &str = "$argon2id$v=19$m=8,t=1,p=1$OMdN/4+XpC8SWrHK9fl6fQ$CTQFo1jnaS2VrQ6d46skEck0n+8tYzXo9yLUqsZ+XtU";
+const CACHED_LOGIN_INTERVAL: Duration = Duration::from_millis(20);
+/// Each of them is hashed, which takes a processor for a while.
+const FIRST_LOGIN_INTERVAL: Duration = Duration::from_millis(500);
+
+/// From asking for a connection to the CONNACK, or what came instead.
+pub type LoginResult = Result<Duration, ConnectionError>;
+
+#[derive(Debug, Default)]
+pub struct LoginResults {
+    pub cached: Vec<LoginResult>,
+    pub first: Vec<LoginResult>,
+}
+
+pub struct ValidUsers {
+    /// Those who log in for the first time in each part of the run.
+    new_users_per_phase: u32,
+}
+
+impl ValidUsers {
+    /// # Errors
+    /// A user could not be entered.
+    pub async fn create(cluster: &ChaosCluster, duration: Duration, light: bool) -> Result<Self, String> {
+        let new_users_per_phase = (duration.as_millis() / FIRST_LOGIN_INTERVAL.as_millis()) as u32;
+        let names = (0..2 * new_users_per_phase).map(new_username).chain([KNOWN_USERNAME.to_owned()]);
+        let user = if light { json!({ "password_hash": CHEAP_PASSWORD_HASH }) } else { json!({ "password": PASSWORD }) };
+        for name in names {
+            cluster.put(0, &format!("users/{name}"), &user).await?;
+        }
+        for port in cluster.mqtt_ports().iter() {
+            log_in(*port, KNOWN_USERNAME.into()).await.map_err(|error| format!("the first login: {error:?}"))?;
+        }
+        Ok(Self { new_users_per_phase })
+    }
+
+    /// # Errors
+    /// A client panicked.
+    pub async fn measure_logins(&self, cluster: &ChaosCluster, phase: u32, duration: Duration) -> Result<LoginResults, String> {
+        let ports = cluster.mqtt_ports();
+        let first = phase * self.new_users_per_phase;
+        let new_users = (first..first + self.new_users_per_phase).map(new_username);
+        let known = (0..duration.as_millis() / CACHED_LOGIN_INTERVAL.as_millis()).map(|_| KNOWN_USERNAME.to_owned());
+        let (cached, first) =
+            tokio::try_join!(log_in_at_interval(&ports, known, CACHED_LOGIN_INTERVAL), log_in_at_interval(&ports, new_users, FIRST_LOGIN_INTERVAL))?;
+        Ok(LoginResults { cached, first })
+    }
+}
+
+fn new_username(number: u32) -> String {
+    format!("newcomer-{number}")
+}
+
+/// None waits for the one before it.
+async fn log_in_at_interval(ports: &[u16], users: impl Iterator<Item = String>, period: Duration) -> Result<Vec<LoginResult>, String> {
+    let mut ticker = interval(period);
+    let mut logins = JoinSet::new();
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    for (user, port) in users.zip(ports.iter().copied().cycle()) {
+        ticker.tick().await;
+        logins.spawn(log_in(port, user));
+    }
+    let mut results = Vec::new();
+    while let Some(login) = logins.join_next().await {
+        results.push(login.map_err(|error| error.to_string())?);
+    }
+    Ok(results)
+}
+
+async fn log_in(port: u16, username: String) -> LoginResult {
+    let started = Instant::now();
+    let (stream, peer) = MqttConnection::dial(port).await?;
+    let login = Some(Login { username, password: PASSWORD.into() });
+    let (mut link, _) =
+        MqttConnection::open(stream, &wire::ConnectPacket { login, ..clean_connect(format!("good-{peer}"), MqttVersion::V5) }).await?;
+    let latency = started.elapsed();
+    wire::disconnect(link.output());
+    link.flush().await?;
+    while link.receive().await.is_ok() {}
+    Ok(latency)
+}

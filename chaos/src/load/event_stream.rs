@@ -1,0 +1,66 @@
+//! For P5, P6 and P8: readers of the event stream over HTTP, which go on where they stopped, on another node after a break.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::sync::watch;
+
+use crate::history::{EventWatch, event_digest};
+use crate::load::LoadContext;
+use crate::mqtt::wire::PublishPacket;
+
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+/// A comment comes at least every so often from a node that lives.
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Follows from the very first event until told that it is over.
+pub async fn follow(context: LoadContext, first_node: usize, stopping: watch::Receiver<bool>) -> EventWatch {
+    let mut watch = EventWatch { name: format!("the stream that began at node-{first_node}"), ..EventWatch::default() };
+    let mut stop = stopping.clone();
+    let Ok(http) = reqwest::Client::builder().connect_timeout(Duration::from_secs(2)).build() else { return watch };
+    let mut node = first_node;
+    while !*stopping.borrow() {
+        tokio::select! {
+            // However it ended, it goes on from what it has.
+            _ = read_stream(&http, context.http_ports[node], &mut watch) => {}
+            _ = stop.wait_for(|stopping| *stopping) => break,
+        }
+        node = (node + 1) % context.active_node_count();
+        tokio::time::sleep(RECONNECT_DELAY).await;
+    }
+    watch
+}
+
+async fn read_stream(http: &reqwest::Client, port: u16, watch: &mut EventWatch) -> Option<()> {
+    let after = watch.seen.last().map_or(watch.after, |(seq, _)| *seq);
+    let url = format!("http://127.0.0.1:{port}/api/v1/events?after={after}");
+    let request = http.get(url).header("accept", "text/event-stream").send();
+    let mut response = tokio::time::timeout(READ_TIMEOUT, request).await.ok()?.ok()?.error_for_status().ok()?;
+    let mut text = Vec::new();
+    loop {
+        text.extend(tokio::time::timeout(READ_TIMEOUT, response.chunk()).await.ok()?.ok()??);
+        let Some(end) = text.iter().rposition(|byte| *byte == b'\n') else { continue };
+        let lines: Vec<u8> = text.drain(..=end).collect();
+        let lines = String::from_utf8(lines).ok()?;
+        for data in lines.lines().filter_map(|line| line.strip_prefix("data:")) {
+            if let Some(seen) = parse_event(data.as_bytes()) {
+                watch.seen.push(seen);
+            }
+        }
+    }
+}
+
+fn parse_event(json: &[u8]) -> Option<(u64, u64)> {
+    let event: Value = serde_json::from_slice(json).ok()?;
+    Some((event["seq"].as_u64()?, event_digest(&event)))
+}
+
+/// What a subscriber of `$events/#` saw: it begins with the first event that came.
+pub fn record_mqtt_event(watch: &mut EventWatch, message: &PublishPacket) {
+    if let Some((seq, digest)) = parse_event(&message.payload) {
+        if watch.seen.is_empty() {
+            watch.after = seq - 1;
+        }
+        watch.seen.push((seq, digest));
+    }
+}

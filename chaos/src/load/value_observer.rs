@@ -1,0 +1,48 @@
+//! For P11: a subscriber that stays at its node, comes back when it loses its connection, and writes down every value that comes.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::history::ValueArrival;
+use crate::load::LoadContext;
+use crate::load::recorded::{RecordedConnection, clean_connect};
+use crate::mqtt::link::ConnectionError;
+use crate::mqtt::wire::{PublishPacket, MqttVersion};
+
+/// Before the topics of all values.
+pub const VALUE_TOPIC_PREFIX: &str = "values/";
+/// Before it pings: shorter than the keep alive.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
+
+pub async fn run(context: LoadContext, node: usize, mut stop: watch::Receiver<bool>) {
+    let observing = async {
+        loop {
+            // Whatever ended it, it comes back.
+            let _ = observe(&context, node).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
+        }
+    };
+    tokio::select! {
+        () = observing => {}
+        _ = stop.wait_for(|stop| *stop) => {}
+    }
+}
+
+async fn observe(context: &LoadContext, node: usize) -> Result<(), ConnectionError> {
+    let mut connection = RecordedConnection::open(context, node, &clean_connect(format!("follower-{node}"), MqttVersion::V5)).await?;
+    connection.subscribe(&format!("{VALUE_TOPIC_PREFIX}#"), 1).await?;
+    loop {
+        match connection.find_message(PING_INTERVAL, |message| Some(to_arrival(context, node, message))).await? {
+            Some(arrival) => context.recorder.update(|history| history.arrivals.push(arrival)),
+            None => connection.ping().await?,
+        }
+    }
+}
+
+fn to_arrival(context: &LoadContext, node: usize, message: &PublishPacket) -> ValueArrival {
+    let topic = message.topic.clone();
+    let text = String::from_utf8_lossy(&message.payload).into_owned();
+    ValueArrival { node, topic, text, at: context.recorder.now() }
+}

@@ -1,0 +1,210 @@
+//! All clients of a run, from their introduction to what they have to tell.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::cluster::ChaosCluster;
+use crate::durable::workload::DurableWorkload;
+use crate::history::{RunRecorder, EventWatch};
+use crate::load::listener::PersistentSubscriber;
+use crate::load::{LoadContext, value_observer, event_stream, wills};
+use crate::run::clients;
+use crate::run::profile::Scenario;
+
+/// Room that the limit leaves beside all clients but the crowd: for the crowd, and for slots of dead nodes.
+const CONNECTION_HEADROOM: usize = 15;
+/// Until every worker has come to an end.
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
+/// Until the last wills have come: nothing new for so long.
+const WILL_QUIET_PERIOD: Duration = Duration::from_secs(wills::MAX_WILL_DELAY_SECS as u64 + 3);
+/// Until a reader of the log has the last event.
+const LAST_EVENT_WAIT: Duration = Duration::from_secs(3);
+
+pub struct ClientPool {
+    recorder: Arc<RunRecorder>,
+    durable: DurableWorkload,
+    workers: JoinSet<()>,
+    listeners: JoinSet<()>,
+    mqtt_watch: Arc<Mutex<EventWatch>>,
+    event_streams: JoinSet<EventWatch>,
+    stop_workers: watch::Sender<bool>,
+    stop_listeners: watch::Sender<bool>,
+    stop_event_streams: watch::Sender<bool>,
+    storm_count: Arc<watch::Sender<u64>>,
+    nodes: Arc<AtomicUsize>,
+    /// How many operations each counter had seen.
+    last_progress: Mutex<(u64, usize)>,
+}
+
+impl ClientPool {
+    /// The limit of connections of a run: what all clients need, and a little for the crowd.
+    pub fn connection_limit(scenario: &Scenario) -> u64 {
+        let plan = &scenario.streams.plan;
+        // Half of the subscribers are offline until the other clients have left.
+        let others = clients::connections(&scenario.clients, scenario.nodes);
+        let subscribers_and_others = plan.subscribers.max(plan.subscribers / 2 + others);
+        // Each node has a probe and a follower. Two more listeners receive the wills and the events.
+        let observers = 2 * scenario.nodes + 2;
+        (subscribers_and_others + usize::from(plan.publishers) + observers + CONNECTION_HEADROOM) as u64
+    }
+
+    /// # Errors
+    /// A client could not begin.
+    pub async fn start(
+        cluster: &ChaosCluster,
+        scenario: &Scenario,
+        seed: u64,
+        recorder: &Arc<RunRecorder>,
+    ) -> Result<Self, String> {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let stop_workers = watch::channel(false).0;
+        let stop_listeners = watch::channel(false).0;
+        let stop_event_streams = watch::channel(false).0;
+        let storm_count = Arc::new(watch::channel(0).0);
+        let mqtt_ports = cluster.mqtt_ports();
+        let http_ports = cluster.http_ports();
+        let stop_receiver = stop_workers.subscribe();
+        let storm_receiver = storm_count.subscribe();
+        let nodes = Arc::new(AtomicUsize::new(cluster.size()));
+        let active_nodes = Arc::clone(&nodes);
+        let permanent_nodes = cluster.size();
+        let shared_recorder = Arc::clone(recorder);
+        let context =
+            LoadContext { mqtt_ports, http_ports, active_nodes, permanent_nodes, recorder: shared_recorder, stop: stop_receiver, storm_count: storm_receiver };
+        let durable_ports = Arc::from(&context.mqtt_ports[..cluster.size()]);
+        let mut durable = DurableWorkload::new(scenario.streams.plan.clone(), durable_ports, &mut rng);
+        durable.subscribe_all().await?;
+        let mut event_streams = JoinSet::new();
+        for node in 0..cluster.size() {
+            event_streams.spawn(event_stream::follow(context.clone(), node, stop_event_streams.subscribe()));
+        }
+        let mqtt_watch = Arc::new(Mutex::new(EventWatch {
+            name: "the subscriber of $events/#".into(),
+            allows_duplicates: true,
+            ..EventWatch::default()
+        }));
+        let listeners = start_listeners(&context, &stop_listeners, &mqtt_watch, &mut rng).await?;
+        let workers = clients::start(&scenario.clients, &context, &mut rng);
+        durable.start(scenario.streams.rate.into(), scenario.streams.max_in_flight.into(), &mut rng);
+        let recorder = Arc::clone(recorder);
+        let last_progress = Mutex::default();
+        Ok(Self { recorder, durable, workers, listeners, mqtt_watch, event_streams, stop_workers, stop_listeners, stop_event_streams, storm_count, nodes, last_progress })
+    }
+
+    pub fn storm_count(&self) -> Arc<watch::Sender<u64>> {
+        Arc::clone(&self.storm_count)
+    }
+
+    /// How many of the nodes clients go to: not to the last one while it is not there.
+    pub fn nodes(&self) -> Arc<AtomicUsize> {
+        Arc::clone(&self.nodes)
+    }
+
+    /// Tells on stderr how far the run is; never ends by itself.
+    pub async fn print_progress(&self, interval: Duration, duration: Duration, status: Arc<Mutex<String>>) {
+        loop {
+            tokio::time::sleep(interval).await;
+            let now = self.recorder.now();
+            let queued = self.durable.stats().acknowledged.load(Ordering::Relaxed);
+            let (operations, findings) =
+                self.recorder.read(|history| (history.operations.len(), history.findings.len()));
+            let (queued_before, before) = std::mem::replace(&mut *self.last_progress.lock(), (queued, operations));
+            let rate = |new: f64| new / interval.as_secs_f64();
+            eprintln!(
+                "chaos: {:3.0} %  {:.0} of {:.0} s  {:.0} operations/s, {:.0} messages queued/s, {findings} findings; {}",
+                (now.as_secs_f64() / duration.as_secs_f64() * 100.0).min(99.0),
+                now.as_secs_f64(),
+                duration.as_secs_f64(),
+                rate((operations - before) as f64),
+                rate((queued - queued_before) as f64),
+                status.lock()
+            );
+        }
+    }
+
+    /// Ends all clients but the readers of the log.
+    ///
+    /// # Errors
+    /// A client panicked or does not come to an end.
+    pub async fn finish(mut self) -> Result<EventWatchers, String> {
+        self.stop_workers.send_replace(true);
+        join_with_timeout(&mut self.workers, STOP_TIMEOUT).await?;
+        self.durable.finish(&self.recorder).await?;
+        wait_for_last_wills(&self.recorder).await;
+        self.stop_listeners.send_replace(true);
+        join_with_timeout(&mut self.listeners, STOP_TIMEOUT).await?;
+        let mqtt_watch = std::mem::take(&mut *self.mqtt_watch.lock());
+        Ok(EventWatchers { mqtt_watch, event_streams: self.event_streams, stop: self.stop_event_streams })
+    }
+}
+
+async fn start_listeners(
+    context: &LoadContext,
+    stop: &watch::Sender<bool>,
+    mqtt_watch: &Arc<Mutex<EventWatch>>,
+    rng: &mut SmallRng,
+) -> Result<JoinSet<()>, String> {
+    let mut listeners = JoinSet::new();
+    for node in 0..context.permanent_nodes {
+        listeners.spawn(value_observer::run(context.clone(), node, stop.subscribe()));
+    }
+    let will_subscriber = PersistentSubscriber::start(context, "heir", "wills/#", 2, SmallRng::from_rng(rng)).await?;
+    let recorder = Arc::clone(&context.recorder);
+    listeners.spawn(will_subscriber.run(stop.subscribe(), move |message| {
+        let token = String::from_utf8_lossy(&message.payload).into_owned();
+        recorder.update(|history| history.will_arrivals.push(token));
+    }));
+    let watcher = PersistentSubscriber::start(context, "watcher", "$events/#", 1, SmallRng::from_rng(rng)).await?;
+    let mqtt_watch = Arc::clone(mqtt_watch);
+    listeners.spawn(watcher.run(stop.subscribe(), move |message| event_stream::record_mqtt_event(&mut mqtt_watch.lock(), message)));
+    Ok(listeners)
+}
+
+async fn wait_for_last_wills(recorder: &RunRecorder) {
+    let mut before = usize::MAX;
+    loop {
+        let now = recorder.read(|history| history.will_arrivals.len());
+        if now == before {
+            return;
+        }
+        before = now;
+        tokio::time::sleep(WILL_QUIET_PERIOD).await;
+    }
+}
+
+async fn join_with_timeout(tasks: &mut JoinSet<()>, timeout: Duration) -> Result<(), String> {
+    let joining = async {
+        while let Some(result) = tasks.join_next().await {
+            result.map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    };
+    let timed_out = |_| Err(format!("a client has not come to an end within {timeout:?}"));
+    tokio::time::timeout(timeout, joining).await.unwrap_or_else(timed_out)
+}
+
+/// The readers of the log, which see the last event too.
+pub struct EventWatchers {
+    mqtt_watch: EventWatch,
+    event_streams: JoinSet<EventWatch>,
+    stop: watch::Sender<bool>,
+}
+
+impl EventWatchers {
+    pub async fn finish(mut self) -> Result<Vec<EventWatch>, String> {
+        tokio::time::sleep(LAST_EVENT_WAIT).await;
+        self.stop.send_replace(true);
+        let mut watches = vec![self.mqtt_watch];
+        while let Some(watch) = self.event_streams.join_next().await {
+            watches.push(watch.map_err(|error| error.to_string())?);
+        }
+        Ok(watches)
+    }
+}

@@ -1,0 +1,73 @@
+//! The faults that leave a node with a disk that is slow, fails, or has lost data.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::cluster::ChaosCluster;
+use crate::disk::{InjectedErrno, DiskOperation, FaultyDisk, damage};
+use crate::history::RunRecorder;
+use crate::run::schedule::{FaultKind, PlannedFault};
+
+/// How soon a node must exit after its disk has failed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+fn faulty_disk(cluster: &ChaosCluster, node: usize) -> Result<FaultyDisk, String> {
+    cluster.faulty_disk(node).cloned().ok_or_else(|| "the disks cannot be made to fail".to_owned())
+}
+
+pub(super) async fn delay_syncs(cluster: &ChaosCluster, planned: &PlannedFault, node: usize) -> Result<(), String> {
+    let disk = faulty_disk(cluster, node)?;
+    if planned.fault == FaultKind::HangingDisk {
+        disk.hang();
+    } else {
+        disk.slow_down(Duration::from_millis(if planned.alternate { 2_000 } else { 400 }));
+    }
+    sleep(planned.duration).await;
+    disk.heal();
+    Ok(())
+}
+
+pub(super) async fn fail_syncs(
+    cluster: &mut ChaosCluster,
+    planned: &PlannedFault,
+    node: usize,
+    recorder: &RunRecorder,
+) -> Result<(), String> {
+    let disk = faulty_disk(cluster, node)?;
+    disk.inject_error(DiskOperation::Sync, InjectedErrno::Io);
+    if !cluster.exits_within(node, EXIT_TIMEOUT).await {
+        recorder.record_finding(format!("P14: node-{node} has not exited within {EXIT_TIMEOUT:?} after its disk failed"));
+        cluster.kill(node)?;
+    }
+    disk.heal();
+    sleep(planned.duration).await;
+    cluster.spawn(node)
+}
+
+pub(super) async fn damage_file(cluster: &mut ChaosCluster, planned: &PlannedFault, node: usize) -> Result<(), String> {
+    cluster.kill(node)?;
+    let data_dir = cluster.data_dir(node);
+    let damaged = if planned.fault == FaultKind::TruncatedLog {
+        damage::truncate_log(data_dir)
+    } else {
+        let dir = damage::REPLICATED_DIRS[planned.duration.as_millis() as usize % damage::REPLICATED_DIRS.len()];
+        damage::flip_bit(&data_dir.join(dir)).map(drop)
+    };
+    damaged.map_err(|error| format!("the files of node-{node} cannot be damaged: {error}"))?;
+    sleep(planned.duration).await;
+    cluster.spawn(node)
+}
+
+pub(super) async fn roll_back(cluster: &mut ChaosCluster, planned: &PlannedFault, node: usize) -> Result<(), String> {
+    let failed = |error| format!("the files of node-{node} cannot be copied: {error}");
+    let volume_snapshot = tempfile::tempdir().map_err(failed)?;
+    cluster.kill(node)?;
+    damage::copy_replicated(cluster.data_dir(node), volume_snapshot.path()).map_err(failed)?;
+    cluster.spawn(node)?;
+    cluster.wait_until_ready(node).await?;
+    sleep(planned.duration).await;
+    cluster.kill(node)?;
+    damage::copy_replicated(volume_snapshot.path(), cluster.data_dir(node)).map_err(failed)?;
+    cluster.spawn(node)
+}

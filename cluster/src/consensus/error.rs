@@ -1,0 +1,34 @@
+//! Why the cluster has not done what it was asked for.
+
+/// Why a command was not carried out, as far as this node knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ClusterError {
+    #[error("the cluster has not answered in time: it may have no leader; try again, or look at /api/v1/cluster")]
+    Timeout,
+    #[error("this node is not up in the cluster; try another node, or again in a moment")]
+    NodeNotUp,
+    #[error("the session has ended, or has another connection by now")]
+    Superseded,
+    #[error("another node that has to answer cannot be reached; try again in a moment")]
+    Unreachable,
+    #[error("the shard that this belongs to is just moving; try again in a moment")]
+    ShardMoving,
+    #[error("not every node of the cluster can do this yet: finish the upgrade")]
+    FeatureLevelTooLow,
+    #[error("a stored message cannot be read: the log of the node says why")]
+    MessageUnreadable,
+    #[error("the cluster gave an answer that this version does not know")]
+    UnexpectedOutcome,
+    #[error("not decided yet: the cluster has not answered in time, and may still make the change ({0})")]
+    Undecided(u32),
+    #[error("the change was made, but not every node has confirmed in time that it knows it")]
+    BarrierTimeout,
+    #[error(
+        "the disk of a node that would have to store it is almost full: make room, or delete what is not needed (disk.reserve)"
+    )]
+    DiskFull,
+    #[error(
+        "there are as many retained messages as there may be: remove some, or raise retained.max_messages or retained.max_bytes"
+    )]
+    TooManyRetained,
+}

@@ -1,0 +1,196 @@
+//! What every node asks of the leader all the time: leases up to date, the barrier.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rollcall_proto::ids::{LogIndex, NodeEpoch, NodeId};
+use rollcall_proto::schema::node::{FollowerReport, LeaderUpdate};
+use rollcall_proto::time::BootTime;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio_stream::StreamExt as _;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::consensus::leader_service::LeaderService;
+use crate::consensus::lease::NodeLeases;
+use crate::consensus::peer_monitor::PeerMonitor;
+use crate::node::clock::boottime;
+use crate::node::config::ClusterNodeConfig;
+use crate::node::disk_health::DiskHealth;
+use crate::replica::RosterReplica;
+use crate::transport::peers::PeerConnections;
+
+/// Before a leader that could not be reached is tried again.
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
+/// Messages that may wait in the stream to the leader.
+const REQUEST_BUFFER_SIZE: usize = 64;
+/// Leases asked for per route lease: several may be lost before it runs out.
+const RENEWALS_PER_LEASE: u32 = 4;
+
+pub(crate) struct LeaseRenewer {
+    pub config: Arc<ClusterNodeConfig>,
+    pub replica: Arc<RosterReplica>,
+    pub leader_service: Arc<LeaderService>,
+    pub peers: PeerConnections,
+    pub leases: Arc<NodeLeases>,
+    pub peer_monitor: PeerMonitor,
+    pub disk_health: watch::Receiver<DiskHealth>,
+    /// The highest barrier any leader announced.
+    pub barrier: watch::Sender<LogIndex>,
+}
+
+/// Leases that were granted but do not count yet: when asked, and the index that must be applied first.
+type PendingGrants = VecDeque<(BootTime, LogIndex)>;
+
+impl LeaseRenewer {
+    pub(crate) async fn run(self) {
+        loop {
+            match self.leader_service.leader() {
+                Some(leader) if leader == self.replica.node_id() => self.renew_as_leader().await,
+                Some(leader) => self.renew_as_follower(leader).await,
+                None => {}
+            }
+            sleep(RECONNECT_DELAY).await;
+        }
+    }
+
+    fn renewal_interval(&self) -> tokio::time::Interval {
+        let mut ticks = interval(self.config.route_lease / RENEWALS_PER_LEASE);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ticks
+    }
+
+    fn advance_barrier(&self, index: LogIndex) {
+        self.barrier.send_if_modified(|last| {
+            let higher = index > *last;
+            *last = index.max(*last);
+            higher
+        });
+    }
+
+    /// As long as this node leads.
+    async fn renew_as_leader(&self) {
+        let mut ticks = self.renewal_interval();
+        let mut epoch = self.replica.epoch();
+        let mut applied = self.replica.applied();
+        let mut barrier = self.leader_service.barrier();
+        let me = self.replica.node_id();
+        let mut pending = PendingGrants::new();
+        while self.leader_service.leader() == Some(me) {
+            tokio::select! {
+                _ = ticks.tick() => {
+                    let requested_at = boottime();
+                    let request = self.build_request(true);
+                    if self.wants_lease()
+                        && let Ok(Ok(index)) = timeout(self.config.route_lease, self.leader_service.grant_lease(&request)).await
+                    {
+                        pending.push_back((requested_at, index));
+                    }
+                }
+                Ok(()) = epoch.changed() => ticks.reset_immediately(),
+                closed = applied.changed() => if closed.is_err() { return },
+                closed = barrier.changed() => if closed.is_err() { return },
+            }
+            let index = *applied.borrow_and_update();
+            self.activate_grants(&mut pending, index);
+            self.leader_service.report_applied(me, index);
+            self.advance_barrier(*barrier.borrow_and_update());
+        }
+    }
+
+    /// As long as that node leads and can be reached.
+    async fn renew_as_follower(&self, leader: NodeId) {
+        let Some(address) = self.leader_service.address_of(leader) else { return };
+        let Ok(mut client) = self.peers.client(&address) else { return };
+        let (sender, requests) = mpsc::channel(REQUEST_BUFFER_SIZE);
+        let opening = client.follow(ReceiverStream::new(requests));
+        let mut responses = match timeout(self.config.rpc_timeout, opening).await {
+            Ok(Ok(reply)) => reply.into_inner(),
+            Ok(Err(status)) => return tracing::debug!(%status, %address, "the leader cannot be followed"),
+            Err(_) => return,
+        };
+        let mut ticks = self.renewal_interval();
+        let mut epoch = self.replica.epoch();
+        let mut applied = self.replica.applied();
+        let mut reported = LogIndex(0);
+        let mut pending = PendingGrants::new();
+        let mut last_response_at = boottime();
+        while self.leader_service.leader() == Some(leader) {
+            let response = tokio::select! {
+                _ = ticks.tick() => {
+                    if boottime() > last_response_at + self.config.route_lease {
+                        return tracing::debug!(%address, "the leader is silent");
+                    }
+                    if sender.try_send(self.build_request(self.wants_lease())).is_err() { return }
+                    None
+                }
+                Ok(()) = epoch.changed() => {
+                    ticks.reset_immediately();
+                    None
+                }
+                closed = applied.changed() => {
+                    if closed.is_err() { return }
+                    None
+                }
+                response = responses.next() => match response {
+                    Some(Ok(response)) => Some(response),
+                    Some(Err(_)) | None => return,
+                },
+            };
+            if let Some(response) = response {
+                last_response_at = boottime();
+                self.handle_response(&response, &mut pending);
+            }
+            let index = *applied.borrow_and_update();
+            self.activate_grants(&mut pending, index);
+            // Only changed routes have anyone waiting for our progress. A change that is not applied to its end yet
+            // is reported when it is.
+            let routes = self.replica.route_index().min(index);
+            if routes > reported && sender.try_send(self.build_request(false)).is_ok() {
+                reported = routes;
+            }
+        }
+    }
+
+    /// A node whose disk alone hangs lets its lease end, so that its clients go to nodes that can store their messages.
+    fn wants_lease(&self) -> bool {
+        let disk = self.disk_health.borrow();
+        !(disk.is_stalled && disk.is_unhealthy)
+    }
+
+    fn build_request(&self, wants_lease: bool) -> FollowerReport {
+        FollowerReport {
+            node: self.replica.node_id().0,
+            node_epoch: self.replica.epoch().borrow().0,
+            applied_index: self.replica.applied().borrow().0,
+            lease_request_id: wants_lease.then(|| boottime().as_nanos()),
+            unreachable_nodes: if wants_lease { self.unreachable_peers().into_iter().map(|node| node.0).collect() } else { Vec::new() },
+            slow_disk: self.disk_health.borrow().is_slow,
+        }
+    }
+
+    fn unreachable_peers(&self) -> Vec<NodeId> {
+        self.peer_monitor.unreachable_peers(self.config.route_lease)
+    }
+
+    fn handle_response(&self, response: &LeaderUpdate, pending: &mut PendingGrants) {
+        self.advance_barrier(LogIndex(response.barrier));
+        if let Some(grant) = &response.grant {
+            pending.push_back((BootTime::from_nanos(grant.lease_request_id), grant.index()));
+        }
+    }
+
+    fn activate_grants(&self, pending: &mut PendingGrants, applied: LogIndex) {
+        while let Some((requested_at, index)) = pending.front().copied() {
+            if index > applied {
+                return;
+            }
+            pending.pop_front();
+            // A node that is not up has nothing to keep.
+            if *self.replica.epoch().borrow() != NodeEpoch(0) {
+                self.leases.renew(requested_at);
+            }
+        }
+    }
+}

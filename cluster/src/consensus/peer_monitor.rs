@@ -1,0 +1,148 @@
+//! Which of the other nodes this one reaches, and what time it is there: it asks each of them, again and again, for a sign of
+//! life.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rollcall_proto::ids::{LogTime, NodeEpoch, NodeId};
+use rollcall_proto::schema::node::PingReply;
+use rollcall_proto::time::BootTime;
+
+use crate::consensus::context::NodeContext;
+use crate::node::clock::{boottime, next_tick, wall_ms};
+
+/// Questions per route lease: several may be lost before a node counts as apart.
+const PINGS_PER_LEASE: u32 = 2;
+
+/// After so much silence a node's route lease has ended. It counts from when the node last heard of a majority, which may have been
+/// right before this one's next question.
+pub(crate) fn silence_until_lease_expiry(route_lease: Duration) -> Duration {
+    route_lease + route_lease / PINGS_PER_LEASE
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PeerMonitor(Arc<Mutex<PingResults>>);
+
+#[derive(Debug, Default)]
+struct PingResults {
+    /// When each other node that is up last answered.
+    last_response_at: BTreeMap<(NodeId, NodeEpoch), BootTime>,
+    /// Questions that each member has not answered.
+    failed_pings: BTreeMap<NodeId, u64>,
+    clocks: BTreeMap<NodeId, ClockOffsets>,
+    /// The nodes that have last said that their disks are sick.
+    unhealthy_disks: BTreeSet<NodeId>,
+}
+
+/// Another node's clocks beside this one's, in milliseconds.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClockOffsets {
+    /// By how much its count of the roster's time is ahead of this machine's time since boot, at least: where an answer took long, the
+    /// log's time would run ahead by a guess.
+    log_time_ms: i64,
+    /// By how much its wall clock is ahead of this one's.
+    pub wall_clock_ms: i64,
+}
+
+impl ClockOffsets {
+    /// What it would say now of the roster's time.
+    pub(crate) fn log_time(self) -> LogTime {
+        LogTime((boottime().as_millis() as i64 + self.log_time_ms).max(0) as u64)
+    }
+
+    /// Compares the clocks by an answer to a question sent at `asked`. The wall clock is estimated as if the answer was given half-way.
+    fn from_reply(reply: &PingReply, sent_at: BootTime) -> Option<ClockOffsets> {
+        let now = boottime();
+        let half_round_trip_ms = (boottime().since(sent_at) / 2).as_millis() as i64;
+        let has_clocks = reply.log_time_ms != 0 && reply.wall_clock_ms != 0;
+        has_clocks.then(|| ClockOffsets {
+            log_time_ms: reply.log_time_ms as i64 - now.as_millis() as i64,
+            wall_clock_ms: reply.wall_clock_ms as i64 + half_round_trip_ms - wall_ms() as i64,
+        })
+    }
+}
+
+impl PeerMonitor {
+    /// Those that have been silent for longer than `silence`.
+    pub(crate) fn unreachable_peers(&self, max_silence: Duration) -> Vec<NodeId> {
+        let now = boottime();
+        let results = self.0.lock();
+        results.last_response_at.iter().filter(|(_, responded_at)| now > **responded_at + max_silence).map(|((node, _), _)| *node).collect()
+    }
+
+    /// How long another node has not answered, if it is up, and how many questions it has not answered in all.
+    pub(crate) fn ping_status(&self, node: NodeId) -> (Option<Duration>, u64) {
+        let results = self.0.lock();
+        let last = results.last_response_at.iter().find(|((peer, _), _)| *peer == node);
+        let silence = last.map(|(_, last)| boottime().since(*last));
+        (silence, results.failed_pings.get(&node).copied().unwrap_or_default())
+    }
+
+    /// As of its last answer.
+    pub(crate) fn has_unhealthy_disk(&self, node: NodeId) -> bool {
+        self.0.lock().unhealthy_disks.contains(&node)
+    }
+
+    /// As of its last answer.
+    pub(crate) fn clock_offsets(&self, node: NodeId) -> Option<ClockOffsets> {
+        self.0.lock().clocks.get(&node).copied()
+    }
+
+    pub(crate) async fn run(self, context: Arc<NodeContext>) {
+        loop {
+            for (node, epoch, address) in self.refresh_peers(&context) {
+                tokio::spawn(self.clone().ping(context.clone(), node, epoch, address));
+            }
+            next_tick(context.config.route_lease / PINGS_PER_LEASE).await;
+        }
+    }
+
+    /// The other nodes that are up. One that has just come up counts as heard.
+    fn refresh_peers(&self, context: &NodeContext) -> Vec<(NodeId, NodeEpoch, String)> {
+        let roster = context.replica.roster();
+        let others = roster.nodes().filter(|node| node.id() != context.replica.node_id());
+        let current = others.filter(|node| roster.is_current(node.id(), node.epoch()));
+        let found: Vec<_> = current.map(|node| (node.id(), node.epoch(), node.rpc_address.clone())).collect();
+        let mut results = self.0.lock();
+        results.failed_pings.retain(|known, _| roster.node(*known).is_some());
+        results.clocks.retain(|known, _| roster.node(*known).is_some());
+        results.unhealthy_disks.retain(|known| found.iter().any(|(node, ..)| node == known));
+        drop(roster);
+        results.last_response_at.retain(|known, _| {
+            let is_up = found.iter().any(|(node, epoch, _)| (*node, *epoch) == *known);
+            if !is_up {
+                // It says so anew when it is back.
+                context.disk_space.set_low(known.0, false);
+            }
+            is_up
+        });
+        for (node, epoch, _) in &found {
+            results.last_response_at.entry((*node, *epoch)).or_insert_with(boottime);
+        }
+        found
+    }
+
+    async fn ping(self, context: Arc<NodeContext>, node: NodeId, epoch: NodeEpoch, address: String) {
+        let sent_at = boottime();
+        let response = context.peers.ping(node, &address, context.config.route_lease).await;
+        let mut results = self.0.lock();
+        let Some(reply) = response else {
+            *results.failed_pings.entry(node).or_default() += 1;
+            return;
+        };
+        if reply.unhealthy_disk {
+            results.unhealthy_disks.insert(node);
+        } else {
+            results.unhealthy_disks.remove(&node);
+        }
+        if let Some(clocks) = ClockOffsets::from_reply(&reply, sent_at) {
+            results.clocks.insert(node, clocks);
+        }
+        if let Some(last) = results.last_response_at.get_mut(&(node, epoch)) {
+            *last = boottime();
+            context.disk_space.set_low(node, reply.low_disk_space);
+        }
+    }
+}

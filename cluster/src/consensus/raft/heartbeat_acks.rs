@@ -1,0 +1,104 @@
+//! Whether a leader still leads: a majority has answered a heartbeat that was sent after the question.
+//!
+//! openraft takes the answer to one append for the answers to all later ones that bring nothing newer. Old answers that
+//! reach a leader when its network is whole again would so confirm what was asked long after they were given. Heartbeats are
+//! single requests, each with an answer of its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use parking_lot::Mutex;
+use rollcall_proto::ids::NodeId;
+use rollcall_proto::time::BootTime;
+use tokio::sync::watch;
+
+use crate::node::clock::boottime;
+
+/// A term and a time for each follower.
+type AcksByFollower = BTreeMap<NodeId, (u64, BootTime)>;
+
+/// The heartbeats that the followers of one group have answered.
+#[derive(Default)]
+pub(crate) struct HeartbeatAcks {
+    /// When the last one that was answered had been sent.
+    sent: watch::Sender<AcksByFollower>,
+    /// When the last answer arrived, also to a heartbeat for all groups. This proves nothing about the present.
+    arrived: Mutex<AcksByFollower>,
+}
+
+impl HeartbeatAcks {
+    pub(crate) fn record_ack(&self, node: NodeId, term: u64, sent: BootTime) {
+        self.sent.send_modify(|acks| {
+            let last = acks.entry(node).or_default();
+            *last = (term, sent).max(*last);
+        });
+    }
+
+    pub(crate) fn record_arrival(&self, node: NodeId, term: u64) {
+        self.arrived.lock().insert(node, (term, boottime()));
+    }
+
+    /// Whether an answer for that term has arrived after `since`.
+    pub(crate) fn has_arrived_since(&self, node: NodeId, term: u64, since: BootTime) -> bool {
+        self.arrived.lock().get(&node).is_some_and(|(ack_term, at)| *ack_term == term && *at >= since)
+    }
+
+    /// Waits until, in that term, a majority of each of `voters` has answered what was sent at `asked` or later. The leader
+    /// itself needs no answer.
+    pub(crate) async fn wait_for_quorum(&self, leader: NodeId, term: u64, requested_at: BootTime, voters: &[BTreeSet<NodeId>]) {
+        let mut acks = self.sent.subscribe();
+        let reached = acks.wait_for(|acks| {
+            let follows = |node: &&NodeId| {
+                **node == leader || acks.get(*node).is_some_and(|(ack_term, sent)| *ack_term == term && *sent >= requested_at)
+            };
+            voters.iter().all(|voters| voters.iter().filter(follows).count() > voters.len() / 2)
+        });
+        // Never closed: this very struct holds the sender.
+        let _ = reached.await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    const REQUESTED_AT: BootTime = BootTime::from_millis(10_000);
+
+    fn has_quorum(recorded: &[(NodeId, u64, u64)], voters: &[&[NodeId]]) -> bool {
+        let acks = HeartbeatAcks::default();
+        for (node, term, sent) in recorded {
+            acks.record_ack(*node, *term, BootTime::from_millis(*sent * 1000));
+        }
+        let voters: Vec<_> = voters.iter().map(|voters| voters.iter().copied().collect()).collect();
+        let majority = pin!(acks.wait_for_quorum(NodeId(1), 5, REQUESTED_AT, &voters));
+        majority.poll(&mut Context::from_waker(Waker::noop())) == Poll::Ready(())
+    }
+
+    #[test]
+    fn only_acks_of_later_heartbeats_in_same_term_count() {
+        assert!(has_quorum(&[(NodeId(2), 5, 10)], &[&[NodeId(1), NodeId(2), NodeId(3)]]));
+        assert!(!has_quorum(&[(NodeId(2), 5, 9), (NodeId(3), 5, 9)], &[&[NodeId(1), NodeId(2), NodeId(3)]]));
+        assert!(!has_quorum(&[(NodeId(2), 4, 11), (NodeId(3), 6, 11)], &[&[NodeId(1), NodeId(2), NodeId(3)]]));
+        assert!(!has_quorum(&[(NodeId(4), 5, 11)], &[&[NodeId(1), NodeId(2), NodeId(3)]]), "it does not vote");
+        assert!(has_quorum(&[], &[&[NodeId(1)]]));
+    }
+
+    #[test]
+    fn joint_consensus_needs_both_majorities() {
+        assert!(!has_quorum(
+            &[(NodeId(2), 5, 11)],
+            &[&[NodeId(1), NodeId(2), NodeId(3)], &[NodeId(1), NodeId(4), NodeId(5)]]
+        ));
+        assert!(has_quorum(
+            &[(NodeId(2), 5, 11), (NodeId(4), 5, 11)],
+            &[&[NodeId(1), NodeId(2), NodeId(3)], &[NodeId(1), NodeId(4), NodeId(5)]]
+        ));
+    }
+
+    #[test]
+    fn late_ack_does_not_override_newer_one() {
+        assert!(has_quorum(&[(NodeId(2), 5, 11), (NodeId(2), 5, 9)], &[&[NodeId(1), NodeId(2), NodeId(3)]]));
+    }
+}

@@ -1,0 +1,69 @@
+//! How this node comes up in the cluster: it is given a new epoch.
+
+use prost::Message as _;
+use rollcall_proto::ids::NodeEpoch;
+use rollcall_proto::schema::roster::{RosterBatch, RosterCommand, InitCluster, NodeUp, roster_command, roster_outcome};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::consensus::leader_client::LeaderClient;
+use crate::consensus::propose::RosterQueue;
+use crate::replica::pending::RosterProposal;
+
+impl RosterQueue {
+    /// Brings this node up with a new epoch.
+    pub(super) async fn register_node(&self, leader_client: &mut LeaderClient) {
+        if self.has_left() {
+            tracing::info!("this node is leaving the cluster and holds nothing any more: it does not come up again");
+            return sleep(self.config.node_timeout).await;
+        }
+        let boot_id = rand::random::<u64>() | 1;
+        let commands = [
+            roster_command::Kind::InitCluster(InitCluster {
+                cluster_id: rand::random::<u64>() | 1,
+                limits: Some(self.config.limits),
+                shards: self.config.shards,
+                replicas: self.config.replicas,
+            }),
+            roster_command::Kind::NodeUp(NodeUp {
+                boot_id,
+                name: self.config.node_name.clone(),
+                mqtt_address: self.config.mqtt_address.clone(),
+                rpc_address: self.config.rpc_advertise.clone(),
+                http_address: self.config.http_address.clone(),
+                version: self.config.version.clone(),
+            }),
+        ];
+        let (proposals, mut responses): (Vec<_>, Vec<_>) = commands
+            .into_iter()
+            .map(|kind| {
+                let (reply, response) = oneshot::channel();
+                (RosterProposal::new(Box::new(RosterCommand { kind: Some(kind) }), reply), response)
+            })
+            .unzip();
+        let commands = self.replica.pending.start(NodeEpoch(0), boot_id, proposals);
+        let batch = RosterBatch { node: self.replica.node_id().0, number: boot_id, commands, ..RosterBatch::default() };
+        leader_client.propose_until_settled(batch.encode_to_vec().into(), self.replica.pending.in_flight(), |_| {}).await;
+        let Some(response) = responses.pop() else { return };
+        match response.await.map(|response| response.outcome) {
+            Ok(roster_outcome::Kind::NodeEpoch(granted)) => {
+                tracing::info!(epoch = granted.epoch, "this node is up in the cluster");
+            }
+            Ok(roster_outcome::Kind::Conflict(conflict)) => {
+                tracing::error!(why = conflict.reason, "the cluster refuses this node; give it another node.name");
+                sleep(self.config.node_timeout).await;
+            }
+            Ok(other) => tracing::warn!(?other, "an unexpected answer to this node's arrival"),
+            Err(_) => {}
+        }
+    }
+
+    /// Whoever was drained to leave may be started again at once by what looks after processes. Coming up would hold up its
+    /// removal.
+    fn has_left(&self) -> bool {
+        let me = self.replica.node_id();
+        let roster = self.replica.roster();
+        let holds_shards = roster.placements().iter().any(|placement| placement.is_on(me));
+        roster.node(me).is_some_and(|node| node.leaving) && !holds_shards
+    }
+}

@@ -1,0 +1,236 @@
+//! Becoming a member: the initial ones form the cluster together, later ones join it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::errors::Fatal;
+use rollcall_proto::ids::NodeEpoch;
+use rollcall_proto::schema::node::{self as wire, HelloReply, HelloRequest, JoinRequest, join_reply};
+use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Response, Status};
+
+use crate::consensus::raft::{MemberInfo, Raft};
+use crate::node::blocking::run_blocking;
+use crate::node::config::ClusterNodeConfig;
+use crate::replica::RosterReplica;
+use crate::transport::log_once::LogOnce;
+use crate::transport::peers::PeerConnections;
+use crate::transport::protocol::PROTOCOL_VERSION;
+
+/// Between two rounds of asking peers that have not all answered.
+const BOOTSTRAP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Between two questions of a node that is not up, whether it is still a member.
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Brings an empty node into its cluster.
+#[derive(Clone)]
+pub(crate) struct ClusterBootstrap {
+    pub config: Arc<ClusterNodeConfig>,
+    pub raft: Raft,
+    pub replica: Arc<RosterReplica>,
+    pub peers: PeerConnections,
+    pub log_once: LogOnce,
+    /// Has the node stop as an operator does.
+    pub drain_requested: watch::Sender<bool>,
+}
+
+impl ClusterBootstrap {
+    /// Returns once this node is a member. The initial members form only together: while one of them does not answer,
+    /// or has a cluster already, an empty node forms nothing.
+    pub(crate) async fn run(self) {
+        let mut last_status = String::new();
+        if matches!(self.raft.is_initialized().await, Ok(true)) && self.is_removed().await {
+            return std::future::pending().await;
+        }
+        loop {
+            match self.raft.is_initialized().await {
+                Ok(true) => return,
+                Ok(false) => {}
+                Err(Fatal::Stopped) => return,
+                Err(error) => return tracing::error!(%error, "Raft has stopped"),
+            }
+            let status = self.try_bootstrap().await;
+            if status != last_status {
+                tracing::info!("{status}");
+                last_status = status;
+            }
+            sleep(BOOTSTRAP_RETRY_INTERVAL).await;
+        }
+    }
+
+    /// A node that was removed while it was away is told nothing by the log: it asks before it comes up, and as long as it
+    /// cannot. Several that a recovered cluster has left behind could otherwise be a majority of their own.
+    async fn is_removed(&self) -> bool {
+        let others = self.config.peers.iter().filter(|address| **address != self.config.rpc_advertise);
+        let requests = others.map(|address| async move {
+            match self.hello(address).await {
+                Ok(reply) => reply.was_removed.then(|| {
+                    tracing::error!(
+                        told_by = address,
+                        "this node was removed from the cluster: empty its node.data_dir to let it join as a new one"
+                    );
+                }),
+                Err(refused) if refused.code() == Code::FailedPrecondition => {
+                    let reason = refused.message();
+                    if self.log_once.is_new(address, reason) {
+                        tracing::error!(peer = address, reason, "this node was a member, and is refused now");
+                    }
+                    None
+                }
+                Err(_) => None,
+            }
+        });
+        futures_util::future::join_all(requests).await.into_iter().flatten().next().is_some()
+    }
+
+    /// Until that is known.
+    pub(crate) async fn watch_removal(self) {
+        let mut is_place_recorded = false;
+        loop {
+            sleep(REMOVAL_POLL_INTERVAL).await;
+            let is_up = *self.replica.epoch().borrow() != NodeEpoch(0);
+            if is_up {
+                is_place_recorded = is_place_recorded || self.record_place().await;
+            } else if matches!(self.raft.is_initialized().await, Ok(true)) && self.is_removed().await {
+                return self.discard_data_if_moved().await;
+            }
+        }
+    }
+
+    /// Notes where this node is a member; whether that is done.
+    async fn record_place(&self) -> bool {
+        let Some(place) = self.config.place.clone() else { return true };
+        let data_dir = self.config.data_dir.clone();
+        let written = run_blocking(move || rollcall_storage::record_location(&data_dir, &place)).await.flatten();
+        written.inspect_err(|error| tracing::warn!(%error, "node.place could not be noted on the disk")).is_ok()
+    }
+
+    /// Where it was removed it stays so, even if it is started again; in another place it is wanted.
+    async fn discard_data_if_moved(self) {
+        let Some(place) = self.config.place.clone() else { return };
+        let data_dir = self.config.data_dir.clone();
+        match run_blocking(move || rollcall_storage::discard_if_relocated(&data_dir, &place)).await.flatten() {
+            Ok(true) => {
+                tracing::warn!(
+                    "it is started in another place now: it empties its disk and ends, to join as a new one"
+                );
+                self.drain_requested.send_replace(true);
+            }
+            Ok(false) => {}
+            Err(error) => tracing::error!(%error, "the disk cannot be emptied"),
+        }
+    }
+
+    /// What this round came to.
+    async fn try_bootstrap(&self) -> String {
+        let mut listed = self.config.peers.clone();
+        listed.sort();
+        listed.dedup();
+        let mut members = BTreeMap::from([(self.replica.node_id(), self.local_member())]);
+        let mut missing = None;
+        for address in listed.iter().filter(|address| **address != self.config.rpc_advertise) {
+            let reply = match self.hello(address).await {
+                Ok(reply) => reply,
+                Err(status) => {
+                    let reason = describe_with_sources(&status);
+                    missing.get_or_insert(format!("waiting for {address} to form the cluster: {reason}"));
+                    continue;
+                }
+            };
+            if reply.formed && reply.is_member {
+                return format!("{address} has a cluster already: waiting to be contacted by its leader");
+            }
+            if reply.formed {
+                return self.request_join(address).await;
+            }
+            if reply.peers_hash != peers_hash(&self.config.peers) {
+                missing.get_or_insert(format!("{address} has another cluster.peers than this node: make them equal"));
+            }
+            members.insert(reply.node(), MemberInfo { rpc_address: address.clone(), name: reply.name });
+        }
+        if let Some(missing) = missing {
+            return missing;
+        }
+        if members.len() != listed.len().max(1) {
+            return "two of cluster.peers are one and the same node: list each once".into();
+        }
+        if listed.first().is_some_and(|first| *first != self.config.rpc_advertise) {
+            return "all peers have answered: the first of them forms the cluster".into();
+        }
+        let count = members.len();
+        match self.raft.initialize(members).await {
+            Ok(()) => format!("formed a cluster of {count}"),
+            Err(error) => format!("the cluster could not be formed: {error}"),
+        }
+    }
+
+    /// A peer has a cluster that does not know this node: it comes later than the initial members.
+    async fn request_join(&self, address: &str) -> String {
+        let MemberInfo { rpc_address, name } = self.local_member();
+        let request = JoinRequest {
+            cluster: self.config.cluster_name.clone(),
+            protocol_version: PROTOCOL_VERSION,
+            member: Some(wire::RaftMember { id: self.replica.node_id().0, rpc_address, name }),
+            forwarded: false,
+            max_feature_level: MAX_SUPPORTED_LEVEL,
+        };
+        let Ok(mut client) = self.peers.client(address) else { return format!("{address} is no address") };
+        match timeout(self.config.rpc_timeout * 2, client.join(request)).await {
+            Ok(Ok(reply)) => match reply.into_inner().result {
+                Some(join_reply::Result::Joined(_)) => {
+                    format!("{address} has let this node into its cluster: waiting to be contacted by its leader")
+                }
+                Some(join_reply::Result::Refused(reason)) => format!("{address} does not let this node join: {reason}"),
+                Some(join_reply::Result::NotLeader(_)) | None => {
+                    format!("{address} has a cluster already, but no leader that could let this node join")
+                }
+            },
+            Ok(Err(status)) => format!("{address} does not let this node join: {}", status.message()),
+            Err(_) => format!("{address} has not answered whether this node may join"),
+        }
+    }
+
+    fn local_member(&self) -> MemberInfo {
+        MemberInfo { rpc_address: self.config.rpc_advertise.clone(), name: self.config.node_name.clone() }
+    }
+
+    async fn hello(&self, address: &str) -> Result<HelloReply, Status> {
+        let mut client = self.peers.client(address).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let request = HelloRequest {
+            cluster: self.config.cluster_name.clone(),
+            node: self.replica.node_id().0,
+            name: self.config.node_name.clone(),
+            protocol_version: PROTOCOL_VERSION,
+        };
+        let call = timeout(self.config.rpc_timeout, client.hello(request));
+        call.await.map_err(|_| Status::deadline_exceeded("no answer"))?.map(Response::into_inner)
+    }
+}
+
+/// With what lies under it: that a certificate is not trusted stands far below "transport error".
+fn describe_with_sources(status: &Status) -> String {
+    let mut description = status.message().to_owned();
+    let mut source = std::error::Error::source(status);
+    while let Some(error) = source {
+        let text = error.to_string();
+        if !description.contains(&text) {
+            description = format!("{description}: {text}");
+        }
+        source = error.source();
+    }
+    description
+}
+
+/// The same on every node that lists the same peers, in whatever order.
+pub(crate) fn peers_hash(peers: &[String]) -> u64 {
+    let mut sorted = peers.to_vec();
+    sorted.sort();
+    sorted.dedup();
+    sorted
+        .join(",")
+        .bytes()
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3))
+}

@@ -1,0 +1,146 @@
+//! What the roster's leader does for all: declare the dead, reap, expire, plan; and each node for itself:
+//! snapshots, the fence.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use metrics::Counter;
+use rollcall_proto::ids::{LogTime, NodeEpoch};
+use rollcall_proto::schema::roster::{ExpireSessions, NodeDown, ReapOrphans, SetZone, roster_command};
+use rollcall_state::page_map::PAGE_COUNT;
+use rollcall_state::roster::level::ZONES;
+use tokio::time::sleep;
+
+use crate::consensus::leader_service::LeaderService;
+use crate::consensus::lease::{NodeLeases, is_granted};
+use crate::consensus::propose::RosterClient;
+use crate::consensus::snapshotter::SnapshotScheduler;
+use crate::membership::placement::PlacementController;
+use crate::membership::time_sync::TimeSync;
+use crate::membership::upgrade::FeatureLevelUpgrader;
+use crate::node::clock::next_tick;
+use crate::node::config::ClusterNodeConfig;
+use crate::replica::RosterReplica;
+
+/// Between two looks at what there is to clean up.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
+/// Between two looks at whether a lease still runs. The runtime's timers stand still while the machine is suspended; leases do not.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Pages of the roster looked through for expired sessions at one look: all of them in half a minute.
+const PAGES_PER_TICK: usize = PAGE_COUNT / 128;
+/// Sessions ended by one command.
+const MAX_SESSIONS_PER_EXPIRE: usize = 1_000;
+
+pub(crate) struct MaintenanceTask {
+    pub config: Arc<ClusterNodeConfig>,
+    pub replica: Arc<RosterReplica>,
+    pub leader_service: Arc<LeaderService>,
+    pub proposals: RosterClient,
+    pub snapshotter: SnapshotScheduler,
+    pub planner: PlacementController,
+    pub upgrade: FeatureLevelUpgrader,
+    pub time_sync: TimeSync,
+}
+
+impl MaintenanceTask {
+    pub(crate) async fn run(mut self) {
+        let mut page = 0;
+        loop {
+            next_tick(MAINTENANCE_INTERVAL).await;
+            self.snapshotter.tick().await;
+            self.report_zone().await;
+            let Some(term) = self.leader_service.leader_term() else { continue };
+            self.time_sync.tick().await;
+            self.leader_service.evaluate_partitions(self.config.node_timeout);
+            self.declare_overdue_nodes_down().await;
+            self.reap_orphans().await;
+            let now = self.replica.clock().now();
+            page = self.expire_sessions(page, now).await;
+            self.planner.tick(term).await;
+            self.upgrade.tick().await;
+        }
+    }
+
+    /// Not a part of `NodeUp`, because a node comes up before the feature level rises.
+    async fn report_zone(&self) {
+        let zone = self.config.zone.as_deref().unwrap_or_default();
+        let is_outdated = {
+            let roster = self.replica.roster();
+            roster.level() >= ZONES && roster.node(self.replica.node_id()).is_some_and(|node| node.zone != zone)
+        };
+        if is_outdated && *self.replica.epoch().borrow() != NodeEpoch(0) {
+            self.try_propose(roster_command::Kind::SetZone(SetZone { zone: zone.to_owned() })).await;
+        }
+    }
+
+    async fn declare_overdue_nodes_down(&self) {
+        for (node, epoch) in self.leader_service.block_overdue_nodes(self.config.node_timeout) {
+            tracing::warn!(node = node.to_string(), epoch = epoch.0, "a node is gone: declaring it down");
+            self.try_propose(roster_command::Kind::NodeDown(NodeDown { node: node.0, epoch: epoch.0 })).await;
+        }
+    }
+
+    async fn reap_orphans(&self) {
+        let orphans: Vec<_> = self.replica.roster().orphans().copied().collect();
+        for orphans in orphans {
+            tracing::info!(remaining = orphans.remaining, "releasing the sessions of a node that is gone");
+            let reap = ReapOrphans { node: orphans.node, epoch: orphans.epoch, limit: self.config.reap_batch };
+            while self.replica.roster().orphans().any(|left| (left.node, left.epoch) == (reap.node, reap.epoch)) {
+                if !self.try_propose(roster_command::Kind::Reap(reap)).await {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Looks through some pages; where to go on.
+    async fn expire_sessions(&self, page: usize, now: LogTime) -> usize {
+        let pages = page..(page + PAGES_PER_TICK).min(PAGE_COUNT);
+        let next = if pages.end == PAGE_COUNT { 0 } else { pages.end };
+        let client_ids = self.replica.roster().expired_sessions(pages, now, MAX_SESSIONS_PER_EXPIRE);
+        if !client_ids.is_empty() {
+            self.try_propose(roster_command::Kind::Expire(ExpireSessions { client_ids })).await;
+        }
+        next
+    }
+
+    async fn try_propose(&self, kind: roster_command::Kind) -> bool {
+        match self.proposals.propose(kind).await {
+            Ok(_) => true,
+            Err(error) => {
+                tracing::warn!(%error, "housekeeping has to wait");
+                false
+            }
+        }
+    }
+}
+
+/// Closes this node's connections when its lease has run out.
+pub(crate) async fn fence_on_lease_expiry(leases: Arc<NodeLeases>, replica: Arc<RosterReplica>, fences: Counter) {
+    let mut granted = leases.watch();
+    let mut epoch = replica.epoch();
+    loop {
+        if *epoch.borrow_and_update() == NodeEpoch(0) || !is_granted(*granted.borrow_and_update()) {
+            leases.invalidate();
+            granted.mark_unchanged();
+            tokio::select! {
+                closed = granted.changed() => if closed.is_err() { return },
+                closed = epoch.changed() => if closed.is_err() { return },
+            }
+            continue;
+        }
+        let remaining = leases.node_lease_remaining();
+        if remaining.is_zero() {
+            tracing::warn!("no quorum has renewed this node's lease: closing its connections");
+            fences.increment(1);
+            leases.invalidate();
+            replica.observer().on_fenced();
+            continue;
+        }
+        tokio::select! {
+            () = sleep(remaining.min(LEASE_POLL_INTERVAL)) => {}
+            closed = granted.changed() => if closed.is_err() { return },
+            closed = epoch.changed() => if closed.is_err() { return },
+        }
+    }
+}

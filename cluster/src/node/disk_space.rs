@@ -1,0 +1,282 @@
+//! Room on disks: how much this node's has left, and which nodes are short of it. Where one is short, what can be refused is
+//! not stored there any more; everything else goes on.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rollcall_proto::ids::NodeId;
+use rollcall_storage::{DataDir, DiskReserve, DiskSpace};
+use tokio::sync::watch;
+
+use crate::node::clock::next_tick;
+
+/// Between two looks at a disk that is almost full: what comes meanwhile has to fit into what is kept free.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Between two looks at any disk, at most.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Bytes a second that no disk fills faster than: one with much room is looked at less often.
+const MAX_FILL_BYTES_PER_SECOND: u64 = 8 << 30;
+/// `disk.reserve` is at most this part of the disk.
+const MAX_RESERVE_DIVISOR: u64 = 4;
+/// This part of what is kept free is left to the logs: snapshots and spilled messages wait.
+const LOG_HEADROOM_DIVISOR: u64 = 4;
+/// A snapshot is small if it takes this part of what is free.
+const SMALL_SNAPSHOT_DIVISOR: u64 = 8;
+/// Having been short, a disk counts as such until it has so much more than it needs to have: this part of that.
+const HYSTERESIS_DIVISOR: u64 = 8;
+/// Files of the write-ahead log that fit on a disk, at least.
+const MIN_LOG_SEGMENTS_PER_DISK: u64 = 32;
+
+#[derive(Debug)]
+pub struct DiskSpaceMonitor {
+    me: NodeId,
+    dir: PathBuf,
+    /// Bytes that are to be free.
+    min_free_bytes: u64,
+    reserve: DiskReserve,
+    usage: Mutex<DiskSpace>,
+    low_nodes: watch::Sender<BTreeSet<NodeId>>,
+}
+
+impl DiskSpaceMonitor {
+    /// `reserved` is `disk.reserve`.
+    ///
+    /// # Errors
+    /// If the disk does not say how much room there is.
+    pub(crate) fn open(data_dir: &DataDir, reserve_bytes: u64) -> io::Result<DiskSpaceMonitor> {
+        let usage = measure_usage(data_dir.path())?;
+        let min_free_bytes = reserve_bytes.min(usage.total_bytes / MAX_RESERVE_DIVISOR);
+        let reserve = DiskReserve::new(data_dir.reserve(), log_segment_bytes(usage).min(min_free_bytes));
+        let me = data_dir.node_id();
+        let dir = data_dir.path().to_owned();
+        let space =
+            DiskSpaceMonitor { me: NodeId(me), dir, min_free_bytes, reserve, usage: Mutex::new(usage), low_nodes: watch::Sender::default() };
+        space.evaluate(usage);
+        Ok(space)
+    }
+
+    pub(crate) async fn run(&self) {
+        let mut is_logged = false;
+        loop {
+            match measure_usage(&self.dir) {
+                Ok(usage) => {
+                    self.evaluate(usage);
+                    is_logged = false;
+                }
+                Err(error) if !is_logged => {
+                    tracing::warn!(%error, "the disk does not say how much room it has");
+                    is_logged = true;
+                }
+                Err(_) => {}
+            }
+            next_tick(self.poll_interval()).await;
+        }
+    }
+
+    /// When the disk could be full at the earliest.
+    fn poll_interval(&self) -> Duration {
+        let headroom_bytes = self.usage.lock().free_bytes.saturating_sub(self.min_free_bytes);
+        Duration::from_millis(headroom_bytes * 1_000 / MAX_FILL_BYTES_PER_SECOND).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+    }
+
+    fn evaluate(&self, usage: DiskSpace) {
+        *self.usage.lock() = usage;
+        let was_low = self.is_low();
+        let needed = self.min_free_bytes + if was_low { self.min_free_bytes / HYSTERESIS_DIVISOR } else { 0 };
+        let is_low = usage.free_bytes < needed;
+        self.set_low(self.me, is_low);
+        match (was_low, is_low) {
+            (false, true) => tracing::warn!(
+                free = usage.free_bytes,
+                kept_free = self.min_free_bytes,
+                "the disk is almost full: publishes that would be stored are refused or held back until there is room"
+            ),
+            (true, false) => tracing::info!(free = usage.free_bytes, "the disk has room again"),
+            (true, true) | (false, false) => {}
+        }
+        let size = self.reserve.size_bytes();
+        let changed = if usage.free_bytes < size {
+            self.reserve.release()
+        } else if usage.free_bytes >= needed + size {
+            self.reserve.allocate()
+        } else {
+            Ok(())
+        };
+        if let Err(error) = changed {
+            tracing::debug!(%error, "what is put by of the disk could not be changed");
+        }
+    }
+
+    /// What is known of a node's disk.
+    pub(crate) fn set_low(&self, node: NodeId, is_low: bool) {
+        self.low_nodes.send_if_modified(|low_nodes| if is_low { low_nodes.insert(node) } else { low_nodes.remove(&node) });
+    }
+
+    /// Whether this node's own disk is almost full.
+    pub fn is_low(&self) -> bool {
+        self.low_nodes.borrow().contains(&self.me)
+    }
+
+    /// Whether a disk of one of these nodes is almost full.
+    pub(crate) fn is_low_on_any(&self, nodes: impl IntoIterator<Item = NodeId>) -> bool {
+        let low_nodes = self.low_nodes.borrow();
+        !low_nodes.is_empty() && nodes.into_iter().any(|node| low_nodes.contains(&node))
+    }
+
+    pub(crate) fn is_low_anywhere(&self) -> bool {
+        !self.low_nodes.borrow().is_empty()
+    }
+
+    /// Changes when a disk fills or has room again.
+    pub(crate) fn watch(&self) -> watch::Receiver<BTreeSet<NodeId>> {
+        self.low_nodes.subscribe()
+    }
+
+    /// Whether so many bytes can be written that may as well wait.
+    pub(crate) fn try_reserve(&self, bytes: u64) -> bool {
+        self.try_reserve_if(bytes, |free| free >= bytes + self.min_free_bytes / LOG_HEADROOM_DIVISOR)
+    }
+
+    /// The same for a snapshot. A small one may have of what is left to the logs: only snapshots free logs, and where much was
+    /// deleted they are small.
+    pub(crate) fn try_reserve_for_snapshot(&self, bytes: u64) -> bool {
+        self.try_reserve_if(bytes, |free| free >= bytes + self.min_free_bytes / LOG_HEADROOM_DIVISOR || bytes <= free / SMALL_SNAPSHOT_DIVISOR)
+    }
+
+    /// They count as written until the next look, so that two who ask are not both given the same room.
+    fn try_reserve_if(&self, bytes: u64, is_enough: impl FnOnce(u64) -> bool) -> bool {
+        let mut usage = self.usage.lock();
+        let fits = is_enough(usage.free_bytes);
+        usage.free_bytes -= if fits { bytes } else { 0 };
+        fits
+    }
+
+    /// As of the last look.
+    pub fn usage(&self) -> DiskSpace {
+        *self.usage.lock()
+    }
+
+    /// With less than that free, the disk counts as almost full.
+    pub fn min_free_bytes(&self) -> u64 {
+        self.min_free_bytes
+    }
+}
+
+/// Before a node's data are opened, which takes a little room: what is put by is for this.
+pub(crate) fn free_reserve_if_full(data_dir: &Path) {
+    let reserve = data_dir.join(DataDir::RESERVE_FILE);
+    let reserve_bytes = std::fs::metadata(&reserve).map_or(0, |reserve| reserve.len());
+    if reserve_bytes > 0 && measure_usage(data_dir).is_ok_and(|usage| usage.free_bytes < reserve_bytes) {
+        // Who opens the data meets whatever is wrong with the disk.
+        let _ = std::fs::remove_file(reserve);
+    }
+}
+
+/// Bytes of one file of the write-ahead log: what is freed of it is freed by files, which must be small on a small disk.
+pub(crate) fn log_segment_bytes(usage: DiskSpace) -> u64 {
+    const MAX_SEGMENT_BYTES: u64 = 64 << 20;
+    const MIN_SEGMENT_BYTES: u64 = 4 << 20;
+    (usage.total_bytes / MIN_LOG_SEGMENTS_PER_DISK).clamp(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES)
+}
+
+/// How much room the disk has that a node's data are on.
+fn measure_usage(data_dir: &Path) -> io::Result<DiskSpace> {
+    #[cfg(all(test, target_os = "linux"))]
+    if let Some(simulated) = crate::simulation::disk_space(data_dir) {
+        return simulated;
+    }
+    DiskSpace::query(data_dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use rollcall_storage::DataDirIdentity;
+
+    use super::*;
+
+    fn space(dir: &Path, reserve_bytes: u64) -> DiskSpaceMonitor {
+        let identity = DataDirIdentity { cluster: "c".into(), node: "n".into() };
+        DiskSpaceMonitor::open(&DataDir::open(dir, &identity, 7).unwrap(), reserve_bytes).unwrap()
+    }
+
+    #[test]
+    fn low_disk_state_has_hysteresis() {
+        let dir = tempfile::tempdir().unwrap();
+        let space = space(dir.path(), 800 << 10);
+        let results = [900, 800, 799, 850, 899, 900, 850].map(|kib| {
+            space.evaluate(DiskSpace { free_bytes: kib << 10, total_bytes: 10 << 20 });
+            space.is_low()
+        });
+        assert_eq!(results, [false, false, true, true, true, false, false]);
+    }
+
+    #[test]
+    fn poll_interval_shrinks_with_free_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let space = space(dir.path(), 0);
+        let intervals = [0, 4, 400].map(|gib| {
+            space.evaluate(DiskSpace { free_bytes: gib << 30, total_bytes: 500 << 30 });
+            space.poll_interval()
+        });
+        assert_eq!(intervals, [MIN_POLL_INTERVAL, Duration::from_millis(500), MAX_POLL_INTERVAL]);
+    }
+
+    #[test]
+    fn same_space_is_not_reserved_twice_between_polls() {
+        let dir = tempfile::tempdir().unwrap();
+        let space = space(dir.path(), 800 << 10);
+        space.evaluate(DiskSpace { free_bytes: 900 << 10, total_bytes: 10 << 20 });
+        assert_eq!([500, 500, 100].map(|kib| space.try_reserve(kib << 10)), [true, false, true]);
+        space.evaluate(DiskSpace { free_bytes: 900 << 10, total_bytes: 10 << 20 });
+        assert!(space.try_reserve(500 << 10));
+    }
+
+    #[test]
+    fn small_snapshot_may_use_log_headroom() {
+        let dir = tempfile::tempdir().unwrap();
+        let space = space(dir.path(), 800 << 10);
+        space.evaluate(DiskSpace { free_bytes: 160 << 10, total_bytes: 10 << 20 });
+        assert!(!space.try_reserve(1));
+        assert_eq!([21, 20, 20].map(|kib| space.try_reserve_for_snapshot(kib << 10)), [false, true, false]);
+    }
+
+    #[test]
+    fn reserve_file_is_deleted_when_disk_fills_and_recreated_later() {
+        let dir = tempfile::tempdir().unwrap();
+        let space = space(dir.path(), 800 << 10);
+        let kept = [2_000, 900, 799, 2_000].map(|kib| {
+            space.evaluate(DiskSpace { free_bytes: kib << 10, total_bytes: 10 << 20 });
+            space.reserve.is_allocated()
+        });
+        assert_eq!(kept, [true, true, false, true]);
+    }
+
+    #[test]
+    fn low_disk_of_peer_is_tracked_per_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let space = space(dir.path(), 0);
+        space.set_low(NodeId(9), true);
+        assert_eq!(
+            (space.is_low(), space.is_low_on_any([7, 8].map(NodeId)), space.is_low_on_any([8, 9].map(NodeId))),
+            (false, false, true)
+        );
+        space.set_low(NodeId(9), false);
+        assert!(!space.is_low_anywhere());
+    }
+
+    #[test]
+    fn startup_on_full_disk_deletes_reserve_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve_path = dir.path().join(DataDir::RESERVE_FILE);
+        std::fs::write(&reserve_path, b"small").unwrap();
+        free_reserve_if_full(dir.path());
+        assert!(reserve_path.exists(), "there is room");
+        let size = DiskSpace::query(dir.path()).unwrap().total_bytes;
+        std::fs::File::options().write(true).open(&reserve_path).unwrap().set_len(size * 2).unwrap();
+        free_reserve_if_full(dir.path());
+        assert!(!reserve_path.exists());
+    }
+}

@@ -1,0 +1,77 @@
+//! Who wrote to a retained topic last: a node passes a retained message on only when everybody has the one before it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rollcall_proto::ids::{NodeEpoch, NodeId};
+use rollcall_proto::schema::node::{RetainPredecessor, OrderingPermitId as Place};
+
+use crate::replica::expiring_map::ExpiringMap;
+
+/// How long a topic's last writer is remembered, at least.
+const LAST_WRITER_TTL: Duration = Duration::from_secs(4);
+
+/// The last writers of topics, as a replica applies them.
+#[derive(Debug)]
+pub(crate) struct RetainedWriters {
+    last: ExpiringMap<Arc<str>, Place>,
+    /// For each node's last batch: what others had written to the same topics a moment before.
+    predecessors: BTreeMap<NodeId, (NodeEpoch, u64, Vec<RetainPredecessor>)>,
+}
+
+impl Default for RetainedWriters {
+    fn default() -> Self {
+        RetainedWriters { last: ExpiringMap::new(LAST_WRITER_TTL), predecessors: BTreeMap::new() }
+    }
+}
+
+impl RetainedWriters {
+    /// A batch has retained messages on these topics, each by the command at that place.
+    pub(crate) fn record_batch(&mut self, (node, node_epoch, batch_number): (NodeId, NodeEpoch, u64), topics: &[(u32, Arc<str>)]) {
+        let predecessors = topics.iter().filter_map(|(at, topic)| {
+            let command_index = *at;
+            let last = self.last.insert(topic.clone(), Place { node: node.0, node_epoch: node_epoch.0, batch_number, command_index })?;
+            Some(RetainPredecessor { command_index, permit: Some(last) })
+        });
+        let predecessors: Vec<RetainPredecessor> = predecessors.collect();
+        if predecessors.is_empty() {
+            self.predecessors.remove(&node);
+        } else {
+            self.predecessors.insert(node, (node_epoch, batch_number, predecessors));
+        }
+    }
+
+    /// What the messages of that batch have to wait for, if it is the node's last.
+    pub(crate) fn predecessors(&self, node: NodeId, epoch: NodeEpoch, number: u64) -> &[RetainPredecessor] {
+        match self.predecessors.get(&node) {
+            Some((batch_epoch, last, predecessors)) if (*batch_epoch, *last) == (epoch, number) => predecessors,
+            Some(_) | None => &[],
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn position(node: NodeId, batch_number: u64, command_index: u32) -> Place {
+        Place { node: node.0, node_epoch: 1, batch_number, command_index }
+    }
+
+    #[test]
+    fn previous_write_to_topic_becomes_predecessor() {
+        let mut writers = RetainedWriters::default();
+        let a: Arc<str> = "a".into();
+        let b: Arc<str> = "b".into();
+        writers.record_batch((NodeId(1), NodeEpoch(1), 7), &[(0, a.clone()), (3, b.clone())]);
+        assert!(writers.predecessors(NodeId(1), NodeEpoch(1), 7).is_empty());
+        writers.record_batch((NodeId(2), NodeEpoch(1), 1), &[(1, a.clone())]);
+        assert_eq!(writers.predecessors(NodeId(2), NodeEpoch(1), 1), [RetainPredecessor { command_index: 1, permit: Some(position(NodeId(1), 7, 0)) }]);
+        assert!(writers.predecessors(NodeId(2), NodeEpoch(1), 2).is_empty(), "another batch");
+        writers.record_batch((NodeId(1), NodeEpoch(1), 8), &[(0, a.clone()), (1, a)]);
+        let positions: Vec<_> =
+            writers.predecessors(NodeId(1), NodeEpoch(1), 8).iter().map(|predecessors| predecessors.permit.unwrap()).collect();
+        assert_eq!(positions, [position(NodeId(2), 1, 1), position(NodeId(1), 8, 0)]);
+    }
+}

@@ -1,0 +1,278 @@
+//! A client's way into the cluster, and one connection as the client sees it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rand::Rng as _;
+use rand::rngs::SmallRng;
+use rollcall_chaos::durable::plan::StreamPlan;
+use rollcall_chaos::history::{ConnectionRecord, ObservedEnd};
+use rollcall_proto::message::Message;
+use rollcall_proto::packet::QoS;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::time::{sleep, timeout};
+
+use super::broker::{SimConnect, BrokerPacket, ClientPacket};
+use super::node::RunningNodes;
+use super::recorder::HistoryRecorder;
+
+/// How long an answer is waited for.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a connection that was taken over is watched.
+const SUPERSEDED_CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Seconds, unless a client wants another.
+const DEFAULT_SESSION_EXPIRY_SECS: u32 = 3_600;
+
+/// Use another server.
+const GO_AWAY: u8 = 0x9C;
+/// Session taken over.
+const TAKEN_OVER: u8 = 0x8E;
+
+#[derive(Clone)]
+pub(super) struct ClientContext {
+    pub running_nodes: RunningNodes,
+    pub node_count: usize,
+    pub recorder: HistoryRecorder,
+    pub plan: StreamPlan,
+    /// Receivers that have subscribed.
+    pub subscribed: Arc<AtomicUsize>,
+    /// Everything is published and acknowledged.
+    pub published: Arc<AtomicBool>,
+    /// What the follower of the appliance heard last.
+    pub last_device_status: Arc<Mutex<Bytes>>,
+}
+
+#[derive(Debug)]
+pub(super) struct ConnectionLost;
+
+/// A client's connection, as the client sees it; written down when it is over.
+pub(super) struct SimClient {
+    context: ClientContext,
+    to_broker: Option<UnboundedSender<ClientPacket>>,
+    from_broker: UnboundedReceiver<BrokerPacket>,
+    messages: Vec<(String, Bytes, Option<u64>)>,
+    pub session_present: bool,
+    pub log: ConnectionRecord,
+}
+
+impl Drop for SimClient {
+    fn drop(&mut self) {
+        self.log.ended_at = if self.log.end == ObservedEnd::ClientClosed { self.context.recorder.now() } else { self.log.ended_at };
+        let log = self.log.clone();
+        self.context.recorder.update(|history| history.connections.push(log));
+    }
+}
+
+pub(super) struct ConnectOptions {
+    pub client_id: String,
+    pub persistent: bool,
+    /// Seconds for which a persistent session outlives its connection.
+    pub session_expiry_secs: u32,
+    pub will: Option<Message>,
+}
+
+impl ConnectOptions {
+    pub(super) fn clean(client_id: String) -> Self {
+        ConnectOptions { client_id, persistent: false, session_expiry_secs: DEFAULT_SESSION_EXPIRY_SECS, will: None }
+    }
+
+    pub(super) fn persistent(client_id: String) -> Self {
+        ConnectOptions { persistent: true, ..ConnectOptions::clean(client_id) }
+    }
+}
+
+impl ClientContext {
+    pub(super) fn any_node(&self, rng: &mut SmallRng) -> usize {
+        rng.random_range(0..self.node_count)
+    }
+
+    pub(super) async fn pause(&self, rng: &mut SmallRng, ms: std::ops::Range<u64>) {
+        sleep(Duration::from_millis(rng.random_range(ms))).await;
+    }
+
+    pub(super) async fn connect(&self, node: usize, options: ConnectOptions, rng: &mut SmallRng) -> Result<SimClient, ConnectionLost> {
+        let (to_broker, from_client) = unbounded_channel();
+        let (to_client, from_broker) = unbounded_channel();
+        let peer = format!("{}@{:016x}", options.client_id, rng.random::<u64>());
+        let requested_at = self.recorder.now();
+        let log = ConnectionRecord {
+            client_id: options.client_id.clone(),
+            peer: peer.clone(),
+            node,
+            is_v5: true,
+            requested_at,
+            granted_at: None,
+            last_alive_at: requested_at,
+            ended_at: requested_at,
+            end: ObservedEnd::ClientClosed,
+            superseded_at: None,
+            late_subscribe: None,
+            subscribed: Vec::new(),
+        };
+        let will = options.will.map(Arc::new);
+        let connect = SimConnect {
+            client_id: options.client_id,
+            peer,
+            session_expiry_secs: if options.persistent { options.session_expiry_secs } else { 0 },
+            clean_start: !options.persistent,
+            will,
+            from_client,
+            to_client,
+        };
+        if !self.running_nodes.connect(node, connect) {
+            return Err(ConnectionLost);
+        }
+        let context = self.clone();
+        let messages = Vec::new();
+        let mut client = SimClient { context, to_broker: Some(to_broker), from_broker, messages, session_present: false, log };
+        let is_connack = |packet: &BrokerPacket| match packet {
+            BrokerPacket::Granted { present } => Some(Ok(*present)),
+            BrokerPacket::Refused => Some(Err(ConnectionLost)),
+            _ => None,
+        };
+        client.session_present = client.wait_for_response(is_connack).await??;
+        client.log.granted_at = Some(self.recorder.now());
+        Ok(client)
+    }
+}
+
+impl SimClient {
+    pub(super) fn send(&self, packet: ClientPacket) -> Result<(), ConnectionLost> {
+        self.to_broker.as_ref().ok_or(ConnectionLost)?.send(packet).map_err(|_| ConnectionLost)
+    }
+
+    pub(super) fn record_end(&mut self, end: ObservedEnd) -> ConnectionLost {
+        self.record_end_at(end, self.context.recorder.now())
+    }
+
+    fn record_end_at(&mut self, end: ObservedEnd, at: Duration) -> ConnectionLost {
+        if self.log.end == ObservedEnd::ClientClosed {
+            self.log.end = end;
+            self.log.ended_at = at;
+        }
+        self.to_broker = None;
+        ConnectionLost
+    }
+
+    pub(super) async fn next_packet(&mut self) -> Result<BrokerPacket, ConnectionLost> {
+        match self.from_broker.recv().await {
+            Some(BrokerPacket::GoAway) => Err(self.record_end(ObservedEnd::BrokerDisconnect(GO_AWAY))),
+            Some(BrokerPacket::TakenOver) => Err(self.record_end(ObservedEnd::BrokerDisconnect(TAKEN_OVER))),
+            Some(BrokerPacket::Closed(at)) => Err(self.record_end_at(ObservedEnd::BrokerClosed, at)),
+            Some(packet) => Ok(packet),
+            None => Err(self.record_end(ObservedEnd::BrokerClosed)),
+        }
+    }
+
+    pub(super) async fn wait_for_response<T>(&mut self, extract: impl Fn(&BrokerPacket) -> Option<T>) -> Result<T, ConnectionLost> {
+        let waiting = async {
+            loop {
+                match self.next_packet().await? {
+                    BrokerPacket::Message { topic, payload, position } => self.messages.push((topic, payload, position)),
+                    packet => {
+                        if let Some(found) = extract(&packet) {
+                            return Ok(found);
+                        }
+                    }
+                }
+            }
+        };
+        timeout(RESPONSE_TIMEOUT, waiting).await.unwrap_or(Err(ConnectionLost))
+    }
+
+    pub(super) async fn subscribe(&mut self, filter: &str, qos: QoS) -> Result<(), ConnectionLost> {
+        let index = self.log.subscribed.len();
+        self.log.subscribed.push((filter.into(), false));
+        self.send(ClientPacket::Subscribe { filter: filter.into(), qos })?;
+        let granted = self.wait_for_response(|packet| if let BrokerPacket::Subscribed(done) = packet { Some(*done) } else { None }).await?;
+        self.log.subscribed[index].1 = granted;
+        granted.then_some(()).ok_or(ConnectionLost)
+    }
+
+    pub(super) async fn unsubscribe(&mut self, filter: &str) -> Result<(), ConnectionLost> {
+        self.send(ClientPacket::Unsubscribe(filter.into()))?;
+        let done = self.wait_for_response(|packet| if let BrokerPacket::Unsubscribed(done) = packet { Some(*done) } else { None }).await?;
+        done.then_some(()).ok_or(ConnectionLost)
+    }
+
+    pub(super) async fn publish(&mut self, topic: &str, payload: Bytes, retain: bool) -> Result<(), ConnectionLost> {
+        self.try_publish(topic, payload, retain).await?.then_some(()).ok_or(ConnectionLost)
+    }
+
+    /// Says whether it was taken: there may be no room.
+    pub(super) async fn retain(&mut self, topic: &str, payload: Bytes) -> Result<bool, ConnectionLost> {
+        self.try_publish(topic, payload, true).await
+    }
+
+    async fn try_publish(&mut self, topic: &str, payload: Bytes, retain: bool) -> Result<bool, ConnectionLost> {
+        self.send(ClientPacket::Publish { topic: topic.into(), payload, qos: QoS::AtLeastOnce, retain })?;
+        self.wait_for_response(|packet| if let BrokerPacket::Published(accepted) = packet { Some(*accepted) } else { None }).await
+    }
+
+    pub(super) async fn ping(&mut self) -> Result<(), ConnectionLost> {
+        let sent = self.context.recorder.now();
+        self.send(ClientPacket::Ping)?;
+        self.wait_for_response(|packet| matches!(packet, BrokerPacket::Pong).then_some(())).await?;
+        self.log.last_alive_at = sent;
+        Ok(())
+    }
+
+    /// The next message.
+    pub(super) async fn next_message(&mut self) -> Result<(String, Bytes, Option<u64>), ConnectionLost> {
+        while self.messages.is_empty() {
+            if let BrokerPacket::Message { topic, payload, position } = self.next_packet().await? {
+                self.messages.push((topic, payload, position));
+            }
+        }
+        Ok(self.messages.remove(0))
+    }
+
+    /// Whether it comes in time.
+    pub(super) async fn wait_for_payload(&mut self, payload: &[u8], limit: Duration) -> Result<bool, ConnectionLost> {
+        let waiting = async {
+            loop {
+                if self.next_message().await?.1 == payload {
+                    return Ok(());
+                }
+            }
+        };
+        timeout(limit, waiting).await.map_or(Ok(false), |result| result.map(|()| true))
+    }
+
+    /// Waits until the session is given back.
+    pub(super) async fn disconnect(mut self) {
+        if self.send(ClientPacket::Disconnect).is_ok() {
+            self.log.end = ObservedEnd::ClientDisconnect;
+            self.log.ended_at = self.context.recorder.now();
+            drop(timeout(RESPONSE_TIMEOUT, async { while self.from_broker.recv().await.is_some() {} }).await);
+        }
+    }
+
+    /// Says goodbye and waits for nothing.
+    pub(super) fn disconnect_without_waiting(mut self) {
+        if self.send(ClientPacket::Disconnect).is_ok() {
+            self.log.end = ObservedEnd::ClientDisconnect;
+            self.log.ended_at = self.context.recorder.now();
+        }
+    }
+
+    /// As one that another has taken the place of: tries to change the session, and waits for its end.
+    pub(super) async fn observe_takeover(mut self, at: Duration) {
+        self.log.superseded_at = Some(at);
+        if self.log.end != ObservedEnd::ClientClosed {
+            return;
+        }
+        let sent = self.context.recorder.now();
+        let granted = self.subscribe("late", QoS::AtMostOnce).await.is_ok();
+        self.log.subscribed.pop();
+        self.log.late_subscribe = Some((sent, granted));
+        let ending = async { while self.next_packet().await.is_ok() {} };
+        if timeout(SUPERSEDED_CLOSE_TIMEOUT, ending).await.is_err() {
+            self.log.ended_at = self.context.recorder.now();
+            self.log.end = ObservedEnd::ClientDisconnect;
+        }
+    }
+}

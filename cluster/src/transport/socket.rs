@@ -1,0 +1,299 @@
+//! The sockets under the node links, plain or encrypted, on both ends.
+
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use rollcall_util::supervisor::Supervisor;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::server::Connected;
+
+use crate::node::tls::NodeTlsContext;
+use crate::transport::handshake_limiter::HandshakeLimiter;
+use crate::transport::log_once::LogOnce;
+
+/// After an accept that failed for want of something, such as file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Connections that may be shaking hands at once; the others wait in the kernel.
+const MAX_CONCURRENT_HANDSHAKES: usize = 256;
+/// The same for one address, so that silent callers do not keep all the others waiting; more are closed at once.
+const MAX_HANDSHAKES_PER_ADDRESS: usize = 32;
+/// The first byte of a TLS handshake.
+const TLS_HANDSHAKE_BYTE: u8 = 0x16;
+/// How long a caller that is refused may take to hear why, and how much of what it still says is read meanwhile.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_LINGER_BYTES: u64 = 64 << 10;
+
+pub(crate) trait AsyncReadWrite: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> AsyncReadWrite for T {}
+
+/// One end of a link.
+pub(crate) enum NodeSocket {
+    Plain(TcpStream),
+    Encrypted(Box<dyn AsyncReadWrite>),
+}
+
+impl Connected for NodeSocket {
+    type ConnectInfo = ();
+
+    fn connect_info(&self) {}
+}
+
+impl AsyncRead for NodeSocket {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            NodeSocket::Plain(stream) => Pin::new(stream).poll_read(cx, into),
+            NodeSocket::Encrypted(stream) => Pin::new(stream).poll_read(cx, into),
+        }
+    }
+}
+
+impl AsyncWrite for NodeSocket {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            NodeSocket::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
+            NodeSocket::Encrypted(stream) => Pin::new(stream).poll_write(cx, bytes),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            NodeSocket::Plain(stream) => Pin::new(stream).poll_flush(cx),
+            NodeSocket::Encrypted(stream) => Pin::new(stream).poll_flush(cx),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            NodeSocket::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
+            NodeSocket::Encrypted(stream) => Pin::new(stream).poll_shutdown(cx),
+        }
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            NodeSocket::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, bytes),
+            NodeSocket::Encrypted(stream) => Pin::new(stream).poll_write_vectored(cx, bytes),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        match self {
+            NodeSocket::Plain(stream) => stream.is_write_vectored(),
+            NodeSocket::Encrypted(stream) => stream.is_write_vectored(),
+        }
+    }
+}
+
+/// Connects to `address`, a host and a port. Over TLS the host is the name that the other's certificate must bear.
+pub(crate) async fn connect(address: String, tls: Option<Arc<NodeTlsContext>>, max_wait: Duration) -> io::Result<NodeSocket> {
+    #[cfg(all(test, target_os = "linux"))]
+    if crate::simulation::is_active() {
+        return crate::simulation::connect(address).await;
+    }
+    let found: Vec<SocketAddr> = lookup_host(&address).await?.collect();
+    let stream = connect_to_first_reachable(&found, max_wait).await?;
+    stream.set_nodelay(true)?;
+    let Some(tls) = tls else { return Ok(NodeSocket::Plain(stream)) };
+    let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let name = ServerName::try_from(host.to_owned()).map_err(|error| io::Error::other(format!("{host}: {error}")))?;
+    let encrypted = tls.connector().connect(name, stream).await;
+    let encrypted = encrypted.map_err(|error| io::Error::new(error.kind(), format!("TLS to {address}: {error}")))?;
+    Ok(NodeSocket::Encrypted(Box::new(encrypted)))
+}
+
+/// One after the other, each for its part of the time: one that is silent leaves enough for the next.
+async fn connect_to_first_reachable(addresses: &[SocketAddr], max_wait: Duration) -> io::Result<TcpStream> {
+    let mut last_error = io::Error::other("its name has no address");
+    for address in addresses {
+        match timeout(max_wait / addresses.len() as u32, TcpStream::connect(address)).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => last_error = error,
+            Err(elapsed) => last_error = elapsed.into(),
+        }
+    }
+    Err(last_error)
+}
+
+/// The connections of other nodes, each as far as it needs to be for gRPC.
+pub(crate) fn accept(
+    listener: TcpListener,
+    tls: Option<Arc<NodeTlsContext>>,
+    max_wait: Duration,
+    supervisor: &Supervisor,
+) -> ReceiverStream<io::Result<NodeSocket>> {
+    let (accepted, sockets) = mpsc::channel(MAX_CONCURRENT_HANDSHAKES);
+    supervisor.spawn("node listener", async move {
+        let semaphore = Arc::new(Semaphore::new(MAX_CONCURRENT_HANDSHAKES));
+        let limiter = HandshakeLimiter::default();
+        let log_once = LogOnce::default();
+        // Never closed.
+        while let Ok(permit) = semaphore.clone().acquire_owned().await {
+            let (stream, from) = match listener.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept another node; a limit of the system may be reached");
+                    sleep(ACCEPT_RETRY_DELAY).await;
+                    continue;
+                }
+            };
+            let address_permit = limiter.try_acquire(from.ip(), MAX_HANDSHAKES_PER_ADDRESS);
+            let tls = tls.clone();
+            let accepted = accepted.clone();
+            let log_once = log_once.clone();
+            tokio::spawn(async move {
+                let handshaken = match address_permit {
+                    Some(_) => with_handshake_timeout(max_wait, handshake(stream, tls)).await,
+                    None => Err(HandshakeRejection::without_response("too many from its address have not finished their handshakes")),
+                };
+                match handshaken {
+                    Ok(wire) => {
+                        // The server has ended with this node.
+                        let _ = accepted.send(Ok(wire)).await;
+                    }
+                    Err(HandshakeRejection { reason, farewell }) => {
+                        if log_once.is_new(&from.ip().to_string(), &reason.to_string()) {
+                            tracing::warn!(%from, %reason, "a connection to the port for other nodes was refused");
+                        }
+                        if let Some((stream, final_bytes)) = farewell {
+                            close_with_linger(stream, &final_bytes).await;
+                        }
+                    }
+                }
+                drop((address_permit, permit));
+            });
+        }
+    });
+    ReceiverStream::new(sockets)
+}
+
+/// A caller that may not come in.
+struct HandshakeRejection {
+    reason: io::Error,
+    /// What it is still told.
+    farewell: Option<(TcpStream, Vec<u8>)>,
+}
+
+impl HandshakeRejection {
+    fn without_response(reason: &str) -> Self {
+        io::Error::other(reason).into()
+    }
+}
+
+impl From<io::Error> for HandshakeRejection {
+    fn from(reason: io::Error) -> Self {
+        HandshakeRejection { reason, farewell: None }
+    }
+}
+
+async fn with_handshake_timeout<T>(max_wait: Duration, handshake: impl Future<Output = Result<T, HandshakeRejection>>) -> Result<T, HandshakeRejection> {
+    timeout(max_wait, handshake).await.unwrap_or_else(|_| Err(HandshakeRejection::without_response("its handshake takes too long")))
+}
+
+async fn handshake(stream: TcpStream, tls: Option<Arc<NodeTlsContext>>) -> Result<NodeSocket, HandshakeRejection> {
+    stream.set_nodelay(true)?;
+    let mut first = [0];
+    let encrypted = stream.peek(&mut first).await? == 1 && first[0] == TLS_HANDSHAKE_BYTE;
+    let reject = |reason: &str, stream, final_bytes| {
+        Err(HandshakeRejection { reason: io::Error::other(reason), farewell: Some((stream, final_bytes)) })
+    };
+    match tls {
+        Some(tls) if encrypted => match tls.acceptor().accept(stream).into_fallible().await {
+            Ok(stream) => Ok(NodeSocket::Encrypted(Box::new(stream))),
+            // The alert that says why is written already.
+            Err((reason, stream)) => Err(HandshakeRejection { reason, farewell: Some((stream, Vec::new())) }),
+        },
+        Some(_) => {
+            let reason = "it does not speak TLS, and this node does: give it cluster.tls too";
+            reject(reason, stream, http2_goaway_frames("this node speaks TLS: give the caller cluster.tls too"))
+        }
+        None if encrypted => {
+            reject("it speaks TLS, and this node does not: give this one cluster.tls too", stream, Vec::new())
+        }
+        None => Ok(NodeSocket::Plain(stream)),
+    }
+}
+
+/// The HTTP/2 frames that say it: SETTINGS, as every connection begins, then GOAWAY with INADEQUATE_SECURITY and why (RFC 9113, 6.5 and 6.8).
+fn http2_goaway_frames(reason: &str) -> Vec<u8> {
+    let mut frames = vec![0, 0, 0, 4, 0, 0, 0, 0, 0];
+    frames.extend([0, 0, 8 + reason.len() as u8, 7, 0, 0, 0, 0, 0]);
+    frames.extend([0, 0, 0, 0, 0, 0, 0, 0xC]);
+    frames.extend(reason.bytes());
+    frames
+}
+
+/// A socket that is closed with something unread resets the connection, and what was said last is lost.
+async fn close_with_linger(mut stream: TcpStream, final_bytes: &[u8]) {
+    let closing = async {
+        stream.write_all(final_bytes).await?;
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream.take(MAX_LINGER_BYTES), &mut tokio::io::sink()).await
+    };
+    // Who does not listen to the end has no claim to it.
+    let _ = timeout(LINGER_TIMEOUT, closing).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+    use tokio_stream::StreamExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connect_falls_back_when_first_address_times_out() {
+        let bind = || {
+            let socket = TcpSocket::new_v4().expect("a socket");
+            socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+            socket
+        };
+        let full = bind().listen(0).expect("a listener");
+        let silent = full.local_addr().expect("an address");
+        let mut waiting = Vec::new();
+        // Until its queue is full, and it answers nobody any more.
+        while let Ok(stream) = timeout(Duration::from_millis(200), TcpStream::connect(silent)).await {
+            waiting.push(stream.expect("a connection"));
+        }
+        let error = connect_to_first_reachable(&[silent], Duration::from_millis(100)).await.expect_err("nobody answers");
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        let listener = bind().listen(8).expect("a listener");
+        let open = listener.local_addr().expect("an address");
+        let reached = connect_to_first_reachable(&[silent, open], Duration::from_secs(1)).await.expect("the other answers");
+        assert_eq!(reached.peer_addr().expect("an address"), open);
+    }
+
+    #[tokio::test]
+    async fn stalled_handshakes_do_not_block_other_addresses() {
+        const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(600);
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let mut sockets = accept(listener, None, HANDSHAKE_TIMEOUT, &Supervisor::default());
+        let mut silent = Vec::new();
+        for _ in 0..MAX_CONCURRENT_HANDSHAKES + MAX_HANDSHAKES_PER_ADDRESS {
+            let socket = TcpSocket::new_v4().expect("a socket");
+            socket.bind(([127, 0, 0, 2], 0).into()).expect("another address of this machine");
+            silent.push(socket.connect(address).await.expect("a connection"));
+        }
+        let mut other = TcpStream::connect(address).await.expect("a connection");
+        other.write_all(b"P").await.expect("written");
+        let handshaken = timeout(Duration::from_secs(10), sockets.next()).await.expect("in time");
+        let Some(Ok(NodeSocket::Plain(handshaken))) = handshaken else { panic!("not accepted") };
+        assert_eq!(handshaken.peer_addr().expect("an address"), other.local_addr().expect("an address"));
+    }
+}

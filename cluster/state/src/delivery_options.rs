@@ -1,0 +1,105 @@
+//! What several matching subscriptions of one session come to: it gets one copy of a message.
+
+use rollcall_proto::message::SubscriptionIds;
+use rollcall_proto::packet::QoS;
+use rollcall_proto::schema::roster::SubscriptionOptions;
+
+/// The subscriptions of one session that match one topic.
+#[derive(Debug, Default)]
+pub struct MatchingSubscriptions(Vec<SubscriptionOptions>);
+
+/// What they ask for together.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MergedOptions {
+    /// The highest of theirs [MQTT-3.3.4-2].
+    pub qos: QoS,
+    /// Whether one of them wants RETAIN as it was published.
+    pub retain_as_published: bool,
+    pub subscription_ids: SubscriptionIds,
+}
+
+/// What they ask for of others' messages, and of those that their own client publishes: what is no-local is not for these
+/// [MQTT-3.8.3-3].
+#[derive(Debug, Clone)]
+pub struct DeliveryOptions {
+    pub for_others: MergedOptions,
+    for_own: OwnMessageOptions,
+}
+
+#[derive(Debug, Clone)]
+enum OwnMessageOptions {
+    SameAsOthers,
+    Excluded,
+    Reduced(Box<MergedOptions>),
+}
+
+impl MatchingSubscriptions {
+    pub fn add(&mut self, options: &SubscriptionOptions) {
+        self.0.push(*options);
+    }
+
+    pub fn finish(self) -> DeliveryOptions {
+        let without_no_local = self.0.iter().filter(|options| !options.no_local);
+        let for_own = match without_no_local.clone().count() {
+            all if all == self.0.len() => OwnMessageOptions::SameAsOthers,
+            0 => OwnMessageOptions::Excluded,
+            _ => OwnMessageOptions::Reduced(Box::new(MergedOptions::merge(without_no_local))),
+        };
+        DeliveryOptions { for_others: MergedOptions::merge(self.0.iter()), for_own }
+    }
+}
+
+impl MergedOptions {
+    fn merge<'a>(matching: impl Iterator<Item = &'a SubscriptionOptions> + Clone) -> Self {
+        let qos = matching.clone().map(|options| QoS::from_bits(options.qos as u8).unwrap_or_default()).max();
+        let ids = matching.clone().map(|options| options.subscription_id).filter(|id| *id > 0);
+        MergedOptions {
+            qos: qos.unwrap_or_default(),
+            retain_as_published: matching.clone().any(|options| options.retain_as_published),
+            subscription_ids: SubscriptionIds::from(ids.collect::<Vec<_>>().as_slice()),
+        }
+    }
+}
+
+impl DeliveryOptions {
+    /// What the session gets of one message; `None` if it is not for this session. Whether its own client published it is asked only where that
+    /// matters.
+    pub fn for_message(&self, is_own: impl FnOnce() -> bool) -> Option<&MergedOptions> {
+        match &self.for_own {
+            OwnMessageOptions::SameAsOthers => Some(&self.for_others),
+            OwnMessageOptions::Excluded => (!is_own()).then_some(&self.for_others),
+            OwnMessageOptions::Reduced(reduced) => Some(if is_own() { reduced } else { &self.for_others }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn merge_options(matching: &[(u32, bool, u32)]) -> DeliveryOptions {
+        let mut all = MatchingSubscriptions::default();
+        for (qos, no_local, subscription_id) in matching.iter().copied() {
+            all.add(&SubscriptionOptions { qos, no_local, subscription_id, ..SubscriptionOptions::default() });
+        }
+        all.finish()
+    }
+
+    fn summarize(merged: Option<&MergedOptions>) -> Option<(u8, &[u32])> {
+        merged.map(|merged| (merged.qos as u8, merged.subscription_ids.as_slice()))
+    }
+
+    #[test]
+    fn no_local_subscriptions_apply_only_to_messages_of_others() {
+        // [MQTT-3.3.4-2], [MQTT-3.8.3-3]
+        for (matching, for_others, for_own) in [
+            (&[(1, false, 3), (2, false, 0)][..], (2, &[3][..]), Some((2, &[3][..]))),
+            (&[(2, true, 3)], (2, &[3]), None),
+            (&[(2, true, 3), (1, false, 4), (0, false, 5)], (2, &[3, 4, 5]), Some((1, &[4, 5]))),
+        ] {
+            let options = merge_options(matching);
+            assert_eq!(summarize(options.for_message(|| false)), Some(for_others));
+            assert_eq!(summarize(options.for_message(|| true)), for_own);
+        }
+    }
+}

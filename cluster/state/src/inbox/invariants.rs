@@ -1,0 +1,75 @@
+//! What must hold between any two batches.
+
+use std::collections::BTreeMap;
+
+use rollcall_proto::ids::LogTime;
+
+use super::Shard;
+use super::bodies::BodyRef;
+use super::queue::{Inbox, expiry_of};
+
+impl Shard {
+    /// Panics if something does not hold that must hold between any two batches.
+    pub fn check_invariants(&self) {
+        let mut holders: BTreeMap<u64, u32> = BTreeMap::new();
+        for entry in self.inboxes.iter() {
+            let inbox = &entry.value;
+            self.check_inbox(&entry.key, inbox);
+            for (_, queued) in inbox.queue.iter().filter(|(_, queued)| queued.body_id != 0) {
+                *holders.entry(queued.body_id).or_default() += 1;
+            }
+        }
+        let held = self.retained_topics.body_ids.iter().map(|(_, body)| *body);
+        for body in held.chain(self.handoffs.iter().map(|(_, handoff)| handoff.body_id)) {
+            *holders.entry(body).or_default() += 1;
+        }
+        let refs: BTreeMap<u64, u32> = self.bodies.iter().map(|(id, body)| (id, body.ref_count)).collect();
+        assert_eq!(refs, holders, "each body is held by as many as it counts");
+        assert!(refs.keys().all(|id| *id < self.bodies.next_id()));
+        self.check_memory();
+        self.check_topics();
+        for (number, handoff) in self.handoffs.iter() {
+            assert!(*number == handoff.number && *number < self.next_handoff_number);
+            assert!(handoff.targets.iter().all(|targets| targets.shard() != self.number));
+        }
+    }
+
+    fn check_inbox(&self, client_id: &str, inbox: &Inbox) {
+        let mut bytes = 0;
+        let mut expired = Vec::new();
+        let expiry_of = expiry_of(inbox.sent_up_to, &self.bodies);
+        for (position, queued) in inbox.queue.iter() {
+            assert!((1..inbox.next_position).contains(&position), "{client_id}");
+            assert_eq!(queued.pubrec_received, queued.body_id == 0, "{client_id} {position}");
+            let Some(body) = self.bodies.get(queued.body_id) else { continue };
+            bytes += u64::from(body.len);
+            expired.extend(expiry_of(position, &queued).is_some_and(|at| at <= self.time).then_some(position));
+        }
+        assert!(inbox.expired_positions(self.time, &self.bodies).eq(expired), "{client_id}");
+        assert_eq!(inbox.len(), inbox.queue.iter().count(), "{client_id}");
+        assert_eq!(inbox.bytes, bytes, "{client_id}");
+        assert!(inbox.sent_up_to < inbox.next_position && inbox.inbound_qos2_ids.is_sorted_by(|a, b| a < b), "{client_id}");
+        assert!(!inbox.overflowed || inbox.is_empty(), "{client_id}");
+    }
+
+    fn check_memory(&self) {
+        let in_memory = self.bodies.iter().filter_map(|(id, body)| match body.to_ref(id) {
+            BodyRef::Memory(bytes) => Some((id, bytes)),
+            BodyRef::Spilled(_) => None,
+        });
+        let in_memory: Vec<_> = in_memory.collect();
+        assert_eq!(self.body_memory_bytes(), in_memory.iter().map(|(_, bytes)| bytes.len() as u64).sum::<u64>());
+        assert_eq!(self.spill_candidates(u64::MAX), in_memory);
+        assert_eq!(self.body_bytes(), self.bodies.iter().map(|(_, body)| u64::from(body.len)).sum::<u64>());
+    }
+
+    fn check_topics(&self) {
+        let body = |id: &u64| self.bodies.get(*id).expect("a retained message has a body");
+        let expiries = self.retained_topics.body_ids.iter().map(|(topic, id)| (body(id).expires_at, topic));
+        let mut expiring: Vec<_> = expiries.filter(|(expires_at, _)| *expires_at != LogTime::NEVER).collect();
+        expiring.sort_unstable();
+        assert!(self.retained_topics.expiring.iter().map(|((expires_at, topic), ())| (*expires_at, topic)).eq(expiring));
+        let retained = self.retained_topics.body_ids.iter().map(|(_, id)| u64::from(body(id).len));
+        assert_eq!(self.retained_topics.bytes, retained.sum::<u64>());
+    }
+}

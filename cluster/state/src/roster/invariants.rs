@@ -1,0 +1,49 @@
+//! What must hold between any two batches.
+
+use std::collections::BTreeMap;
+
+use rollcall_proto::ids::{NodeEpoch, NodeId};
+
+use super::Roster;
+use super::index::{DeviceSessions, ClientSessionCounts};
+use super::internal::InternalConnections;
+
+impl Roster {
+    /// Panics if something does not hold that must hold between any two batches.
+    pub fn check_invariants(&self) {
+        self.check_connections();
+        let mut clients = ClientSessionCounts::default();
+        let mut devices = DeviceSessions::default();
+        let mut internal = InternalConnections::default();
+        for entry in self.sessions.iter() {
+            let client_id = &*entry.key;
+            let session = &entry.value;
+            assert!(session.incarnation <= session.epoch, "{client_id} began after its last connection");
+            assert_eq!(session.owner.is_none(), session.disconnected_at.is_some(), "{client_id}");
+            clients.replace(None, Some(session));
+            devices.replace(client_id, None, Some(session));
+            internal.add(session);
+        }
+        assert_eq!(clients, self.client_sessions, "sessions by client");
+        assert_eq!(devices, self.devices, "sessions by device");
+        assert_eq!(internal, self.internal_connections, "the cluster's own connections");
+        self.wills.check_invariants();
+    }
+
+    /// Every connection is counted once: at its node while that lives, and then among what is left of it.
+    fn check_connections(&self) {
+        let mut owned: BTreeMap<(NodeId, NodeEpoch), u64> = BTreeMap::new();
+        for owner in self.owners() {
+            *owned.entry((owner.node, owner.node_epoch)).or_default() += 1;
+        }
+        assert_eq!(self.connections, owned.values().sum::<u64>(), "connections of all nodes");
+        for node in self.nodes.values() {
+            let is_current = self.is_current(node.id(), node.epoch());
+            let count = if is_current { owned.remove(&(node.id(), node.epoch())).unwrap_or(0) } else { 0 };
+            assert_eq!(node.connections, count, "connections of node {}", node.id());
+        }
+        let left: BTreeMap<_, _> =
+            self.orphans.values().map(|left| ((left.node(), left.epoch()), left.remaining)).collect();
+        assert_eq!(owned, left, "what no living node holds waits to be released");
+    }
+}

@@ -1,0 +1,222 @@
+//! A sorted map of copy-on-write chunks: cloning it clones one pointer per chunk, and a write copies one chunk.
+//!
+//! Chunks are cut by how many keys they hold, so that keys may be as dense or as sparse as they like.
+
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Borrow;
+use std::collections::VecDeque;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use crate::flat_map::{reserve_one, shrink_if_sparse};
+
+/// Most keys of a chunk: what the first write after a clone copies.
+const MAX_CHUNK_LEN: usize = 64;
+
+#[derive(Debug, Clone)]
+pub struct SortedMap<K, V> {
+    chunks: VecDeque<Chunk<K, V>>,
+    len: usize,
+}
+
+/// Never empty.
+#[derive(Debug, Clone)]
+struct Chunk<K, V> {
+    /// Not above any key of this chunk, above every key of the one before.
+    lower_bound: K,
+    items: Arc<Vec<(K, V)>>,
+}
+
+impl<K: Ord + Clone, V: Clone + PartialEq> PartialEq for SortedMap<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.len() == other.len() && self.iter().eq(other.iter())
+    }
+}
+
+impl<K, V> Default for SortedMap<K, V> {
+    fn default() -> Self {
+        SortedMap { chunks: VecDeque::new(), len: 0 }
+    }
+}
+
+impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        let (chunk, index) = self.find(key)?;
+        Some(&self.chunks[chunk].items[index].1)
+    }
+
+    /// Copies the chunk if a clone still shares it.
+    pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    where
+        K: Borrow<Q>,
+    {
+        let (chunk, index) = self.find(key)?;
+        Some(&mut Arc::make_mut(&mut self.chunks[chunk].items)[index].1)
+    }
+
+    /// What was there.
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        let Some(chunk_index) = self.find_chunk(&key) else {
+            self.insert_front(key, value);
+            return None;
+        };
+        let last = chunk_index + 1 == self.chunks.len();
+        let chunk = &mut self.chunks[chunk_index];
+        let index = match chunk.items.binary_search_by(|(known, _)| known.cmp(&key)) {
+            Ok(index) => return Some(std::mem::replace(&mut Arc::make_mut(&mut chunk.items)[index].1, value)),
+            Err(index) => index,
+        };
+        self.len += 1;
+        if chunk.items.len() < MAX_CHUNK_LEN {
+            let items = Arc::make_mut(&mut chunk.items);
+            reserve_one(items);
+            items.insert(index, (key, value));
+        } else if last && index == MAX_CHUNK_LEN {
+            // Keys that only rise fill chunk after chunk.
+            self.chunks.push_back(Chunk::new(vec![(key, value)]));
+        } else {
+            self.split(chunk_index, index, key, value);
+        }
+        None
+    }
+
+    /// The very first key, or one below all others.
+    fn insert_front(&mut self, key: K, value: V) {
+        self.len += 1;
+        match self.chunks.front_mut() {
+            Some(first) if first.items.len() < MAX_CHUNK_LEN => {
+                first.lower_bound = key.clone();
+                let items = Arc::make_mut(&mut first.items);
+                reserve_one(items);
+                items.insert(0, (key, value));
+            }
+            Some(_) => self.chunks.push_front(Chunk::new(vec![(key, value)])),
+            None => {
+                // Most maps of many small ones stay this small.
+                self.chunks.reserve_exact(1);
+                self.chunks.push_front(Chunk::new(vec![(key, value)]));
+            }
+        }
+    }
+
+    fn split(&mut self, chunk_index: usize, index: usize, key: K, value: V) {
+        let items = Arc::make_mut(&mut self.chunks[chunk_index].items);
+        let mut upper = items.split_off(MAX_CHUNK_LEN / 2);
+        if index <= MAX_CHUNK_LEN / 2 {
+            items.insert(index, (key, value));
+        } else {
+            upper.insert(index - MAX_CHUNK_LEN / 2, (key, value));
+        }
+        self.chunks.insert(chunk_index + 1, Chunk::new(upper));
+    }
+
+    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        let (chunk_index, index) = self.find(key)?;
+        self.len -= 1;
+        let items = Arc::make_mut(&mut self.chunks[chunk_index].items);
+        let (_, value) = items.remove(index);
+        let left = items.len();
+        if left == 0 {
+            self.chunks.remove(chunk_index);
+            shrink_deque(&mut self.chunks);
+        } else if left < MAX_CHUNK_LEN / 4 {
+            shrink_if_sparse(items);
+            self.merge(chunk_index);
+        }
+        Some(value)
+    }
+
+    /// Puts a small chunk together with a neighbour, if that leaves room in it: sparse keys stay in few chunks.
+    fn merge(&mut self, chunk_index: usize) {
+        let fits_with_next = |a: usize| {
+            let both = self.chunks.get(a)?.items.len() + self.chunks.get(a + 1)?.items.len();
+            (both <= MAX_CHUNK_LEN * 3 / 4).then_some(a)
+        };
+        let Some(lower) = chunk_index.checked_sub(1).and_then(fits_with_next).or_else(|| fits_with_next(chunk_index)) else { return };
+        let Some(upper) = self.chunks.remove(lower + 1) else { return };
+        Arc::make_mut(&mut self.chunks[lower].items).extend(Arc::unwrap_or_clone(upper.items));
+        shrink_deque(&mut self.chunks);
+    }
+
+    pub fn clear(&mut self) {
+        *self = SortedMap::default();
+    }
+
+    pub fn first(&self) -> Option<(&K, &V)> {
+        self.iter().next()
+    }
+
+    /// Everything, in key order.
+    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+        self.chunks.iter().flat_map(|chunk| chunk.items.iter()).map(|(key, value)| (key, value))
+    }
+
+    /// From `start` on, in key order.
+    pub fn range_from<'a, Q: Ord + ?Sized>(
+        &'a self,
+        start: Bound<&Q>,
+    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, Q, K, V>
+    where
+        K: Borrow<Q>,
+    {
+        let is_before = |key: &K| match start {
+            Bound::Included(start) => key.borrow() < start,
+            Bound::Excluded(start) => key.borrow() <= start,
+            Bound::Unbounded => false,
+        };
+        let chunk_index = self.chunks.partition_point(|chunk| is_before(&chunk.lower_bound)).saturating_sub(1);
+        let index = self.chunks.get(chunk_index).map_or(0, |chunk| chunk.items.partition_point(|(key, _)| is_before(key)));
+        let rest = self.chunks.range(chunk_index.min(self.chunks.len())..).flat_map(|chunk| chunk.items.iter());
+        rest.skip(index).map(|(key, value)| (key, value))
+    }
+
+    /// The chunk that has the key if any has; `None` if the key is below all.
+    fn find_chunk<Q: Ord + ?Sized>(&self, key: &Q) -> Option<usize>
+    where
+        K: Borrow<Q>,
+    {
+        // New keys are often the highest.
+        if self.chunks.back().is_some_and(|last| last.lower_bound.borrow() <= key) {
+            return Some(self.chunks.len() - 1);
+        }
+        self.chunks.partition_point(|chunk| chunk.lower_bound.borrow() <= key).checked_sub(1)
+    }
+
+    fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(usize, usize)>
+    where
+        K: Borrow<Q>,
+    {
+        let chunk_index = self.find_chunk(key)?;
+        let index = self.chunks[chunk_index].items.binary_search_by(|(known, _)| known.borrow().cmp(key)).ok()?;
+        Some((chunk_index, index))
+    }
+}
+
+impl<K: Clone, V> Chunk<K, V> {
+    /// `items` has at least one.
+    fn new(items: Vec<(K, V)>) -> Self {
+        Chunk { lower_bound: items[0].0.clone(), items: Arc::new(items) }
+    }
+}
+
+fn shrink_deque<T>(chunks: &mut VecDeque<T>) {
+    if chunks.capacity() > 4 * chunks.len() {
+        chunks.shrink_to(2 * chunks.len());
+    }
+}

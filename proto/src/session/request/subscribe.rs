@@ -1,0 +1,105 @@
+//! SUBSCRIBE and UNSUBSCRIBE, and what they are answered.
+
+use super::{RequestKind, MALFORMED_FILTER_REASON, SubscriptionRequest, TOO_MANY_FILTERS_REASON};
+use crate::packet::{Packet, PacketId, SubAck, Subscribe, Unsubscribe};
+use crate::reason::ReasonCode;
+use crate::session::{SessionAction, Session, SessionStage, SubscribeRequest, UnsubscribeRequest};
+use crate::topic::{TopicFilter, SHARE_PREFIX, TopicError, is_event_topic, validate_filter};
+
+impl Session {
+    pub(in crate::session) fn on_subscribe(&mut self, subscribe: Subscribe) {
+        let Subscribe { packet_id, mut filters, properties } = subscribe;
+        let checked = filters.iter().map(|(filter, _)| Ok(self.check_filter(&TopicFilter::parse(filter)?)));
+        let Ok(decided) = checked.collect::<Result<Vec<_>, TopicError>>() else {
+            return self.fail_protocol(ReasonCode::MalformedPacket, MALFORMED_FILTER_REASON);
+        };
+        let mut each = decided.iter();
+        filters.retain(|_| each.next().is_some_and(Option::is_none));
+        for (filter, options) in &mut filters {
+            // Granted less, not refused [MQTT-3.2.2-10].
+            options.qos = options.qos.min(self.config.max_qos);
+            if self.is_bridge {
+                // A shared subscription cannot be No Local [MQTT-3.8.3-4].
+                options.no_local = !filter.starts_with(SHARE_PREFIX);
+                options.retain_as_published = true;
+            }
+        }
+        if self.register_request(packet_id, RequestKind::Subscribe, decided) {
+            let subscription_id = properties.subscription_id;
+            let request = SubscribeRequest { packet_id, filters, subscription_id, user: properties.user };
+            self.actions.push_back(SessionAction::Subscribe(Box::new(request)));
+        }
+    }
+
+    pub(in crate::session) fn on_unsubscribe(&mut self, unsubscribe: Unsubscribe) {
+        let Unsubscribe { packet_id, filters, .. } = unsubscribe;
+        if filters.iter().any(|filter| validate_filter(filter).is_err()) {
+            return self.fail_protocol(ReasonCode::MalformedPacket, MALFORMED_FILTER_REASON);
+        }
+        let decided = vec![None; filters.len()];
+        if self.register_request(packet_id, RequestKind::Unsubscribe, decided) {
+            self.actions.push_back(SessionAction::Unsubscribe(Box::new(UnsubscribeRequest { packet_id, filters })));
+        }
+    }
+
+    /// Whether there is something left for the shell to decide.
+    fn register_request(&mut self, packet_id: PacketId, kind: RequestKind, reasons: Vec<Option<ReasonCode>>) -> bool {
+        if self.requests.contains(packet_id) || self.inbound.contains(packet_id) {
+            self.fail_protocol(ReasonCode::ProtocolError, "a packet identifier in use [MQTT-2.2.1-3]");
+            return false;
+        }
+        let request = SubscriptionRequest { packet_id, kind, reasons };
+        let is_pending = request.is_pending();
+        self.requests.0.push(request);
+        self.flush_request_acks();
+        is_pending
+    }
+
+    /// The answer to [`SessionAction::Subscribe`]: one reason per filter, in their order. What is missing counts as 0x80.
+    pub fn acknowledge_subscribe(&mut self, packet_id: PacketId, reasons: &[ReasonCode]) {
+        self.complete_request(packet_id, RequestKind::Subscribe, reasons);
+    }
+
+    /// The answer to [`SessionAction::Unsubscribe`]: one reason per filter, in their order. What is missing counts as 0x80.
+    pub fn acknowledge_unsubscribe(&mut self, packet_id: PacketId, reasons: &[ReasonCode]) {
+        self.complete_request(packet_id, RequestKind::Unsubscribe, reasons);
+    }
+
+    fn complete_request(&mut self, packet_id: PacketId, kind: RequestKind, reasons: &[ReasonCode]) {
+        if self.stage == SessionStage::Online
+            && let Some(request) = self.requests.find_pending(packet_id, kind)
+        {
+            let mut reasons = reasons.iter().copied();
+            for decided in request.reasons.iter_mut().filter(|decided| decided.is_none()) {
+                *decided = Some(reasons.next().unwrap_or(ReasonCode::UnspecifiedError));
+            }
+            self.flush_request_acks();
+        }
+    }
+
+    /// Those at the front that are decided.
+    fn flush_request_acks(&mut self) {
+        while self.requests.0.first().is_some_and(|request| !request.is_pending()) {
+            let SubscriptionRequest { packet_id, kind, reasons: decided } = self.requests.0.remove(0);
+            let reasons: Vec<ReasonCode> = decided.into_iter().flatten().collect();
+            let refused = reasons.iter().copied().find(|code| *code == ReasonCode::QuotaExceeded);
+            let properties = refused.and_then(|code| self.quota_reason_properties(code, TOO_MANY_FILTERS_REASON)).unwrap_or_default();
+            let ack = Box::new(SubAck { packet_id, reasons, properties });
+            self.send(match kind {
+                RequestKind::Subscribe => Packet::SubAck(ack),
+                RequestKind::Unsubscribe => Packet::UnsubAck(ack),
+            });
+        }
+    }
+
+    fn check_filter(&self, TopicFilter { group, filter }: &TopicFilter<'_>) -> Option<ReasonCode> {
+        if filter.split('/').count() > self.config.max_topic_levels {
+            return Some(ReasonCode::TopicFilterInvalid);
+        }
+        if group.is_some() && !self.config.shared_subscriptions {
+            return Some(ReasonCode::SharedSubscriptionsNotSupported);
+        }
+        // Events are not shared out: each subscriber reads the log for itself.
+        (group.is_some() && is_event_topic(filter)).then_some(ReasonCode::TopicFilterInvalid)
+    }
+}

@@ -1,0 +1,92 @@
+//! The command line at a terminal, driven by scripts that compare its output with the documents.
+
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use rollcall_tests::binary::{rollcall_binary, workspace_root};
+use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::external::{run_bench, clients_dir, command, python, run_successfully};
+use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Runs a script of ours that has no questions.
+async fn assert_script_passes(script: &str, arguments: &[&Path], input: &str) {
+    let mut script = {
+        let mut program = Command::new(python());
+        program.arg(clients_dir().join(script)).args(arguments).kill_on_drop(true);
+        program.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        program.spawn().expect("`cargo xtask` installs the Python clients")
+    };
+    script.stdin.take().expect("it is piped").write_all(input.as_bytes()).await.expect("it listens");
+    let output = timeout(SCRIPT_TIMEOUT, script.wait_with_output()).await.expect("it ends in time").expect("it ends");
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{out}\n{err}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn getting_started_guide_works_as_written() {
+    assert_script_passes("guide.py", &[rollcall_binary(), &workspace_root().join("docs/getting-started.md")], "").await;
+}
+
+/// The shapes of events about a client and a certificate, as JSON Schema has them.
+async fn assert_events_match_schema(cluster: &TestCluster) {
+    let events = cluster.nodes[0].api().events_after(0).await;
+    let kinds: std::collections::BTreeSet<&str> = events.iter().filter_map(|event| event["event"].as_str()).collect();
+    assert!(kinds.len() >= 7, "{kinds:?}");
+    let file = cluster.scratch_path("events.json");
+    std::fs::write(&file, json!(events).to_string()).expect("it is written");
+    let mut judge = command("node", &[]);
+    judge.arg(clients_dir().join("events_schema.js")).arg(workspace_root().join("docs/events.schema.json")).arg(file);
+    run_successfully(judge).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn command_output_matches_docs_and_every_route_has_a_command() {
+    let cluster = TestCluster::start_with(3, &["device_http.url=https://firmware.example.org"]).await;
+    let folder: PathBuf = cluster.scratch_path("terminal");
+    std::fs::create_dir(&folder).expect("a folder for it");
+    let ports = |of: fn(&rollcall_tests::node::TestNode) -> u16| cluster.nodes.iter().map(of).collect::<Vec<_>>();
+    let rpc = |node: &rollcall_tests::node::TestNode| {
+        let bind = node.spec.setting("cluster.rpc_bind").expect("a setting");
+        bind.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
+    };
+    let told = json!({
+        "folder": folder,
+        "mqtt": ports(|node| node.spec.mqtt_port),
+        "http": ports(|node| node.spec.http_port),
+        "rpc": cluster.nodes.iter().map(rpc).collect::<Vec<u16>>(),
+    });
+    assert_script_passes("commands.py", &[rollcall_binary(), &workspace_root().join("docs/commands.md")], &told.to_string()).await;
+    assert_events_match_schema(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bench_command_accounts_for_every_message() {
+    let cluster = TestCluster::start(3).await;
+    let taken = run_bench(&cluster, &["takeover", "--clients", "100"]).await;
+    assert_eq!(taken["clients"], 100, "{taken}");
+    for (shape, qos, copies) in [("pairs", "0", 1), ("fan-in", "1", 1), ("fan-out", "2", 5)] {
+        let load = ["publish", "--shape", shape, "--qos", qos, "--clients", "5", "--time", "1s"];
+        let seen = run_bench(&cluster, &load).await;
+        let published = seen["published"].as_u64().expect("a number");
+        assert!(published > 0, "{seen}");
+        assert_eq!(seen["received"], published * copies, "{seen}");
+        if shape == "pairs" {
+            let mut forwarded = 0.0;
+            for node in &cluster.nodes {
+                forwarded += node.api().metric("rollcall_messages_forwarded_total").await;
+            }
+            assert!(forwarded >= published as f64, "{forwarded} of {published}: no pair is on one node");
+        }
+    }
+    let queued = run_bench(&cluster, &["queue", "--sessions", "10", "--messages", "50"]).await;
+    assert_eq!((queued["messages"].as_u64(), queued["lost"].as_u64()), (Some(500), Some(0)), "{queued}");
+    let left = cluster.nodes[0].api().sessions("bench").await;
+    assert!(left.is_empty(), "{left:?}");
+}

@@ -1,0 +1,48 @@
+//! A persistent subscriber to lifecycle events is away, and misses none (P5).
+
+use rollcall_proto::packet::QoS;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::events::u64_field;
+use serde_json::Value;
+
+use crate::PROFILE;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn offline_event_subscriber_misses_no_event_across_leader_failure() {
+    const CLIENTS: usize = PROFILE.size(12, 40);
+    let mut cluster = PROFILE.start(3).await;
+    let leader = cluster.leader().await;
+    let here = cluster.others(leader)[0];
+    let watcher = ClientOptions::v5("watcher").persistent();
+    let mut client = RawClient::connect(cluster.nodes[here].mqtt(), &watcher).await;
+    client.subscribe("$events/#", QoS::AtLeastOnce).await;
+    let first: Value = serde_json::from_slice(&client.next_message(HANG_TIMEOUT).await.payload).expect("JSON");
+    client.disconnect().await;
+    for index in 0..CLIENTS {
+        let node = cluster.nodes[index % 3].mqtt();
+        RawClient::connect(node, &ClientOptions::v5(format!("passer-by-{index}"))).await.disconnect().await;
+    }
+    cluster.nodes[leader].kill();
+    for index in 0..CLIENTS {
+        let node = cluster.nodes[cluster.others(leader)[index % 2]].mqtt();
+        RawClient::connect(node, &ClientOptions::v5(format!("later-{index}"))).await.disconnect().await;
+    }
+    cluster.nodes[leader].spawn();
+    cluster.wait_until_all_ready().await;
+
+    let (mut client, ack) = RawClient::try_connect(cluster.nodes[leader].mqtt(), &watcher).await.expect("a CONNACK");
+    assert!(ack.session_present);
+    let last = cluster.nodes[here].api().last_seq().await.expect("a seq");
+    let mut seq = u64_field(&first, "seq");
+    while seq < last {
+        let message = client.next_message(HANG_TIMEOUT).await;
+        let event: Value = serde_json::from_slice(&message.payload).expect("JSON");
+        assert_eq!((u64_field(&event, "seq"), message.qos), (seq + 1, QoS::AtLeastOnce));
+        seq += 1;
+    }
+    client.disconnect().await;
+    // What was acknowledged does not come again: the next one is that of the disconnect.
+    let (mut client, _) = RawClient::try_connect(cluster.nodes[here].mqtt(), &watcher).await.expect("a CONNACK");
+    let event: Value = serde_json::from_slice(&client.next_message(HANG_TIMEOUT).await.payload).expect("JSON");
+    assert!(u64_field(&event, "seq") > seq, "{event} came before {seq}");
+}

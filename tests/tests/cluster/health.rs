@@ -1,0 +1,129 @@
+//! What needs an operator's attention is told wherever it is asked for: a lost majority, a sink that takes nothing, a listener that is
+//! open to everybody, a certificate that has expired.
+
+use std::process::Output;
+use std::time::Duration;
+
+use reqwest::{Method, StatusCode};
+use rollcall_tests::access::put;
+use rollcall_tests::authority::TestCa;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::patience::until;
+use rollcall_tests::samples::{fetch_samples, sum_samples};
+use serde_json::{Value, json};
+
+use crate::PROFILE;
+
+fn stdout_text(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn stderr_text(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// Until `rollcall ctl health` tells of it, or no longer does.
+async fn wait_for_health_text(cluster: &TestCluster, words: &str, is_told: bool) -> String {
+    until(&format!("health tells of {words}: {is_told}"), HANG_TIMEOUT, || async {
+        let health = cluster.ctl(0, &["health"], "").await;
+        let said = stdout_text(&health);
+        if said.contains(words) == is_told { Ok(said) } else { Err(format!("{health:?}")) }
+    })
+    .await
+}
+
+async fn node_state_counts(cluster: &TestCluster) -> [f64; 2] {
+    let samples = fetch_samples(&cluster.nodes[0].api()).await;
+    ["up", "unknown"].map(|state| sum_samples(&samples, "rollcall_cluster_nodes", &[("state", state)]))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn quorum_loss_is_reported_and_undecided_change_can_be_tracked() {
+    // A change without a majority is answered after the claim timeout.
+    let mut cluster = PROFILE.start_with(3, &["cluster.claim_timeout=5s"]).await;
+    assert!(!stdout_text(&cluster.ctl(0, &["status"], "").await).contains("WARNING"));
+    assert_eq!(node_state_counts(&cluster).await, [3.0, 0.0]);
+    cluster.nodes[1].kill();
+    wait_for_health_text(&cluster, "node-1 does not answer", true).await;
+    cluster.nodes[2].kill();
+    wait_for_health_text(&cluster, "reaches no majority", true).await;
+    wait_for_health_text(&cluster, "does not answer", false).await;
+    let status = stdout_text(&cluster.ctl(0, &["status"], "").await);
+    assert!(status.starts_with("No majority: nobody can connect") && status.contains("\nWARNING since "), "{status}");
+    let nodes = until("both are shown as silent", HANG_TIMEOUT, || async {
+        let nodes = cluster.ctl(0, &["nodes"], "").await;
+        if stdout_text(&nodes).matches("up, silent since").count() == 2 { Ok(nodes) } else { Err(format!("{nodes:?}")) }
+    })
+    .await;
+    assert!(stderr_text(&nodes).contains("reaches no majority"), "{nodes:?}");
+    let waited = cluster.ctl(0, &["wait", "--timeout", "1s"], "").await;
+    assert!(!waited.status.success() && stderr_text(&waited).contains("reaches no majority"), "{waited:?}");
+    assert_eq!(node_state_counts(&cluster).await, [1.0, 2.0]);
+    let api = cluster.nodes[0].api();
+    assert!(api.metric("rollcall_majority_silence_seconds").await > 2.0);
+
+    let limits = json!({ "max_connections": 77 });
+    let answer = api.request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("an answer");
+    assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
+    let problem: Value = answer.json().await.expect("problem JSON");
+    assert_eq!(problem["title"], "Not decided yet", "{problem}");
+    let change = format!("changes/{}", problem["change"]);
+    assert_eq!(api.get(&change).await.expect("it is known")["state"], "undecided");
+
+    cluster.nodes[1].spawn();
+    cluster.nodes[2].spawn();
+    let decided = until("the change is decided", HANG_TIMEOUT, || async {
+        let told = api.get(&change).await?;
+        if told["state"] == "undecided" { Err(told.to_string()) } else { Ok(told) }
+    })
+    .await;
+    // Its caller was told that it is not decided: it may be made or not, as long as what is told is so.
+    let is_made = api.get("limits").await.expect("limits")["max_connections"] == 77;
+    assert_eq!(decided["state"], if is_made { "made" } else { "not_made" }, "{decided}");
+    cluster.wait_until_all_ready().await;
+    wait_for_health_text(&cluster, "reaches no majority", false).await;
+    assert_eq!(node_state_counts(&cluster).await, [3.0, 0.0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_reports_failing_sink_open_listener_and_expired_certificate() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let old = TestCa::new(folder.path(), "authority").issue_with_validity("old", Duration::ZERO);
+    let tls = [
+        "listeners.old.type=tls".to_owned(),
+        "listeners.old.bind=127.0.0.1:0".to_owned(),
+        format!("listeners.old.tls.cert={}", old.cert.display()),
+        format!("listeners.old.tls.key={}", old.key.display()),
+        "listeners.open.bind=0.0.0.0:0".to_owned(),
+    ];
+    let cluster = PROFILE.start_with(1, &tls.each_ref().map(String::as_str)).await;
+    let node = &cluster.nodes[0];
+    wait_for_health_text(&cluster, "the certificate of the listener old has expired", true).await;
+    wait_for_health_text(&cluster, "the listener open at 0.0.0.0:0 is open", true).await;
+    assert!(!node.log_lines("the certificate has expired").is_empty());
+    assert!(!node.log_lines("the listener open at").is_empty());
+
+    let sink = json!({ "type": "webhook", "url": "http://127.0.0.1:1/" });
+    assert_eq!(put(&cluster, "sinks/backend", sink).await, StatusCode::CREATED);
+    RawClient::connect(node.mqtt(), &ClientOptions::v5("pump-7")).await.disconnect().await;
+    wait_for_health_text(&cluster, "the sink backend takes nothing", true).await;
+    let listed = stdout_text(&cluster.ctl(0, &["sinks", "list"], "").await);
+    assert!(listed.contains("FAILING_SINCE") && listed.contains("127.0.0.1:1"), "{listed}");
+    assert!(!node.log_lines("a sink takes nothing").is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clean_shutdown_logs_no_error() {
+    let mut cluster = PROFILE.start(3).await;
+    let mut clients = Vec::new();
+    for node in &cluster.nodes {
+        clients.push(RawClient::connect(node.mqtt(), &ClientOptions::v5(format!("at-{}", node.spec.name))).await);
+    }
+    for node in &mut cluster.nodes {
+        node.terminate();
+        assert!(node.wait_for_exit(HANG_TIMEOUT).await.success());
+        let errors = node.log_lines("\"ERROR\"");
+        assert!(errors.is_empty(), "{}", errors.join("\n"));
+    }
+}

@@ -1,0 +1,281 @@
+//! The last word stands (P11): what a client has said before its end counts, its next connection begins after that end, and
+//! the last value that subscribers were given is the retained one.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use reqwest::Method;
+use rollcall_chaos::net::{LinkCondition, FaultyNetwork};
+use rollcall_proto::packet::{Connect, Disconnect, Packet, PacketId, Publish, QoS};
+use rollcall_proto::properties::DisconnectProperties;
+use rollcall_proto::reason::ReasonCode;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT, new_publish};
+use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::events::{events_of_client, string_field};
+use rollcall_tests::patience::until;
+use rollcall_tests::profile::use_short_leases;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::PROFILE;
+use crate::network;
+
+/// How long nothing may come behind the last message.
+const QUIET_PERIOD: Duration = Duration::from_millis(300);
+
+async fn subscribe_on_every_node(cluster: &TestCluster, filter: &str) -> Vec<RawClient> {
+    let mut subscribers = Vec::new();
+    for (at, node) in cluster.nodes.iter().enumerate() {
+        let mut subscriber = RawClient::connect(node.mqtt(), &ClientOptions::v5(format!("listener-{at}"))).await;
+        subscriber.subscribe(filter, QoS::AtLeastOnce).await;
+        subscribers.push(subscriber);
+    }
+    subscribers
+}
+
+/// What that node tells who subscribes now.
+async fn retained_payload(cluster: &TestCluster, node: usize, topic: &str) -> Bytes {
+    let mut asker = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(format!("asker-{node}"))).await;
+    asker.subscribe(topic, QoS::AtLeastOnce).await;
+    let message = asker.next_message(HANG_TIMEOUT).await;
+    assert!(message.retain);
+    asker.disconnect().await;
+    message.payload
+}
+
+/// Panics unless the last message that each listener gets is `expected`.
+async fn assert_last_received(subscribers: &mut [RawClient], expected: &[u8]) {
+    let listening = subscribers.iter_mut().map(async |subscriber| {
+        subscriber.messages_before(expected).await;
+        while let Some(later) = subscriber.try_next_message(QUIET_PERIOD).await {
+            if later.payload != expected {
+                subscriber.messages_before(expected).await;
+            }
+        }
+    });
+    join_all(listening).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reconnect_right_after_disconnect_is_not_a_takeover() {
+    let cluster = PROFILE.start(3).await;
+    let mut subscribers = subscribe_on_every_node(&cluster, "wills/#").await;
+    for round in 0..12 {
+        let options = ClientOptions::v5("hasty").persistent().will("wills/hasty", b"never");
+        let mut hasty = RawClient::connect(cluster.nodes[round % 3].mqtt(), &options).await;
+        let goodbye = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
+        hasty.send(&Packet::Disconnect(Box::new(goodbye))).await.expect("it is sent");
+    }
+    for round in 0..6 {
+        let options = ClientOptions::v5("brief").persistent();
+        let (mut brief, ack) =
+            RawClient::try_connect(cluster.nodes[round % 3].mqtt(), &options).await.expect("a CONNACK");
+        assert!(!ack.session_present, "its DISCONNECT ended the session");
+        let properties = DisconnectProperties { session_expiry: Some(0), ..DisconnectProperties::default() };
+        let goodbye = Disconnect { reason: ReasonCode::Success, properties };
+        brief.send(&Packet::Disconnect(Box::new(goodbye))).await.expect("it is sent");
+    }
+    until("the last connection has ended", HANG_TIMEOUT, || async {
+        let session = cluster.nodes[2].api().session("hasty").await.unwrap_or_default();
+        if session["online"] == false { Ok(()) } else { Err(session.to_string()) }
+    })
+    .await;
+    drop(RawClient::connect(cluster.nodes[2].mqtt(), &ClientOptions::v5("marker").will("wills/marker", b"marker")).await);
+    for subscriber in &mut subscribers {
+        assert_eq!(subscriber.messages_before(b"marker").await, [], "a will of one who has said goodbye");
+    }
+    let events = cluster.agreed_events().await;
+    for client in ["hasty", "brief"] {
+        let ends = events_of_client(&events, client).into_iter().filter(|event| string_field(event, "event") == "client.disconnected");
+        let reasons: Vec<String> = ends.map(|event| string_field(&event, "reason").to_owned()).collect();
+        assert!(reasons.len() >= 5 && reasons.iter().all(|reason| reason == "normal"), "{client}: {reasons:?}");
+    }
+}
+
+/// A device whose will is a retained `offline`.
+fn connect_packet_with_retained_will(id: &str) -> Connect {
+    let mut connect = ClientOptions::v5(id).will("home/device", b"offline").to_packet();
+    let will = connect.will.as_mut().expect("a will");
+    will.retain = true;
+    will.qos = QoS::AtLeastOnce;
+    connect
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_will_is_published_before_messages_of_next_connection() {
+    let cluster = PROFILE.start(3).await;
+    let mut subscribers = subscribe_on_every_node(&cluster, "home/device").await;
+    let mut last = None;
+    for round in 0..12 {
+        if round % 2 == 0 {
+            // Its connection breaks; else it is still there, and taken over.
+            drop(last.take());
+        }
+        let mut next = RawClient::connect(cluster.nodes[round % 3].mqtt(), connect_packet_with_retained_will("device")).await;
+        let online = format!("online {round}");
+        next.retain("home/device", online.as_bytes()).await;
+        assert_eq!(retained_payload(&cluster, (round + 1) % 3, "home/device").await, online);
+        assert_last_received(&mut subscribers, online.as_bytes()).await;
+        last = Some(next);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_sent_before_disconnect_are_delivered() {
+    let cluster = PROFILE.start(3).await;
+    let mut subscribers = subscribe_on_every_node(&cluster, "shots/#").await;
+    for round in 0..20 {
+        let mut client = RawClient::connect(cluster.nodes[round % 3].mqtt(), &ClientOptions::v311("one-shot")).await;
+        let kept = Publish { retain: true, ..new_publish(format!("shots/kept/{round}"), "x", QoS::AtMostOnce) };
+        client.send(&Packet::Publish(kept)).await.expect("it is sent");
+        for _ in 0..4 {
+            client.send(&Packet::Publish(new_publish("shots/then", "y", QoS::AtMostOnce))).await.expect("it is sent");
+        }
+        let goodbye = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
+        client.send(&Packet::Disconnect(Box::new(goodbye))).await.expect("it is sent");
+    }
+    for subscriber in &mut subscribers {
+        let mut topics = Vec::new();
+        while let Some(message) = subscriber.try_next_message(if topics.len() < 100 { HANG_TIMEOUT } else { QUIET_PERIOD }).await {
+            topics.push(message.topic.to_string());
+        }
+        let kept = topics.iter().filter(|topic| topic.starts_with("shots/kept/")).count();
+        assert_eq!((kept, topics.len()), (20, 100), "{topics:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_retained_after_suback_is_delivered_once() {
+    let cluster = PROFILE.start(3).await;
+    for round in 0..PROFILE.size(12, 24) {
+        let qos = if round % 2 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
+        let topic = format!("doors/{round}/state");
+        let filter = if round % 4 < 2 { topic.clone() } else { format!("doors/{round}/#") };
+        let mut publisher = RawClient::connect(cluster.nodes[round % 3].mqtt(), &ClientOptions::v5("publisher")).await;
+        let mut subscriber =
+            RawClient::connect(cluster.nodes[(round + 1) % 3].mqtt(), &ClientOptions::v5("subscriber")).await;
+        subscriber.subscribe(&filter, qos).await;
+        publisher.publish_with(Publish { retain: true, ..new_publish(topic, "open", qos) }).await;
+        assert!(!subscriber.next_message(HANG_TIMEOUT).await.retain, "it matched a subscription that was there");
+        let again = subscriber.try_next_message(QUIET_PERIOD).await;
+        assert!(again.is_none(), "round {round}: {again:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_retained_publishes_end_with_stored_value_for_all_subscribers() {
+    let cluster = PROFILE.start(3).await;
+    let mut subscribers = subscribe_on_every_node(&cluster, "rivals").await;
+    let mut one = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("one")).await;
+    let mut other = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("other")).await;
+    for round in 0..20 {
+        let by_one = format!("one {round}");
+        let by_other = format!("other {round}");
+        tokio::join!(one.retain("rivals", by_one.as_bytes()), other.retain("rivals", by_other.as_bytes()));
+        let kept = retained_payload(&cluster, round % 3, "rivals").await;
+        assert_last_received(&mut subscribers, &kept).await;
+    }
+}
+
+/// Topics that a client each has retained a message on, and said another one when its node was cut off already.
+async fn publish_during_partition(cluster: &TestCluster, net: &FaultyNetwork, cut: usize) -> (Vec<String>, Vec<RawClient>) {
+    let topics: Vec<String> = (0..8).map(|number| format!("cut/{number}")).collect();
+    let mut clients = Vec::new();
+    for topic in &topics {
+        let mut client = RawClient::connect(cluster.nodes[cut].mqtt(), &ClientOptions::v5(topic).persistent()).await;
+        client.retain(topic, b"before").await;
+        clients.push(client);
+    }
+    net.set_all_links_of(cut, LinkCondition::CUT);
+    for (client, topic) in clients.iter_mut().zip(&topics) {
+        let late = new_publish(topic.as_str(), "late", QoS::AtLeastOnce);
+        let late = Publish { retain: true, packet_id: PacketId::new(777), ..late };
+        client.send(&Packet::Publish(late)).await.expect("it is sent");
+    }
+    (topics, clients)
+}
+
+/// Waits until the node that was cut off has closed the old connections and has nothing left to send for them.
+async fn wait_until_settled(cluster: &TestCluster, cut: usize, old_clients: Vec<RawClient>) {
+    for mut client in old_clients {
+        client.wait_for_close(HANG_TIMEOUT).await;
+    }
+    let node = cluster.nodes[cut].mqtt();
+    let mut client = until("the node accepts clients again", HANG_TIMEOUT, || async {
+        let (client, ack) =
+            RawClient::try_connect(node, &ClientOptions::v5("marker")).await.map_err(|error| error.to_string())?;
+        if ack.reason.is_error() { Err(format!("{ack:?}")) } else { Ok(client) }
+    })
+    .await;
+    // Enough topics to pass through the node's queue for every shard.
+    let marker = |number| Publish { retain: true, ..new_publish(format!("marker/{number}"), "x", QoS::AtLeastOnce) };
+    client.publish_all((0..64).map(marker)).await;
+    client.disconnect().await;
+}
+
+async fn retain_newer_value(cluster: &TestCluster, node: usize, topic: &str) {
+    let mut client = RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(topic).persistent()).await;
+    client.retain(topic, b"since").await;
+    client.disconnect().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retained_write_after_failover_wins_over_briefly_partitioned_node() {
+    let (cluster, net) = network::start(use_short_leases).await;
+    let leader = cluster.leader().await;
+    let cut = cluster.others(leader)[0];
+    let rest = cluster.others(leader)[1];
+    for _ in 0..PROFILE.size(1, 3) {
+        let (topics, clients) = publish_during_partition(&cluster, &net, cut).await;
+        // Less than `cluster.route_lease`, after which what was said there would count as late.
+        let healing = async {
+            sleep(Duration::from_millis(850)).await;
+            net.heal();
+        };
+        tokio::join!(join_all(topics.iter().map(|topic| retain_newer_value(&cluster, rest, topic))), healing);
+        wait_until_settled(&cluster, cut, clients).await;
+        for topic in &topics {
+            assert_eq!(retained_payload(&cluster, rest, topic).await, b"since"[..]);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stale_writes_of_partitioned_node_do_not_overwrite_newer_ones() {
+    check_stale_writes_are_discarded(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stale_writes_of_fenced_node_do_not_overwrite_newer_ones() {
+    check_stale_writes_are_discarded(true).await;
+}
+
+/// With `fenced` the node closes its connections before it is back.
+async fn check_stale_writes_are_discarded(fenced: bool) {
+    let (cluster, net) = network::start(use_short_leases).await;
+    let leader = cluster.leader().await;
+    let cut = cluster.others(leader)[0];
+    let rest = cluster.others(leader)[1];
+    let (topics, clients) = publish_during_partition(&cluster, &net, cut).await;
+    let limits = json!({ "max_connections": 77 });
+    let refused = cluster.nodes[cut].api().request(Method::PUT, "/api/v1/limits", Some(&limits)).await;
+    assert!(refused.is_ok_and(|answer| answer.status() == 503), "nobody can decide it there");
+    for topic in &topics {
+        retain_newer_value(&cluster, rest, topic).await;
+    }
+    if fenced {
+        until("the node has closed its connections", 2 * HANG_TIMEOUT, || async {
+            let fences = cluster.nodes[cut].api().metric("rollcall_fences_total").await;
+            if fences > 0.0 { Ok(()) } else { Err("it has not".to_owned()) }
+        })
+        .await;
+    }
+    net.heal();
+    wait_until_settled(&cluster, cut, clients).await;
+    for topic in &topics {
+        assert_eq!(retained_payload(&cluster, rest, topic).await, b"since"[..]);
+    }
+    let told = cluster.nodes[rest].api().get("limits").await.expect("the limits");
+    assert!(told["max_connections"].is_null(), "a change that was refused was made: {told}");
+}

@@ -1,0 +1,53 @@
+//! Two nodes that reach the leader and not each other: one of them is fenced until they meet again.
+
+use rollcall_chaos::net::LinkCondition;
+use rollcall_proto::packet::QoS;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::patience::until;
+use rollcall_tests::profile::use_short_leases;
+
+use crate::network;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn partial_partition_fences_node_with_fewer_connections_until_healed() {
+    let (mut cluster, net) = network::start(use_short_leases).await;
+    let leader = cluster.leader().await;
+    let others = cluster.others(leader);
+    let fuller = others[1];
+    let emptier = others[0];
+    let mut staying = Vec::new();
+    for number in 0..3 {
+        let options = ClientOptions::v5(format!("staying-{number}"));
+        staying.push(RawClient::connect(cluster.nodes[fuller].mqtt(), &options).await);
+    }
+    let mut losing = RawClient::connect(cluster.nodes[emptier].mqtt(), &ClientOptions::v5("losing")).await;
+    net.set_pair(fuller, emptier, LinkCondition::CUT);
+    assert!(losing.is_closed_within(HANG_TIMEOUT).await, "nobody could tell it what is published on the other");
+    until("the emptier one says why it does not serve", HANG_TIMEOUT, || async {
+        let readiness = cluster.nodes[emptier].api().check_ready().await;
+        if readiness.as_ref().is_err_and(|why| why.contains("has no lease")) {
+            Ok(())
+        } else {
+            Err(format!("{readiness:?}"))
+        }
+    })
+    .await;
+    for client in &mut staying {
+        client.ping().await;
+    }
+    // Whoever was there is served by the others, wherever what it needs was led.
+    let options = ClientOptions::v5("losing").persistent();
+    let mut losing = RawClient::connect(cluster.nodes[fuller].mqtt(), &options).await;
+    losing.subscribe("half/cut", QoS::AtLeastOnce).await;
+    for (number, node) in [leader, fuller].into_iter().enumerate() {
+        let options = ClientOptions::v5(format!("publisher-{number}"));
+        let mut publisher = RawClient::connect(cluster.nodes[node].mqtt(), &options).await;
+        publisher.publish("half/cut", b"heard", QoS::AtLeastOnce).await;
+        assert_eq!(losing.next_message(HANG_TIMEOUT).await.payload, b"heard"[..]);
+    }
+    net.heal();
+    cluster.wait_until_ready(emptier).await;
+    let mut publisher = RawClient::connect(cluster.nodes[emptier].mqtt(), &ClientOptions::v5("back")).await;
+    publisher.publish("half/cut", b"again", QoS::AtLeastOnce).await;
+    assert_eq!(losing.next_message(HANG_TIMEOUT).await.payload, b"again"[..]);
+}

@@ -1,0 +1,76 @@
+//! The SUBACK barrier (P3) while a node stands still: it waits no longer than it must, and what clients had sent to the
+//! stopped node by then reaches the subscriber once the node goes on.
+
+use std::time::{Duration, Instant};
+
+use rollcall_proto::packet::QoS;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::latency::Latencies;
+use tokio::task::JoinSet;
+
+use crate::PROFILE;
+
+const SUBSCRIBERS: usize = PROFILE.size(10, 40);
+/// On a busy machine a stop may last longer than the default lease, after which the node would close its connections.
+const LEASE_SETTINGS: &[&str] = PROFILE.size(&["cluster.lease=1m", "cluster.node_timeout=2m"], &[]);
+
+/// Stops `victim` and subscribes elsewhere; at each SUBACK a message is written to a connection of the stopped node.
+/// The stop ends as soon as the last SUBACK is there, well before the node would have to fence itself. Answers with how
+/// long the SUBACKs took.
+async fn subscribe_while_paused(cluster: &mut TestCluster, victim: usize, limit: Duration, round: usize) -> Latencies {
+    let others = cluster.others(victim);
+    let mut pairs = Vec::new();
+    for index in 0..SUBSCRIBERS {
+        let here = cluster.nodes[others[index % 2]].mqtt();
+        let subscriber = RawClient::connect(here, &ClientOptions::v5(format!("still-{round}-{index}"))).await;
+        let there = cluster.nodes[victim].mqtt();
+        let publisher = RawClient::connect(there, &ClientOptions::v311(format!("stopped-{round}-{index}"))).await;
+        pairs.push((subscriber, publisher));
+    }
+    cluster.nodes[victim].pause();
+    let mut tasks = JoinSet::new();
+    for (index, (mut subscriber, mut publisher)) in pairs.into_iter().enumerate() {
+        tasks.spawn(async move {
+            let topic = format!("stopped/{round}/{index}");
+            let started = Instant::now();
+            subscriber.subscribe_within(&topic, QoS::AtMostOnce, limit).await;
+            let took = started.elapsed();
+            publisher.publish(&topic, b"held by the kernel", QoS::AtMostOnce).await;
+            (took, topic, subscriber, publisher)
+        });
+    }
+    let subscribed = tasks.join_all().await;
+    cluster.nodes[victim].resume();
+    let mut latencies = Latencies::default();
+    for (took, topic, mut subscriber, _publisher) in subscribed {
+        latencies.add(took);
+        let message = subscriber.next_message(HANG_TIMEOUT).await;
+        assert_eq!(message.topic, topic);
+    }
+    latencies
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn suback_barrier_holds_while_follower_is_paused() {
+    let mut cluster = PROFILE.start_with(3, LEASE_SETTINGS).await;
+    for round in 0..3 {
+        let victim = cluster.follower().await;
+        let subacks =
+            subscribe_while_paused(&mut cluster, victim, PROFILE.deadline(Duration::from_secs(3)), round).await;
+        println!("SUBACK with a follower stopped: {subacks}");
+        cluster.wait_until_all_ready().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn suback_barrier_holds_while_leader_is_paused() {
+    let mut cluster = PROFILE.start_with(3, LEASE_SETTINGS).await;
+    for round in 0..3 {
+        let victim = cluster.leader().await;
+        let subacks =
+            subscribe_while_paused(&mut cluster, victim, PROFILE.deadline(Duration::from_secs(5)), round).await;
+        println!("SUBACK with the leader stopped: {subacks}");
+        cluster.wait_until_all_ready().await;
+    }
+}

@@ -1,0 +1,91 @@
+//! A node that was away so long that the others have freed their logs: it takes over a snapshot, and the events before
+//! it (P5, P8).
+
+use reqwest::Method;
+use rollcall_proto::packet::QoS;
+use rollcall_tests::client::{ClientOptions, RawClient, HANG_TIMEOUT};
+use rollcall_tests::cluster::TestCluster;
+use rollcall_tests::patience::until;
+use serde_json::json;
+use tokio::task::JoinSet;
+
+use crate::PROFILE;
+
+const WORKER_COUNT: usize = 4;
+const ROUNDS_PER_WORKER: usize = 10;
+/// More log entries than are kept behind a snapshot.
+const LOG_ENTRY_COUNT: usize = 520;
+/// Long filters fill the log several times over with few subscriptions.
+const FILTER_BYTES: usize = 8 << 10;
+
+/// On the two nodes that are there; each worker leaves one session behind.
+async fn generate_session_churn(cluster: &TestCluster) {
+    let mut tasks = JoinSet::new();
+    for worker in 0..WORKER_COUNT {
+        let node = cluster.nodes[worker % 2].mqtt();
+        tasks.spawn(async move {
+            for turn in 0..ROUNDS_PER_WORKER {
+                let options = ClientOptions::v5(format!("away-{worker}-{turn}"));
+                let mut client = RawClient::connect(node, &options).await;
+                client.subscribe(&format!("away/{worker}/{turn:0FILTER_BYTES$}"), QoS::AtLeastOnce).await;
+                client.disconnect().await;
+            }
+            let mut left = RawClient::connect(node, &ClientOptions::v5(format!("left-{worker}")).persistent()).await;
+            left.subscribe("left/#", QoS::AtLeastOnce).await;
+            left.disconnect().await;
+        });
+    }
+    tasks.join_all().await;
+}
+
+/// The hash of the applied state, the same on all nodes.
+async fn wait_for_same_state_hash(cluster: &TestCluster) -> String {
+    let apis: Vec<_> = cluster.nodes.iter().map(|node| node.api()).collect();
+    until("all nodes hold the same state", HANG_TIMEOUT, || {
+        let apis = apis.clone();
+        async move {
+            let mut hashes = Vec::new();
+            for api in &apis {
+                let told = api.get("cluster").await?;
+                hashes.push(told["groups"][0]["state_hash"].as_str().unwrap_or_default().to_owned());
+            }
+            hashes.dedup();
+            if hashes.len() == 1 { Ok(hashes.remove(0)) } else { Err(format!("{hashes:?}")) }
+        }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_behind_purged_log_installs_snapshot_and_earlier_events() {
+    let mut cluster = PROFILE.start_with(3, &["cluster.snapshot_after=64KiB"]).await;
+    cluster.nodes[2].kill();
+    let leader = until("one of the two nodes leads", HANG_TIMEOUT, || async {
+        let leader = cluster.leader().await;
+        if leader == 2 { Err("the dead node still does".to_owned()) } else { Ok(cluster.nodes[leader].api()) }
+    })
+    .await;
+    for number in 0..LOG_ENTRY_COUNT {
+        let limits = json!({ "max_connections": 1_000 + number });
+        let answer = leader.request(Method::PUT, "/api/v1/limits", Some(&limits)).await.expect("an answer");
+        assert_eq!(answer.status(), 200);
+    }
+    generate_session_churn(&cluster).await;
+    cluster.nodes[2].spawn();
+    cluster.wait_until_ready(2).await;
+    let events = cluster.agreed_events().await;
+    assert!(events.len() >= WORKER_COUNT * ROUNDS_PER_WORKER * 3, "{} events", events.len());
+    wait_for_same_state_hash(&cluster).await;
+    let log = cluster.nodes[2].log_tail(usize::MAX);
+    assert!(log.contains("took over a snapshot"), "its own log was not enough:\n{}", cluster.nodes[2].log_tail(30));
+
+    cluster.kill_all();
+    cluster.nodes.iter_mut().for_each(|node| node.spawn());
+    cluster.wait_until_all_ready().await;
+    assert_eq!(cluster.agreed_events().await[..events.len()], events, "from snapshots and what follows them");
+    wait_for_same_state_hash(&cluster).await;
+    for worker in 0..WORKER_COUNT {
+        let session = cluster.nodes[2].api().session(&format!("left-{worker}")).await.expect("it is kept");
+        assert_eq!(session["subscriptions"][0]["filter"], "left/#", "{session}");
+    }
+}
