@@ -1,4 +1,4 @@
-//! Embeds a node with an authenticator of its own: sensors log in with a key that only this program knows.
+//! Embeds a node with a custom authenticator: sensors log in with a key that only this program knows.
 //!
 //! ```sh
 //! cargo run --example embed
@@ -17,7 +17,7 @@ impl Authenticator for SensorKeys {
     fn authenticate<'a>(&'a self, login: Login<'a>) -> BoxFuture<'a, Result<Option<Proof>, Refusal>> {
         Box::pin(async move {
             let username = login.request.username.as_deref().unwrap_or_default();
-            // Anybody else is left to the broker's own users and tokens.
+            // Other usernames fall through to the broker's configured methods.
             let Some(key) = self.0.get(username) else { return Ok(None) };
             let password = login.request.password.as_deref().unwrap_or_default();
             if password.ct_eq(key.as_bytes()).into() {

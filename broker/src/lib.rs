@@ -4,7 +4,9 @@
 //! `examples/embed.rs` shows how.
 
 pub use futures_util::future::BoxFuture;
-pub use rollcall_access::{Authenticator, Authorizer, ClientAuthorizer, Login, Proof, Refusal, Principal, AccessRequest};
+pub use rollcall_access::{
+    AccessRequest, Authenticator, Authorizer, ClientAuthorizer, Login, Principal, Proof, Refusal,
+};
 pub use rollcall_config::version;
 pub use rollcall_server::{Builder, ClusterHandle, NodeFailure, NodeHandle, StartError};
 

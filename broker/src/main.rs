@@ -1,3 +1,5 @@
+//! The `rollcall` binary. The command line is implemented in `rollcall-cli`.
+
 use std::process::ExitCode;
 
 #[global_allocator]

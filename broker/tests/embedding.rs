@@ -1,16 +1,16 @@
-//! The broker as a library: nodes in this process, with a custom authenticator and authorizer.
+//! Tests of the broker as a library: in-process nodes with a custom authenticator and authorizer.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rollcall::{AccessRequest, Principal, StartError};
 use rollcall::{Authenticator, Authorizer, BoxFuture, Builder, ClientAuthorizer, Login, NodeHandle, Proof, Refusal};
-use rollcall::{StartError, Principal, AccessRequest};
 use rumqttc::SubscribeReasonCode;
 use rumqttc::{AsyncClient, ConnectReturnCode, ConnectionError, Event, EventLoop, MqttOptions, Packet, QoS};
 use tokio::time::timeout;
 
-/// Only catches hangs.
+/// A generous timeout that only catches hangs.
 const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Accepts `sensor-*` with the password `right`, and leaves other users to the broker.
@@ -49,19 +49,21 @@ impl ClientAuthorizer for TopicPrefix {
             Ok(match request {
                 AccessRequest::Connect => true,
                 AccessRequest::Subscribe { filter, .. } => filter.starts_with(&self.0),
-                AccessRequest::Publish { topic, .. } | AccessRequest::Receive { topic, .. } => topic.starts_with(&self.0),
+                AccessRequest::Publish { topic, .. } | AccessRequest::Receive { topic, .. } => {
+                    topic.starts_with(&self.0)
+                }
             })
         })
     }
 }
 
-/// With timeouts that a busy machine does not reach.
+/// Returns a builder with timeouts that are long enough for a busy machine.
 fn builder() -> Builder {
     rollcall::builder().set("cluster.claim_timeout", "30s").set("cluster.rpc_timeout", "3s")
 }
 
 fn mqtt_address(node: &NodeHandle) -> SocketAddr {
-    node.listener_address("tcp").expect("the default listener")
+    node.listener_address("tcp").expect("default listener is missing")
 }
 
 struct TestClient {
@@ -84,7 +86,7 @@ impl TestClient {
 
     async fn next_packet(&mut self) -> Packet {
         loop {
-            let event = timeout(HANG_TIMEOUT, self.events.poll()).await.expect("a packet").expect("a connection");
+            let event = timeout(HANG_TIMEOUT, self.events.poll()).await.expect("timed out").expect("connection failed");
             if let Event::Incoming(packet) = event {
                 return packet;
             }
@@ -93,7 +95,7 @@ impl TestClient {
 
     /// Returns whether the subscription was granted.
     async fn subscribe(&mut self, filter: &str) -> bool {
-        self.requests.subscribe(filter, QoS::AtLeastOnce).await.expect("a running event loop");
+        self.requests.subscribe(filter, QoS::AtLeastOnce).await.expect("event loop has stopped");
         let Packet::SubAck(ack) = self.next_packet().await else { panic!("no SUBACK") };
         ack.return_codes != [SubscribeReasonCode::Failure]
     }
@@ -124,7 +126,8 @@ async fn custom_authenticator_runs_before_configured_methods() {
 #[tokio::test]
 async fn embedded_cluster_routes_authorized_messages_between_nodes() {
     let data_dir = tempfile::tempdir().unwrap();
-    let starting = builder().authenticator(SensorAuthenticator).authorizer(OwnTopicsAuthorizer).start_cluster(3, data_dir.path());
+    let starting =
+        builder().authenticator(SensorAuthenticator).authorizer(OwnTopicsAuthorizer).start_cluster(3, data_dir.path());
     let cluster = timeout(HANG_TIMEOUT, starting).await.unwrap().unwrap();
 
     let mut subscriber = TestClient::connect(&cluster.nodes[0], "subscriber", "sensor-1", "right").await.unwrap();

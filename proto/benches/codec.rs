@@ -1,4 +1,4 @@
-//! One QoS 0 PUBLISH of 64 bytes, and one QoS 1 with its PUBACK, through our codec and through mqttbytes.
+//! Benchmarks of the codec against mqttbytes, with 64-byte payloads, and of topic matching.
 
 use std::hint::black_box;
 
@@ -10,7 +10,7 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::trie::TopicTrie;
 
 const TOPIC: &str = "site/12/device/3456/temperature";
-/// As many as one read of 8 KiB may bring.
+/// About as many packets as one read of 8 KiB returns.
 const PACKETS_PER_BATCH: usize = 64;
 
 fn parts(qos: QoS) -> PublishParts<'static> {

@@ -1,8 +1,8 @@
-//! Bytes to packets and back, for MQTT 3.1, 3.1.1 and 5.0.
+//! Encoder and decoder for the packets of MQTT 3.1, 3.1.1 and 5.0.
 //!
-//! [`Decoder`] checks everything one packet alone can show to be wrong. It knows neither who sends nor what was sent
-//! before, so these stay with the session: packets and properties that only one side may send, order, packet ids in
-//! use, topic aliases, and topic filters (a bad one is answered in the SUBACK, it does not end the connection).
+//! [`Decoder`] performs every check that needs only a single packet. The session checks what depends on direction or
+//! history: packets and properties that only one side may send, packet order, packet ids in use, and topic aliases. It
+//! also validates topic filters.
 
 mod ack;
 mod connack;
@@ -28,20 +28,20 @@ use header::FixedHeader;
 use reader::PacketBodyReader;
 use writer::{LengthCounter, PacketSink, varint_len, write_header};
 
-/// Bytes of the largest packet accepted by default, its fixed header included.
+/// The default maximum size of a packet, including its fixed header.
 pub const DEFAULT_MAX_PACKET_BYTES: usize = 256 * 1024;
 
-/// A PUBLISH by its first bytes.
+/// The header fields of a PUBLISH that is too large to decode. They suffice to skip and acknowledge it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OversizedPublish {
     pub qos: QoS,
     pub dup: bool,
     pub packet_id: Option<PacketId>,
-    /// Bytes of the whole packet.
+    /// The size of the whole packet, in bytes.
     pub size: usize,
 }
 
-/// Cuts packets out of a growing buffer. Of one connection, in one direction.
+/// Decodes packets from the buffered byte stream of one direction of a connection.
 #[derive(Debug, Clone)]
 pub struct Decoder {
     version: Option<Version>,
@@ -50,13 +50,13 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// For a connection whose first packet will be a CONNECT, which sets the version. `max_packet` is in bytes, fixed
-    /// header included.
+    /// Creates a decoder for the server side, which learns the version from the CONNECT. `max_packet_bytes` includes
+    /// the fixed header.
     pub fn new(max_packet_bytes: usize) -> Self {
         Decoder { version: None, max_packet_bytes, allows_any_ack_error: false }
     }
 
-    /// For the direction that has no CONNECT.
+    /// Creates a decoder for a known version, as the client side needs.
     pub fn with_version(version: Version, max_packet_bytes: usize) -> Self {
         Decoder { version: Some(version), max_packet_bytes, allows_any_ack_error: false }
     }
@@ -67,19 +67,21 @@ impl Decoder {
         Decoder { allows_any_ack_error: true, ..self }
     }
 
-    /// Known as soon as a CONNECT showed its level, even if the rest of that CONNECT was refused.
+    /// Returns the protocol version. It is known once a CONNECT's protocol level has been read, even if the rest of it
+    /// was invalid.
     pub fn version(&self) -> Option<Version> {
         self.version
     }
 
-    /// Takes one packet off the front of `buf`; `None` when it is not all there yet.
+    /// Removes one packet from the front of `buf`. Returns `None` if the packet is incomplete.
     ///
-    /// Before the version is known only CONNECT and PINGREQ are accepted. The buffer is never grown here: a header
-    /// that promises much costs nothing until the bytes are there.
+    /// Until the version is known, only CONNECT and PINGREQ are accepted. The buffer is never grown here, so a header
+    /// that announces a large packet allocates nothing.
     ///
     /// # Errors
-    /// [`DecodeError`], after which the bytes left in `buf` are of no use. Only at [`DecodeError::PacketTooLarge`] is
-    /// `buf` untouched: who discards `size` bytes may go on decoding after them.
+    /// Returns an error if the packet is invalid, after which the rest of `buf` is unusable. The exception is
+    /// [`DecodeError::PacketTooLarge`]: it leaves `buf` untouched, and decoding can continue after discarding `size`
+    /// bytes.
     pub fn decode(&mut self, buf: &mut BytesMut) -> Result<Option<Packet>, DecodeError> {
         let Some(header) = FixedHeader::read(buf, self.version)? else { return Ok(None) };
         let size = header.header_len + header.remaining_len;
@@ -92,11 +94,10 @@ impl Decoder {
         self.decode_complete(header, buf)
     }
 
-    /// What `buf` begins with, if that is a PUBLISH which is too large: enough of it to answer it without the rest. `None`
-    /// when more has to come first.
+    /// Reads the header fields of the oversized PUBLISH at the front of `buf`. Returns `None` if they are incomplete.
     ///
     /// # Errors
-    /// [`DecodeError`] if it is another packet, or no proper one.
+    /// Returns an error if the packet is not a PUBLISH, or if its header is malformed.
     pub fn peek_oversized(&self, buf: &[u8]) -> Result<Option<OversizedPublish>, DecodeError> {
         let Some(header) = FixedHeader::read(buf, self.version)? else { return Ok(None) };
         let size = header.header_len + header.remaining_len;
@@ -106,9 +107,9 @@ impl Decoder {
         publish::peek(header, &buf[header.header_len..], size, self.version.unwrap_or(Version::V311))
     }
 
-    /// `buf` begins with one whole packet.
+    /// Decodes the packet at the front of `buf`, which must be complete.
     fn decode_complete(&mut self, header: FixedHeader, buf: &mut BytesMut) -> Result<Option<Packet>, DecodeError> {
-        // PINGREQ is the one packet let through without a version; it is the same in all of them.
+        // Apart from CONNECT, only PINGREQ gets here without a version, and it is the same in all versions.
         let version = self.version.unwrap_or(Version::V311);
         let packet_type = header.packet_type;
         let mut body = buf.split_to(header.header_len + header.remaining_len).freeze();
@@ -136,14 +137,14 @@ impl Decoder {
     }
 }
 
-/// Appends `packet` to `out`, which is left as it was on an error.
+/// Appends the encoded `packet` to `out`, which is unchanged on error.
 ///
-/// A CONNECT is written in its own version; `version` is that of the connection. For 3.x, properties are left out, the
-/// reason of a CONNACK becomes a return code, that of a PUBACK and its kin is left out, and every error in a SUBACK
+/// `version` is that of the connection, except that a CONNECT uses its own. For MQTT 3, properties and the reason codes
+/// of publish acknowledgements are omitted, a CONNACK's reason becomes a return code, and every error in a SUBACK
 /// becomes 0x80.
 ///
 /// # Errors
-/// [`EncodeError`] for what the version has no form for and for what [`Decoder`] would refuse.
+/// Returns an error if the packet does not exist in this version, or if [`Decoder`] would reject it.
 pub fn encode(packet: &Packet, version: Version, out: &mut BytesMut) -> Result<(), EncodeError> {
     let remaining = body_len(packet, version)?;
     write_header(first_byte(packet), remaining, out);
@@ -151,7 +152,7 @@ pub fn encode(packet: &Packet, version: Version, out: &mut BytesMut) -> Result<(
     Ok(())
 }
 
-/// Bytes that [`encode`] would append, fixed header included.
+/// Returns the number of bytes that [`encode`] would append, including the fixed header.
 ///
 /// # Errors
 /// The same as [`encode`].

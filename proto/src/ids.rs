@@ -1,4 +1,4 @@
-//! What names or numbers something in a cluster. Each has a type of its own, so that none is taken for another.
+//! Newtypes for the identifiers, counters and positions used in a cluster, so that they cannot be mixed up.
 
 use std::fmt::{Display, Formatter, LowerHex, Result};
 
@@ -8,7 +8,7 @@ macro_rules! ids {
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $name(pub $number);
 
-        /// With the padding that is asked for: names in the registry have it.
+        /// Honours width and padding, which registry keys rely on.
         impl Display for $name {
             fn fmt(&self, f: &mut Formatter<'_>) -> Result {
                 $format::fmt(&self.0, f)
@@ -18,21 +18,21 @@ macro_rules! ids {
 }
 
 ids! {
-    /// A node's random identity, kept on its disk. People see it in hexadecimal.
+    /// A node's random identifier, stored in its data directory. It is displayed in hexadecimal.
     NodeId(u64) LowerHex;
-    /// Rises each time a node comes up; 0 while it is not.
+    /// Increases each time a node comes up. It is 0 while the node is not up.
     NodeEpoch(u64) Display;
-    /// The place of an entry in the log of its group.
+    /// The position of an entry in the log of its Raft group.
     LogIndex(u64) Display;
-    /// A moment by a log: milliseconds that its leaders have counted. No clock that anybody sets has a say in it.
+    /// A timestamp in a Raft log: the milliseconds counted by its leaders, independent of any wall clock.
     LogTime(u64) Display;
-    /// The number of a lifecycle event. They rise without a gap.
+    /// The sequence number of a lifecycle event. Events are numbered without gaps.
     Seq(u64) Display;
-    /// Rises with each connection of a session. Whoever names an older one is refused.
+    /// Increases with each connection to a session. Commands with an older epoch are refused.
     Epoch(u64) Display;
-    /// A Raft group: the roster, or a shard, which are numbered from 1 on.
+    /// Identifies a Raft group: 0 is the roster, and shards are numbered from 1.
     GroupId(u32) Display;
-    /// One of the places into which client ids and topics fall; each shard has an equal run of them.
+    /// One of the hash buckets for client ids and topics. Each shard owns an equal range of them.
     Slot(u32) Display;
 }
 
@@ -60,7 +60,7 @@ macro_rules! numbers {
 numbers! { NodeEpoch Epoch Seq }
 
 impl Seq {
-    /// 0 before the first.
+    /// Returns the preceding sequence number, saturating at 0.
     #[must_use]
     pub fn previous(self) -> Self {
         Seq(self.0.saturating_sub(1))
@@ -68,7 +68,7 @@ impl Seq {
 }
 
 impl LogTime {
-    /// Where a moment may be missing.
+    /// Stands for "no time" in a field that may be unset.
     pub const NEVER: LogTime = LogTime(0);
 
     #[must_use]
@@ -81,7 +81,7 @@ impl LogTime {
         LogTime(self.0.saturating_sub(millis))
     }
 
-    /// Milliseconds that have passed since then; 0 if that is still to come.
+    /// Returns the milliseconds elapsed since `earlier`, or 0 if that is later.
     pub const fn since(self, earlier: LogTime) -> u64 {
         self.0.saturating_sub(earlier.0)
     }

@@ -1,4 +1,5 @@
-//! Everything that crosses a wire, and no I/O.
+//! The wire protocols of Rollcall, without any I/O: the MQTT codec and session state machine, topic matching, and the
+//! protobuf messages between nodes.
 
 pub mod codec;
 pub mod ids;

@@ -1,4 +1,4 @@
-//! An application message on its way from a publisher to its subscribers.
+//! Application messages and their deliveries to individual subscribers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,29 +11,32 @@ use crate::packet::{PacketId, Publish, QoS, Will};
 use crate::properties::PublishProperties;
 use crate::time::BootTime;
 
-/// What was published, without anything that belongs to one hop (packet id, DUP, topic alias, subscription ids).
+/// A published message, without the fields that apply to a single hop: packet id, DUP flag, topic alias and
+/// subscription ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     /// A valid topic name, never empty.
     pub topic: ByteString,
     pub payload: Bytes,
-    /// As published; a subscriber gets at most this.
+    /// The QoS as published, which is the maximum for its deliveries.
     pub qos: QoS,
-    /// RETAIN as published.
+    /// The RETAIN flag as published.
     pub retain: bool,
-    /// `None` when there are none. The expiry is in `expires_at` instead; alias and subscription ids are absent.
+    /// The MQTT 5 properties, or `None` if there are none. They never include the expiry, a topic alias or subscription
+    /// ids.
     pub properties: Option<Box<PublishProperties>>,
-    /// The publisher's client id; empty when no client published it.
+    /// The publisher's client id, or empty if the broker published the message.
     pub publisher: ByteString,
-    /// Who sends it to another node sends what remains.
+    /// The expiry on this node's clock. It is sent to other nodes as the remaining time.
     pub expires_at: Option<BootTime>,
-    /// Where a retained one that its shard has committed lies in that shard's log; else 0.
+    /// The index in its shard's log of a committed retained message, or 0 for any other.
     pub retained_index: u64,
-    /// `Some` if the message is addressed to one session, whatever that is subscribed to.
+    /// Set if this is a direct message, which goes to one session regardless of its subscriptions.
     pub recipient: Option<Box<Recipient>>,
 }
 
-/// Who had the session when a message was addressed to it. Another user may resume the session later.
+/// The user who owned a session when a direct message was sent to it. It is recorded because another user may resume
+/// the session.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Recipient {
     /// Empty if the session had no username.
@@ -41,7 +44,7 @@ pub struct Recipient {
 }
 
 impl Message {
-    /// What the server itself says, to whoever is subscribed now.
+    /// Creates a message that the broker itself publishes. It is not retained and does not expire.
     pub fn from_server(topic: impl Into<ByteString>, payload: impl Into<Bytes>, qos: QoS) -> Self {
         Message {
             topic: topic.into(),
@@ -56,7 +59,7 @@ impl Message {
         }
     }
 
-    /// What `publish` says, at `now`. Its topic alias must be resolved.
+    /// Creates the message for a PUBLISH received at `now`. Its topic alias must already be resolved.
     pub fn from_publish(publish: Publish, publisher: ByteString, now: BootTime) -> Self {
         let Publish { topic, payload, qos, retain, mut properties, .. } = publish;
         let mut expires_at = None;
@@ -69,8 +72,7 @@ impl Message {
         Message { topic, payload, qos, retain, properties, publisher, expires_at, retained_index: 0, recipient: None }
     }
 
-    /// The message that `will` becomes when it is published at `now`: its expiry counts from then
-    /// [MQTT 5.0 §3.1.3.2.4].
+    /// Creates the message for a will that is published at `now`, from when its expiry counts [MQTT 5.0 §3.1.3.2.4].
     pub fn from_will(will: &Will, publisher: ByteString, now: BootTime) -> Self {
         let properties = PublishProperties {
             payload_format: will.properties.payload_format,
@@ -97,19 +99,20 @@ impl Message {
         self.expires_at.is_some_and(|at| now >= at)
     }
 
-    /// Seconds that remain at `now`, begun ones counted whole, so that a message that is not expired never says 0.
+    /// Returns the seconds until the message expires, rounded up so that an unexpired message never reports 0.
     pub fn remaining_expiry_secs(&self, now: BootTime) -> Option<u32> {
         let left = self.expires_at?.since(now);
         let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
         Some(u32::try_from(seconds).unwrap_or(u32::MAX))
     }
 
-    /// Bytes of the topic, the payload and the properties. Limits on the size of one message apply to this.
+    /// Returns the bytes of the topic, payload and properties, to which limits on the size of one message apply.
     pub fn content_len(&self) -> usize {
         self.topic.len() + self.payload.len() + self.properties.as_ref().map_or(0, |p| p.content_len())
     }
 
-    /// Bytes that the message occupies. Every queue and quota counts this. It is never less than the message takes between nodes.
+    /// Returns the bytes of memory that the message occupies, as all queues and quotas count it. This is never less
+    /// than its encoded size between nodes.
     #[inline]
     pub fn weight(&self) -> usize {
         let properties = self.properties.as_ref().map_or(0, |_| size_of::<PublishProperties>());
@@ -122,7 +125,7 @@ fn expiry_deadline(now: BootTime, seconds: u32) -> BootTime {
     now + Duration::from_secs(seconds.into())
 }
 
-/// The identifiers of the subscriptions that a message matched; most messages have none or one, and neither allocates.
+/// The identifiers of the subscriptions that a message matched. The common cases of none or one do not allocate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum SubscriptionIds {
     #[default]
@@ -151,50 +154,50 @@ impl From<&[u32]> for SubscriptionIds {
     }
 }
 
-/// A message for one subscriber. No-local and the choice among the members of a shared subscription are done by then.
+/// A message addressed to one subscriber, after No Local and shared subscriptions have been applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delivery {
     pub message: Arc<Message>,
-    /// The lower of the message's and the subscription's.
+    /// The lower of the message's and the subscription's QoS.
     pub qos: QoS,
-    /// As the subscriber is to see it: by Retain As Published, or because it was retained when it subscribed.
+    /// The RETAIN flag to send. It is set by Retain As Published, or for a retained message sent to a new subscription.
     pub retain: bool,
-    /// The client may have had it before, on an earlier connection.
+    /// Whether the message may have been sent on an earlier connection.
     pub dup: bool,
     pub subscription_ids: SubscriptionIds,
-    /// The shared subscription whose member the subscriber was chosen as: the whole filter, `$share/` and all.
+    /// The whole filter, including `$share/`, of the shared subscription through which the subscriber was chosen.
     pub share: Option<Arc<str>>,
 }
 
 impl Delivery {
-    /// To somebody who has not subscribed.
+    /// Creates a delivery that is not based on a subscription.
     pub fn unsolicited(message: Arc<Message>, qos: QoS) -> Self {
         Delivery { message, qos, retain: false, dup: false, subscription_ids: SubscriptionIds::None, share: None }
     }
 }
 
-/// A number that stands for a topic on one connection [MQTT 5.0 §3.3.2.3.4].
+/// A topic alias assigned by the server on one connection [MQTT 5.0 §3.3.2.3.4].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TopicAlias {
     pub number: u16,
-    /// The client was told it in an earlier packet.
+    /// Whether an earlier packet established the alias, so that the topic can be omitted.
     pub is_known: bool,
 }
 
-/// A PUBLISH to be written now.
+/// A PUBLISH that is ready to be encoded and sent to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutgoingPublish {
     pub delivery: Delivery,
     /// `Some` exactly when the QoS is above 0.
     pub packet_id: Option<PacketId>,
-    /// The client may be told this number besides or, where it knows it already, instead of the topic.
+    /// The topic alias to send, with the topic if it is new and instead of the topic otherwise.
     pub(crate) alias: Option<TopicAlias>,
-    /// The message's properties with what remains of its expiry, only for a message that has one.
+    /// For a message that expires: a copy of its properties with the remaining expiry interval.
     properties: Option<Box<PublishProperties>>,
 }
 
 impl OutgoingPublish {
-    /// `delivery` as it goes out at `now`.
+    /// Prepares `delivery` for sending at `now`.
     pub(crate) fn new(delivery: Delivery, packet_id: Option<PacketId>, now: BootTime) -> Self {
         let message = &delivery.message;
         let properties = message.remaining_expiry_secs(now).map(|seconds| {
@@ -205,7 +208,7 @@ impl OutgoingPublish {
         OutgoingPublish { delivery, packet_id, alias: None, properties }
     }
 
-    /// What [`crate::codec::encode_publish`] writes.
+    /// Returns the view to pass to [`crate::codec::encode_publish`].
     pub fn parts(&self) -> PublishParts<'_> {
         let Delivery { message, qos, retain, dup, subscription_ids, share: _ } = &self.delivery;
         PublishParts {

@@ -1,5 +1,5 @@
-//! Every control packet of MQTT 3.1, 3.1.1 and 5.0 as a plain value. Payloads and strings are views of the bytes they
-//! were decoded from; nothing is copied.
+//! The control packets of MQTT 3.1, 3.1.1 and 5.0. Decoded payloads and strings are views of the read buffer, not
+//! copies.
 
 use bytes::Bytes;
 use bytestring::ByteString;
@@ -10,7 +10,7 @@ use crate::properties::{
 };
 use crate::reason::ReasonCode;
 
-/// The protocol level of a connection, fixed by its CONNECT.
+/// The MQTT version of a connection, as set by its CONNECT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Version {
     V31,
@@ -19,7 +19,7 @@ pub enum Version {
 }
 
 impl Version {
-    /// The number on the wire and in `proto_ver` of events: 3, 4 or 5.
+    /// Returns the protocol level, as on the wire and in the `proto_ver` field of events: 3, 4 or 5.
     pub fn level(self) -> u8 {
         match self {
             Version::V31 => 3,
@@ -28,7 +28,7 @@ impl Version {
         }
     }
 
-    /// As people write it: `3.1`, `3.1.1`, `5.0`.
+    /// Returns the version number for display: `3.1`, `3.1.1` or `5.0`.
     pub fn name(self) -> &'static str {
         match self {
             Version::V31 => "3.1",
@@ -47,6 +47,7 @@ impl Version {
     }
 }
 
+/// The quality of service level of a message or subscription [MQTT 5.0 §4.3].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[repr(u8)]
 pub enum QoS {
@@ -70,6 +71,7 @@ impl QoS {
 /// Non-zero packet identifier.
 pub type PacketId = std::num::NonZeroU16;
 
+/// An MQTT control packet. The rare and large kinds are boxed to keep the enum small.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Packet {
     Connect(Box<Connect>),
@@ -111,7 +113,7 @@ impl Packet {
     }
 }
 
-/// The high four bits of a packet's first byte [MQTT 5.0 §2.1.2].
+/// The type of a control packet, from the high four bits of its first byte [MQTT 5.0 §2.1.2].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum PacketType {
@@ -133,7 +135,7 @@ pub enum PacketType {
 }
 
 impl PacketType {
-    /// From the four bits as a number; 0 is reserved.
+    /// Converts the type number. Returns `None` for the reserved value 0, and above 15.
     pub fn from_bits(bits: u8) -> Option<Self> {
         match bits {
             1 => Some(PacketType::Connect),
@@ -155,7 +157,7 @@ impl PacketType {
         }
     }
 
-    /// As the specification writes it.
+    /// Returns the name used in the specification, such as `CONNACK`.
     pub fn name(self) -> &'static str {
         match self {
             PacketType::Connect => "CONNECT",
@@ -183,15 +185,16 @@ impl std::fmt::Display for PacketType {
     }
 }
 
+/// A CONNECT packet [MQTT 5.0 §3.1].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Connect {
     pub version: Version,
-    /// The client is another broker. Only before 5.0, where its subscriptions have no options to ask for No Local and
-    /// Retain As Published.
+    /// Whether the client identifies as a bridge. This exists only in MQTT 3, which lacks the subscription options No
+    /// Local and Retain As Published.
     pub is_bridge: bool,
-    /// Clean Start in 5.0, Clean Session before.
+    /// Clean Start in MQTT 5, or Clean Session in MQTT 3.
     pub clean_start: bool,
-    /// Seconds; 0 turns keep alive off.
+    /// The keep alive in seconds, or 0 to disable it.
     pub keep_alive: u16,
     pub client_id: ByteString,
     pub username: Option<ByteString>,
@@ -200,6 +203,7 @@ pub struct Connect {
     pub properties: ConnectProperties,
 }
 
+/// The will message in a CONNECT, which is published if the connection closes abnormally.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Will {
     pub topic: ByteString,
@@ -209,20 +213,22 @@ pub struct Will {
     pub properties: WillProperties,
 }
 
+/// A CONNACK packet [MQTT 5.0 §3.2].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnAck {
     pub session_present: bool,
-    /// As 5.0 names it; encoding for 3.x maps it to the return code.
+    /// The MQTT 5 reason code. The encoder maps it to a return code for MQTT 3.
     pub reason: ReasonCode,
     pub properties: ConnAckProperties,
 }
 
+/// A PUBLISH packet [MQTT 5.0 §3.3].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publish {
     pub dup: bool,
     pub qos: QoS,
     pub retain: bool,
-    /// May be empty in 5.0 only, with a topic alias.
+    /// The topic name. It may be empty only in MQTT 5, with a topic alias.
     pub topic: ByteString,
     /// `Some` exactly when `qos > 0`.
     pub packet_id: Option<PacketId>,
@@ -231,7 +237,7 @@ pub struct Publish {
     pub payload: Bytes,
 }
 
-/// PUBACK, PUBREC, PUBREL and PUBCOMP have one shape.
+/// The body of a PUBACK, PUBREC, PUBREL or PUBCOMP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ack {
     pub packet_id: PacketId,
@@ -245,14 +251,16 @@ impl Ack {
     }
 }
 
+/// A SUBSCRIBE packet [MQTT 5.0 §3.8].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subscribe {
     pub packet_id: PacketId,
-    /// At least one.
+    /// The topic filters with their options. Never empty.
     pub filters: Vec<(ByteString, SubscribeOptions)>,
     pub properties: SubscribeProperties,
 }
 
+/// The options of one subscription [MQTT 5.0 §3.8.3.1]. MQTT 3 has only the QoS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SubscribeOptions {
     pub qos: QoS,
@@ -261,6 +269,7 @@ pub struct SubscribeOptions {
     pub retain_handling: RetainHandling,
 }
 
+/// Whether retained messages are sent when a subscription is made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u8)]
 pub enum RetainHandling {
@@ -271,7 +280,7 @@ pub enum RetainHandling {
 }
 
 impl RetainHandling {
-    /// Whether retained messages are sent to a subscription, which may have `existed` before [MQTT 5.0 §3.8.3.1].
+    /// Returns whether a subscription gets retained messages, given whether it already `existed` [MQTT 5.0 §3.8.3.1].
     pub fn sends_retained(self, existed: bool) -> bool {
         match self {
             RetainHandling::Send => true,
@@ -281,7 +290,7 @@ impl RetainHandling {
     }
 }
 
-/// SUBACK and UNSUBACK have one shape; the latter has no reasons before 5.0.
+/// The body of a SUBACK or UNSUBACK. An MQTT 3 UNSUBACK has no reasons.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubAck {
     pub packet_id: PacketId,
@@ -289,20 +298,23 @@ pub struct SubAck {
     pub properties: AckProperties,
 }
 
+/// An UNSUBSCRIBE packet [MQTT 5.0 §3.10].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unsubscribe {
     pub packet_id: PacketId,
-    /// At least one.
+    /// The topic filters to remove. Never empty.
     pub filters: Vec<ByteString>,
     pub properties: UnsubscribeProperties,
 }
 
+/// A DISCONNECT packet [MQTT 5.0 §3.14].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disconnect {
     pub reason: ReasonCode,
     pub properties: DisconnectProperties,
 }
 
+/// An AUTH packet [MQTT 5.0 §3.15].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Auth {
     pub reason: ReasonCode,

@@ -7,9 +7,9 @@ use bytestring::ByteString;
 
 use crate::packet::QoS;
 
-/// Pairs of a name and a value, in order. A name may repeat.
+/// An ordered list of name-value pairs, in which names may repeat.
 ///
-/// All text is in one buffer, so that a packet with many tiny pairs takes about as much memory as it takes on the wire.
+/// All text is in one buffer, so a packet with many tiny pairs takes about as much memory as it does on the wire.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct UserProperties {
     text: String,
@@ -30,7 +30,7 @@ impl UserProperties {
         let name_end = self.text.len() + name.len();
         self.text.push_str(name);
         self.text.push_str(value);
-        // A packet has at most 256 MiB.
+        // The casts cannot overflow, because a packet has at most 256 MiB.
         self.ends.push([name_end as u32, self.text.len() as u32]);
     }
 
@@ -49,12 +49,12 @@ impl UserProperties {
         })
     }
 
-    /// The value of the first pair with this name.
+    /// Returns the value of the first pair with this name.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.iter().find(|(known, _)| *known == name).map(|(_, value)| value)
     }
 
-    /// Bytes of memory. This is never less than the pairs take in a packet.
+    /// Returns the bytes of memory used, which is never less than the encoded size.
     fn weight(&self) -> usize {
         self.text.len() + size_of_val(self.ends.as_slice())
     }
@@ -82,12 +82,13 @@ impl fmt::Debug for UserProperties {
     }
 }
 
+/// The properties of a CONNECT [MQTT 5.0 §3.1.2.11].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConnectProperties {
-    /// Seconds; 0xFFFF_FFFF never expires.
+    /// The session expiry interval in seconds. 0xFFFF_FFFF means that the session never expires.
     pub session_expiry: Option<u32>,
     pub receive_maximum: Option<u16>,
-    /// Bytes.
+    /// The largest packet that the client accepts, in bytes.
     pub maximum_packet_size: Option<u32>,
     pub topic_alias_maximum: Option<u16>,
     pub request_response_information: Option<bool>,
@@ -97,12 +98,13 @@ pub struct ConnectProperties {
     pub authentication_data: Option<Bytes>,
 }
 
+/// The properties of a will [MQTT 5.0 §3.1.3.2].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WillProperties {
-    /// Seconds.
+    /// The delay before the will is published, in seconds.
     pub delay_interval: Option<u32>,
     pub payload_format: Option<bool>,
-    /// Seconds.
+    /// The message expiry interval, in seconds.
     pub message_expiry: Option<u32>,
     pub content_type: Option<ByteString>,
     pub response_topic: Option<ByteString>,
@@ -110,6 +112,7 @@ pub struct WillProperties {
     pub user: UserProperties,
 }
 
+/// The properties of a CONNACK [MQTT 5.0 §3.2.2.3].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConnAckProperties {
     pub session_expiry: Option<u32>,
@@ -131,29 +134,30 @@ pub struct ConnAckProperties {
     pub authentication_data: Option<Bytes>,
 }
 
+/// The properties of a PUBLISH [MQTT 5.0 §3.3.2.3].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PublishProperties {
     pub payload_format: Option<bool>,
-    /// Seconds.
+    /// The message expiry interval, in seconds.
     pub message_expiry: Option<u32>,
     pub topic_alias: Option<u16>,
     pub response_topic: Option<ByteString>,
     pub correlation_data: Option<Bytes>,
     pub user: UserProperties,
-    /// Only from server to client; one for each matching subscription that has one.
+    /// The identifiers of the matching subscriptions. Only the server sends them.
     pub subscription_ids: Vec<u32>,
     pub content_type: Option<ByteString>,
 }
 
 impl PublishProperties {
-    /// Bytes of the properties whose length the publisher chooses.
+    /// Returns the total bytes of the variable-length properties.
     pub(crate) fn content_len(&self) -> usize {
         let texts = [&self.response_topic, &self.content_type].into_iter().flatten().map(|text| text.len());
         texts.sum::<usize>() + self.correlation_data.as_ref().map_or(0, Bytes::len) + self.user.weight()
     }
 }
 
-/// PUBACK, PUBREC, PUBREL, PUBCOMP, SUBACK and UNSUBACK.
+/// The properties of a PUBACK, PUBREC, PUBREL, PUBCOMP, SUBACK or UNSUBACK.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AckProperties {
     pub reason_string: Option<ByteString>,
@@ -166,18 +170,21 @@ impl AckProperties {
     }
 }
 
+/// The properties of a SUBSCRIBE [MQTT 5.0 §3.8.2.1].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SubscribeProperties {
-    /// 1 to 268,435,455.
+    /// The subscription identifier, from 1 to 268,435,455.
     pub subscription_id: Option<u32>,
     pub user: UserProperties,
 }
 
+/// The properties of an UNSUBSCRIBE [MQTT 5.0 §3.10.2.1].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct UnsubscribeProperties {
     pub user: UserProperties,
 }
 
+/// The properties of a DISCONNECT [MQTT 5.0 §3.14.2.2].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DisconnectProperties {
     pub session_expiry: Option<u32>,
@@ -186,6 +193,7 @@ pub struct DisconnectProperties {
     pub server_reference: Option<ByteString>,
 }
 
+/// The properties of an AUTH [MQTT 5.0 §3.15.2.2].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AuthProperties {
     pub authentication_method: Option<ByteString>,

@@ -1,8 +1,9 @@
-//! MQTT 5.0 reason codes [MQTT 5.0 §2.4] and what they become for 3.x clients.
+//! MQTT 5 reason codes [MQTT 5.0 §2.4], their MQTT 3 equivalents, and the disconnect reasons in lifecycle events.
 
 macro_rules! reason_codes {
     ($($name:ident = $value:literal,)*) => {
-        /// 0x00 means Success, Normal disconnection or Granted QoS 0, as the packet has it.
+        /// An MQTT 5 reason code. `Success` also stands for Normal disconnection and Granted QoS 0, depending on the
+        /// packet.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         #[repr(u8)]
         pub enum ReasonCode { $($name = $value,)* }
@@ -70,8 +71,8 @@ impl ReasonCode {
         self.byte() >= 0x80
     }
 
-    /// The CONNACK return code of 3.1 and 3.1.1 [MQTT 3.1.1 §3.2.2.3]: 0 to 5; what 3.x has no word for is 3, "server
-    /// unavailable".
+    /// Returns the equivalent MQTT 3 CONNACK return code, from 0 to 5 [MQTT 3.1.1 §3.2.2.3]. Codes without an
+    /// equivalent become 3, "server unavailable".
     pub fn v3_return_code(self) -> u8 {
         match self {
             ReasonCode::Success => 0,
@@ -121,20 +122,20 @@ impl ReasonCode {
 
 macro_rules! disconnect_reasons {
     ($($name:ident = $text:literal,)*) => {
-        /// Why a connection ended, or was refused, as lifecycle events name it.
+        /// Why a connection was closed or refused, as reported in lifecycle events.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum DisconnectReason { $($name,)* }
 
         impl DisconnectReason {
-            /// Every reason; metrics may use them as a bounded label.
+            /// All reasons. The list is fixed, so it can serve as a metric label.
             pub const ALL: &'static [DisconnectReason] = &[$(DisconnectReason::$name,)*];
 
-            /// The word in events. Its spelling is a contract.
+            /// Returns the name used in events. The spelling is part of the public API.
             pub fn as_str(self) -> &'static str {
                 match self { $(DisconnectReason::$name => $text,)* }
             }
 
-            /// The reverse of [`DisconnectReason::as_str`].
+            /// Parses a name returned by [`DisconnectReason::as_str`].
             pub fn from_name(name: &str) -> Option<Self> {
                 match name { $($text => Some(DisconnectReason::$name),)* _ => None }
             }
@@ -162,7 +163,7 @@ disconnect_reasons! {
 }
 
 impl DisconnectReason {
-    /// What a 5.0 client that is connected is told in a DISCONNECT when the server ends the connection for this
+    /// Returns the reason code of the DISCONNECT that an online MQTT 5 client gets when the server closes for this
     /// reason.
     pub fn disconnect_code(self) -> ReasonCode {
         match self {
@@ -175,7 +176,7 @@ impl DisconnectReason {
             | DisconnectReason::NotAuthorized => ReasonCode::NotAuthorized,
             DisconnectReason::TooManyConnections => ReasonCode::QuotaExceeded,
             DisconnectReason::GoAway => ReasonCode::ServerShuttingDown,
-            // Only a CONNECT can be wrong in these ways.
+            // These occur only before the CONNACK.
             DisconnectReason::PingWithoutConnect
             | DisconnectReason::ClientIdTooLong
             | DisconnectReason::ClientIdInvalid

@@ -1,6 +1,6 @@
-//! What nodes write to each other and to disk, generated from `schema/*.proto`.
+//! The protobuf messages that nodes exchange and store on disk, generated from `schema/*.proto`.
 
-/// Laid out as the packages are, since generated code refers to its neighbours so.
+/// Mirrors the protobuf package hierarchy, because the generated code uses relative paths between packages.
 #[allow(clippy::all, clippy::unwrap_used, clippy::too_many_lines, missing_docs)]
 mod generated {
     pub mod message {
@@ -30,7 +30,7 @@ mod generated {
     }
 }
 
-/// What a backup file holds.
+/// The contents of a backup file.
 pub use generated::backup::v1 as backup;
 /// Application messages.
 pub use generated::message::v1 as message;
@@ -48,7 +48,7 @@ use crate::reason::DisconnectReason;
 macro_rules! same_reasons {
     ($($reason:ident = $logged:ident,)*) => {
         impl From<roster::Reason> for DisconnectReason {
-            /// What no version of this program logs counts as an internal error.
+            /// Maps `Unspecified`, which no version of Rollcall writes, to an internal error.
             fn from(reason: roster::Reason) -> Self {
                 match reason {
                     $(roster::Reason::$logged => DisconnectReason::$reason,)*

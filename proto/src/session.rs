@@ -1,12 +1,12 @@
-//! The MQTT session protocol of one network connection, from CONNECT to the end, without any I/O.
+//! The server-side MQTT state machine of one connection, from CONNECT to close, without any I/O.
 
 mod action;
 mod aliases;
 mod authentication;
+mod close;
 mod config;
 mod connect;
 mod detach;
-mod close;
 mod inbound;
 mod outbound;
 mod request;
@@ -19,8 +19,8 @@ use std::sync::Arc;
 use bytestring::ByteString;
 
 pub use action::{
-    SessionAction, AuthenticationStart, SessionClose, CloseStage, ConnectRequest, DeliveryOutcome, DropReason, PublishToken, SubscribeRequest,
-    UnsubscribeRequest,
+    AuthenticationStart, CloseStage, ConnectRequest, DeliveryOutcome, DropReason, PublishToken, SessionAction,
+    SessionClose, SubscribeRequest, UnsubscribeRequest,
 };
 pub use config::{ClientIdPolicy, KeepAliveGrace, KeepAliveOutOfRange, OverflowPolicy, SessionConfig};
 
@@ -34,18 +34,20 @@ use outbound::OutboundState;
 use request::SubscriptionRequests;
 use timers::IdleTimer;
 
-/// The server's side of one connection.
+/// The server-side protocol state of one MQTT connection.
 ///
-/// It does nothing by itself. The shell around it
-/// - tells it what happened: `handle_*` (a packet, a decode error, the end of the stream, the time),
-/// - answers what it asked: `claimed`, `refused`, `published`, `subscribed`, `unsubscribed`, `challenge`, `authenticated`,
-/// - gives it messages for the client (`deliver`) or ends it (`disconnect`),
-/// - slows it down: `hold`, `release`, `set_congested`,
+/// It does no I/O and reads no clock. The caller drives it by
 ///
-/// and after every such call carries out all of `poll_action`. `poll_timeout` says when `handle_timeout` is due; a
-/// packet only ever moves that later, so a timer once set need not be moved before it fires.
+/// - reporting input with the `handle_*` methods: a packet, a decode error, the end of the stream, or a timeout,
+/// - responding to its actions, as each [`SessionAction`] describes,
+/// - passing messages to [`Session::deliver`], or closing it with [`Session::disconnect`],
+/// - applying flow control with [`Session::pause_keep_alive`] and [`Session::set_congested`].
 ///
-/// After [`SessionAction::SessionClose`] every call is without effect.
+/// After each such call, the caller must execute all actions from [`Session::poll_action`]. [`Session::poll_timeout`]
+/// says when to call [`Session::handle_timeout`]. A packet only ever postpones that, so an armed timer does not need to
+/// be moved before it fires.
+///
+/// After [`SessionAction::Close`], all calls have no effect.
 #[derive(Debug)]
 pub struct Session {
     config: Arc<SessionConfig>,
@@ -56,17 +58,17 @@ pub struct Session {
     client_id: ByteString,
     username: Option<ByteString>,
     will: Option<Box<Will>>,
-    /// Seconds, as the client's CONNECT asked.
+    /// The session expiry interval that the CONNECT requested.
     requested_expiry_secs: u32,
-    /// Seconds.
+    /// The negotiated keep alive, or 0 if it is disabled.
     keep_alive_secs: u16,
-    /// What the CONNACK will say if the claim is granted.
+    /// The properties for the CONNACK, until it is sent.
     connack_properties: Option<Box<ConnAckProperties>>,
-    /// The session outlives its connections, and what it sends and receives above QoS 0 is recorded.
+    /// Whether the session is persistent, so that its QoS 1 and 2 state is committed to an inbox.
     has_inbox: bool,
-    /// Acknowledgements may say more than their code.
+    /// Whether acknowledgements may carry a reason string (Request Problem Information).
     wants_problem_information: bool,
-    /// For a client that authenticates by a method.
+    /// Set if the client uses enhanced authentication.
     auth_exchange: Option<Box<AuthExchange>>,
     idle_timer: IdleTimer,
     inbound: InboundState,
@@ -75,18 +77,20 @@ pub struct Session {
     actions: VecDeque<SessionAction>,
 }
 
+/// The lifecycle stage of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SessionStage {
     AwaitConnect,
-    /// The client owes an AUTH before its claim goes on.
+    /// Waiting for the client's next AUTH, before the CONNACK.
     Authenticating,
+    /// Waiting for the caller to accept or refuse the connection.
     Claiming,
     Online,
     Closed,
 }
 
 impl Session {
-    /// For a connection accepted at `now`.
+    /// Creates the session for a connection that was accepted at `now`.
     pub fn new(config: Arc<SessionConfig>, now: BootTime) -> Self {
         Session {
             stage: SessionStage::AwaitConnect,
@@ -110,7 +114,7 @@ impl Session {
         }
     }
 
-    /// A packet from the client.
+    /// Handles a packet received from the client at `now`.
     pub fn handle_packet(&mut self, packet: Packet, now: BootTime) {
         match self.stage {
             SessionStage::Closed => {}
@@ -129,11 +133,16 @@ impl Session {
                 | Packet::UnsubAck(_)
                 | Packet::PingResp
                 | Packet::Disconnect(_)
-                | Packet::Auth(_) => self.close_silently(DisconnectReason::TcpClosed, Some("the first packet is no CONNECT")),
+                | Packet::Auth(_) => {
+                    self.close_silently(DisconnectReason::TcpClosed, Some("the first packet is no CONNECT"))
+                }
             },
             SessionStage::Authenticating => self.on_packet_while_authenticating(packet),
             SessionStage::Claiming => {
-                self.close_silently(DisconnectReason::ServerInternalError, Some("a packet was handled before the claim was"));
+                self.close_silently(
+                    DisconnectReason::ServerInternalError,
+                    Some("a packet was handled before the claim was"),
+                );
             }
             SessionStage::Online => {
                 self.idle_timer.touch(now);
@@ -161,7 +170,7 @@ impl Session {
         }
     }
 
-    /// The time is `now`.
+    /// Closes the session if its CONNECT, AUTH or keep alive deadline has passed at `now`.
     pub fn handle_timeout(&mut self, now: BootTime) {
         if self.poll_timeout().is_none_or(|at| now < at) {
             return;
@@ -174,21 +183,23 @@ impl Session {
         }
     }
 
-    /// When [`Session::handle_timeout`] is due; `None` while nothing is timed.
+    /// Returns when to call [`Session::handle_timeout`], or `None` if no timer is running.
     pub fn poll_timeout(&self) -> Option<BootTime> {
         match self.stage {
-            SessionStage::AwaitConnect | SessionStage::Authenticating | SessionStage::Online => self.idle_timer.deadline(),
+            SessionStage::AwaitConnect | SessionStage::Authenticating | SessionStage::Online => {
+                self.idle_timer.deadline()
+            }
             SessionStage::Claiming | SessionStage::Closed => None,
         }
     }
 
-    /// What is to be done next.
+    /// Returns the next action for the caller to execute.
     pub fn poll_action(&mut self) -> Option<SessionAction> {
         self.actions.pop_front()
     }
 
-    /// Whether the client's next packet should be read now. While it is false, leave the bytes where they are: an
-    /// answer is outstanding, or the client has more waiting than it may. Never ignore it while a claim is open.
+    /// Returns whether the caller should pass in the client's next packet. It is `false` while a claim is pending or
+    /// too many requests await their acknowledgement. Passing a packet during a claim closes the session.
     pub fn accepts_packets(&self) -> bool {
         match self.stage {
             SessionStage::AwaitConnect | SessionStage::Authenticating => true,
@@ -200,16 +211,17 @@ impl Session {
         }
     }
 
-    /// The shell stops reading from this client: its keep alive stands still until [`Session::release`].
+    /// Pauses the keep alive timer, because the caller has stopped reading from the client.
     pub fn pause_keep_alive(&mut self, now: BootTime) {
         self.idle_timer.pause(now);
     }
 
+    /// Resumes the keep alive timer after [`Session::pause_keep_alive`].
     pub fn resume_keep_alive(&mut self, now: BootTime) {
         self.idle_timer.resume(now);
     }
 
-    /// Gives back the memory of queues that are empty, for a connection that idles.
+    /// Frees the memory of empty queues, so that an idle connection stays small.
     pub fn trim(&mut self) {
         if self.actions.is_empty() {
             self.actions = VecDeque::new();
@@ -227,12 +239,12 @@ impl Session {
         self.stage == SessionStage::Online
     }
 
-    /// How to encode for this client: 3.1.1 until its CONNECT said otherwise.
+    /// Returns the protocol version to encode with. It is 3.1.1 until a CONNECT has set it.
     pub fn version(&self) -> Version {
         self.version
     }
 
-    /// Empty until a CONNECT gave it; then also that of a client that was refused.
+    /// Returns the client id, which is empty before the CONNECT. It is also set for a refused client.
     pub fn client_id(&self) -> &ByteString {
         &self.client_id
     }
@@ -241,37 +253,37 @@ impl Session {
         self.username.as_ref()
     }
 
-    /// For a client that does not know its own yet.
+    /// Replaces the client id with one that authentication has determined.
     pub fn set_client_id(&mut self, client_id: ByteString) {
         self.client_id = client_id;
     }
 
-    /// The client's credentials say better than its CONNECT who it is.
+    /// Replaces the username from the CONNECT with the one that authentication has determined.
     pub fn set_username(&mut self, username: Option<ByteString>) {
         self.username = username;
     }
 
-    /// The method of enhanced authentication, where the client's CONNECT named one.
+    /// Returns the enhanced authentication method, if the CONNECT named one.
     pub fn authentication_method(&self) -> Option<&ByteString> {
         self.auth_exchange.as_ref().map(|auth_exchange| &auth_exchange.method)
     }
 
-    /// When the client's last packet came.
+    /// Returns when the client's last packet arrived, plus any time for which the keep alive has been paused since.
     pub fn last_packet_at(&self) -> BootTime {
         self.idle_timer.last_seen()
     }
 
-    /// Seconds; 0 is none.
+    /// Returns the negotiated keep alive, or 0 if it is disabled.
     pub fn keep_alive_secs(&self) -> u16 {
         self.keep_alive_secs
     }
 
-    /// Messages waiting for a place in the client's window.
+    /// Returns the number of messages that wait for space in the send window.
     pub fn queued(&self) -> usize {
         self.outbound.queued()
     }
 
-    /// QoS 1 and 2 messages sent and not yet acknowledged.
+    /// Returns the number of QoS 1 and 2 messages that are sent but not acknowledged.
     pub fn in_flight(&self) -> usize {
         self.outbound.in_flight()
     }

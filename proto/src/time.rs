@@ -1,10 +1,11 @@
-//! The clock that measures how long something takes or lasts.
+//! Monotonic timestamps for timeouts, expiry and leases.
 
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A moment on the clock of one machine: the time since it was started. Nobody can set that clock, and it goes on while the
-/// machine is suspended. Another machine's means nothing here: what is sent is how much time is left.
+/// A monotonic timestamp: the time since this machine booted, including time in suspend.
+///
+/// It cannot be adjusted. It is meaningless on another machine, so deadlines are sent as the remaining time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootTime {
     nanos: u64,
@@ -23,12 +24,12 @@ impl BootTime {
         self.nanos
     }
 
-    /// Whole ones.
+    /// Returns the whole milliseconds since boot.
     pub const fn as_millis(self) -> u64 {
         self.nanos / NANOS_PER_MILLI
     }
 
-    /// What has passed since then; nothing if that is still to come.
+    /// Returns the time elapsed since `earlier`, or zero if that is later.
     pub const fn since(self, earlier: BootTime) -> Duration {
         Duration::from_nanos(self.nanos.saturating_sub(earlier.nanos))
     }
@@ -36,7 +37,7 @@ impl BootTime {
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// A moment that is too far away for this clock is its last one, which never comes.
+/// Saturates at the maximum, which is never reached.
 impl Add<Duration> for BootTime {
     type Output = BootTime;
 

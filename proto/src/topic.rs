@@ -1,71 +1,74 @@
-//! Topic names and topic filters [MQTT 5.0 §4.7, §4.8.2].
+//! Validation and matching of topic names and topic filters [MQTT 5.0 §4.7, §4.8.2].
 
-/// Bytes of the longest topic name or filter, given by its two-byte length on the wire.
+/// The maximum length in bytes of a topic name or filter, which has a two-byte length on the wire.
 pub const MAX_TOPIC_LEN: usize = 65_535;
 
-/// What a shared subscription's filter begins with, as SUBSCRIBE carries it.
+/// The prefix of a shared subscription's filter.
 pub const SHARE_PREFIX: &str = "$share/";
 
-/// Where only the server writes, what happens to clients; and, as Alibaba Cloud's IoT platform has it, to devices.
+/// The topics under which the server publishes lifecycle events: Rollcall's own, and the device status topic of Alibaba
+/// Cloud's IoT platform.
 pub const EVENT_TOPIC_ROOTS: [&str; 2] = ["$events", "/as/mqtt/status"];
 
-/// What a filter of one of [`EVENT_TOPIC_ROOTS`] matches, with `/#` after it.
+/// Returns whether a topic is one of [`EVENT_TOPIC_ROOTS`] or below one.
 pub fn is_event_topic(topic: &str) -> bool {
     let is_below = |events| topic.strip_prefix(events).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
     EVENT_TOPIC_ROOTS.into_iter().any(is_below)
 }
 
-/// Whether clients may not publish there: on the server's own topics. Mosquitto's bridges say below `$SYS` whether they are
-/// connected, also by their will, and so that topic is open.
+/// Returns whether only the server may publish on a topic, which is true for events and `$SYS`. The exception is the
+/// `$SYS` topic on which Mosquitto bridges publish their connection state, also as a will.
 pub fn is_reserved(topic: &str) -> bool {
     let is_system =
         |rest: &str| (rest.is_empty() || rest.starts_with('/')) && !matches("$SYS/broker/connection/+/state", topic);
     is_event_topic(topic) || topic.strip_prefix("$SYS").is_some_and(is_system)
 }
 
-/// Why a string is no topic name or no topic filter.
+/// Why a string is not a valid topic name or topic filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TopicError {
-    /// [MQTT-4.7.3-1]
+    /// The topic is empty [MQTT-4.7.3-1].
     #[error("a topic has at least one character")]
     Empty,
-    /// [MQTT-4.7.3-3]
+    /// The topic is longer than [`MAX_TOPIC_LEN`] [MQTT-4.7.3-3].
     #[error("a topic has at most {MAX_TOPIC_LEN} bytes")]
     TooLong,
-    /// [MQTT-4.7.3-2]
+    /// The topic contains U+0000 [MQTT-4.7.3-2].
     #[error("a topic cannot contain U+0000")]
     Nul,
-    /// [MQTT-3.3.2-2]
+    /// A topic name contains a wildcard [MQTT-3.3.2-2].
     #[error("a topic that is published to cannot contain + or #")]
     WildcardInName,
-    /// [MQTT-4.7.1-1]
+    /// `#` is not alone in the last level [MQTT-4.7.1-1].
     #[error("# stands alone in the last level of a filter")]
     MisplacedHash,
-    /// [MQTT-4.7.1-2]
+    /// `+` is not alone in its level [MQTT-4.7.1-2].
     #[error("+ stands alone in its level of a filter")]
     MisplacedPlus,
-    /// [MQTT-4.8.2-1], [MQTT-4.8.2-2]
+    /// The group or filter of a shared subscription is missing or invalid [MQTT-4.8.2-1], [MQTT-4.8.2-2].
     #[error("a shared subscription is $share/GROUP/FILTER, the group without wildcards and neither part empty")]
     MalformedShare,
 }
 
-/// A topic filter as SUBSCRIBE carries it, taken apart.
+/// A valid topic filter, split into its share group and the filter itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct TopicFilter<'a> {
     /// The share name of a shared subscription.
     pub group: Option<&'a str>,
-    /// What topics are matched against.
+    /// The filter without the `$share/GROUP/` prefix.
     pub filter: &'a str,
 }
 
 impl<'a> TopicFilter<'a> {
-    /// Whether it may match more than one topic.
+    /// Returns whether the filter contains `+` or `#`.
     pub fn has_wildcard(&self) -> bool {
         self.filter.contains(['+', '#'])
     }
 
+    /// Parses and validates a filter as it appears in a SUBSCRIBE.
+    ///
     /// # Errors
-    /// [`TopicError`] if `filter` is not valid: the packet that has it is malformed.
+    /// Returns an error if the filter is invalid, which makes its packet malformed.
     pub fn parse(filter: &'a str) -> Result<Self, TopicError> {
         check_length(filter)?;
         let Some(shared) = filter.strip_prefix(SHARE_PREFIX) else {
@@ -84,19 +87,19 @@ impl<'a> TopicFilter<'a> {
     }
 }
 
-/// Whether `name` can be published to.
+/// Checks that `name` is a valid topic name for a PUBLISH.
 ///
 /// # Errors
-/// [`TopicError`] if it is empty or too long or has a wildcard or U+0000.
+/// Returns an error if it is empty or too long, or contains a wildcard or U+0000.
 pub fn validate_name(name: &str) -> Result<(), TopicError> {
     check_length(name)?;
     validate_characters(name)
 }
 
-/// The part of [`validate_name`] that a topic left empty for its alias has to satisfy too.
+/// Checks the characters of a topic name. Unlike [`validate_name`], it accepts the empty topic that goes with an alias.
 ///
 /// # Errors
-/// [`TopicError::Nul`] or [`TopicError::WildcardInName`].
+/// Returns [`TopicError::Nul`] or [`TopicError::WildcardInName`].
 pub fn validate_characters(name: &str) -> Result<(), TopicError> {
     if !has_nul_or_wildcard(name.as_bytes()) {
         return Ok(());
@@ -104,7 +107,8 @@ pub fn validate_characters(name: &str) -> Result<(), TopicError> {
     if name.contains('\0') { Err(TopicError::Nul) } else { Err(TopicError::WildcardInName) }
 }
 
-/// Looks at eight bytes at a time: every PUBLISH passes through here.
+/// Returns whether `bytes` contain NUL, `+` or `#`. It tests eight bytes at a time, because every PUBLISH passes
+/// through it.
 #[inline]
 fn has_nul_or_wildcard(bytes: &[u8]) -> bool {
     let Some(last) = bytes.last_chunk::<8>() else {
@@ -118,20 +122,20 @@ fn has_nul_or_wildcard(bytes: &[u8]) -> bool {
 fn word_has_nul_or_wildcard(chunk: [u8; 8]) -> bool {
     const LOW_BITS: u64 = u64::from_ne_bytes([0x01; 8]);
     const HIGH_BITS: u64 = u64::from_ne_bytes([0x80; 8]);
-    // `+` and `#` differ in this bit alone.
+    // `+` and `#` differ only in this bit.
     const WILDCARD_DIFFERENCE_BIT: u64 = u64::from_ne_bytes([b'+' ^ b'#'; 8]);
     const PLUS_BYTES: u64 = u64::from_ne_bytes([b'+'; 8]);
     let word = u64::from_ne_bytes(chunk);
     let wildcards = (word | WILDCARD_DIFFERENCE_BIT) ^ PLUS_BYTES;
-    // Not zero exactly if some byte is zero.
+    // The result is non-zero if and only if one of the word's bytes is zero.
     let zero_byte = |word: u64| word.wrapping_sub(LOW_BITS) & !word & HIGH_BITS;
     (zero_byte(word) | zero_byte(wildcards)) != 0
 }
 
-/// Whether `filter` is a valid filter, shared or not.
+/// Checks that `filter` is a valid topic filter, shared or not.
 ///
 /// # Errors
-/// Those of [`TopicFilter::parse`].
+/// The same as [`TopicFilter::parse`].
 pub fn validate_filter(filter: &str) -> Result<(), TopicError> {
     TopicFilter::parse(filter).map(|_| ())
 }
@@ -160,9 +164,9 @@ fn validate_levels(filter: &str) -> Result<(), TopicError> {
     Ok(())
 }
 
-/// Whether a message published to `topic` (a valid name) is for `filter` (valid, its share group taken off).
+/// Returns whether `filter` matches `topic`. Both must be valid, and the filter must have no share group.
 ///
-/// A wildcard in the first level matches no topic that begins with `$` [MQTT-4.7.2-1].
+/// A wildcard in the first level does not match a topic that starts with `$` [MQTT-4.7.2-1].
 pub fn matches(filter: &str, topic: &str) -> bool {
     if topic.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
@@ -170,7 +174,7 @@ pub fn matches(filter: &str, topic: &str) -> bool {
     let mut topic_levels = topic.split('/');
     for level in filter.split('/') {
         if level == "#" {
-            // Also of the level before it: `a/#` matches `a` [MQTT 5.0 §4.7.1.2].
+            // This includes the parent level: `a/#` matches `a` [MQTT 5.0 §4.7.1.2].
             return true;
         }
         match topic_levels.next() {
@@ -181,8 +185,9 @@ pub fn matches(filter: &str, topic: &str) -> bool {
     topic_levels.next().is_none()
 }
 
-/// Whether every topic that `filter` is for, `wider` is for too; both are valid, their share groups taken off. At worst it is
-/// not seen: `+/#` and `#` are for the same topics.
+/// Returns whether `wider` matches every topic that `filter` matches. Both must be valid and have no share group.
+///
+/// It can give a false negative: `+/#` is not found to cover `#`, although they match the same topics.
 pub fn covers(wider: &str, filter: &str) -> bool {
     if filter.starts_with('$') && wider.starts_with(['+', '#']) {
         return false;
@@ -199,7 +204,7 @@ pub fn covers(wider: &str, filter: &str) -> bool {
     }
 }
 
-/// Whether there is a topic that both filters are for; they are valid, their share groups taken off.
+/// Returns whether some topic matches both filters. They must be valid and have no share group.
 pub fn overlap(one: &str, other: &str) -> bool {
     let reaches = |filter: &str, beyond: &str| !(beyond.starts_with('$') && filter.starts_with(['+', '#']));
     if !reaches(one, other) || !reaches(other, one) {
@@ -258,7 +263,7 @@ mod tests {
         }
     }
 
-    /// All filters of up to three levels of a small alphabet, and all topics of one level more.
+    /// Compares all filters of up to three levels from a small alphabet, against all topics of up to four.
     #[test]
     fn covers_and_overlap_agree_with_exhaustive_matching() {
         let all = |letters: &[&str], max_levels: usize| {

@@ -1,16 +1,17 @@
-//! Topic filters and what is filed under them, found by topic.
+//! A trie of topic filters, for finding all subscriptions that match a topic.
 
 use std::collections::HashMap;
 use std::num::NonZero;
 
-/// A map from topic filters to values, which finds all filters that match a topic without looking at the others.
+/// A map from topic filters to values that finds the filters matching a topic without scanning the others.
 ///
-/// Filters must be valid, share groups taken off (see [`crate::topic::Filter`]). A filter may have tens of thousands of
-/// levels: nodes lie in one vector and nothing here recurses, not even dropping it.
+/// Filters must be valid and have no share group (see [`crate::topic::TopicFilter`]). A filter can have tens of
+/// thousands of levels, so the nodes are stored in one vector and no operation recurses, including drop.
 #[derive(Debug, Clone)]
 pub struct TopicTrie<T> {
-    /// The root is [`ROOT_INDEX`]; a removed node's place is used again.
+    /// All nodes, with the root at [`ROOT_INDEX`].
     nodes: Vec<TrieNode<T>>,
+    /// The indexes of removed nodes, for reuse.
     free: Vec<NodeIndex>,
     len: usize,
 }
@@ -19,17 +20,17 @@ type NodeIndex = u32;
 
 const ROOT_INDEX: NodeIndex = 0;
 
-/// One level of some filters. Most nodes have one child and no value, and are kept small for that.
+/// One level of one or more filters. The layout is optimized for the common case of one child and no value.
 #[derive(Debug, Clone)]
 struct TrieNode<T> {
-    /// The root's is itself.
+    /// The parent node. The root is its own parent.
     parent: NodeIndex,
     children: LiteralChildren,
-    /// The child for a `+` level. The root is nobody's child.
+    /// The child for a `+` level. Its index is never 0, because that is the root.
     plus: Option<NonZero<NodeIndex>>,
-    /// What the filter that ends with this level leads to.
+    /// The value of the filter that ends at this level.
     value: Option<Box<T>>,
-    /// What the filter with one more level, `#`, leads to.
+    /// The value of the filter that continues with `#` after this level.
     hash_value: Option<Box<T>>,
 }
 
@@ -49,13 +50,13 @@ impl<T> TrieNode<T> {
         self.plus.map(NonZero::get)
     }
 
-    /// The child for one level of a filter.
+    /// Returns the child for one level of a filter.
     fn child(&self, level: &str) -> Option<NodeIndex> {
         if level == "+" { self.plus() } else { self.children.get(level) }
     }
 }
 
-/// The children of a node, by their literal levels.
+/// The children of a node for levels without a wildcard.
 #[derive(Debug, Clone)]
 enum LiteralChildren {
     None,
@@ -73,7 +74,7 @@ impl LiteralChildren {
         }
     }
 
-    /// The level must be new.
+    /// Adds a child. `level` must not be present.
     fn insert(&mut self, level: &str, child: NodeIndex) {
         match self {
             LiteralChildren::None => *self = LiteralChildren::One(level.into(), child),
@@ -85,18 +86,20 @@ impl LiteralChildren {
         }
     }
 
-    /// The level must exist.
+    /// Removes a child. `level` must be present.
     fn remove(&mut self, level: &str) {
         match self {
             LiteralChildren::Many(children) if children.len() > 1 => drop(children.remove(level)),
-            LiteralChildren::None | LiteralChildren::One(..) | LiteralChildren::Many(_) => *self = LiteralChildren::None,
+            LiteralChildren::None | LiteralChildren::One(..) | LiteralChildren::Many(_) => {
+                *self = LiteralChildren::None
+            }
         }
     }
 }
 
-/// A filter as the path to its node and which of the node's two values it means.
+/// A filter, split into the levels that lead to its node and whether it ends with `#`.
 struct FilterPath<'a> {
-    /// `None` is the root itself, where only `#` is filed.
+    /// The levels before a final `#`. `None` stands for the root, whose only filter is `#`.
     levels: Option<&'a str>,
     ends_with_hash: bool,
 }
@@ -128,7 +131,7 @@ impl<T> TopicTrie<T> {
         TopicTrie { nodes: vec![TrieNode::new(ROOT_INDEX)], free: Vec::new(), len: 0 }
     }
 
-    /// Filters with a value.
+    /// Returns the number of filters.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -149,7 +152,7 @@ impl<T> TopicTrie<T> {
         self.slot(index, path.ends_with_hash).as_deref_mut()
     }
 
-    /// The value of `filter`, made by `value` if there is none.
+    /// Returns the value of `filter`, and first inserts the result of `value` if there is none.
     pub fn get_or_insert_with(&mut self, filter: &str, value: impl FnOnce() -> T) -> &mut T {
         let path = FilterPath::new(filter);
         let index = path.levels().fold(ROOT_INDEX, |index, level| self.child_or_insert(index, level));
@@ -159,6 +162,7 @@ impl<T> TopicTrie<T> {
         self.slot(index, path.ends_with_hash).get_or_insert_with(|| Box::new(value()))
     }
 
+    /// Removes a filter and the nodes that only it used, and returns its value.
     pub fn remove(&mut self, filter: &str) -> Option<T> {
         let path = FilterPath::new(filter);
         let mut index = self.find(&path)?;
@@ -173,7 +177,7 @@ impl<T> TopicTrie<T> {
         Some(*value)
     }
 
-    /// Calls `visit` with the value of each filter that matches `topic`, in no particular order. Allocates nothing.
+    /// Calls `visit` with the value of each filter that matches `topic`, in no particular order. It does not allocate.
     pub fn for_each_match<'a>(&'a self, topic: &str, mut visit: impl FnMut(&'a T)) {
         let mut walk = MatchWalker { trie: self, topic, index: ROOT_INDEX, next_level_offset: 0 };
         loop {
@@ -224,7 +228,7 @@ impl<T> TopicTrie<T> {
         child
     }
 
-    /// Takes the unused node `at`, which its parent knows as `level`, out; returns the parent.
+    /// Removes the unused node at `index`, which is its parent's child for `level`. Returns the parent.
     fn remove_child(&mut self, index: NodeIndex, level: &str) -> NodeIndex {
         let parent = self.node(index).parent;
         if level == "+" {
@@ -237,13 +241,13 @@ impl<T> TopicTrie<T> {
     }
 }
 
-/// A depth-first search that keeps no stack: each node knows its parent, and the topic is read backwards on the way
-/// up. At each node the literal child is tried first, then `+`.
+/// A depth-first search for matching filters that needs no stack. It backtracks through parent links, reading the topic
+/// backwards. At each node it tries the literal child first, and then `+`.
 struct MatchWalker<'a, 'b, T> {
     trie: &'a TopicTrie<T>,
     topic: &'b str,
     index: NodeIndex,
-    /// Where the level below `at` begins in `topic`; `topic.len() + 1` when there is none.
+    /// The offset in `topic` of the level below the current node, or `topic.len() + 1` if there is none.
     next_level_offset: usize,
 }
 
@@ -258,12 +262,12 @@ impl<'a, T> MatchWalker<'a, '_, T> {
         }
     }
 
-    /// [MQTT-4.7.2-1]
+    /// Returns `false` at the first level of a topic that starts with `$`, which wildcards do not match [MQTT-4.7.2-1].
     fn wildcards_match(&self) -> bool {
         self.index != ROOT_INDEX || !self.topic.starts_with('$')
     }
 
-    /// Goes to the first child that matches the next level, if there is one.
+    /// Moves to the first child that matches the next level. Returns `false` if there is none.
     fn descend(&mut self) -> bool {
         let Some(rest) = self.topic.get(self.next_level_offset..) else { return false };
         let level = rest.find('/').map_or(rest, |end| &rest[..end]);
@@ -279,7 +283,8 @@ impl<'a, T> MatchWalker<'a, '_, T> {
         }
     }
 
-    /// Goes up until a `+` beside the way is left, and into it.
+    /// Moves up to the nearest ancestor with an unvisited `+` child, and into that child. Returns `false` when the
+    /// search is complete.
     fn backtrack(&mut self) -> bool {
         while self.index != ROOT_INDEX {
             let child = self.index;

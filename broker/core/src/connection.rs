@@ -1,19 +1,23 @@
-//! One client's connection: it moves bytes, and does what the client's [`Session`] asks for.
+//! The event loop of one client connection. It does the I/O for the client's [`Session`] and executes the session's
+//! actions.
 //!
-//! There is one task per connection. It reads only when the session takes packets, so that TCP holds back a client that
-//! floods. It writes everything that has gathered in one call. While nothing happens it holds no buffers.
+//! Each connection has one task. One iteration of its loop is called a *turn*. The task reads only while the session
+//! accepts packets, so TCP applies backpressure to a client that floods, and it writes all output of a turn in one
+//! call. An idle connection holds no buffers.
 //!
-//! This file has the loop. State is in types of its own (`framed`, `authorization`, `publishing`, `inbox`, `events`,
-//! `retained`, `requests`), and what is done with it in `connect`, `subscribe`, `publish`, `deliver`, `asking`,
-//! `inherited` and `end`. Plug-ins use a connection through `client_handle`, and publish without one through `sessionless`.
+//! The submodules fall into three groups:
+//!
+//! - state: `framed`, `authorization`, `restrictions`, `publish_queue`, `inbox`, `events`, `retained`, `requests`
+//! - handlers: `connect`, `subscribe`, `publish`, `deliver`, `external_authorization`, `inherited`, `system`, `close`
+//! - interfaces for other crates: `client_handle`, `sessionless`, `reader`
 
-mod external_authorization;
 mod authorization;
 mod client_handle;
+pub mod close;
 mod connect;
 mod deliver;
-pub mod close;
 mod events;
+mod external_authorization;
 mod framed;
 mod inbox;
 mod inherited;
@@ -40,20 +44,20 @@ use rollcall_access::quota::RateQuota;
 use rollcall_access::refusal_events::RefusalReporter;
 use rollcall_access::{ListenerAccessControl, quota};
 use rollcall_cluster::{Cluster, HandshakePermit, SubscriptionLimits};
-use rollcall_config::{RateLimitAction, RateLimits, LowSpaceAction};
+use rollcall_config::{LowSpaceAction, RateLimitAction, RateLimits};
 use rollcall_proto::codec::{DecodeError, OversizedPublish};
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::{Packet, QoS};
 use rollcall_proto::reason::DisconnectReason;
-use rollcall_proto::session::{SessionAction, SessionClose, DropReason, Session, SessionConfig};
+use rollcall_proto::session::{DropReason, Session, SessionAction, SessionClose, SessionConfig};
 use rollcall_proto::time::BootTime;
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, sleep_until};
 
 use crate::listener::handshake::AcceptedConnection;
-use crate::listener::transport::{TransportReady, Transport};
+use crate::listener::transport::{Transport, TransportReady};
 use crate::plugin::{Dialect, LoopDetector, StatusFormat};
 use crate::router::mailbox::{Mailbox, MailboxLimits};
 use crate::router::{PublishBatch, Router, mailbox};
@@ -62,126 +66,138 @@ use authorization::ClientAuthorization;
 use events::EventCursor;
 use framed::{EndOfStream, FramedTransport};
 use inbox::InboxCursor;
-use publish_queue::{DeferredInput, InboundPublish, PublishQueue, Unblocked, PendingAcks};
-use requests::{PendingRequests, ConnectionResponse};
+use publish_queue::{DeferredInput, InboundPublish, PendingAcks, PublishQueue, Unblocked};
+use requests::{ConnectionResponse, PendingRequests};
 use retained::RetainedScanQueue;
 
 pub use client_handle::ClientHandle;
 pub use sessionless::{AdmissionError, SessionlessClient};
 
-/// What all connections of a listener share.
+/// The configuration and node services that all connections of one listener share.
 pub struct ListenerContext {
     pub cluster: Cluster,
     pub router: Arc<Router>,
     pub access: ListenerAccessControl,
+    /// The rate limits of the node and the listener, which all clients draw from.
     pub quotas: quota::SharedQuotas,
+    /// The rate limits that apply to each client separately.
     pub client_rates: RateLimits,
+    /// What to do with a client that exceeds its own publish rate.
     pub excess: RateLimitAction,
+    /// Reports refused connections as lifecycle events.
     pub refusals: Arc<RefusalReporter>,
     pub meters: Arc<BrokerMeters>,
     pub session_config: Arc<SessionConfig>,
     pub mailbox_limits: MailboxLimits,
-    /// Bytes of written but unsent packets beyond which the client counts as slow.
+    /// A client counts as congested when more than this many bytes wait to be sent to it.
     pub write_buffer_bytes: usize,
+    /// Whether events identify a node by its name or its address.
     pub event_node: rollcall_config::EventNodeFormat,
     pub system_topics: Arc<SystemTopics>,
     pub subscription_limits: SubscriptionLimits,
+    /// Whether a publish waits or is refused when it would be stored on an almost full disk.
     pub when_disk_low: LowSpaceAction,
-    /// A PUBLISH that is too large is dropped; otherwise it ends the connection.
+    /// Whether an oversized PUBLISH is dropped. If not, it closes the connection.
     pub drops_oversized: bool,
-    /// `None` for standard MQTT.
+    /// The cloud-specific behaviour of the listener, or `None` for standard MQTT.
     pub dialect: Option<Arc<dyn Dialect>>,
     pub loop_detector: Option<Arc<dyn LoopDetector>>,
     pub status_format: Option<Arc<dyn StatusFormat>>,
 }
 
-/// Packets that are handled in one turn. What follows from them is written before the next turn, so that nobody waits
-/// for a flood to end.
+/// The maximum number of packets handled in one turn. Output is flushed between turns, so a flood of input cannot delay
+/// responses indefinitely.
 const MAX_PACKETS_PER_TURN: usize = 256;
-/// The time of a timer that is not set.
+/// The deadline of a timer that is not armed.
 const TIMER_UNSET: BootTime = BootTime::from_nanos(u64::MAX);
 
-/// A client that can send its CONNECT, or its first HTTP request.
+/// An accepted connection that has completed its transport handshakes. Its CONNECT, or first HTTP request, is still
+/// unread.
 pub struct NewConnection<T = Transport> {
     pub listener: Arc<ListenerContext>,
-    /// The connection's number on this node.
+    /// Identifies the connection on this node.
     pub connection_number: u64,
     pub established: AcceptedConnection<T>,
+    /// Counts the connection against the per-address limit on connections without a session.
     pub handshake_permit: HandshakePermit,
 }
 
+/// The state of one client connection, owned by its task.
 pub struct Connection {
     listener: Arc<ListenerContext>,
     connection_number: u64,
     peername: SocketAddr,
     session: Session,
-    /// The epoch of the granted claim; 0 before that.
+    /// The epoch of the granted claim, or 0 until the claim is granted.
     epoch: Epoch,
-    /// Only there until the client has its session.
+    /// State that is needed only until the session is online.
     connect_state: Option<Box<ConnectState>>,
     authorization: ClientAuthorization,
     framed: FramedTransport,
     mailbox: Arc<Mailbox>,
-    /// Why others want this connection to end.
+    /// Set when another task has requested that this connection close.
     close_request: Option<Box<mailbox::CloseRequest>>,
-    /// Messages that were taken out of the mailbox. Empty between turns.
+    /// Receives the messages taken from the mailbox. Empty between turns.
     mailbox_buffer: VecDeque<Delivery>,
-    /// Only there once the client has published.
+    /// Messages routed in this turn. Allocated at the client's first publish.
     batch: Option<Box<PublishBatch>>,
     publishing: PublishQueue,
     unacknowledged: PendingAcks,
-    /// Only there if the session is persistent.
+    /// The read position in the inbox, if the session is persistent.
     inbox: Option<Box<InboxCursor>>,
+    /// The read position in the event log, if the client subscribes to events or `$SYS`.
     events: Option<Box<EventCursor>>,
     retained: RetainedScanQueue,
     requests: PendingRequests,
-    /// When the timer fires.
+    /// The deadline to which the timer is armed.
     timer_deadline: BootTime,
-    /// What [`Self::wait`] polls first.
+    /// The wake source that [`Self::wait_for_wakeup`] polls first.
     next_wake_source: u8,
-    /// The session's queued messages, as the gauge counts them.
+    /// The session's queue length as last added to the node's gauge.
     reported_queue_len: u32,
 }
 
+/// The part of a connection's state that is freed once its session is online.
 struct ConnectState {
     sockname: SocketAddr,
-    /// When the CONNECT came.
+    /// When the CONNECT was received, for the connect latency histogram.
     connect_received_at: Option<Instant>,
-    /// Limits the connections from one address that have no session yet.
+    /// Held to limit the number of connections per address that have no session yet.
     _handshake_permit: HandshakePermit,
 }
 
-/// What happened. Small, as it is passed on for every message: what is large in it is rare, and boxed.
+/// Why the connection's task woke up. It is moved for every message, so the large and rare variants are boxed.
 enum WakeReason {
     Transport(TransportReady),
-    /// A turn has ended before all packets that had been read were handled.
+    /// The previous turn left packets in the read buffer.
     UndecodedInput,
     Response(Box<ConnectionResponse>),
-    /// A publish that had to wait can go on.
+    /// A publish that was blocked or deferred can continue.
     PublishUnblocked(Box<Unblocked>),
-    /// Publishes of the client were acknowledged.
+    /// Publishes of the client were confirmed, and their acknowledgements are queued.
     PublishesAcknowledged,
     Mailbox,
-    /// There may be stored messages or events for the client.
+    /// The inbox, the event log or a retained scan may have messages for the client.
     StoredMessages,
     Timer,
 }
 
 impl Connection {
-    /// Serves the client until its connection has ended and its session is released.
+    /// Serves the client until the connection is closed and its session is released.
     pub async fn serve(new: Box<NewConnection>) {
         let mut connection = Connection::new(new);
         connection.listener.router.register(connection.connection_number, connection.mailbox.clone());
         let close = connection.run().await;
         let connection_number = connection.connection_number;
         let router = connection.listener.router.clone();
-        // Boxed, so that a connection that lasts reserves no memory for its end.
+        // Boxed, so that a long-lived connection reserves no memory for its shutdown.
         Box::pin(connection.finish(close)).await;
-        // Only now: until then the connection counts, and can be told of a takeover.
+        // Unregister last: until here the connection still counts as open and must be reachable for a takeover.
         router.unregister(connection_number);
     }
 
-    /// The box is freed on return; passed on by `serve`, it would be kept as long as the connection.
+    /// Takes the box by value to free it on return. If `serve` unboxed it, the allocation would live as long as the
+    /// connection.
     #[allow(clippy::boxed_local)]
     fn new(new: Box<NewConnection>) -> Self {
         let NewConnection { listener, connection_number, established, handshake_permit } = *new;
@@ -191,7 +207,11 @@ impl Connection {
             peername,
             session: Session::new(listener.session_config.clone(), accepted_at),
             epoch: Epoch(0),
-            connect_state: Some(Box::new(ConnectState { sockname, connect_received_at: None, _handshake_permit: handshake_permit })),
+            connect_state: Some(Box::new(ConnectState {
+                sockname,
+                connect_received_at: None,
+                _handshake_permit: handshake_permit,
+            })),
             mailbox: Arc::new(Mailbox::new(listener.mailbox_limits).with_certificate(certificate.clone())),
             authorization: ClientAuthorization::new(certificate, host),
             framed: FramedTransport::new(transport, listener.session_config.max_packet_bytes),
@@ -211,7 +231,7 @@ impl Connection {
         }
     }
 
-    /// Runs until the connection closes, or others want it to end.
+    /// Runs turns until the session closes (`Some`) or another task requests the close (`None`).
     async fn run(&mut self) -> Option<Box<SessionClose>> {
         let mut timer = pin!(sleep_until(Instant::now()));
         loop {
@@ -227,17 +247,20 @@ impl Connection {
         }
     }
 
-    /// Handles what happened, does what the session then asks for, and writes what there is to write.
+    /// Runs one turn: handles the wakeup and the buffered input, executes the session's actions, and flushes the
+    /// output.
     fn run_turn(&mut self, wake_reason: WakeReason) -> Option<Box<SessionClose>> {
         let close =
-            self.handle_wakeup(wake_reason).or_else(|| self.handle_actions()).or_else(|| self.handle_input()).or_else(|| {
-                self.send_stored();
-                self.handle_actions()
-            });
+            self.handle_wakeup(wake_reason).or_else(|| self.handle_actions()).or_else(|| self.handle_input()).or_else(
+                || {
+                    self.send_stored();
+                    self.handle_actions()
+                },
+            );
         self.flush_batch();
         self.commit_acks();
-        // A client that is sent to another node connects again as soon as it is told. Its session is released before
-        // that.
+        // A redirected client reconnects as soon as it gets the DISCONNECT, so that is flushed only after the session
+        // is released.
         if close.as_ref().is_none_or(|close| close.reason != DisconnectReason::GoAway)
             && let Some(congested) = self.framed.flush(self.listener.write_buffer_bytes)
         {
@@ -260,7 +283,10 @@ impl Connection {
             }
             WakeReason::Transport(TransportReady::Readable(Err(_))) => self.on_end_of_stream(EndOfStream::Closed),
             WakeReason::Transport(TransportReady::Writable(Err(_))) => self.framed.mark_write_failed(),
-            WakeReason::Transport(TransportReady::Writable(Ok(()))) | WakeReason::UndecodedInput | WakeReason::StoredMessages | WakeReason::PublishesAcknowledged => {}
+            WakeReason::Transport(TransportReady::Writable(Ok(())))
+            | WakeReason::UndecodedInput
+            | WakeReason::StoredMessages
+            | WakeReason::PublishesAcknowledged => {}
             WakeReason::Response(response) => return self.on_response(*response),
             WakeReason::PublishUnblocked(resume) => self.resume(*resume),
             WakeReason::Mailbox => return self.process_mailbox(),
@@ -275,7 +301,7 @@ impl Connection {
         None
     }
 
-    /// Hands the session the packets that were read, as long as it takes them.
+    /// Decodes buffered packets and passes them to the session for as long as it accepts them.
     fn handle_input(&mut self) -> Option<Box<SessionClose>> {
         let now = if self.framed.has_undecoded() { boottime() } else { return None };
         for _ in 0..MAX_PACKETS_PER_TURN {
@@ -305,8 +331,8 @@ impl Connection {
             && !self.framed.has_too_many_unsent_replies()
     }
 
-    /// A packet that changes who gets the publishes before it, or ends the connection, waits until these have been
-    /// routed.
+    /// Passes a packet to the session. SUBSCRIBE, UNSUBSCRIBE and DISCONNECT wait behind deferred publishes, because
+    /// they would change who receives those, or close the connection.
     fn handle_packet(&mut self, packet: Packet, now: BootTime) {
         let must_defer = self.publishing.has_deferred()
             && matches!(packet, Packet::Subscribe(_) | Packet::Unsubscribe(_) | Packet::Disconnect(_));
@@ -317,8 +343,7 @@ impl Connection {
         }
     }
 
-    /// A PUBLISH that is too large is skipped where `listeners.NAME.oversize` is `drop`. Anything else ends the
-    /// connection.
+    /// Skips an oversized PUBLISH if `listeners.NAME.oversize` is `drop`. Any other decode error closes the connection.
     fn handle_decode_error(&mut self, error: DecodeError, now: BootTime) {
         let is_dropped = matches!(error, DecodeError::PacketTooLarge { .. })
             && self.listener.drops_oversized
@@ -330,13 +355,13 @@ impl Connection {
             }
             Ok(None) => {}
             Err(error) => {
-                tracing::debug!(peername = %self.peername, %error, "a malformed packet");
+                tracing::debug!(peername = %self.peername, %error, "received malformed packet");
                 self.session.handle_decode_error(&error, self.framed.version());
             }
         }
     }
 
-    /// The stream has ended. Everything that the client sent before that is handled first.
+    /// Handles the end of the client's stream, after all input that preceded it.
     fn on_end_of_stream(&mut self, end: EndOfStream) {
         if self.publishing.has_deferred() {
             self.defer(DeferredInput::EndOfStream(end));
@@ -352,7 +377,7 @@ impl Connection {
         }
     }
 
-    /// Does everything that the session asks for, until there is no more or the connection is to close.
+    /// Executes the session's pending actions. Returns `Some` when the session closes.
     fn handle_actions(&mut self) -> Option<Box<SessionClose>> {
         while let Some(action) = self.session.poll_action() {
             match action {
@@ -370,7 +395,9 @@ impl Connection {
                 }
                 SessionAction::Settled(id) => self.on_settled(id),
                 SessionAction::Claim(request) => self.handle_connect(request),
-                SessionAction::Authenticate { data, is_reauthentication } => self.continue_authentication(&data, is_reauthentication),
+                SessionAction::Authenticate { data, is_reauthentication } => {
+                    self.continue_authentication(&data, is_reauthentication)
+                }
                 SessionAction::Subscribe(request) => self.handle_subscribe(*request),
                 SessionAction::Unsubscribe(request) => self.handle_unsubscribe(*request),
                 SessionAction::Dropped { reason, .. } => self.count_drop(reason),
@@ -380,6 +407,7 @@ impl Connection {
         None
     }
 
+    /// Dispatches the response to an asynchronous request of this connection.
     fn on_response(&mut self, response: ConnectionResponse) -> Option<Box<SessionClose>> {
         match response {
             ConnectionResponse::ReadinessWaitEnded(request) => self.on_readiness_wait_ended(request),
@@ -389,13 +417,17 @@ impl Connection {
             ConnectionResponse::Claimed(claimed) => self.on_claim_response(claimed),
             ConnectionResponse::Subscribed(asked, result) => self.on_subscribed(*asked, result),
             ConnectionResponse::SubscriptionsRevoked(Ok(_)) => {}
-            // It is tried again when the session is resumed.
-            ConnectionResponse::SubscriptionsRevoked(Err(error)) => tracing::warn!(%error, "a subscription that is not allowed may go on"),
-            ConnectionResponse::Unsubscribed(packet_id, filters, result) => self.on_unsubscribed(packet_id, &filters, result),
+            // The removal is retried when the session is resumed.
+            ConnectionResponse::SubscriptionsRevoked(Err(error)) => {
+                tracing::warn!(%error, "a subscription that is not allowed may go on")
+            }
+            ConnectionResponse::Unsubscribed(packet_id, filters, result) => {
+                self.on_unsubscribed(packet_id, &filters, result)
+            }
             ConnectionResponse::AcksCommitted(received, result) => self.on_acks_committed(received, result),
             ConnectionResponse::PubRelCommitted(id, Ok(())) => self.session.send_pubcomp(id),
-            // The client repeats its PUBREL on its next connection.
-            ConnectionResponse::PubRelCommitted(_, Err(error)) => tracing::debug!(%error, "a PUBREL was not recorded"),
+            // The client resends its PUBREL on its next connection.
+            ConnectionResponse::PubRelCommitted(_, Err(error)) => tracing::debug!(%error, "failed to commit PUBREL"),
             ConnectionResponse::RetainedPage(query, page) => self.on_retained_page(*query, page),
             ConnectionResponse::RetainedEnqueued => self.retained.on_page_delivered(),
             ConnectionResponse::GatewayReply(reply) => self.send_direct(reply.0.into(), reply.1, QoS::AtMostOnce),
@@ -410,7 +442,7 @@ impl Connection {
         }
     }
 
-    /// The address on this node that the client has connected to; empty once it has its session.
+    /// Returns the local address that the client connected to, or an empty string once the session is online.
     fn sockname(&self) -> String {
         self.connect_state.as_ref().map(|connect_state| connect_state.sockname.to_string()).unwrap_or_default()
     }
@@ -423,6 +455,7 @@ impl Connection {
         }
     }
 
+    /// Frees empty buffers and queues, so that an idle connection stays small.
     fn trim(&mut self) {
         self.requests.trim();
         self.framed.trim();

@@ -1,4 +1,4 @@
-//! Lifecycle events as JSON objects, as they are on `$events/…` and over HTTP.
+//! The JSON format of lifecycle events, as published on `$events/…` and returned by the HTTP API.
 
 use std::io;
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use rollcall_cluster::feed::RecordedEvent;
 use rollcall_config::EventNodeFormat;
 use rollcall_proto::ids::Seq;
 use rollcall_proto::schema::roster::{
-    CertificateEvent, CertificateStep, ClientChange, ConnectedEvent, DisconnectedEvent, LifecycleEvent, Reason, Subscription, lifecycle_event,
+    CertificateEvent, CertificateStep, ClientChange, ConnectedEvent, DisconnectedEvent, LifecycleEvent, Reason,
+    Subscription, lifecycle_event,
 };
 use serde::Serialize;
 use serde_json::Value;
@@ -17,7 +18,7 @@ use serde_json::Value;
 /// The `detail` of a disconnect whose cause is a block rule for the client's address.
 pub const ADDRESS_BLOCKED: &str = "address blocked";
 
-/// The topic an event is published on.
+/// Returns the topic on which an event is published.
 pub fn topic(event: &LifecycleEvent) -> &'static str {
     match &event.body {
         Some(lifecycle_event::Body::Connected(_)) => "$events/client_connected",
@@ -36,7 +37,7 @@ pub fn topic(event: &LifecycleEvent) -> &'static str {
     }
 }
 
-/// The value of its field `event`.
+/// Returns the value of the event's `event` field, such as `client.connected`.
 pub fn name(event: &LifecycleEvent) -> &'static str {
     match &event.body {
         Some(lifecycle_event::Body::Connected(_)) => "client.connected",
@@ -55,7 +56,8 @@ pub fn name(event: &LifecycleEvent) -> &'static str {
     }
 }
 
-/// The client or certificate that an event is about. Events about the same one have to stay in order.
+/// Returns the client id, client name or certificate serial number that an event concerns. Events with the same key
+/// must stay in order.
 pub fn ordering_key(event: &LifecycleEvent) -> &str {
     match &event.body {
         Some(lifecycle_event::Body::Certificate(certificate)) => &certificate.sn,
@@ -64,30 +66,31 @@ pub fn ordering_key(event: &LifecycleEvent) -> &str {
     }
 }
 
-/// Reads events from the log, on a thread of its own because old ones are on disk.
+/// Reads up to `limit` events after sequence number `after`. It runs on a blocking thread, because old events are on
+/// disk.
 ///
 /// # Errors
-/// If the disk fails or a record on it is damaged.
+/// Returns an error if the disk fails or a record is corrupt.
 pub async fn read(cluster: &Cluster, after: u64, limit: usize) -> io::Result<Vec<Arc<RecordedEvent>>> {
     let feed = cluster.clone();
     let read = tokio::task::spawn_blocking(move || feed.events().read(Seq(after), limit)).await;
     read.unwrap_or_else(|cause| Err(io::Error::other(cause)))
 }
 
-/// The event as JSON. `node`: what its field `node` contains.
+/// Serializes an event as JSON. `node` selects whether the `node` field has the node's name or its address.
 pub fn render(event: &LifecycleEvent, node: EventNodeFormat) -> Bytes {
     let mut out = Vec::with_capacity(320);
-    // Writing strings and numbers into memory cannot fail.
+    // Serializing strings and numbers into a `Vec` cannot fail.
     let _ = serde_json::to_writer(&mut out, &EventJson::new(event, node));
     Bytes::from(out)
 }
 
-/// The shapes of events. The first fields are those that consumers of other brokers know; `seq`, `epoch` and others
-/// follow.
+/// A lifecycle event. Its first fields match the events of other brokers; `seq`, `epoch` and other extensions follow.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
-#[schema(as = Shape)] pub enum EventJson<'a> {
+#[schema(as = Shape)]
+pub enum EventJson<'a> {
     Connected(ConnectedEventJson<'a>),
     Disconnected(DisconnectedEventJson<'a>),
     Subscription(SubscriptionEventJson<'a>),
@@ -96,33 +99,38 @@ pub fn render(event: &LifecycleEvent, node: EventNodeFormat) -> Bytes {
     Unknown(UnknownEventJson<'a>),
 }
 
+/// A client has connected.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = ConnectedShape)] pub struct ConnectedEventJson<'a> {
+#[schema(as = ConnectedShape)]
+pub struct ConnectedEventJson<'a> {
     clientid: &'a str,
     clean_start: bool,
-    /// Milliseconds since 1970, like all times in events.
+    /// Milliseconds since the Unix epoch, like all timestamps in events.
     connected_at: u64,
     event: &'static str,
-    /// Seconds.
+    /// The keep alive, in seconds.
     keepalive: u32,
     node: &'a str,
-    /// 3, 4 or 5.
+    /// The MQTT protocol level: 3, 4 or 5.
     proto_ver: u32,
     timestamp: u64,
-    /// Empty when the client gave none.
+    /// Empty if the client sent no username.
     username: &'a str,
-    /// The number of the event. All events of the cluster are numbered without gaps.
+    /// The sequence number of the event. The cluster numbers all its events without gaps.
     seq: u64,
-    /// Counts the connections of one client id; the same in the connected and the disconnected event of a connection.
+    /// Increases with each connection of a client id. The connected and disconnected events of one connection have the
+    /// same epoch.
     epoch: u64,
     peername: &'a str,
     sockname: &'a str,
 }
 
+/// A client has disconnected, or its connection was refused.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = DisconnectedShape)] pub struct DisconnectedEventJson<'a> {
+#[schema(as = DisconnectedShape)]
+pub struct DisconnectedEventJson<'a> {
     clientid: &'a str,
     event: &'static str,
     disconnected_at: u64,
@@ -132,19 +140,21 @@ pub fn render(event: &LifecycleEvent, node: EventNodeFormat) -> Bytes {
     peername: &'a str,
     sockname: &'a str,
     seq: u64,
-    /// 0 for a connection that was refused.
+    /// The epoch of the connection, or 0 if it was refused.
     epoch: u64,
     #[serde(skip_serializing_if = "str::is_empty")]
     detail: &'a str,
 }
 
+/// A client has subscribed or unsubscribed.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = SubscriptionShape)] pub struct SubscriptionEventJson<'a> {
+#[schema(as = SubscriptionShape)]
+pub struct SubscriptionEventJson<'a> {
     clientid: &'a str,
     event: &'static str,
     node: &'a str,
-    /// Address and port.
+    /// The client's IP address and port.
     peerhost: &'a str,
     qos: u32,
     timestamp: u64,
@@ -154,26 +164,28 @@ pub fn render(event: &LifecycleEvent, node: EventNodeFormat) -> Bytes {
     epoch: u64,
 }
 
-/// Serial numbers are in lowercase hexadecimal.
+/// A device certificate was registered, changed or rejected. Serial numbers are in lowercase hexadecimal.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
-#[schema(as = CertificateShape)] pub struct CertificateEventJson<'a> {
+#[schema(as = CertificateShape)]
+pub struct CertificateEventJson<'a> {
     event: &'static str,
     timestamp: u64,
     node: &'a str,
-    /// The address of the device; empty if an operator has entered or changed the certificate.
+    /// The device's address, or empty if an operator added or changed the certificate.
     peer_name: &'a str,
-    /// The serial number of the authority that has issued it.
+    /// The serial number of the issuing certificate authority.
     ca_sn: &'a str,
     sn: &'a str,
     common_name: &'a str,
-    /// pending_activation, active, inactive or revoked. Unknown and expired certificates are inactive, too.
+    /// One of `pending_activation`, `active`, `inactive` and `revoked`. Unknown and expired certificates are
+    /// `inactive`.
     status: &'a str,
     /// The serial numbers of the whole chain, separated by commas, beginning with the device's.
     certificate_chain_sn: &'a str,
     seq: u64,
-    /// The reason for the status, if there is more to say.
+    /// Further explanation of the status, if there is any.
     #[serde(skip_serializing_if = "str::is_empty")]
     detail: &'a str,
 }
@@ -181,12 +193,13 @@ pub fn render(event: &LifecycleEvent, node: EventNodeFormat) -> Bytes {
 /// A client in the registry was created, changed or removed.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = ClientShape)] pub struct ClientEventJson<'a> {
+#[schema(as = ClientShape)]
+pub struct ClientEventJson<'a> {
     event: &'static str,
     timestamp: u64,
     node: &'a str,
     name: &'a str,
-    /// Enabled or Disabled.
+    /// `Enabled` or `Disabled`.
     state: &'a str,
     #[cfg_attr(feature = "openapi", schema(value_type = Object))]
     attributes: Value,
@@ -195,10 +208,11 @@ pub fn render(event: &LifecycleEvent, node: EventNodeFormat) -> Bytes {
     seq: u64,
 }
 
-/// An event that only a newer version of the program knows.
+/// An event of a type that was added in a newer version of Rollcall.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = UnknownShape)] pub struct UnknownEventJson<'a> {
+#[schema(as = UnknownShape)]
+pub struct UnknownEventJson<'a> {
     clientid: &'a str,
     event: &'static str,
     node: &'a str,
@@ -208,6 +222,7 @@ pub fn render(event: &LifecycleEvent, node: EventNodeFormat) -> Bytes {
 }
 
 impl<'a> EventJson<'a> {
+    /// Builds the JSON view of an event. `node` selects whether the `node` field has the node's name or its address.
     pub fn new(event: &'a LifecycleEvent, node: EventNodeFormat) -> Self {
         let node = match node {
             EventNodeFormat::Address => event.node_address.as_str(),
@@ -215,11 +230,15 @@ impl<'a> EventJson<'a> {
         };
         match &event.body {
             Some(lifecycle_event::Body::Connected(body)) => EventJson::Connected(connected_json(event, node, body)),
-            Some(lifecycle_event::Body::Disconnected(body)) => EventJson::Disconnected(disconnected_json(event, node, body)),
+            Some(lifecycle_event::Body::Disconnected(body)) => {
+                EventJson::Disconnected(disconnected_json(event, node, body))
+            }
             Some(lifecycle_event::Body::Subscribed(body) | lifecycle_event::Body::Unsubscribed(body)) => {
                 EventJson::Subscription(subscription_json(event, node, body))
             }
-            Some(lifecycle_event::Body::Certificate(body)) => EventJson::Certificate(certificate_json(event, node, body)),
+            Some(lifecycle_event::Body::Certificate(body)) => {
+                EventJson::Certificate(certificate_json(event, node, body))
+            }
             Some(lifecycle_event::Body::Client(body)) => EventJson::Client(client_json(event, node, body)),
             None => EventJson::Unknown(UnknownEventJson {
                 clientid: &event.client_id,
@@ -251,7 +270,11 @@ fn connected_json<'a>(event: &'a LifecycleEvent, node: &'a str, body: &'a Connec
     }
 }
 
-fn disconnected_json<'a>(event: &'a LifecycleEvent, node: &'a str, body: &'a DisconnectedEvent) -> DisconnectedEventJson<'a> {
+fn disconnected_json<'a>(
+    event: &'a LifecycleEvent,
+    node: &'a str,
+    body: &'a DisconnectedEvent,
+) -> DisconnectedEventJson<'a> {
     DisconnectedEventJson {
         clientid: &event.client_id,
         event: name(event),
@@ -267,7 +290,11 @@ fn disconnected_json<'a>(event: &'a LifecycleEvent, node: &'a str, body: &'a Dis
     }
 }
 
-fn subscription_json<'a>(event: &'a LifecycleEvent, node: &'a str, body: &'a Subscription) -> SubscriptionEventJson<'a> {
+fn subscription_json<'a>(
+    event: &'a LifecycleEvent,
+    node: &'a str,
+    body: &'a Subscription,
+) -> SubscriptionEventJson<'a> {
     SubscriptionEventJson {
         clientid: &event.client_id,
         event: name(event),
@@ -281,7 +308,11 @@ fn subscription_json<'a>(event: &'a LifecycleEvent, node: &'a str, body: &'a Sub
     }
 }
 
-fn certificate_json<'a>(event: &'a LifecycleEvent, node: &'a str, body: &'a CertificateEvent) -> CertificateEventJson<'a> {
+fn certificate_json<'a>(
+    event: &'a LifecycleEvent,
+    node: &'a str,
+    body: &'a CertificateEvent,
+) -> CertificateEventJson<'a> {
     CertificateEventJson {
         event: name(event),
         timestamp: event.time_ms,
@@ -311,12 +342,12 @@ fn client_json<'a>(event: &'a LifecycleEvent, node: &'a str, body: &'a ClientCha
     }
 }
 
-/// A client's attributes, as the operator has entered them.
+/// Parses the attributes of a registered client. Invalid JSON gives an empty object.
 pub fn attributes(client: &ClientChange) -> Value {
     serde_json::from_str(&client.attributes).unwrap_or_else(|_| Value::Object(serde_json::Map::new()))
 }
 
-/// The name of a reason in events and metrics.
+/// Returns the name of a disconnect reason as it appears in events and metrics.
 pub fn reason_name(reason: Reason) -> &'static str {
     match reason {
         Reason::Normal => "normal",
@@ -366,7 +397,8 @@ mod tests {
     #[test]
     fn connected_event_has_compatible_fields_first_then_extensions() {
         let sockname = "10.0.0.1:1883".into();
-        let body = ConnectedEvent { clean_start: true, keep_alive_secs: 60, protocol_level: 5, sockname, device: false };
+        let body =
+            ConnectedEvent { clean_start: true, keep_alive_secs: 60, protocol_level: 5, sockname, device: false };
         let mut event = event(lifecycle_event::Body::Connected(body));
         assert_eq!(topic(&event), "$events/client_connected");
         assert_eq!(

@@ -1,12 +1,12 @@
-//! The MQTT server of one node. It knows no cloud, sink or HTTP API: those are added through [`plugin`].
+//! The MQTT server of one node. Clouds, sinks and the HTTP API are not part of it: they attach through [`plugin`].
 //!
-//! The modules from top to bottom; each uses only those below it:
+//! Each module uses only those listed below it:
 //!
-//! - [`node`]: one node, from its start to the end of its drain
-//! - [`connection`] and [`plugin`]: one client, and the hooks that other crates have into it
+//! - [`node`]: the lifecycle of a node, from startup to drain
+//! - [`connection`] and [`plugin`]: one client's connection, and the hooks that other crates have into it
 //! - [`events`] and [`system_topics`]: the messages on `$events/…` and `$SYS/…`
-//! - [`router`]: who gets a publish
-//! - [`listener`]: everything before MQTT: sockets, the PROXY protocol, TLS, WebSocket
+//! - [`router`]: routing of publishes to subscribers, other nodes and inboxes
+//! - [`listener`]: the layers below MQTT: sockets, the PROXY protocol, TLS and WebSocket
 
 pub mod connection;
 pub mod events;

@@ -1,4 +1,4 @@
-//! Everything before MQTT: sockets, the PROXY protocol, TLS and WebSocket.
+//! The layers below MQTT: sockets, the PROXY protocol, TLS and WebSocket.
 
 pub mod handshake;
 pub mod socket;

@@ -1,4 +1,4 @@
-//! One node of the broker: the cluster, the router and the listeners, from start to the end of its drain.
+//! A broker node: its cluster member, router and listeners, from startup to the end of its drain.
 
 mod acceptor;
 mod settings;
@@ -12,8 +12,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytestring::ByteString;
 use rollcall_access::refusal_events::RefusalReporter;
-use rollcall_access::{ListenerAccessControl, AuthenticationBackends, AccessDirectory, quota};
-use rollcall_cluster::{Cluster, SubscriptionLimits, ClusterError};
+use rollcall_access::{AccessDirectory, AuthenticationBackends, ListenerAccessControl, quota};
+use rollcall_cluster::{Cluster, ClusterError, SubscriptionLimits};
 use rollcall_config::{self as config, Config, ListenerSection};
 use rollcall_proto::schema::roster::NodeState;
 use rollcall_telemetry::meters::BrokerMeters;
@@ -35,17 +35,17 @@ pub use rollcall_cluster::NodeFailure;
 use settings::session_config;
 pub use start::{JoinedNode, NodeStartError, check_files};
 
-/// A node that accepts MQTT connections. It is started through [`JoinedNode`].
+/// A running node that accepts MQTT connections. It is created by [`JoinedNode::listen`].
 pub struct BrokerNode {
     pub cluster: Cluster,
     pub router: Arc<Router>,
     pub directory: Arc<AccessDirectory>,
     meters: Arc<BrokerMeters>,
-    /// By the listener's name.
+    /// The current settings of each listener, by its name.
     listeners: BTreeMap<String, Arc<ArcSwap<ListenerSettings>>>,
     /// The bound address of each listener, by its name.
     pub addresses: BTreeMap<String, SocketAddr>,
-    /// Becomes true when no more connections are accepted.
+    /// Set to `true` to stop the listeners.
     stop_accepting: watch::Sender<bool>,
     drain_config: Arc<ArcSwap<config::DrainSection>>,
     system_topics: Arc<SystemTopics>,
@@ -54,13 +54,14 @@ pub struct BrokerNode {
     plugins: Plugins,
 }
 
-/// In this part of a drain's time all clients are told to go. The rest is for the last of them to leave.
+/// The fraction of the drain timeout within which all clients are redirected. The rest is left for the last ones to
+/// disconnect.
 const GO_AWAY_TIME_FRACTION: f32 = 0.8;
-/// How often a drain checks whether the last connection has ended.
+/// How often a drain checks for remaining connections and for the loss of the quorum.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl BrokerNode {
-    /// `quotas` are those of the node.
+    /// Builds the settings of one listener. `quotas` are the node-wide rate limits.
     fn listener_settings(
         &self,
         handshake: ListenerHandshake,
@@ -92,7 +93,10 @@ impl BrokerNode {
             refusals: self.refusals.clone(),
             meters: self.meters.clone(),
             session_config: Arc::new(session),
-            mailbox_limits: MailboxLimits { max_messages: config.inbox.max_messages, max_bytes: config.inbox.max_bytes as usize },
+            mailbox_limits: MailboxLimits {
+                max_messages: config.inbox.max_messages,
+                max_bytes: config.inbox.max_bytes as usize,
+            },
             write_buffer_bytes: config.session.write_buffer as usize,
             event_node: config.events.node_format,
             system_topics: self.system_topics.clone(),
@@ -109,7 +113,7 @@ impl BrokerNode {
         ListenerSettings { max_connections: listener.max_connections, handshake, context: Arc::new(context) }
     }
 
-    /// The certificates of the listeners, by their names.
+    /// Returns the name and TLS identity of each encrypted listener.
     pub fn certificates(&self) -> Vec<(String, Arc<TlsIdentity>)> {
         let identity_of = |(name, settings): (&String, &Arc<ArcSwap<ListenerSettings>>)| {
             Some((name.clone(), settings.load().handshake.identity()?.clone()))
@@ -117,8 +121,7 @@ impl BrokerNode {
         self.listeners.iter().filter_map(identity_of).collect()
     }
 
-    /// Applies what may change in the configuration while the node runs. Connections keep the settings that they began
-    /// with.
+    /// Applies the settings that can change at run time. Existing connections keep the settings that they started with.
     pub fn apply_config(&self, config: &Config) {
         self.drain_config.store(Arc::new(config.drain.clone()));
         self.refusals.set_rate(&config.events);
@@ -130,8 +133,8 @@ impl BrokerNode {
         }
     }
 
-    /// Stops gracefully. The node hands over its leadership, accepts no more connections, tells each client where to
-    /// go, and leaves the cluster. Connections that are left at `drain.timeout` are closed when the process ends.
+    /// Shuts the node down gracefully: transfers its leadership, stops accepting connections, redirects its clients,
+    /// and leaves the cluster. Connections that remain after `drain.timeout` are closed when the process exits.
     pub async fn drain(&self) {
         let deadline = Instant::now() + self.drain_config.load().timeout;
         self.report_drain_step(self.cluster.begin_drain()).await;
@@ -143,8 +146,8 @@ impl BrokerNode {
         tracing::info!(left = self.router.connection_count(), "drained");
     }
 
-    /// Waits until all clients have gone. Without a majority their sessions cannot be released, but each of them has
-    /// been told to go.
+    /// Waits until all connections are closed. Without a quorum their sessions cannot be released, so it then waits
+    /// only until every client has been redirected.
     async fn wait_for_clients_to_leave(&self) {
         let all_closed = async {
             while self.router.connection_count() > 0 {
@@ -163,19 +166,19 @@ impl BrokerNode {
         }
     }
 
-    /// Reports a step of the drain to the cluster, and waits for that only while there is a majority: when all nodes
-    /// stop at once, nobody answers the last ones.
+    /// Reports a drain step to the cluster, but stops waiting if the quorum is lost. When all nodes stop together, the
+    /// last ones get no response.
     async fn report_drain_step(&self, reporting: impl Future<Output = Result<(), ClusterError>>) {
         tokio::select! {
             reported = reporting => if let Err(error) = reported {
-                tracing::warn!(%error, "the cluster does not know of a step of this drain");
+                tracing::warn!(%error, "failed to report drain progress to the cluster");
             },
-            () = self.wait_for_quorum_loss() => tracing::warn!("no majority is left to tell of this drain: stopping without it"),
+            () = self.wait_for_quorum_loss() => tracing::warn!("quorum lost, draining without reporting to the cluster"),
         }
     }
 
-    /// Sends all clients to other nodes, `drain.rate` of them per second, or more if the time would be too short. 0
-    /// sends all at once.
+    /// Redirects all clients to other nodes at `drain.rate` per second, or faster if that would miss the deadline. A
+    /// rate of 0 is unlimited.
     async fn redirect_all_clients(&self, deadline: Instant) {
         let mailboxes = self.router.mailboxes();
         let others = self.other_node_addresses();
@@ -185,10 +188,11 @@ impl BrokerNode {
             0 => 0,
             rate => rate.max(min_rate),
         };
-        tracing::info!(connections = mailboxes.len(), rate, "sending clients away");
+        tracing::info!(connections = mailboxes.len(), rate, "redirecting clients to other nodes");
         redirect_clients(&mailboxes, others.into_iter().cycle(), rate).await;
     }
 
+    /// Returns the MQTT addresses of the other nodes that are up and not leaving.
     fn other_node_addresses(&self) -> Vec<ByteString> {
         let roster = self.cluster.roster();
         roster

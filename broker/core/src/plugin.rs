@@ -1,6 +1,6 @@
-//! The traits by which clouds and bridges change what a connection does.
+//! The extension traits through which clouds and bridges customize connections.
 //!
-//! Except for [`HttpHandler::serve`], every method runs on a connection's task between two packets. None may block.
+//! Except for [`HttpHandler::serve`], every method runs on a connection's task between two packets, and must not block.
 
 use std::sync::Arc;
 
@@ -17,10 +17,10 @@ use tokio::sync::oneshot;
 use crate::connection::{ClientHandle, NewConnection};
 use crate::listener::transport::LayeredStream;
 
-/// Everything that is added to a node. The default is a plain MQTT broker.
+/// The extensions installed on a node. The default is a plain MQTT broker.
 #[derive(Clone, Default)]
 pub struct Plugins {
-    /// For all listeners. A dialect can add to them.
+    /// The authenticators and authorizer for all listeners. A dialect can change them for its own listeners.
     pub access: AccessPlugins,
     /// The implementation for each value of `listeners.NAME.dialect`. A listener without one speaks standard MQTT.
     pub dialects: Vec<(config::ListenerDialect, Arc<dyn Dialect>)>,
@@ -34,37 +34,39 @@ impl Plugins {
     }
 }
 
-/// How the clients of one cloud's MQTT service differ from the standard. The default of each method is standard MQTT.
+/// The ways in which one cloud's MQTT service differs from the standard. The default of each method is standard MQTT.
 pub trait Dialect: Send + Sync + 'static {
-    /// Adjusts a listener's protocol rules and access control. Called at the start, and after each reload.
+    /// Adjusts a listener's protocol rules and access control. It is called at startup and after each configuration
+    /// reload.
     fn configure(&self, _listener: &ListenerSection, _session: &mut SessionConfig, _access: &mut AccessPlugins) {}
 
-    /// Serves the POST requests that arrive at the port of a WebSocket listener. Without a handler they are refused.
+    /// Returns the handler for POST requests on the port of a WebSocket listener. Without one, they are refused.
     fn http_handler(&self) -> Option<&dyn HttpHandler> {
         None
     }
 
-    /// Filters that a device is subscribed to before its CONNACK, as by [`ClientHandle::subscribe_then_send`].
+    /// Returns the filters to which a device is subscribed before its CONNACK, with the same options as in
+    /// [`ClientHandle::subscribe_then_send`].
     fn initial_subscriptions(&self, _device: &dyn DeviceIdentity, _request: &ConnectRequest) -> Option<Vec<String>> {
         None
     }
 
-    /// The device has got its session, and its CONNACK is queued.
+    /// Called when a device's session is online and its CONNACK is queued.
     fn on_device_connected(&self, _device: &dyn DeviceIdentity) {}
 
-    /// Sees each publish of a client that is authorized, in order, before it is retained or routed.
+    /// Called for each authorized publish of a client, in order, before it is retained or routed.
     fn on_publish(&self, _client: ClientHandle<'_>, _message: &Arc<Message>) -> PublishAction {
         PublishAction::Route
     }
 
-    /// Sees each publish that the client may not make, before it is dropped.
+    /// Called for each unauthorized publish, before it is dropped.
     fn on_forbidden_publish(&self, _client: ClientHandle<'_>, _message: &Message) {}
 
-    /// A change in the registry may concern the client. Its rights are checked again after this.
+    /// Called when a registry change may affect the client, before its permissions are checked again.
     fn on_registry_changed(&self, _client: ClientHandle<'_>) {}
 
-    /// The client id of the only recipient of a message on this topic. Such a message ignores subscriptions, and is never
-    /// retained. It may be called several times for one message.
+    /// Returns the client id of the only recipient if `topic` addresses a direct message. Such a message ignores
+    /// subscriptions and is never retained. This may be called several times for one message.
     fn direct_recipient<'a>(&self, _topic: &'a str) -> Option<&'a str> {
         None
     }
@@ -72,37 +74,40 @@ pub trait Dialect: Send + Sync + 'static {
 
 /// What happens to a publish after [`Dialect::on_publish`].
 pub enum PublishAction {
+    /// Route the message normally.
     Route,
-    /// It is routed and acknowledged once the sender was used or dropped, and the client's later publishes wait behind it.
-    /// A retained message waits for its own commit instead.
+    /// Route and acknowledge the message once the channel's sender is used or dropped. The client's later publishes
+    /// wait behind it. A retained message waits for its own commit instead.
     RouteAfter(oneshot::Receiver<()>),
-    /// It is acknowledged, and no subscriber gets it.
+    /// Acknowledge the message without routing it.
     Consume,
 }
 
 /// Serves HTTP on the port of an MQTT listener.
 pub trait HttpHandler: Send + Sync {
-    /// Serves one connection, whose first request is still unread. It counts against the listener's `max_connections` until
-    /// the future ends.
+    /// Serves one connection, whose first request is still unread. It counts against the listener's `max_connections`
+    /// until the future completes.
     fn serve(&self, connection: NewConnection<Box<dyn LayeredStream>>) -> BoxFuture<'static, ()>;
 }
 
-/// Keeps messages from circulating between brokers that are bridged to each other. It applies to all listeners.
+/// Prevents messages from looping between bridged brokers. It applies to all listeners.
 pub trait LoopDetector: Send + Sync + 'static {
-    /// A user property for the CONNACK, by which a bridge recognizes this cluster.
+    /// Returns a user property for the CONNACK by which a bridge can identify this cluster.
     fn connack_property(&self, request: &ConnectRequest) -> Option<(ByteString, ByteString)>;
 
-    /// Whether the message has been in this cluster before. If so, it is acknowledged and dropped. Only called for messages
-    /// with MQTT 5 properties.
+    /// Returns whether the message has already passed through this cluster, in which case it is acknowledged and
+    /// dropped. It is called only for messages with MQTT 5 properties.
     fn has_looped(&self, message: &Message) -> bool;
 }
 
-/// A second message for some lifecycle events, besides the one on `$events/…`.
+/// Produces a second message for some lifecycle events, in addition to the one on `$events/…`.
 ///
-/// Each node renders it from the event log for its own subscribers, so both methods must depend on the event alone.
+/// Each node renders it from the event log for its own subscribers, so both methods must depend only on the event.
 pub trait StatusFormat: Send + Sync + 'static {
-    /// `None` if the event has no status message. The topic must be below one of [`rollcall_proto::topic::EVENTS`].
+    /// Returns the topic of the event's status message, or `None` if it has none. The topic must be below one of
+    /// [`rollcall_proto::topic::EVENT_TOPIC_ROOTS`].
     fn topic(&self, event: &LifecycleEvent) -> Option<String>;
 
+    /// Returns the payload of the status message for an event that has a [topic](Self::topic).
     fn payload(&self, event: &LifecycleEvent) -> Bytes;
 }

@@ -1,17 +1,19 @@
-//! Takes each publish to the connections of this node, to the other nodes, and into the inboxes of persistent sessions.
+//! Routes each publish to local connections, to other nodes, and to the inboxes of persistent sessions.
+//!
+//! Matching uses this node's copy of the roster, which is valid while the node holds a route lease.
 
 mod batch;
 mod destinations;
 mod direct;
 pub mod drain;
-pub mod mailbox;
-mod topic_routes;
-mod observer;
 pub mod internal_session;
+pub mod mailbox;
+mod observer;
 pub mod recordings;
 mod redeliver;
 mod routed;
 mod shared;
+mod topic_routes;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicIsize, Ordering};
@@ -22,7 +24,7 @@ use bytestring::ByteString;
 use dashmap::DashMap;
 use rollcall_access::{AccessChanges, AccessDirectory};
 use rollcall_cluster::Cluster;
-use rollcall_cluster::forward::{NodeLink, LinkMessage};
+use rollcall_cluster::forward::{LinkMessage, NodeLink};
 use rollcall_config as config;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
@@ -32,23 +34,24 @@ use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_telemetry::probe::ArrivalPath;
 
 use crate::router::mailbox::Mailbox;
-pub use batch::PublishBatch;
 use batch::BatchLinks;
+pub use batch::PublishBatch;
 use destinations::{ClientDestination, PublishDestinations};
-use topic_routes::TopicRoutes;
 use recordings::PacketRecordings;
 use rollcall_proto::ids::{Epoch, GroupId};
 use routed::PendingConfirmation;
 pub use routed::{Backpressure, RoutedPublish};
 use shared::SharedSubscriptionGroup;
+use topic_routes::TopicRoutes;
 
-/// Topics whose matches are cached. When there are more, the cache is emptied.
+/// The maximum number of topics in the route cache.
 const MAX_CACHED_TOPICS: usize = 65_536;
-/// The same limit in bytes: a topic may be long, and may have many subscribers.
+/// The maximum size of the route cache. The count alone is not enough, because a topic can be long and have many
+/// subscribers.
 const MAX_CACHE_BYTES: usize = 64 << 20;
 
-/// A QoS 2 publish of a persistent session. The session's own shard receives it, once for each packet id, and hands it
-/// on to the others.
+/// Identifies a QoS 2 publish of a persistent session. The session's own shard accepts it once per packet id, and then
+/// hands it off to the subscribers' shards.
 #[derive(Debug, Clone, Copy)]
 pub struct Qos2Receipt {
     pub shard: GroupId,
@@ -57,22 +60,30 @@ pub struct Qos2Receipt {
     pub packet_id: PacketId,
 }
 
+/// Routes publishes, and keeps the table of this node's connections. One router is shared by all tasks of a node.
 pub struct Router {
-    /// For tasks of its own.
+    /// Lets methods that take `&self` spawn tasks.
     weak_self: Weak<Router>,
-    /// Set once, before the first connection comes.
+    /// Set by [`Self::attach`], before the first connection is accepted.
     cluster: OnceLock<Cluster>,
-    /// By connection number.
+    /// The mailbox of each local connection, by connection number.
     connections: DashMap<u64, Arc<Mailbox>>,
+    /// The routes of recently used topics.
+    ///
+    /// The cache is cleared when it is full instead of evicting by age. Every worker thread reads it on the hot path,
+    /// and a hit takes only a shared lock on one shard. LRU or CLOCK eviction would add a write to each hit, and LRU
+    /// also an exclusive lock. Clearing costs one trie lookup per active topic, as does any change of the routes, which
+    /// invalidates all entries.
     route_cache: DashMap<ByteString, Arc<TopicRoutes>>,
-    /// Approximate: it is not updated atomically with `cache`.
+    /// The size of `route_cache`. It is approximate, because the two are not updated atomically.
     route_cache_bytes: AtomicIsize,
     meters: Arc<BrokerMeters>,
-    /// Its rate is the one at which clients are sent to other nodes.
+    /// Provides the rate at which clients are redirected to other nodes.
     drain_config: Arc<ArcSwap<config::DrainSection>>,
     directory: Arc<AccessDirectory>,
-    /// Clients are being sent to other nodes.
+    /// Set while clients are being redirected to less loaded nodes.
     is_rebalancing: AtomicBool,
+    /// This node's activity samples, for the live page.
     history: ActivityHistory,
     pub recordings: PacketRecordings,
 }
@@ -99,14 +110,14 @@ impl Router {
         })
     }
 
-    /// To be called before the first connection comes. The cluster already applies entries and receives publishes of
-    /// other nodes.
+    /// Connects the router to the cluster. Call it before accepting connections. The cluster is already running by
+    /// then, so it may have called the router before.
     pub fn attach(&self, cluster: Cluster) {
-        // A second cluster would be a mistake of the caller; the first one stays.
+        // Attaching twice is a bug in the caller. The first cluster is kept.
         let _ = self.cluster.set(cluster);
     }
 
-    /// To be called before the connection's claim. Messages for it may come as soon as that is applied.
+    /// Adds a connection. Call it before the claim, because messages can arrive as soon as the claim is applied.
     pub fn register(&self, connection: u64, mailbox: Arc<Mailbox>) {
         self.connections.insert(connection, mailbox);
     }
@@ -119,20 +130,20 @@ impl Router {
         self.connections.len()
     }
 
-    /// The mailbox of the connection that has this session, if it is one of this node.
+    /// Returns the mailbox of a client that is connected to this node.
     pub fn mailbox_of(&self, client_id: &str) -> Option<Arc<Mailbox>> {
         let cluster = self.cluster.get()?;
         let owner = cluster.roster().session(client_id)?.owner.filter(|owner| owner.node == cluster.node_id())?;
         Some(self.connections.get(&owner.connection)?.value().clone())
     }
 
-    /// The mailboxes of all connections, as they are now.
+    /// Returns a snapshot of the mailboxes of all local connections.
     pub fn mailboxes(&self) -> Vec<Arc<Mailbox>> {
         self.connections.iter().map(|entry| entry.value().clone()).collect()
     }
 
-    /// Has the connections that a change of the registry concerns find out anew what their clients may do. Runs for
-    /// ever.
+    /// Watches the registry, and has the connections affected by each change check their permissions again. Never
+    /// returns.
     pub async fn watch_registry(self: Arc<Self>) {
         loop {
             let changes = self.directory.next_changes().await;
@@ -142,13 +153,16 @@ impl Router {
         }
     }
 
-    /// Runs for ever.
+    /// Samples this node's activity and persists the history in `file`. Never returns.
     pub async fn record_history(self: Arc<Self>, file: PathBuf) {
         self.history.run_sampler(file, || self.connection_count()).await;
     }
 
+    /// Returns the mailboxes of the local connections whose certificate, client, device or user has changed.
     fn affected_mailboxes(&self, changes: &AccessChanges) -> Vec<Arc<Mailbox>> {
-        let Some(cluster) = self.cluster.get().filter(|_| !changes.affects_all_clients()) else { return self.mailboxes() };
+        let Some(cluster) = self.cluster.get().filter(|_| !changes.affects_all_clients()) else {
+            return self.mailboxes();
+        };
         let local = self.connections.iter().map(|entry| entry.value().clone());
         let has_changed_certificate =
             |mailbox: &Arc<Mailbox>| mailbox.certificate_serial().is_some_and(|sn| changes.affects_certificate(sn));
@@ -165,7 +179,7 @@ impl Router {
         if !changes.affects_any_user() {
             return mailboxes;
         }
-        // A copy shares everything with the original: entries wait for the copying alone.
+        // Scan a clone, which is cheap because it shares its data, so that the lock does not block new entries.
         let roster = cluster.roster().clone();
         let local =
             roster.sessions().filter_map(|session| Some((session, session.owner.filter(|owner| owner.node == me)?)));
@@ -175,12 +189,17 @@ impl Router {
         mailboxes
     }
 
-    /// Delivers a message to the connections of this node, to the other nodes, and into the inboxes of persistent
-    /// sessions: all of it or nothing. The message may wait in the batch until [`Self::flush`].
+    /// Routes a message to local connections, other nodes and inboxes: either to all of them or to none. It may stay in
+    /// `batch` until [`Self::flush`].
     ///
     /// # Errors
-    /// [`Backpressure`] when the publisher has to wait.
-    pub fn route(&self, batch: &mut PublishBatch, message: &Arc<Message>, receipt: Option<Qos2Receipt>) -> Result<RoutedPublish, Backpressure> {
+    /// Returns the [`Backpressure`] that the publisher must wait for before retrying.
+    pub fn route(
+        &self,
+        batch: &mut PublishBatch,
+        message: &Arc<Message>,
+        receipt: Option<Qos2Receipt>,
+    ) -> Result<RoutedPublish, Backpressure> {
         let Some(cluster) = self.cluster.get() else { return Ok(RoutedPublish::default()) };
         if !cluster.leases().may_route() {
             return Err(Backpressure::Lease(cluster.clone()));
@@ -196,7 +215,7 @@ impl Router {
         Ok(RoutedPublish::new(is_matched, confirmations))
     }
 
-    /// Hands over the messages that wait in a batch. To be called before any of them is acknowledged.
+    /// Passes the messages in a batch to their mailboxes and links. Call it before acknowledging any of them.
     pub fn flush(&self, batch: &mut PublishBatch) {
         let Some(routes) = batch.routes.take() else { return };
         batch.links.flush();
@@ -210,6 +229,7 @@ impl Router {
         batch.messages.clear();
     }
 
+    /// Increments the metric for a publish that has to wait.
     pub fn count_backpressure(&self, backpressure: &Backpressure) {
         let counter = match backpressure {
             Backpressure::Lease(_) => &self.meters.held_lease,
@@ -220,8 +240,8 @@ impl Router {
         counter.increment(1);
     }
 
-    /// Where the message goes besides this node's own subscribers: to the other nodes, into inboxes, and to one member
-    /// of each shared subscription.
+    /// Collects the destinations other than local subscribers: other nodes, inboxes, and one member of each shared
+    /// subscription.
     fn resolve_destinations(
         &self,
         cluster: &Cluster,
@@ -230,7 +250,8 @@ impl Router {
         message: &Arc<Message>,
     ) -> Result<PublishDestinations, Backpressure> {
         let nodes = if message.qos == QoS::AtMostOnce { &routes.nodes } else { &routes.live_nodes };
-        let mut destinations = PublishDestinations { inboxes: routes.durable.for_message(message), ..PublishDestinations::default() };
+        let mut destinations =
+            PublishDestinations { inboxes: routes.durable.for_message(message), ..PublishDestinations::default() };
         for node in nodes {
             if let Some(link) = links.link_to(cluster, *node)
                 && self.check_link(&link, message.qos)?
@@ -246,7 +267,8 @@ impl Router {
         Ok(destinations)
     }
 
-    /// `None` when no member of the group can get the message, or the link to the chosen one drops it.
+    /// Chooses the member of a shared subscription that gets the message. Returns `None` if no member can get it, or if
+    /// the link to the chosen one drops it.
     fn choose_member(
         &self,
         cluster: &Cluster,
@@ -256,15 +278,21 @@ impl Router {
         self.check_destination(group.choose(message, cluster), message)
     }
 
-    /// `None` when there is no destination, or the link to it drops the message.
-    fn check_destination(&self, destination: Option<ClientDestination>, message: &Message) -> Result<Option<ClientDestination>, Backpressure> {
+    /// Applies [`Self::check_link`] to a destination on another node. Returns `None` if the message is dropped.
+    fn check_destination(
+        &self,
+        destination: Option<ClientDestination>,
+        message: &Message,
+    ) -> Result<Option<ClientDestination>, Backpressure> {
         match &destination {
             Some(ClientDestination::Link(link, _)) if !self.check_link(link, message.qos)? => Ok(None),
-            Some(ClientDestination::Link(..) | ClientDestination::Mailbox(..) | ClientDestination::Inbox(..)) | None => Ok(destination),
+            Some(ClientDestination::Link(..) | ClientDestination::Mailbox(..) | ClientDestination::Inbox(..))
+            | None => Ok(destination),
         }
     }
 
-    /// Whether the link takes a message. One of QoS 0 is dropped if the link is full and the other node silent.
+    /// Returns whether the link accepts a message. If the link is full, a QoS 0 message to an unresponsive node is
+    /// dropped, and any other message gets backpressure.
     fn check_link(&self, link: &Arc<NodeLink>, qos: QoS) -> Result<bool, Backpressure> {
         let may_be_dropped = qos == QoS::AtMostOnce;
         if !link.is_full() {
@@ -277,8 +305,10 @@ impl Router {
         Err(Backpressure::Link { link: link.clone(), may_be_dropped })
     }
 
+    /// Sends a message to its destinations, and returns the confirmations to wait for.
+    ///
     /// # Errors
-    /// [`Backpressure`] while the queue of a shard or a disk is full. Nothing was sent then.
+    /// Returns [`Backpressure`], without sending anything, if a shard's queue or disk is full.
     fn dispatch(
         &self,
         cluster: &Cluster,
@@ -302,7 +332,7 @@ impl Router {
         }
         let mut confirmations = Vec::new();
         for (link, parcel) in links {
-            // A parcel for all who match leaves with its batch.
+            // A parcel that is not addressed to specific clients is sent when its batch is flushed.
             let number = if parcel.recipients_only { link.send(parcel) } else { link.push(parcel) };
             self.meters.forwarded.increment(1);
             if message.qos != QoS::AtMostOnce || message.retain {
@@ -322,8 +352,8 @@ impl Router {
         Ok(confirmations)
     }
 
-    /// Puts a delivery into a mailbox of this node. If the connection has ended, another member of the shared
-    /// subscription gets it.
+    /// Puts a delivery into a local mailbox. If that is closed, a message of a shared subscription goes to another
+    /// member.
     fn deliver_to_mailbox(&self, mailbox: &Mailbox, delivery: Delivery) {
         match mailbox.deliver(delivery) {
             Ok(0) => {}
@@ -332,7 +362,7 @@ impl Router {
         }
     }
 
-    /// Delivers a message of another node to the subscribers of this one.
+    /// Delivers a will, or a message forwarded by another node, to the local subscribers.
     fn deliver_locally(&self, cluster: &Cluster, batch: &mut PublishBatch, message: &Arc<Message>) {
         if batch.needs_flush_before(&message.topic, cluster.replica().routes_generation()) {
             self.flush(batch);
@@ -341,8 +371,8 @@ impl Router {
         self.add_to_batch(cluster, batch, message, ArrivalPath::Node);
     }
 
-    /// Whether a message can still be delivered to live sessions: a retained one only if they have not got a newer one
-    /// on its topic.
+    /// Returns `false`, and counts a drop, for a retained message that is older than one already delivered on its
+    /// topic.
     fn is_newest(&self, cluster: &Cluster, message: &Message) -> bool {
         let is_newest = cluster.retained_watermarks().try_advance(message);
         if !is_newest {
@@ -351,27 +381,30 @@ impl Router {
         is_newest
     }
 
-    /// Adds a message to the batch of its topic, for the live sessions of this node.
+    /// Adds a message to the batch for the local subscribers of its topic.
     fn add_to_batch(&self, cluster: &Cluster, batch: &mut PublishBatch, message: &Arc<Message>, source: ArrivalPath) {
         let Some(routes) = &batch.routes else { return };
         if self.is_newest(cluster, message) && routes.local.iter().any(|subscriber| subscriber.receives_live(message)) {
             self.meters.delivery.on_arrival(message, source);
             batch.messages.push(message.clone());
         }
-        // Nothing may overtake it: neither a newer retained message, nor the next one for a shared subscription.
+        // Flush now, so that neither a newer retained message nor the next message for a shared subscription can
+        // overtake it.
         if message.retain || !routes.shared_groups.is_empty() {
             self.flush(batch);
         }
     }
 
-    /// Where messages on a topic go. It comes from the cache unless the routes have changed since.
+    /// Returns the routes for a topic, from the cache unless subscriptions have changed since it was filled.
     fn topic_routes(&self, cluster: &Cluster, topic: &ByteString) -> Arc<TopicRoutes> {
         let generation = cluster.replica().routes_generation();
         if let Some(cached) = self.route_cache.get(topic).filter(|cached| cached.generation == generation) {
             return cached.clone();
         }
         let routes = Arc::new(TopicRoutes::new(cluster, &self.connections, topic));
-        if self.route_cache.len() >= MAX_CACHED_TOPICS || self.route_cache_bytes.load(Ordering::Relaxed) >= MAX_CACHE_BYTES as isize {
+        if self.route_cache.len() >= MAX_CACHED_TOPICS
+            || self.route_cache_bytes.load(Ordering::Relaxed) >= MAX_CACHE_BYTES as isize
+        {
             self.route_cache.clear();
             self.route_cache_bytes.store(0, Ordering::Relaxed);
         }

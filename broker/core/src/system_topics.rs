@@ -1,5 +1,7 @@
-//! The topics below `$SYS` that Mosquitto and EMQX have. Nothing on them is routed or stored: each node makes the messages
-//! for its own subscribers, and only while it has any.
+//! The `$SYS` topics that are compatible with Mosquitto and EMQX.
+//!
+//! Their messages are neither routed nor stored. Each node generates them for its own subscribers, and only while it
+//! has any.
 
 pub mod cluster_stats;
 pub mod cursor;
@@ -20,17 +22,19 @@ use tokio::time::sleep;
 use cluster_stats::ClusterStats;
 use mosquitto::MosquittoStats;
 
-/// One message for each counter. Empty until they have been collected.
+/// One message per statistic. Empty until the first collection.
 pub type StatsMessages = Arc<Vec<Arc<Message>>>;
 
+/// Generates the `$SYS` messages of one node: periodic statistics, and client connects and disconnects.
 pub struct SystemTopics {
     config: config::SystemTopicsSection,
     values: watch::Sender<StatsMessages>,
-    /// Somebody has begun to watch the values.
+    /// Wakes the collector when a subscriber starts watching the statistics.
     subscriber_added: Notify,
 }
 
 impl SystemTopics {
+    /// Spawns the task that collects the statistics.
     pub fn start(config: &Config, cluster: Cluster) -> Arc<Self> {
         let values = watch::Sender::new(StatsMessages::default());
         let topics = Arc::new(Self { config: config.system_topics, values, subscriber_added: Notify::new() });
@@ -38,29 +42,33 @@ impl SystemTopics {
         topics
     }
 
-    /// Whether a filter, without its share group, may match a counter.
+    /// Returns whether a filter, without its share group, can match an enabled statistics topic.
     pub fn overlaps_stats(&self, filter: &str) -> bool {
         (self.config.mosquitto && overlap(filter, mosquitto::STATS_FILTER))
             || (self.config.emqx && emqx::STATS_FILTERS.iter().any(|values| overlap(filter, values)))
     }
 
-    /// Whether a filter, without its share group, may match a message about a client.
+    /// Returns whether a filter, without its share group, can match an enabled topic for client events.
     pub fn overlaps_client_events(&self, filter: &str) -> bool {
         (self.config.emqx_connected || self.config.emqx_disconnected) && overlap(filter, emqx::CLIENT_EVENTS_FILTER)
     }
 
-    /// The values are kept up to date until the last receiver is dropped.
+    /// Subscribes to the statistics. They are collected for as long as any receiver exists.
     pub fn watch(&self) -> watch::Receiver<StatsMessages> {
         let values = self.values.subscribe();
         self.subscriber_added.notify_one();
         values
     }
 
-    /// The message that announces an event, if there is one and its topic is wanted.
-    pub fn client_event_message(&self, event: &LifecycleEvent, is_wanted: impl FnOnce(&str) -> bool) -> Option<Arc<Message>> {
+    /// Returns the `$SYS` message for an event, if it has one and `is_wanted` accepts its topic.
+    pub fn client_event_message(
+        &self,
+        event: &LifecycleEvent,
+        is_wanted: impl FnOnce(&str) -> bool,
+    ) -> Option<Arc<Message>> {
         let topic = emqx::topic(event, &self.config).filter(|topic| is_wanted(topic))?;
         let message = Message::from_server(topic, emqx::render(event), QoS::AtMostOnce);
-        // Shared subscriptions choose by the publisher, so one member gets all messages about a client.
+        // Shared subscriptions choose the member by publisher, so one member gets all messages about a client.
         Some(Arc::new(Message { publisher: event.client_id.as_str().into(), ..message }))
     }
 
@@ -68,7 +76,7 @@ impl SystemTopics {
         let mut counters = MosquittoStats::default();
         loop {
             while self.values.receiver_count() == 0 {
-                // The next subscriber must not get old values.
+                // Clear the values, so that the next subscriber does not get outdated ones.
                 self.values.send_replace(StatsMessages::default());
                 self.subscriber_added.notified().await;
             }
@@ -81,7 +89,7 @@ impl SystemTopics {
                 Arc::new(Message { retain: true, ..Message::from_server(topic, value, QoS::AtMostOnce) })
             };
             self.values.send_replace(Arc::new(values.into_iter().map(message).collect()));
-            // Also if all subscribers leave: however they come and go, the nodes are asked once in each interval.
+            // Sleep even if all subscribers leave, so that the nodes are queried at most once per interval.
             sleep(self.config.interval).await;
         }
     }

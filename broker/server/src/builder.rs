@@ -12,7 +12,7 @@ use rollcall_http::StaticFile;
 
 use crate::{ClusterHandle, NodeHandle, ServerOptions, StartError};
 
-/// The keys whose addresses [`Builder::start_cluster`] chooses.
+/// The configuration keys for which [`Builder::start_cluster`] chooses a free port.
 const BIND_KEYS: [&str; 3] = ["listeners.tcp.bind", "http.bind", "cluster.rpc_bind"];
 
 /// Starts a node, or a cluster, in this process.
@@ -26,7 +26,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// `static_files` are served beside the admin API.
+    /// Creates a builder with the default configuration. Its nodes serve `static_files` alongside the admin API.
     pub fn new(static_files: &'static [StaticFile]) -> Self {
         Builder { options: ServerOptions { static_files, ..ServerOptions::default() } }
     }
@@ -43,22 +43,23 @@ impl Builder {
         self
     }
 
-    /// Adds an authenticator to all listeners. It is tried after those added earlier, and before the configured methods.
+    /// Adds an authenticator to all listeners. It runs after those added earlier, and before the configured methods.
     pub fn authenticator(mut self, authenticator: impl Authenticator) -> Self {
         self.options.access.authenticators.push(Arc::new(authenticator));
         self
     }
 
-    /// Sets the authorizer of all listeners. It decides what no policy allows or denies.
+    /// Sets the authorizer of all listeners. It decides the requests that no policy allows or denies.
     pub fn authorizer(mut self, authorizer: impl Authorizer) -> Self {
         self.options.access.authorizer = Some(Arc::new(authorizer));
         self
     }
 
-    /// Starts one node. It refuses clients until it is [ready](NodeHandle::ready), which needs a majority of its cluster.
+    /// Starts one node. It does not serve clients until it is [ready](NodeHandle::ready), which needs a quorum of its
+    /// cluster.
     ///
     /// # Errors
-    /// [`StartError`], for example if a key is unknown or a port is taken.
+    /// Returns an error if, for example, a configuration key is unknown or a port is in use.
     pub async fn start(self) -> Result<NodeHandle, StartError> {
         NodeHandle::start(EffectiveConfig::load(&self.options.sources)?, self.options).await
     }
@@ -72,18 +73,18 @@ impl Builder {
         self.start_cluster_with(count, data_dir, |_, node| node).await
     }
 
-    /// As [`Self::start_cluster`], after `customize` has changed each node, given its index. To start a cluster again on its
-    /// data, give each node a fixed `cluster.rpc_bind`.
+    /// Like [`Self::start_cluster`], but first passes each node's index and builder to `customize`. To restart a
+    /// cluster on its existing data, give each node a fixed `cluster.rpc_bind`.
     ///
     /// # Errors
-    /// As [`Self::start_cluster`].
+    /// As for [`Self::start_cluster`].
     pub async fn start_cluster_with(
         self,
         count: usize,
         data_dir: &Path,
         mut customize: impl FnMut(usize, Builder) -> Builder,
     ) -> Result<ClusterHandle, StartError> {
-        // All ports stay bound until the nodes start, so that the system gives none of them out twice.
+        // Keep all ports bound until the nodes start, so that the system does not assign one twice.
         let mut reserved = Vec::new();
         let mut nodes = Vec::new();
         let mut peers = Vec::new();

@@ -45,17 +45,17 @@ impl NodeHandle {
         })
     }
 
-    /// The bound address of the MQTT listener with this name. The default listener is `tcp`.
+    /// Returns the bound address of the MQTT listener with this name. The default listener is `tcp`.
     pub fn listener_address(&self, name: &str) -> Option<SocketAddr> {
         self.node.addresses.get(name).copied()
     }
 
-    /// The bound address of the admin API and the live page.
+    /// Returns the bound address of the admin API and the live page.
     pub fn http_address(&self) -> SocketAddr {
         self.http_address
     }
 
-    /// Waits until the node accepts clients. There is no timeout: without a majority of its cluster, it never does.
+    /// Waits until the node accepts clients. There is no timeout, so without a quorum this never returns.
     pub async fn ready(&self) {
         let cluster = self.node.cluster.clone();
         join_task(self.runtime.handle.spawn(async move {
@@ -66,16 +66,16 @@ impl NodeHandle {
         .await;
     }
 
-    /// Waits until the node fails, for example by an error of its disk. It serves nobody from then on.
+    /// Waits until the node fails, for example because of a disk error. A failed node serves no clients.
     pub async fn failed(&self) -> NodeFailure {
         self.node.cluster.supervisor().wait_for_failure().await
     }
 
     /// Drains the node as SIGTERM does, and stops it.
     pub async fn shutdown(self) {
-        // An error means that an operator has drained the node already.
+        // An error means that the node has already stopped, for example after an operator drained it.
         let _ = self.stop.send(());
-        // A failure has been logged.
+        // A failure has already been logged.
         let _ = join_task(self.running).await;
     }
 }
@@ -87,18 +87,18 @@ pub struct ClusterHandle {
 }
 
 impl ClusterHandle {
-    /// Drains all nodes at once, and stops them.
+    /// Drains all nodes concurrently, and stops them.
     pub async fn shutdown(self) {
         join_all(self.nodes.into_iter().map(NodeHandle::shutdown)).await;
     }
 }
 
-/// Waits for a task of a runtime that the caller keeps alive. It cannot be cancelled then, so an error is a panic.
+/// Joins a task and propagates its panic. The caller keeps the task's runtime alive, so it cannot be cancelled.
 async fn join_task<T>(task: JoinHandle<T>) -> T {
     task.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
 }
 
-/// The threads of one node. Dropping it ends all of the node's tasks, and is allowed inside another runtime.
+/// The Tokio runtime of one node. Dropping it stops all the node's tasks, and is safe inside another runtime.
 struct NodeRuntime {
     handle: runtime::Handle,
     runtime: Option<Runtime>,

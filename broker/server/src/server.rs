@@ -1,4 +1,4 @@
-//! One complete node: the only place that knows all of its parts.
+//! Starts and runs a complete node. This is the only place that wires the core, sinks, clouds and admin API together.
 
 use std::convert::Infallible;
 use std::io;
@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use rollcall_access::{AccessPlugins, AccessDirectory};
+use rollcall_access::{AccessDirectory, AccessPlugins};
 use rollcall_admin::reloader::ConfigReloader;
 use rollcall_admin::{self as admin, AdminState};
 use rollcall_alibaba::AlibabaPlugin;
-use rollcall_config::{Config, ListenerDialect, EffectiveConfig, ConfigErrors, ConfigSources};
-use rollcall_core::node::{JoinedNode, BrokerNode, NodeFailure, NodeStartError};
+use rollcall_config::{Config, ConfigErrors, ConfigSources, EffectiveConfig, ListenerDialect};
+use rollcall_core::node::{BrokerNode, JoinedNode, NodeFailure, NodeStartError};
 use rollcall_core::plugin::Plugins;
 use rollcall_http::StaticFile;
-use rollcall_http::server::{HttpServerError, HttpServer};
+use rollcall_http::server::{HttpServer, HttpServerError};
 use rollcall_sinks::bridge::path::BridgeLoopDetector;
-use rollcall_sinks::cipher::{SecretsKeyError, SecretCipher};
+use rollcall_sinks::cipher::{SecretCipher, SecretsKeyError};
 use rollcall_sinks::{SinkManager, config_sync};
 use rollcall_tencent::TencentDialect;
 use tokio::task::JoinSet;
@@ -49,8 +49,9 @@ pub enum StartError {
 /// What a node needs besides its configuration.
 #[derive(Clone, Default)]
 pub struct ServerOptions {
-    /// Where the configuration is read from, again at each reload.
+    /// The sources of the configuration, which are read again on each reload.
     pub sources: ConfigSources,
+    /// The custom authenticators and authorizer.
     pub access: AccessPlugins,
     /// The live page and the runbooks.
     pub static_files: &'static [StaticFile],
@@ -62,7 +63,7 @@ pub struct Server {
     pub reloader: Arc<ConfigReloader>,
     /// The bound address of the admin API.
     pub http_address: SocketAddr,
-    /// Stops accepting HTTP connections when it is dropped.
+    /// The task of the HTTP server. Dropping it stops accepting HTTP connections.
     http: JoinSet<Infallible>,
     exit_delay: Duration,
 }
@@ -71,9 +72,9 @@ impl Server {
     /// Starts a node with the configuration that was loaded from `options.sources`. Clients wait until it is ready.
     ///
     /// # Errors
-    /// [`StartError`], for example if a port is taken or the disk cannot be used.
+    /// Returns an error if, for example, a port is in use or the data directory is unusable.
     pub fn start(effective: EffectiveConfig, options: ServerOptions) -> BoxFuture<'static, Result<Server, StartError>> {
-        // Boxed, so that the start of all parts is compiled here and not in each crate that awaits it.
+        // Boxed, so that the large startup future is compiled here instead of in each crate that awaits it.
         Box::pin(Self::start_parts(effective, options))
     }
 
@@ -84,7 +85,7 @@ impl Server {
         let http_address = web_server.local_addr().unwrap_or(config.http.bind);
         tracing::info!(node = config.node.name, version = rollcall_config::version(), http = %config.http.bind, "starting");
 
-        // HTTP is served before the node has started, so that it can answer that the node is starting.
+        // Serve HTTP first, so that probes can see that the node is starting.
         let admin_state = AdminState::new(config, metrics, options.static_files)?;
         let alibaba = AlibabaPlugin::default();
         let extra_routes = alibaba.api_routes();
@@ -99,10 +100,11 @@ impl Server {
         Ok(Server { node, reloader, http_address, http, exit_delay })
     }
 
-    /// Runs until `stop` completes or an operator asks this node to drain, and then drains it.
+    /// Runs until `stop` completes or an operator requests a drain, and then drains the node.
     ///
     /// # Errors
-    /// If the node has failed, after `node.exit_delay`. It serves nobody, and the process should exit.
+    /// Returns the failure, after `node.exit_delay`, if the node has failed. It serves no clients then, and the process
+    /// should exit.
     pub async fn run_until(mut self, stop: impl Future<Output = ()>) -> Result<(), NodeFailure> {
         let supervisor = self.node.cluster.supervisor();
         let mut drain_requested = self.node.cluster.watch_drain_requested();
@@ -129,7 +131,7 @@ async fn start_node(
     mut alibaba: AlibabaPlugin,
     access: AccessPlugins,
 ) -> Result<(Arc<BrokerNode>, Arc<SinkManager>), StartError> {
-    // Whatever the configuration can get wrong is checked before the node opens its disk.
+    // Validate the configuration before the node opens its data directory.
     let seal = SecretCipher::new(&config.node)?;
     config_sync::check_bridges(config).map_err(StartError::Bridge)?;
     alibaba.bind(&config.device_http)?;
@@ -148,7 +150,12 @@ async fn start_node(
     Ok((Arc::new(joined.listen(plugins)), sinks))
 }
 
-fn start_reloader(sources: ConfigSources, effective: EffectiveConfig, node: Arc<BrokerNode>, admin_state: AdminState) -> Arc<ConfigReloader> {
+fn start_reloader(
+    sources: ConfigSources,
+    effective: EffectiveConfig,
+    node: Arc<BrokerNode>,
+    admin_state: AdminState,
+) -> Arc<ConfigReloader> {
     let interval = effective.config.node.reload_interval;
     let supervisor = node.cluster.supervisor().clone();
     let state = admin_state.clone();
@@ -163,7 +170,7 @@ fn start_reloader(sources: ConfigSources, effective: EffectiveConfig, node: Arc<
     reloader
 }
 
-/// The paths of all routes of the admin API, with parameters as `{name}`.
+/// Returns the paths of all admin API routes, with parameters written as `{name}`.
 pub fn api_paths() -> Vec<String> {
     admin::route_paths(AlibabaPlugin::default().api_routes())
 }

@@ -1,10 +1,10 @@
-//! The admin API with the routes of all crates.
+//! Tests of the OpenAPI document with the routes of all crates.
 
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use rollcall_admin::AdminState;
 use rollcall_alibaba::AlibabaPlugin;
-use rollcall_config::{EffectiveConfig, ConfigSources};
+use rollcall_config::{ConfigSources, EffectiveConfig};
 use serde_json::Value;
 use tower::ServiceExt as _;
 
@@ -16,7 +16,7 @@ async fn openapi_document() -> Value {
     serde_json::from_slice(&to_bytes(response.into_body(), usize::MAX).await.unwrap()).unwrap()
 }
 
-/// What programs rely on.
+/// The routes and methods that API clients rely on.
 const STABLE_ROUTES: [(&str, &[&str]); 10] = [
     ("/healthz", &["get"]),
     ("/readyz", &["get"]),

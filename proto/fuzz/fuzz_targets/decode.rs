@@ -1,5 +1,6 @@
-//! The first byte chooses the version, the rest is what a peer sends. No bytes may panic; bytes one at a time must be
-//! the same packets; and what is decoded must encode, and decode again to the same.
+//! Fuzzes the decoder. The first byte selects the protocol version, and the rest is the peer's input.
+//!
+//! Decoding must not panic, must give the same packets byte by byte, and each decoded packet must round-trip.
 #![no_main]
 
 use bytes::BytesMut;
@@ -35,7 +36,7 @@ fn decode(choice: u8, chunks: impl Iterator<Item = impl AsRef<[u8]>>) -> (Vec<(V
 
 fn check_round_trip(version: Version, packet: &Packet) {
     let mut bytes = BytesMut::new();
-    encode(packet, version, &mut bytes).expect("what was decoded has a form");
+    encode(packet, version, &mut bytes).expect("failed to encode a decoded packet");
     assert_eq!(encoded_len(packet, version), Ok(bytes.len()));
     let mut decoder = match packet.packet_type() {
         PacketType::Connect => Decoder::new(usize::MAX),

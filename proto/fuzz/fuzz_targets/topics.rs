@@ -1,4 +1,5 @@
-//! Lines of text are filters, the last one a topic: the trie must find exactly the filters that match.
+//! Fuzzes the trie. The last input line is a topic and the others are filters. The trie must find exactly the filters
+//! that match.
 #![no_main]
 
 use std::collections::BTreeSet;
@@ -19,7 +20,7 @@ fuzz_target!(|text: &str| {
         trie.get_or_insert_with(filter, || filter);
     }
     let mut found = BTreeSet::new();
-    trie.for_each_match(topic, |&filter| assert!(found.insert(filter), "a filter is found once"));
+    trie.for_each_match(topic, |&filter| assert!(found.insert(filter), "filter was visited twice"));
     let expected: BTreeSet<&str> = filters.iter().copied().filter(|filter| matches(filter, topic)).collect();
     assert_eq!(found, expected);
     for filter in filters {

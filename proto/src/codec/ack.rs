@@ -17,7 +17,7 @@ pub(super) fn decode(
 ) -> Result<Ack, DecodeError> {
     let packet_id = reader.packet_id()?;
     let mut ack = Ack { packet_id, reason: ReasonCode::Success, properties: None };
-    // Reason and properties may be cut off from the end [MQTT 5.0 §3.4.2.1].
+    // The reason code and the properties are optional trailing fields [MQTT 5.0 §3.4.2.1].
     if version == Version::V5 && !reader.is_empty() {
         ack.reason = match reasons::read(packet_type, reader) {
             Err(DecodeError::ReasonNotAllowed { code: code @ 0x80.., .. }) if allows_any_error => {

@@ -11,7 +11,7 @@ use crate::reason::ReasonCode;
 
 pub(super) fn decode(reader: &mut PacketBodyReader, version: Version) -> Result<ConnAck, DecodeError> {
     let flags = reader.u8()?;
-    // MQTT 3.1 knows no session present and leaves the byte unused.
+    // MQTT 3.1 has no Session Present flag, and leaves this byte unused.
     let session_present = version != Version::V31 && flags == 1;
     if version != Version::V31 && flags > 1 {
         return Err(DecodeError::InvalidConnAckFlags);

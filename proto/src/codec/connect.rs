@@ -15,10 +15,10 @@ const WILL_QOS_SHIFT: u8 = 3;
 const WILL_RETAIN_FLAG: u8 = 0x20;
 const PASSWORD_FLAG: u8 = 0x40;
 const USERNAME_FLAG: u8 = 0x80;
-/// In the protocol level. No specification has it: Mosquitto sets it with `try_private`, in 3.1 and 3.1.1.
+/// A non-standard bit in the protocol level, which Mosquitto bridges set with `try_private` in MQTT 3.1 and 3.1.1.
 const BRIDGE_FLAG: u8 = 0x80;
 
-/// Sets `known` once the level is read, if it is not set.
+/// Decodes a CONNECT. Sets `known_version`, if it is unset, as soon as the protocol level has been read.
 pub(super) fn decode(
     header: FixedHeader,
     reader: &mut PacketBodyReader,
@@ -58,7 +58,7 @@ pub(super) fn decode(
     if will_topic_valid { Ok(connect) } else { Err(DecodeError::BadWillTopic(connect)) }
 }
 
-/// The version, and whether the client says that it is a bridge.
+/// Decodes the protocol name and level. Returns the version and whether the bridge bit is set.
 fn decode_protocol(reader: &mut PacketBodyReader) -> Result<(Version, bool), DecodeError> {
     let name = reader.binary()?;
     if !matches!(&name[..], b"MQTT" | b"MQIsdp") {
@@ -79,7 +79,7 @@ fn protocol_name(version: Version) -> &'static str {
     }
 }
 
-/// MQTT 3.1 disregards what the later versions refuse.
+/// Validates the connect flags. MQTT 3.1 ignores the combinations that later versions reject.
 fn validate_flags(flags: u8, version: Version) -> Result<u8, DecodeError> {
     if version == Version::V31 {
         return Ok(flags);
@@ -98,8 +98,12 @@ fn validate_flags(flags: u8, version: Version) -> Result<u8, DecodeError> {
     Ok(flags)
 }
 
-/// The will, and whether its topic is one.
-fn decode_will(flags: u8, reader: &mut PacketBodyReader, version: Version) -> Result<(Option<Will>, bool), DecodeError> {
+/// Decodes the will. Also returns whether its topic is a valid topic name.
+fn decode_will(
+    flags: u8,
+    reader: &mut PacketBodyReader,
+    version: Version,
+) -> Result<(Option<Will>, bool), DecodeError> {
     let qos = decode_qos(flags >> WILL_QOS_SHIFT)?;
     let properties = if version == Version::V5 { decode_will_properties(reader)? } else { WillProperties::default() };
     let (topic, valid) = reader.topic_name()?;
@@ -107,7 +111,7 @@ fn decode_will(flags: u8, reader: &mut PacketBodyReader, version: Version) -> Re
     Ok((Some(Will { topic, payload, qos, retain: flags & WILL_RETAIN_FLAG != 0, properties }), valid))
 }
 
-/// MQTT 3.1 lets the packet end before a user name or password that its flags announce.
+/// Decodes the username or password if its flag is set. MQTT 3.1 allows the packet to end before it even then.
 fn decode_optional<T>(
     flag: u8,
     reader: &mut PacketBodyReader,
@@ -188,9 +192,14 @@ pub(super) fn write<W: PacketSink>(p: &Connect, sink: &mut W) {
 
 fn encode_flags(p: &Connect) -> u8 {
     let bit = |set: bool, bit: u8| if set { bit } else { 0 };
-    let will =
-        p.will.as_ref().map_or(0, |will| WILL_FLAG | (will.qos as u8) << WILL_QOS_SHIFT | bit(will.retain, WILL_RETAIN_FLAG));
-    bit(p.clean_start, CLEAN_START_FLAG) | will | bit(p.username.is_some(), USERNAME_FLAG) | bit(p.password.is_some(), PASSWORD_FLAG)
+    let will = p
+        .will
+        .as_ref()
+        .map_or(0, |will| WILL_FLAG | (will.qos as u8) << WILL_QOS_SHIFT | bit(will.retain, WILL_RETAIN_FLAG));
+    bit(p.clean_start, CLEAN_START_FLAG)
+        | will
+        | bit(p.username.is_some(), USERNAME_FLAG)
+        | bit(p.password.is_some(), PASSWORD_FLAG)
 }
 
 impl WriteProperties for ConnectProperties {

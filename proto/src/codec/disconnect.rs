@@ -11,7 +11,7 @@ use crate::reason::ReasonCode;
 
 pub(super) fn decode(reader: &mut PacketBodyReader, version: Version) -> Result<Disconnect, DecodeError> {
     let mut p = Disconnect { reason: ReasonCode::Success, properties: DisconnectProperties::default() };
-    // Reason and properties may be cut off from the end [MQTT 5.0 §3.14.2.1].
+    // The reason code and the properties are optional trailing fields [MQTT 5.0 §3.14.2.1].
     if version == Version::V5 && !reader.is_empty() {
         p.reason = reasons::read(PacketType::Disconnect, reader)?;
         if !reader.is_empty() {
@@ -58,7 +58,7 @@ pub(super) fn decode_auth(reader: &mut PacketBodyReader) -> Result<Auth, DecodeE
     Ok(Auth { reason, properties: p })
 }
 
-/// The one DISCONNECT of 3.x comes from the client and says nothing.
+/// Writes the body of a DISCONNECT. In MQTT 3 it is empty, and only a client's normal disconnect can be encoded.
 pub(super) fn write<W: PacketSink>(p: &Disconnect, version: Version, sink: &mut W) {
     let packet_type = PacketType::Disconnect;
     if version != Version::V5 {
@@ -79,7 +79,7 @@ pub(super) fn write<W: PacketSink>(p: &Disconnect, version: Version, sink: &mut 
     }
 }
 
-/// Without a method only the empty form for success exists.
+/// Writes the body of an AUTH. Only the empty form, which means success, may omit the authentication method.
 pub(super) fn write_auth<W: PacketSink>(p: &Auth, version: Version, sink: &mut W) {
     let packet_type = PacketType::Auth;
     if version != Version::V5 {

@@ -1,10 +1,13 @@
+//! The errors of the packet decoder and encoder.
+
 use crate::packet::{Connect, PacketType, Version};
 use crate::reason::ReasonCode;
 
-/// Why bytes are no packet. Each ends the connection; [`DecodeError::reason_code`] is what a 5.0 peer is told.
+/// Why received bytes are not a valid packet. [`DecodeError::reason_code`] gives the code to send to an MQTT 5 peer
+/// before closing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// Sizes in bytes, fixed header included.
+    /// The packet exceeds the size limit. Both sizes are in bytes and include the fixed header.
     #[error(
         "the packet has {size} bytes, {limit} are allowed: send smaller packets or raise the listener's max_packet"
     )]
@@ -39,7 +42,7 @@ pub enum DecodeError {
     InvalidWillFlags,
     #[error("CONNECT has a password and no user name, which MQTT 5.0 alone allows")]
     PasswordWithoutUsername,
-    /// The CONNECT is whole and well-formed otherwise, so that its refusal can name the client.
+    /// The will topic is invalid. Carries the otherwise valid CONNECT, so that the refusal can name the client.
     #[error("the will topic is empty or has a wildcard")]
     BadWillTopic(Box<Connect>),
     #[error("QoS 3 does not exist")]
@@ -77,8 +80,8 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// The code for a 5.0 CONNACK or DISCONNECT [MQTT 5.0 §4.13]. For a 3.x CONNACK its
-    /// [`ReasonCode::v3_return_code`] fits for the protocol level alone; otherwise a 3.x connection is just closed.
+    /// Returns the reason code for an MQTT 5 CONNACK or DISCONNECT [MQTT 5.0 §4.13]. In MQTT 3, only an unsupported
+    /// protocol version has a matching [`ReasonCode::v3_return_code`]; other errors just close the connection.
     pub fn reason_code(&self) -> ReasonCode {
         match self {
             DecodeError::PacketTooLarge { .. } => ReasonCode::PacketTooLarge,
@@ -118,12 +121,12 @@ impl DecodeError {
     }
 }
 
-/// Why a packet has no bytes in a version.
+/// Why a packet cannot be encoded in a protocol version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
     #[error("{packet_type} as it is has no form in MQTT {}: close the connection instead", version.name())]
     NotInVersion { packet_type: PacketType, version: Version },
-    /// In bytes, fixed header not included.
+    /// The packet's remaining length, in bytes, exceeds the protocol's maximum.
     #[error("{0} bytes do not fit into one packet: at most 268435455 do")]
     PacketTooLarge(usize),
     #[error("{0} bytes do not fit into one field: at most 65535 do")]

@@ -3,24 +3,25 @@
 use super::error::DecodeError;
 use crate::packet::{PacketType, Version};
 
-/// The largest number a variable byte integer holds, and so the largest remaining length in bytes.
+/// The maximum value of a variable byte integer, which is also the maximum remaining length.
 pub(super) const MAX_VARINT: u32 = 268_435_455;
 
+/// The decoded fixed header of a packet.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FixedHeader {
     pub packet_type: PacketType,
     pub flags: u8,
-    /// Bytes of the fixed header itself: 2 to 5.
+    /// The length of the fixed header itself: 2 to 5 bytes.
     pub header_len: usize,
-    /// Bytes that follow it.
+    /// The number of bytes that follow the fixed header.
     pub remaining_len: usize,
-    /// Whether the remaining length took as few bytes as it can; only MQTT 5.0 cares, which a CONNECT's header does
-    /// not know yet.
+    /// Whether the remaining length is minimally encoded. MQTT 5 requires that, but for a CONNECT the version is known
+    /// only later.
     pub minimal_length: bool,
 }
 
 impl FixedHeader {
-    /// `None` when `bytes` end within it.
+    /// Decodes the fixed header at the front of `bytes`. Returns `None` if it is incomplete.
     #[inline]
     pub fn read(bytes: &[u8], version: Option<Version>) -> Result<Option<Self>, DecodeError> {
         let Some((&first, rest)) = bytes.split_first() else { return Ok(None) };
@@ -31,11 +32,17 @@ impl FixedHeader {
             return Err(DecodeError::VarintNotMinimal);
         }
         let flags = first & 0x0F;
-        Ok(Some(FixedHeader { packet_type, flags, header_len: 1 + width, remaining_len: remaining as usize, minimal_length }))
+        Ok(Some(FixedHeader {
+            packet_type,
+            flags,
+            header_len: 1 + width,
+            remaining_len: remaining as usize,
+            minimal_length,
+        }))
     }
 }
 
-/// Checks all that the first byte can show. PUBLISH flags are left to its own decoder.
+/// Decodes and validates a packet's first byte. The flags of a PUBLISH are validated by its own decoder.
 #[inline]
 fn decode_packet_type(first: u8, version: Option<Version>) -> Result<PacketType, DecodeError> {
     let packet_type = PacketType::from_bits(first >> 4).ok_or(DecodeError::ReservedPacketType)?;
@@ -46,14 +53,15 @@ fn decode_packet_type(first: u8, version: Option<Version>) -> Result<PacketType,
         (PacketType::Auth, Some(Version::V31 | Version::V311)) => return Err(DecodeError::AuthBeforeV5),
         (_, Some(_)) => {}
     }
-    // MQTT 3.1 calls these bits unused and sets DUP in repeated SUBSCRIBE, UNSUBSCRIBE and PUBREL.
+    // MQTT 3.1 does not reserve these bits, and sets DUP in a resent SUBSCRIBE, UNSUBSCRIBE or PUBREL.
     if version != Some(Version::V31) && flags != first_byte(packet_type) & 0x0F {
         return Err(DecodeError::ReservedHeaderFlags { packet_type, flags });
     }
     Ok(packet_type)
 }
 
-/// With the flags every packet but PUBLISH has [MQTT 5.0 table 2-2].
+/// Returns a packet type's first byte with its fixed flags [MQTT 5.0 table 2-2]. For PUBLISH, the caller adds the
+/// flags.
 pub(super) fn first_byte(packet_type: PacketType) -> u8 {
     let flags = match packet_type {
         PacketType::PubRel | PacketType::Subscribe | PacketType::Unsubscribe => 0b0010,
@@ -73,7 +81,8 @@ pub(super) fn first_byte(packet_type: PacketType) -> u8 {
     (packet_type as u8) << 4 | flags
 }
 
-/// The number at the front of `bytes` and how many bytes it takes; `None` when `bytes` end within it.
+/// Decodes the variable byte integer at the front of `bytes`. Returns its value and length, or `None` if it is
+/// incomplete.
 #[inline]
 pub(super) fn decode_varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, DecodeError> {
     let mut value = 0;
@@ -86,7 +95,7 @@ pub(super) fn decode_varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, Decode
     if bytes.len() >= 4 { Err(DecodeError::VarintTooLong) } else { Ok(None) }
 }
 
-/// [MQTT-1.5.5-1]: a number of more than one byte whose last byte is 0 would fit into fewer.
+/// Returns whether a variable byte integer is minimally encoded [MQTT-1.5.5-1], given its last byte and its length.
 pub(super) fn is_minimal(last: u8, width: usize) -> bool {
     width == 1 || last != 0
 }

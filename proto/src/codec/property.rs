@@ -1,4 +1,4 @@
-//! Property identifiers and the values they carry [MQTT 5.0 §2.2.2.2].
+//! Property identifiers, and the decoding and encoding of their values [MQTT 5.0 §2.2.2.2].
 
 use bytestring::ByteString;
 
@@ -37,17 +37,17 @@ pub(super) const WILDCARD_SUBSCRIPTION_AVAILABLE: u8 = 0x28;
 pub(super) const SUBSCRIPTION_IDS_AVAILABLE: u8 = 0x29;
 pub(super) const SHARED_SUBSCRIPTION_AVAILABLE: u8 = 0x2A;
 
-/// The properties of one packet, read one by one.
+/// Reads the properties of one packet. Each value method stores into `slot`, and rejects a duplicate.
 pub(super) struct PropertyReader {
     reader: PacketBodyReader,
-    /// Where they are, for errors.
+    /// The name of the packet, for error messages.
     packet: &'static str,
-    /// The property whose value comes next.
+    /// The identifier of the property whose value is read next.
     id: u8,
 }
 
 impl PropertyReader {
-    /// Takes the length and as many bytes.
+    /// Reads the property length, and takes that many bytes from `reader`.
     pub fn read(reader: &mut PacketBodyReader, packet: &'static str) -> Result<Self, DecodeError> {
         let len = reader.varint()?;
         Ok(PropertyReader { reader: PacketBodyReader::new(reader.take(len as usize)?), packet, id: 0 })
@@ -57,7 +57,7 @@ impl PropertyReader {
         self.reader.is_empty()
     }
 
-    /// The next identifier; its value must be taken before the next call.
+    /// Reads the next property identifier. Its value must be read before the next call.
     pub fn next_id(&mut self) -> Result<Option<u8>, DecodeError> {
         if self.reader.is_empty() {
             return Ok(None);
@@ -67,7 +67,7 @@ impl PropertyReader {
         Ok(Some(self.id))
     }
 
-    /// The error for an identifier that the packet has no use for.
+    /// Returns the error for a property that is not allowed in this packet.
     pub fn reject_property<T>(&self) -> Result<T, DecodeError> {
         Err(DecodeError::PropertyNotAllowed { id: u32::from(self.id), packet: self.packet })
     }
@@ -144,7 +144,7 @@ impl PropertyReader {
         self.set_once(slot, value)
     }
 
-    /// A topic name: not empty, no wildcards [MQTT-3.3.2-14].
+    /// Reads a response topic, which must be a valid topic name [MQTT-3.3.2-14].
     pub fn response_topic(&mut self, slot: &mut Option<ByteString>) -> Result<(), DecodeError> {
         let (topic, valid) = self.reader.topic_name()?;
         self.check_range(valid)?;
@@ -163,7 +163,7 @@ impl PropertyReader {
     }
 }
 
-/// The value of a property that may be absent.
+/// Writes properties to a [`PacketSink`]. The methods write nothing for `None`.
 pub(super) trait PropertySink: PacketSink {
     fn flag(&mut self, id: u8, value: Option<bool>) {
         if let Some(value) = value {
@@ -246,7 +246,7 @@ pub(super) trait PropertySink: PacketSink {
         }
     }
 
-    /// Authentication data belongs to a method [MQTT 5.0 §3.1.2.11.10].
+    /// Writes the authentication method and data. Data requires a method [MQTT 5.0 §3.1.2.11.10].
     fn authentication(&mut self, method: Option<&ByteString>, data: Option<&bytes::Bytes>) {
         if method.is_none() && data.is_some() {
             self.report_error(EncodeError::AuthenticationMethodMissing);
@@ -258,7 +258,7 @@ pub(super) trait PropertySink: PacketSink {
 
 impl<W: PacketSink> PropertySink for W {}
 
-/// The decoder's half of the same rule.
+/// Checks that authentication data comes with an authentication method.
 pub(super) fn check_authentication_method(
     method: Option<&ByteString>,
     data: Option<&bytes::Bytes>,

@@ -17,10 +17,11 @@ const DUP_FLAG: u8 = 0x08;
 const QOS_SHIFT: u8 = 1;
 const RETAIN_FLAG: u8 = 0x01;
 
-/// `body` is what follows the fixed header.
-/// The result is the decoder's own, so that it is built where it is needed and not moved.
+/// Decodes a PUBLISH from the bytes after its fixed header.
+///
+/// It returns the same type as `Decoder::decode`, so that the packet is built in place instead of being moved.
 pub(super) fn decode(header: FixedHeader, mut body: Bytes, version: Version) -> Result<Option<Packet>, DecodeError> {
-    // The fields are found in the plain slice: each handle on the buffer costs an atomic count, so there are only two.
+    // Parse from the plain slice. Each `Bytes` handle costs an atomic increment, so only the topic and payload get one.
     let publish_header = PublishHeader::read(header.flags, &body, version)?;
     let topic = decode_topic(body.slice(2..2 + publish_header.topic_len))?;
     body.advance(2 + publish_header.topic_len + publish_header.id_len);
@@ -28,7 +29,7 @@ pub(super) fn decode(header: FixedHeader, mut body: Bytes, version: Version) -> 
     let mut properties = None;
     if version == Version::V5 {
         match payload.first() {
-            // Most have none.
+            // Fast path: most messages have no properties.
             Some(0) => payload.advance(1),
             Some(_) | None => (properties, payload) = split_properties_and_payload(payload)?,
         }
@@ -40,7 +41,7 @@ pub(super) fn decode(header: FixedHeader, mut body: Bytes, version: Version) -> 
     Ok(Some(Packet::Publish(Publish { dup, qos, retain, topic, packet_id, properties, payload })))
 }
 
-/// As much of a packet of `size` bytes as it takes to answer it; `body` is what there is after its fixed header.
+/// Reads the header fields of an oversized PUBLISH of `size` bytes. `body` is the buffered part after its fixed header.
 pub(super) fn peek(
     header: FixedHeader,
     body: &[u8],
@@ -54,14 +55,14 @@ pub(super) fn peek(
     }
 }
 
-/// What precedes the properties.
+/// The flags of a PUBLISH and the fields that precede its properties.
 struct PublishHeader {
     dup: bool,
     qos: QoS,
     retain: bool,
     topic_len: usize,
     packet_id: Option<PacketId>,
-    /// Bytes of the packet identifier: 0 or 2.
+    /// The length of the packet identifier: 0 or 2 bytes.
     id_len: usize,
 }
 
@@ -93,7 +94,7 @@ impl PublishHeader {
     }
 }
 
-/// The topic, which may be empty.
+/// Validates the topic of a PUBLISH. It may be empty here, because a topic alias may follow.
 fn decode_topic(topic: Bytes) -> Result<ByteString, DecodeError> {
     let topic = ByteString::try_from(topic).map_err(|_| DecodeError::InvalidUtf8)?;
     match topic::validate_characters(&topic) {
@@ -123,11 +124,11 @@ fn split_properties_and_payload(body: Bytes) -> Result<(Option<Box<PublishProper
     Ok((Some(p), reader.take_rest()))
 }
 
-/// A PUBLISH as parts that need not be owned by one packet, so that one message goes to many subscribers.
+/// A borrowed view of a PUBLISH, so that one message can be encoded for many subscribers without copying it.
 #[derive(Debug, Clone, Copy)]
 pub struct PublishParts<'a> {
-    /// Known to be a topic name (from a [`super::Decoder`], or checked by [`topic::validate_name`]), or empty with a
-    /// topic alias.
+    /// A topic name that is already validated, by [`super::Decoder`] or [`topic::validate_name`]. It may be empty if
+    /// there is a topic alias.
     pub topic: &'a str,
     pub payload: &'a [u8],
     pub qos: QoS,
@@ -135,11 +136,11 @@ pub struct PublishParts<'a> {
     pub dup: bool,
     /// `Some` exactly when `qos > 0`.
     pub packet_id: Option<PacketId>,
-    /// Left out for 3.x. A topic alias in here is written too: a publisher's own must not reach a subscriber.
+    /// Omitted in MQTT 3. A topic alias in here is written too, so the publisher's alias must have been removed.
     pub properties: Option<&'a PublishProperties>,
-    /// Left out for 3.x; not 0. For where the properties have none.
+    /// The topic alias, if `properties` has none. It must not be 0, and is omitted in MQTT 3.
     pub topic_alias: Option<u16>,
-    /// Each 1 to 268,435,455; they follow those in `properties`.
+    /// Subscription identifiers from 1 to 268,435,455, which are written after those in `properties`.
     pub subscription_ids: &'a [u32],
 }
 
@@ -169,10 +170,10 @@ impl<'a> From<&'a Publish> for PublishParts<'a> {
     }
 }
 
-/// Appends a PUBLISH to `out`, growing it at most once; `out` is left as it was on an error.
+/// Appends an encoded PUBLISH to `out`, which grows at most once and is unchanged on error.
 ///
 /// # Errors
-/// [`EncodeError`] where packet id, QoS, DUP and alias contradict each other or something is too long.
+/// Returns an error if the packet id, QoS, DUP flag and alias are inconsistent, or if a field is too long.
 pub fn encode_publish(parts: &PublishParts<'_>, version: Version, out: &mut BytesMut) -> Result<(), EncodeError> {
     if version == Version::V5 && parts.has_properties() {
         let mut counter = LengthCounter::default();
@@ -184,7 +185,7 @@ pub fn encode_publish(parts: &PublishParts<'_>, version: Version, out: &mut Byte
     encode_plain(parts, version, out)
 }
 
-/// The common PUBLISH, without the counting pass that properties need.
+/// The fast path for a PUBLISH without properties, which needs no counting pass.
 fn encode_plain(p: &PublishParts<'_>, version: Version, out: &mut BytesMut) -> Result<(), EncodeError> {
     validate_parts(p, version)?;
     let topic_len = u16::try_from(p.topic.len()).map_err(|_| EncodeError::FieldTooLong(p.topic.len()))?;
@@ -216,7 +217,7 @@ fn validate_parts(p: &PublishParts<'_>, version: Version) -> Result<(), EncodeEr
     Ok(())
 }
 
-/// Bytes that [`encode_publish`] would append, fixed header included.
+/// Returns the number of bytes that [`encode_publish`] would append, including the fixed header.
 ///
 /// # Errors
 /// The same as [`encode_publish`].

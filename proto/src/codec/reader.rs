@@ -1,12 +1,14 @@
+//! Decoding of MQTT's primitive data types [MQTT 5.0 §1.5].
+
 use bytes::{Buf, Bytes};
 use bytestring::ByteString;
 
 use super::error::DecodeError;
-use super::header::{is_minimal, decode_varint};
+use super::header::{decode_varint, is_minimal};
 use crate::packet::{PacketId, QoS};
 use crate::topic;
 
-/// Takes fields off the front of one packet's bytes; what it hands out are views of them.
+/// Reads fields from the body of one packet. Strings and binary data are returned as views, without copying.
 pub(super) struct PacketBodyReader {
     rest: Bytes,
 }
@@ -20,18 +22,20 @@ impl PacketBodyReader {
         self.rest.is_empty()
     }
 
-    /// Bytes left.
+    /// Returns the number of unread bytes.
     pub fn len(&self) -> usize {
         self.rest.len()
     }
 
-    /// Everything left, leaving nothing.
+    /// Takes all unread bytes.
     pub fn take_rest(&mut self) -> Bytes {
         std::mem::take(&mut self.rest)
     }
 
+    /// Checks that the whole body has been read.
+    ///
     /// # Errors
-    /// If anything is left.
+    /// Returns [`DecodeError::TrailingBytes`] otherwise.
     pub fn expect_end(&self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::TrailingBytes) }
     }
@@ -48,7 +52,7 @@ impl PacketBodyReader {
         self.rest.try_get_u32().map_err(|_| DecodeError::UnexpectedEnd)
     }
 
-    /// A variable byte integer of MQTT 5.0, which must be minimal.
+    /// Reads a variable byte integer, which MQTT 5 requires to be minimally encoded.
     pub fn varint(&mut self) -> Result<u32, DecodeError> {
         let (value, width) = decode_varint(&self.rest)?.ok_or(DecodeError::UnexpectedEnd)?;
         if !is_minimal(self.rest[width - 1], width) {
@@ -62,7 +66,7 @@ impl PacketBodyReader {
         if self.rest.len() < len { Err(DecodeError::UnexpectedEnd) } else { Ok(self.rest.split_to(len)) }
     }
 
-    /// Binary data with its length before it.
+    /// Reads length-prefixed binary data.
     pub fn binary(&mut self) -> Result<Bytes, DecodeError> {
         let len = self.u16()?;
         self.take(usize::from(len))
@@ -76,7 +80,7 @@ impl PacketBodyReader {
         ByteString::try_from(bytes).map_err(|_| DecodeError::InvalidUtf8)
     }
 
-    /// A string and whether it is a topic name.
+    /// Reads a string, and also returns whether it is a valid topic name.
     pub fn topic_name(&mut self) -> Result<(ByteString, bool), DecodeError> {
         let topic = self.string()?;
         let valid = topic::validate_name(&topic).is_ok();
@@ -88,7 +92,7 @@ impl PacketBodyReader {
     }
 }
 
-/// From the two low bits.
+/// Decodes a QoS from the two lowest bits.
 pub(super) fn decode_qos(bits: u8) -> Result<QoS, DecodeError> {
     QoS::from_bits(bits & 0b11).ok_or(DecodeError::InvalidQoS)
 }

@@ -9,6 +9,7 @@ pub(super) fn is_allowed(packet_type: PacketType, reason: ReasonCode) -> bool {
     reason == ReasonCode::Success || allowed_codes(packet_type).contains(&reason)
 }
 
+/// Reads a reason code, and checks that it is allowed in this packet type.
 pub(super) fn read(packet_type: PacketType, reader: &mut PacketBodyReader) -> Result<ReasonCode, DecodeError> {
     let code = reader.u8()?;
     ReasonCode::from_byte(code)
@@ -16,7 +17,7 @@ pub(super) fn read(packet_type: PacketType, reader: &mut PacketBodyReader) -> Re
         .ok_or(DecodeError::ReasonNotAllowed { packet_type, code })
 }
 
-/// Besides 0x00, which every packet with a reason code knows.
+/// Returns the reason codes that a packet type allows in addition to 0x00.
 fn allowed_codes(packet_type: PacketType) -> &'static [ReasonCode] {
     match packet_type {
         PacketType::ConnAck => CONNACK_CODES,
@@ -93,7 +94,8 @@ const UNSUBACK_CODES: &[ReasonCode] = &[
     ReasonCode::PacketIdentifierInUse,
 ];
 
-/// Both sides may send these. 0x8C is missing from §3.14.2.1 but §2.4 lists it for DISCONNECT.
+/// The codes that either side may send in a DISCONNECT. 0x8C is missing from §3.14.2.1, but §2.4 lists it for
+/// DISCONNECT.
 const DISCONNECT_CODES: &[ReasonCode] = &[
     ReasonCode::DisconnectWithWill,
     ReasonCode::UnspecifiedError,

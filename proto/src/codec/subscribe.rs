@@ -76,7 +76,8 @@ fn decode_properties(reader: &mut PacketBodyReader) -> Result<SubscribePropertie
 
 pub(super) fn decode_unsubscribe(reader: &mut PacketBodyReader, version: Version) -> Result<Unsubscribe, DecodeError> {
     let packet_id = reader.packet_id()?;
-    let properties = if version == Version::V5 { decode_unsubscribe_properties(reader)? } else { UnsubscribeProperties::default() };
+    let properties =
+        if version == Version::V5 { decode_unsubscribe_properties(reader)? } else { UnsubscribeProperties::default() };
     let mut filters: Vec<ByteString> = Vec::new();
     while !reader.is_empty() {
         filters.push(reader.string()?);

@@ -1,5 +1,7 @@
-//! Each packet is written by one function, run twice: into a [`LengthCounter`], which finds its length and every fault, and
-//! then into the buffer. So a length can never disagree with what follows it.
+//! Encoding of MQTT's primitive data types.
+//!
+//! Each packet is written by one function that runs twice: first into a [`LengthCounter`], which finds its length and
+//! any error, and then into the buffer. So a length prefix always matches the bytes that follow it.
 
 use bytes::{BufMut, BytesMut};
 
@@ -7,10 +9,12 @@ use super::error::EncodeError;
 use super::header::MAX_VARINT;
 use crate::packet::PacketType;
 
+/// A destination for encoded packet fields: the output buffer or a [`LengthCounter`].
 pub(super) trait PacketSink: Sized {
     fn bytes(&mut self, bytes: &[u8]);
 
-    /// Notes why the packet cannot be sent. Only the counting pass listens: after a fault there is no other.
+    /// Reports that the packet is invalid. Only the counting pass keeps the error, because the writing pass runs only
+    /// if there was none.
     fn report_error(&mut self, error: EncodeError);
 
     fn u8(&mut self, value: u8) {
@@ -25,7 +29,7 @@ pub(super) trait PacketSink: Sized {
         self.bytes(&value.to_be_bytes());
     }
 
-    /// `value` is at most [`MAX_VARINT`].
+    /// Writes a variable byte integer. `value` must be at most [`MAX_VARINT`].
     fn varint(&mut self, value: u32) {
         let low = (value & 0x7F) as u8 | 0x80;
         let middle = (value >> 7 & 0x7F) as u8 | 0x80;
@@ -53,14 +57,14 @@ pub(super) trait PacketSink: Sized {
         self.binary(string.as_bytes());
     }
 
-    /// Faults on an empty list.
+    /// Reports an error if `list` is empty.
     fn require_non_empty<T>(&mut self, list: &[T], packet_type: PacketType) {
         if list.is_empty() {
             self.report_error(EncodeError::EmptyList(packet_type));
         }
     }
 
-    /// Properties with their length before them.
+    /// Writes properties with their length prefix.
     fn properties<P: WriteProperties>(&mut self, properties: &P) {
         let mut counter = LengthCounter::default();
         properties.write(&mut counter);
@@ -72,12 +76,12 @@ pub(super) trait PacketSink: Sized {
     }
 }
 
-/// The properties of one kind of packet.
+/// A set of MQTT 5 properties that can be written to a [`PacketSink`].
 pub(super) trait WriteProperties {
     fn write<W: PacketSink>(&self, sink: &mut W);
 }
 
-/// Makes room for a whole packet and writes its fixed header; `remaining` bytes have to follow.
+/// Reserves space for a whole packet and writes its fixed header. The caller must then write `remaining` bytes.
 pub(super) fn write_header(first: u8, remaining: u32, out: &mut BytesMut) {
     out.reserve(1 + varint_len(remaining) + remaining as usize);
     out.u8(first);
@@ -93,7 +97,7 @@ impl PacketSink for BytesMut {
     fn report_error(&mut self, _: EncodeError) {}
 }
 
-/// Counts bytes and keeps the first fault.
+/// A sink that only counts bytes and keeps the first error.
 #[derive(Debug, Default)]
 pub(super) struct LengthCounter {
     len: usize,
@@ -101,7 +105,7 @@ pub(super) struct LengthCounter {
 }
 
 impl LengthCounter {
-    /// The bytes counted, at most [`MAX_VARINT`].
+    /// Returns the counted length, which is at most [`MAX_VARINT`], or the first error.
     pub fn finish(self) -> Result<u32, EncodeError> {
         match self.error {
             Some(error) => Err(error),
@@ -120,12 +124,12 @@ impl PacketSink for LengthCounter {
     }
 }
 
-/// `len` if one packet can have that many bytes after its fixed header.
+/// Converts `len` to a remaining length, or fails if it exceeds the protocol's maximum.
 pub(super) fn check_remaining_len(len: usize) -> Result<u32, EncodeError> {
     u32::try_from(len).ok().filter(|&len| len <= MAX_VARINT).ok_or(EncodeError::PacketTooLarge(len))
 }
 
-/// Bytes of `value` as a variable byte integer. `value` is at most [`MAX_VARINT`].
+/// Returns the encoded length of a variable byte integer. `value` must be at most [`MAX_VARINT`].
 pub(super) fn varint_len(value: u32) -> usize {
     match value {
         0..0x80 => 1,

@@ -1,4 +1,4 @@
-//! The plain numbers of messages as what they are.
+//! Accessors that return the plain integer fields of protobuf messages as the newtypes in [`crate::ids`].
 
 use super::{node, roster, shard};
 use crate::ids::{Epoch, GroupId, LogIndex, NodeEpoch, NodeId, Seq};
@@ -94,7 +94,7 @@ lists_of_nodes! {
 }
 
 impl node::NotLeader {
-    /// With the node that leads instead, if it is known.
+    /// Creates the rejection with a hint at the current leader, if that is known.
     pub fn with_leader(leader: Option<NodeId>) -> Self {
         node::NotLeader { leader: leader.map(|leader| leader.0) }
     }
@@ -105,7 +105,7 @@ impl node::NotLeader {
 }
 
 impl roster::ShardPlacement {
-    /// Whether that node is to have a replica of the shard.
+    /// Returns whether this placement puts a replica of the shard on `node`.
     pub fn is_on(&self, node: NodeId) -> bool {
         self.members.contains(&node.0)
     }

@@ -1,4 +1,4 @@
-//! What a session asks of the shell around it.
+//! The actions that a [`Session`] asks its caller to execute, and their payloads.
 
 use std::sync::Arc;
 
@@ -10,136 +10,141 @@ use crate::packet::{Packet, PacketId, SubscribeOptions, Version, Will};
 use crate::properties::UserProperties;
 use crate::reason::DisconnectReason;
 
-/// To be carried out in the order in which they are polled.
+/// Work that the caller of a [`Session`] must execute, in the order in which it is polled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SessionAction {
-    /// Decide on the connection, then call `claimed` or `refused`.
+    /// Authenticate the client and claim its session. Then call [`Session::accept_connection`] or
+    /// [`Session::refuse_connection`].
     Claim(Box<ConnectRequest>),
-    /// The client's next step of its method: decide, then call `challenge`, `authenticated`, or `refused` (`disconnect` once
-    /// it is online). It `begins` when a client that is online wants to be known anew.
+    /// Process the data of an AUTH packet. Then call [`Session::send_challenge`], [`Session::complete_authentication`],
+    /// or on failure [`Session::refuse_connection`] ([`Session::disconnect`] once online).
     Authenticate { data: Bytes, is_reauthentication: bool },
     /// Write this packet.
     Send(Packet),
     /// Write this PUBLISH.
     Deliver(OutgoingPublish),
-    /// Route the message. With a token, call `published` once it is safe; without one nobody waits.
+    /// Route the message. If there is a token, call [`Session::acknowledge_publish`] once the message is safe.
     Publish { token: Option<PublishToken>, packet_id: Option<PacketId>, message: Arc<Message> },
-    /// A QoS 2 message that the session's inbox holds the packet id of is released by its PUBREL: record that the id is
-    /// free, then call `completed`.
+    /// The client has sent the PUBREL for a QoS 2 publish of a persistent session. Commit that its packet id is free,
+    /// and then call [`Session::send_pubcomp`].
     Complete(PacketId),
-    /// A QoS 2 message from the inbox has reached the client: record it, then call `recorded`.
+    /// The client has sent the PUBREC for an inbox message. Commit that, and then call [`Session::send_pubrel`].
     Received(PacketId),
-    /// The client is done with a message from the inbox.
+    /// The client has finished acknowledging an inbox message, which can now be removed.
     Settled(PacketId),
-    /// Subscribe, then call `subscribed` with one reason per filter.
+    /// Subscribe, and then call [`Session::acknowledge_subscribe`].
     Subscribe(Box<SubscribeRequest>),
-    /// Unsubscribe, then call `unsubscribed` with one reason per filter.
+    /// Unsubscribe, and then call [`Session::acknowledge_unsubscribe`].
     Unsubscribe(Box<UnsubscribeRequest>),
-    /// A message that was queued will not be sent: count it.
+    /// Count a queued message that was dropped.
     Dropped { message: Arc<Message>, reason: DropReason },
-    /// Flush what was written and close the stream. Always the last action, and there is only one.
+    /// Flush the output and close the stream. This occurs exactly once, as the last action.
     SessionClose(Box<SessionClose>),
 }
 
-/// Names one publish that waits for its answer.
+/// Identifies a QoS 1 or 2 publish that awaits its acknowledgement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PublishToken(pub(super) u64);
 
-/// A CONNECT that has the right form, and what it comes to under the listener's rules.
+/// A valid CONNECT, with the listener's limits applied to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectRequest {
-    /// What stands after the client's id, between its bars: [`SessionConfig::client_id_parameters`].
+    /// The text between the bars that follow the client id. See [`SessionConfig::client_id_parameters`].
     ///
     /// [`SessionConfig::client_id_parameters`]: super::SessionConfig::client_id_parameters
     pub parameters: Option<ByteString>,
-    /// Never empty.
+    /// The client id, without its parameters. Never empty.
     pub client_id: ByteString,
-    /// The client left it to the server to choose the id.
+    /// Whether the server assigned the client id.
     pub client_id_assigned: bool,
     pub version: Version,
     pub clean_start: bool,
-    /// Seconds; 0 is none. What the client has to keep, not what it asked for.
+    /// The negotiated keep alive in seconds, or 0 if it is disabled.
     pub keep_alive: u16,
-    /// Seconds; 0xFFFF_FFFF never expires. 3.x: 0 with Clean Session, never without.
+    /// The session expiry interval in seconds, where 0xFFFF_FFFF means never. MQTT 3 requests 0 with Clean Session, and
+    /// never without it.
     pub session_expiry: u32,
     pub username: Option<ByteString>,
     pub password: Option<Bytes>,
     pub authentication: Option<AuthenticationStart>,
     pub will: Option<Will>,
+    /// The user properties of the CONNECT.
     pub user: UserProperties,
 }
 
-/// By a method of enhanced authentication, and its first data.
+/// The enhanced authentication method and initial data from a CONNECT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthenticationStart {
     pub method: ByteString,
     pub data: Bytes,
 }
 
+/// The filters of a SUBSCRIBE that passed the listener's rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubscribeRequest {
-    /// For the answer.
+    /// Identifies the request in [`Session::acknowledge_subscribe`].
     pub packet_id: PacketId,
-    /// Valid ones, at least one.
+    /// The valid filters with their options. Never empty.
     pub filters: Vec<(ByteString, SubscribeOptions)>,
     pub subscription_id: Option<u32>,
     pub user: UserProperties,
 }
 
+/// The filters of a valid UNSUBSCRIBE.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnsubscribeRequest {
-    /// For the answer.
+    /// Identifies the request in [`Session::acknowledge_unsubscribe`].
     pub packet_id: PacketId,
-    /// Valid ones, at least one.
+    /// The filters to remove. Never empty.
     pub filters: Vec<ByteString>,
 }
 
-/// Why and how the connection ends.
+/// Describes why and at which stage a connection closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionClose {
     pub reason: DisconnectReason,
-    /// What exactly was wrong, for people.
+    /// A human-readable explanation of the reason.
     pub detail: Option<&'static str>,
     pub stage: CloseStage,
-    /// To be published now that the connection has ended, after its delay; `None` if there is none or it is void.
+    /// The will to publish after its delay, or `None` if there is none or it was discarded.
     pub will: Option<Box<Will>>,
-    /// Seconds, where the client's DISCONNECT changed it.
+    /// The new session expiry interval in seconds, if the client's DISCONNECT changed it.
     pub session_expiry: Option<u32>,
 }
 
-/// How far the connection had come.
+/// The stage that a connection had reached when it closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CloseStage {
-    /// No CONNECT was accepted and none claimed. The client id may be known nevertheless, for the event.
+    /// No claim had been requested. The client id may still be known, for the event.
     BeforeClaim,
-    /// The claim was asked for and is not answered: what it may still be granted has to be given back.
+    /// The claim is still pending. If it is granted later, the session must be released.
     Claiming,
     /// The claim was refused.
     Refused,
-    /// The client had been sent its CONNACK.
+    /// The client had been sent a successful CONNACK.
     Online,
 }
 
-/// What became of a delivery.
+/// The result of passing a message to [`Session::deliver`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeliveryOutcome {
-    /// It goes out with the next actions.
+    /// The message is written with the next actions.
     Sent,
-    /// It waits for a place in the client's window.
+    /// The message waits for space in the send window.
     Queued,
     Dropped(DropReason),
 }
 
-/// Why a message does not reach a client.
+/// Why a message was not sent to a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DropReason {
-    /// The connection is not (or no longer) online.
+    /// The session is not online yet, or has closed.
     Offline,
     Expired,
-    /// It is larger than the client accepts [MQTT-3.1.2-25].
+    /// The message exceeds the client's maximum packet size [MQTT-3.1.2-25].
     TooLarge,
-    /// QoS 0, and the client reads too slowly.
+    /// The message has QoS 0, and the client is reading too slowly.
     Congested,
-    /// QoS 1 or 2, and the queue is full.
+    /// The message has QoS 1 or 2, and the outbound queue is full.
     QueueFull,
 }

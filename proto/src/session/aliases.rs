@@ -1,4 +1,4 @@
-//! Topic aliases towards the client.
+//! Assignment of topic aliases to the messages sent to a client.
 
 use std::collections::HashMap;
 
@@ -7,11 +7,13 @@ use bytestring::ByteString;
 use super::detach::detach;
 use crate::message::{OutgoingPublish, TopicAlias};
 
-/// Bytes that an alias takes in a packet: a topic has to be longer.
+/// The encoded size of a topic alias. Only longer topics get one.
 const ALIAS_PROPERTY_BYTES: usize = 3;
 
-/// The topics that were sent first have aliases until the connection ends: giving these to others would cost as much as
-/// it saves where more topics than aliases take turns.
+/// The topic aliases established towards one client.
+///
+/// The first topics sent keep their aliases until the connection closes. Reassigning them would cost as much as it
+/// saves when there are more active topics than aliases.
 #[derive(Debug)]
 pub(super) struct OutboundAliases {
     numbers: HashMap<ByteString, u16>,
@@ -19,12 +21,12 @@ pub(super) struct OutboundAliases {
 }
 
 impl OutboundAliases {
-    /// Most clients take none, and have no memory for them.
+    /// Returns `None` if the client accepts no aliases, as most do, so that nothing is allocated.
     pub(super) fn new(max_aliases: u16) -> Option<Box<Self>> {
         (max_aliases > 0).then(|| Box::new(OutboundAliases { numbers: HashMap::new(), max_aliases }))
     }
 
-    /// What `outgoing` says instead of its topic, or besides it.
+    /// Returns the topic's existing alias, or the next free one.
     fn find(&mut self, topic: &ByteString) -> Option<TopicAlias> {
         if topic.len() <= ALIAS_PROPERTY_BYTES {
             return None;
@@ -36,8 +38,8 @@ impl OutboundAliases {
         Some(TopicAlias { number, is_known: false })
     }
 
-    /// Gives a PUBLISH that leaves next its alias, unless it is a new one and `has_room` says that the packet may not
-    /// become as large as it would with it.
+    /// Sets the alias of the next PUBLISH to be sent. A new alias enlarges the packet, so it is used only if `fits`
+    /// accepts the result.
     pub(super) fn apply(&mut self, outgoing: &mut OutgoingPublish, fits: impl FnOnce(&OutgoingPublish) -> bool) {
         let topic = &outgoing.delivery.message.topic;
         let Some(alias) = self.find(topic) else { return };

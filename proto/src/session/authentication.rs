@@ -1,21 +1,22 @@
-//! Enhanced authentication: by a method that CONNECT names, in steps of AUTH packets [MQTT 5.0 §4.12].
+//! The state of enhanced authentication, a challenge-response exchange in AUTH packets [MQTT 5.0 §4.12].
 
 mod steps;
 
 use bytestring::ByteString;
 
+/// The method of a connection's enhanced authentication, and whose packet is next.
 #[derive(Debug)]
 pub(super) struct AuthExchange {
     pub(super) method: ByteString,
     next_sender: NextSender,
 }
 
-/// Whose step is next.
+/// The side that must send the next packet of the exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NextSender {
     Server,
     Client,
-    /// The client is known; it may begin again.
+    /// The exchange is complete. The client may start a re-authentication.
     Nobody,
 }
 

@@ -1,38 +1,44 @@
-//! Every way a connection ends.
+//! All the ways in which a session closes, and the DISCONNECT or CONNACK that each sends.
 
 use bytestring::ByteString;
 
-use super::{SessionAction, SessionClose, CloseStage, Session, SessionStage};
+use super::{CloseStage, Session, SessionAction, SessionClose, SessionStage};
 use crate::codec::DecodeError;
 use crate::packet::{ConnAck, Disconnect, Packet, Version};
 use crate::properties::{ConnAckProperties, DisconnectProperties};
 use crate::reason::{DisconnectReason, ReasonCode};
 
 impl Session {
-    /// The stream ended, or broke.
+    /// Closes the session because its stream has ended or failed.
     pub fn handle_closed(&mut self) {
         self.close_silently(DisconnectReason::TcpClosed, None);
     }
 
-    /// The client has closed the stream in the way that its transport has for that, without a DISCONNECT: its will is
-    /// published all the same.
+    /// Closes the session because the client used its transport's closing handshake without a DISCONNECT. That counts
+    /// as a normal disconnect, but the will is still published.
     pub fn handle_graceful_close(&mut self) {
-        let reason = if self.stage == SessionStage::Online { DisconnectReason::Normal } else { DisconnectReason::TcpClosed };
+        let reason =
+            if self.stage == SessionStage::Online { DisconnectReason::Normal } else { DisconnectReason::TcpClosed };
         self.close_silently(reason, None);
     }
 
-    /// What the client sent is no packet. `version` is what the decoder knows: of a CONNECT that is wrong after its
-    /// level it is the only sign.
+    /// Closes the session because of a malformed packet. `version` is the decoder's, which is the only source for it if
+    /// the CONNECT itself was malformed.
     pub fn handle_decode_error(&mut self, error: &DecodeError, version: Option<Version>) {
         match self.stage {
             SessionStage::Closed => {}
             SessionStage::Online => {
-                // Only a CONNECT can ask for a version, and a second one is wrong whatever it asks for.
+                // This error can only come from a second CONNECT, which is a protocol error in any version.
                 let code = match error.reason_code() {
                     ReasonCode::UnsupportedProtocolVersion => ReasonCode::ProtocolError,
                     other => other,
                 };
-                self.disconnect_online(DisconnectReason::TcpClosed, code, with_reason_string(error.to_string()), Some("malformed packet"));
+                self.disconnect_online(
+                    DisconnectReason::TcpClosed,
+                    code,
+                    with_reason_string(error.to_string()),
+                    Some("malformed packet"),
+                );
             }
             SessionStage::Authenticating | SessionStage::Claiming => {
                 self.close_silently(DisconnectReason::TcpClosed, Some("malformed packet"));
@@ -49,8 +55,9 @@ impl Session {
         }
     }
 
-    /// The server ends the connection. A 5.0 client is told why: 0x9C "use another server" where there is a
-    /// `server_reference`, else the reason's own code. A client whose claim is open is refused instead.
+    /// Closes the session from the server side. An MQTT 5 client gets 0x9C "use another server" if there is a
+    /// `server_reference`, and otherwise the code for `reason`. A client with a pending claim gets a refusing CONNACK
+    /// instead.
     pub fn disconnect(&mut self, reason: DisconnectReason, server_reference: Option<ByteString>) {
         let code = if server_reference.is_some() { ReasonCode::UseAnotherServer } else { reason.disconnect_code() };
         match self.stage {
@@ -67,15 +74,20 @@ impl Session {
         }
     }
 
-    /// The client has gone beyond a limit that ends its connection.
+    /// Disconnects a client that has exceeded a limit. `limit` describes it in the reason string.
     pub fn disconnect_over_limit(&mut self, limit: &'static str) {
         let reason = DisconnectReason::TooManyConnections;
         self.disconnect_online(reason, reason.disconnect_code(), with_reason_string(limit), Some(limit));
     }
 
-    /// The claim is not granted. `code` is for the CONNACK; 3.x clients get what comes nearest. A code that is no
-    /// error counts as 0x80.
-    pub fn refuse_connection(&mut self, reason: DisconnectReason, code: ReasonCode, server_reference: Option<ByteString>) {
+    /// Refuses the connection with a CONNACK, in response to [`SessionAction::Claim`]. MQTT 3 clients get the nearest
+    /// return code. A `code` that is not an error becomes 0x80.
+    pub fn refuse_connection(
+        &mut self,
+        reason: DisconnectReason,
+        code: ReasonCode,
+        server_reference: Option<ByteString>,
+    ) {
         if self.stage == SessionStage::Claiming {
             let code = if code.is_error() { code } else { ReasonCode::UnspecifiedError };
             self.send_refusal(code, server_reference, None);
@@ -83,11 +95,12 @@ impl Session {
         }
     }
 
-    /// DISCONNECT from the client [MQTT 5.0 §3.14].
+    /// Handles the client's DISCONNECT [MQTT 5.0 §3.14].
     pub(super) fn on_disconnect(&mut self, disconnect: Disconnect) {
         let expiry = disconnect.properties.session_expiry;
         if self.requested_expiry_secs == 0 && expiry.is_some_and(|seconds| seconds > 0) {
-            return self.fail_protocol(ReasonCode::ProtocolError, "DISCONNECT revives a session that ends [MQTT-3.1.2-23]");
+            return self
+                .fail_protocol(ReasonCode::ProtocolError, "DISCONNECT revives a session that ends [MQTT-3.1.2-23]");
         }
         if disconnect.properties.server_reference.is_some() {
             return self.fail_protocol(ReasonCode::ProtocolError, "a server reference from a client");
@@ -105,17 +118,17 @@ impl Session {
         self.close(reason, detail, CloseStage::Online, expiry);
     }
 
-    /// The client broke the protocol.
+    /// Disconnects the client for a protocol violation.
     pub(super) fn fail_protocol(&mut self, code: ReasonCode, detail: &'static str) {
         self.disconnect_online(DisconnectReason::TcpClosed, code, with_reason_string(detail), Some(detail));
     }
 
-    /// Ends an online connection with the reason's own code.
+    /// Disconnects an online client with the reason code that belongs to `reason`.
     pub(super) fn disconnect_with_reason(&mut self, reason: DisconnectReason) {
         self.disconnect_online(reason, reason.disconnect_code(), DisconnectProperties::default(), None);
     }
 
-    /// Ends an online connection; 3.x has no DISCONNECT from the server.
+    /// Closes an online session. Only MQTT 5 clients are sent a DISCONNECT, because MQTT 3 has none from the server.
     pub(super) fn disconnect_online(
         &mut self,
         reason: DisconnectReason,
@@ -132,7 +145,7 @@ impl Session {
         self.close_silently(reason, detail);
     }
 
-    /// A CONNECT that does not come as far as a claim.
+    /// Refuses a CONNECT that is invalid or violates the listener's rules.
     pub(super) fn refuse_connect(&mut self, reason: DisconnectReason, code: ReasonCode, detail: Option<&'static str>) {
         if self.is_v5() || has_v3_return_code(code) {
             self.send_refusal(code, None, detail.map(ByteString::from_static));
@@ -150,7 +163,7 @@ impl Session {
         self.send(Packet::ConnAck(Box::new(ConnAck { session_present: false, reason, properties })));
     }
 
-    /// Closes without a word to the client.
+    /// Closes the session without sending a packet.
     pub(super) fn close_silently(&mut self, reason: DisconnectReason, detail: Option<&'static str>) {
         let stage = match self.stage {
             SessionStage::Closed => return,
@@ -169,18 +182,25 @@ impl Session {
         session_expiry: Option<u32>,
     ) {
         self.stage = SessionStage::Closed;
-        // A will exists from the CONNACK on [MQTT-3.1.2-7].
+        // A will applies only after a successful CONNACK [MQTT-3.1.2-7].
         let will = self.will.take().filter(|_| stage == CloseStage::Online);
-        self.actions.push_back(SessionAction::SessionClose(Box::new(SessionClose { reason, detail, stage, will, session_expiry })));
+        self.actions.push_back(SessionAction::SessionClose(Box::new(SessionClose {
+            reason,
+            detail,
+            stage,
+            will,
+            session_expiry,
+        })));
     }
 }
 
-/// In words, for who reads the client's log.
+/// Returns DISCONNECT properties with a human-readable reason string.
 fn with_reason_string(reason: impl Into<ByteString>) -> DisconnectProperties {
     DisconnectProperties { reason_string: Some(reason.into()), ..DisconnectProperties::default() }
 }
 
-/// What a CONNACK can say of the end of a connection that never was one: not all that a DISCONNECT can, and no success.
+/// Converts a DISCONNECT reason code for use in a refusing CONNACK. Success, unspecific errors and codes that a CONNACK
+/// cannot carry become "server unavailable".
 fn to_connack_code(code: ReasonCode) -> ReasonCode {
     let needs_fallback = !code.is_error()
         || matches!(
@@ -194,7 +214,7 @@ fn to_connack_code(code: ReasonCode) -> ReasonCode {
     if needs_fallback { ReasonCode::ServerUnavailable } else { code }
 }
 
-/// Whether a 3.x CONNACK has a return code that says something; otherwise the stream is just closed
+/// Returns whether MQTT 3 has a CONNACK return code for this refusal. If not, the stream is closed without a CONNACK
 /// [MQTT 3.1.1 §4.8].
 fn has_v3_return_code(code: ReasonCode) -> bool {
     matches!(

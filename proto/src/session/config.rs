@@ -1,4 +1,4 @@
-//! What one listener allows its sessions.
+//! The protocol rules and limits that a listener applies to its sessions.
 
 use std::num::NonZeroU16;
 use std::time::Duration;
@@ -7,55 +7,54 @@ use bytestring::ByteString;
 
 use crate::packet::QoS;
 
-/// The rules and bounds of the sessions of one listener.
+/// The protocol rules and limits for the sessions of one listener.
 #[derive(Debug, Clone)]
 pub struct SessionConfig {
-    /// How long a connection may take to its CONNECT.
+    /// How long after accepting a connection its CONNECT must arrive.
     pub connect_timeout: Duration,
-    /// Seconds.
     pub keep_alive_min_secs: u16,
-    /// Seconds.
     pub keep_alive_max_secs: u16,
     pub keep_alive_out_of_range: KeepAliveOutOfRange,
     pub keep_alive_grace: KeepAliveGrace,
-    /// Characters.
+    /// The maximum length of a client id, in characters.
     pub client_id_max_length: usize,
     pub client_id_policy: ClientIdPolicy,
-    /// Client ids are written `ID|NAME=VALUE,…|`: what comes after the id goes to who lets clients in.
+    /// Whether client ids have the form `ID|NAME=VALUE,…|`. The parameters are passed to the authenticator.
     pub client_id_parameters: bool,
-    /// An empty client id is refused also where the protocol lets the server assign one.
+    /// Whether an empty client id is refused even if the protocol lets the server assign one.
     pub client_id_required: bool,
-    /// Called for an id when the client leaves it to the server; must never return the same one twice in a cluster. An
-    /// empty one refuses the client.
+    /// Generates an id for a client that sent none. It must be unique in the cluster. An empty result refuses the
+    /// client.
     pub assign_client_id: fn() -> ByteString,
-    /// Seconds; 0xFFFF_FFFF never expires. Longer wishes are cut to it.
+    /// Longer session expiry intervals are capped at this. 0xFFFF_FFFF means never.
     pub session_expiry_max_secs: u32,
-    /// Bytes of the largest packet the decoder accepts, told to 5.0 clients.
+    /// The maximum size of an inbound packet, which is advertised to MQTT 5 clients.
     pub max_packet_bytes: u32,
     pub max_qos: QoS,
     pub retain_available: bool,
-    /// Where it is not available, RETAIN counts as not set; otherwise the client is told, or closed.
+    /// Whether the RETAIN flag is silently cleared. Otherwise it is an error if `retain_available` is not set.
     pub retain_ignored: bool,
-    /// 5.0 is taken besides 3.1 and 3.1.1.
+    /// Whether MQTT 5 is accepted in addition to 3.1 and 3.1.1.
     pub accepts_v5: bool,
-    /// A publish that is not allowed is dropped, and to a 3.x client it counts as taken; otherwise that one is closed.
+    /// Whether an unauthorized publish is just dropped, and acknowledged as successful in MQTT 3. Otherwise a client
+    /// that cannot be sent an error code is disconnected.
     pub drops_forbidden: bool,
     pub shared_subscriptions: bool,
-    /// Levels that a filter may have: each takes its time and memory on every node.
+    /// The maximum number of levels in a filter. Each level costs time and memory on every node.
     pub max_topic_levels: usize,
-    /// QoS 1 and 2 publishes that one client may have in flight towards us.
+    /// The maximum number of QoS 1 and 2 publishes that a client may have in flight.
     pub receive_maximum: NonZeroU16,
-    /// Topic aliases a client may set; 0 turns them off.
+    /// The number of topic aliases that a client may set, or 0 to disable them.
     pub topic_alias_maximum: u16,
-    /// Topic aliases used towards a client, if it allows as many and keeps up with them.
+    /// The maximum number of topic aliases used towards a client, within the client's own limit.
     pub topic_aliases_sent: u16,
-    /// SUBSCRIBE and UNSUBSCRIBE packets of one client that may wait for their answer before no more is read.
+    /// Reading from a client stops when this many of its SUBSCRIBE and UNSUBSCRIBE packets are unacknowledged.
     pub max_pending_requests: usize,
-    /// QoS 1 and 2 messages in flight towards one client, if it allows as many.
+    /// The maximum number of QoS 1 and 2 messages in flight to a client, within its Receive Maximum.
     pub outbound_window: NonZeroU16,
-    /// QoS 1 and 2 messages waiting for a place in the window.
+    /// The maximum number of QoS 1 and 2 messages that wait for space in the send window.
     pub outbound_queue: usize,
-    /// Bytes of the messages waiting.
+    /// The maximum total size of the messages that wait for space in the send window.
     pub outbound_queue_bytes: usize,
     pub overflow: OverflowPolicy,
 }
@@ -94,27 +93,27 @@ impl Default for SessionConfig {
     }
 }
 
-/// What happens to a keep alive outside the listener's range.
+/// What to do when a client requests a keep alive outside the listener's range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeepAliveOutOfRange {
-    /// A 5.0 client is told the nearest one allowed. A 3.x client cannot be told: it is given the minimum where it
-    /// asked for less, and what it asked for otherwise.
+    /// Send an MQTT 5 client the nearest allowed value. MQTT 3 cannot do that, so only a value below the minimum is
+    /// raised, and a larger one is kept.
     Adjust,
-    /// The connection is refused.
+    /// Refuse the connection.
     Refuse,
 }
 
-/// How long a client may be silent, counted from its keep alive.
+/// How the idle timeout of a connection is derived from its keep alive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeepAliveGrace {
-    /// Percent of the keep alive; 150 is what the specification says [MQTT-3.1.2-22].
+    /// A percentage of the keep alive. The specification requires 150 [MQTT-3.1.2-22].
     Percent(u32),
-    /// The keep alive and so much more.
+    /// The keep alive plus a fixed duration.
     Plus(Duration),
 }
 
 impl KeepAliveGrace {
-    /// Silence allowed for a keep alive in seconds.
+    /// Returns how long a client with this keep alive, in seconds, may be idle.
     pub fn idle_timeout(self, keep_alive: u16) -> Duration {
         let keep_alive = Duration::from_secs(keep_alive.into());
         match self {
@@ -124,15 +123,16 @@ impl KeepAliveGrace {
     }
 }
 
+/// The characters that are allowed in a client id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientIdPolicy {
-    /// Whatever MQTT allows, but for control characters, which it advises against [MQTT 5.0 §1.5.4].
+    /// All that MQTT allows, except control characters, which it advises against [MQTT 5.0 §1.5.4].
     Any,
     /// `[0-9a-zA-Z]` only.
     Alphanumeric,
 }
 
-/// What gives way when the queue towards a client is full.
+/// What to do when the outbound queue of a client is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OverflowPolicy {
     DropOldest,

@@ -1,4 +1,4 @@
-//! From CONNECT to CONNACK.
+//! Validation of the CONNECT, negotiation of its parameters, and the successful CONNACK.
 
 use bytestring::ByteString;
 
@@ -6,8 +6,8 @@ use super::authentication::AuthExchange;
 use super::detach::{detach, detach_will};
 use super::outbound::OutboundState;
 use super::{
-    SessionAction, AuthenticationStart, ClientIdPolicy, ConnectRequest, KeepAliveOutOfRange, Session, SessionConfig, SessionStage,
-    timers::IdleTimer,
+    AuthenticationStart, ClientIdPolicy, ConnectRequest, KeepAliveOutOfRange, Session, SessionAction, SessionConfig,
+    SessionStage, timers::IdleTimer,
 };
 use crate::packet::{ConnAck, Connect, Packet, PacketId, QoS, Version, Will};
 use crate::properties::ConnAckProperties;
@@ -15,6 +15,7 @@ use crate::reason::{DisconnectReason, ReasonCode};
 use crate::time::BootTime;
 use crate::topic;
 
+/// Why a CONNECT violates the listener's rules.
 struct ConnectRejection {
     reason: DisconnectReason,
     code: ReasonCode,
@@ -48,7 +49,8 @@ impl Session {
         }
     }
 
-    /// Remembers who it is, also for the event that tells of a refusal.
+    /// Stores the client's identity and limits. This precedes validation, because a refusal event also names the
+    /// client.
     pub(super) fn store_client_identity(&mut self, connect: &Connect) {
         self.version = connect.version;
         self.is_bridge = connect.is_bridge;
@@ -75,7 +77,8 @@ impl Session {
         }
         self.check_client_id(connect)?;
         if let Some(will) = &connect.will {
-            check_will(will, &self.config).map_err(|code| ConnectRejection::new(DisconnectReason::BadWillMessage, code))?;
+            check_will(will, &self.config)
+                .map_err(|code| ConnectRejection::new(DisconnectReason::BadWillMessage, code))?;
         }
         self.negotiate_keep_alive(connect)
     }
@@ -111,7 +114,7 @@ impl Session {
         let requested = connect.keep_alive;
         let min = self.config.keep_alive_min_secs;
         let max = self.config.keep_alive_max_secs;
-        // 0 is no keep alive at all, the longest there is.
+        // A keep alive of 0 is disabled, so it counts as longer than any other.
         let below = requested != 0 && requested < min;
         let above = if requested == 0 { max < u16::MAX } else { requested > max };
         self.keep_alive_secs = requested;
@@ -137,6 +140,7 @@ impl Session {
         }
     }
 
+    /// Prepares the CONNACK properties and emits [`SessionAction::Claim`].
     fn request_claim(&mut self, connect: Connect, parameters: Option<ByteString>) {
         let limit = self.config.session_expiry_max_secs;
         let p = connect.properties;
@@ -162,7 +166,7 @@ impl Session {
             self.auth_exchange = Some(Box::new(AuthExchange::new(method.clone())));
             AuthenticationStart { method, data: p.authentication_data.unwrap_or_default() }
         });
-        // Nothing is timed until the claim is answered.
+        // No timeout runs in this stage.
         self.stage = SessionStage::Claiming;
         let client_id_assigned = self.connack_properties_mut().assigned_client_id.is_some();
         self.actions.push_back(SessionAction::Claim(Box::new(ConnectRequest {
@@ -181,7 +185,8 @@ impl Session {
         })));
     }
 
-    /// Asked before the claim, so that nothing is claimed that nobody could be told of.
+    /// Returns whether the CONNACK fits the client's maximum packet size. It is checked before the claim, so that no
+    /// session is claimed for a client that cannot be accepted.
     fn connack_fits_client(&self) -> bool {
         if self.outbound.max_packet_bytes().is_none() {
             return true;
@@ -194,13 +199,13 @@ impl Session {
         })))
     }
 
-    /// The claim is granted: the client is told, and its keep alive runs from `now`.
+    /// Accepts the connection after its claim was granted: sends the CONNACK and starts the keep alive at `now`.
     pub fn accept_connection(&mut self, session_present: bool, now: BootTime) {
         self.send_connack(session_present, now);
     }
 
-    /// As [`Session::accept_connection`], for a session with an inbox, which remembers what outlives a connection: `held` are the
-    /// packet ids of QoS 2 messages whose PUBREL it still awaits, in their order.
+    /// Like [`Session::accept_connection`], for a persistent session. `awaiting_pubrel` has the sorted packet ids of
+    /// QoS 2 publishes from earlier connections whose PUBREL is outstanding.
     pub fn accept_connection_with_inbox(
         &mut self,
         session_present: bool,
@@ -215,7 +220,7 @@ impl Session {
         self.send_connack(session_present, now);
     }
 
-    /// Adds a user property to the CONNACK, unless that would be too large for the client then.
+    /// Adds a user property to the CONNACK, unless it would then exceed the client's maximum packet size.
     pub fn add_connack_property(&mut self, name: ByteString, value: ByteString) {
         self.connack_properties_mut().user.push(&name, &value);
         if !self.connack_fits_client() {
@@ -236,7 +241,7 @@ impl Session {
         self.idle_timer = IdleTimer::new(now, limit);
         let properties = self.connack_properties.take().map(|boxed| *boxed).unwrap_or_default();
         self.send(Packet::ConnAck(Box::new(ConnAck {
-            // 3.1 has no such flag.
+            // MQTT 3.1 has no Session Present flag.
             session_present: session_present && self.version != Version::V31,
             reason: ReasonCode::Success,
             properties,
@@ -244,7 +249,8 @@ impl Session {
     }
 }
 
-/// What a 5.0 client has to know because it differs from what absence would mean [MQTT 5.0 §3.2.2.3].
+/// Sets the CONNACK properties for the server capabilities that differ from the protocol's defaults [MQTT 5.0
+/// §3.2.2.3].
 fn advertise_capabilities(config: &SessionConfig, p: &mut ConnAckProperties) {
     let receive_maximum = config.receive_maximum.get();
     p.receive_maximum = (receive_maximum < u16::MAX).then_some(receive_maximum);
@@ -276,7 +282,8 @@ fn check_will(will: &Will, config: &SessionConfig) -> Result<(), ReasonCode> {
     Ok(())
 }
 
-/// `ID|NAME=VALUE,…|`. A value may have a bar in it: in a browser, the platform's own SDK sends `lan=JS|WX`.
+/// Splits `ID|NAME=VALUE,…|` into the id and the parameters. A value may contain a bar: in a browser, Alibaba's SDK
+/// sends `lan=JS|WX`.
 fn split_client_id(raw_client_id: &str) -> Option<(&str, &str)> {
     let (id, rest) = raw_client_id.split_once('|')?;
     let parameters = rest.strip_suffix('|')?;

@@ -1,4 +1,5 @@
-//! Copies of what a packet brought: what lives as long as the connection must not keep the read buffer alive.
+//! Deep copies of decoded data. Decoded values are views of the read buffer, so long-lived ones must be copied to let
+//! it be freed.
 
 use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
@@ -6,10 +7,12 @@ use bytestring::ByteString;
 use crate::message::Message;
 use crate::packet::Will;
 
+/// Copies a string into its own allocation.
 pub(super) fn detach(text: &ByteString) -> ByteString {
     ByteString::from(text.as_ref() as &str)
 }
 
+/// Copies all strings and binary data of a will into their own allocations.
 pub(super) fn detach_will(mut will: Will) -> Will {
     will.topic = detach(&will.topic);
     will.payload = Bytes::copy_from_slice(&will.payload);
@@ -20,8 +23,8 @@ pub(super) fn detach_will(mut will: Will) -> Will {
     will
 }
 
-/// A copy that occupies only [`Message::weight`] bytes. The original is a view of the buffer that it was read into, which may be
-/// thousands of times as large.
+/// Copies a message so that it occupies only [`Message::weight`] bytes. The original keeps its read buffer alive, which
+/// may be thousands of times larger.
 pub(super) fn detach_message(message: &Message) -> Message {
     let mut content = BytesMut::with_capacity(message.topic.len() + message.publisher.len() + message.payload.len());
     let mut copy = |bytes: &[u8]| {

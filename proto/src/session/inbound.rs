@@ -1,4 +1,4 @@
-//! The client's publishes that are not done with.
+//! The state of the publishes that a client has sent: packet ids in use, pending acknowledgements and topic aliases.
 
 mod publish;
 
@@ -10,46 +10,49 @@ use super::detach::detach;
 use crate::packet::{PacketId, Publish};
 use crate::reason::ReasonCode;
 
-/// The client's publishes that are not done with.
+/// The in-flight QoS 1 and 2 publishes of a client, and its topic aliases.
 #[derive(Debug, Default)]
 pub(super) struct InboundState {
-    /// Sorted by packet id; ids mostly rise, so insertion is mostly at the end. Its length is what the client has
-    /// used up of our receive maximum.
+    /// The packet ids in use, sorted. Ids usually increase, so most insertions are at the end. The length counts
+    /// against the server's Receive Maximum.
     in_flight: Vec<(PacketId, InboundStage)>,
-    /// PUBLISH packets of QoS 1 and 2 in the order of arrival, which is the order of the answers [MQTT-4.6.0-2],
-    /// [MQTT-4.6.0-3].
+    /// The acknowledgements to send, which must be in the order of arrival [MQTT-4.6.0-2], [MQTT-4.6.0-3].
     pending_acks: VecDeque<PendingAck>,
-    /// The token of the front of `answers`.
+    /// The token of the first entry in `pending_acks`.
     first_token: u64,
-    /// Index 0 is alias 1.
+    /// The topic for each alias, starting with alias 1.
     aliases: Vec<Option<ByteString>>,
 }
 
+/// How far the acknowledgement of an inbound publish has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum InboundStage {
-    /// QoS 1, PUBACK not sent.
+    /// QoS 1: the PUBACK has not been sent yet.
     PubAckPending,
-    /// QoS 2, PUBREC not sent.
+    /// QoS 2: the PUBREC has not been sent yet.
     PubRecPending,
-    /// QoS 2, PUBREC sent, PUBREL awaited.
+    /// QoS 2: the PUBREC has been sent.
     AwaitPubRel,
-    /// QoS 2 of a session with an inbox: PUBREL has come, and that the packet id is free is being recorded.
+    /// QoS 2 in a persistent session: the PUBREL has arrived and is being committed.
     PubCompPending,
 }
 
+/// A PUBACK or PUBREC that has not been sent yet.
 #[derive(Debug, Clone, Copy)]
 struct PendingAck {
     packet_id: PacketId,
     exactly_once: bool,
-    /// It was answered as it came, and went no further.
+    /// Whether the session decided the code itself, without passing the publish to the caller.
     is_immediate: bool,
+    /// The reason code, or `None` until the caller has provided it.
     code: Option<ReasonCode>,
 }
 
+/// The reason code and explanation for a protocol violation.
 type ProtocolViolation = (ReasonCode, &'static str);
 
 impl InboundState {
-    /// Publishes waiting for the shell.
+    /// Returns the number of publishes whose PUBACK or PUBREC has not been sent.
     pub(super) fn pending_ack_count(&self) -> usize {
         self.pending_acks.len()
     }
@@ -63,7 +66,7 @@ impl InboundState {
         }
     }
 
-    /// QoS 2 messages whose PUBREL has not come on an earlier connection; sorted.
+    /// Restores the QoS 2 publishes from earlier connections that await their PUBREL. The ids must be sorted.
     pub(super) fn resume(&mut self, awaiting_pubrel: impl IntoIterator<Item = PacketId>) {
         self.in_flight = awaiting_pubrel.into_iter().map(|id| (id, InboundStage::AwaitPubRel)).collect();
     }
@@ -85,7 +88,7 @@ impl InboundState {
         }
     }
 
-    /// Replaces the alias by its topic, or remembers a new one [MQTT 5.0 §3.3.2.3.4].
+    /// Replaces a topic alias with its topic, or stores a new mapping [MQTT 5.0 §3.3.2.3.4].
     fn resolve_alias(&mut self, publish: &mut Publish, maximum: u16) -> Result<(), ProtocolViolation> {
         let Some(alias) = publish.properties.as_ref().and_then(|p| p.topic_alias) else {
             return if publish.topic.is_empty() {
@@ -113,7 +116,7 @@ impl InboundState {
         Ok(())
     }
 
-    /// Takes the front answer once it is there.
+    /// Removes the first pending acknowledgement if its reason code is known.
     fn pop_ready_ack(&mut self) -> Option<(PendingAck, ReasonCode)> {
         let ack = *self.pending_acks.front()?;
         let code = ack.code?;

@@ -1,4 +1,4 @@
-//! Messages on their way to the client: those in flight, and those that wait.
+//! The state of the messages sent to a client: those in flight, and those queued behind the send window.
 
 mod deliver;
 mod window;
@@ -12,61 +12,63 @@ use crate::message::Delivery;
 use crate::packet::{PacketId, QoS};
 use window::InFlightWindow;
 
-/// Unacknowledged messages from which on a client counts as busy.
+/// A client counts as busy when this many messages to it are unacknowledged.
 const BUSY_IN_FLIGHT_THRESHOLD: usize = 64;
-/// Messages that may wait as views of the buffers that they were read into. Further ones are copied.
+/// The number of waiting messages that may remain views of their read buffers. Further ones are copied.
 const MAX_UNCOPIED_MESSAGES: usize = 64;
-/// A payload of this size fills most of its buffer, so it is shared among all subscribers and never copied.
+/// A payload of at least this size fills most of its read buffer, so it is shared between subscribers and never copied.
 const MIN_UNCOPIED_PAYLOAD_BYTES: usize = 64 << 10;
-/// Packet identifiers there are.
+/// The number of valid packet identifiers.
 const PACKET_ID_COUNT: usize = u16::MAX as usize;
 
-/// The window of messages in flight and the queue before it.
+/// The in-flight messages to one client, and the queue of those that wait for the send window.
 ///
-/// Packet ids are given out in turn, so that those in flight lie close together: `slots` holds one byte for each from
-/// the oldest that is not done with, and finding one is a subtraction. For a session with an inbox all ids are given by
-/// the shell instead, and stand in `numbered`.
+/// Packet ids are allocated sequentially, so those in flight form a dense range. `slots` has one byte for each id from
+/// the oldest unfinished one, which makes a lookup a subtraction. In a persistent session the caller assigns all ids
+/// instead, and they are kept in `external_slots`.
 #[derive(Debug, Default)]
 pub(super) struct OutboundState {
     slots: VecDeque<OutboundSlot>,
-    /// The packet id of the first slot, less one.
+    /// The packet id of the first slot, minus one.
     first_slot_offset: usize,
-    /// Whether the shell numbers what is sent.
+    /// Whether the caller assigns the packet ids.
     uses_external_ids: bool,
     external_slots: BTreeMap<PacketId, OutboundSlot>,
-    /// Slots and numbered ones that are not done.
+    /// The number of unfinished messages in `slots` and `external_slots`.
     in_flight: usize,
-    /// Most that may be open.
+    /// The limit on `in_flight`.
     window: InFlightWindow,
-    /// Bytes of the largest packet the client takes.
+    /// The client's Maximum Packet Size.
     max_packet_bytes: Option<u32>,
     queue: VecDeque<Delivery>,
     queue_bytes: usize,
-    /// QoS 1 messages in flight by shared subscriptions, which another member gets if this one leaves. Boxed: most clients
-    /// have none, and no room for them.
+    /// The in-flight QoS 1 messages of shared subscriptions, kept for redelivery if this client disconnects. Boxed,
+    /// because most clients have none.
     shared: Option<Box<SharedInFlight>>,
     aliases: Option<Box<OutboundAliases>>,
     congested: bool,
 }
 
+/// The unacknowledged shared subscription messages of one client.
 #[derive(Debug)]
 struct SharedInFlight {
     deliveries: BTreeMap<PacketId, Delivery>,
     bytes: usize,
-    /// With this many bytes, nothing more is sent until the client acknowledges.
+    /// Sending stops at this total size until the client acknowledges.
     max_bytes: usize,
 }
 
+/// How far the acknowledgement of an outbound message has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OutboundSlot {
     Done,
-    /// QoS 1, PUBACK awaited.
+    /// QoS 1: the PUBLISH has been sent.
     AwaitPubAck,
-    /// QoS 2, PUBREC awaited.
+    /// QoS 2: the PUBLISH has been sent.
     AwaitPubRec,
-    /// QoS 2 from the inbox: PUBREC has come, and that it has is being recorded.
+    /// QoS 2 from the inbox: the PUBREC has arrived and is being committed.
     AwaitCommit,
-    /// QoS 2, PUBREL sent, PUBCOMP awaited.
+    /// QoS 2: the PUBREL has been sent.
     AwaitPubComp,
 }
 
@@ -110,12 +112,12 @@ impl OutboundState {
             && self.shared.as_ref().is_none_or(|shared| shared.bytes < shared.max_bytes)
     }
 
-    /// From now on the shell numbers what is sent. Nothing has been sent yet.
+    /// Switches to packet ids that the caller assigns. It must be called before anything is sent.
     pub(super) fn use_external_ids(&mut self) {
         self.uses_external_ids = true;
     }
 
-    /// Only with room.
+    /// Allocates the next packet id. Call it only if `can_send` is true.
     fn allocate_id(&mut self, slot: OutboundSlot) -> Option<PacketId> {
         let id = u16::try_from((self.first_slot_offset + self.slots.len()) % PACKET_ID_COUNT + 1).ok()?;
         self.slots.push_back(slot);
@@ -123,7 +125,7 @@ impl OutboundState {
         PacketId::new(id)
     }
 
-    /// The slot of a packet id in flight.
+    /// Returns the slot of a packet id that is in flight.
     fn slot(&mut self, id: PacketId) -> Option<&mut OutboundSlot> {
         if self.uses_external_ids {
             return self.external_slots.get_mut(&id);
@@ -177,7 +179,7 @@ impl OutboundState {
     }
 }
 
-/// Copies a message that is about to wait behind many others, so that it occupies no more than it is counted for.
+/// Copies a message that will wait behind many others, so that it occupies no more memory than the queue counts for it.
 fn detach_if_backlog(mut delivery: Delivery, waiting: usize) -> Delivery {
     if waiting >= MAX_UNCOPIED_MESSAGES && delivery.message.payload.len() < MIN_UNCOPIED_PAYLOAD_BYTES {
         delivery.message = Arc::new(detach_message(&delivery.message));

@@ -1,20 +1,21 @@
-//! Subscribe and unsubscribe requests that the client has not been answered.
+//! The state of a client's SUBSCRIBE and UNSUBSCRIBE requests that have not been acknowledged yet.
 
 mod subscribe;
 
 use crate::packet::PacketId;
 use crate::reason::ReasonCode;
 
-/// The requests that the client has not been answered, in their order, in which it is: there are clients that count on it. There
-/// are few: `max_requests` bounds them.
+/// The unacknowledged requests in arrival order. They are also acknowledged in that order, because some clients rely on
+/// it. `max_pending_requests` keeps the list short.
 #[derive(Debug, Default)]
 pub(super) struct SubscriptionRequests(Vec<SubscriptionRequest>);
 
+/// One unacknowledged SUBSCRIBE or UNSUBSCRIBE.
 #[derive(Debug)]
 struct SubscriptionRequest {
     packet_id: PacketId,
     kind: RequestKind,
-    /// One per filter of the packet; `None` is for the shell to decide.
+    /// The reason code for each filter, or `None` until the caller has provided it.
     reasons: Vec<Option<ReasonCode>>,
 }
 
@@ -48,7 +49,7 @@ impl SubscriptionRequests {
         }
     }
 
-    /// One that the shell has not answered.
+    /// Finds a request that still awaits reason codes from the caller.
     fn find_pending(&mut self, packet_id: PacketId, kind: RequestKind) -> Option<&mut SubscriptionRequest> {
         self.0.iter_mut().find(|request| request.packet_id == packet_id && request.kind == kind && request.is_pending())
     }

@@ -1,14 +1,14 @@
-//! Packets other than PUBLISH on their way to the client.
+//! Sending of packets other than PUBLISH, within the client's maximum packet size.
 
-use super::{SessionAction, Session, SessionStage};
+use super::{Session, SessionAction, SessionStage};
 use crate::codec;
 use crate::packet::{Ack, ConnAck, Disconnect, Packet, SubAck};
 use crate::properties::{AckProperties, ConnAckProperties, DisconnectProperties};
 use crate::reason::ReasonCode;
 
 impl Session {
-    /// Nothing larger than the client allows is sent [MQTT-3.1.2-24]: what ends the connection or
-    /// explains an answer is left out, and an answer that does not fit even so ends it.
+    /// Queues a packet, but never one above the client's maximum packet size [MQTT-3.1.2-24]. An oversized packet is
+    /// stripped of its properties. An acknowledgement that still does not fit closes the connection.
     pub(super) fn send(&mut self, packet: Packet) {
         if self.stage == SessionStage::Closed {
             return;
@@ -48,12 +48,14 @@ impl Session {
             | Packet::UnsubAck(_)
             | Packet::PingReq
             | Packet::PingResp
-            | Packet::Auth(_) => self.fail_protocol(ReasonCode::PacketTooLarge, "an answer larger than the client allows"),
+            | Packet::Auth(_) => {
+                self.fail_protocol(ReasonCode::PacketTooLarge, "an answer larger than the client allows")
+            }
         }
     }
 
-    /// What an acknowledgement says besides its code: which limit was reached, unless the client does not want to know
-    /// [MQTT-3.1.2-29].
+    /// Returns properties that name the exceeded `limit`, if `code` is Quota Exceeded and the client accepts reason
+    /// strings [MQTT-3.1.2-29].
     pub(super) fn quota_reason_properties(&self, code: ReasonCode, limit: &'static str) -> Option<AckProperties> {
         let has_reason_string = code == ReasonCode::QuotaExceeded && self.is_v5() && self.wants_problem_information;
         has_reason_string.then(|| AckProperties { reason_string: Some(limit.into()), ..AckProperties::default() })
@@ -67,7 +69,7 @@ impl Session {
 
     pub(super) fn fits_client(&self, packet: &Packet) -> bool {
         let Some(limit) = self.outbound.max_packet_bytes() else { return true };
-        // What cannot be encoded at all is the writer's to report.
+        // An invalid packet passes here, so that the caller reports the error when it encodes it.
         !codec::encoded_len(packet, self.version).is_ok_and(|len| len > limit)
     }
 }

@@ -1,39 +1,44 @@
-//! The keep alive clock of one connection.
+//! The idle timer of one connection, which enforces the CONNECT timeout and the keep alive.
 
 use std::time::Duration;
 
 use crate::time::BootTime;
 
-/// Touching it is one store; the deadline is worked out when somebody asks.
+/// Tracks how long a client has been idle. A packet costs only one store, because the deadline is computed on demand.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct IdleTimer {
     last_seen: BootTime,
-    /// Nanoseconds of silence allowed; the highest is without end. A `Duration` would take twice the room.
+    /// The allowed idle time, or `u64::MAX` for no limit. A `Duration` would take twice the space.
     timeout_ns: u64,
     paused_since: Option<BootTime>,
 }
 
 impl IdleTimer {
     pub(super) fn new(now: BootTime, timeout: Option<Duration>) -> Self {
-        IdleTimer { last_seen: now, timeout_ns: timeout.map_or(u64::MAX, |limit| limit.as_nanos() as u64), paused_since: None }
+        IdleTimer {
+            last_seen: now,
+            timeout_ns: timeout.map_or(u64::MAX, |limit| limit.as_nanos() as u64),
+            paused_since: None,
+        }
     }
 
     pub(super) fn last_seen(&self) -> BootTime {
         self.last_seen
     }
 
+    /// Records activity of the client at `now`.
     pub(super) fn touch(&mut self, now: BootTime) {
         self.last_seen = self.last_seen.max(now);
     }
 
-    /// The clock stands still from `now`, because it is us who do not read.
+    /// Pauses the timer, because the server has stopped reading from the client.
     pub(super) fn pause(&mut self, now: BootTime) {
         self.paused_since.get_or_insert(now);
     }
 
     pub(super) fn resume(&mut self, now: BootTime) {
         if let Some(since) = self.paused_since.take() {
-            // A packet handled while held moved `last_seen`: only what was held after it counts.
+            // A packet handled during the pause has moved `last_seen`, so add only the paused time after that.
             self.last_seen = self.last_seen + now.since(since.max(self.last_seen));
         }
     }

@@ -1,5 +1,6 @@
-//! Our codec beside mqttbytes 0.6. Where the two differ, the difference is in one of the lists below, each
-//! entry of which is shown on bytes of its own at the end.
+//! Differential tests of the codec against mqttbytes 0.6.
+//!
+//! Every known difference is in one of the lists below, and the last tests reproduce each with fixed bytes.
 
 use bytes::BytesMut;
 use proptest::prelude::*;
@@ -12,21 +13,21 @@ use super::generators;
 use super::oracle;
 use super::round_trip::{decoder_for, encoded};
 
-/// What mqttbytes does with packets that are valid.
+/// The known ways in which mqttbytes misreads valid packets.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum OracleReadBug {
-    /// It knows no MQTT 3.1.
+    /// MQTT 3.1 is not supported.
     No31,
-    /// It knows no AUTH.
+    /// AUTH is not supported.
     NoAuth,
-    /// A 5.0 DISCONNECT without a reason or without properties is refused.
+    /// An MQTT 5 DISCONNECT without a reason code or without properties is rejected.
     ShortDisconnect,
-    /// Reason 0x8C of a DISCONNECT is refused.
+    /// Reason code 0x8C in a DISCONNECT is rejected.
     BadAuthenticationMethod,
-    /// A password must be UTF-8.
+    /// A password that is not UTF-8 is rejected.
     BinaryPassword,
-    /// A subscription identifier is counted one byte too long, so with several of them, or with little behind them,
-    /// the last properties are read as payload, or as filters.
+    /// Each subscription identifier is counted one byte too long. With several of them, or few bytes after them, the
+    /// last properties are read as payload or filters.
     SubscriptionIdMiscounted,
 }
 
@@ -43,7 +44,7 @@ fn known_read_bug(version: Version, packet: &Packet) -> Option<OracleReadBug> {
         Packet::Connect(p) if p.password.as_ref().is_some_and(|password| std::str::from_utf8(password).is_err()) => {
             Some(OracleReadBug::BinaryPassword)
         }
-        // After one alone, no property is short enough to be missed.
+        // A single identifier is harmless, because no property is only one byte long.
         Packet::Publish(p) if p.properties.as_ref().is_some_and(|p| p.subscription_ids.len() > 1) => {
             Some(OracleReadBug::SubscriptionIdMiscounted)
         }
@@ -51,8 +52,8 @@ fn known_read_bug(version: Version, packet: &Packet) -> Option<OracleReadBug> {
     }
 }
 
-/// What mqttbytes writes wrongly although it has read it rightly: a 5.0 CONNACK without its property length, and an
-/// empty user name as none, which a 3.1.1 password cannot be without.
+/// Returns whether mqttbytes reads the packet correctly but writes it incorrectly. It omits the property length of an
+/// MQTT 5 CONNACK without properties, and drops an empty username that a 3.1.1 password requires.
 fn has_known_write_bug(version: Version, packet: &Packet) -> bool {
     match packet {
         Packet::ConnAck(p) => version == Version::V5 && p.properties == ConnAckProperties::default(),
@@ -61,7 +62,7 @@ fn has_known_write_bug(version: Version, packet: &Packet) -> bool {
     }
 }
 
-/// What mqttbytes accepts although it is invalid. `false` for what it checks too.
+/// Returns whether mqttbytes accepts packets that our decoder rejects with this error.
 fn is_unchecked_by_oracle(error: &DecodeError) -> bool {
     match error {
         DecodeError::ReservedHeaderFlags { .. }
@@ -83,7 +84,7 @@ fn is_unchecked_by_oracle(error: &DecodeError) -> bool {
         | DecodeError::ReservedSubscribeOptions
         | DecodeError::NoLocalOnShared
         | DecodeError::AuthenticationMethodMissing
-        // A property may reach over the end of its block into what follows it.
+        // mqttbytes lets a property extend beyond the property length.
         | DecodeError::UnexpectedEnd => true,
         DecodeError::PacketTooLarge { .. }
         | DecodeError::ExpectedConnect(_)
@@ -101,7 +102,7 @@ fn is_unchecked_by_oracle(error: &DecodeError) -> bool {
     }
 }
 
-/// Whether [`OracleReadBug::SubscriptionIdMiscounted`] may hide what is wrong behind a subscription identifier.
+/// Returns whether [`OracleReadBug::SubscriptionIdMiscounted`] may hide an error after a subscription identifier.
 fn may_miscount(version: Version, bytes: &[u8]) -> bool {
     version == Version::V5 && matches!(bytes[0] >> 4, 3 | 8) && bytes.contains(&0x0B)
 }
@@ -149,7 +150,7 @@ enum Mutation {
     Set(prop::sample::Index, u8),
     Insert(prop::sample::Index, u8),
     Remove(prop::sample::Index),
-    /// By a small number, as a length might be wrong.
+    /// Adds a small offset to a byte, to simulate an incorrect length.
     Add(prop::sample::Index, u8),
 }
 
@@ -164,7 +165,8 @@ fn damage() -> impl Strategy<Value = Mutation> {
 }
 
 impl Mutation {
-    /// The remaining length of a packet below 128 bytes is kept right, so that what is behind it is looked at.
+    /// Applies the mutation. The remaining length of a packet under 128 bytes is corrected, so that its body is still
+    /// decoded.
     fn apply(self, bytes: &mut Vec<u8>) {
         let len = bytes.len();
         match self {
@@ -233,7 +235,7 @@ fn known_oracle_bugs_are_reproducible() {
     }
     let three_ids = b"\x30\x0D\x00\x01t\x06\x0B\x01\x0B\x02\x0B\x03who";
     let (Ok(Packet::Publish(ours)), Some(Packet::Publish(oracle_packet))) = decode_with_both(v5, three_ids) else {
-        panic!("both read a PUBLISH");
+        panic!("both decoders should return a PUBLISH");
     };
     assert_eq!(&ours.payload[..], b"who");
     assert_eq!(&oracle_packet.payload[..], b"\x0B\x03who", "the third identifier leaks into the payload");

@@ -1,4 +1,4 @@
-//! Strategies for every packet a version can carry, in the one form that decoding gives it.
+//! Proptest strategies for every packet of every version, in the canonical form that the decoder returns.
 
 use bytes::Bytes;
 use bytestring::ByteString;
@@ -20,7 +20,7 @@ pub fn version() -> impl Strategy<Value = Version> {
     select(vec![Version::V31, Version::V311, Version::V5])
 }
 
-/// A packet and the version of its connection.
+/// Generates a protocol version and a packet that is valid in it.
 pub fn packet() -> impl Strategy<Value = (Version, Packet)> {
     version().prop_flat_map(|version| (Just(version), packet_of(version)))
 }
@@ -83,7 +83,7 @@ fn subscription_id() -> impl Strategy<Value = u32> {
     prop_oneof![1u32..300, Just(16_384), Just(268_435_455)]
 }
 
-/// `strategy`'s values in 5.0, the default before.
+/// Generates the values of `strategy` for MQTT 5, and the default value for MQTT 3.
 fn in_v5<T: Default + Clone + std::fmt::Debug + 'static>(
     v5: bool,
     strategy: impl Strategy<Value = T> + 'static,

@@ -1,4 +1,4 @@
-//! The codec, topics and the trie from outside.
+//! Black-box tests of the codec and the topic trie.
 
 #[cfg(test)]
 mod differential;

@@ -1,4 +1,4 @@
-//! mqttbytes 0.6, an independent decoder and encoder, with its packets made comparable to ours.
+//! Wraps mqttbytes 0.6 as a test oracle: an independent codec whose packets are converted to ours for comparison.
 
 use std::panic::catch_unwind;
 
@@ -15,12 +15,14 @@ use rollcall_proto::properties::{
 };
 use rollcall_proto::reason::ReasonCode;
 
+/// A packet as decoded by mqttbytes.
 pub enum OraclePacket {
     V4(v4::Packet),
     V5(Box<v5::Packet>),
 }
 
-/// What it makes of `bytes`: a packet and how many bytes it took, or `None` if it refuses them, waits or panics.
+/// Decodes `bytes` with mqttbytes. Returns the packet and its length, or `None` if mqttbytes fails, needs more bytes or
+/// panics.
 pub fn read(version: Version, bytes: &[u8]) -> Option<(OraclePacket, usize)> {
     let mut buf = BytesMut::from(bytes);
     let outcome = catch_unwind(move || {
@@ -83,7 +85,7 @@ fn write_v5(packet: &v5::Packet, out: &mut BytesMut) {
     .unwrap();
 }
 
-/// Their packet as ours; only for one that is also a packet to us.
+/// Converts an mqttbytes packet to ours. It must be valid for our decoder too.
 pub fn translate(packet: OraclePacket) -> Packet {
     match packet {
         OraclePacket::V4(packet) => translate_v4(packet),
@@ -91,7 +93,7 @@ pub fn translate(packet: OraclePacket) -> Packet {
     }
 }
 
-/// Our packet with what theirs cannot tell apart made equal: an empty user name or password and none.
+/// Replaces an empty username or password with `None`, because mqttbytes cannot distinguish the two.
 pub fn normalize(mut packet: Packet) -> Packet {
     if let Packet::Connect(connect) = &mut packet {
         connect.username = connect.username.take().filter(|name| !name.is_empty());

@@ -1,4 +1,4 @@
-//! What must not be decoded, why, and what a 5.0 peer is told.
+//! Tests of the invalid packets that the decoder must reject, with their errors and reason codes.
 
 use bytes::BytesMut;
 use rollcall_proto::codec::{DEFAULT_MAX_PACKET_BYTES, DecodeError, Decoder};
@@ -9,7 +9,7 @@ const V31: Version = Version::V31;
 const V311: Version = Version::V311;
 const V5: Version = Version::V5;
 
-/// `body` behind a first byte and its right length.
+/// Prefixes `body` with a fixed header.
 fn framed(first: u8, body: &[u8]) -> BytesMut {
     let len = u8::try_from(body.len()).unwrap();
     assert!(len < 0x80);
@@ -36,7 +36,7 @@ fn assert_accepted(version: Version, first: u8, body: &[u8]) -> Packet {
     decode(version, first, body).unwrap()
 }
 
-/// A CONNECT from its protocol, flags and what follows the keep alive.
+/// Builds a CONNECT body from the protocol name and level, the flags, and the bytes after the keep alive.
 fn connect(protocol: &[u8], flags: u8, rest: &[u8]) -> Vec<u8> {
     let name = &protocol[..protocol.len() - 1];
     let mut body = vec![0, u8::try_from(name.len()).unwrap()];
@@ -161,12 +161,14 @@ fn reserved_header_flags_are_refused() {
 #[test]
 fn varint_has_at_most_four_bytes_and_is_minimal_in_v5() {
     let long = |version| {
-        Decoder::with_version(version, DEFAULT_MAX_PACKET_BYTES).decode(&mut BytesMut::from(&b"\xC0\x80\x80\x80\x80"[..]))
+        Decoder::with_version(version, DEFAULT_MAX_PACKET_BYTES)
+            .decode(&mut BytesMut::from(&b"\xC0\x80\x80\x80\x80"[..]))
     };
     assert_eq!(long(V311), Err(DecodeError::VarintTooLong));
     assert_eq!(long(V5), Err(DecodeError::VarintTooLong));
-    let padded =
-        |version| Decoder::with_version(version, DEFAULT_MAX_PACKET_BYTES).decode(&mut BytesMut::from(&b"\xC0\x80\x00"[..]));
+    let padded = |version| {
+        Decoder::with_version(version, DEFAULT_MAX_PACKET_BYTES).decode(&mut BytesMut::from(&b"\xC0\x80\x00"[..]))
+    };
     assert_eq!(padded(V311), Ok(Some(Packet::PingReq)));
     assert_eq!(padded(V5), Err(DecodeError::VarintNotMinimal));
     let mut connect_5 = framed(0x10, &connect(MQTT_5, 2, b"\x00\x00\x01c"));
@@ -291,7 +293,7 @@ fn authentication_data_requires_a_method() {
     assert_accepted(V5, 0xF0, b"");
 }
 
-/// One well-formed value of each property [MQTT 5.0 §2.2.2.2], and which packets may carry it.
+/// A valid sample of each property [MQTT 5.0 §2.2.2.2], and the packets that may carry it.
 const PROPERTY_SAMPLES: &[(&[u8], &[PropertyLocation])] = {
     use PropertyLocation::*;
     &[
@@ -363,14 +365,16 @@ const ALL_LOCATIONS: &[PropertyLocation] = {
     ]
 };
 
-/// The packet of `place` with these properties.
+/// Decodes a packet that has these properties at `location`.
 fn with_properties(location: PropertyLocation, properties: &[u8]) -> Result<Packet, DecodeError> {
     let mut block = vec![u8::try_from(properties.len()).unwrap()];
     block.extend_from_slice(properties);
     let around = |before: &[u8], after: &[u8]| [before, &block, after].concat();
     match location {
         PropertyLocation::Connect => decode(V5, 0x10, &connect(MQTT_5, 2, &around(b"", b"\x00\x01c"))),
-        PropertyLocation::Will => decode(V5, 0x10, &connect(MQTT_5, 6, &around(b"\x00\x00\x01c", b"\x00\x01t\x00\x00"))),
+        PropertyLocation::Will => {
+            decode(V5, 0x10, &connect(MQTT_5, 6, &around(b"\x00\x00\x01c", b"\x00\x01t\x00\x00")))
+        }
         PropertyLocation::ConnAck => decode(V5, 0x20, &around(b"\x00\x00", b"")),
         PropertyLocation::Publish => decode(V5, 0x30, &around(b"\x00\x01t", b"payload")),
         PropertyLocation::PubAck => decode(V5, 0x40, &around(b"\x00\x01\x00", b"")),
@@ -386,7 +390,7 @@ fn with_properties(location: PropertyLocation, properties: &[u8]) -> Result<Pack
     }
 }
 
-/// The authentication method where `property` cannot be without one.
+/// Returns the authentication method property if the packet would be invalid without it.
 fn required_auth_method(location: PropertyLocation, property: &[u8]) -> &'static [u8] {
     match property[0] {
         0x15 => b"",

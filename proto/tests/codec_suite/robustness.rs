@@ -1,4 +1,4 @@
-//! Bytes that are cut, damaged or come one at a time.
+//! Tests of the decoder with truncated, corrupted and fragmented input.
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
@@ -8,7 +8,7 @@ use rollcall_proto::packet::{Packet, PacketId, PacketType, QoS, Version};
 use super::generators;
 use super::round_trip::{decoder_for, encoded};
 
-/// All packets up to the end of `bytes` or the first error, and what is left.
+/// Decodes up to the end of `bytes` or the first error. Returns the packets, the error, and the number of bytes left.
 fn decode_all(mut decoder: Decoder, bytes: &[u8]) -> (Vec<Packet>, Option<DecodeError>, usize) {
     let mut buf = BytesMut::from(bytes);
     let mut packets = Vec::new();
@@ -21,7 +21,7 @@ fn decode_all(mut decoder: Decoder, bytes: &[u8]) -> (Vec<Packet>, Option<Decode
     }
 }
 
-/// The same with the bytes arriving one by one.
+/// Like [`decode_all`], but feeds the bytes one at a time.
 fn decode_byte_by_byte(mut decoder: Decoder, bytes: &[u8]) -> (Vec<Packet>, Option<DecodeError>, usize) {
     let mut buf = BytesMut::new();
     let mut packets = Vec::new();
@@ -45,11 +45,11 @@ proptest! {
         for len in 0..bytes.len() {
             let mut cut = BytesMut::from(&bytes[..len]);
             prop_assert_eq!(decoder_for(&packet, version).decode(&mut cut), Ok(None));
-            prop_assert_eq!(cut.len(), len, "nothing is taken before the packet is whole");
+            prop_assert_eq!(cut.len(), len, "an incomplete packet must not be consumed");
         }
     }
 
-    /// The fixed header then says that the packet ends where it was cut.
+    /// The remaining length is adjusted, so the truncated packet appears complete.
     #[test]
     fn truncated_body_never_panics((version, packet) in generators::packet()) {
         let bytes = encoded(&packet, version);
@@ -132,7 +132,7 @@ fn size_limit_is_checked_before_the_body_arrives() {
     let mut buf = BytesMut::from(&header[..]);
     let too_large = DecodeError::PacketTooLarge { size: limit, limit: limit - 1 };
     assert_eq!(decoder.decode(&mut buf), Err(too_large));
-    assert_eq!(&buf[..], header, "the buffer is left for who wants to skip the packet");
+    assert_eq!(&buf[..], header, "the buffer must be untouched so that the packet can be skipped");
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn peek_oversized_needs_only_the_publish_header() {
 
 #[test]
 fn v31_connect_with_password_and_no_username_round_trips() {
-    // 3.1 disregards what its flags contradict.
+    // MQTT 3.1 allows the password flag without the username flag.
     let bytes = [&[0x10, 20, 0, 6][..], b"MQIsdp", &[3, 0x42, 0, 0, 0, 1, b'c', 0, 3], b"pwd"].concat();
     let packet = Decoder::new(DEFAULT_MAX_PACKET_BYTES).decode(&mut BytesMut::from(&bytes[..])).unwrap().unwrap();
     let mut again = BytesMut::new();

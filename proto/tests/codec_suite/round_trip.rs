@@ -1,4 +1,4 @@
-//! What is encoded is decoded as it was.
+//! Tests of the encoder: round trips through the decoder, and the packets that it must reject.
 
 use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
@@ -180,7 +180,7 @@ fn payload_over_the_protocol_limit_fails_to_encode() {
     assert_eq!(&out[..5], [0x30, 0xFF, 0xFF, 0xFF, 0x7F]);
     let mut out = BytesMut::new();
     let error = encode_publish(&parts, Version::V5, &mut out);
-    assert_eq!(error, Err(EncodeError::PacketTooLarge(268_435_456)), "5.0 has a property length more");
+    assert_eq!(error, Err(EncodeError::PacketTooLarge(268_435_456)), "MQTT 5 adds a property length byte");
     assert!(out.is_empty());
 }
 

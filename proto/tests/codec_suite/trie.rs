@@ -1,4 +1,4 @@
-//! The trie against the plain meaning of a filter.
+//! Tests of the topic trie against matching each filter separately.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use proptest::sample::select;
 use rollcall_proto::topic::{MAX_TOPIC_LEN, matches, validate_filter, validate_name};
 use rollcall_proto::trie::TopicTrie;
 
-/// Few levels and few words, so that much matches.
+/// Generates filters from few levels and words, so that matches are frequent.
 fn filter() -> impl Strategy<Value = String> {
     let level = select(vec!["a", "b", "", "+", "+", "$x", "aé"]);
     (vec(level, 1..6), any::<bool>()).prop_filter_map("valid", |(mut levels, hash)| {
@@ -116,11 +116,7 @@ fn removed_filters_leave_no_nodes_behind() {
             assert_eq!(trie.remove(&format!("site/+/device/{device}/#")), Some(round));
         }
         assert!(trie.is_empty());
-        assert_eq!(
-            format!("{trie:?}").matches("Node").count(),
-            104,
-            "three levels, the root and 100 places to use again"
-        );
+        assert_eq!(format!("{trie:?}").matches("Node").count(), 104, "the root, three levels and 100 reusable nodes");
     }
     assert_eq!(trie.remove("site/+"), None);
     assert_eq!(trie.get("#"), None);

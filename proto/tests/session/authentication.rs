@@ -1,10 +1,12 @@
+//! Tests of enhanced authentication with AUTH packets.
+
 use std::time::Duration;
 
 use bytes::Bytes;
 use rollcall_proto::packet::{Auth, Connect, Packet, Version};
 use rollcall_proto::properties::AuthProperties;
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::session::{SessionAction, AuthenticationStart, CloseStage, SessionConfig};
+use rollcall_proto::session::{AuthenticationStart, CloseStage, SessionAction, SessionConfig};
 
 use crate::harness::*;
 
@@ -30,7 +32,7 @@ fn authenticate_action(data: &'static str, is_reauthentication: bool) -> Vec<Ses
     vec![SessionAction::Authenticate { data: Bytes::from_static(data.as_bytes()), is_reauthentication }]
 }
 
-/// Greeted after one challenge.
+/// Returns a session that is online after one challenge.
 fn authenticated_session() -> SessionHarness {
     let mut rig = SessionHarness::new(config());
     let request = rig.claim(connect_with_auth("first"));
@@ -40,8 +42,11 @@ fn authenticated_session() -> SessionHarness {
     // [MQTT-4.12.0-2], [MQTT-4.12.0-5]
     assert_eq!(sent(&rig.actions()), [auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "nonce")]);
     assert!(rig.session.accepts_packets());
-    assert_eq!(rig.handle(auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "proof")), authenticate_action("proof", false));
-    assert!(!rig.session.accepts_packets(), "the claim goes on");
+    assert_eq!(
+        rig.handle(auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "proof")),
+        authenticate_action("proof", false)
+    );
+    assert!(!rig.session.accepts_packets(), "the claim is pending again");
     rig.session.complete_authentication(Some(Bytes::from_static(b"signature")));
     let properties = rig.grant(false).properties;
     assert_eq!(properties.authentication_method.as_deref(), Some(AUTH_METHOD));
@@ -56,7 +61,10 @@ fn enhanced_authentication_and_reauthentication_succeed() {
     rig.session.send_challenge(Bytes::from_static(b"n2"));
     assert_eq!(sent(&rig.actions()), [auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "n2")]);
     assert_eq!(sent(&rig.handle(Packet::PingReq)), [Packet::PingResp], "the connection goes on meanwhile");
-    assert_eq!(rig.handle(auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "p2")), authenticate_action("p2", false));
+    assert_eq!(
+        rig.handle(auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "p2")),
+        authenticate_action("p2", false)
+    );
     rig.session.complete_authentication(Some(Bytes::from_static(b"s2")));
     assert_eq!(sent(&rig.actions()), [auth(ReasonCode::Success, AUTH_METHOD, "s2")]);
 }

@@ -1,11 +1,13 @@
+//! Tests of CONNECT validation and of the CONNACK.
+
 use bytes::Bytes;
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::session::{SessionAction, ClientIdPolicy, CloseStage, KeepAliveOutOfRange, SessionConfig};
+use rollcall_proto::session::{ClientIdPolicy, CloseStage, KeepAliveOutOfRange, SessionAction, SessionConfig};
 
 use crate::harness::*;
 
-/// The return of a refused CONNECT: the code of its CONNACK, if it got one, and why it was closed.
+/// Sends a CONNECT that must be refused. Returns the code of the CONNACK, if one was sent, and the close reason.
 pub fn expect_refusal(
     connect: rollcall_proto::packet::Connect,
     config: SessionConfig,
@@ -91,8 +93,14 @@ fn empty_client_id_is_refused_if_an_id_is_required() {
 fn invalid_client_id_is_refused_and_kept_for_the_event() {
     let strict = SessionConfig { client_id_max_length: 4, client_id_policy: ClientIdPolicy::Alphanumeric, ..config() };
     let code = Some(ReasonCode::ClientIdentifierNotValid);
-    assert_eq!(expect_refusal(connect(Version::V5, "abcde"), strict.clone()), (code, DisconnectReason::ClientIdTooLong));
-    assert_eq!(expect_refusal(connect(Version::V311, "a-b"), strict.clone()), (code, DisconnectReason::ClientIdInvalid));
+    assert_eq!(
+        expect_refusal(connect(Version::V5, "abcde"), strict.clone()),
+        (code, DisconnectReason::ClientIdTooLong)
+    );
+    assert_eq!(
+        expect_refusal(connect(Version::V311, "a-b"), strict.clone()),
+        (code, DisconnectReason::ClientIdInvalid)
+    );
     SessionHarness::new(strict.clone()).claim(connect(Version::V311, "aB3"));
 
     let mut rig = SessionHarness::new(strict);
@@ -127,7 +135,10 @@ fn invalid_will_is_refused_with_a_code_if_the_version_has_one() {
         let mut v3 = v5.clone();
         v3.version = Version::V311;
         assert_eq!(expect_refusal(v5, config.clone()), (Some(code), DisconnectReason::BadWillMessage));
-        assert_eq!(expect_refusal(v3, config.clone()), (v3_gets_connack.then_some(code), DisconnectReason::BadWillMessage));
+        assert_eq!(
+            expect_refusal(v3, config.clone()),
+            (v3_gets_connack.then_some(code), DisconnectReason::BadWillMessage)
+        );
     }
 }
 
@@ -135,7 +146,9 @@ fn invalid_will_is_refused_with_a_code_if_the_version_has_one() {
 fn out_of_range_keep_alive_is_adjusted_or_refused() {
     let adjust = SessionConfig { keep_alive_min_secs: 60, keep_alive_max_secs: 300, ..config() };
     let refuse = SessionConfig { keep_alive_out_of_range: KeepAliveOutOfRange::Refuse, ..adjust.clone() };
-    for (requested, server_keep_alive, v3) in [(10, Some(60), 60), (100, None, 100), (400, Some(300), 400), (0, Some(300), 0)] {
+    for (requested, server_keep_alive, v3) in
+        [(10, Some(60), 60), (100, None, 100), (400, Some(300), 400), (0, Some(300), 0)]
+    {
         let mut v5 = connect(Version::V5, "c");
         v5.keep_alive = requested;
         let mut rig = SessionHarness::new(adjust.clone());

@@ -1,3 +1,5 @@
+//! Tests of delivery to the client: the send window, the queue, expiry and acknowledgements.
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -6,7 +8,7 @@ use rollcall_proto::message::{Delivery, Message, SubscriptionIds};
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::session::{SessionAction, DeliveryOutcome, DropReason, OverflowPolicy, SessionConfig};
+use rollcall_proto::session::{DeliveryOutcome, DropReason, OverflowPolicy, SessionAction, SessionConfig};
 
 use crate::harness::*;
 
@@ -16,7 +18,7 @@ fn config_with_window(size: u16) -> SessionConfig {
     SessionConfig { outbound_window: size.try_into().unwrap(), ..config() }
 }
 
-/// Delivers `PAYLOADS` at QoS 1 and says what became of each.
+/// Delivers each of `PAYLOADS` at QoS 1 and returns the outcomes.
 fn deliver_all(rig: &mut SessionHarness) -> Vec<DeliveryOutcome> {
     PAYLOADS.iter().map(|name| rig.session.deliver(delivery(name, QoS::AtLeastOnce), rig.now)).collect()
 }
@@ -56,8 +58,8 @@ fn delivery_is_encoded_directly_from_the_message() {
     assert_eq!((properties.subscription_ids, properties.content_type), (vec![3, 500], Some("x".into())));
 }
 
-/// A client for which messages wait acknowledges those with these packet ids, one each `pause_ms`. Returns how many are
-/// in flight then.
+/// Keeps the queue filled while the client acknowledges `ids`, one every `pause_ms`. Returns the number of messages in
+/// flight afterwards.
 fn in_flight_after(rig: &mut SessionHarness, ids: std::ops::RangeInclusive<u16>, pause_ms: u64) -> usize {
     for packet_id in ids {
         while rig.session.queued() < 2 {
@@ -93,7 +95,11 @@ fn client_receive_maximum_limits_messages_in_flight() {
     let mut rig = SessionHarness::online_as(packet, config());
     let outcomes = deliver_all(&mut rig);
     assert_eq!(outcomes[..3], [DeliveryOutcome::Sent, DeliveryOutcome::Sent, DeliveryOutcome::Queued]);
-    assert_eq!(rig.session.deliver(delivery("now", QoS::AtMostOnce), at(0)), DeliveryOutcome::Sent, "QoS 0 does not count");
+    assert_eq!(
+        rig.session.deliver(delivery("now", QoS::AtMostOnce), at(0)),
+        DeliveryOutcome::Sent,
+        "QoS 0 does not count"
+    );
     assert_eq!(payloads(&rig.actions()), ["0", "1", "now"]);
     let actions = rig.handle(Packet::PubAck(ok(2)));
     assert_eq!(payloads(&actions), ["2"]);
@@ -115,7 +121,7 @@ fn qos_2_delivery_occupies_the_window_until_pubcomp() {
 
 #[test]
 fn pubrec_with_error_ends_the_delivery() {
-    // [MQTT-4.3.3-4]: no PUBREL after it, and its place is free [MQTT 5.0 §4.9].
+    // [MQTT-4.3.3-4]: no PUBREL follows, and the window slot is freed [MQTT 5.0 §4.9].
     let mut rig = SessionHarness::online(Version::V5, config_with_window(1));
     rig.session.deliver(delivery("two", QoS::ExactlyOnce), at(0));
     rig.session.deliver(delivery("next", QoS::AtLeastOnce), at(0));
@@ -158,7 +164,7 @@ fn packet_ids_wrap_around_without_reusing_one_in_flight() {
     for round in 2..140_000_u32 {
         let outcome = rig.session.deliver(delivery("x", QoS::AtLeastOnce), at(0));
         let [SessionAction::Deliver(out)] = &rig.actions()[..] else {
-            // All ids behind the one that never comes back are used up: it waits.
+            // The ids have wrapped around to the unacknowledged one, so the message is queued.
             assert_eq!((outcome, round), (DeliveryOutcome::Queued, 65_536));
             break;
         };
@@ -196,12 +202,16 @@ fn full_queue_follows_the_overflow_policy() {
 fn queue_is_bounded_in_bytes() {
     let heavy = message(PAYLOADS[0]).weight();
     for overflow in [OverflowPolicy::DropOldest, OverflowPolicy::DropNewest] {
-        let mut rig =
-            SessionHarness::online(Version::V5, SessionConfig { outbound_queue_bytes: heavy * 2, overflow, ..config_with_window(1) });
+        let mut rig = SessionHarness::online(
+            Version::V5,
+            SessionConfig { outbound_queue_bytes: heavy * 2, overflow, ..config_with_window(1) },
+        );
         deliver_all(&mut rig);
         assert_eq!(rig.session.queued(), 2);
-        let mut rig =
-            SessionHarness::online(Version::V5, SessionConfig { outbound_queue_bytes: heavy - 1, overflow, ..config_with_window(1) });
+        let mut rig = SessionHarness::online(
+            Version::V5,
+            SessionConfig { outbound_queue_bytes: heavy - 1, overflow, ..config_with_window(1) },
+        );
         assert_eq!(deliver_all(&mut rig)[1], DeliveryOutcome::Queued, "an empty queue takes any one message");
         assert_eq!(rig.session.queued(), 1);
     }
@@ -227,7 +237,10 @@ fn message_over_client_maximum_packet_size_is_dropped() {
         let mut rig = SessionHarness::online(Version::V5, config());
         rig.session.deliver(delivery(LARGE_PAYLOAD, qos), at(0));
         let size = encode_outgoing(&outgoing(&rig.actions())[0], Version::V5).len() as u32;
-        assert_eq!(session_with_max_packet(size).session.deliver(delivery(LARGE_PAYLOAD, qos), at(0)), DeliveryOutcome::Sent);
+        assert_eq!(
+            session_with_max_packet(size).session.deliver(delivery(LARGE_PAYLOAD, qos), at(0)),
+            DeliveryOutcome::Sent
+        );
         let outcome = session_with_max_packet(size - 1).session.deliver(delivery(LARGE_PAYLOAD, qos), at(0));
         assert_eq!(outcome, DeliveryOutcome::Dropped(DropReason::TooLarge));
     }
@@ -248,7 +261,7 @@ fn expired_message_is_dropped_and_others_carry_remaining_expiry() {
     let actions = rig.handle(Packet::PubAck(ok(1)));
     assert!(matches!(actions[0], SessionAction::Dropped { reason: DropReason::Expired, .. }));
     let out = &outgoing(&actions)[0];
-    assert_eq!(out.parts().properties.and_then(|p| p.message_expiry), Some(7), "6.5 s, begun ones counted");
+    assert_eq!(out.parts().properties.and_then(|p| p.message_expiry), Some(7), "6.5 s, rounded up");
     assert_eq!(out.packet_id, Some(id(2)), "an expired message uses no packet id");
 }
 

@@ -1,4 +1,4 @@
-//! What the devices of Alibaba Cloud's IoT platform are used to.
+//! Tests of the session options that devices of Alibaba Cloud's IoT platform rely on.
 
 use rollcall_proto::packet::{Packet, Publish, QoS, Version};
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
@@ -27,7 +27,7 @@ fn parameters_are_split_from_the_client_id() {
         (&*request.client_id, request.parameters.as_deref()),
         ("pk&dn", Some("securemode=3,signmethod=hmacsha1"))
     );
-    // As the platform's SDKs write it in a mini-program, in C, and with nothing to say.
+    // As sent by the platform's mini-program SDK, by its C SDK, and with no parameters.
     for (client_id, expected) in [
         ("pk&dn|securemode=2,timestamp=1,lan=JS|WX,_v=1.2.8|", "securemode=2,timestamp=1,lan=JS|WX,_v=1.2.8"),
         ("pk.dn|timestamp=1,_ss=1,securemode=2,ext=3,|", "timestamp=1,_ss=1,securemode=2,ext=3,"),
@@ -39,7 +39,10 @@ fn parameters_are_split_from_the_client_id() {
     for client_id in ["pk&dn", "pk&dn|", "pk&dn|securemode=3", "|securemode=3|", "", "much too long|securemode=3|"] {
         let (code, reason) = expect_refusal(connect(Version::V311, client_id), device_config());
         assert_eq!(code, Some(ReasonCode::ClientIdentifierNotValid), "{client_id}");
-        assert!([DisconnectReason::ClientIdInvalid, DisconnectReason::ClientIdTooLong].contains(&reason), "{client_id}");
+        assert!(
+            [DisconnectReason::ClientIdInvalid, DisconnectReason::ClientIdTooLong].contains(&reason),
+            "{client_id}"
+        );
     }
     let mut plain = SessionHarness::new(config());
     assert_eq!(&*plain.claim(connect(Version::V311, "a|b=c|")).client_id, "a|b=c|");
@@ -60,7 +63,7 @@ fn retain_is_ignored_and_forbidden_publish_is_acknowledged() {
     rig.session.reject_forbidden_publish(*token);
     assert!(matches!(&rig.actions()[..], [SessionAction::Send(Packet::PubAck(_))]));
     rig.session.reject_forbidden_publish(None);
-    assert!(rig.actions().is_empty(), "at QoS 0 there is nothing to say");
+    assert!(rig.actions().is_empty(), "QoS 0 has no acknowledgement");
     assert!(rig.handle(publish("$events/x", QoS::AtMostOnce, 0)).is_empty());
     let response = rig.handle(publish("/as/mqtt/status/pk/dn", QoS::AtLeastOnce, 2));
     assert!(matches!(&response[..], [SessionAction::Send(Packet::PubAck(_))]), "{response:?}");

@@ -1,9 +1,11 @@
+//! Tests of the ways in which a session closes, and of their effect on the will.
+
 use bytes::BytesMut;
 use rollcall_proto::codec::{DecodeError, encode};
 use rollcall_proto::packet::{Auth, Connect, Disconnect, Packet, QoS, Version};
 use rollcall_proto::properties::{AuthProperties, DisconnectProperties};
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::session::{SessionAction, CloseStage, DeliveryOutcome, DropReason, SessionConfig};
+use rollcall_proto::session::{CloseStage, DeliveryOutcome, DropReason, SessionAction, SessionConfig};
 
 use crate::harness::*;
 
@@ -169,7 +171,7 @@ fn malformed_connect_gets_connack_if_the_version_has_a_code() {
         let version = rig.session.version();
         (rig.actions(), version)
     };
-    // [MQTT-3.1.2-2/3.1.1]: a client of an unknown level is told in the form of 3.1.1.
+    // [MQTT-3.1.2-2/3.1.1]: an unknown protocol level gets a CONNACK in the format of 3.1.1.
     let (actions, version) = refuse(DecodeError::UnsupportedProtocolLevel(9), None);
     assert_eq!((connack(&actions).reason.v3_return_code(), version), (1, Version::V311));
 

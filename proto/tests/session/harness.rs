@@ -1,4 +1,4 @@
-//! A session with a shell that records.
+//! A test harness that drives a session with a simulated clock, and helpers to build packets and inspect actions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use rollcall_proto::packet::{
 };
 use rollcall_proto::properties::{ConnectProperties, DisconnectProperties, SubscribeProperties, WillProperties};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_proto::session::{SessionAction, SessionClose, ConnectRequest, PublishToken, Session, SessionConfig};
+use rollcall_proto::session::{ConnectRequest, PublishToken, Session, SessionAction, SessionClose, SessionConfig};
 use rollcall_proto::time::BootTime;
 
 pub const ASSIGNED_CLIENT_ID: &str = "assigned-1";
@@ -25,6 +25,7 @@ pub fn at(ms: u64) -> BootTime {
     BootTime::from_millis(ms)
 }
 
+/// A session and its simulated clock.
 pub struct SessionHarness {
     pub session: Session,
     pub now: BootTime,
@@ -35,7 +36,7 @@ impl SessionHarness {
         SessionHarness { session: Session::new(Arc::new(config), at(0)), now: at(0) }
     }
 
-    /// Connected with the client id `c`.
+    /// Returns a session that is online with the client id `c`.
     pub fn online(version: Version, config: SessionConfig) -> Self {
         Self::online_as(connect(version, "c"), config)
     }
@@ -68,10 +69,12 @@ impl SessionHarness {
         connack(&self.actions())
     }
 
-    /// One publish that the shell has to answer.
+    /// Sends a QoS 1 or 2 publish and returns its token.
     pub fn publish(&mut self, qos: QoS, id: u16) -> PublishToken {
         let actions = self.handle(publish("t", qos, id));
-        let [SessionAction::Publish { token: Some(token), .. }] = &actions[..] else { panic!("not published: {actions:?}") };
+        let [SessionAction::Publish { token: Some(token), .. }] = &actions[..] else {
+            panic!("not published: {actions:?}")
+        };
         *token
     }
 
@@ -115,7 +118,7 @@ pub fn id(id: u16) -> PacketId {
     PacketId::new(id).unwrap()
 }
 
-/// `packet_id` is left out at QoS 0.
+/// Builds a PUBLISH. `packet_id` is ignored at QoS 0.
 pub fn publish(topic: &str, qos: QoS, packet_id: u16) -> Packet {
     Packet::Publish(Publish {
         dup: false,
@@ -180,7 +183,7 @@ pub fn connack(actions: &[SessionAction]) -> ConnAck {
     }
 }
 
-/// The end, which is the last action.
+/// Returns the close action, which must be the last one.
 pub fn close(actions: &[SessionAction]) -> SessionClose {
     match actions.last() {
         Some(SessionAction::SessionClose(close)) => (**close).clone(),
@@ -188,7 +191,7 @@ pub fn close(actions: &[SessionAction]) -> SessionClose {
     }
 }
 
-/// The reason of the DISCONNECT that was sent, if one was.
+/// Returns the reason code of the DISCONNECT that was sent, if any.
 pub fn disconnect_code(actions: &[SessionAction]) -> Option<ReasonCode> {
     actions.iter().find_map(|action| match action {
         SessionAction::Send(Packet::Disconnect(disconnect)) => Some(disconnect.reason),
@@ -196,7 +199,7 @@ pub fn disconnect_code(actions: &[SessionAction]) -> Option<ReasonCode> {
     })
 }
 
-/// What the client is told in words, by whatever was sent first that has any.
+/// Returns the first reason string in the packets that were sent.
 pub fn reason_string(actions: &[SessionAction]) -> Option<String> {
     let text = sent(actions).into_iter().find_map(|packet| match packet {
         Packet::ConnAck(refusal) => refusal.properties.reason_string,
@@ -209,7 +212,10 @@ pub fn reason_string(actions: &[SessionAction]) -> Option<String> {
 }
 
 pub fn sent(actions: &[SessionAction]) -> Vec<Packet> {
-    actions.iter().filter_map(|a| if let SessionAction::Send(packet) = a { Some(packet.clone()) } else { None }).collect()
+    actions
+        .iter()
+        .filter_map(|a| if let SessionAction::Send(packet) = a { Some(packet.clone()) } else { None })
+        .collect()
 }
 
 pub fn outgoing(actions: &[SessionAction]) -> Vec<OutgoingPublish> {

@@ -1,18 +1,24 @@
+//! Tests of persistent sessions, whose packet ids and QoS 2 state are kept by the caller's inbox.
+
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{Packet, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
-use rollcall_proto::session::{SessionAction, DeliveryOutcome, DropReason, SessionConfig};
+use rollcall_proto::session::{DeliveryOutcome, DropReason, SessionAction, SessionConfig};
 
 use crate::harness::*;
 
-/// Connected, with an inbox that still awaits the PUBREL of these packet ids.
+/// Returns a resumed persistent session that awaits the PUBREL for these packet ids.
 fn resumed_session(config: SessionConfig, awaiting_pubrel: &[u16]) -> SessionHarness {
     let mut rig = SessionHarness::new(config);
     rig.claim(connect(Version::V5, "c"));
-    rig.session.accept_connection_with_inbox(true, awaiting_pubrel.iter().map(|awaiting_pubrel| id(*awaiting_pubrel)), rig.now);
+    rig.session.accept_connection_with_inbox(
+        true,
+        awaiting_pubrel.iter().map(|awaiting_pubrel| id(*awaiting_pubrel)),
+        rig.now,
+    );
     assert!(connack(&rig.actions()).session_present);
     rig
 }
@@ -31,7 +37,7 @@ fn inbox_message_keeps_its_packet_id_and_is_settled_by_puback() {
     assert_eq!(rig.session.in_flight(), 1);
     assert_eq!(rig.handle(Packet::PubAck(ok(77))), [SessionAction::Settled(id(77))]);
     assert_eq!(rig.session.in_flight(), 0);
-    assert_eq!(rig.handle(Packet::PubAck(ok(77))), [], "a second one is nobody's");
+    assert_eq!(rig.handle(Packet::PubAck(ok(77))), [], "a duplicate PUBACK is ignored");
 }
 
 #[test]
@@ -44,7 +50,11 @@ fn pubrel_is_sent_only_after_pubrec_is_committed() {
     assert_eq!(rig.actions(), [SessionAction::Send(Packet::PubRel(ok(5)))]);
     rig.session.send_pubrel(id(5));
     assert_eq!(rig.actions(), []);
-    assert_eq!(rig.handle(Packet::PubRec(ok(5))), [SessionAction::Send(Packet::PubRel(ok(5)))], "it got lost");
+    assert_eq!(
+        rig.handle(Packet::PubRec(ok(5))),
+        [SessionAction::Send(Packet::PubRel(ok(5)))],
+        "a lost PUBREL is resent"
+    );
     assert_eq!(rig.handle(Packet::PubComp(ok(5))), [SessionAction::Settled(id(5))]);
 }
 
@@ -123,7 +133,7 @@ fn resumed_qos_2_duplicate_is_acknowledged_but_not_republished() {
 fn pubcomp_is_sent_only_after_pubrel_is_committed() {
     let mut rig = resumed_session(config(), &[4]);
     assert_eq!(rig.handle(Packet::PubRel(ok(4))), [SessionAction::Complete(id(4))]);
-    assert_eq!(rig.handle(Packet::PubRel(ok(4))), [], "asked once");
+    assert_eq!(rig.handle(Packet::PubRel(ok(4))), [], "the commit is requested only once");
     assert_eq!(disconnect_code(&rig.handle(publish("t", QoS::ExactlyOnce, 4))), Some(ReasonCode::ProtocolError));
 
     let mut rig = resumed_session(config(), &[4]);
@@ -132,5 +142,5 @@ fn pubcomp_is_sent_only_after_pubrel_is_committed() {
     assert_eq!(rig.actions(), [SessionAction::Send(Packet::PubComp(ok(4)))]);
     assert!(matches!(rig.handle(publish("t", QoS::ExactlyOnce, 4))[..], [SessionAction::Publish { .. }]));
     rig.session.send_pubcomp(id(4));
-    assert_eq!(rig.actions(), [], "nothing was asked");
+    assert_eq!(rig.actions(), [], "no commit is pending");
 }

@@ -1,4 +1,4 @@
-//! Random packets, answers, deliveries and times against a model of what must hold whatever happens.
+//! A model-based test of the session's invariants under random packets, acknowledgements, deliveries and delays.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use rollcall_proto::packet::{Packet, Publish, QoS, Version};
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::session::{SessionAction, PublishToken, SessionConfig};
+use rollcall_proto::session::{PublishToken, SessionAction, SessionConfig};
 
 use crate::harness::*;
 
@@ -56,17 +56,18 @@ fn step() -> impl Strategy<Value = ModelStep> {
     ]
 }
 
+/// A session together with the state that its actions are checked against.
 struct SessionModel {
     rig: SessionHarness,
-    /// Publishes the shell was given and has not answered.
+    /// The publishes that the caller has not acknowledged yet.
     tokens: Vec<PublishToken>,
     seen: BTreeSet<PublishToken>,
     acknowledged: BTreeSet<PublishToken>,
-    /// Acknowledgements owed, in order.
+    /// The acknowledgements that the session must still send, in order.
     expected_acks: VecDeque<(u16, QoS, PublishToken)>,
     /// QoS 2 ids between PUBREC and PUBREL.
     received: BTreeSet<u16>,
-    /// Ids in flight towards the client, with QoS 2 after its PUBREC marked.
+    /// The packet ids in flight to the client, with their QoS and whether a PUBREC has arrived.
     in_flight: BTreeMap<u16, (QoS, bool)>,
     /// The packet id of the PUBLISH that was fed last.
     current: u16,
@@ -172,7 +173,7 @@ impl SessionModel {
         self.check_actions()
     }
 
-    /// Takes all actions and holds them against the model.
+    /// Takes all pending actions and checks them against the model.
     fn check_actions(&mut self) -> Vec<SessionAction> {
         let actions = self.rig.actions();
         for action in &actions {
@@ -225,9 +226,11 @@ impl SessionModel {
         self.expected_acks.push_back((self.current, qos, token));
     }
 
-    /// An acknowledgement went out: it must be the next one owed, and answered by the shell.
+    /// Checks that a sent acknowledgement is the next expected one, and that the caller has confirmed its publish.
     fn check_ack(&mut self, id: u16, qos: QoS) {
-        let Some((expected_id, expected_qos, token)) = self.expected_acks.pop_front() else { panic!("nothing is owed to {id}") };
+        let Some((expected_id, expected_qos, token)) = self.expected_acks.pop_front() else {
+            panic!("unexpected acknowledgement for {id}")
+        };
         assert_eq!((expected_id, expected_qos), (id, qos), "out of order");
         assert!(self.acknowledged.contains(&token), "acknowledged before it was safe");
     }
@@ -256,12 +259,12 @@ proptest! {
         for step in steps {
             model.run(step);
         }
-        // Whatever is still owed comes as soon as the shell has answered everything.
+        // Once the caller has confirmed all publishes, no acknowledgement may be outstanding.
         while let Some(token) = model.tokens.pop() {
             model.acknowledged.insert(token);
             model.rig.session.acknowledge_publish(token, ReasonCode::Success);
             model.check_actions();
         }
-        prop_assert!(model.closed || model.expected_acks.is_empty(), "a publish without its answer: {:?}", model.expected_acks);
+        prop_assert!(model.closed || model.expected_acks.is_empty(), "unacknowledged publishes: {:?}", model.expected_acks);
     }
 }

@@ -1,4 +1,4 @@
-//! A client that exceeds a limit is told which one.
+//! Tests of the reason strings that name the limit a client has exceeded.
 
 use rollcall_proto::codec::DecodeError;
 use rollcall_proto::packet::{Packet, QoS, Version};
@@ -7,8 +7,8 @@ use rollcall_proto::session::{SessionAction, SessionConfig};
 
 use crate::harness::*;
 
-/// A SUBSCRIBE and a PUBLISH that are refused for a limit, as a client is told that allows so many bytes and may or may not want to
-/// know more than the code.
+/// Refuses a SUBSCRIBE and a PUBLISH with Quota Exceeded, for a client with these CONNECT properties. Returns the
+/// actions for each.
 fn exceed_quotas(maximum: Option<u32>, request_problem_information: Option<bool>) -> [Vec<SessionAction>; 2] {
     let mut client = connect(Version::V5, "c");
     client.properties.maximum_packet_size = maximum;
@@ -49,7 +49,10 @@ fn disconnect_names_the_exceeded_limit() {
     let mut rig = SessionHarness::online(Version::V5, config());
     rig.session.disconnect_over_limit("the limit");
     let actions = rig.actions();
-    assert_eq!((disconnect_code(&actions), reason_string(&actions)), (Some(ReasonCode::QuotaExceeded), Some("the limit".into())));
+    assert_eq!(
+        (disconnect_code(&actions), reason_string(&actions)),
+        (Some(ReasonCode::QuotaExceeded), Some("the limit".into()))
+    );
 
     let mut rig = SessionHarness::new(SessionConfig { client_id_max_length: 3, ..config() });
     let actions = rig.handle(Packet::Connect(Box::new(connect(Version::V5, "long"))));

@@ -1,4 +1,4 @@
-//! The session machine from outside, one module per operation.
+//! Black-box tests of the session state machine, with one module per operation.
 
 #[cfg(test)]
 mod authentication;
@@ -11,6 +11,8 @@ mod devices;
 #[cfg(test)]
 mod end;
 #[cfg(test)]
+mod harness;
+#[cfg(test)]
 mod inbox;
 #[cfg(test)]
 mod invariants;
@@ -21,7 +23,5 @@ mod packet_size;
 mod publish;
 #[cfg(test)]
 mod request;
-#[cfg(test)]
-mod harness;
 #[cfg(test)]
 mod timers;

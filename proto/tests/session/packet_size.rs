@@ -1,9 +1,9 @@
-//! What a client with a maximum packet size is sent instead of what does not fit.
+//! Tests of how the session stays within a client's maximum packet size.
 
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{Connect, Packet, QoS, Version};
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::session::{SessionAction, CloseStage, DeliveryOutcome};
+use rollcall_proto::session::{CloseStage, DeliveryOutcome, SessionAction};
 
 use crate::harness::*;
 
@@ -16,7 +16,9 @@ fn connect_with_max_packet(bytes: u32) -> Connect {
 #[test]
 fn client_is_refused_before_claim_if_connack_does_not_fit() {
     // [MQTT-3.1.2-24]
-    for (bytes, expected_code) in [(15, Some(ReasonCode::PacketTooLarge)), (5, Some(ReasonCode::PacketTooLarge)), (4, None)] {
+    for (bytes, expected_code) in
+        [(15, Some(ReasonCode::PacketTooLarge)), (5, Some(ReasonCode::PacketTooLarge)), (4, None)]
+    {
         let mut rig = SessionHarness::new(config());
         let actions = rig.handle(Packet::Connect(Box::new(connect_with_max_packet(bytes))));
         let connacks = sent(&actions).into_iter().map(|packet| match packet {
@@ -48,7 +50,9 @@ fn oversized_disconnect_omits_its_properties() {
     rig.session.disconnect(DisconnectReason::GoAway, Some("a.long.name.of.another.server:1883".into()));
     let actions = rig.actions();
     assert_eq!(disconnect_code(&actions), Some(ReasonCode::UseAnotherServer));
-    assert!(matches!(&sent(&actions)[..], [Packet::Disconnect(disconnect)] if disconnect.properties.server_reference.is_none()));
+    assert!(
+        matches!(&sent(&actions)[..], [Packet::Disconnect(disconnect)] if disconnect.properties.server_reference.is_none())
+    );
 }
 
 #[test]

@@ -1,3 +1,5 @@
+//! Tests of publishes from the client: acknowledgements, the Receive Maximum and topic aliases.
+
 use rollcall_proto::packet::{Packet, PacketId, Publish, QoS, Version};
 use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
@@ -79,7 +81,7 @@ fn qos_2_flow_publishes_exactly_once() {
     // [MQTT-4.3.3-8], [MQTT-4.3.3-10], [MQTT-4.3.3-11]
     let mut rig = SessionHarness::online(Version::V5, config());
     let token = rig.publish(QoS::ExactlyOnce, 4);
-    assert_eq!(rig.handle(dup(publish("t", QoS::ExactlyOnce, 4))), [], "its PUBREC comes with the answer");
+    assert_eq!(rig.handle(dup(publish("t", QoS::ExactlyOnce, 4))), [], "the PUBREC is still pending");
     assert_eq!(sent(&rig.acknowledge(token, ReasonCode::Success)), [Packet::PubRec(ok(4))]);
     let again = rig.handle(publish("t", QoS::ExactlyOnce, 4));
     assert_eq!(again, [SessionAction::Send(Packet::PubRec(ok(4)))]);

@@ -1,3 +1,5 @@
+//! Tests of SUBSCRIBE and UNSUBSCRIBE.
+
 use rollcall_proto::packet::{Packet, QoS, SubAck, Unsubscribe, Version};
 use rollcall_proto::properties::{AckProperties, UnsubscribeProperties};
 use rollcall_proto::reason::ReasonCode;
@@ -5,7 +7,7 @@ use rollcall_proto::session::{SessionAction, SessionConfig};
 
 use crate::harness::*;
 
-/// Well-formed, and not accepted: events are not shared out.
+/// A well-formed filter that the session rejects, because events cannot be shared.
 const SHARED_EVENTS: &str = "$share/g/$events/#";
 
 fn suback(packet_id: u16, reasons: &[ReasonCode]) -> Box<SubAck> {
@@ -22,7 +24,7 @@ fn unsubscribe(packet_id: u16, filters: &[&str]) -> Packet {
 
 #[test]
 fn suback_has_one_reason_per_filter_in_order() {
-    // [MQTT-3.8.4-6]: a filter that is not accepted is answered where it stands and never reaches the shell.
+    // [MQTT-3.8.4-6]: a rejected filter gets its code at its own position, and is not passed to the caller.
     let mut rig = SessionHarness::online(Version::V5, config());
     let actions = rig.handle(subscribe(3, &["a/+", SHARED_EVENTS, "c"]));
     let [SessionAction::Subscribe(request)] = &actions[..] else { panic!("{actions:?}") };
@@ -41,7 +43,9 @@ fn malformed_filter_closes_the_connection() {
     for packet in [subscribe(3, &["a", "b#"]), unsubscribe(3, &["a/#/b"])] {
         let mut rig = SessionHarness::online(Version::V5, config());
         let actions = rig.handle(packet);
-        let [SessionAction::Send(Packet::Disconnect(disconnect)), SessionAction::SessionClose(_)] = &actions[..] else { panic!("{actions:?}") };
+        let [SessionAction::Send(Packet::Disconnect(disconnect)), SessionAction::SessionClose(_)] = &actions[..] else {
+            panic!("{actions:?}")
+        };
         assert_eq!(disconnect.reason, ReasonCode::MalformedPacket);
     }
 }
@@ -52,7 +56,8 @@ fn requested_qos_is_capped_at_listener_maximum() {
     for max_qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
         let mut rig = SessionHarness::online(Version::V311, SessionConfig { max_qos, ..config() });
         let Packet::Subscribe(mut packet) = subscribe(3, &["a", "b", "c"]) else { panic!("it is a SUBSCRIBE") };
-        for ((_, options), qos) in packet.filters.iter_mut().zip([QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]) {
+        for ((_, options), qos) in packet.filters.iter_mut().zip([QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce])
+        {
             options.qos = qos;
         }
         let requested: Vec<QoS> = packet.filters.iter().map(|(_, options)| options.qos).collect();
@@ -95,7 +100,7 @@ fn requests_are_acknowledged_in_order() {
     let mut rig = SessionHarness::online(Version::V5, config());
     rig.handle(subscribe(1, &["a/#"]));
     rig.handle(subscribe(2, &["b"]));
-    assert_eq!(rig.handle(subscribe(3, &[SHARED_EVENTS])), [], "it is refused, when its turn comes");
+    assert_eq!(rig.handle(subscribe(3, &[SHARED_EVENTS])), [], "its SUBACK waits for the earlier ones");
     rig.session.acknowledge_subscribe(id(2), &[ReasonCode::GrantedQoS1]);
     assert_eq!(rig.actions(), []);
     rig.session.acknowledge_subscribe(id(1), &[ReasonCode::Success]);

@@ -1,3 +1,5 @@
+//! Tests of the CONNECT timeout and the keep alive.
+
 use std::time::Duration;
 
 use rollcall_proto::packet::{Packet, Version};
@@ -38,7 +40,7 @@ fn any_packet_extends_the_deadline_and_ping_gets_pingresp() {
     rig.now = at(14_000);
     assert_eq!(sent(&rig.handle(Packet::PingReq)), [Packet::PingResp], "[MQTT-3.12.4-1]");
     assert_eq!(rig.session.poll_timeout(), Some(at(29_000)));
-    assert_eq!(rig.advance(1_000), [], "a timer set before fires in vain");
+    assert_eq!(rig.advance(1_000), [], "a timer armed earlier has no effect");
 }
 
 #[test]
@@ -74,7 +76,7 @@ fn paused_keep_alive_does_not_expire() {
     rig.session.resume_keep_alive(at(100_000));
     assert_eq!(rig.session.poll_timeout(), Some(at(110_000)), "10 s of its 15 were left");
     rig.session.resume_keep_alive(at(200_000));
-    assert_eq!(rig.session.poll_timeout(), Some(at(110_000)), "a release without a hold is without effect");
+    assert_eq!(rig.session.poll_timeout(), Some(at(110_000)), "resuming without a pause has no effect");
 }
 
 #[test]

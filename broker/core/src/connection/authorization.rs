@@ -1,4 +1,4 @@
-//! Who the client is and what it may do: found out at its CONNECT, and again when the registry has changed.
+//! A client's identity and permissions. They are resolved at CONNECT, and again whenever the registry changes.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,7 +8,8 @@ use bytes::Bytes;
 use rollcall_access::client::ClientEntry;
 use rollcall_access::registry::parse_value;
 use rollcall_access::{
-    ListenerAccessControl, Account, ClientAttributes, DeviceIdentity, ScramExchange, NO_ATTRIBUTES, Proof, Refusal, ClientPermissions, PeerCertificate, Principal, AccessRequest,
+    AccessRequest, Account, ClientAttributes, ClientPermissions, DeviceIdentity, ListenerAccessControl, NO_ATTRIBUTES,
+    PeerCertificate, Principal, Proof, Refusal, ScramExchange,
 };
 use rollcall_cluster::Cluster;
 use rollcall_proto::message::Message;
@@ -17,38 +18,41 @@ use rollcall_proto::session::{ConnectRequest, Session};
 use rollcall_proto::time::BootTime;
 use rollcall_util::clock::{boottime, wall_ms};
 
-use super::restrictions::{AccessGrants, PendingDeliveries, ClientRestrictions, PermissionCheck};
+use super::restrictions::{AccessGrants, ClientRestrictions, PendingDeliveries, PermissionCheck};
 
-/// Takes little memory for an anonymous client that may do everything.
+/// The credentials and permissions of one client. All large parts are boxed, so an anonymous, unrestricted client takes
+/// little memory.
 pub(super) struct ClientAuthorization {
     certificate: Option<Arc<PeerCertificate>>,
-    /// The host name that the client has connected to. Only needed until it is authenticated.
+    /// The host name from the TLS handshake (SNI). It is dropped at authentication.
     host: Option<Box<str>>,
+    /// The result of authentication, kept only if it has to be checked again later.
     proof: Option<Box<Proof>>,
-    /// The client's entry in the registry.
+    /// The client's entry in the registry, if it has one.
     client: Option<Box<RegisteredClient>>,
-    /// `None` where nothing is forbidden.
+    /// `None` if the client may do everything.
     restrictions: Option<Box<ClientRestrictions>>,
     enhanced_authentication: Option<Box<EnhancedAuthentication>>,
-    /// The directory's generation when the rights were found out.
+    /// The directory's generation at the time the permissions were resolved.
     directory_generation: u64,
-    /// Why this node has refused the client, or disconnected it later.
+    /// Why this node refused the client or later disconnected it.
     refusal: Option<Refusal>,
     /// When the credentials expire.
     expires_at: Option<BootTime>,
 }
 
+/// A client's registry entry.
 struct RegisteredClient {
     entry: ClientEntry,
-    /// For topic spaces.
+    /// The values for the variables in topic space templates.
     variables: ClientAttributes,
 }
 
-/// An enhanced authentication that has not finished [MQTT 5.0 §4.12].
+/// An enhanced authentication in progress [MQTT 5.0 §4.12].
 #[derive(Default)]
 pub(super) struct EnhancedAuthentication {
     pub exchange: Option<Box<ScramExchange>>,
-    /// The CONNECT that goes on once the client is known; `None` when it is online already and authenticates anew.
+    /// The CONNECT to continue after authentication, or `None` if an online client is re-authenticating.
     pub request: Option<Box<ConnectRequest>>,
 }
 
@@ -91,12 +95,12 @@ impl ClientAuthorization {
         self.proof.as_ref()?.device.as_ref()
     }
 
-    /// A message that the client's authentication has for it: topic and payload.
+    /// Takes the topic and payload of the message that the authenticator wants sent after the CONNACK.
     pub(super) fn take_first_message(&mut self) -> Option<(&'static str, Bytes)> {
         self.proof.as_mut()?.first_word.take()
     }
 
-    /// Whether the client has shown to be the user of `proof` before.
+    /// Returns whether `proof` is for the same user as the client's previous authentication.
     pub(super) fn is_same_user(&self, proof: &Proof) -> bool {
         self.proof.as_ref().and_then(|known| known.username.as_ref()) == proof.username.as_ref()
     }
@@ -117,22 +121,24 @@ impl ClientAuthorization {
         self.expires_at.is_some_and(|at| at <= boottime())
     }
 
-    /// Whether the client may publish the message.
+    /// Returns whether the policies allow the client to publish the message.
     pub(super) fn may_publish(&mut self, message: &Message) -> bool {
         let restricted = self.restrictions.as_mut();
         restricted.is_none_or(|restricted| restricted.may_publish(&message.topic, message.qos, message.retain))
     }
 
-    /// Whether the operator's server decides where no policy fits. Then `may_publish` and `may_subscribe` only tell that no
-    /// policy denies it, and [`Self::decide`] has the last word.
+    /// Returns whether an external authorizer decides the requests that no policy matches. If so, `may_publish` and
+    /// `may_subscribe` only mean that no policy denies the request, and [`Self::decide`] gives the final decision.
     pub(super) fn has_external_authorizer(&self) -> bool {
         self.restrictions.as_ref().is_some_and(|restricted| restricted.authorizer.is_some())
     }
 
+    /// Decides a request from the policies and the authorizer's cache.
     pub(super) fn decide(&self, request: AccessRequest<'_>) -> PermissionCheck {
         self.restrictions.as_ref().map_or(PermissionCheck::Known(true), |restricted| restricted.decide(request))
     }
 
+    /// Returns whether each message has to be authorized before it is delivered to this client.
     pub(super) fn checks_deliveries(&self) -> bool {
         let Some(restricted) = &self.restrictions else { return false };
         !restricted.rights.may_receive_all()
@@ -153,24 +159,25 @@ impl ClientAuthorization {
         self.restrictions.is_some()
     }
 
-    /// `None` if the client may do everything.
+    /// Returns the client's permissions, or `None` if it may do everything.
     pub(super) fn grants(&self) -> Option<AccessGrants> {
         self.restrictions.as_ref().map(|restricted| (restricted.rights.clone(), restricted.authorizer.clone()))
     }
 
-    /// Whether the client is a gateway that may publish the message for a device behind it.
+    /// Returns whether the client is a gateway that may publish the message for one of its sub-devices.
     pub(super) fn may_publish_as_gateway(&self, message: &Message) -> bool {
         let Some(restricted) = &self.restrictions else { return false };
         let own_topic = self.delegate(&restricted.rights, AccessRequest::to_publish(message));
         own_topic.is_some_and(|topic| restricted.rights.may_publish(&topic, message.qos, message.retain))
     }
 
-    /// A gateway's own equivalent of a request for a device behind it. An explicit deny cannot be bypassed in this way.
+    /// Maps a gateway's request for a sub-device to the equivalent topic of the gateway itself. Returns `None` if a
+    /// policy explicitly denies the request, so that delegation cannot bypass a deny.
     fn delegate(&self, rights: &ClientPermissions, request: AccessRequest<'_>) -> Option<String> {
         self.device().filter(|_| rights.policy_decision(request) != Some(false))?.delegate(request)
     }
 
-    /// See [`DeviceIdentity::is_foreign`].
+    /// Returns whether the client is a device and the request concerns another device. See [`Device::is_foreign`].
     pub(super) fn is_foreign(&self, request: AccessRequest<'_>) -> bool {
         self.device().is_some_and(|device| device.is_foreign(request))
     }
@@ -180,10 +187,12 @@ impl ClientAuthorization {
     }
 
     pub(super) fn may_subscribe(&self, filter: &str, qos: QoS) -> bool {
-        self.restrictions.as_ref().is_none_or(|restricted| self.rights_allow_subscription(&restricted.rights, filter, qos))
+        self.restrictions
+            .as_ref()
+            .is_none_or(|restricted| self.rights_allow_subscription(&restricted.rights, filter, qos))
     }
 
-    /// A gateway may subscribe for the devices behind it, too.
+    /// Returns whether `rights` allow the subscription, either directly or for a sub-device of this gateway.
     fn rights_allow_subscription(&self, rights: &ClientPermissions, filter: &str, qos: QoS) -> bool {
         let allowed_as_gateway = || {
             let own = self.delegate(rights, AccessRequest::Subscribe { filter, qos })?;
@@ -192,7 +201,7 @@ impl ClientAuthorization {
         rights.may_subscribe(filter, qos) || allowed_as_gateway().unwrap_or(false)
     }
 
-    /// The session's subscriptions that `rights` do not allow.
+    /// Returns the filters of the session's subscriptions that `rights` do not allow.
     fn filters_forbidden_by(&self, session: &Session, cluster: &Cluster, rights: &ClientPermissions) -> Vec<String> {
         if rights.is_unrestricted() {
             return Vec::new();
@@ -206,16 +215,17 @@ impl ClientAuthorization {
         forbidden.map(|(filter, _)| filter.to_string()).collect()
     }
 
-    /// The session's subscriptions that are not allowed now.
+    /// Returns the filters of the session's subscriptions that the client's current permissions do not allow.
     pub(super) fn forbidden_filters(&self, session: &Session, cluster: &Cluster) -> Vec<String> {
         let restricted = self.restrictions.as_deref();
         restricted.map_or_else(Vec::new, |restricted| self.filters_forbidden_by(session, cluster, &restricted.rights))
     }
 
-    /// Finds out what a client may do that is authenticated now.
+    /// Applies a successful authentication: sets the client's username and client id, resolves its permissions and
+    /// checks its will.
     ///
     /// # Errors
-    /// [`Refusal`]: it may not connect.
+    /// Returns the reason if the client may not connect.
     pub(super) fn admit(
         &mut self,
         proof: Proof,
@@ -237,7 +247,7 @@ impl ClientAuthorization {
             session.set_client_id(request.client_id.clone());
         }
         if proof.first_word.is_some() && proof.device.is_none() {
-            // It connects for that message alone, and leaves no session behind.
+            // The client connects only to receive that message, so it must not leave a session behind.
             request.clean_start = true;
             request.session_expiry = 0;
         }
@@ -256,11 +266,12 @@ impl ClientAuthorization {
         Ok(())
     }
 
-    /// The claim was granted. The registry may have changed since [`Self::admit`], without anybody looking for this
-    /// connection yet.
+    /// Checks the client again after its claim was granted. A registry change between [`Self::admit`] and the claim
+    /// would otherwise be missed, because the connection could not be looked up yet.
     ///
     /// # Errors
-    /// [`Refusal`]: the client may no longer be connected, or has just lost the right to a subscription.
+    /// Returns the reason if the client may no longer be connected, or if one of its subscriptions is no longer
+    /// allowed.
     pub(super) fn confirm(
         &mut self,
         session: &mut Session,
@@ -277,10 +288,12 @@ impl ClientAuthorization {
         if self.forbidden_filters(session, cluster).is_empty() { Ok(()) } else { Err(Refusal::NotAuthorized) }
     }
 
-    /// The registry has changed. Returns the filters that a gateway has to lose, as it no longer acts for their devices.
+    /// Resolves the permissions again after a registry change. Returns the filters to remove from a gateway because it
+    /// no longer acts for their sub-devices.
     ///
     /// # Errors
-    /// [`Refusal`]: the client may no longer be connected, or has a subscription that is no longer allowed.
+    /// Returns the reason if the client may no longer be connected, or if one of its own subscriptions is no longer
+    /// allowed.
     pub(super) fn refresh(
         &mut self,
         session: &mut Session,
@@ -306,7 +319,7 @@ impl ClientAuthorization {
         Ok(forbidden)
     }
 
-    /// Whether a subscription was only allowed because the client is a gateway.
+    /// Returns whether a subscription was allowed only because the client is a gateway.
     fn was_delegated(&self, filter: &str) -> bool {
         let is_own = |restrictions: &ClientRestrictions| {
             [QoS::AtMostOnce, QoS::AtLeastOnce].iter().any(|qos| restrictions.rights.may_subscribe(filter, *qos))
@@ -314,26 +327,29 @@ impl ClientAuthorization {
         self.device().is_some() && self.restrictions.as_deref().is_some_and(|restricted| !is_own(restricted))
     }
 
-    /// Whether the client's user was changed, added or removed.
+    /// Returns whether the client's user account was changed, added or removed since it authenticated.
     pub(super) fn has_account_changed(&self, session: &Session, access: &ListenerAccessControl) -> bool {
         let authenticated_account = match &self.proof {
             Some(proof) if proof.is_bearer => return false,
             Some(proof) => proof.account.as_ref(),
             None => None,
         };
-        // The registered client may have another name than the user whose password it has shown.
+        // Prefer the authenticated username: the registered client may have a different name than the user whose
+        // password it sent.
         let proven = self.proof.as_ref().and_then(|proof| proof.username.as_deref());
         let name = proven.or(session.username().map(|name| &**name));
         let account = name.and_then(|name| access.account(name));
         account.as_ref() != authenticated_account
     }
 
-    /// Takes over the user's changed entry if the password is still the same. Returns whether it is.
+    /// Adopts the user's changed account if its password is unchanged. Returns whether it did.
     fn adopt_changed_account(&mut self, access: &ListenerAccessControl) -> bool {
         let Some(proof) = &mut self.proof else { return false };
         let current = proof.username.as_deref().and_then(|name| access.account(name));
         let read = |account: &Option<Bytes>| account.as_ref().and_then(parse_value::<Account>);
-        let is_same = read(&current).zip(read(&proof.account)).is_some_and(|(current, previous)| current.has_same_password(&previous));
+        let is_same = read(&current)
+            .zip(read(&proof.account))
+            .is_some_and(|(current, previous)| current.has_same_password(&previous));
         if is_same {
             proof.account = current;
         }
@@ -345,15 +361,16 @@ impl ClientAuthorization {
         proof.is_some_and(|proof| proof.is_superuser || proof.account.as_deref().is_some_and(Account::is_superuser))
     }
 
-    /// A device's secret may have been changed, or the device disabled or removed.
+    /// Checks that the client's device still exists, is enabled and has the same secret.
     fn check_device(&self) -> Result<(), Refusal> {
         self.device().map_or(Ok(()), |device| device.revalidate())
     }
 
-    /// Finds the client's entry in the registry. The session has its username as it is written there.
+    /// Loads the client's registry entry, and sets the session's username to the spelling used there.
     fn load_registered_client(&mut self, session: &mut Session, access: &ListenerAccessControl) -> Result<(), Refusal> {
         let name = session.username().map(|name| &**name);
-        let entry = access.directory.authenticate_client(name, self.certificate.as_deref(), self.has_proven_username())?;
+        let entry =
+            access.directory.authenticate_client(name, self.certificate.as_deref(), self.has_proven_username())?;
         if let Some(entry) = &entry {
             session.set_username(Some(entry.name.as_str().into()));
         }
@@ -365,7 +382,13 @@ impl ClientAuthorization {
         self.proof.as_ref().is_some_and(|proof| proof.username.is_some())
     }
 
-    fn resolve_grants(&self, session: &Session, access: &ListenerAccessControl, source: IpAddr) -> Result<AccessGrants, Refusal> {
+    /// Checks the client's certificate and the block rules, and computes its permissions.
+    fn resolve_grants(
+        &self,
+        session: &Session,
+        access: &ListenerAccessControl,
+        source: IpAddr,
+    ) -> Result<AccessGrants, Refusal> {
         let client_id = &**session.client_id();
         let ClientAuthorization { certificate, proof, client, .. } = self;
         if let Some(presented) = certificate {
@@ -389,10 +412,11 @@ impl ClientAuthorization {
         access.admit(principal)
     }
 
+    /// Stores the result of an authentication, and when it or the client certificate expires.
     pub(super) fn set_proof(&mut self, proof: Proof) {
         let certificate = self.certificate.as_ref().map(|presented| presented.expires_at);
         let expires_at = proof.expires_at.into_iter().chain(certificate).min();
-        // The two clocks have different origins: only the time that is left can be taken over.
+        // The wall clock and the boot clock have different origins, so convert through the remaining time.
         self.expires_at = expires_at.map(|at| boottime() + Duration::from_millis(at.saturating_sub(wall_ms())));
         let is_needed = proof.account.is_some() || proof.is_bearer;
         self.proof = is_needed.then(|| Box::new(proof));

@@ -1,11 +1,12 @@
-//! What a [`Dialect`](crate::plugin::Dialect) can do with a connection: send messages, and change its subscriptions.
+//! The interface through which a [`Dialect`](crate::plugin::Dialect) sends messages to a client and changes its
+//! subscriptions.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use bytestring::ByteString;
 use rollcall_access::DeviceIdentity;
-use rollcall_cluster::{ClaimOutcome, Cluster, SubscribeOutcome, SubscriptionLimits, ClusterError};
+use rollcall_cluster::{ClaimOutcome, Cluster, ClusterError, SubscribeOutcome, SubscriptionLimits};
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{QoS, SubscribeOptions};
@@ -17,32 +18,32 @@ use super::Connection;
 use super::requests::ConnectionResponse;
 use super::subscribe::{log_limit_reached, to_roster_subscription};
 
-/// A connected client, for the duration of one hook.
+/// Gives a dialect hook access to a connected client for the duration of the call.
 pub struct ClientHandle<'a>(pub(super) &'a mut Connection);
 
 impl ClientHandle<'_> {
-    /// `None` if the client has not authenticated as a device.
+    /// Returns the device that the client authenticated as, if any.
     pub fn device(&self) -> Option<Arc<dyn DeviceIdentity>> {
         self.0.authorization.device().cloned()
     }
 
-    /// Whether the client is a gateway that may publish this message for a device behind it.
+    /// Returns whether the client is a gateway that may publish this message for one of its sub-devices.
     pub fn may_publish_as_gateway(&self, message: &Message) -> bool {
         self.0.authorization.may_publish_as_gateway(message)
     }
 
-    /// Whether one of the client's subscriptions matches the topic.
+    /// Returns whether one of the client's subscriptions matches the topic.
     pub fn is_subscribed(&self, topic: &str) -> bool {
         self.0.is_subscribed(topic)
     }
 
-    /// Sends the client a message at QoS 0, whether it has subscribed or not.
+    /// Sends the client a message at QoS 0, regardless of its subscriptions.
     pub fn send(&mut self, topic: String, payload: Bytes) {
         self.0.send_direct(topic.into(), payload, QoS::AtMostOnce);
     }
 
-    /// Subscribes the client to those of the filters that it may have, at QoS 1 and with No Local. Sends the message when
-    /// the subscriptions are in force, or have failed.
+    /// Subscribes the client to the filters that it is authorized for, at QoS 1 with No Local. Sends the message once
+    /// the subscriptions have taken effect or failed.
     pub fn subscribe_then_send(&mut self, filters: Vec<String>, topic: String, payload: Bytes) {
         let subscriptions = self.0.allowed_subscriptions(filters, self.0.session.client_id().clone());
         let epoch = self.0.epoch;
@@ -52,7 +53,7 @@ impl ClientHandle<'_> {
         });
     }
 
-    /// Removes the subscriptions that the client may no longer have.
+    /// Removes the subscriptions that the client is no longer authorized for.
     pub fn remove_forbidden_subscriptions(&mut self) {
         let connection = &mut *self.0;
         let forbidden = connection.authorization.forbidden_filters(&connection.session, &connection.listener.cluster);
@@ -62,10 +63,11 @@ impl ClientHandle<'_> {
     }
 }
 
-/// How often the cluster is asked for automatic subscriptions. Without them, the device would hear nothing.
+/// The maximum number of attempts to create automatic subscriptions. They are retried because the device receives
+/// nothing without them.
 const MAX_SUBSCRIBE_ATTEMPTS: u32 = 3;
 
-/// Subscriptions that a device gets before its CONNACK.
+/// Subscriptions that the broker creates on behalf of a device, without a SUBSCRIBE.
 pub(super) struct AutomaticSubscriptions {
     cluster: Cluster,
     client_id: ByteString,
@@ -74,7 +76,7 @@ pub(super) struct AutomaticSubscriptions {
 }
 
 impl AutomaticSubscriptions {
-    /// Carries out a claim, and subscribes the session that it opens.
+    /// Awaits a claim and, if it is granted, creates the subscriptions.
     pub(super) async fn subscribe_after_claim(
         self,
         claiming: impl Future<Output = Result<ClaimOutcome, ClusterError>>,
@@ -88,7 +90,8 @@ impl AutomaticSubscriptions {
         claimed
     }
 
-    /// A resumed session still has them. When many devices return at once, the cluster is not asked for each.
+    /// Returns whether the session already has all the subscriptions. This saves a request to the cluster per device
+    /// when many devices resume their sessions together.
     fn are_all_present(&self) -> bool {
         let roster = self.cluster.roster();
         let session = roster.session(&self.client_id);
@@ -104,15 +107,15 @@ impl AutomaticSubscriptions {
             match subscribing.await {
                 Ok(SubscribeOutcome::Accepted { .. }) | Err(ClusterError::Superseded) => return,
                 Ok(SubscribeOutcome::LimitExceeded) => return log_limit_reached(client_id, self.limits),
-                Err(error) => tracing::debug!(%client_id, %error, "a device is not subscribed yet"),
+                Err(error) => tracing::debug!(%client_id, %error, "automatic subscribe attempt failed"),
             }
         }
-        tracing::warn!(%client_id, "a device could not be subscribed to its topics (_ss=1)");
+        tracing::warn!(%client_id, "failed to subscribe device to its topics (_ss=1)");
     }
 }
 
 impl Connection {
-    /// The subscriptions that the listener's dialect gives a device before its CONNACK.
+    /// Returns the subscriptions that the listener's dialect gives a device before its CONNACK.
     pub(super) fn automatic_subscriptions(&self, request: &ConnectRequest) -> Option<AutomaticSubscriptions> {
         let device = self.authorization.device()?;
         let filters = self.listener.dialect.as_ref()?.initial_subscriptions(&**device, request)?;
@@ -120,7 +123,7 @@ impl Connection {
     }
 
     fn allowed_subscriptions(&self, filters: Vec<String>, client_id: ByteString) -> AutomaticSubscriptions {
-        // Devices also publish on these topics, and must not get their own messages back.
+        // No Local, because devices also publish on these topics and must not receive their own messages.
         let options = SubscribeOptions { qos: QoS::AtLeastOnce, no_local: true, ..SubscribeOptions::default() };
         let allowed = filters.iter().filter(|filter| self.authorization.may_subscribe(filter, options.qos));
         AutomaticSubscriptions {
@@ -131,7 +134,7 @@ impl Connection {
         }
     }
 
-    /// Sends the client a message that it has not subscribed to.
+    /// Sends the client a message regardless of its subscriptions.
     pub(super) fn send_direct(&mut self, topic: ByteString, payload: Bytes, qos: QoS) {
         let message = Message { recipient: Some(Box::default()), ..Message::from_server(topic, payload, qos) };
         self.deliver(Delivery::unsolicited(message.into(), qos), boottime());

@@ -1,5 +1,4 @@
-//! The end of a connection: what the client has said is still handled, the last bytes are written, and the session is
-//! released.
+//! Connection shutdown: handles the remaining input, flushes the last output, and releases the session.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -9,44 +8,45 @@ use rollcall_access::Refusal;
 use rollcall_cluster::ClaimOutcome;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::DisconnectReason;
-use rollcall_proto::schema::roster::{Reason, Release, ConnectionRefused};
-use rollcall_proto::session::{SessionClose, CloseStage};
+use rollcall_proto::schema::roster::{ConnectionRefused, Reason, Release};
+use rollcall_proto::session::{CloseStage, SessionClose};
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::requests::{PendingRequests, ConnectionResponse};
+use super::requests::{ConnectionResponse, PendingRequests};
 use super::retained::OfflineSession;
 use super::{Connection, WakeReason};
 use crate::events::ADDRESS_BLOCKED;
 use crate::listener::transport::Transport;
 
-/// How long the client's input is still handled when others want the connection to end. The client may never fall silent,
-/// or its publishes may have to wait.
+/// How long the client's input is still handled after a close request. A limit is needed because the client may keep
+/// sending, or its publishes may be blocked.
 const REMAINING_INPUT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long publishes of a client may still wait to be routed after its connection has ended.
+/// How long deferred publishes may still wait to be routed after the connection has closed.
 const REMAINING_PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the last packets may take to leave.
+/// How long writing the last packets may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the last record of an inbox may take before the session is released without it. Together with
-/// [`REMAINING_PUBLISH_TIMEOUT`] this is less than the connection that takes the session over waits (`cluster.claim_timeout`).
+/// How long the final commit of acknowledgements may take before the session is released without it. The sum of this
+/// and [`REMAINING_PUBLISH_TIMEOUT`] is less than `cluster.claim_timeout`, which is how long a takeover waits.
 const FINAL_ACK_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the connection that takes the session over may need to claim it.
+/// How long to wait for the connection that takes over the session to claim it.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a client that is sent to another node waits for its session to be released before it is told to go.
+/// How long a redirected client's DISCONNECT is held back while its session is being released.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// After this time every client that is sent to another node has been told so, even if the cluster does not answer.
+/// The maximum time until a redirected client is disconnected, even if the cluster does not respond.
 pub const GO_AWAY_TIMEOUT: Duration = RELEASE_TIMEOUT.saturating_add(CLOSE_TIMEOUT);
-/// How long retained messages are still read for a session whose connection has ended.
+/// How long unfinished retained scans continue for a persistent session after its connection has closed.
 const OFFLINE_RETAINED_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Connection {
-    /// Whether others want this connection to end. What its client has sent until now is handled before that.
+    /// Returns whether another task has requested a graceful close, before which the client's pending input is handled.
     pub(super) fn is_close_requested(&self) -> bool {
         self.close_request.is_some() && self.session.is_online()
     }
 
-    /// Ends the connection. Without `close`, it ends for the reason in `ending`. Most clients have no publishes left to
-    /// route, and need no memory for that.
+    /// Shuts the connection down. If `close` is `None`, the reason is taken from `close_request`.
+    ///
+    /// The slow path is boxed, because most clients have no publishes left to route.
     pub(super) fn finish(mut self, close: Option<Box<SessionClose>>) -> impl Future<Output = ()> {
         match close {
             Some(close) if self.publishing.is_idle() => Either::Left(self.close_and_release(close)),
@@ -61,8 +61,8 @@ impl Connection {
         }
     }
 
-    /// Handles everything that the client has sent until now. Above all that may be a DISCONNECT: the client has left then,
-    /// and its session was not taken over.
+    /// Handles all input that the client has sent so far. This matters most for a DISCONNECT: with one, the client left
+    /// normally and was not taken over.
     async fn handle_remaining_input(&mut self) -> Box<SessionClose> {
         let mut timer = pin!(sleep_until(Instant::now()));
         let handling = async {
@@ -76,15 +76,14 @@ impl Connection {
         };
         let handled = timeout(REMAINING_INPUT_TIMEOUT, handling).await.ok().flatten();
         let close = handled.unwrap_or_else(|| {
-            // Publishes may have nowhere to go, as a disk is full or a node cut off. That the client has left after
-            // them is true all the same.
+            // Publishes can be blocked by a full disk or a network partition. A DISCONNECT behind them still counts.
             if let Some(disconnect) = self.publishing.take_disconnect().or_else(|| self.framed.find_disconnect()) {
                 self.session.handle_packet(disconnect, boottime());
             } else if let Some(request) = &self.close_request {
                 self.session.disconnect(request.reason, request.server_reference.clone());
             }
             loop {
-                // There is a reason to close by now.
+                // This terminates, because the session has been closed above.
                 if let Some(close) = self.run_turn(WakeReason::UndecodedInput) {
                     return close;
                 }
@@ -94,8 +93,8 @@ impl Connection {
         close
     }
 
-    /// Routes what the client had published before its connection ended. A node that is out of touch does not: the
-    /// client may have published something newer elsewhere.
+    /// Routes the publishes that were still deferred when the connection closed. A node without a route lease drops
+    /// them, because the client may have published newer messages elsewhere.
     async fn route_remaining_publishes(&mut self) {
         let publishing = async {
             while !self.publishing.is_idle() && self.listener.cluster.leases().may_route() && !self.has_lost_session() {
@@ -105,21 +104,22 @@ impl Connection {
             }
         };
         if timeout(REMAINING_PUBLISH_TIMEOUT, publishing).await.is_err() {
-            tracing::debug!(peername = %self.peername, "what a client had published before its end was dropped");
+            tracing::debug!(peername = %self.peername, "timed out routing publishes of closed connection");
         }
     }
 
-    /// The future holds little: when a network fails, many connections end at once.
+    /// Closes the transport and releases the session. The returned future captures as little as possible, because a
+    /// network failure closes many connections together.
     fn close_and_release(mut self, close: Box<SessionClose>) -> impl Future<Output = ()> {
         self.count_close(&close);
         self.update_queued_gauge(0);
-        tracing::debug!(peername = %self.peername, reason = close.reason.as_str(), detail = close.detail, "ended");
+        tracing::debug!(peername = %self.peername, reason = close.reason.as_str(), detail = close.detail, "connection closed");
         let client_id = self.session.client_id().clone();
-        // The session may have been taken away after the last look.
+        // The roster may have released the session since the mailbox was last checked.
         self.process_mailbox();
         let released = self.close_request.as_ref().is_some_and(|request| request.released);
-        // A snapshot that did not know the session yet may have ended the connection while its claim was being granted. Nobody
-        // else would ever give that session back.
+        // Check the roster too: a snapshot that predates the claim may have closed the connection as released while the
+        // claim was being granted. Nothing else would release that session.
         let is_held = || self.listener.cluster.roster().is_owned_at(&client_id, self.epoch);
         let owned = close.stage == CloseStage::Online && (!released || is_held());
         let release = self.release_command(&close);
@@ -129,20 +129,23 @@ impl Connection {
         let peer = self.peername.ip();
         let mut undelivered = self.session.take_shared();
         if let Some(held) = self.authorization.pending_deliveries_mut() {
-            undelivered
-                .extend(held.drain(..).map(|(_, delivery)| delivery).filter(|delivery| delivery.share.is_some() && delivery.qos > QoS::AtMostOnce));
+            undelivered.extend(
+                held.drain(..)
+                    .map(|(_, delivery)| delivery)
+                    .filter(|delivery| delivery.share.is_some() && delivery.qos > QoS::AtMostOnce),
+            );
         }
         let Connection { framed, listener, mut requests, mailbox, retained, unacknowledged, .. } = self;
         let (transport, output) = framed.into_parts();
         unacknowledged.detach();
         async move {
             let releasing = async {
-                // Before the release, so that the next connection finds the record: it sends again what is not
-                // recorded.
+                // Commit before the release, because the next connection resends every message that is not committed as
+                // acknowledged.
                 if let Some((shard, acks)) = final_acks
                     && timeout(FINAL_ACK_COMMIT_TIMEOUT, listener.cluster.acknowledge(shard, acks)).await.is_err()
                 {
-                    tracing::debug!(client_id = %client_id, "the last acknowledgements may not be recorded");
+                    tracing::debug!(client_id = %client_id, "timed out committing final acknowledgements");
                 }
                 let epoch = if close.stage == CloseStage::Claiming {
                     wait_for_granted_epoch(&mut requests).await
@@ -151,7 +154,7 @@ impl Connection {
                 };
                 if let Some(epoch) = epoch {
                     let release = Release { epoch, ..release };
-                    // The connection that takes the session over has this end logged together with its own claim.
+                    // In a takeover, the new connection commits this release together with its own claim.
                     let is_taken_over = mailbox.notify_successors(Some(release.clone()))
                         && timeout(TAKEOVER_TIMEOUT, mailbox.wait_until_released()).await.is_ok();
                     if !is_taken_over {
@@ -165,13 +168,13 @@ impl Connection {
                 mailbox.notify_successors(None);
             };
             tokio::pin!(releasing);
-            // A client may wait for the end of the stream, or for the word to go, before it connects again. With its
-            // session released before that, it is not taken for a second device.
+            // A client may reconnect as soon as it sees the end of the stream or the redirect. Release its session
+            // first, so that the reconnect does not count as a takeover.
             let released = if close.reason == DisconnectReason::Normal {
                 releasing.as_mut().await;
                 true
             } else if close.reason == DisconnectReason::GoAway {
-                // Without a quorum the client is told all the same.
+                // Without a quorum the release cannot finish, but the client must still be redirected.
                 timeout(RELEASE_TIMEOUT, releasing.as_mut()).await.is_ok()
             } else {
                 false
@@ -181,14 +184,16 @@ impl Connection {
             } else {
                 tokio::join!(close_transport(transport, &output), releasing);
             }
-            // Only now, as the session is no longer a member of its shared subscriptions. What still comes is passed on
-            // in the same way.
+            // Redeliver only after the release, when the session has left its shared subscriptions. The router
+            // redelivers messages that arrive at the closed mailbox.
             listener.router.redeliver(undelivered.into_iter().chain(mailbox.close()).collect());
             if let Some((shard, incarnation)) = inbox {
                 let session = OfflineSession { client_id: &client_id, shard, incarnation };
-                if timeout(OFFLINE_RETAINED_TIMEOUT, Box::pin(retained.finish_offline(&listener.cluster, session))).await.is_err()
+                if timeout(OFFLINE_RETAINED_TIMEOUT, Box::pin(retained.finish_offline(&listener.cluster, session)))
+                    .await
+                    .is_err()
                 {
-                    tracing::warn!(client_id = %client_id, "a session that is offline may lack retained messages");
+                    tracing::warn!(client_id = %client_id, "timed out enqueuing retained messages for offline session");
                 }
             }
         }
@@ -200,13 +205,16 @@ impl Connection {
         let meters = &self.listener.meters;
         match close.stage {
             CloseStage::Online => meters.disconnected.increment(close.reason),
-            CloseStage::BeforeClaim | CloseStage::Claiming | CloseStage::Refused => meters.refused.increment(close.reason),
+            CloseStage::BeforeClaim | CloseStage::Claiming | CloseStage::Refused => {
+                meters.refused.increment(close.reason)
+            }
         }
         if close.reason == DisconnectReason::TakenOver {
             meters.session_takenover.increment(1);
         }
     }
 
+    /// Builds the roster command that releases this connection's session.
     fn release_command(&self, close: &SessionClose) -> Release {
         let is_removed = self.authorization.refusal() == Some(Refusal::Removed);
         Release {
@@ -215,21 +223,25 @@ impl Connection {
             reason: Reason::from(close.reason).into(),
             detail: self.event_detail(close),
             session_expiry_secs: if is_removed { Some(0) } else { close.session_expiry },
-            // A will exists from the CONNACK on, until the client takes it back [MQTT-3.1.2-7], [MQTT-3.14.4-3].
+            // A will applies from the CONNACK until a normal DISCONNECT [MQTT-3.1.2-7], [MQTT-3.14.4-3].
             discard_will: close.will.is_none(),
             last_seen_ms: self.authorization.device().map(|_| self.last_packet_at_ms()),
         }
     }
 
-    /// When the client was last heard, in milliseconds since 1970; the session has it on another clock.
+    /// Returns when the client's last packet arrived, in milliseconds since the Unix epoch.
     fn last_packet_at_ms(&self) -> u64 {
-        let last_packet_at_ms = wall_ms().saturating_sub(boottime().since(self.session.last_packet_at()).as_millis() as u64);
-        // Consumers believe the status with the later time, and "online" may have its time from another node's clock.
+        let last_packet_at_ms =
+            wall_ms().saturating_sub(boottime().since(self.session.last_packet_at()).as_millis() as u64);
+        // Never earlier than the connect time, which may come from another node's clock: consumers trust the status
+        // with the later timestamp.
         let roster = self.listener.cluster.roster();
-        roster.session(self.session.client_id()).map_or(last_packet_at_ms, |session| last_packet_at_ms.max(session.connected_at_ms))
+        roster
+            .session(self.session.client_id())
+            .map_or(last_packet_at_ms, |session| last_packet_at_ms.max(session.connected_at_ms))
     }
 
-    /// Details are only given where the reason leaves something open.
+    /// Returns the `detail` field of the disconnect event. It is empty unless the reason alone is ambiguous.
     fn event_detail(&self, close: &SessionClose) -> String {
         let is_address_blocked = self.authorization.refusal() == Some(Refusal::AddressBlocked);
         let detail = match close.reason {
@@ -240,14 +252,15 @@ impl Connection {
         detail.unwrap_or_default().into()
     }
 
-    /// What the event says about a connection that was refused without a claim. A client that has sent nothing makes no
-    /// event.
+    /// Builds the event for a connection that this node refused without a claim. Returns `None` if no event is due, for
+    /// example because the client sent nothing.
     fn refusal_event(&self, close: &SessionClose) -> Option<ConnectionRefused> {
         let is_reported = match close.stage {
             CloseStage::BeforeClaim => {
                 self.framed.has_received() && (close.reason != DisconnectReason::TcpClosed || close.detail.is_some())
             }
-            // Otherwise the roster has refused the client and makes the event itself, or could not be reached.
+            // Without a local refusal, either the roster refused the client and emits the event itself, or it was
+            // unreachable.
             CloseStage::Refused => self.authorization.refusal().is_some(),
             CloseStage::Claiming | CloseStage::Online => false,
         };
@@ -262,7 +275,7 @@ impl Connection {
     }
 }
 
-/// The epoch of a claim that was granted after its connection had ended.
+/// Waits for the claim of a connection that has already closed, and returns its epoch if it was granted.
 async fn wait_for_granted_epoch(requests: &mut PendingRequests) -> Option<u64> {
     while let Some(response) = requests.next().await {
         if let ConnectionResponse::Claimed(Ok(ClaimOutcome::Granted { epoch, .. })) = response {
@@ -272,18 +285,18 @@ async fn wait_for_granted_epoch(requests: &mut PendingRequests) -> Option<u64> {
     None
 }
 
-/// An event about a takeover means that another connection has the session. Where that one has failed, nobody is
-/// online.
+/// Replaces the reason "taken over" with an internal error, for a takeover that failed. The event would otherwise imply
+/// that another connection has the session.
 fn clear_takeover_reason(release: Release) -> Release {
     let reason = if release.reason() == Reason::Takeovered { Reason::ServerInternalError } else { release.reason() };
     Release { reason: reason.into(), ..release }
 }
 
-/// Bytes that do not leave in time are lost, as if the client had gone.
+/// Writes the remaining output and closes the transport. Output that is not sent within [`CLOSE_TIMEOUT`] is discarded.
 async fn close_transport(mut transport: Transport, output: &[u8]) {
     match timeout(CLOSE_TIMEOUT, transport.close(output)).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::trace!(%error, "the client had gone"),
-        Err(_) => tracing::trace!("the client did not read to the end"),
+        Ok(Err(error)) => tracing::trace!(%error, "failed to write final packets"),
+        Err(_) => tracing::trace!("timed out writing final packets"),
     }
 }

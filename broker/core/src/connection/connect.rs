@@ -1,10 +1,11 @@
-//! From a CONNECT to its CONNACK: the client is authenticated and authorized, then its session is claimed. Both are
-//! done again when it authenticates anew or the registry changes.
+//! Connection setup from CONNECT to CONNACK: authenticates and authorizes the client, then claims its session.
+//!
+//! Re-authentication and reauthorization after a registry change are also here.
 
 use bytestring::ByteString;
 use futures_util::FutureExt as _;
-use rollcall_access::{Proof, Refusal, EnhancedAuthStep};
-use rollcall_cluster::{ClaimOutcome, InboxReader, InboxState, NotReadyReason, ClusterError};
+use rollcall_access::{EnhancedAuthStep, Proof, Refusal};
+use rollcall_cluster::{ClaimOutcome, ClusterError, InboxReader, InboxState, NotReadyReason};
 use rollcall_proto::ids::Seq;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet, PacketId, QoS, Will};
@@ -24,7 +25,8 @@ use super::requests::ConnectionResponse;
 use super::{ClientHandle, Connection, ListenerContext};
 
 impl Connection {
-    /// A packet that may be recorded. The CONNECT tells whether it is.
+    /// Adds a received packet to the client's packet recordings. For a CONNECT, first looks up whether the client is
+    /// being recorded.
     pub(super) fn record_received(&mut self, packet: &Packet) {
         let recorder = &mut self.framed.recorder;
         let Packet::Connect(connect) = packet else { return recorder.record_received(packet) };
@@ -36,19 +38,20 @@ impl Connection {
         }
     }
 
-    /// The client is known by another name than its CONNECT had, or a recording has begun.
+    /// Looks up the recordings of this client again, because its client id has changed or a recording has started.
     pub(super) fn refresh_recordings(&mut self) {
         self.framed.recorder.refresh(&self.listener.router.recordings, self.session.client_id());
     }
 
+    /// Starts to handle a valid CONNECT: authenticates it now, waits until the node is ready, or refuses it.
     pub(super) fn handle_connect(&mut self, request: Box<ConnectRequest>) {
         if let Some(arrival) = &mut self.connect_state {
             arrival.connect_received_at = Some(Instant::now());
         }
-        // A node that lags behind does not know who may connect.
+        // A node that lags behind may have outdated credentials and rules.
         match self.listener.cluster.readiness() {
             Ok(()) => self.authenticate(request),
-            // Many clients give up for good when they are refused, but come back when they get no answer.
+            // Wait instead of refusing: many clients give up permanently after a refusal, but retry after a timeout.
             Err(cause) if self.listener.cluster.should_client_wait(&cause) => {
                 let cluster = self.listener.cluster.clone();
                 self.requests.push(async move {
@@ -60,9 +63,10 @@ impl Connection {
         }
     }
 
+    /// Continues a CONNECT that has waited for the node to become ready.
     pub(super) fn on_readiness_wait_ended(&mut self, request: Box<ConnectRequest>) {
-        // A client that has given up may be connected elsewhere by now, and must not take over from itself. The first read may
-        // only get what it sent before it closed.
+        // A client that timed out may have connected elsewhere by now, and must not take over its own session. Read
+        // twice, because the first read may return only the data sent before the close.
         let has_disconnected = self.framed.read().and_then(|()| self.framed.read()).is_err();
         match self.listener.cluster.readiness() {
             Ok(()) if !has_disconnected => self.authenticate(request),
@@ -87,7 +91,12 @@ impl Connection {
             let enhanced = Box::new(EnhancedAuthentication { request: Some(request), exchange: None });
             let client_id = self.session.client_id();
             let source = self.peername.ip();
-            let step = self.listener.access.begin_enhanced_auth(&authentication.method, &authentication.data, client_id, source);
+            let step = self.listener.access.begin_enhanced_auth(
+                &authentication.method,
+                &authentication.data,
+                client_id,
+                source,
+            );
             return self.on_authentication_step(enhanced, step);
         }
         let shared = self.listener.clone();
@@ -95,9 +104,10 @@ impl Connection {
         let certificate = self.authorization.certificate();
         let host = self.authorization.take_host();
         self.requests.push(async move {
-            // Without a route lease this node may not know a user that was just added. Its client would be let in as an
-            // anonymous one, and be disconnected once the node has caught up.
-            let lease = timeout(shared.cluster.config().claim_timeout, shared.cluster.leases().wait_for_route_lease()).await;
+            // Without a route lease this node may not know a user that was just added. The client would be admitted as
+            // anonymous, and then disconnected once the node has caught up.
+            let lease =
+                timeout(shared.cluster.config().claim_timeout, shared.cluster.leases().wait_for_route_lease()).await;
             let proof = match lease {
                 Ok(()) => shared.access.authenticate(&request, certificate.as_deref(), host.as_deref(), source).await,
                 Err(_) => Err(Refusal::Busy),
@@ -118,6 +128,7 @@ impl Connection {
         }
     }
 
+    /// Asks the cluster for ownership of the client's session.
     pub(super) fn claim(&mut self, request: ConnectRequest) {
         let inherited = self.inherited_subscriptions(&request);
         let automatic = self.automatic_subscriptions(&request);
@@ -157,7 +168,7 @@ impl Connection {
             Ok(ClaimOutcome::Granted { epoch, session_present, inbox }) => {
                 self.epoch = epoch;
                 if self.framed.recorder.is_off() {
-                    // The client may have another name here than in its CONNECT.
+                    // Authentication may have changed the client id from the one in the CONNECT.
                     self.refresh_recordings();
                 }
                 self.open_session(session_present, inbox.map(|reader| *reader));
@@ -181,7 +192,7 @@ impl Connection {
                 self.session.refuse_connection(reason, code, None);
             }
             Err(error) => {
-                tracing::debug!(%error, peername = %self.peername, "a connection was refused");
+                tracing::debug!(%error, peername = %self.peername, "refused connection: failed to claim session");
                 let code = match error {
                     ClusterError::DiskFull => ReasonCode::QuotaExceeded,
                     _ => ReasonCode::ServerUnavailable,
@@ -197,7 +208,7 @@ impl Connection {
         }
     }
 
-    /// Has the session send its CONNACK.
+    /// Brings the session online, which queues the CONNACK, and attaches the inbox of a persistent session.
     fn open_session(&mut self, session_present: bool, inbox: Option<InboxReader>) {
         let Some(reader) = inbox else { return self.session.accept_connection(session_present, boottime()) };
         if session_present {
@@ -209,8 +220,8 @@ impl Connection {
         self.inbox = Some(Box::new(InboxCursor::new(reader)));
     }
 
-    /// A resumed session still has its subscriptions to events. Above QoS 0 they continue where they stopped, at QoS 0
-    /// with the next event.
+    /// Restores a resumed session's subscriptions to events. Above QoS 0 they continue at the stored position, and at
+    /// QoS 0 with the next event.
     fn resume_events(&mut self, inbox: &InboxState) {
         let feed = self.listener.cluster.events();
         let last = feed.last();
@@ -229,6 +240,7 @@ impl Connection {
         EventCursor::get_or_insert(&mut self.events, feed).resume(Seq(position), sent);
     }
 
+    /// Disconnects the client if it lost its access while the claim was in progress.
     fn confirm_authorization(&mut self) {
         let access = &self.listener.access;
         let cluster = &self.listener.cluster;
@@ -241,18 +253,20 @@ impl Connection {
         }
     }
 
-    /// Unsubscribes the session from filters that it may no longer have.
+    /// Unsubscribes the session from filters that it is no longer authorized for.
     pub(super) fn revoke_subscriptions(&mut self, filters: Vec<String>) {
         let cluster = self.listener.cluster.clone();
         let client_id = self.session.client_id().clone();
         let epoch = self.epoch;
-        self.requests.push(async move { ConnectionResponse::SubscriptionsRevoked(cluster.unsubscribe(&client_id, epoch, filters).await) });
+        self.requests.push(async move {
+            ConnectionResponse::SubscriptionsRevoked(cluster.unsubscribe(&client_id, epoch, filters).await)
+        });
     }
 
-    /// Sends the message that the authenticator has for the client, and tells the dialect about a device.
+    /// Sends the authenticator's initial message, if any, and notifies the dialect that a device has connected.
     fn finish_device_connect(&mut self) {
         if let Some((topic, payload)) = self.authorization.take_first_message() {
-            // A device that stays may have an inbox, which numbers all messages above QoS 0.
+            // A device may have an inbox, and then only the inbox may assign packet ids, so it gets QoS 0.
             let qos = if self.authorization.device().is_some() { QoS::AtMostOnce } else { QoS::AtLeastOnce };
             self.send_direct(ByteString::from_static(topic), payload, qos);
         }
@@ -263,8 +277,7 @@ impl Connection {
         }
     }
 
-    /// The client has sent the next data of an enhanced authentication. `begins` when it is online and authenticates
-    /// anew.
+    /// Handles the data of an AUTH packet. `is_reauthentication` is set when an online client starts a new exchange.
     pub(super) fn continue_authentication(&mut self, data: &[u8], is_reauthentication: bool) {
         let mut enhanced = self.authorization.take_enhanced_authentication();
         let access = &self.listener.access;
@@ -277,7 +290,11 @@ impl Connection {
         self.on_authentication_step(enhanced, step);
     }
 
-    fn on_authentication_step(&mut self, mut enhanced: Box<EnhancedAuthentication>, step: Result<EnhancedAuthStep, Refusal>) {
+    fn on_authentication_step(
+        &mut self,
+        mut enhanced: Box<EnhancedAuthentication>,
+        step: Result<EnhancedAuthStep, Refusal>,
+    ) {
         match step {
             Ok(EnhancedAuthStep::Challenge(exchange, data)) => {
                 enhanced.exchange = Some(exchange);
@@ -289,7 +306,7 @@ impl Connection {
                     self.session.complete_authentication(final_data);
                     self.on_authenticated(request, Ok(*proof));
                 }
-                // A client that is online can only authenticate as the same user.
+                // An online client may re-authenticate only as the same user.
                 None if self.authorization.is_same_user(&proof) => {
                     self.authorization.set_proof(*proof);
                     self.session.complete_authentication(final_data);
@@ -302,8 +319,8 @@ impl Connection {
         }
     }
 
-    /// The registry has changed, maybe while the claim was under way. A client that may no longer be connected, or has
-    /// a subscription that is no longer allowed, is disconnected.
+    /// Checks the client's access again after a registry change. Disconnects it if it may no longer be connected, or
+    /// has a subscription that is no longer allowed.
     pub(super) fn reauthorize(&mut self) {
         if let Some(dialect) = self.listener.dialect.clone() {
             dialect.on_registry_changed(ClientHandle(self));
@@ -313,19 +330,21 @@ impl Connection {
             Ok(revoked) if revoked.is_empty() => {}
             Ok(revoked) => self.revoke_subscriptions(revoked),
             Err(refusal) => {
-                tracing::info!(client_id = %self.session.client_id(), %refusal, "a client may no longer be here");
+                tracing::info!(client_id = %self.session.client_id(), %refusal, "disconnecting client that is no longer authorized");
                 self.authorization.set_refusal(refusal);
                 self.session.disconnect(refusal.reason(), None);
             }
         }
     }
 
+    /// Refuses the CONNECT for an authentication or authorization failure.
     pub(super) fn refuse(&mut self, refusal: Refusal) {
-        // A node that is out of touch does not know what was entered meanwhile: another one may let the client in.
+        // Without a route lease this node's registry may be outdated, so report "unavailable": another node may admit
+        // the client.
         if !self.listener.cluster.leases().may_route() {
             return self.refuse_not_ready(NotReadyReason::CatchingUp);
         }
-        tracing::debug!(peername = %self.peername, %refusal, "a connection was refused");
+        tracing::debug!(peername = %self.peername, %refusal, "refused connection");
         self.authorization.set_refusal(refusal);
         self.session.refuse_connection(refusal.reason(), refusal.code(), None);
     }
@@ -333,15 +352,18 @@ impl Connection {
     fn refuse_not_ready(&mut self, cause: NotReadyReason) {
         let reason = match cause {
             NotReadyReason::Draining => DisconnectReason::GoAway,
-            NotReadyReason::Joining | NotReadyReason::CatchingUp | NotReadyReason::Fenced | NotReadyReason::DiskStalled | NotReadyReason::Failed(_) => {
-                DisconnectReason::ServerInternalError
-            }
+            NotReadyReason::Joining
+            | NotReadyReason::CatchingUp
+            | NotReadyReason::Fenced
+            | NotReadyReason::DiskStalled
+            | NotReadyReason::Failed(_) => DisconnectReason::ServerInternalError,
         };
         self.session.refuse_connection(reason, ReasonCode::ServerUnavailable, None);
     }
 }
 
-/// The will's delay and expiry stay durations: only the roster knows from when they count.
+/// Converts a will to its form in the roster. The delay and expiry remain durations, because only the roster knows when
+/// they start.
 fn to_roster_will(will: &Will, client_id: ByteString) -> logged::SessionWill {
     let message = Message { expires_at: None, ..Message::from_will(will, client_id, BootTime::default()) };
     logged::SessionWill {

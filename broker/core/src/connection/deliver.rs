@@ -1,13 +1,15 @@
-//! What the client is sent: live messages out of its mailbox, and as fast as it keeps up its inbox, events and retained
-//! messages. And the record of what it has acknowledged.
+//! Delivery of messages to the client, and the commit of its acknowledgements.
+//!
+//! Live messages are pushed through the mailbox. Stored messages (inbox, events, retained) are pulled only as fast as
+//! the client consumes them.
 
 use futures_util::future::join_all;
 use rollcall_access::AccessRequest;
-use rollcall_cluster::{RetainedMessagePage, ClusterError};
+use rollcall_cluster::{ClusterError, RetainedMessagePage};
 use rollcall_proto::message::{Delivery, OutgoingPublish};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_proto::reason::DisconnectReason;
-use rollcall_proto::session::{SessionClose, DeliveryOutcome, DropReason};
+use rollcall_proto::session::{DeliveryOutcome, DropReason, SessionClose};
 use rollcall_proto::time::BootTime;
 use rollcall_util::clock::boottime;
 
@@ -18,14 +20,16 @@ use super::restrictions::PermissionCheck;
 use super::retained::RetainedScan;
 
 impl Connection {
-    /// Takes everything out of the mailbox. Messages for a session whose CONNACK is still to come stay there.
+    /// Delivers the messages in the mailbox and handles its close, reauthorization and recording requests. Messages
+    /// stay in the mailbox until the session is online.
     pub(super) fn process_mailbox(&mut self) -> Option<Box<SessionClose>> {
         let online = self.session.is_online();
         if self.mailbox.take_recording_started() {
             self.refresh_recordings();
         }
         let takes_messages = online && !self.authorization.has_pending_deliveries();
-        let close_request = if takes_messages { self.mailbox.take(&mut self.mailbox_buffer) } else { self.mailbox.close_request() };
+        let close_request =
+            if takes_messages { self.mailbox.take(&mut self.mailbox_buffer) } else { self.mailbox.close_request() };
         if self.mailbox_buffer.len() > 1 {
             self.framed.reserve(self.mailbox_buffer.iter().map(|delivery| delivery.message.weight()).sum());
         }
@@ -46,6 +50,7 @@ impl Connection {
         close
     }
 
+    /// Delivers a message, after authorizing it if the client's permissions require that.
     pub(super) fn deliver(&mut self, delivery: Delivery, now: BootTime) {
         if self.authorization.checks_deliveries() {
             self.authorize_and_deliver(None, delivery, now);
@@ -54,6 +59,8 @@ impl Connection {
         }
     }
 
+    /// Passes an authorized message to the session. If the session's queue is full, a message of a shared subscription
+    /// is first offered to another member.
     #[inline]
     pub(super) fn send_delivery(&mut self, mut delivery: Delivery, now: BootTime) {
         if delivery.share.is_some() && delivery.qos > QoS::AtMostOnce && self.session.is_full_for(&delivery) {
@@ -88,7 +95,7 @@ impl Connection {
         }
     }
 
-    /// Whether the client has taken everything that it was sent, so that there is room for stored messages.
+    /// Returns whether nothing is waiting to be sent to the client, so that stored messages can be read for it.
     pub(super) fn is_caught_up(&self) -> bool {
         self.framed.is_flushed()
             && self.session.queued() == 0
@@ -96,7 +103,7 @@ impl Connection {
             && !self.authorization.has_pending_deliveries()
     }
 
-    /// Sends stored messages to a client that keeps up.
+    /// Sends inbox messages and events, and requests retained messages, as far as the client has capacity.
     pub(super) fn send_stored(&mut self) {
         self.send_inbox();
         self.send_events();
@@ -117,7 +124,7 @@ impl Connection {
         let messages = match inbox.next_messages(capacity) {
             Ok(messages) => messages,
             Err(error) => {
-                tracing::error!(%error, client_id = %self.session.client_id(), "an inbox cannot be read");
+                tracing::error!(%error, client_id = %self.session.client_id(), "failed to read inbox");
                 return self.session.disconnect(DisconnectReason::ServerInternalError, None);
             }
         };
@@ -140,7 +147,8 @@ impl Connection {
         }
     }
 
-    /// Whether this is the copy of a retained message, and a newer value has passed the inbox meanwhile because it has QoS 0.
+    /// Returns whether this is an inbox copy of a retained message that a newer QoS 0 message, which bypasses the
+    /// inbox, has superseded.
     fn is_stale_retained_copy(&self, delivery: &Delivery) -> bool {
         let cluster = &self.listener.cluster;
         let topic = &delivery.message.topic;
@@ -156,14 +164,18 @@ impl Connection {
         let Some(events) = self.events.as_mut().filter(|events| is_caught_up && events.is_active()) else { return };
         let capacity = self.inbox.as_ref().map(|_| self.session.available_window());
         let status_format = self.listener.status_format.as_deref();
-        let messages =
-            match events.next_messages(self.listener.cluster.events(), self.listener.event_node, status_format, capacity) {
-                Ok(messages) => messages,
-                Err(error) => {
-                    tracing::error!(%error, "the event log cannot be read");
-                    return self.session.disconnect(DisconnectReason::ServerInternalError, None);
-                }
-            };
+        let messages = match events.next_messages(
+            self.listener.cluster.events(),
+            self.listener.event_node,
+            status_format,
+            capacity,
+        ) {
+            Ok(messages) => messages,
+            Err(error) => {
+                tracing::error!(%error, "the event log cannot be read");
+                return self.session.disconnect(DisconnectReason::ServerInternalError, None);
+            }
+        };
         let now = boottime();
         for (id, delivery) in messages {
             match id {
@@ -173,7 +185,7 @@ impl Connection {
         }
     }
 
-    /// Delivers a message whose packet id the inbox or the event log has chosen, not the session.
+    /// Delivers a message whose packet id was assigned by the inbox or the event cursor instead of the session.
     fn deliver_numbered(&mut self, id: PacketId, delivery: Delivery, now: BootTime) {
         if self.authorization.is_restricted() {
             self.authorize_and_deliver(Some(id), delivery, now);
@@ -182,6 +194,7 @@ impl Connection {
         }
     }
 
+    /// Passes an authorized message with an assigned packet id to the session, and settles it if it is dropped.
     pub(super) fn send_numbered(&mut self, id: PacketId, delivery: Delivery, now: BootTime) {
         match self.session.deliver_with_id(delivery, id, now) {
             DeliveryOutcome::Sent | DeliveryOutcome::Queued => {}
@@ -192,7 +205,7 @@ impl Connection {
         }
     }
 
-    /// The client has acknowledged a numbered message, or will never get it.
+    /// Marks an inbox message or event as finished: the client acknowledged it, or it was dropped.
     pub(super) fn on_settled(&mut self, id: PacketId) {
         if let Some(inbox) = &mut self.inbox
             && !inbox.on_settled(id)
@@ -202,8 +215,8 @@ impl Connection {
         }
     }
 
-    /// Records what the client has acknowledged. One record is committed at a time, so that under load each carries
-    /// much.
+    /// Commits the client's acknowledgements to the inbox's shard. Only one commit is in flight at a time, so they are
+    /// batched under load.
     pub(super) fn commit_acks(&mut self) {
         let Some(inbox) = &mut self.inbox else { return };
         if let Some((acknowledged, sent)) = self.events.as_mut().and_then(|events| events.take_progress()) {
@@ -214,19 +227,20 @@ impl Connection {
         self.requests.push(async move { ConnectionResponse::AcksCommitted(received, response.await.map(|_| ())) });
     }
 
+    /// Completes a commit of acknowledgements, and sends the PUBRELs that waited for it.
     pub(super) fn on_acks_committed(&mut self, received: Vec<PacketId>, result: Result<(), ClusterError>) {
         if let Some(inbox) = &mut self.inbox {
             inbox.finish_commit();
         }
         match result {
             Ok(()) => received.into_iter().for_each(|id| self.session.send_pubrel(id)),
-            // This node is cut off from the cluster, and the connection about to end.
-            Err(error) => tracing::debug!(%error, "acknowledgements were not recorded"),
+            // This node is cut off from the cluster, so the connection is about to be closed.
+            Err(error) => tracing::debug!(%error, "failed to commit acknowledgements"),
         }
     }
 
-    /// Whether another page of retained messages can be read. Where they go through the inbox, the client has to have
-    /// taken all that is there: a full inbox would drop messages.
+    /// Returns whether the next page of retained messages can be read. If the session has an inbox, that must be
+    /// drained first, because a full inbox would drop messages.
     pub(super) fn may_query_retained(&self) -> bool {
         let is_drained = |inbox: &InboxCursor| self.session.available_window() > 0 && !inbox.has_unsent();
         self.retained.has_next() && self.is_caught_up() && self.inbox.as_deref().is_none_or(is_drained)
@@ -241,11 +255,12 @@ impl Connection {
         });
     }
 
+    /// Delivers a page of retained messages, through the inbox for QoS 1 and 2 if the session has one.
     pub(super) fn on_retained_page(&mut self, query: RetainedScan, page: Result<RetainedMessagePage, ClusterError>) {
         let page = match page {
             Ok(page) => page,
             Err(error) => {
-                tracing::debug!(%error, shard = query.shard.0, "retained messages cannot be read now");
+                tracing::debug!(%error, shard = query.shard.0, "failed to read retained messages, retrying");
                 return self.retained.on_page_delivered();
             }
         };
@@ -257,9 +272,12 @@ impl Connection {
             inbox.retained_page = mark.map(|mark| (query.shard, mark.index));
         }
         let (mut deliveries, rest) = query.into_deliveries(page, self.listener.cluster.retained_watermarks());
-        // Already here, so that they take no room in the inbox.
+        // Drop denied messages now, so that they take no space in the inbox.
         deliveries.retain(|delivery| {
-            !matches!(self.authorization.decide(AccessRequest::to_receive(&delivery.message)), PermissionCheck::Known(false))
+            !matches!(
+                self.authorization.decide(AccessRequest::to_receive(&delivery.message)),
+                PermissionCheck::Known(false)
+            )
         });
         self.retained.on_page_read(rest);
         let now = boottime();
@@ -284,7 +302,7 @@ impl Connection {
             return self.retained.on_page_delivered();
         }
         self.requests.push(async move {
-            // If one of them fails, the connection ends, or its node is cut off from the cluster.
+            // Errors can be ignored: they mean that the connection is closing or the node is cut off from the cluster.
             join_all(enqueued).await;
             ConnectionResponse::RetainedEnqueued
         });

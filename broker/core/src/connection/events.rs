@@ -1,5 +1,6 @@
-//! A connection's place in the event log: subscriptions to events are read from there, not routed. When a device
-//! connects or disconnects, there are two messages, one on `$events/…` and one in the [`StatusFormat`].
+//! A connection's cursor in the event log. Subscriptions to events are served by reading the log, not by the router.
+//!
+//! A device's connect or disconnect produces two messages: one on `$events/…` and one in the [`StatusFormat`].
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,47 +21,50 @@ use crate::events;
 use crate::plugin::StatusFormat;
 use crate::system_topics::cursor::SystemCursor;
 
-/// The QoS of events, unless the subscription's own is lower. Each event has a `seq`, by which a subscriber knows one
-/// that comes twice.
+/// The maximum QoS of event messages. Subscribers can detect duplicates by each event's `seq`.
 pub(super) const EVENT_QOS: QoS = QoS::AtLeastOnce;
-/// Events that are read in one turn.
+/// The maximum number of events read in one turn.
 const MAX_EVENTS_PER_TURN: usize = 64;
-/// Where a session has an inbox, its messages have the packet ids below this one, and events those from here on.
+/// The first packet id used for events in a session with an inbox. Lower ids belong to inbox messages.
 const FIRST_EVENT_PACKET_ID: u64 = MAX_INBOX_PACKET_ID + 1;
+/// The number of packet ids available for events.
 const EVENT_PACKET_ID_COUNT: u64 = u16::MAX as u64 - MAX_INBOX_PACKET_ID;
-/// After so many events the cursor's position is recorded in the inbox, even if its client wanted none of them.
+/// The cursor's position is committed to the inbox at least once per this many events, even if none matched a
+/// subscription.
 const COMMIT_INTERVAL_EVENTS: u64 = 1_000;
 
+/// One subscription to events.
 #[derive(Debug)]
 struct EventSubscription {
     qos: QoS,
     subscription_id: Option<u32>,
-    /// The last event when it was subscribed.
+    /// The newest event at the time of the subscription. Only later events match.
     since: Seq,
 }
 
+/// A connection's subscriptions to events, and its position in the event log.
 pub(super) struct EventCursor {
     subscriptions: TopicTrie<EventSubscription>,
-    /// How many of these filters are for status messages.
+    /// The number of subscriptions to status messages, as opposed to `$events/…`.
     status_filter_count: usize,
-    /// The last event that was handled.
+    /// The last event that was fully handled.
     position: Seq,
-    /// Only the first message of the event after `position` has been sent.
+    /// Whether the first of the two messages of the event after `position` has been sent.
     is_half_sent: bool,
-    /// There may be more events than the last turn has read.
+    /// Whether the last read filled its batch, so that more events may be available.
     has_more: bool,
-    /// The next message has no packet id until the client acknowledges an old one.
+    /// Whether the next message must wait for an acknowledgement to free its packet id.
     is_out_of_packet_ids: bool,
     latest_seq: watch::Receiver<Seq>,
-    /// Where the session has an inbox: messages that the client has not acknowledged, by [`message_number`].
+    /// The unacknowledged messages, by [`message_number`]. Used only in a session with an inbox.
     in_flight: BTreeSet<u64>,
-    /// Events up to this one may have been sent on an earlier connection.
+    /// Events up to this one may have been sent on an earlier connection, so they get the DUP flag.
     previously_sent: Seq,
     /// The last event that was sent above QoS 0.
     sent: Seq,
-    /// The last event that the inbox has on record.
+    /// The last position committed to the inbox.
     committed: Seq,
-    /// The subscriptions below `$SYS`, which have a place of their own in the log.
+    /// The subscriptions to `$SYS`, which have their own position in the log.
     system: Option<Box<SystemCursor>>,
 }
 
@@ -68,7 +72,7 @@ fn is_status_filter(filter: &str) -> bool {
     !filter.starts_with('$')
 }
 
-/// Numbers messages: each event may have two.
+/// Returns a sequential number for message 0 or 1 of an event.
 fn message_number(seq: Seq, index_in_event: u64) -> u64 {
     2 * seq.0 + index_in_event
 }
@@ -77,21 +81,22 @@ fn seq_of(number: u64) -> Seq {
     Seq(number / 2)
 }
 
-/// Waits until there are events after `position`.
+/// Waits until the log has events after `position`. Returns immediately if `has_more` is set.
 async fn wait_for_events(latest_seq: &mut watch::Receiver<Seq>, position: Seq, has_more: bool) {
     while !has_more && *latest_seq.borrow_and_update() <= position {
         if latest_seq.changed().await.is_err() {
-            // The node is stopping, and with it this connection.
+            // The node is stopping, which also ends this connection.
             return std::future::pending().await;
         }
     }
 }
 
-/// A message about an event. It has a packet id where the session has an inbox and the QoS is above 0.
+/// A message for an event. It has a packet id if the session has an inbox and the QoS is above 0.
 pub(super) type EventMessage = (Option<PacketId>, Delivery);
 
 impl EventCursor {
-    /// Makes a cursor where there is none yet: most clients follow no events, and need no memory for it.
+    /// Returns the cursor in `slot`, creating it if necessary. Most clients never subscribe to events and so allocate
+    /// none.
     pub(super) fn get_or_insert<'a>(slot: &'a mut Option<Box<Self>>, feed: &EventFeed) -> &'a mut Self {
         slot.get_or_insert_with(|| Box::new(Self::new(feed.watch())))
     }
@@ -128,9 +133,13 @@ impl EventCursor {
         let has_more = self.has_more;
         let can_read = !self.subscriptions.is_empty() && !self.is_out_of_packet_ids;
         let Some(system) = &mut self.system else {
-            return if can_read { wait_for_events(latest_seq, position, has_more).await } else { std::future::pending().await };
+            return if can_read {
+                wait_for_events(latest_seq, position, has_more).await
+            } else {
+                std::future::pending().await
+            };
         };
-        // Boxed: every persistent session keeps room for this future.
+        // Boxed, because otherwise every persistent session would reserve space for this future.
         let either = Box::pin(async move {
             tokio::select! {
                 () = system.changed() => {}
@@ -140,7 +149,7 @@ impl EventCursor {
         either.await;
     }
 
-    /// Follows a filter, from the event after `since` on.
+    /// Adds or updates a subscription. A new one starts with the event after `since`.
     pub(super) fn subscribe(&mut self, filter: &str, qos: QoS, subscription_id: Option<u32>, since: Seq) {
         if self.subscriptions.is_empty() {
             self.position = since;
@@ -160,12 +169,13 @@ impl EventCursor {
         self.system.take_if(|system| !system.unsubscribe(filter));
     }
 
-    /// Continues after `position`. The client may have been sent events up to `sent` before.
+    /// Resumes after `position`. Events up to `sent` may have been sent on an earlier connection.
     pub(super) fn resume(&mut self, position: Seq, sent: Seq) {
         (self.position, self.committed, self.previously_sent, self.sent) = (position, position, sent, sent);
     }
 
-    /// The next messages for this client. `room` is how many above QoS 0 a session with an inbox can take.
+    /// Reads the next events and returns the messages for this client. For a session with an inbox, `capacity` limits
+    /// the number of messages above QoS 0.
     pub(super) fn next_messages(
         &mut self,
         feed: &EventFeed,
@@ -207,7 +217,8 @@ impl EventCursor {
         Ok(messages)
     }
 
-    /// Adds one message of an event, if the client wants it; false when there is no room for it yet.
+    /// Appends one message of an event if a subscription matches it. Returns `false` if it must wait for capacity or a
+    /// packet id.
     fn add_message(
         &mut self,
         seq: Seq,
@@ -237,20 +248,22 @@ impl EventCursor {
         true
     }
 
-    /// The client has acknowledged the message with this packet id, or will never get it.
+    /// Frees the packet id of a message that was acknowledged or dropped.
     pub(super) fn on_settled(&mut self, id: PacketId) {
-        let has_packet_id = |number: &&u64| FIRST_EVENT_PACKET_ID + **number % EVENT_PACKET_ID_COUNT == u64::from(id.get());
+        let has_packet_id =
+            |number: &&u64| FIRST_EVENT_PACKET_ID + **number % EVENT_PACKET_ID_COUNT == u64::from(id.get());
         if let Some(number) = self.in_flight.iter().find(has_packet_id).copied() {
             self.in_flight.remove(&number);
             self.is_out_of_packet_ids = false;
         }
     }
 
-    /// What is to be recorded in the inbox: the client has acknowledged all events up to the first number, and may have
-    /// been sent those up to the second. `None` while that would not be worth a record.
+    /// Returns the progress to commit to the inbox: the event up to which all are acknowledged, and the last event
+    /// sent. Returns `None` if there is too little progress for a commit.
     pub(super) fn take_progress(&mut self) -> Option<(Seq, Seq)> {
         let acknowledged = self.in_flight.first().map_or(self.position, |number| seq_of(*number).previous());
-        let should_commit = acknowledged.0 >= self.committed.0 + COMMIT_INTERVAL_EVENTS || (acknowledged > self.committed && self.sent > self.committed);
+        let should_commit = acknowledged.0 >= self.committed.0 + COMMIT_INTERVAL_EVENTS
+            || (acknowledged > self.committed && self.sent > self.committed);
         if !should_commit {
             return None;
         }
@@ -258,6 +271,7 @@ impl EventCursor {
         Some((acknowledged, self.sent))
     }
 
+    /// Returns the highest QoS and the identifiers of the subscriptions that match an event, or `None` if none does.
     fn match_subscriptions(&self, topic: &str, seq: Seq) -> Option<(QoS, SubscriptionIds)> {
         let mut max_qos = None;
         let mut ids = Vec::new();
@@ -283,8 +297,8 @@ mod tests {
         let mut cursor = EventCursor::new(latest_seq);
         let mut messages = Vec::new();
         cursor.subscribe("$events/#", EVENT_QOS, None, Seq(0));
-        let added =
-            [Seq(1), Seq(EVENT_PACKET_ID_COUNT)].map(|seq| cursor.add_message(seq, 0, "$events/a".into(), Bytes::new, Some(9), &mut messages));
+        let added = [Seq(1), Seq(EVENT_PACKET_ID_COUNT)]
+            .map(|seq| cursor.add_message(seq, 0, "$events/a".into(), Bytes::new, Some(9), &mut messages));
         assert_eq!(added, [true, false]);
         assert!(cursor.changed().now_or_never().is_none());
         cursor.on_settled(messages[0].0.unwrap());

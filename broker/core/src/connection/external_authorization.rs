@@ -1,13 +1,15 @@
-//! Wills, publishes, subscriptions and deliveries that wait until the operator's server has said whether they are allowed
-//! (`access.http.acl_url`). Nothing overtakes what waits.
+//! Authorization of wills, publishes, subscriptions and deliveries by an external authorizer, such as
+//! `access.http.acl_url`.
+//!
+//! The authorizer responds asynchronously. Order is preserved: nothing overtakes an item that awaits a decision.
 
 use futures_util::FutureExt as _;
 use futures_util::future::maybe_done;
-use rollcall_access::{Refusal, AccessRequest};
+use rollcall_access::{AccessRequest, Refusal};
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::session::{SessionClose, ConnectRequest, SubscribeRequest};
+use rollcall_proto::session::{ConnectRequest, SessionClose, SubscribeRequest};
 use rollcall_proto::time::BootTime;
 use rollcall_state::inbox::MAX_INBOX_PACKET_ID;
 use rollcall_util::clock::boottime;
@@ -18,20 +20,25 @@ use super::requests::ConnectionResponse;
 use super::restrictions::PermissionCheck;
 
 impl Connection {
-    /// Claims the session once it is known whether the client may have its will.
+    /// Authorizes the will of the CONNECT, if it has one, and then claims the session.
     pub(super) fn authorize_will_externally(&mut self, request: Box<ConnectRequest>) {
         let Some(will) = request.will.clone() else { return self.claim(*request) };
         let verdict = self.authorization.decide(AccessRequest::to_leave(&will));
-        self.requests.push(async move { ConnectionResponse::WillAuthorized(request, verdict.resolve(AccessRequest::to_leave(&will)).await) });
+        self.requests.push(async move {
+            ConnectionResponse::WillAuthorized(request, verdict.resolve(AccessRequest::to_leave(&will)).await)
+        });
     }
 
     pub(super) fn on_will_authorized(&mut self, mut request: Box<ConnectRequest>, decision: Result<bool, Refusal>) {
-        match decision.and_then(|is_allowed| if is_allowed { Ok(()) } else { self.listener.access.handle_forbidden_will(&mut request) }) {
+        match decision.and_then(|is_allowed| {
+            if is_allowed { Ok(()) } else { self.listener.access.handle_forbidden_will(&mut request) }
+        }) {
             Ok(()) => self.claim(*request),
             Err(refusal) => self.refuse(refusal),
         }
     }
 
+    /// Authorizes a publish. If the decision is not cached, later input is deferred until the authorizer responds.
     pub(super) fn authorize_publish_externally(&mut self, publication: InboundPublish) {
         match self.authorization.decide(AccessRequest::to_publish(&publication.message)) {
             PermissionCheck::Known(true) => self.handle_authorized_publish(publication),
@@ -46,6 +53,7 @@ impl Connection {
         }
     }
 
+    /// Authorizes each filter of a SUBSCRIBE, and defers later input until all are decided.
     pub(super) fn authorize_subscribe_externally(&mut self, request: SubscribeRequest) {
         let verdicts = request
             .filters
@@ -55,39 +63,50 @@ impl Connection {
         let authorizing = async move {
             let mut allowed = Vec::with_capacity(verdicts.len());
             for ((filter, options), verdict) in request.filters.iter().zip(verdicts) {
-                let Ok(is_allowed) = verdict.resolve(AccessRequest::Subscribe { filter, qos: options.qos }).await else { break };
+                let Ok(is_allowed) = verdict.resolve(AccessRequest::Subscribe { filter, qos: options.qos }).await
+                else {
+                    break;
+                };
                 allowed.push(is_allowed);
             }
             let is_complete = allowed.len() == request.filters.len();
             AuthorizerResponse::Subscribe(request, is_complete.then_some(allowed))
         };
-        // Everything before the SUBSCRIBE has been handled, but later packets may be waiting already.
+        // Queue at the front: all input before the SUBSCRIBE has been handled, but later packets may already be
+        // deferred.
         self.publishing.push_front(DeferredInput::Authorization(Box::pin(maybe_done(authorizing.boxed()))));
         if self.publishing.blocks_reading() {
             self.session.pause_keep_alive(boottime());
         }
     }
 
+    /// Continues the publish or SUBSCRIBE for which the authorizer has responded.
     pub(super) fn on_authorizer_response(&mut self, response: AuthorizerResponse) {
         match response {
-            // A policy may have changed meanwhile.
-            AuthorizerResponse::Publish(publication, Ok(true)) if self.authorization.may_publish(&publication.message) => {
+            // Check the policies again, because they may have changed during the request.
+            AuthorizerResponse::Publish(publication, Ok(true))
+                if self.authorization.may_publish(&publication.message) =>
+            {
                 self.handle_authorized_publish(publication);
             }
             AuthorizerResponse::Publish(publication, Ok(_)) => self.reject_forbidden_publish(&publication),
-            // A client of 3.x is disconnected by this code, and so publishes the message again.
+            // This code disconnects an MQTT 3 client, which then resends the message.
             AuthorizerResponse::Publish(publication, Err(_)) => {
                 self.listener.meters.dropped.forbidden.increment(1);
                 self.acknowledge(publication.token, ReasonCode::UnspecifiedError);
             }
             AuthorizerResponse::Subscribe(request, Some(allowed)) => self.subscribe_allowed(request, allowed),
             AuthorizerResponse::Subscribe(request, None) => {
-                self.session.acknowledge_subscribe(request.packet_id, &vec![ReasonCode::UnspecifiedError; request.filters.len()]);
+                self.session.acknowledge_subscribe(
+                    request.packet_id,
+                    &vec![ReasonCode::UnspecifiedError; request.filters.len()],
+                );
             }
         }
     }
 
-    /// Delivers a message if the client may receive it. `id`: its packet id, if it is a numbered one.
+    /// Delivers a message if the client may receive it, or queues it behind deliveries that await a decision. `id` is
+    /// the packet id, if the inbox or the event log has assigned one.
     pub(super) fn authorize_and_deliver(&mut self, id: Option<PacketId>, delivery: Delivery, now: BootTime) {
         if !self.authorization.has_pending_deliveries()
             && let Some(is_allowed) = self.check_delivery(id, &delivery)
@@ -98,7 +117,7 @@ impl Connection {
         }
     }
 
-    /// `None` if the server is asked now.
+    /// Returns whether the client may receive the message, or `None` if a request to the authorizer was started.
     fn check_delivery(&mut self, id: Option<PacketId>, delivery: &Delivery) -> Option<bool> {
         let request = AccessRequest::to_receive(&delivery.message);
         if delivery.message.recipient.is_none() && self.authorization.is_foreign(request) {
@@ -121,11 +140,11 @@ impl Connection {
         }
     }
 
-    /// The server has answered about the first of the deliveries that wait.
+    /// Applies the authorizer's decision to the first pending delivery, and continues with the others.
     pub(super) fn on_delivery_authorized(&mut self, decision: Result<bool, Refusal>) -> Option<Box<SessionClose>> {
         let mut decision = decision.ok();
         if decision.is_none() {
-            // The message can be neither sent nor dropped. A persistent session keeps it.
+            // Without a decision the message can be neither sent nor dropped. A persistent session keeps it.
             self.session.disconnect(DisconnectReason::ServerInternalError, None);
             return None;
         }
@@ -137,11 +156,12 @@ impl Connection {
             self.deliver_if_allowed(is_allowed, id, delivery, boottime());
         }
         self.authorization.pending_deliveries_mut()?.shrink_to_fit();
-        // Stored messages first, so that a steady stream of live ones cannot keep them waiting.
+        // Send stored messages first, so that a steady stream of live ones cannot starve them.
         self.send_stored();
         self.process_mailbox()
     }
 
+    /// Sends an allowed message. A denied one that has a packet id is settled, so that it is not sent again.
     fn deliver_if_allowed(&mut self, is_allowed: bool, id: Option<PacketId>, delivery: Delivery, now: BootTime) {
         match (is_allowed, id) {
             (true, Some(id)) => self.send_numbered(id, delivery, now),

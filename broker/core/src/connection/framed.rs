@@ -1,4 +1,5 @@
-//! The client's byte stream, cut into MQTT packets in both directions.
+//! Buffered MQTT framing on top of a client's transport: decodes packets from reads, and batches encoded packets into
+//! writes.
 
 use std::io;
 use std::task::{Context, Poll};
@@ -11,56 +12,57 @@ use rollcall_telemetry::traffic::{ConnectionTraffic, TRAFFIC_RECEIVED, TRAFFIC_S
 
 use super::recorder::PacketRecorder;
 use super::traffic::UncountedTraffic;
-use crate::listener::transport::{TransportReady, Transport, free_if_empty};
+use crate::listener::transport::{Transport, TransportReady, free_if_empty};
 
-/// Bytes of the first read. Most CONNECTs are shorter, and when all clients connect at once, each of them takes this
-/// much memory.
+/// The size of the first read. It fits most CONNECTs, and is small because all clients may connect at the same time.
 const INITIAL_READ_BYTES: u32 = 512;
-/// Bytes of a read after a quiet time; reads grow while they fill their buffer.
+/// The size of a read after an idle period. The size grows when a read fills its buffer.
 const MIN_READ_BYTES: u32 = 4 << 10;
 const MAX_READ_BYTES: u32 = 64 << 10;
-/// Most bytes that are reserved at once for messages that are about to be written.
+/// The maximum that is reserved in advance for messages about to be written.
 const MAX_WRITE_RESERVE_BYTES: usize = 64 << 10;
-/// Bytes of a payload that takes a while to send even to a client that keeps up, such as the picture of a camera.
+/// The size from which a payload, such as a camera image, takes a while to send even to a fast client.
 const LARGE_PAYLOAD_BYTES: usize = 64 << 10;
-/// So many more bytes may wait after such a payload. Otherwise the messages at QoS 0 that follow it would be dropped.
+/// Raises the congestion threshold while a large payload is being sent. Otherwise the QoS 0 messages behind it would be
+/// dropped.
 const LARGE_PAYLOAD_ALLOWANCE_BYTES: usize = 4 << 20;
+/// Reading stops while more than this many bytes of replies (packets other than PUBLISH) are unsent.
 const MAX_UNSENT_REPLY_BYTES: usize = 1 << 20;
-/// Reads that may be needed to find a DISCONNECT among the last packets.
+/// The maximum number of reads when searching the remaining input for a DISCONNECT.
 const MAX_FINAL_READS: usize = 64;
 
-/// How the client has ended its stream without a DISCONNECT.
+/// How a client's stream ended when there was no DISCONNECT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EndOfStream {
-    /// It is closed, or broke.
+    /// The socket was closed or failed.
     Closed,
-    /// The client has closed it in the way that its transport has for that, such as a WebSocket's close frame.
+    /// The client used its transport's closing handshake, such as a WebSocket close frame.
     GracefulClose,
 }
 
-/// How the client takes what is written.
+/// The state of the sending direction of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WriteState {
     Normal,
-    /// More waits to be sent than should.
+    /// More bytes are unsent than `session.write_buffer` allows.
     Congested,
-    /// Nothing arrives any more. What the client sent before that still counts.
+    /// A write failed, so further output is discarded. Input is still handled.
     Broken,
 }
 
+/// A client's transport with its read and write buffers and its packet decoder.
 pub(super) struct FramedTransport {
     transport: Transport,
     decoder: Decoder,
     input: BytesMut,
-    /// Bytes still to come of a packet that is too large and is skipped.
+    /// The remaining bytes of an oversized packet that is being skipped.
     bytes_to_skip: u32,
     has_received: bool,
-    /// There may be whole packets in `input`.
+    /// Whether `input` may contain complete packets.
     has_undecoded: bool,
-    /// Bytes of the next read.
     next_read_bytes: u32,
     output: BytesMut,
-    /// A large payload was written since `output` was last empty.
+    /// Whether a large payload was written since `output` was last empty.
     has_large_payload: bool,
     /// Bytes of packets other than PUBLISH that were written since `output` was last empty.
     unsent_reply_bytes: u32,
@@ -88,27 +90,27 @@ impl FramedTransport {
         }
     }
 
-    /// Whether the client has ever sent anything.
+    /// Returns whether the client has sent any bytes.
     pub(super) fn has_received(&self) -> bool {
         self.has_received
     }
 
-    /// Whether there may be whole packets that were read and not decoded yet.
+    /// Returns whether the read buffer may contain complete packets.
     pub(super) fn has_undecoded(&self) -> bool {
         self.has_undecoded
     }
 
-    /// Whether the client has sent anything, or ended its stream, that was not handled yet.
+    /// Returns whether there is unhandled input, including the end of the stream, in the buffer or the socket.
     pub(super) fn has_unread(&self) -> bool {
         self.has_undecoded || self.transport.has_unread()
     }
 
-    /// Whether [`Self::poll_ready`] has to be called although nothing is to be read.
+    /// Returns whether output is pending, so that [`Self::poll_ready`] must be called even when not reading.
     pub(super) fn is_writing(&self) -> bool {
         !self.output.is_empty() || self.transport.needs_flush()
     }
 
-    /// Whether everything that was written has been handed to the transport.
+    /// Returns whether all output has been passed to the transport.
     pub(super) fn is_flushed(&self) -> bool {
         self.output.is_empty()
     }
@@ -121,10 +123,10 @@ impl FramedTransport {
         self.transport.poll_ready(cx, reading, &self.output)
     }
 
-    /// Reads once, if there is anything to read.
+    /// Reads once from the transport, without blocking.
     ///
     /// # Errors
-    /// The stream has ended.
+    /// Returns how the stream ended, if it has.
     pub(super) fn read(&mut self) -> Result<(), EndOfStream> {
         match self.transport.try_read(&mut self.input, self.next_read_bytes as usize) {
             Ok(0) if self.transport.is_closed_gracefully() => Err(EndOfStream::GracefulClose),
@@ -133,8 +135,11 @@ impl FramedTransport {
                 TRAFFIC_RECEIVED.add_bytes(read);
                 self.uncounted.received.bytes += read as u64;
                 let read = read as u32;
-                self.next_read_bytes =
-                    if read >= self.next_read_bytes { MAX_READ_BYTES } else { MIN_READ_BYTES.max(read.next_power_of_two()) };
+                self.next_read_bytes = if read >= self.next_read_bytes {
+                    MAX_READ_BYTES
+                } else {
+                    MIN_READ_BYTES.max(read.next_power_of_two())
+                };
                 self.has_received = true;
                 self.has_undecoded = true;
                 Ok(())
@@ -144,10 +149,10 @@ impl FramedTransport {
         }
     }
 
-    /// The next packet; `None` until all of it has been read.
+    /// Decodes the next buffered packet, or returns `None` if it is incomplete.
     ///
     /// # Errors
-    /// [`DecodeError`]
+    /// Returns an error if the packet is malformed or too large.
     pub(super) fn decode(&mut self) -> Result<Option<Packet>, DecodeError> {
         if self.bytes_to_skip > 0 && !self.skip() {
             self.has_undecoded = false;
@@ -156,7 +161,8 @@ impl FramedTransport {
         let before = self.input.len();
         let decoded = self.decoder.decode(&mut self.input);
         if before - self.input.len() > MAX_READ_BYTES as usize {
-            // Otherwise a small message that follows would keep the buffer of this large packet alive.
+            // Move the rest to a new buffer. Otherwise a small message that follows would keep the large allocation
+            // alive.
             self.input = BytesMut::from(&self.input[..]);
         }
         match &decoded {
@@ -167,11 +173,10 @@ impl FramedTransport {
         decoded
     }
 
-    /// Skips the PUBLISH that could not be decoded for its size, and says what its first bytes do; `None` until these
-    /// have been read.
+    /// Starts to skip an oversized PUBLISH and returns its header fields, or `None` if these are not buffered yet.
     ///
     /// # Errors
-    /// It is another packet than a PUBLISH, or is malformed too.
+    /// Returns an error if the packet is not a PUBLISH, or if its header is malformed.
     pub(super) fn skip_oversized(&mut self) -> Result<Option<OversizedPublish>, DecodeError> {
         let oversized = self.decoder.peek_oversized(&self.input)?;
         match &oversized {
@@ -181,7 +186,7 @@ impl FramedTransport {
         Ok(oversized)
     }
 
-    /// Whether all that is to be skipped has come.
+    /// Discards buffered bytes of an oversized packet. Returns whether the whole packet has been skipped.
     fn skip(&mut self) -> bool {
         let available = self.input.len().min(self.bytes_to_skip as usize);
         self.input.advance(available);
@@ -189,12 +194,12 @@ impl FramedTransport {
         self.bytes_to_skip == 0
     }
 
-    /// The protocol version, once a CONNECT has said it.
+    /// Returns the protocol version, once a CONNECT has been decoded far enough.
     pub(super) fn version(&self) -> Option<Version> {
         self.decoder.version()
     }
 
-    /// The DISCONNECT that the client may have sent after packets that can no longer be handled; these are dropped.
+    /// Searches the remaining input for a DISCONNECT, and discards all packets before it.
     pub(super) fn find_disconnect(&mut self) -> Option<Packet> {
         for _ in 0..MAX_FINAL_READS {
             while let Some(packet) = self.decode().ok()? {
@@ -209,8 +214,10 @@ impl FramedTransport {
         None
     }
 
+    /// Encodes a packet into the write buffer.
+    ///
     /// # Errors
-    /// [`EncodeError`]
+    /// Returns an error if the packet is invalid in this protocol version.
     pub(super) fn write(&mut self, packet: &Packet, version: Version) -> Result<(), EncodeError> {
         self.uncounted.sent.packets += 1;
         if !self.recorder.is_off() {
@@ -222,13 +229,15 @@ impl FramedTransport {
         Ok(())
     }
 
-    /// Whether the client sends requests without reading the replies. Nothing more is read until it does.
+    /// Returns whether the client is sending requests without reading the replies, in which case reading must stop.
     pub(super) fn has_too_many_unsent_replies(&self) -> bool {
         self.unsent_reply_bytes as usize > MAX_UNSENT_REPLY_BYTES && self.output.len() > MAX_UNSENT_REPLY_BYTES
     }
 
+    /// Encodes a PUBLISH into the write buffer.
+    ///
     /// # Errors
-    /// [`EncodeError`]
+    /// Returns an error if the message is invalid in this protocol version.
     pub(super) fn write_publish(&mut self, outgoing: &OutgoingPublish, version: Version) -> Result<(), EncodeError> {
         self.uncounted.sent.packets += 1;
         self.uncounted.sent.add_message(&outgoing.delivery.message, outgoing.delivery.qos);
@@ -239,13 +248,13 @@ impl FramedTransport {
         codec::encode_publish(&outgoing.parts(), version, &mut self.output)
     }
 
-    /// Makes room for messages of so many bytes.
+    /// Reserves space in the write buffer for messages of this total size.
     pub(super) fn reserve(&mut self, bytes: usize) {
         self.output.reserve(bytes.min(MAX_WRITE_RESERVE_BYTES));
     }
 
-    /// Hands the transport as much as it takes. Returns `true` while more than `most_unsent` bytes wait to be sent, `false`
-    /// once all of them have been, and `None` otherwise.
+    /// Writes as much output as the transport accepts. Returns `Some(true)` while more than `max_unsent_bytes` remain,
+    /// `Some(false)` when a congested connection has sent everything, and `None` otherwise.
     pub(super) fn flush(&mut self, max_unsent_bytes: usize) -> Option<bool> {
         if self.is_broken() {
             self.output.clear();
@@ -265,8 +274,9 @@ impl FramedTransport {
             self.has_large_payload = false;
             self.unsent_reply_bytes = 0;
         }
-        let is_congested = self.output.len() > max_unsent_bytes + if self.has_large_payload { LARGE_PAYLOAD_ALLOWANCE_BYTES } else { 0 };
-        // Once congested, it stays so until everything is sent: otherwise the state would flicker.
+        let is_congested = self.output.len()
+            > max_unsent_bytes + if self.has_large_payload { LARGE_PAYLOAD_ALLOWANCE_BYTES } else { 0 };
+        // Congestion ends only when the buffer is empty, so that the state does not flap.
         let has_recovered = self.write_state == WriteState::Congested && self.output.is_empty();
         if self.is_broken() || !(is_congested || has_recovered) {
             return None;
@@ -275,8 +285,7 @@ impl FramedTransport {
         Some(is_congested)
     }
 
-    /// Nothing that is written arrives any more. What the client sent before that can still be read, and then the
-    /// stream's end.
+    /// Discards current and future output after a write error. Input can still be read up to the end of the stream.
     pub(super) fn mark_write_failed(&mut self) {
         self.write_state = WriteState::Broken;
         self.output.clear();
@@ -287,18 +296,18 @@ impl FramedTransport {
         self.uncounted.received.add_message(message, message.qos);
     }
 
-    /// Adds this connection's traffic to the node's counters, and to its `own`.
+    /// Adds the traffic since the last call to the node's counters and to `connection_traffic`.
     pub(super) fn flush_traffic_counters(&mut self, connection_traffic: &ConnectionTraffic) {
         self.uncounted.flush(connection_traffic);
     }
 
-    /// Gives up empty buffers: an idle connection has none.
+    /// Frees empty buffers, so that an idle connection has none.
     pub(super) fn trim(&mut self) {
         free_if_empty(&mut self.input);
         free_if_empty(&mut self.output);
     }
 
-    /// The transport, and the bytes that were not sent yet.
+    /// Returns the transport and the unsent output.
     pub(super) fn into_parts(self) -> (Transport, BytesMut) {
         (self.transport, self.output)
     }
@@ -320,7 +329,7 @@ mod tests {
         let (socket, _) = listener.accept().await.unwrap();
         let mut framed = FramedTransport::new(Transport::Tcp(socket), 64);
         client.write_all(b"\x10\x0e\x00\x04MQTT\x04\x02\x00\x3c\x00\x02ab").await.unwrap();
-        // 200 bytes: a topic of one letter, and a payload of what would be DISCONNECTs.
+        // A PUBLISH of 200 bytes with a one-letter topic, whose payload looks like a series of DISCONNECTs.
         client.write_all(&[b"\x30\xc8\x01\x00\x01t".as_slice(), &[0xE0, 0x00].repeat(40)].concat()).await.unwrap();
         poll_fn(|cx| framed.poll_ready(cx, true)).await;
         framed.read().unwrap();

@@ -1,4 +1,5 @@
-//! Reads a persistent session's inbox for its client, and gathers what the client has acknowledged.
+//! A connection's cursor in the inbox of its persistent session: reads messages to send, and batches their
+//! acknowledgements.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -10,30 +11,31 @@ use rollcall_proto::packet::PacketId;
 use rollcall_proto::schema::shard::Acknowledge;
 use rollcall_state::inbox::{MAX_INBOX_PACKET_ID, packet_id};
 
-/// Messages that are read in one turn.
+/// The maximum number of messages read in one turn.
 const MAX_MESSAGES_PER_TURN: usize = 64;
 
+/// Tracks which inbox messages have been read, sent and acknowledged on this connection.
 pub(super) struct InboxCursor {
     reader: InboxReader,
     /// Messages up to this position may have been sent on an earlier connection.
     previously_sent: u64,
-    /// Positions of messages that the client has not acknowledged, by packet id.
+    /// The inbox positions of unacknowledged messages, by packet id.
     in_flight: BTreeMap<PacketId, u64>,
-    /// Read, but not sent yet, as no packet id was free.
+    /// Messages that were read but not sent, because their packet ids are in use or the window is full.
     awaiting_packet_id: Vec<InboxMessage>,
-    /// There may be more messages than the last turn has read.
+    /// Whether the last read filled its batch, so that more messages may be available.
     has_more: bool,
-    /// The next record, as in [`Acknowledge`].
+    /// This and the next four fields accumulate the next [`Acknowledge`] command.
     done: Vec<u64>,
     received: Vec<u64>,
     sent: u64,
     events: Option<u64>,
     events_sent: u64,
-    /// Whether there is anything to record.
+    /// Whether there is progress to commit.
     has_uncommitted: bool,
-    /// A record is being committed; meanwhile the next one gathers.
+    /// Whether a commit is in flight. Progress accumulates until it completes.
     is_committing: bool,
-    /// The shard and the index at which the last page of retained messages for this inbox was read.
+    /// The shard and log index at which the last page of retained messages for this inbox was read.
     pub retained_page: Option<(GroupId, LogIndex)>,
 }
 
@@ -65,7 +67,7 @@ impl InboxCursor {
         self.reader.incarnation()
     }
 
-    /// Whether there may be messages that were not sent yet.
+    /// Returns whether the inbox may have messages that have not been sent.
     pub(super) fn has_unsent(&self) -> bool {
         self.has_more || !self.awaiting_packet_id.is_empty()
     }
@@ -79,10 +81,10 @@ impl InboxCursor {
         }
     }
 
-    /// The first position that has no packet id, because the oldest unacknowledged message still has it.
+    /// Returns the first position whose packet id is still used by the oldest unacknowledged message.
     fn first_position_without_id(&self, next: &InboxMessage) -> u64 {
         let mut positions = self.in_flight.values();
-        // Positions rise with their packet ids, except where these have wrapped around.
+        // The map is ordered by packet id, which is also position order unless the ids have wrapped around.
         let oldest = match (positions.next(), positions.next_back()) {
             (Some(first), Some(last)) if first > last => self.in_flight.values().min(),
             (first, _) => first,
@@ -90,10 +92,10 @@ impl InboxCursor {
         oldest.unwrap_or(&next.position) + MAX_INBOX_PACKET_ID
     }
 
-    /// The next messages, at most `room`, with their packet ids.
+    /// Returns up to `capacity` messages to send, with their packet ids.
     ///
     /// # Errors
-    /// A message cannot be read from the disk.
+    /// Returns an error if a message cannot be read from disk.
     pub(super) fn next_messages(&mut self, capacity: usize) -> io::Result<Vec<(PacketId, InboxMessage)>> {
         let mut read = std::mem::take(&mut self.awaiting_packet_id);
         if read.is_empty() {
@@ -106,7 +108,7 @@ impl InboxCursor {
         for message in read {
             let id = PacketId::new(packet_id(message.position)).unwrap_or(PacketId::MIN);
             self.in_flight.insert(id, message.position);
-            // Recorded at once, not with the next acknowledgement: a message that was sent does not expire
+            // Commit now instead of with the next acknowledgement, because a message must not expire once it was sent
             // [MQTT-4.3.3-7].
             self.has_uncommitted |= message.message.as_ref().is_some_and(|message| message.expires_at.is_some());
             self.sent = self.sent.max(message.position);
@@ -115,12 +117,12 @@ impl InboxCursor {
         Ok(messages)
     }
 
-    /// Whether the client may have been sent this message before.
+    /// Returns whether the message at `position` may have been sent on an earlier connection.
     pub(super) fn is_redelivery(&self, position: u64) -> bool {
         position <= self.previously_sent
     }
 
-    /// The client has sent a PUBREC.
+    /// Notes the client's PUBREC for the next commit.
     pub(super) fn on_received(&mut self, id: PacketId) {
         if let Some(position) = self.in_flight.get(&id) {
             self.received.push(*position);
@@ -128,7 +130,7 @@ impl InboxCursor {
         }
     }
 
-    /// The client has acknowledged the message, or will never get it. Returns whether it was one from this inbox.
+    /// Notes that a message was acknowledged or dropped. Returns `false` if the packet id is not from this inbox.
     pub(super) fn on_settled(&mut self, id: PacketId) -> bool {
         let Some(position) = self.in_flight.remove(&id) else { return false };
         self.done.push(position);
@@ -136,15 +138,16 @@ impl InboxCursor {
         true
     }
 
-    /// The client has acknowledged all events up to `seq`, and may have been sent those up to `sent`.
+    /// Notes for the next commit that all events up to `seq` are acknowledged, and those up to `sent` may have been
+    /// sent.
     pub(super) fn set_event_progress(&mut self, seq: u64, sent: u64) {
         self.events = Some(seq);
         self.events_sent = sent;
         self.has_uncommitted = true;
     }
 
-    /// What there is to record, unless an earlier record is still being committed; and the packet ids whose PUBREL can
-    /// be sent after that.
+    /// Starts a commit. Returns the packet ids whose PUBREL may be sent after it, and the command. Returns `None` if
+    /// there is no progress or a commit is in flight.
     pub(super) fn begin_commit(&mut self, client_id: &str, epoch: Epoch) -> Option<(Vec<PacketId>, Acknowledge)> {
         if self.is_committing || !self.has_uncommitted {
             return None;
@@ -159,7 +162,7 @@ impl InboxCursor {
         self.is_committing = false;
     }
 
-    /// Everything that was not recorded yet, when the connection ends.
+    /// Returns the command that commits all remaining progress when the connection closes.
     pub(super) fn into_final_acks(mut self, client_id: &str, epoch: Epoch) -> Acknowledge {
         Acknowledge { closed: true, ..self.take_acks(client_id, epoch) }
     }

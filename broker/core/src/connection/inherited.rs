@@ -1,7 +1,7 @@
-//! Checks what a client inherits when it resumes a session: subscriptions, and stored messages.
+//! Authorization of the subscriptions and stored messages that a client inherits when it resumes a session.
 //!
-//! The session may have been made by another user, or under rules that have changed since. So its subscriptions are authorized
-//! again before the CONNACK, and each stored message when it is sent.
+//! The session may have been created by another user, or under rules that have since changed. So its subscriptions are
+//! authorized again before the CONNACK, and each stored message when it is sent.
 
 use bytestring::ByteString;
 use futures_util::{StreamExt as _, stream};
@@ -15,10 +15,10 @@ use rollcall_proto::session::ConnectRequest;
 use super::Connection;
 use super::restrictions::{AccessGrants, PermissionCheck};
 
-/// How many subscriptions of one session the authorizer is asked about at the same time.
+/// The maximum number of concurrent authorizer requests for one session.
 const MAX_CONCURRENT_CHECKS: usize = 8;
 
-/// Removes the subscriptions of a resumed session that its new client could not make.
+/// Removes the subscriptions of a resumed session that its new client is not authorized for.
 pub(super) struct InheritedSubscriptions {
     cluster: Cluster,
     client_id: ByteString,
@@ -26,7 +26,7 @@ pub(super) struct InheritedSubscriptions {
 }
 
 impl InheritedSubscriptions {
-    /// Carries out the claim, and then the check. If that cannot be completed, the session is given back unchanged.
+    /// Awaits a claim, and then removes the forbidden subscriptions. If that fails, the session is released unchanged.
     pub(super) async fn authorize_after_claim(
         self,
         claiming: impl Future<Output = Result<ClaimOutcome, ClusterError>>,
@@ -45,19 +45,20 @@ impl InheritedSubscriptions {
         let mut decisions = stream::iter(self.subscriptions())
             .map(|(filter, qos)| async move {
                 let request = AccessRequest::Subscribe { filter: &filter, qos };
-                let decision = PermissionCheck::evaluate(&self.grants.0, self.grants.1.as_ref(), request).resolve(request).await;
+                let decision =
+                    PermissionCheck::evaluate(&self.grants.0, self.grants.1.as_ref(), request).resolve(request).await;
                 (filter, decision)
             })
             .buffer_unordered(MAX_CONCURRENT_CHECKS);
         let mut forbidden = Vec::new();
         while let Some((filter, decision)) = decisions.next().await {
-            // The authorizer has logged why it does not answer.
+            // The authorizer has already logged its error.
             if !decision.map_err(|_| ClusterError::Timeout)? {
                 forbidden.push(filter);
             }
         }
         if !forbidden.is_empty() {
-            tracing::info!(client_id = %self.client_id, count = forbidden.len(), "removing subscriptions that a resumed session may not have");
+            tracing::info!(client_id = %self.client_id, count = forbidden.len(), "removing unauthorized subscriptions of resumed session");
             self.cluster.unsubscribe(&self.client_id, epoch, forbidden).await?;
         }
         Ok(())
@@ -72,7 +73,7 @@ impl InheritedSubscriptions {
 }
 
 impl Connection {
-    /// `None` if the client inherits nothing, or may have everything.
+    /// Prepares the check of inherited subscriptions. Returns `None` for a clean start or an unrestricted client.
     pub(super) fn inherited_subscriptions(&self, request: &ConnectRequest) -> Option<InheritedSubscriptions> {
         if request.clean_start {
             return None;
@@ -85,19 +86,21 @@ impl Connection {
         })
     }
 
-    /// Drops live messages that came between the claim and the removal of forbidden subscriptions.
+    /// Drops unauthorized live messages that arrived between the claim and the removal of forbidden subscriptions.
     pub(super) fn drop_inherited_live_messages(&self) {
         if self.authorization.is_restricted() {
-            self.mailbox.retain(|delivery| matches!(self.decide_stored_delivery(delivery), PermissionCheck::Known(true)));
+            self.mailbox
+                .retain(|delivery| matches!(self.decide_stored_delivery(delivery), PermissionCheck::Known(true)));
         }
     }
 
-    /// Whether the client could get this message if it were published now. Rules about receiving are checked separately.
+    /// Decides whether the client could subscribe to a stored message if it were published now. Receive rules are
+    /// checked separately.
     pub(super) fn decide_stored_delivery(&self, delivery: &Delivery) -> PermissionCheck {
         let message = &delivery.message;
         let username = self.session.username().map_or("", |name| name);
         let is_addressed_to_user = message.recipient.as_ref().is_some_and(|recipient| recipient.username == username);
-        // All subscriptions that the session still has are authorized.
+        // The session's remaining subscriptions have all been authorized.
         if is_addressed_to_user || self.is_subscribed(&message.topic) {
             return PermissionCheck::Known(true);
         }

@@ -1,8 +1,8 @@
-//! A queue for what few connections ever need.
+//! A queue that allocates only while it has items, for per-connection state that is rarely used.
 
 use std::collections::VecDeque;
 
-/// Takes eight bytes while it is empty, as every connection has several.
+/// A double-ended queue that takes the space of one pointer while it is empty.
 #[derive(Debug)]
 #[allow(clippy::box_collection)]
 pub(super) struct LazyQueue<T>(Option<Box<VecDeque<T>>>);
@@ -22,7 +22,7 @@ impl<T> LazyQueue<T> {
         self.0.is_none()
     }
 
-    /// Whether the next item makes it grow.
+    /// Returns whether the next push reallocates.
     pub(super) fn is_at_capacity(&self) -> bool {
         self.0.as_ref().is_some_and(|items| items.len() == items.capacity())
     }

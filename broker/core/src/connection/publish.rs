@@ -1,9 +1,10 @@
-//! A client's PUBLISH on its way to the router: in order, and held back where it has to be.
+//! Handling of a client's PUBLISH: rate limits, authorization, plug-in hooks, retention and routing, all in arrival
+//! order.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_cluster::{OrderingPermit, ClusterError};
+use rollcall_cluster::{ClusterError, OrderingPermit};
 use rollcall_config::LowSpaceAction;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{PacketId, QoS, Version};
@@ -12,7 +13,9 @@ use rollcall_proto::schema::shard::{CompleteQos2, shard_command};
 use rollcall_proto::session::PublishToken;
 use rollcall_util::clock::boottime;
 
-use super::publish_queue::{QuotaAction, CommitState, DeferredInput, InboundPublish, Unblocked, ack_reason_code, error_reason_code};
+use super::publish_queue::{
+    CommitState, DeferredInput, InboundPublish, QuotaAction, Unblocked, ack_reason_code, error_reason_code,
+};
 use super::requests::ConnectionResponse;
 use super::{ClientHandle, Connection};
 use crate::plugin::PublishAction;
@@ -24,7 +27,9 @@ impl Connection {
             QuotaAction::Continue => {}
             QuotaAction::Pause => self.session.pause_keep_alive(boottime()),
             QuotaAction::Disconnect => {
-                return self.session.disconnect_over_limit("it publishes faster than the listener's client_publish_rate");
+                return self
+                    .session
+                    .disconnect_over_limit("it publishes faster than the listener's client_publish_rate");
             }
         }
         if !self.may_publish(&publish.message) {
@@ -44,7 +49,7 @@ impl Connection {
             PublishAction::Consume => return self.acknowledge(publish.token, ReasonCode::Success),
         };
         if publish.message.retain && self.direct_recipient(&publish.message).is_some() {
-            // Nobody else may find it later.
+            // A direct message is never retained, because other clients could then read it.
             Arc::make_mut(&mut publish.message).retain = false;
         }
         if publish.message.retain {
@@ -58,6 +63,7 @@ impl Connection {
         }
     }
 
+    /// Runs loop detection and the dialect's publish hook.
     #[inline]
     fn run_publish_hooks(&mut self, message: &Arc<Message>) -> PublishAction {
         if message.properties.is_some()
@@ -70,7 +76,7 @@ impl Connection {
         dialect.on_publish(ClientHandle(self), message)
     }
 
-    /// The only client that gets the message, if there is such a one.
+    /// Returns the client id of the only recipient, if the dialect treats this as a direct message.
     fn direct_recipient<'a>(&self, message: &'a Message) -> Option<&'a str> {
         self.listener.dialect.as_ref()?.direct_recipient(&message.topic)
     }
@@ -79,7 +85,7 @@ impl Connection {
         self.authorization.may_publish(message) || self.authorization.may_publish_as_gateway(message)
     }
 
-    /// The client may not publish this. It is told so, or disconnected.
+    /// Drops an unauthorized publish, and has the session send an error code or disconnect the client.
     pub(super) fn reject_forbidden_publish(&mut self, publish: &InboundPublish) {
         let message = &publish.message;
         if self.authorization.may_log_refusal() {
@@ -92,12 +98,13 @@ impl Connection {
         self.session.reject_forbidden_publish(publish.token);
     }
 
-    /// Submits a retained message to its shard; it is routed once that has committed it.
+    /// Submits a retained message to its shard, and defers routing it until the shard has committed it.
     fn submit_retained(&mut self, publish: InboundPublish) {
         let mut retained = publish.message.clone();
         let mut has_disk_space = !self.listener.cluster.is_disk_too_full_to_retain(&retained);
         if !has_disk_space && retained.qos == QoS::AtMostOnce {
-            // Subscribers get the message, and the topic has no retained message any more [MQTT-3.3.1-7 of 3.1.1].
+            // Deliver the message, but clear the topic's retained message instead of storing it [MQTT-3.3.1-7 of
+            // 3.1.1].
             Arc::make_mut(&mut retained).payload = Bytes::new();
             has_disk_space = true;
         }
@@ -113,14 +120,14 @@ impl Connection {
         self.defer(DeferredInput::Publish(publish, commit));
     }
 
-    /// Has something that the client has sent wait until everything before it was handled.
+    /// Queues input behind the input that is already deferred. Pauses the keep alive if that stops reading.
     pub(super) fn defer(&mut self, item: DeferredInput) {
         if self.publishing.defer(item) {
             self.session.pause_keep_alive(boottime());
         }
     }
 
-    /// Something that had to wait can go on.
+    /// Continues the publish, deferred input or reading that has become unblocked.
     pub(super) fn resume(&mut self, resume: Unblocked) {
         match resume {
             Unblocked::BlockedPublish => self.retry_blocked_publish(),
@@ -132,7 +139,7 @@ impl Connection {
         }
     }
 
-    /// The client's silence counts again, unless there is another reason not to read from it.
+    /// Resumes the keep alive, unless reading is still blocked for another reason.
     fn resume_keep_alive(&mut self) {
         if !self.publishing.blocks_reading() {
             self.session.resume_keep_alive(boottime());
@@ -165,7 +172,7 @@ impl Connection {
                 }
             }
             (Some(DeferredInput::Packet(packet)), _) => {
-                // What the session asks for then is done before the next deferred item is handled.
+                // Return here, so that the session's actions run before the next deferred item is handled.
                 self.resume_keep_alive();
                 return self.session.handle_packet(*packet, boottime());
             }
@@ -175,7 +182,7 @@ impl Connection {
         self.resume_keep_alive();
     }
 
-    /// Routes the publishes that waited for nothing but the one before them.
+    /// Routes the publishes at the front of the queue that were deferred only to keep their order.
     fn route_deferred(&mut self) {
         while let Some(publish) = self.publishing.take_routable() {
             self.route(publish);
@@ -192,7 +199,7 @@ impl Connection {
         self.route_deferred();
     }
 
-    /// Routes a publish, or keeps it until it can be routed.
+    /// Routes a publish, or blocks the connection on it if the router reports backpressure.
     fn route(&mut self, publish: InboundPublish) {
         let receipt = self.qos2_receipt(&publish);
         let router = &self.listener.router;
@@ -216,14 +223,14 @@ impl Connection {
         }
     }
 
-    /// Hands over what was routed. No acknowledgement may be written before that.
+    /// Passes the routed messages to their subscribers. This must happen before any acknowledgement is written.
     pub(super) fn flush_batch(&mut self) {
         if let Some(batch) = &mut self.batch {
             self.listener.router.flush(batch);
         }
     }
 
-    /// A persistent session's QoS 2 message is received by its own shard, which remembers its packet id.
+    /// Returns the receipt for a QoS 2 publish of a persistent session, whose shard deduplicates it by packet id.
     fn qos2_receipt(&self, publish: &InboundPublish) -> Option<Qos2Receipt> {
         let inbox = self.inbox.as_ref().filter(|_| publish.message.qos == QoS::ExactlyOnce)?;
         Some(Qos2Receipt {
@@ -234,7 +241,12 @@ impl Connection {
         })
     }
 
-    fn on_routed(&mut self, InboundPublish { token, ordering_permit: permit, .. }: InboundPublish, mut routed: RoutedPublish) {
+    /// Acknowledges a routed publish, or queues it until all its destinations have confirmed it.
+    fn on_routed(
+        &mut self,
+        InboundPublish { token, ordering_permit: permit, .. }: InboundPublish,
+        mut routed: RoutedPublish,
+    ) {
         if let Some(permit) = permit {
             routed.hold_permit(permit);
         }
@@ -247,7 +259,7 @@ impl Connection {
         }
     }
 
-    /// The client has sent the PUBREL of a QoS 2 publish. Its packet id is free once that is recorded.
+    /// Commits the PUBREL of a QoS 2 publish to the session's shard, which frees its packet id.
     pub(super) fn complete(&mut self, id: PacketId) {
         let Some(inbox) = &self.inbox else { return };
         let complete = CompleteQos2 {
@@ -256,12 +268,13 @@ impl Connection {
             epoch: self.epoch.0,
             packet_id: id.get().into(),
         };
-        let response = self.listener.cluster.shards().submit(inbox.shard(), shard_command::Kind::CompleteQos2(complete));
+        let response =
+            self.listener.cluster.shards().submit(inbox.shard(), shard_command::Kind::CompleteQos2(complete));
         self.requests.push(async move { ConnectionResponse::PubRelCommitted(id, response.await.map(|_| ())) });
     }
 
-    /// Whether another connection has taken the session over while this node was out of touch. What this one has not
-    /// routed yet no longer counts then, and nothing more is read from its client.
+    /// Returns whether the roster has taken the session away, for example in a takeover while this node was
+    /// partitioned. If so, drops the deferred input and closes the session.
     pub(super) fn has_lost_session(&mut self) -> bool {
         if !self.mailbox.is_released() {
             return false;
@@ -274,14 +287,14 @@ impl Connection {
         true
     }
 
-    /// Whether a publish is refused that would have to be stored on an almost full disk. A client before MQTT 5.0
-    /// cannot be told so, and is held back.
+    /// Returns whether a publish that needs an almost full disk is refused instead of blocked. MQTT 3 has no error
+    /// codes for publishes, so those clients are always blocked.
     fn refuses_when_disk_low(&self) -> bool {
         self.listener.when_disk_low == LowSpaceAction::Refuse && self.session.version() == Version::V5
     }
 
     fn refuse_publish(&mut self, token: Option<PublishToken>, error: &ClusterError) {
-        tracing::debug!(error = %error, peername = %self.peername, client_id = %self.session.client_id(), "a publish was refused");
+        tracing::debug!(error = %error, peername = %self.peername, client_id = %self.session.client_id(), "refused publish");
         let dropped = &self.listener.meters.dropped;
         match error {
             ClusterError::DiskFull => dropped.disk_low.increment(1),
@@ -291,7 +304,7 @@ impl Connection {
         self.acknowledge(token, error_reason_code(error));
     }
 
-    /// There is no token for QoS 0.
+    /// Acknowledges a publish with `code`. Does nothing for QoS 0, which has no token.
     pub(super) fn acknowledge(&mut self, token: Option<PublishToken>, code: ReasonCode) {
         if let Some(token) = token {
             self.session.acknowledge_publish(token, code);

@@ -1,4 +1,4 @@
-//! Publishes that have not been routed yet, and those that are still to be acknowledged.
+//! The queues of a client's publishes: those that cannot be routed yet, and those that await their acknowledgement.
 
 use std::collections::VecDeque;
 use std::future::{Future, pending};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, MaybeDone, OptionFuture};
 use rollcall_access::quota::RateQuota;
 use rollcall_access::{Refusal, quota};
-use rollcall_cluster::{Cluster, RetainFuture, OrderingPermit, ClusterError};
+use rollcall_cluster::{Cluster, ClusterError, OrderingPermit, RetainFuture};
 use rollcall_config::RateLimitAction;
 use rollcall_proto::codec::encoded_len;
 use rollcall_proto::message::Message;
@@ -25,33 +25,34 @@ use super::framed::EndOfStream;
 use super::lazy_queue::LazyQueue;
 use crate::router::RoutedPublish;
 
-/// Packets that may be deferred before no more are read.
+/// Reading stops when this many items are deferred.
 const MAX_DEFERRED_PACKETS: usize = 256;
-/// The same limit in bytes of messages.
+/// Reading stops when the deferred items take this many bytes.
 const MAX_DEFERRED_BYTES: usize = 4 << 20;
 
-/// One PUBLISH.
+/// A PUBLISH received from the client, on its way to the router.
 pub(super) struct InboundPublish {
     pub token: Option<PublishToken>,
     pub packet_id: Option<PacketId>,
     pub message: Arc<Message>,
-    /// A retained message has one once its shard has committed it.
+    /// Set for a retained message once its shard has committed it.
     pub ordering_permit: Option<OrderingPermit>,
 }
 
-/// What the client has sent after a retained message that its shard has not committed yet. Such a message is matched
-/// only after that, and nothing may overtake it: neither another publish, nor a SUBSCRIBE, nor the end of the
-/// connection.
+/// Client input that waits for a commit, a dialect or the authorizer, or behind other input that does.
+///
+/// A retained message, for example, is routed only after its shard has committed it. No later publish, SUBSCRIBE or end
+/// of stream may overtake it.
 pub(super) enum DeferredInput {
     Publish(InboundPublish, CommitState),
     Packet(Box<Packet>),
     EndOfStream(EndOfStream),
-    /// A publish or a SUBSCRIBE about which the operator's server is asked.
+    /// A publish or SUBSCRIBE that awaits the external authorizer's decision.
     Authorization(Pin<Box<MaybeDone<BoxFuture<'static, AuthorizerResponse>>>>),
 }
 
 impl DeferredInput {
-    /// Bytes that count towards [`MAX_DEFERRED_BYTES`].
+    /// Returns the bytes that count towards [`MAX_DEFERRED_BYTES`].
     fn weight(&self) -> usize {
         match self {
             DeferredInput::Publish(publish, _) => publish.message.weight(),
@@ -61,57 +62,64 @@ impl DeferredInput {
     }
 }
 
-/// Whether the operator's server allows it.
+/// A publish or SUBSCRIBE together with the external authorizer's decision on it.
 pub(super) enum AuthorizerResponse {
     Publish(InboundPublish, Result<bool, Refusal>),
-    /// For each filter; `None` if the server has not answered.
+    /// The decision for each filter, or `None` if the authorizer failed.
     Subscribe(SubscribeRequest, Option<Vec<bool>>),
 }
 
-/// What has to be stored before a publish is routed.
+/// What a deferred publish waits for before it can be routed.
 pub(super) enum CommitState {
-    /// The message is not retained, and only waits for those before it.
+    /// The message is not retained, and waits only for the input before it.
     NotNeeded,
-    /// The message was not submitted, as this node has no route lease, or a node that would store it has an almost full
-    /// disk. A node that was stopped or cut off must not let what it has read replace what the same client has
-    /// published elsewhere since. Once it has a lease, it knows whether it still has the session.
+    /// The retained message is not submitted yet, because this node has no route lease or a replica's disk is almost
+    /// full.
+    ///
+    /// A node that was paused or partitioned must not overwrite what the client has since published elsewhere. Once it
+    /// has a lease again, it knows whether it still owns the session.
     NotSubmitted,
+    /// The retained message is being committed by its shard.
     Submitted(RetainFuture),
     /// The listener's dialect is still handling the message. The channel closes when it is done.
     Dialect(oneshot::Receiver<()>),
 }
 
-/// What a publish costs its client.
+/// What the connection must do after charging a publish to the rate limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum QuotaAction {
     Continue,
-    /// Nothing is read from the client for a while.
+    /// Stop reading from the client until the quota has refilled.
     Pause,
-    /// The client is to be disconnected.
+    /// Disconnect the client.
     Disconnect,
 }
 
-/// What [`PublishQueue::ready`] has waited for.
+/// What became unblocked in [`PublishQueue::ready`].
 pub(super) enum Unblocked {
+    /// The publish that met backpressure can be retried.
     BlockedPublish,
+    /// The rate limit pause is over.
     PauseElapsed,
-    /// The first deferred item can be handled. A retained message that was committed comes with its [`OrderingPermit`].
+    /// The first deferred item can be handled. A committed retained message comes with its ordering permit.
     Deferred(Result<Option<OrderingPermit>, ClusterError>),
 }
 
-/// A publish that cannot be routed yet.
+/// A publish that met backpressure in the router.
 struct BlockedPublish {
     publish: InboundPublish,
+    /// Completes when the publish should be retried.
     routable: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
+/// Keeps a client's input in order while one of its publishes has to wait, and enforces its rate limits.
 pub(super) struct PublishQueue {
     deferred: LazyQueue<DeferredInput>,
     deferred_bytes: usize,
     blocked: Option<Box<BlockedPublish>>,
-    /// The client's own.
+    /// The client's own rate limit, if the listener sets one.
     quota: Option<Box<RateQuota>>,
-    /// The client has published faster than it may.
+    /// Set while reading is paused because a rate limit was exceeded.
     rate_limit_pause: Option<Pin<Box<Sleep>>>,
 }
 
@@ -126,7 +134,7 @@ impl PublishQueue {
         }
     }
 
-    /// Whether everything that was published has been routed, and nothing waits for it.
+    /// Returns whether no input is blocked or deferred.
     pub(super) fn is_idle(&self) -> bool {
         self.blocked.is_none() && self.deferred.is_empty()
     }
@@ -135,13 +143,13 @@ impl PublishQueue {
         !self.deferred.is_empty()
     }
 
-    /// Whether no more may be read from the client now.
+    /// Returns whether reading from the client must stop for now.
     pub(super) fn blocks_reading(&self) -> bool {
         self.blocked.is_some() || self.rate_limit_pause.is_some() || (self.has_deferred() && self.is_full())
     }
 
-    /// Whether nothing more is deferred: there is too much already, the client has said that it leaves, or a question
-    /// is open.
+    /// Returns whether no more input may be deferred: a limit is reached, or the last item is a DISCONNECT, the end of
+    /// the stream or an authorizer request.
     fn is_full(&self) -> bool {
         let is_last = |item: &DeferredInput| match item {
             DeferredInput::Publish(..) => false,
@@ -153,12 +161,12 @@ impl PublishQueue {
             || self.deferred.back().is_some_and(is_last)
     }
 
-    /// Whether [`Self::ready`] has anything to wait for.
+    /// Returns whether [`Self::ready`] has anything to wait for.
     pub(super) fn is_waiting(&self) -> bool {
         self.rate_limit_pause.is_some() || !self.is_idle()
     }
 
-    /// Waits until something can go on; for ever while nothing waits. May be dropped and called again.
+    /// Waits until something becomes unblocked, or forever if nothing is blocked. Cancel safe.
     pub(super) async fn ready(&mut self, cluster: &Cluster) -> Unblocked {
         let is_blocked = self.blocked.is_some();
         let blocked = OptionFuture::from(self.blocked.as_mut().map(|blocked| blocked.routable.as_mut()));
@@ -172,8 +180,13 @@ impl PublishQueue {
         }
     }
 
-    /// Charges a message to the client's own quota and to those that it shares with others.
-    pub(super) fn charge_quotas(&mut self, message: &Message, shared: &quota::SharedQuotas, excess: RateLimitAction) -> QuotaAction {
+    /// Charges a message to the client's own rate limit and to the shared ones.
+    pub(super) fn charge_quotas(
+        &mut self,
+        message: &Message,
+        shared: &quota::SharedQuotas,
+        excess: RateLimitAction,
+    ) -> QuotaAction {
         if self.quota.is_none() && shared.is_unlimited() {
             return QuotaAction::Continue;
         }
@@ -194,7 +207,7 @@ impl PublishQueue {
         self.rate_limit_pause = None;
     }
 
-    /// Keeps a publish until it can be routed.
+    /// Blocks the queue on a publish until `routable` completes.
     pub(super) fn block(&mut self, publish: InboundPublish, routable: impl Future<Output = ()> + Send + 'static) {
         self.blocked = Some(Box::new(BlockedPublish { publish, routable: Box::pin(routable) }));
     }
@@ -203,12 +216,12 @@ impl PublishQueue {
         self.blocked.take().map(|blocked| blocked.publish)
     }
 
-    /// Whether a retained message must not be submitted before another that was not submitted yet.
+    /// Returns whether a deferred retained message is not submitted yet. Later ones must not be submitted before it.
     pub(super) fn has_unsubmitted(&self) -> bool {
         self.deferred.iter().any(|item| matches!(item, DeferredInput::Publish(_, CommitState::NotSubmitted)))
     }
 
-    /// Puts an item after all others. Returns whether reading has to stop.
+    /// Appends an item to the deferred input. Returns whether reading must stop.
     pub(super) fn defer(&mut self, item: DeferredInput) -> bool {
         self.deferred_bytes += item.weight();
         self.deferred.push_back(item);
@@ -224,7 +237,7 @@ impl PublishQueue {
         self.deferred.push_front(item);
     }
 
-    /// The first item, if it is a publish that only waited for those before it.
+    /// Removes the first deferred item if it is a publish that has nothing more to wait for.
     pub(super) fn take_routable(&mut self) -> Option<InboundPublish> {
         let is_routable = matches!(self.deferred.front()?, DeferredInput::Publish(_, CommitState::NotNeeded));
         if self.blocked.is_some() || !is_routable {
@@ -236,7 +249,7 @@ impl PublishQueue {
         }
     }
 
-    /// The DISCONNECT that the client has sent, whatever still waits before it.
+    /// Removes the last deferred item if it is a DISCONNECT, regardless of the items before it.
     pub(super) fn take_disconnect(&mut self) -> Option<Packet> {
         let is_disconnect =
             matches!(self.deferred.back()?, DeferredInput::Packet(packet) if matches!(**packet, Packet::Disconnect(_)));
@@ -255,16 +268,26 @@ impl PublishQueue {
     }
 }
 
-/// Waits until an item can be handled: a retained message until it was committed, or can be submitted.
-async fn wait_until_ready(first: Option<&mut DeferredInput>, cluster: &Cluster) -> Result<Option<OrderingPermit>, ClusterError> {
+/// Waits until the first deferred item can be handled, or forever if there is none. For a retained message that is when
+/// it has been committed, or can be submitted.
+async fn wait_until_ready(
+    first: Option<&mut DeferredInput>,
+    cluster: &Cluster,
+) -> Result<Option<OrderingPermit>, ClusterError> {
     match first {
-        Some(DeferredInput::Publish(_, CommitState::Submitted(response))) => response.await.map(|response| response.ordering_permit),
+        Some(DeferredInput::Publish(_, CommitState::Submitted(response))) => {
+            response.await.map(|response| response.ordering_permit)
+        }
         Some(DeferredInput::Publish(publish, CommitState::NotSubmitted)) => {
             cluster.wait_for_disk_space_to_retain(&publish.message).await;
             cluster.leases().wait_for_route_lease().await;
             Ok(None)
         }
-        Some(DeferredInput::Publish(_, CommitState::NotNeeded) | DeferredInput::Packet(_) | DeferredInput::EndOfStream(_)) => Ok(None),
+        Some(
+            DeferredInput::Publish(_, CommitState::NotNeeded)
+            | DeferredInput::Packet(_)
+            | DeferredInput::EndOfStream(_),
+        ) => Ok(None),
         Some(DeferredInput::Publish(_, CommitState::Dialect(handled))) => {
             let _ = handled.await;
             Ok(None)
@@ -277,7 +300,7 @@ async fn wait_until_ready(first: Option<&mut DeferredInput>, cluster: &Cluster) 
     }
 }
 
-/// Publishes of QoS 1 and 2 that were routed, and that other nodes or shards have still to take. In order.
+/// Routed QoS 1 and 2 publishes that other nodes or shards have not confirmed yet, in arrival order.
 #[derive(Default)]
 pub(super) struct PendingAcks(VecDeque<(PublishToken, RoutedPublish)>);
 
@@ -290,8 +313,8 @@ impl PendingAcks {
         self.0.push_back((token, routed));
     }
 
-    /// Answers all publishes that everybody has taken by now, so that their acknowledgements leave together. Pending
-    /// where there are none.
+    /// Acknowledges all confirmed publishes at the front of the queue, so that the acknowledgements are written
+    /// together. Returns `Pending` if there are none.
     pub(super) fn poll_acknowledge(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<()> {
         let mut progress = Poll::Pending;
         while let Some((token, routed)) = self.0.front_mut() {
@@ -299,7 +322,7 @@ impl PendingAcks {
             let code = match result {
                 Ok(()) => ack_reason_code(routed),
                 Err(error) => {
-                    tracing::debug!(%error, client_id = %session.client_id(), "a publish was not taken");
+                    tracing::debug!(%error, client_id = %session.client_id(), "failed to store publish");
                     error_reason_code(&error)
                 }
             };
@@ -310,18 +333,21 @@ impl PendingAcks {
         progress
     }
 
-    /// The publisher has gone. The last ones first: what nobody waits for may be dropped, but never without what
-    /// follows it.
+    /// Stops waiting for confirmations, because the publisher has disconnected.
+    ///
+    /// This goes from newest to oldest: a publish that nobody waits for may be dropped, but only together with all that
+    /// follow it.
     pub(super) fn detach(self) {
         self.0.into_iter().rev().for_each(|(_, routed)| routed.detach());
     }
 }
 
-/// Sent to publishers of QoS 1 and 2 only.
+/// Returns the reason code for the PUBACK or PUBREC of a routed publish.
 pub(super) fn ack_reason_code(routed: &RoutedPublish) -> ReasonCode {
     if routed.matched { ReasonCode::Success } else { ReasonCode::NoMatchingSubscribers }
 }
 
+/// Returns the reason code for the PUBACK or PUBREC of a publish that the cluster could not store.
 pub(super) fn error_reason_code(error: &ClusterError) -> ReasonCode {
     match error {
         ClusterError::DiskFull | ClusterError::TooManyRetained => ReasonCode::QuotaExceeded,

@@ -1,5 +1,6 @@
-//! Reading messages without an MQTT client. Each reader has a session of its own, which is subscribed like any client's, so it gets
-//! the messages of the whole cluster.
+//! Subscriptions without an MQTT client, for reading messages over the admin API.
+//!
+//! Each reader has an internal session that subscribes like any client, so it receives messages from the whole cluster.
 
 use std::sync::Arc;
 
@@ -12,31 +13,31 @@ use rollcall_proto::schema::roster::Claim;
 use super::retained::{NewSubscription, RetainedScan, plan_retained_scans};
 use super::subscribe::to_roster_subscription;
 use crate::router::Router;
-use crate::router::mailbox::MailboxLimits;
 use crate::router::internal_session::InternalSession;
+use crate::router::mailbox::MailboxLimits;
 
-/// The client ids of readers begin with this.
+/// The prefix of the client ids of readers.
 const READER_CLIENT_ID_PREFIX: &str = "$messages/";
-/// Of live messages that the reader has not taken yet. It takes them at once, whether or not anybody reads them from it.
+/// The limits of a reader's mailbox. The reader empties it promptly, regardless of how fast its own consumer is.
 const READER_MAILBOX_LIMITS: MailboxLimits = MailboxLimits { max_messages: 10_000, max_bytes: 64 << 20 };
 
 /// What a reader subscribes to.
 pub struct ReaderOptions {
     pub filters: Vec<(ByteString, QoS)>,
-    /// Whether it also gets the messages that are retained already.
+    /// Whether the reader also gets the existing retained messages.
     pub retained: bool,
 }
 
-/// The retained messages that were there before the subscription.
+/// Reads the retained messages that existed before a reader subscribed, page by page.
 pub struct RetainedReader {
     cluster: Cluster,
     queries: Vec<RetainedScan>,
 }
 
-/// Subscribes for somebody at the address `peername`. Live messages come to the mailbox of the session.
+/// Creates a reader for the user at address `peername`. Live messages arrive in the mailbox of the returned session.
 ///
 /// # Errors
-/// [`ClusterError`]
+/// Returns an error if the cluster cannot create the session or its subscriptions.
 pub async fn open(
     cluster: &Cluster,
     router: &Arc<Router>,
@@ -55,15 +56,16 @@ pub async fn open(
             NewSubscription { filter, options, subscription_id: None }
         })
         .collect();
-    let roster_subscriptions = subscriptions.iter().map(|new| to_roster_subscription(&new.filter, new.options, None)).collect();
+    let roster_subscriptions =
+        subscriptions.iter().map(|new| to_roster_subscription(&new.filter, new.options, None)).collect();
     let existed = session.subscribe(roster_subscriptions).await?;
     let queries = plan_retained_scans(cluster, subscriptions.into_iter().zip(existed).collect()).await;
     Ok((session, RetainedReader { cluster: cluster.clone(), queries }))
 }
 
 impl RetainedReader {
-    /// Some more of them; `None` after the last. Those that were replaced meanwhile are left out, as they would come after the newer
-    /// ones.
+    /// Returns the next page of retained messages, or `None` after the last. Messages that were replaced since the
+    /// subscription are omitted, because they would arrive after the newer ones.
     pub async fn next_page(&mut self) -> Option<Vec<Delivery>> {
         loop {
             let mut query = self.queries.pop()?;
@@ -74,7 +76,7 @@ impl RetainedReader {
                     return Some(deliveries);
                 }
                 Err(error) => {
-                    tracing::debug!(%error, shard = query.shard.0, "retained messages cannot be read now");
+                    tracing::debug!(%error, shard = query.shard.0, "failed to read retained messages, retrying");
                     self.queries.push(query);
                 }
             }

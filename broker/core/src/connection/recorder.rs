@@ -1,5 +1,6 @@
-//! A connection's packets as JSON, for those who record its client. It says what the client says, but no passwords, and
-//! nothing else that proves who somebody is.
+//! Renders a connection's packets as JSON for the operators who are recording its client.
+//!
+//! Passwords, authentication data and other credentials are never included.
 
 use std::sync::Arc;
 
@@ -15,13 +16,13 @@ use serde_json::{Map, Value, json};
 
 use crate::router::recordings::{PacketRecording, PacketRecordings};
 
-/// Bytes that are shown of a payload.
+/// Recorded payloads are truncated to this length.
 pub const MAX_RECORDED_PAYLOAD_BYTES: usize = 1_024;
 
-/// Whether the packets of a connection are recorded.
+/// Writes a connection's packets to the active recordings of its client.
 #[derive(Default)]
 pub(super) enum PacketRecorder {
-    /// The client has not said yet who it is.
+    /// The client id is not known yet.
     #[default]
     Unknown,
     Off,
@@ -33,18 +34,18 @@ impl PacketRecorder {
         matches!(self, PacketRecorder::Off)
     }
 
-    /// Finds out who records this client.
+    /// Looks up the active recordings for `client_id`.
     pub(super) fn refresh(&mut self, recordings: &PacketRecordings, client_id: &str) {
         let found = recordings.for_client(client_id);
         *self = if found.is_empty() { PacketRecorder::Off } else { PacketRecorder::On(found) };
     }
 
-    /// A packet of the client.
+    /// Records a packet received from the client.
     pub(super) fn record_received(&mut self, packet: &Packet) {
         self.record("received", packet.packet_type(), || packet_json(packet));
     }
 
-    /// A packet to the client.
+    /// Records a packet sent to the client.
     pub(super) fn record_sent(&mut self, packet: &Packet) {
         self.record("sent", packet.packet_type(), || packet_json(packet));
     }
@@ -72,7 +73,7 @@ impl PacketRecorder {
     }
 }
 
-/// Without what is absent.
+/// Removes nulls, empty arrays and empty objects recursively. Returns `None` if nothing is left.
 fn strip_empty(value: Value) -> Option<Value> {
     match value {
         Value::Null => None,
@@ -108,7 +109,7 @@ fn packet_json(packet: &Packet) -> Value {
             "server_reference": packet.properties.server_reference.as_deref(),
             "user_properties": user_properties_json(&packet.properties.user),
         }),
-        // Its data proves who the client is.
+        // The authentication data is a credential, so it is omitted.
         Packet::Auth(packet) => json!({
             "reason": reason_json(packet.reason),
             "authentication_method": packet.properties.authentication_method.as_deref(),
@@ -161,7 +162,7 @@ fn connack_json(packet: &ConnAck) -> Value {
     })
 }
 
-/// `topic`: in full, also where the packet has an alias instead.
+/// Renders a PUBLISH. `topic` is the full topic name, even if the packet carries only an alias.
 fn publish_json(parts: &PublishParts<'_>, topic: &str) -> Value {
     let no_properties = PublishProperties::default();
     let properties = parts.properties.unwrap_or(&no_properties);
@@ -185,7 +186,7 @@ fn publish_json(parts: &PublishParts<'_>, topic: &str) -> Value {
     })
 }
 
-/// Where devices of products are told their secrets, and gateways show signatures.
+/// Returns whether payloads on this topic contain device secrets or gateway signatures.
 fn has_secret(topic: &str) -> bool {
     ["/ext/register", "/ext/regnwl", "/ext/auth/", "/ext/session/"].iter().any(|prefix| topic.starts_with(prefix))
         || topic.contains("/thing/sub/register")
@@ -224,7 +225,7 @@ fn suback_json(packet: &SubAck) -> Value {
     })
 }
 
-/// Such as `0x87 NotAuthorized`.
+/// Renders a reason code as, for example, `0x87 NotAuthorized`.
 fn reason_json(code: ReasonCode) -> Value {
     format!("{:#04x} {code:?}", code.byte()).into()
 }
@@ -233,12 +234,13 @@ fn user_properties_json(properties: &UserProperties) -> Vec<Value> {
     properties.iter().map(|(name, value)| json!([name, value])).collect()
 }
 
-/// The first [`MAX_RECORDED_PAYLOAD_BYTES`] bytes: as text if they are UTF-8, otherwise as Base64; and which of both it is.
+/// Returns the first [`MAX_RECORDED_PAYLOAD_BYTES`] bytes of a payload, and their encoding: `plain` for UTF-8,
+/// otherwise `base64`.
 fn payload_preview(payload: &[u8]) -> (Option<String>, Option<&'static str>) {
     let payload = &payload[..payload.len().min(MAX_RECORDED_PAYLOAD_BYTES)];
     let utf8 = match std::str::from_utf8(payload) {
         Ok(text) => Some(text),
-        // A character that was cut is no reason to take a text for something else.
+        // The payload is still text if the truncation has only split its last character.
         Err(error) if error.error_len().is_none() && payload.len() == MAX_RECORDED_PAYLOAD_BYTES => {
             std::str::from_utf8(&payload[..error.valid_up_to()]).ok()
         }
@@ -258,7 +260,10 @@ mod tests {
     fn preview_truncates_at_char_boundary_and_encodes_binary_as_base64() {
         let text = "ü".repeat(MAX_RECORDED_PAYLOAD_BYTES);
         assert_eq!(payload_preview(text.as_bytes()), (Some("ü".repeat(MAX_RECORDED_PAYLOAD_BYTES / 2)), Some("plain")));
-        assert_eq!(payload_preview(format!("a{text}").as_bytes()).0.map(|text| text.len()), Some(MAX_RECORDED_PAYLOAD_BYTES - 1));
+        assert_eq!(
+            payload_preview(format!("a{text}").as_bytes()).0.map(|text| text.len()),
+            Some(MAX_RECORDED_PAYLOAD_BYTES - 1)
+        );
         assert_eq!(payload_preview(&[0xff, 0]), (Some("/wA=".into()), Some("base64")));
         assert_eq!(payload_preview(&"ü".as_bytes()[..1]).1, Some("base64"));
     }

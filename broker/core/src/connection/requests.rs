@@ -1,4 +1,4 @@
-//! What a connection has asked the cluster, and the responses.
+//! A connection's asynchronous requests to the cluster and to authenticators, which its task polls between packets.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -9,50 +9,51 @@ use bytestring::ByteString;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rollcall_access::{Proof, Refusal};
-use rollcall_cluster::{ClaimOutcome, RetainedMessagePage, SubscribeOutcome, ClusterError};
+use rollcall_cluster::{ClaimOutcome, ClusterError, RetainedMessagePage, SubscribeOutcome};
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::session::{ConnectRequest, SubscribeRequest};
 use tokio::time::Instant;
 
 use super::retained::RetainedScan;
 
+/// The result of an asynchronous request of a connection.
 pub(super) enum ConnectionResponse {
-    /// A CONNECT has waited for this node to become ready.
+    /// A CONNECT has finished waiting for this node to become ready.
     ReadinessWaitEnded(Box<ConnectRequest>),
     Authenticated(Box<ConnectRequest>, Result<Proof, Refusal>),
-    /// The operator's server has said whether the client may have its will.
+    /// The external authorizer has decided on the client's will.
     WillAuthorized(Box<ConnectRequest>, Result<bool, Refusal>),
-    /// The same for the first delivery that waits.
+    /// The external authorizer has decided on the first pending delivery.
     DeliveryAuthorized(Result<bool, Refusal>),
     Claimed(Result<ClaimOutcome, ClusterError>),
     Subscribed(Box<PendingSubscribe>, Result<SubscribeOutcome, ClusterError>),
-    /// A resumed session has lost subscriptions that it may no longer have.
+    /// The subscriptions that the client is no longer authorized for were removed.
     SubscriptionsRevoked(Result<Vec<bool>, ClusterError>),
     Unsubscribed(PacketId, Vec<ByteString>, Result<Vec<bool>, ClusterError>),
-    /// Acknowledgements of the client are in its inbox's shard.
+    /// The client's acknowledgements were committed to its inbox. The PUBRELs for these packet ids can be sent.
     AcksCommitted(Vec<PacketId>, Result<(), ClusterError>),
-    /// The shard knows that a QoS 2 publish is complete.
+    /// The PUBREL of a QoS 2 publish was committed, so its PUBCOMP can be sent.
     PubRelCommitted(PacketId, Result<(), ClusterError>),
     RetainedPage(Box<RetainedScan>, Result<RetainedMessagePage, ClusterError>),
-    /// A page of retained messages is in the inbox.
+    /// A page of retained messages was stored in the inbox.
     RetainedEnqueued,
-    /// What a gateway has asked for is done: topic and payload of the reply.
+    /// The subscriptions for a gateway's request have taken effect. Contains the topic and payload of the reply.
     GatewayReply(Box<(String, Bytes)>),
 }
 
-/// A SUBSCRIBE that the roster has been asked for.
+/// A SUBSCRIBE that has been submitted to the roster.
 pub(super) struct PendingSubscribe {
     pub request: SubscribeRequest,
-    /// For each filter, whether the client may have it. The roster is not asked for the others.
+    /// Whether each filter is authorized. Only authorized filters are submitted.
     pub allowed: Vec<bool>,
     pub started_at: Instant,
-    /// For the messages that are retained for these filters.
+    /// The scans for the retained messages that match the filters.
     pub retained_queries: Vec<RetainedScan>,
 }
 
 type ResponseFuture = Pin<Box<dyn Future<Output = ConnectionResponse> + Send>>;
 
-/// PendingRequests without a response yet. Most of the time there are none, and take no memory.
+/// The requests in flight. Takes no heap memory when there are none, which is most of the time.
 #[derive(Default)]
 pub(super) struct PendingRequests(Option<FuturesUnordered<ResponseFuture>>);
 
@@ -61,12 +62,12 @@ impl PendingRequests {
         self.0.get_or_insert_default().push(Box::pin(request));
     }
 
-    /// The next response; `None` when nothing is asked.
+    /// Waits for the next response. Returns `None` if no request is in flight.
     pub(super) async fn next(&mut self) -> Option<ConnectionResponse> {
         self.0.as_mut()?.next().await
     }
 
-    /// As [`Self::next`], but pending when nothing is asked.
+    /// Polls for the next response. Returns `Pending` if no request is in flight.
     pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionResponse> {
         match self.0.as_mut().map(|requests| requests.poll_next_unpin(cx)) {
             Some(Poll::Ready(Some(response))) => Poll::Ready(response),
@@ -74,6 +75,7 @@ impl PendingRequests {
         }
     }
 
+    /// Frees the set if it is empty.
     pub(super) fn trim(&mut self) {
         self.0.take_if(|requests| requests.is_empty());
     }

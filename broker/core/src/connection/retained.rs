@@ -1,11 +1,11 @@
-//! Queries for the retained messages that new subscriptions are sent, page by page.
+//! Paged scans of the retained messages that are sent to new subscriptions.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::time::Duration;
 
 use bytestring::ByteString;
 use futures_util::future::join_all;
-use rollcall_cluster::{Cluster, RetainedReadPoint, ReadLimit, RetainedWatermarks, RetainedMessagePage, ClusterError};
+use rollcall_cluster::{Cluster, ClusterError, ReadLimit, RetainedMessagePage, RetainedReadPoint, RetainedWatermarks};
 use rollcall_proto::ids::{Epoch, GroupId};
 use rollcall_proto::message::{Delivery, SubscriptionIds};
 use rollcall_proto::packet::{QoS, SubscribeOptions};
@@ -14,38 +14,40 @@ use tokio::time::sleep;
 
 use super::lazy_queue::LazyQueue;
 
-/// Most messages on a page.
+/// The maximum number of messages in a page.
 const MAX_PAGE_MESSAGES: u64 = 256;
-/// A page fills at most a quarter of an inbox, so that no waiting message has to give way to retained ones.
+/// A page fills at most this fraction (1/n) of an inbox, so that retained messages do not evict queued ones.
 const PAGES_PER_INBOX: u64 = 4;
-/// With more waiting queries, repeated ones are dropped.
+/// When more scans than this are waiting, duplicates are removed.
 const MAX_REPEATED_QUERIES: usize = 1_024;
-/// Pause before a failed query is repeated.
+/// The delay before a failed request is retried.
 const QUERY_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Reads the retained messages of one shard for one subscription.
+/// A scan of one shard's retained messages for one subscription.
 #[derive(Debug, Clone)]
 pub(super) struct RetainedScan {
     pub filter: ByteString,
     pub qos: QoS,
     pub subscription_id: Option<u32>,
     pub shard: GroupId,
-    /// The moment of the SUBACK, or of the first page if the shard did not answer then. Messages that are retained later reach
-    /// the subscriber anyway.
+    /// The shard's position at the SUBACK, or at the first page if the shard did not respond then. Messages retained
+    /// after it reach the subscriber as live messages.
     pub mark: Option<RetainedReadPoint>,
-    /// The last topic that was read.
+    /// The last topic of the previous page.
     pub after_topic: Option<String>,
 }
 
-/// A subscription that may be sent retained messages.
+/// A subscription that has just been created or replaced, and may get retained messages.
 pub(super) struct NewSubscription {
     pub filter: ByteString,
     pub options: SubscribeOptions,
     pub subscription_id: Option<u32>,
 }
 
-/// The queries that new subscriptions need; each comes with whether there was one to the same filter before
-/// [MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11]. To be called once every node knows the subscriptions.
+/// Returns the scans that new subscriptions need. The flag says whether a subscription to the same filter already
+/// existed [MQTT-3.3.1-9], [MQTT-3.3.1-10], [MQTT-3.3.1-11].
+///
+/// Call this only once every node knows the subscriptions.
 pub(super) async fn plan_retained_scans(
     cluster: &Cluster,
     subscriptions: Vec<(NewSubscription, bool)>,
@@ -67,14 +69,15 @@ pub(super) async fn plan_retained_scans(
         }));
     }
     let shards: BTreeSet<GroupId> = queries.iter().map(|query| query.shard).collect();
-    let marks = join_all(shards.into_iter().map(async |shard| (shard, cluster.retained_read_point(shard).await.ok()))).await;
+    let marks =
+        join_all(shards.into_iter().map(async |shard| (shard, cluster.retained_read_point(shard).await.ok()))).await;
     let marks: BTreeMap<GroupId, Option<RetainedReadPoint>> = marks.into_iter().collect();
     queries.iter_mut().for_each(|query| query.mark = marks.get(&query.shard).copied().flatten());
     queries
 }
 
 impl RetainedScan {
-    /// Marks it as finished by an empty filter, which no subscription has.
+    /// Marks the scan as finished by clearing its filter. No subscription has an empty filter.
     fn finish(&mut self) {
         self.filter = ByteString::new();
     }
@@ -83,12 +86,14 @@ impl RetainedScan {
         self.filter.is_empty()
     }
 
+    /// Reads the next page from the shard.
+    ///
     /// # Errors
-    /// [`ClusterError`], after a pause: the caller may try again at once.
+    /// Returns an error if the shard is unavailable. It is returned after a delay, so the caller may retry immediately.
     pub(super) async fn read_page(&mut self, cluster: &Cluster) -> Result<RetainedMessagePage, ClusterError> {
         let mark = match self.mark {
             Some(mark) => mark,
-            // Without a mark, nobody could tell that a message was replaced while it was read.
+            // The mark is needed to detect messages that are replaced during the scan.
             None => match cluster.retained_read_point(self.shard).await {
                 Ok(mark) => *self.mark.insert(mark),
                 Err(error) => {
@@ -105,9 +110,13 @@ impl RetainedScan {
         cluster.read_retained_page(self.shard, &self.filter, self.after_topic.as_deref(), limit, mark).await
     }
 
-    /// The messages of one page as this subscription gets them [MQTT-3.3.1-8], and the query for the next page.
-    /// Messages that were replaced since the SUBACK are left out: they would come after the newer ones.
-    pub(super) fn into_deliveries(self, page: RetainedMessagePage, newest: &RetainedWatermarks) -> (Vec<Delivery>, Option<RetainedScan>) {
+    /// Converts a page into deliveries for this subscription [MQTT-3.3.1-8], and returns the scan for the next page, if
+    /// any. Messages that were replaced since the SUBACK are omitted, because they would arrive after the newer ones.
+    pub(super) fn into_deliveries(
+        self,
+        page: RetainedMessagePage,
+        newest: &RetainedWatermarks,
+    ) -> (Vec<Delivery>, Option<RetainedScan>) {
         let qos = self.qos;
         let ids = SubscriptionIds::from(self.subscription_id.as_slice());
         let is_current = |topic: &str| self.mark.is_some_and(|mark| !newest.has_newer_than(topic, mark.index.0));
@@ -128,15 +137,15 @@ impl RetainedScan {
     }
 }
 
-/// The queries of one connection. One page at a time is read.
+/// The retained scans of one connection, which are read one page at a time.
 #[derive(Debug, Default)]
 pub(super) struct RetainedScanQueue {
     waiting: LazyQueue<RetainedScan>,
-    /// The query whose page is being read or delivered, and then the one for its next page.
+    /// The scan whose page is being read or delivered. Once the page is read, it holds the continuation.
     current: Option<Box<RetainedScan>>,
 }
 
-/// The inbox of a session whose client has gone.
+/// Identifies the inbox of a persistent session whose client has disconnected.
 pub(super) struct OfflineSession<'a> {
     pub client_id: &'a str,
     pub shard: GroupId,
@@ -151,8 +160,8 @@ impl RetainedScanQueue {
         self.waiting.push_back(query);
     }
 
-    /// Keeps only the newest query for each filter and shard. A client that subscribes again and again faster than it reads would
-    /// otherwise add queries without limit.
+    /// Keeps only the newest scan for each filter and shard. Otherwise a client that resubscribes faster than it reads
+    /// could grow the queue without limit.
     fn drop_repeated(&mut self) {
         let mut seen = BTreeSet::new();
         let mut kept = VecDeque::new();
@@ -161,17 +170,17 @@ impl RetainedScanQueue {
                 kept.push_front(query);
             }
         }
-        // As many can be added as are left, before this runs again.
+        // Double the capacity, so that the cost of this function is amortized over as many pushes as there are scans.
         kept.reserve(kept.len());
         self.waiting = kept.into();
     }
 
-    /// Whether [`Self::next`] has a page to read now.
+    /// Returns whether [`Self::next`] would return a scan.
     pub(super) fn has_next(&self) -> bool {
         self.current.is_none() && !self.waiting.is_empty()
     }
 
-    /// The next page to read.
+    /// Starts the next scan. Returns `None` if there is none, or if a page is in progress.
     pub(super) fn next(&mut self) -> Option<RetainedScan> {
         if self.current.is_some() {
             return None;
@@ -181,7 +190,7 @@ impl RetainedScanQueue {
         Some(query)
     }
 
-    /// A page has been read, and `rest` is the query for the one after it. Nothing more is read until
+    /// Stores `rest`, the continuation of the scan whose page has been read. Nothing more is read until
     /// [`Self::on_page_delivered`].
     pub(super) fn on_page_read(&mut self, rest: Option<RetainedScan>) {
         let Some(current) = self.current.as_mut().filter(|current| !current.is_finished()) else { return };
@@ -191,14 +200,14 @@ impl RetainedScanQueue {
         }
     }
 
-    /// The page has been delivered, or could not be read: its query continues before the others.
+    /// Ends the current page, which was delivered or failed. An unfinished scan goes back to the front of the queue.
     pub(super) fn on_page_delivered(&mut self) {
         if let Some(rest) = self.current.take().filter(|current| !current.is_finished()) {
             self.waiting.push_front(*rest);
         }
     }
 
-    /// The client has unsubscribed.
+    /// Cancels the scans for filters that the client has unsubscribed from.
     pub(super) fn cancel(&mut self, filters: &[ByteString]) {
         let filters: HashSet<&str> = filters.iter().map(|filter| &**filter).collect();
         self.waiting.retain(|query| !filters.contains(&*query.filter));
@@ -207,12 +216,12 @@ impl RetainedScanQueue {
         }
     }
 
-    /// Whether the client has unsubscribed while the current page was read.
+    /// Returns whether the current scan was cancelled while its page was being read.
     pub(super) fn is_current_cancelled(&self) -> bool {
         self.current.as_ref().is_some_and(|current| current.is_finished())
     }
 
-    /// Reads everything that is left, after the connection has ended, and puts what is above QoS 0 into the session's
+    /// Finishes all scans after the connection has closed, and stores their QoS 1 and 2 messages in the session's
     /// inbox.
     pub(super) async fn finish_offline(self, cluster: &Cluster, session: OfflineSession<'_>) {
         let queries = self.current.map(|query| *query).into_iter().chain(self.waiting);
@@ -222,7 +231,7 @@ impl RetainedScanQueue {
             let page = match query.read_page(cluster).await {
                 Ok(page) => page,
                 Err(error) => {
-                    tracing::debug!(%error, shard = query.shard.0, "retained messages cannot be read now");
+                    tracing::debug!(%error, shard = query.shard.0, "failed to read retained messages, retrying");
                     queries.push_front(query);
                     continue;
                 }
@@ -230,7 +239,7 @@ impl RetainedScanQueue {
             let mark = query.mark;
             let (deliveries, rest) = query.into_deliveries(page, cluster.retained_watermarks());
             for delivery in deliveries.iter().filter(|delivery| delivery.qos > QoS::AtMostOnce) {
-                // Nobody waits for the answer any more.
+                // The command is already submitted, and its response is not needed.
                 drop(cluster.enqueue_for(session.shard, session.client_id, session.incarnation, delivery, mark));
             }
             if let Some(rest) = rest {

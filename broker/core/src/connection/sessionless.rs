@@ -4,11 +4,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use rollcall_access::{Refusal, PeerCertificate, AccessRequest};
+use rollcall_access::{AccessRequest, PeerCertificate, Refusal};
 use rollcall_cluster::NotReadyReason;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet};
-use rollcall_proto::session::{SessionAction, Session};
+use rollcall_proto::session::{Session, SessionAction};
 use rollcall_proto::topic;
 use rollcall_util::clock::boottime;
 use tokio::time::timeout;
@@ -31,15 +31,17 @@ pub enum AdmissionError {
     Refused(#[from] Refusal),
 }
 
-/// A client that has passed the same checks as a CONNECT. It claims no session, so it takes none over and causes no events.
+/// A client that has passed the same checks as a CONNECT. It claims no session, so it causes no takeover and no events.
 pub struct SessionlessClient {
     client_id: ByteString,
     authorization: ClientAuthorization,
 }
 
 impl SessionlessClient {
+    /// Authenticates and authorizes a client as if it had sent `connect` to the listener.
+    ///
     /// # Errors
-    /// [`AdmissionError`]
+    /// Returns an error if the node is not ready, a rate limit is exceeded or the client is refused.
     pub async fn admit(
         listener: &ListenerContext,
         connect: Connect,
@@ -50,17 +52,19 @@ impl SessionlessClient {
         if !listener.quotas.try_admit_connection(boottime()) {
             return Err(AdmissionError::RateLimited);
         }
-        // The session only validates the CONNECT by the listener's rules.
+        // This session is used only to validate the CONNECT against the listener's rules.
         let mut session = Session::new(listener.session_config.clone(), boottime());
         session.handle_packet(Packet::Connect(Box::new(connect)), boottime());
         let mut actions = std::iter::from_fn(|| session.poll_action());
-        let claim = actions.find_map(|action| if let SessionAction::Claim(request) = action { Some(request) } else { None });
+        let claim =
+            actions.find_map(|action| if let SessionAction::Claim(request) = action { Some(request) } else { None });
         let mut request = claim.ok_or(AdmissionError::InvalidClientId)?;
         if listener.access.is_secret_username(request.username.as_deref()) {
             session.set_username(None);
         }
         // Without a route lease, this node may not know a user that was just added.
-        let lease = timeout(listener.cluster.config().claim_timeout, listener.cluster.leases().wait_for_route_lease()).await;
+        let lease =
+            timeout(listener.cluster.config().claim_timeout, listener.cluster.leases().wait_for_route_lease()).await;
         lease.map_err(|_| AdmissionError::NoLease)?;
         let proof = listener.access.authenticate(&request, certificate.as_deref(), None, source).await?;
         let mut authorization = ClientAuthorization::new(certificate, None);
@@ -79,8 +83,10 @@ impl SessionlessClient {
         &self.client_id
     }
 
+    /// Returns whether the client may publish the message.
+    ///
     /// # Errors
-    /// [`Refusal::Busy`] if the authorizer cannot decide now.
+    /// Returns an error if the external authorizer is unavailable.
     pub async fn may_publish(&mut self, message: &Message) -> Result<bool, Refusal> {
         if topic::is_reserved(&message.topic) || !self.authorization.may_publish(message) {
             return Ok(false);

@@ -1,7 +1,8 @@
-//! SUBSCRIBE and UNSUBSCRIBE: asked of the roster, and answered once every node knows of the change.
+//! Handling of SUBSCRIBE and UNSUBSCRIBE. Both are committed to the roster, and acknowledged once every node has
+//! applied them.
 
 use bytestring::ByteString;
-use rollcall_cluster::{SubscribeOutcome, SubscriptionLimits, ClusterError};
+use rollcall_cluster::{ClusterError, SubscribeOutcome, SubscriptionLimits};
 use rollcall_proto::packet::{PacketId, QoS, SubscribeOptions};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::schema::roster::{Subscription, SubscriptionOptions};
@@ -23,10 +24,12 @@ impl Connection {
         self.subscribe_allowed(request, allowed);
     }
 
-    /// `allowed`: for each filter, whether the client may have it.
+    /// Submits the authorized filters of a SUBSCRIBE to the roster. `allowed` has one entry per filter.
     pub(super) fn subscribe_allowed(&mut self, request: SubscribeRequest, allowed: Vec<bool>) {
         if !allowed.contains(&true) {
-            return self.session.acknowledge_subscribe(request.packet_id, &vec![ReasonCode::NotAuthorized; allowed.len()]);
+            return self
+                .session
+                .acknowledge_subscribe(request.packet_id, &vec![ReasonCode::NotAuthorized; allowed.len()]);
         }
         let subscriptions = request
             .filters
@@ -39,7 +42,8 @@ impl Connection {
         let client_id = self.session.client_id().clone();
         let epoch = self.epoch;
         let limits = self.listener.subscription_limits;
-        let mut pending = Box::new(PendingSubscribe { request, allowed, started_at: Instant::now(), retained_queries: Vec::new() });
+        let mut pending =
+            Box::new(PendingSubscribe { request, allowed, started_at: Instant::now(), retained_queries: Vec::new() });
         self.requests.push(async move {
             let result = cluster.subscribe(&client_id, epoch, subscriptions, limits).await;
             if let Ok(SubscribeOutcome::Accepted { existed, .. }) = &result {
@@ -49,6 +53,7 @@ impl Connection {
         });
     }
 
+    /// Sends the SUBACK, and starts the retained scans and the event and `$SYS` subscriptions.
     pub(super) fn on_subscribed(&mut self, pending: PendingSubscribe, result: Result<SubscribeOutcome, ClusterError>) {
         let PendingSubscribe { request, allowed, started_at, retained_queries } = pending;
         self.listener.meters.subscribe_seconds.record(started_at.elapsed());
@@ -63,7 +68,7 @@ impl Connection {
                 return self.session.acknowledge_subscribe(packet_id, &refuse_all(ReasonCode::QuotaExceeded));
             }
             Err(error) => {
-                tracing::debug!(%error, peername = %self.peername, "a subscription was refused");
+                tracing::debug!(%error, peername = %self.peername, "failed to subscribe");
                 return self.session.acknowledge_subscribe(packet_id, &refuse_all(ReasonCode::UnspecifiedError));
             }
         };
@@ -83,7 +88,7 @@ impl Connection {
             }
         }
         self.session.acknowledge_subscribe(packet_id, &reasons);
-        // Where the client has lost a right meanwhile, it was judged without these subscriptions.
+        // If a permission was revoked during the request, that reauthorization did not see these subscriptions.
         if self
             .allowed_filters(&filters)
             .iter()
@@ -94,7 +99,7 @@ impl Connection {
         }
     }
 
-    /// For each filter, whether the client may subscribe to it.
+    /// Returns for each filter whether the policies allow the client to subscribe to it.
     fn allowed_filters(&self, filters: &[(ByteString, SubscribeOptions)]) -> Vec<bool> {
         filters.iter().map(|(filter, options)| self.authorization.may_subscribe(filter, options.qos)).collect()
     }
@@ -132,11 +137,12 @@ impl Connection {
     }
 }
 
-/// The subscriptions to messages that were made, each with whether there was one to the same filter before.
+/// Returns the accepted subscriptions, except those to events, each with whether it already existed.
 fn new_subscriptions(pending: &PendingSubscribe, existed: &[bool]) -> Vec<(NewSubscription, bool)> {
     let SubscribeRequest { filters, subscription_id, .. } = &pending.request;
     let accepted = filters.iter().zip(&pending.allowed).filter(|(_, allowed)| **allowed).map(|(filter, _)| filter);
-    accepted.zip(existed)
+    accepted
+        .zip(existed)
         .filter(|((filter, _), _)| !is_events_filter(filter))
         .map(|((filter, options), existed)| {
             let subscription =
@@ -163,7 +169,12 @@ fn granted_reason_code(granted: QoS) -> ReasonCode {
     }
 }
 
-pub(super) fn to_roster_subscription(filter: &str, options: SubscribeOptions, subscription_id: Option<u32>) -> Subscription {
+/// Converts a subscription to its form in the roster.
+pub(super) fn to_roster_subscription(
+    filter: &str,
+    options: SubscribeOptions,
+    subscription_id: Option<u32>,
+) -> Subscription {
     Subscription {
         filter: filter.to_owned(),
         options: Some(SubscriptionOptions {

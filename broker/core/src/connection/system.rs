@@ -1,5 +1,7 @@
-//! Subscriptions below `$SYS`. They are routed like any other, for what bridges publish there. The node's own messages come
-//! from a cursor.
+//! A connection's subscriptions to `$SYS`.
+//!
+//! They are routed like any other subscription, because bridges publish there. The node's own `$SYS` messages come from
+//! a [`SystemCursor`] instead.
 
 use rollcall_proto::ids::Seq;
 use rollcall_proto::packet::{RetainHandling, SubscribeOptions};
@@ -7,10 +9,11 @@ use rollcall_proto::topic::TopicFilter;
 
 use super::Connection;
 use super::events::EventCursor;
-use crate::system_topics::cursor::{SystemSubscription, SystemCursor};
+use crate::system_topics::cursor::{SystemCursor, SystemSubscription};
 
 impl Connection {
-    /// Does nothing for a filter that matches no system topic. `since` is the last event before the subscription.
+    /// Adds a subscription to the `$SYS` cursor, if the filter can match a system topic. `since` is the newest event at
+    /// the time of the subscription.
     pub(super) fn subscribe_system_topics(
         &mut self,
         filter: &str,
@@ -26,12 +29,19 @@ impl Connection {
         let Ok(TopicFilter { filter: topics, .. }) = TopicFilter::parse(filter) else { return };
         if system.overlaps_stats(topics) || system.overlaps_client_events(topics) {
             let new = || SystemCursor::new(system.clone(), cluster.clone(), self.session.client_id().clone());
-            let cursor = EventCursor::get_or_insert(&mut self.events, cluster.events()).system_cursor_or_insert_with(new);
-            cursor.subscribe(SystemSubscription { filter: filter.into(), topics: topics.into(), options, subscription_id, since });
+            let cursor =
+                EventCursor::get_or_insert(&mut self.events, cluster.events()).system_cursor_or_insert_with(new);
+            cursor.subscribe(SystemSubscription {
+                filter: filter.into(),
+                topics: topics.into(),
+                options,
+                subscription_id,
+                since,
+            });
         }
     }
 
-    /// The subscriptions of a resumed session continue with the next message.
+    /// Restores the `$SYS` subscriptions of a resumed session. They continue with the next message.
     pub(super) fn resume_system_topics(&mut self) {
         let roster = self.listener.cluster.roster();
         let Some(session) = roster.session(self.session.client_id()) else { return };

@@ -1,23 +1,27 @@
-//! A connection's traffic of one turn. The counters that all connections share are touched once a turn, not once a
+//! Per-connection traffic counts. They are added to the node's shared counters once per turn instead of once per
 //! packet.
 
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-use rollcall_telemetry::traffic::{ConnectionCounters, ConnectionTraffic, TRAFFIC_RECEIVED, TRAFFIC_SENT, TrafficCounters};
+use rollcall_telemetry::traffic::{
+    ConnectionCounters, ConnectionTraffic, TRAFFIC_RECEIVED, TRAFFIC_SENT, TrafficCounters,
+};
 
+/// The traffic of one connection since its counts were last flushed.
 #[derive(Default)]
 pub(super) struct UncountedTraffic {
     pub received: DirectionCounts,
     pub sent: DirectionCounts,
 }
 
+/// The traffic counts for one direction.
 #[derive(Default)]
 pub(super) struct DirectionCounts {
     pub bytes: u64,
     pub packets: u32,
-    /// By QoS.
+    /// The number of messages, indexed by QoS.
     messages: [u32; 3],
-    /// Bytes, by QoS.
+    /// The payload bytes, indexed by QoS.
     payload_bytes: [u32; 3],
 }
 

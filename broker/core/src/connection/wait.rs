@@ -1,4 +1,4 @@
-//! Waits until there is something to do for a connection.
+//! Waits for the next event on a connection, polling all its wake sources fairly.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -10,14 +10,15 @@ use tokio::time::{Instant, Sleep};
 
 use super::{Connection, TIMER_UNSET, WakeReason};
 
-/// What [`Connection::wait_for_wakeup`] polls in turn.
+/// The number of wake sources that [`Connection::wait_for_wakeup`] polls in round-robin order.
 const WAKE_SOURCE_COUNT: u8 = 6;
 
 impl Connection {
+    /// Waits until the connection has work to do, and returns what it is.
     pub(super) async fn wait_for_wakeup(&mut self, mut timer: Pin<&mut Sleep>) -> WakeReason {
         let reading = self.may_read();
         if reading && self.framed.has_undecoded() {
-            // Lets the other tasks of this thread run.
+            // Yield, so that a client that floods cannot starve the other tasks on this thread.
             tokio::task::yield_now().await;
             return WakeReason::UndecodedInput;
         }
@@ -30,7 +31,7 @@ impl Connection {
             let inbox = self.inbox.as_ref().filter(|_| is_caught_up && self.session.available_window() > 0);
             let events = self.events.as_mut().filter(|events| is_caught_up && events.is_active());
             let has_rare_source = self.publishing.is_waiting() || inbox.is_some() || events.is_some();
-            // Boxed: most connections wait for none of it, and need no memory for it.
+            // Boxed, so that the majority of connections, which wait for none of these, reserve no memory for them.
             has_rare_source.then(|| {
                 let publishing = self.publishing.ready(&self.listener.cluster);
                 let inbox = OptionFuture::from(inbox.map(|inbox| inbox.changed()));
@@ -44,7 +45,7 @@ impl Connection {
                 })
             })
         };
-        // Begins after the source that was ready last, so that none can keep the others from being handled.
+        // Start after the source that was ready last, so that no source can starve the others.
         poll_fn(|cx| {
             let first = self.next_wake_source;
             loop {
@@ -53,7 +54,10 @@ impl Connection {
                     1 => self.mailbox.poll_changed(cx).map(|()| WakeReason::Mailbox),
                     2 => self.requests.poll_next(cx).map(|response| WakeReason::Response(Box::new(response))),
                     3 => rare_sources.as_mut().map_or(Poll::Pending, |rare_sources| rare_sources.as_mut().poll(cx)),
-                    4 => self.unacknowledged.poll_acknowledge(&mut self.session, cx).map(|()| WakeReason::PublishesAcknowledged),
+                    4 => self
+                        .unacknowledged
+                        .poll_acknowledge(&mut self.session, cx)
+                        .map(|()| WakeReason::PublishesAcknowledged),
                     5 if self.timer_deadline != TIMER_UNSET => timer.as_mut().poll(cx).map(|()| WakeReason::Timer),
                     _ => Poll::Pending,
                 };
@@ -66,7 +70,8 @@ impl Connection {
         .await
     }
 
-    /// Sets the timer to the next moment at which something is due. One that fires too early is set again.
+    /// Arms the timer for the earliest deadline. It is only ever moved earlier: a timer that fires too early is armed
+    /// again.
     pub(super) fn set_timer(&mut self, timer: Pin<&mut Sleep>) {
         let deadlines = [self.session.poll_timeout(), self.authorization.expires_at()];
         let deadline = deadlines.into_iter().flatten().min().unwrap_or(TIMER_UNSET);

@@ -1,5 +1,4 @@
-//! Everything that a client of a listener sends before MQTT: the PROXY header of a load balancer, the TLS and the
-//! WebSocket handshake.
+//! The handshakes that precede MQTT on a new connection: the PROXY header of a load balancer, then TLS, then WebSocket.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,7 +6,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_access::{AccessDirectory, CertificateVerdict, RejectedCertificate, PeerCertificate};
+use rollcall_access::{AccessDirectory, CertificateVerdict, PeerCertificate, RejectedCertificate};
 use rollcall_config::{ListenerSection, ListenerType, ProxyProtocol};
 use rollcall_proto::time::BootTime;
 use rollcall_util::addresses::AddressMatcher;
@@ -18,32 +17,32 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::listener::transport::peeked::PeekedStream;
 use crate::listener::transport::proxy_protocol::ProxyHeaderError;
-use crate::listener::transport::tls::{TlsIdentity, TlsError, TlsStream};
+use crate::listener::transport::tls::{TlsError, TlsIdentity, TlsStream};
 use crate::listener::transport::{LayeredStream, Transport, proxy_protocol, tls, websocket};
 
-/// How a listener shakes hands with its clients.
+/// Performs the PROXY, TLS and WebSocket handshakes that a listener is configured for.
 pub struct ListenerHandshake {
     proxy_protocol: ProxyProtocol,
     trusted_proxies: Vec<AddressMatcher>,
     tls: Option<(TlsAcceptor, Arc<TlsIdentity>)>,
-    /// The path of the listener's WebSockets.
+    /// The URL path for WebSocket upgrades, if this is a WebSocket listener.
     websocket_path: Option<String>,
     max_packet_bytes: usize,
     timeout: Duration,
     directory: Arc<AccessDirectory>,
 }
 
-/// What is known of a client from its TLS handshake.
+/// The verified client certificate and the host name (SNI) from a TLS handshake.
 #[derive(Default)]
 struct TlsClientInfo {
     certificate: Option<Arc<PeerCertificate>>,
     host: Option<Box<str>>,
 }
 
-/// What a client wants.
+/// A connection that has completed its handshakes, by the protocol that the client speaks next.
 pub enum HandshakeOutcome {
     Mqtt(AcceptedConnection),
-    /// To publish over HTTP.
+    /// The client publishes over HTTP.
     Http(AcceptedConnection<Box<dyn LayeredStream>>),
 }
 
@@ -52,20 +51,21 @@ enum NegotiatedTransport {
     Http(Box<dyn LayeredStream>),
 }
 
-/// A client that can send its CONNECT, or its first request.
+/// A connection that has completed its handshakes. Its CONNECT, or first HTTP request, is still unread.
 pub struct AcceptedConnection<T = Transport> {
     pub transport: T,
-    /// The client's own address, as far as it is known.
+    /// The client's address, taken from the PROXY header if there was one.
     pub peername: SocketAddr,
     pub sockname: SocketAddr,
-    /// The time of the handshake counts as time that the CONNECT has taken.
+    /// When the socket was accepted. The handshakes count towards the CONNECT timeout.
     pub accepted_at: BootTime,
-    /// The client's certificate, if it has shown a good one.
+    /// The client's certificate, if it presented a valid one.
     pub certificate: Option<Arc<PeerCertificate>>,
-    /// The host name that it has connected to. Only known with TLS.
+    /// The host name that the client requested in the TLS handshake (SNI).
     pub host: Option<Box<str>>,
 }
 
+/// Why a connection failed before it reached MQTT.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
     #[error("{0}")]
@@ -85,20 +85,28 @@ pub enum HandshakeError {
 }
 
 impl ListenerHandshake {
+    /// Creates the handshake for a listener, and loads its TLS files if it is encrypted.
+    ///
     /// # Errors
-    /// [`TlsError`] when a certificate cannot be used.
-    pub fn new(listener: &ListenerSection, timeout: Duration, directory: &Arc<AccessDirectory>) -> Result<Self, TlsError> {
+    /// Returns an error if a certificate or key cannot be loaded.
+    pub fn new(
+        listener: &ListenerSection,
+        timeout: Duration,
+        directory: &Arc<AccessDirectory>,
+    ) -> Result<Self, TlsError> {
         let files = &listener.tls;
         let kind = listener.r#type;
         let tls = match (&files.cert, &files.key) {
-            (Some(cert), Some(key)) if kind.is_encrypted() => Some(tls::listener_acceptor(files, cert, key, directory)?),
-            // The configuration was checked: they are there where they are needed.
+            (Some(cert), Some(key)) if kind.is_encrypted() => {
+                Some(tls::listener_acceptor(files, cert, key, directory)?)
+            }
+            // Configuration validation guarantees that an encrypted listener has both files.
             (_, _) => None,
         };
         Ok(Self::from_parts(tls, listener, timeout, directory.clone()))
     }
 
-    /// For the same listener with a changed configuration. The certificate stays.
+    /// Returns the handshake for the same listener with a changed configuration. The TLS settings are kept.
     pub fn reconfigure(&self, listener: &ListenerSection, timeout: Duration) -> Self {
         Self::from_parts(self.tls.clone(), listener, timeout, self.directory.clone())
     }
@@ -121,15 +129,16 @@ impl ListenerHandshake {
         }
     }
 
-    /// The listener's certificate, which can be reloaded.
+    /// Returns the listener's reloadable TLS identity, if it is encrypted.
     pub fn identity(&self) -> Option<&Arc<TlsIdentity>> {
         self.tls.as_ref().map(|(_, identity)| identity)
     }
 
-    /// With `accepts_http`, a WebSocket listener also accepts connections that begin with a POST.
+    /// Performs the handshakes on an accepted socket. With `accepts_http`, a WebSocket listener also accepts
+    /// connections that start with a POST.
     ///
     /// # Errors
-    /// [`HandshakeError`]: the socket is closed.
+    /// Returns an error, and closes the socket, if a handshake fails or times out.
     pub async fn run(
         &self,
         stream: TcpStream,
@@ -146,17 +155,28 @@ impl ListenerHandshake {
             let established = AcceptedConnection { transport, peername, sockname, accepted_at, certificate, host };
             return Ok(HandshakeOutcome::Mqtt(established));
         }
-        // Boxed: otherwise the task of a plain connection would reserve memory for handshakes as long as it lives.
+        // Boxed, so that a plain TCP connection does not reserve memory for handshakes that it never runs.
         let handshake =
             tokio::time::timeout(self.timeout, Box::pin(self.negotiate(stream, peername, accepts_http))).await;
-        let (negotiated, peername, TlsClientInfo { certificate, host }) = handshake.unwrap_or(Err(HandshakeError::TimedOut))?;
+        let (negotiated, peername, TlsClientInfo { certificate, host }) =
+            handshake.unwrap_or(Err(HandshakeError::TimedOut))?;
         Ok(match negotiated {
-            NegotiatedTransport::Mqtt(transport) => {
-                HandshakeOutcome::Mqtt(AcceptedConnection { transport, peername, sockname, accepted_at, certificate, host })
-            }
-            NegotiatedTransport::Http(transport) => {
-                HandshakeOutcome::Http(AcceptedConnection { transport, peername, sockname, accepted_at, certificate, host })
-            }
+            NegotiatedTransport::Mqtt(transport) => HandshakeOutcome::Mqtt(AcceptedConnection {
+                transport,
+                peername,
+                sockname,
+                accepted_at,
+                certificate,
+                host,
+            }),
+            NegotiatedTransport::Http(transport) => HandshakeOutcome::Http(AcceptedConnection {
+                transport,
+                peername,
+                sockname,
+                accepted_at,
+                certificate,
+                host,
+            }),
         })
     }
 
@@ -190,7 +210,12 @@ impl ListenerHandshake {
         Ok((negotiated, peername, client))
     }
 
-    async fn open_websocket<S>(&self, stream: S, path: &str, accepts_http: bool) -> Result<NegotiatedTransport, HandshakeError>
+    async fn open_websocket<S>(
+        &self,
+        stream: S,
+        path: &str,
+        accepts_http: bool,
+    ) -> Result<NegotiatedTransport, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + AsFd + Send + Unpin + 'static,
     {
@@ -198,7 +223,7 @@ impl ListenerHandshake {
             let accepted = websocket::accept(stream, path, self.max_packet_bytes).await;
             return Ok(NegotiatedTransport::Mqtt(Transport::layered(accepted.map_err(HandshakeError::WebSocket)?)));
         }
-        // A WebSocket begins with a GET, and publishing with a POST.
+        // A WebSocket upgrade starts with GET, and an HTTP publish with POST.
         let (first, stream) = PeekedStream::new(stream).await?;
         if first == b'P' {
             return Ok(NegotiatedTransport::Http(Box::new(stream)));
@@ -207,7 +232,8 @@ impl ListenerHandshake {
         Ok(NegotiatedTransport::Mqtt(Transport::layered(accepted.map_err(HandshakeError::WebSocket)?)))
     }
 
-    /// A certificate that is shown for the first time is registered before anything else is read from the client.
+    /// Performs the TLS handshake. A client certificate that is seen for the first time is registered before anything
+    /// else is read.
     async fn accept_tls(
         &self,
         acceptor: &TlsAcceptor,
@@ -220,7 +246,7 @@ impl ListenerHandshake {
             (Err(_), Some(CertificateVerdict::Rejected(rejected))) => {
                 return Err(HandshakeError::Certificate(Box::new(rejected), peername));
             }
-            // This includes clients that show a certificate and do not have its key.
+            // This includes clients that present a certificate without having its private key.
             (Err(error), _) => return Err(HandshakeError::Tls(error)),
             (Ok(encrypted), None) => return Ok((encrypted, TlsClientInfo { certificate: None, host })),
             (Ok(encrypted), Some(verdict)) => (encrypted, verdict),

@@ -1,4 +1,4 @@
-//! Listening sockets.
+//! Binds listening sockets, and finds the address at which other hosts can reach them.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -6,20 +6,22 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 
-/// Connections that the system holds until they are accepted.
+/// The number of connections that the kernel queues until they are accepted.
 const LISTEN_BACKLOG: u32 = 4_096;
 
+/// Binds a listening socket with `SO_REUSEADDR`.
+///
 /// # Errors
-/// When the address cannot be bound.
+/// Returns an error if the address cannot be bound.
 pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     listen(socket, address)
 }
 
-/// Binds an IPv6 address and leaves its port free for IPv4.
+/// Binds a listening socket for IPv6 only, which leaves the port free for IPv4.
 ///
 /// # Errors
-/// When the address cannot be bound.
+/// Returns an error if the address cannot be bound.
 pub fn bind_ipv6_only(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = TcpSocket::new_v6()?;
     SockRef::from(&socket).set_only_v6(true)?;
@@ -32,8 +34,8 @@ fn listen(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(LISTEN_BACKLOG)
 }
 
-/// The address under which others can connect to `bind`. If that is a wildcard, it is the one that this machine would
-/// send from.
+/// Returns the address at which other hosts can reach a socket bound to `bind`. A wildcard IP is replaced by this
+/// machine's default source address.
 pub fn reachable_address(bind: SocketAddr) -> SocketAddr {
     if !bind.ip().is_unspecified() {
         return bind;

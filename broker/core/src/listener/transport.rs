@@ -1,7 +1,8 @@
-//! The transport of a connection: a plain socket, or one with layers on it (TLS, WebSocket).
+//! The byte stream of a connection: a plain TCP socket, or TLS or WebSocket on top of one.
 //!
-//! A plain socket is read and written when the kernel reports it as ready, without a buffer in between. Layers cannot
-//! report that: they are read and written whenever the task is woken, and the result is kept for the next call.
+//! A plain socket is read and written directly when the kernel reports readiness. Layered streams have no readiness
+//! API, so they are read and written when the task is polled, and the result is kept for the next `try_read` or
+//! `try_write`.
 
 pub mod peeked;
 pub mod proxy_protocol;
@@ -18,37 +19,39 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// TLS, WebSocket, or one on the other. The descriptor is that of the socket below them.
+/// A TLS or WebSocket stream, or WebSocket over TLS. Its file descriptor is that of the underlying socket.
 pub trait LayeredStream: AsyncRead + AsyncWrite + AsFd + Send + Unpin {
-    /// Whether the client has ended the stream in the way its layer has for that.
+    /// Returns whether the client ended the stream with this layer's closing handshake.
     fn is_closed_gracefully(&self) -> bool {
         false
     }
 }
 
+/// A client's byte stream, with the same readiness-based interface for plain and layered connections.
 pub enum Transport {
     Tcp(TcpStream),
     Layered(Box<LayeredTransport>),
 }
 
+/// Adapts a [`LayeredStream`] to the readiness-based interface of [`Transport`].
 pub struct LayeredTransport {
     stream: Box<dyn LayeredStream>,
-    /// Read and not yet asked for.
+    /// Bytes that [`Transport::poll_ready`] has read and [`Transport::try_read`] has not returned yet.
     read_ahead: BytesMut,
     is_eof: bool,
-    /// Bytes that were written by [`Transport::poll_ready`], and that [`Transport::try_write`] has not reported yet.
+    /// Bytes that [`Transport::poll_ready`] has written and [`Transport::try_write`] has not reported yet.
     unreported_bytes: usize,
     needs_flush: bool,
 }
 
-/// What a connection can go on with.
+/// The direction in which a transport has become ready, or has failed.
 #[derive(Debug)]
 pub enum TransportReady {
     Readable(io::Result<()>),
     Writable(io::Result<()>),
 }
 
-/// Bytes that are read from layers at once.
+/// The size of one read from a layered stream.
 const READ_CHUNK_BYTES: usize = 4 << 10;
 
 /// Frees the memory of an empty buffer.
@@ -61,25 +64,38 @@ pub fn free_if_empty(buffer: &mut BytesMut) {
 impl Transport {
     pub fn layered(stream: impl LayeredStream + 'static) -> Self {
         let stream = Box::new(stream);
-        let layered = LayeredTransport { stream, read_ahead: BytesMut::new(), is_eof: false, unreported_bytes: 0, needs_flush: false };
+        let layered = LayeredTransport {
+            stream,
+            read_ahead: BytesMut::new(),
+            is_eof: false,
+            unreported_bytes: 0,
+            needs_flush: false,
+        };
         Transport::Layered(Box::new(layered))
     }
 
-    /// Ready when there is something to read, if `reading`, or when some of the `unsent` bytes can be written. Until
-    /// these are written, more may only be added at their end.
+    /// Polls for input, if `reading` is set, and for the ability to write some of `unsent`.
+    ///
+    /// A layered transport may already write part of `unsent` here. So until [`Self::try_write`] has reported those
+    /// bytes, the caller may only append to them.
     pub fn poll_ready(&mut self, cx: &mut Context<'_>, reading: bool, unsent: &[u8]) -> Poll<TransportReady> {
         match self {
             Transport::Tcp(stream) => {
                 if reading && let Poll::Ready(ready) = stream.poll_read_ready(cx) {
                     return Poll::Ready(TransportReady::Readable(ready));
                 }
-                if unsent.is_empty() { Poll::Pending } else { stream.poll_write_ready(cx).map(TransportReady::Writable) }
+                if unsent.is_empty() {
+                    Poll::Pending
+                } else {
+                    stream.poll_write_ready(cx).map(TransportReady::Writable)
+                }
             }
             Transport::Layered(layered) => layered.poll(cx, reading, unsent),
         }
     }
 
-    /// Whether [`Self::poll_ready`] has to be called although nothing is to be read or written.
+    /// Returns whether the transport has buffered output, so that [`Self::poll_ready`] must be called even with nothing
+    /// to read or write.
     pub fn needs_flush(&self) -> bool {
         match self {
             Transport::Tcp(_) => false,
@@ -87,8 +103,8 @@ impl Transport {
         }
     }
 
-    /// Whether there is more to read, or the stream has ended. This asks the kernel, as the runtime may not know of it
-    /// yet.
+    /// Returns whether there is input to read, or the stream has ended. It polls the kernel directly, because the
+    /// runtime may not have seen the readiness event yet.
     pub fn has_unread(&self) -> bool {
         let socket = match self {
             Transport::Tcp(stream) => stream.as_fd(),
@@ -99,16 +115,16 @@ impl Transport {
         poll(&mut poll_fds, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
-    /// Reads about `most` bytes, as far as they are there.
+    /// Reads about `max_bytes` at most into `buffer`, without blocking. Returns 0 at the end of the stream.
     ///
     /// # Errors
-    /// `WouldBlock` when nothing is there; anything else ends the stream.
+    /// Returns `WouldBlock` if no input is available. Any other error ends the stream.
     pub fn try_read(&mut self, buffer: &mut BytesMut, max_bytes: usize) -> io::Result<usize> {
         match self {
             Transport::Tcp(stream) => {
                 buffer.reserve(max_bytes);
-                // Unlike `try_read`, this knows that nothing is left when a read did not fill its buffer, and saves the
-                // next read. It needs no waker, as the task calls `poll_ready` before it sleeps.
+                // Unlike `try_read`, `read_buf` clears the readiness after a short read, which saves a system call. No
+                // waker is needed, because the task calls `poll_ready` before it sleeps.
                 let mut cx = Context::from_waker(Waker::noop());
                 match pin!(stream.read_buf(buffer)).poll(&mut cx) {
                     Poll::Ready(read) => read,
@@ -119,8 +135,10 @@ impl Transport {
         }
     }
 
+    /// Writes as many bytes as possible without blocking, and returns their number.
+    ///
     /// # Errors
-    /// `WouldBlock` when no more is taken now; anything else ends the stream.
+    /// Returns `WouldBlock` if nothing can be written now. Any other error ends the stream.
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Transport::Tcp(stream) => stream.try_write(bytes),
@@ -135,10 +153,10 @@ impl Transport {
         }
     }
 
-    /// Writes the last bytes and closes.
+    /// Writes `last` and shuts the stream down.
     ///
     /// # Errors
-    /// The client has gone.
+    /// Returns an error if the client has disconnected.
     pub async fn close(&mut self, last: &[u8]) -> io::Result<()> {
         match self {
             Transport::Tcp(stream) => {
@@ -197,12 +215,13 @@ impl LayeredTransport {
         } else {
             buffer.extend_from_slice(&std::mem::take(&mut self.read_ahead));
         }
-        // This needs no waker, as the task calls `poll_ready` before it sleeps.
+        // No waker is needed, because the task calls `poll_ready` before it sleeps.
         let mut cx = Context::from_waker(Waker::noop());
         while count < max_bytes && !self.is_eof {
             buffer.reserve(READ_CHUNK_BYTES.min(max_bytes - count));
             match pin!(self.stream.read_buf(buffer)).poll(&mut cx) {
-                // The bytes before an error are handled first, and a layer need not report it twice.
+                // Treat an error as the end of the stream: the bytes before it must be returned first, and the layer
+                // may not report it again.
                 Poll::Ready(Ok(0) | Err(_)) => self.is_eof = true,
                 Poll::Ready(Ok(more)) => count += more,
                 Poll::Pending => break,
@@ -217,7 +236,7 @@ impl LayeredTransport {
             self.unreported_bytes -= count;
             return Ok(count);
         }
-        // This needs no waker, as the task calls `poll_ready` before it sleeps.
+        // No waker is needed, because the task calls `poll_ready` before it sleeps.
         let mut cx = Context::from_waker(Waker::noop());
         let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write(&mut cx, bytes) else {
             return Err(io::ErrorKind::WouldBlock.into());

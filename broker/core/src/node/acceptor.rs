@@ -1,4 +1,5 @@
-//! Accepts the clients of an MQTT listener, shakes hands with them, and then starts their connections.
+//! The accept loop of an MQTT listener. It spawns one task per connection, which runs the handshakes and then serves
+//! the client.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,36 +7,36 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rollcall_cluster::{HandshakePermit, HandshakeLimiter};
+use rollcall_cluster::{HandshakeLimiter, HandshakePermit};
 use rollcall_telemetry::table;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use crate::connection::{Connection, ListenerContext, NewConnection};
-use crate::listener::handshake::{HandshakeOutcome, ListenerHandshake, HandshakeError};
+use crate::listener::handshake::{HandshakeError, HandshakeOutcome, ListenerHandshake};
 
-/// Pause after a failed accept: file descriptors may have run out.
+/// The delay after a failed accept, which usually means that file descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// What a listener's next client gets. Replaced as a whole when the configuration changes.
+/// The settings that apply to a listener's new connections. They are replaced as a whole on a configuration reload.
 pub struct ListenerSettings {
-    /// Most open sockets of the listener.
+    /// The maximum number of open sockets on the listener.
     pub max_connections: usize,
     pub handshake: ListenerHandshake,
     pub context: Arc<ListenerContext>,
 }
 
-/// One bound listener.
+/// Accepts connections on one bound listener.
 pub struct ListenerAcceptor {
     pub name: String,
     pub listener: TcpListener,
     pub settings: Arc<ArcSwap<ListenerSettings>>,
-    /// The next connection's number, for all listeners of the node.
+    /// The counter for connection numbers, shared by all listeners of the node.
     pub next_connection_number: Arc<AtomicU64>,
 }
 
 impl ListenerAcceptor {
-    /// Accepts until told to stop.
+    /// Accepts connections until `stop` becomes `true`.
     pub async fn run(self, mut stop: watch::Receiver<bool>) {
         let sockets =
             Arc::new(SocketCounter { open: AtomicUsize::new(0), gauge: table::LIVE_CONNECTIONS.gauge(&[&self.name]) });
@@ -47,7 +48,7 @@ impl ListenerAcceptor {
                 accepted = self.listener.accept() => match accepted {
                     Ok(accepted) => accepted,
                     Err(error) => {
-                        tracing::warn!(%error, listener = self.name, "cannot accept; a limit of the system may be reached");
+                        tracing::warn!(%error, listener = self.name, "failed to accept connection; a system limit may be reached");
                         tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                         continue;
                     }
@@ -60,15 +61,25 @@ impl ListenerAcceptor {
                 refused.increment(1);
                 continue;
             }
-            // At most half of all sockets, so that silent ones from one address leave room for others.
-            let Some(handshake_permit) = handshake_limiter.try_acquire(peername.ip(), (settings.max_connections / 2).max(1)) else {
+            // One address may use at most half of the sockets for connections without a session, so that it cannot lock
+            // others out.
+            let Some(handshake_permit) =
+                handshake_limiter.try_acquire(peername.ip(), (settings.max_connections / 2).max(1))
+            else {
                 refused.increment(1);
                 continue;
             };
             let connection_number = self.next_connection_number.fetch_add(1, Ordering::Relaxed);
             let socket = OpenSocketGuard::new(&sockets);
-            // Boxed, so that a connection that lasts keeps no memory for its handshake.
-            let handshake = Box::pin(run_handshake(settings, connection_number, stream, peername, handshake_permit, refused.clone()));
+            // Boxed, so that a long-lived connection keeps no memory for its handshake.
+            let handshake = Box::pin(run_handshake(
+                settings,
+                connection_number,
+                stream,
+                peername,
+                handshake_permit,
+                refused.clone(),
+            ));
             tokio::spawn(async move {
                 if let Some(new) = handshake.await {
                     Connection::serve(new).await;
@@ -85,7 +96,7 @@ struct SocketCounter {
     gauge: metrics::Gauge,
 }
 
-/// Counts as one until it is dropped.
+/// Counts one socket as open until it is dropped.
 struct OpenSocketGuard(Arc<SocketCounter>);
 
 impl OpenSocketGuard {
@@ -103,7 +114,7 @@ impl Drop for OpenSocketGuard {
     }
 }
 
-/// `None` if the handshake has failed, or the client wanted to publish over HTTP and has done so.
+/// Runs the handshakes and returns the MQTT connection. Returns `None` if they failed, or after serving an HTTP client.
 async fn run_handshake(
     settings: Arc<ListenerSettings>,
     connection_number: u64,
@@ -115,18 +126,29 @@ async fn run_handshake(
     let http_handler = settings.context.dialect.as_ref().and_then(|dialect| dialect.http_handler());
     match settings.handshake.run(stream, peername, http_handler.is_some()).await {
         Ok(HandshakeOutcome::Http(established)) => {
-            http_handler?.serve(NewConnection { listener: settings.context.clone(), connection_number, established, handshake_permit }).await;
+            http_handler?
+                .serve(NewConnection {
+                    listener: settings.context.clone(),
+                    connection_number,
+                    established,
+                    handshake_permit,
+                })
+                .await;
             None
         }
-        Ok(HandshakeOutcome::Mqtt(established)) => {
-            Some(Box::new(NewConnection { listener: settings.context.clone(), connection_number, established, handshake_permit }))
-        }
+        Ok(HandshakeOutcome::Mqtt(established)) => Some(Box::new(NewConnection {
+            listener: settings.context.clone(),
+            connection_number,
+            established,
+            handshake_permit,
+        })),
         Err(error) => {
-            tracing::debug!(%error, %peername, "a socket did not come as far as MQTT");
+            tracing::debug!(%error, %peername, "handshake failed");
             refused.increment(1);
             if let HandshakeError::Certificate(rejected, from) = error {
-                // Boxed, as it is rare, and thousands of clients may connect at once.
-                Box::pin(settings.context.refusals.report_certificate(&settings.context.cluster, from, &rejected)).await;
+                // Boxed, because this is rare and thousands of handshakes may run concurrently.
+                Box::pin(settings.context.refusals.report_certificate(&settings.context.cluster, from, &rejected))
+                    .await;
             }
             None
         }
@@ -134,6 +156,6 @@ async fn run_handshake(
 }
 
 async fn wait_for_stop(stop: &mut watch::Receiver<bool>) {
-    // An error means that the node has gone.
+    // An error means that the node was dropped, which also stops the listener.
     let _ = stop.wait_for(|stop| *stop).await;
 }

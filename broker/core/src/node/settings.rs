@@ -84,7 +84,7 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
     }
 }
 
-/// The configuration was checked: all three files are there, or none.
+/// Returns the TLS settings for connections between nodes. Validation guarantees that all three files are set, or none.
 fn node_tls(tls: &config::ClusterTlsSection) -> Option<NodeTlsConfig> {
     let ca = tls.ca.clone()?;
     let cert = tls.cert.clone()?;
@@ -92,7 +92,8 @@ fn node_tls(tls: &config::ClusterTlsSection) -> Option<NodeTlsConfig> {
     Some(NodeTlsConfig { ca, cert, key, reload_interval: tls.reload_interval })
 }
 
-/// `node.advertise_mqtt`, or else the address of the listener `tcp`, or of the first one.
+/// Returns the MQTT address to advertise: `node.advertise_mqtt`, or else that of the listener `tcp` or the first
+/// listener.
 fn mqtt_address(config: &Config) -> String {
     if let Some(address) = &config.node.advertise_mqtt {
         return address.clone();
@@ -145,7 +146,7 @@ pub(super) fn session_config(config: &Config, listener: &ListenerSection) -> Ses
     }
 }
 
-/// 128 random bits, so that no two client ids are the same.
+/// Generates a client id from 128 random bits, which makes it unique in practice.
 fn assign_client_id() -> ByteString {
     ByteString::from(format!("auto-{:032x}", rand::random::<u128>()))
 }

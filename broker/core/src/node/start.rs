@@ -1,5 +1,6 @@
-//! Starts a node in two steps: it joins the cluster, and then accepts connections. Plug-ins are created in between,
-//! because they need the cluster and the router.
+//! Node startup in two steps: join the cluster, then accept connections.
+//!
+//! Plug-ins are created between the steps, because they need the cluster and the router.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,7 +11,7 @@ use std::sync::atomic::AtomicU64;
 use arc_swap::ArcSwap;
 use rollcall_access::files::{self, AccessFileError, AccessFileWatcher};
 use rollcall_access::refusal_events::RefusalReporter;
-use rollcall_access::{AuthenticationBackends, AccessDirectory, AuthenticationSetupError, quota};
+use rollcall_access::{AccessDirectory, AuthenticationBackends, AuthenticationSetupError, quota};
 use rollcall_cluster::Cluster;
 use rollcall_config::{self as config, Config, ListenerSection};
 use rollcall_telemetry::activity::ActivityHistory;
@@ -29,6 +30,7 @@ use crate::plugin::Plugins;
 use crate::router::Router;
 use crate::system_topics::SystemTopics;
 
+/// Why a node could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeStartError {
     #[error(
@@ -45,7 +47,7 @@ pub enum NodeStartError {
     Cluster(#[from] rollcall_cluster::ClusterStartError),
 }
 
-/// A node that has bound its listeners and opened its disk, but accepts no connections yet.
+/// A node that has bound its listeners and opened its data directory, but does not accept connections yet.
 pub struct JoinedNode<'a> {
     pub cluster: Cluster,
     pub router: Arc<Router>,
@@ -69,14 +71,19 @@ impl<'a> JoinedNode<'a> {
     /// Binds the listeners and joins the cluster. Files and ports are checked before anything is written to disk.
     ///
     /// # Errors
-    /// [`NodeStartError`], for example if a port is taken or the disk cannot be used.
+    /// Returns an error if, for example, a port is in use or the data directory is unusable.
     pub async fn join(config: &'a Config, directory: Arc<AccessDirectory>) -> Result<Self, NodeStartError> {
         let authenticators = AuthenticationBackends::new(&config.access)?;
         let watchers = AccessFileWatcher::for_configured_files(config, &directory)?;
         let listeners = bind_listeners(config, &directory)?;
         let meters = Arc::new(BrokerMeters::new());
         let drain_config = Arc::new(ArcSwap::from_pointee(config.drain.clone()));
-        let router = Router::new(meters.clone(), drain_config.clone(), directory.clone(), ActivityHistory::new(config.http.history_retention));
+        let router = Router::new(
+            meters.clone(),
+            drain_config.clone(),
+            directory.clone(),
+            ActivityHistory::new(config.http.history_retention),
+        );
         let cluster = Cluster::start(cluster_config(config), router.clone()).await?;
         router.attach(cluster.clone());
         directory.attach(cluster.clone());
@@ -89,13 +96,32 @@ impl<'a> JoinedNode<'a> {
         supervisor.spawn("removed access files", files::withdraw_unconfigured(directory.clone(), cluster.clone()));
         supervisor.spawn("token keys", authenticators.clone().refresh_keys_periodically());
         let system_topics = SystemTopics::start(config, cluster.clone());
-        Ok(JoinedNode { cluster, router, system_topics, config, directory, authenticators, meters, drain_config, listeners })
+        Ok(JoinedNode {
+            cluster,
+            router,
+            system_topics,
+            config,
+            directory,
+            authenticators,
+            meters,
+            drain_config,
+            listeners,
+        })
     }
 
-    /// Starts to accept connections. They wait until the node is ready.
+    /// Starts accepting connections. Their CONNECTs wait until the node is ready.
     pub fn listen(self, plugins: Plugins) -> BrokerNode {
-        let JoinedNode { cluster, router, system_topics, config, directory, authenticators, meters, drain_config, listeners } =
-            self;
+        let JoinedNode {
+            cluster,
+            router,
+            system_topics,
+            config,
+            directory,
+            authenticators,
+            meters,
+            drain_config,
+            listeners,
+        } = self;
         let (stop_accepting, stop) = watch::channel(false);
         let mut node = BrokerNode {
             system_topics,
@@ -111,30 +137,37 @@ impl<'a> JoinedNode<'a> {
             drain_config,
             plugins,
         };
-        // Random, as the roster may still have connections of an earlier run of this node, and no number may be used
-        // twice.
+        // Start at a random number, because the roster may still list connections from an earlier run of this node, and
+        // their numbers must not be reused.
         let next_connection_number = Arc::new(AtomicU64::new(rand::random::<u64>() >> 1));
         let quotas = quota::SharedQuotas::default().with_quota(&config.node.rate_limits(), boottime());
         for BoundListener { name, config: listener, handshake, socket } in listeners {
             tracing::info!(listener = name, bind = %listener.bind, "listening");
             if let Some(identity) = handshake.identity() {
-                let reloading = identity.clone().reload_periodically(format!("listeners.{name}.tls"), listener.tls.reload_interval);
+                let reloading =
+                    identity.clone().reload_periodically(format!("listeners.{name}.tls"), listener.tls.reload_interval);
                 node.cluster.supervisor().spawn("listener certificate", reloading);
             }
-            let settings = Arc::new(ArcSwap::from_pointee(node.listener_settings(handshake, config, name, listener, &quotas)));
+            let settings =
+                Arc::new(ArcSwap::from_pointee(node.listener_settings(handshake, config, name, listener, &quotas)));
             node.listeners.insert(name.to_owned(), settings.clone());
             node.addresses.insert(name.to_owned(), socket.local_addr().unwrap_or(listener.bind));
-            let acceptor = ListenerAcceptor { name: name.to_owned(), listener: socket, settings, next_connection_number: next_connection_number.clone() };
+            let acceptor = ListenerAcceptor {
+                name: name.to_owned(),
+                listener: socket,
+                settings,
+                next_connection_number: next_connection_number.clone(),
+            };
             node.cluster.supervisor().spawn("listener", acceptor.run(stop.clone()));
         }
         node
     }
 }
 
-/// Loads every file and template that [`JoinedNode::join`] loads, without binding a port or opening the disk.
+/// Loads every file and template that [`JoinedNode::join`] loads, without binding a port or opening the data directory.
 ///
 /// # Errors
-/// What would keep a new node from starting.
+/// Returns the error with which the node would fail to start.
 pub fn check_files(config: &Config) -> Result<(), NodeStartError> {
     let directory = Arc::new(AccessDirectory::new(config, None));
     AuthenticationBackends::new(&config.access)?;

@@ -1,4 +1,4 @@
-//! Messages in a row on one topic travel together.
+//! Batching of consecutive messages on the same topic.
 
 use std::sync::Arc;
 
@@ -9,32 +9,32 @@ use rollcall_proto::message::Message;
 
 use super::topic_routes::TopicRoutes;
 
-/// Messages on one topic that were routed and not handed over yet. They are matched once, and each subscriber and each
-/// link is woken once for all of them: wake-ups, and memory that two cores write in turn, cost more than everything
-/// else that is done for a message.
+/// Consecutive messages on one topic that have been routed but not yet passed to their subscribers.
 ///
-/// A batch lasts no longer than one turn of a connection, or one frame of a link.
+/// They are matched once, and each subscriber and link is woken once for all of them. Wakeups and cache lines that move
+/// between cores are the largest costs of a message. A batch lasts for at most one turn of a connection, or one frame
+/// of a link.
 #[derive(Default)]
 pub struct PublishBatch {
     pub(super) routes: Option<Arc<TopicRoutes>>,
-    /// For the subscribers of this node.
+    /// The messages for the local subscribers.
     pub(super) messages: Vec<Arc<Message>>,
     pub(super) links: BatchLinks,
 }
 
 impl PublishBatch {
-    /// Whether messages on the topic go another way than those in the batch.
+    /// Returns whether the batch holds messages for another topic, or for an older generation of the routes.
     pub(super) fn needs_flush_before(&self, topic: &str, generation: u64) -> bool {
         self.routes.as_ref().is_some_and(|routes| !routes.is_for(topic, generation))
     }
 }
 
-/// The links that the messages of a batch were put into.
+/// The links that hold messages of a batch and must be flushed with it.
 #[derive(Default)]
 pub(super) struct BatchLinks(Vec<(NodeId, Arc<NodeLink>)>);
 
 impl BatchLinks {
-    /// `None` while the node is not up.
+    /// Returns the link to `node` and remembers it for the flush. Returns `None` if the node is not up.
     pub(super) fn link_to(&mut self, cluster: &Cluster, node: NodeId) -> Option<Arc<NodeLink>> {
         if let Some((_, link)) = self.0.iter().find(|(known, _)| *known == node) {
             return Some(link.clone());

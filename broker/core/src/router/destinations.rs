@@ -1,26 +1,27 @@
-//! Where one publish goes besides this node's own subscribers.
+//! The destinations of one publish, other than the local subscribers of ordinary subscriptions.
 
 use std::sync::Arc;
 
-use rollcall_cluster::forward::{NodeLink, LinkMessage};
+use rollcall_cluster::forward::{LinkMessage, NodeLink};
 use rollcall_proto::ids::GroupId;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::schema::node::ShareRecipient;
-use rollcall_proto::schema::shard::{ShardTargets, InboxTarget};
+use rollcall_proto::schema::shard::{InboxTarget, ShardTargets};
 use rollcall_state::targets;
 
 use crate::router::mailbox::Mailbox;
 
-/// How one client gets a message.
+/// The path by which a message reaches one client.
 pub(super) enum ClientDestination {
-    /// It is connected to this node.
+    /// The client is connected to this node.
     Mailbox(Arc<Mailbox>, Delivery),
-    /// It is connected to another node.
+    /// The client is connected to another node.
     Link(Arc<NodeLink>, ShareRecipient),
-    /// It reads the message from its inbox, in this shard.
+    /// The client reads the message from its inbox in this shard.
     Inbox(GroupId, InboxTarget),
 }
 
+/// The links, inboxes and shared subscription members to which one publish is sent.
 #[derive(Default)]
 pub(super) struct PublishDestinations {
     pub links: Vec<(Arc<NodeLink>, LinkMessage)>,
@@ -34,7 +35,7 @@ impl PublishDestinations {
         self.links.is_empty() && self.inboxes.is_empty() && self.mailboxes.is_empty()
     }
 
-    /// The message is sent once to each node, and stored once in each shard.
+    /// Adds a destination, merging it with others so that the message is sent once per node and stored once per shard.
     pub(super) fn add(&mut self, destination: ClientDestination, message: &Arc<Message>) {
         match destination {
             ClientDestination::Mailbox(mailbox, delivery) => self.mailboxes.push((mailbox, delivery)),
@@ -43,7 +44,11 @@ impl PublishDestinations {
                 match self.links.iter_mut().find(|(known, parcel)| Arc::ptr_eq(known, &link) && has_room(parcel)) {
                     Some((_, parcel)) => parcel.recipients.push(addressee),
                     None => {
-                        let parcel = LinkMessage { message: message.clone(), recipients_only: true, recipients: vec![addressee] };
+                        let parcel = LinkMessage {
+                            message: message.clone(),
+                            recipients_only: true,
+                            recipients: vec![addressee],
+                        };
                         self.links.push((link, parcel));
                     }
                 }

@@ -1,4 +1,4 @@
-//! Messages that the program itself publishes, also to one client alone, whatever it is subscribed to.
+//! Publishing from inside the broker, and direct messages to one session regardless of its subscriptions.
 
 use std::sync::Arc;
 
@@ -13,14 +13,14 @@ use rollcall_state::routes::ShareMember;
 
 use super::destinations::PublishDestinations;
 use super::shared::DeliveryCandidate;
-use super::{PublishBatch, Backpressure, Qos2Receipt, RoutedPublish, Router};
+use super::{Backpressure, PublishBatch, Qos2Receipt, RoutedPublish, Router};
 
 impl Router {
-    /// Publishes a message as a client does, and waits until it can be routed. With a `client_id` it is for that
-    /// session alone, and the result is `None` if there is no such session.
+    /// Publishes a message as a client would, and waits out any backpressure. With a `client_id`, only that session
+    /// gets the message, and the result is `None` if it does not exist.
     ///
     /// # Errors
-    /// [`ClusterError`] when a retained message was not taken.
+    /// Returns an error if a disk is almost full, or a retained message could not be stored.
     pub async fn publish(
         &self,
         client_id: Option<&str>,
@@ -29,17 +29,17 @@ impl Router {
         self.publish_with(client_id, message, None).await
     }
 
-    /// Publishes messages in their order, and returns when a client would get the last PUBACK or PUBREC.
+    /// Publishes messages in order, and returns when a client would have received the last PUBACK or PUBREC.
     ///
     /// # Errors
-    /// [`ClusterError`] when one of them was not taken.
+    /// Returns an error if one of the messages could not be stored.
     pub async fn publish_all(&self, messages: Vec<(Message, Option<Qos2Receipt>)>) -> Result<(), ClusterError> {
         let mut all = Vec::with_capacity(messages.len());
         for (message, receipt) in messages {
             let message = Arc::new(message);
             let mut routed = self.publish_with(None, &message, receipt).await?.unwrap_or_default();
             if message.retain {
-                // It holds back the next one on its topic.
+                // Wait now, because its ordering permit blocks the next retained message on the same topic.
                 routed.wait_for_confirmation().await?;
             }
             all.push(routed);
@@ -91,7 +91,7 @@ impl Router {
         }
     }
 
-    /// Sends a message to one mailbox of this node or another, at QoS 0 and only if there is room.
+    /// Sends a message at QoS 0 to one connection on any node. It is dropped if the link or the mailbox is full.
     pub fn try_send_to_connection(&self, node: NodeId, connection: u64, message: &Arc<Message>) {
         let Some(cluster) = self.cluster.get() else { return };
         if node == cluster.node_id() {
@@ -104,22 +104,29 @@ impl Router {
         }
     }
 
-    /// As [`Router::route`], to one session, on whichever node it is; `None` if there is no such session. If its client
-    /// is offline and the message does not go into its inbox, nobody gets it.
+    /// Routes a message to one session on any node. Returns `None` if the session does not exist. If the client is
+    /// offline and the message does not go into an inbox, it is dropped.
     ///
     /// # Errors
-    /// [`Backpressure`] when the publisher has to wait.
-    pub fn route_to_session(&self, client_id: &str, message: &Arc<Message>) -> Result<Option<RoutedPublish>, Backpressure> {
+    /// Returns the [`Backpressure`] that the publisher must wait for before retrying.
+    pub fn route_to_session(
+        &self,
+        client_id: &str,
+        message: &Arc<Message>,
+    ) -> Result<Option<RoutedPublish>, Backpressure> {
         let Some(cluster) = self.cluster.get() else { return Ok(None) };
-        let Some((message, destinations)) = self.resolve_recipient(cluster, client_id, message)? else { return Ok(None) };
+        let Some((message, destinations)) = self.resolve_recipient(cluster, client_id, message)? else {
+            return Ok(None);
+        };
         let matched = !destinations.is_empty();
         Ok(Some(RoutedPublish::new(matched, self.dispatch(cluster, &message, destinations, None)?)))
     }
 
-    /// As [`Router::route`], to one session alone. What was published before comes first.
+    /// Routes a client's direct message to one session, after flushing the messages that the client published before
+    /// it.
     ///
     /// # Errors
-    /// [`Backpressure`] when the publisher has to wait.
+    /// Returns the [`Backpressure`] that the publisher must wait for before retrying.
     pub fn route_to_session_in_order(
         &self,
         batch: &mut PublishBatch,
@@ -135,8 +142,8 @@ impl Router {
         Ok(RoutedPublish::new(matched, self.dispatch(cluster, &message, destinations, receipt)?))
     }
 
-    /// Returns the message with its [`Recipient`], and where it goes. `None` if there is no such session. The cluster's own
-    /// sessions do not count: a sink only gets what its filters match.
+    /// Returns a copy of the message with its [`Recipient`] set, and its destination, or `None` if the session does not
+    /// exist. Internal sessions are excluded, because a sink gets only what its filters match.
     fn resolve_recipient(
         &self,
         cluster: &Cluster,
@@ -151,7 +158,8 @@ impl Router {
         let Some(session) = roster.session(client_id).filter(|session| !session.is_internal()) else {
             return Ok(None);
         };
-        let member = ShareMember { owner: session.owner, durable: session.durable.then_some(session.incarnation), options };
+        let member =
+            ShareMember { owner: session.owner, durable: session.durable.then_some(session.incarnation), options };
         let recipient = Recipient { username: session.peer.username().unwrap_or_default().to_owned() };
         drop(roster);
         let message = &Arc::new(Message { recipient: Some(Box::new(recipient)), ..Message::clone(message) });

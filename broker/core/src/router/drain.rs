@@ -1,4 +1,4 @@
-//! Sends clients to other nodes, at a limited rate.
+//! Rate-limited redirection of clients to other nodes, for drains and rebalancing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use crate::router::mailbox::{CloseRequest, Mailbox};
 
 const STEPS_PER_SECOND: u32 = 20;
 
-/// Disconnects `rate` clients per second, or all at once if it is 0. Each is told the next address, as long as there
-/// are any.
+/// Disconnects `rate` clients per second, or all immediately if `rate` is 0. Each gets the next of `addresses` as its
+/// server reference, until these run out.
 pub async fn redirect_clients(mailboxes: &[Arc<Mailbox>], mut addresses: impl Iterator<Item = ByteString>, rate: u32) {
     let (clients_per_step, step_interval) = match rate {
-        // With a single step, the interval is never waited for.
+        // The interval is irrelevant here, because the first tick is immediate.
         0 => (mailboxes.len().max(1), Duration::from_secs(1)),
         rate => {
             let clients_per_step = rate.div_ceil(STEPS_PER_SECOND);
@@ -26,7 +26,11 @@ pub async fn redirect_clients(mailboxes: &[Arc<Mailbox>], mut addresses: impl It
     for chunk in mailboxes.chunks(clients_per_step) {
         ticks.tick().await;
         for mailbox in chunk {
-            mailbox.request_close(CloseRequest { reason: DisconnectReason::GoAway, server_reference: addresses.next(), released: false });
+            mailbox.request_close(CloseRequest {
+                reason: DisconnectReason::GoAway,
+                server_reference: addresses.next(),
+                released: false,
+            });
         }
     }
 }

@@ -1,9 +1,11 @@
-//! A session of the cluster's own: it gets messages as a client's does, but no client can have it. It counts towards no limit,
-//! and is not listed among the clients.
+//! Sessions that the broker opens for itself, for example for sinks and message readers.
+//!
+//! They receive messages like a client's session, but no client can claim them, they count towards no limit, and they
+//! are not listed as clients.
 
 use std::sync::Arc;
 
-use rollcall_cluster::{ClaimOutcome, Cluster, InboxReader, SubscribeOutcome, SubscriptionLimits, ClusterError};
+use rollcall_cluster::{ClaimOutcome, Cluster, ClusterError, InboxReader, SubscribeOutcome, SubscriptionLimits};
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::schema::roster::{Claim, Reason, Release, Subscription};
 use rollcall_state::roster::INTERNAL_USERNAME;
@@ -11,14 +13,14 @@ use rollcall_state::roster::INTERNAL_USERNAME;
 use super::Router;
 use super::mailbox::{Mailbox, MailboxLimits};
 
-/// Released when it is dropped.
+/// A session owned by the broker instead of a client. It is released when dropped.
 pub struct InternalSession {
     cluster: Cluster,
     router: Arc<Router>,
     connection: u64,
     pub client_id: String,
     pub epoch: Epoch,
-    /// For live messages, and for the end of the session.
+    /// Receives live messages, and a close request if the session is lost.
     pub mailbox: Arc<Mailbox>,
 }
 
@@ -37,11 +39,11 @@ impl Drop for InternalSession {
 }
 
 impl InternalSession {
-    /// Asks for the session that `claim` describes by its client id, its expiry and its peer. One that is persistent comes with
-    /// its inbox.
+    /// Claims the session described by the client id, expiry and peer address in `claim`. Also returns the inbox of a
+    /// persistent session.
     ///
     /// # Errors
-    /// [`ClusterError`]
+    /// Returns an error if the cluster is unavailable or refuses the claim.
     pub async fn claim(
         cluster: &Cluster,
         router: &Arc<Router>,
@@ -59,7 +61,7 @@ impl InternalSession {
             epoch: Epoch(0),
             mailbox,
         };
-        // No client in the registry can have this name, so nobody else can claim the session.
+        // No registered client can have this name, so no client can take the session over.
         let username = Some(INTERNAL_USERNAME.to_owned());
         let claim = Claim { connection, protocol_level: 5, username, registered: true, ..claim };
         let ClaimOutcome::Granted { epoch, inbox, .. } = cluster.claim(claim).await? else {
@@ -69,10 +71,11 @@ impl InternalSession {
         Ok((session, inbox))
     }
 
-    /// Returns when messages from every node come. For each subscription, whether it was there before.
+    /// Subscribes, and returns once the subscriptions are in effect on every node. The result says for each whether it
+    /// already existed.
     ///
     /// # Errors
-    /// [`ClusterError`]
+    /// Returns an error if the cluster is unavailable.
     pub async fn subscribe(&self, subscriptions: Vec<Subscription>) -> Result<Vec<bool>, ClusterError> {
         match self.cluster.subscribe(&self.client_id, self.epoch, subscriptions, SubscriptionLimits::UNLIMITED).await? {
             SubscribeOutcome::Accepted { existed, .. } => Ok(existed),

@@ -1,4 +1,4 @@
-//! Through its mailbox a connection gets what other tasks have for it: messages for its client, and the request to end.
+//! The mailbox through which other tasks send messages and control requests to a connection.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -17,37 +17,38 @@ use rollcall_proto::schema::roster::Release;
 use rollcall_telemetry::traffic::ConnectionTraffic;
 use tokio::sync::oneshot;
 
-/// Why a connection is told to end.
+/// A request to a connection to close.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CloseRequest {
     pub reason: DisconnectReason,
-    /// For 5.0 clients: where to go instead.
+    /// The address to which an MQTT 5 client is redirected.
     pub server_reference: Option<ByteString>,
-    /// The roster has taken the session away already: there is nothing left to release.
+    /// Whether the roster has already taken the session away, so that the connection must not release it.
     pub released: bool,
 }
 
 impl CloseRequest {
-    /// Whether everything that the client has sent until now is still handled, as it has to go through no fault of its
-    /// own.
+    /// Returns whether the client's pending input is handled before the close. That is the case for a takeover or
+    /// redirect, as long as the connection still owns its session.
     pub fn is_graceful(&self) -> bool {
         !self.released && matches!(self.reason, DisconnectReason::TakenOver | DisconnectReason::GoAway)
     }
 }
 
-/// The connection is to end, or has ended.
+/// The state of a connection that has been asked to close, or has closed.
 #[derive(Debug)]
 struct CloseState {
     request: CloseRequest,
     successors: Successors,
 }
 
-/// The connections that are to have the session next.
+/// The connections that are taking over the session.
 #[derive(Debug)]
 enum Successors {
-    /// They wait until this connection has ended.
+    /// They are waiting for this connection to close.
     Waiting(Vec<oneshot::Sender<Release>>),
-    /// They are told this, as the connection has ended. `None` if it has released the session itself, or never had one.
+    /// This connection has closed, and successors get this release to commit. It is `None` if the connection released
+    /// the session itself, or never had one.
     Notified(Option<Release>),
 }
 
@@ -57,19 +58,19 @@ impl From<CloseRequest> for Box<CloseState> {
     }
 }
 
+/// The capacity of a [`Mailbox`].
 #[derive(Debug, Clone, Copy)]
 pub struct MailboxLimits {
-    /// Messages.
     pub max_messages: usize,
-    /// Bytes of the messages.
     pub max_bytes: usize,
 }
 
 impl MailboxLimits {
-    /// Returns how many messages were dropped.
+    /// Appends a delivery to the queue within these limits. Returns the number of messages dropped.
     fn enqueue(&self, waiting: &mut VecDeque<Delivery>, bytes: &mut usize, delivery: Delivery) -> usize {
         let weight = delivery.message.weight();
-        // An empty mailbox takes any one message: the largest packet weighs a little more than the lowest limit allows.
+        // An empty mailbox accepts any message, because the largest packet weighs slightly more than the lowest allowed
+        // limit.
         let is_full = |waiting: &VecDeque<_>, bytes: usize| {
             (waiting.len() >= self.max_messages || bytes + weight > self.max_bytes) && !waiting.is_empty()
         };
@@ -88,31 +89,33 @@ impl MailboxLimits {
     }
 }
 
+/// The part of a [`Mailbox`] that is behind its lock.
 #[derive(Debug)]
 struct MailboxState {
-    /// `None` once the connection has ended.
+    /// The queued messages, or `None` once the mailbox is closed.
     waiting: Option<VecDeque<Delivery>>,
     bytes: usize,
     close_state: Option<Box<CloseState>>,
 }
 
-/// Bounded: a client that does not read never holds up a publisher.
+/// The queue of messages and control requests for one connection. It drops messages when it is full, so a slow client
+/// never blocks a publisher.
 #[derive(Debug)]
 pub struct Mailbox {
     limits: MailboxLimits,
     state: Mutex<MailboxState>,
-    /// The owner has been woken and has taken nothing yet.
+    /// Set when the connection has been woken and has not checked the mailbox since.
     woken: AtomicBool,
-    /// The registry has changed: the client may have other rights now.
+    /// Set when a registry change may have changed the client's permissions.
     needs_reauthorization: AtomicBool,
-    /// The client does not keep up.
+    /// Set while the client is not keeping up with its messages.
     busy: AtomicBool,
-    /// Somebody has begun to record the client's packets.
+    /// Set when a packet recording of the client has started.
     recording_started: AtomicBool,
-    /// What the connection has counted so far.
+    /// The connection's traffic totals.
     pub traffic: ConnectionTraffic,
     waker: AtomicWaker,
-    /// The certificate that the client has shown.
+    /// The certificate that the client presented.
     certificate: Option<Arc<PeerCertificate>>,
 }
 
@@ -125,28 +128,38 @@ impl Mailbox {
         let recording_started = AtomicBool::new(false);
         let traffic = ConnectionTraffic::default();
         let waker = AtomicWaker::new();
-        Mailbox { limits, state, woken, needs_reauthorization, busy, recording_started, traffic, waker, certificate: None }
+        Mailbox {
+            limits,
+            state,
+            woken,
+            needs_reauthorization,
+            busy,
+            recording_started,
+            traffic,
+            waker,
+            certificate: None,
+        }
     }
 
     pub fn with_certificate(self, certificate: Option<Arc<PeerCertificate>>) -> Self {
         Mailbox { certificate, ..self }
     }
 
-    /// Serial number of the client's certificate.
+    /// Returns the serial number of the client's certificate.
     pub fn certificate_serial(&self) -> Option<&str> {
         self.certificate.as_ref().map(|certificate| &*certificate.sn)
     }
 
-    /// The certificate that the client has shown.
+    /// Returns the certificate that the client presented.
     pub fn certificate(&self) -> Option<&PeerCertificate> {
         self.certificate.as_deref()
     }
 
-    /// Returns how many messages were dropped. A full mailbox drops a new message of QoS 0, and the oldest one for any
-    /// other.
+    /// Queues a message and returns the number of messages dropped. A full mailbox drops a new QoS 0 message, and
+    /// evicts its oldest messages for QoS 1 and 2.
     ///
     /// # Errors
-    /// The delivery itself once the connection has ended.
+    /// Returns the delivery if the mailbox is closed.
     pub fn deliver(&self, delivery: Delivery) -> Result<usize, Delivery> {
         let dropped = {
             let mut state = self.state.lock();
@@ -158,7 +171,7 @@ impl Mailbox {
         Ok(dropped)
     }
 
-    /// As [`Self::deliver`], one after another, but nothing is given back once the connection has ended.
+    /// Queues several messages like [`Self::deliver`], with one lock and one wakeup. A closed mailbox discards them.
     pub fn deliver_all(&self, mut deliveries: impl Iterator<Item = Delivery>) -> usize {
         let Some(first) = deliveries.next() else { return 0 };
         let dropped = {
@@ -175,7 +188,7 @@ impl Mailbox {
         dropped
     }
 
-    /// Drops the waiting messages for which `keep` is false. It is called without the lock.
+    /// Drops the queued messages for which `keep` returns `false`. The lock is not held while `keep` runs.
     pub fn retain(&self, keep: impl Fn(&Delivery) -> bool) {
         let mut taken = VecDeque::new();
         self.take(&mut taken);
@@ -188,13 +201,13 @@ impl Mailbox {
         }
     }
 
-    /// The connection has ended: returns the messages that wait, and takes no more.
+    /// Closes the mailbox and returns the messages that were still queued.
     pub fn close(&self) -> VecDeque<Delivery> {
         self.state.lock().waiting.take().unwrap_or_default()
     }
 
-    /// Another connection is to have the session. This one ends first, and then sends how. It sends nothing if it has
-    /// released the session by then.
+    /// Asks the connection to close for a takeover. Once it has closed, the receiver gets the release to commit with
+    /// the new claim. It gets nothing if the connection has released the session itself.
     pub fn take_over(&self) -> oneshot::Receiver<Release> {
         let (successor, release) = oneshot::channel();
         {
@@ -202,7 +215,7 @@ impl Mailbox {
             let request = CloseRequest { reason: DisconnectReason::TakenOver, server_reference: None, released: false };
             match &mut state.close_state.get_or_insert_with(|| request.into()).successors {
                 Successors::Waiting(successors) => successors.push(successor),
-                // The successor may have gone.
+                // The send cannot fail, because the receiver is still held here.
                 Successors::Notified(Some(release)) => drop(successor.send(release.clone())),
                 Successors::Notified(None) => {}
             }
@@ -211,20 +224,22 @@ impl Mailbox {
         release
     }
 
-    /// The connection has ended: sends the connections that are to have its session next how. Returns whether there is
-    /// any.
+    /// Notifies the connections that are taking over the session that this one has closed. Returns whether any of them
+    /// received `release`.
     pub fn notify_successors(&self, release: Option<Release>) -> bool {
         let notified = Successors::Notified(release.clone());
         let request = CloseRequest { reason: DisconnectReason::TcpClosed, server_reference: None, released: false };
-        let before =
-            std::mem::replace(&mut self.state.lock().close_state.get_or_insert_with(|| request.into()).successors, notified);
+        let before = std::mem::replace(
+            &mut self.state.lock().close_state.get_or_insert_with(|| request.into()).successors,
+            notified,
+        );
         let (Successors::Waiting(successors), Some(release)) = (before, release) else { return false };
-        // Sent to all of them, as any may fail.
+        // Send to all of them, because any of their claims may fail.
         successors.into_iter().filter_map(|successor| successor.send(release.clone()).ok()).count() > 0
     }
 
-    /// Whether the roster has taken the session away from the connection. After a node was out of touch, this is known
-    /// before it may match publishes again.
+    /// Returns whether the roster has taken the session away from the connection. After a partition, this is set before
+    /// the node may route publishes again.
     pub fn is_released(&self) -> bool {
         self.state.lock().close_state.as_ref().is_some_and(|close_state| close_state.request.released)
     }
@@ -236,8 +251,7 @@ impl Mailbox {
         }
     }
 
-    /// Asks the connection to end. The first reason counts, but that the session has been taken away is never
-    /// forgotten.
+    /// Asks the connection to close. The first request determines the reason, but a later one can still set `released`.
     pub fn request_close(&self, request_close: CloseRequest) {
         {
             let mut state = self.state.lock();
@@ -249,24 +263,24 @@ impl Mailbox {
         self.wake();
     }
 
-    /// Has the connection find out anew what its client may do.
+    /// Asks the connection to check its client's permissions again.
     pub fn request_reauthorization(&self) {
         self.needs_reauthorization.store(true, Ordering::Release);
         self.wake();
     }
 
-    /// Whether [`Self::reauthorize`] was called since the last time.
+    /// Returns whether [`Self::request_reauthorization`] was called, and clears the flag.
     pub fn take_reauthorization_request(&self) -> bool {
         self.needs_reauthorization.swap(false, Ordering::AcqRel)
     }
 
-    /// Has the connection look for recordings of its client.
+    /// Notifies the connection that a packet recording of its client has started.
     pub fn notify_recording_started(&self) {
         self.recording_started.store(true, Ordering::Release);
         self.wake();
     }
 
-    /// Whether [`Self::notify_recording_started`] was called since the last time.
+    /// Returns whether [`Self::notify_recording_started`] was called, and clears the flag.
     pub fn take_recording_started(&self) -> bool {
         self.recording_started.load(Ordering::Relaxed) && self.recording_started.swap(false, Ordering::AcqRel)
     }
@@ -277,7 +291,7 @@ impl Mailbox {
         }
     }
 
-    /// Whether a shared subscription should prefer its other members.
+    /// Returns whether the client is not keeping up, so that shared subscriptions should prefer other members.
     pub fn is_busy(&self) -> bool {
         self.busy.load(Ordering::Relaxed)
     }
@@ -288,12 +302,12 @@ impl Mailbox {
         }
     }
 
-    /// Waits until there may be something to take. Only for the connection that owns the mailbox.
+    /// Waits until the mailbox may have a message or request. Only the owning connection may call this.
     pub async fn changed(&self) {
         poll_fn(|cx| self.poll_changed(cx)).await;
     }
 
-    /// As [`Self::changed`].
+    /// The polling form of [`Self::changed`].
     pub fn poll_changed(&self, cx: &Context<'_>) -> Poll<()> {
         if !self.woken.load(Ordering::Acquire) {
             self.waker.register(cx.waker());
@@ -304,14 +318,14 @@ impl Mailbox {
         Poll::Ready(())
     }
 
-    /// Why the connection is to end, if it is. The messages stay.
+    /// Returns the close request, if any, and clears the wakeup flag. Messages stay queued.
     pub fn close_request(&self) -> Option<CloseRequest> {
         self.woken.store(false, Ordering::Release);
         self.state.lock().close_state.as_ref().map(|close_state| close_state.request.clone())
     }
 
-    /// Exchanges the waiting messages for an empty queue, so that both keep their memory. Returns why the connection is
-    /// to end, if it is.
+    /// Takes all queued messages by swapping them with the empty `messages`, so that both queues keep their
+    /// allocations. Also returns the close request, if any.
     pub fn take(&self, messages: &mut VecDeque<Delivery>) -> Option<CloseRequest> {
         self.woken.store(false, Ordering::Release);
         let mut state = self.state.lock();
@@ -387,15 +401,17 @@ mod tests {
         let mut early = mailbox.take_over();
         let gone = mailbox.take_over();
         drop(gone);
-        assert!(mailbox.close_request().is_some_and(|end| end.reason == DisconnectReason::TakenOver && end.is_graceful()));
+        assert!(
+            mailbox.close_request().is_some_and(|end| end.reason == DisconnectReason::TakenOver && end.is_graceful())
+        );
         assert!(early.try_recv().is_err());
         let release = Release { epoch: 7, ..Release::default() };
-        assert!(mailbox.notify_successors(Some(release.clone())), "one of them waits");
+        assert!(mailbox.notify_successors(Some(release.clone())), "one successor is still waiting");
         assert_eq!((early.try_recv(), mailbox.take_over().try_recv()), (Ok(release.clone()), Ok(release.clone())));
-        assert!(!mailbox.notify_successors(None), "the session was given back");
+        assert!(!mailbox.notify_successors(None), "the session was already released");
         assert!(mailbox.take_over().try_recv().is_err());
         let alone = Mailbox::new(MailboxLimits { max_messages: 1, max_bytes: 1 });
-        assert!(!alone.notify_successors(Some(release)), "nobody is to have it");
+        assert!(!alone.notify_successors(Some(release)), "there is no successor");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What the cluster tells this node's connections.
+//! The router's callbacks for the cluster: lost sessions, takeovers, fencing, forwarded messages and wills.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use rollcall_proto::message::Message;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::node::ActivitySample;
 use rollcall_proto::schema::roster::Release;
-use rollcall_state::roster::{RegistryChange, LostConnection, Roster};
+use rollcall_state::roster::{LostConnection, RegistryChange, Roster};
 use tokio::sync::oneshot;
 
 use super::{PublishBatch, Router, shared};
@@ -40,7 +40,7 @@ impl ClusterObserver for Router {
         self.history.samples_after(after, step)
     }
 
-    /// Only one such request is handled at a time. A second one was made before the first could show any effect.
+    /// Ignores the request while an earlier one is in progress, because it was computed before that one had any effect.
     fn send_away(&self, destinations: Vec<(String, u64)>) {
         let Some(router) = self.weak_self.upgrade() else { return };
         if self.is_rebalancing.swap(true, Ordering::AcqRel) {
@@ -49,7 +49,7 @@ impl ClusterObserver for Router {
         let count: u64 = destinations.iter().map(|(_, count)| count).sum();
         let mut mailboxes = self.mailboxes();
         mailboxes.truncate(count as usize);
-        tracing::info!(connections = mailboxes.len(), "sending clients to nodes that have fewer");
+        tracing::info!(connections = mailboxes.len(), "redirecting clients to less loaded nodes");
         let addresses = destinations
             .into_iter()
             .flat_map(|(address, count)| std::iter::repeat_n(ByteString::from(address), count as usize));
@@ -79,7 +79,7 @@ impl ClusterObserver for Router {
                 self.deliver_locally(cluster, &mut batch, &message);
             }
             for addressee in recipients {
-                // What was published before comes first.
+                // Flush first, so that earlier messages are not overtaken.
                 self.flush(&mut batch);
                 let connection = addressee.connection;
                 let delivery = shared::addressed_delivery(message.clone(), addressee);

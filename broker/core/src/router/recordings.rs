@@ -1,5 +1,6 @@
-//! Who records which client's packets on this node. Connections ask for it once, at their CONNECT, and are told when a
-//! recording of their client begins later.
+//! The packet recordings that are running on this node.
+//!
+//! A connection looks up its recordings at CONNECT, and is notified through its mailbox if one starts later.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -8,27 +9,29 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::mpsc;
 
-/// Recordings that may run on a node at once.
+/// The maximum number of concurrent recordings on a node.
 pub const MAX_RECORDINGS: usize = 16;
-/// Packets that wait for whoever reads a recording. Further ones are dropped, and counted.
+/// The maximum number of packets buffered for a recording's reader. Further packets are dropped and counted.
 pub const MAX_BUFFERED_PACKETS: usize = 1_000;
 
+/// The set of running packet recordings.
 #[derive(Debug, Default)]
 pub struct PacketRecordings {
     running: Mutex<Vec<Arc<PacketRecording>>>,
+    /// The length of `running`, so that connections can skip the lock when there are no recordings.
     count: AtomicUsize,
 }
 
-/// One client's packets, for one reader.
+/// The sending side of a recording of one client's packets.
 #[derive(Debug)]
 pub struct PacketRecording {
     client_id: String,
     lines: mpsc::Sender<String>,
-    /// Packets that nobody has been told of yet.
+    /// The number of dropped packets that have not been reported to the reader yet.
     dropped: AtomicU64,
 }
 
-/// The reader's end: when it is dropped, the recording ends.
+/// The receiving side of a recording. Dropping it ends the recording.
 #[derive(Debug)]
 pub struct RecordingReader {
     lines: mpsc::Receiver<String>,
@@ -36,7 +39,7 @@ pub struct RecordingReader {
 }
 
 impl PacketRecordings {
-    /// `None` while there are [`MAX_RECORDINGS`].
+    /// Starts recording a client. Returns `None` if [`MAX_RECORDINGS`] are already running.
     pub fn start(&self, client_id: &str) -> Option<RecordingReader> {
         let mut running = self.running.lock();
         running.retain(|recording| !recording.is_closed());
@@ -44,13 +47,14 @@ impl PacketRecordings {
             return None;
         }
         let (sender, lines) = mpsc::channel(MAX_BUFFERED_PACKETS);
-        let recording = Arc::new(PacketRecording { client_id: client_id.into(), lines: sender, dropped: AtomicU64::new(0) });
+        let recording =
+            Arc::new(PacketRecording { client_id: client_id.into(), lines: sender, dropped: AtomicU64::new(0) });
         running.push(recording.clone());
         self.count.store(running.len(), Ordering::Release);
         Some(RecordingReader { lines, recording })
     }
 
-    /// Those of this client.
+    /// Returns the running recordings of a client.
     pub fn for_client(&self, client_id: &str) -> Arc<[Arc<PacketRecording>]> {
         if self.count.load(Ordering::Acquire) == 0 {
             return Arc::default();
@@ -63,12 +67,13 @@ impl PacketRecordings {
 }
 
 impl PacketRecording {
-    /// Whether nobody reads it any more.
+    /// Returns whether the reader has ended the recording.
     pub fn is_closed(&self) -> bool {
         self.lines.is_closed()
     }
 
-    /// Adds a packet as a line of JSON, and before it how many were dropped since the last one.
+    /// Adds a packet as a line of JSON. If packets were dropped since the last one, a line with their number precedes
+    /// it.
     pub fn add(&self, line: &str) {
         let dropped = self.dropped.swap(0, Ordering::Relaxed);
         let is_reported = dropped == 0 || self.lines.try_send(dropped_notice(dropped)).is_ok();
@@ -84,17 +89,17 @@ fn dropped_notice(dropped: u64) -> String {
 }
 
 impl RecordingReader {
-    /// The next line.
+    /// Waits for the next line of JSON.
     pub async fn next(&mut self) -> Option<String> {
         self.lines.recv().await
     }
 
-    /// Ends the recording. What has come before can still be read.
+    /// Ends the recording. Buffered lines can still be read.
     pub fn close(&mut self) {
         self.lines.close();
     }
 
-    /// What is left at the end, without waiting.
+    /// Returns the next buffered line without waiting, and finally the number of unreported drops, if any.
     pub fn try_next(&mut self) -> Option<String> {
         let dropped = || Some(self.recording.dropped.swap(0, Ordering::Relaxed)).filter(|dropped| *dropped > 0);
         self.lines.try_recv().ok().or_else(|| dropped().map(dropped_notice))
@@ -108,7 +113,7 @@ mod tests {
     #[test]
     fn slow_reader_gets_count_of_dropped_packets() {
         let recordings = PacketRecordings::default();
-        let mut reader = recordings.start("pump-7").expect("there is room");
+        let mut reader = recordings.start("pump-7").expect("recording limit should not be reached");
         assert!(recordings.for_client("pump-8").is_empty());
         let all = recordings.for_client("pump-7");
         let [recording] = &*all else { panic!("{all:?}") };

@@ -1,4 +1,4 @@
-//! Messages that one member of a shared subscription does not get go to another.
+//! Redelivery of shared subscription messages to another member, when the chosen one has disconnected or is overloaded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use tokio::time::timeout;
 use super::destinations::PublishDestinations;
 use super::{Backpressure, RoutedPublish, Router};
 
-/// How long a message may wait until this node can give it to another member.
+/// How long the redelivery of a closed connection's messages may take.
 const REDELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Router {
-    /// The connection that these messages were for has ended. Those of a shared subscription go to another member;
-    /// others, and those of QoS 0, are lost.
+    /// Redelivers a closed connection's QoS 1 and 2 messages of shared subscriptions to other members, in the
+    /// background. All other messages are dropped.
     pub fn redeliver(&self, undelivered: Vec<Delivery>) {
         let shared_messages: Vec<_> = undelivered
             .into_iter()
@@ -27,15 +27,16 @@ impl Router {
         tokio::spawn(async move {
             let count = shared_messages.len();
             if timeout(REDELIVERY_TIMEOUT, router.redeliver_in_order(shared_messages)).await.is_err() {
-                tracing::debug!(count, "messages of members that had left found no other in time");
+                tracing::debug!(count, "timed out redelivering shared subscription messages");
             }
         });
     }
 
-    /// A member of a shared subscription has no room for the message: gives it to another one that keeps up.
+    /// Redelivers a shared subscription message to a member that is not busy, because the queue of the chosen one is
+    /// full.
     ///
     /// # Errors
-    /// The message itself if there is no such member.
+    /// Returns the delivery if no such member can take it.
     pub fn try_redeliver(&self, delivery: Delivery) -> Result<(), Delivery> {
         let Some((cluster, share)) = self.cluster.get().zip(delivery.share.as_ref()) else { return Err(delivery) };
         let routes = self.topic_routes(cluster, &delivery.message.topic);
@@ -52,7 +53,7 @@ impl Router {
         Ok(())
     }
 
-    /// Keeps the order of the messages.
+    /// Redelivers messages one at a time, to keep their order.
     async fn redeliver_in_order(&self, shared_messages: Vec<(Arc<Message>, Arc<str>)>) {
         for (message, share) in shared_messages {
             loop {
@@ -60,7 +61,7 @@ impl Router {
                     Ok(Some(mut routed)) => {
                         self.meters.passed_on.increment(1);
                         if let Err(error) = routed.wait_for_confirmation().await {
-                            tracing::debug!(%error, "a message was not taken for another member");
+                            tracing::debug!(%error, "failed to redeliver shared subscription message");
                         }
                         break;
                     }
@@ -74,8 +75,13 @@ impl Router {
         }
     }
 
-    /// `None` when nobody is left, or the message has expired.
-    fn route_to_group_member(&self, message: &Arc<Message>, share: &str) -> Result<Option<RoutedPublish>, Backpressure> {
+    /// Routes a message to one member of the shared subscription `share`. Returns `None` if no member is left or the
+    /// message has expired.
+    fn route_to_group_member(
+        &self,
+        message: &Arc<Message>,
+        share: &str,
+    ) -> Result<Option<RoutedPublish>, Backpressure> {
         let Some(cluster) = self.cluster.get() else { return Ok(None) };
         if !cluster.leases().may_route() {
             return Err(Backpressure::Lease(cluster.clone()));

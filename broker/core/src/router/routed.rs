@@ -1,4 +1,4 @@
-//! What becomes of a publish: who has still to take it, or why it cannot be routed yet.
+//! The results of routing a publish: the confirmations still to wait for, or the backpressure that prevented routing.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -7,26 +7,28 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use rollcall_cluster::forward::NodeLink;
-use rollcall_cluster::{ShardResponseFuture, Cluster, OrderingPermit, ClusterError};
+use rollcall_cluster::{Cluster, ClusterError, OrderingPermit, ShardResponseFuture};
 use rollcall_proto::ids::GroupId;
 use tokio::time::timeout;
 
-/// How long a retained message that nobody waits for may hold back others on its topic.
+/// How long a retained message whose publisher is not waiting may block later ones on its topic.
 const DETACHED_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A confirmation that a routed publish is waiting for.
 pub(super) enum PendingConfirmation {
-    /// The node at the other end has to confirm the message with this number.
+    /// The node at the other end of the link must confirm the message with this sequence number.
     Link(Arc<NodeLink>, u64),
+    /// A shard must commit the message.
     Shard(ShardResponseFuture),
 }
 
-/// A publish that was routed.
+/// A publish that has been routed, and may still await confirmation from other nodes and shards.
 #[derive(Default)]
 pub struct RoutedPublish {
     /// Whether any subscription matched.
     pub matched: bool,
     confirmations: Vec<PendingConfirmation>,
-    /// Kept until everybody has the retained message.
+    /// Held for a retained message until all destinations have confirmed it.
     ordering_permit: Option<OrderingPermit>,
 }
 
@@ -39,28 +41,32 @@ impl RoutedPublish {
         self.confirmations.is_empty()
     }
 
-    /// Holds back other messages on the topic until everybody has this one.
+    /// Holds a retained message's ordering permit until it is confirmed, which blocks later retained messages on its
+    /// topic.
     pub fn hold_permit(&mut self, ordering_permit: OrderingPermit) {
         self.ordering_permit = Some(ordering_permit);
     }
 
-    /// The publisher does not wait for the message. Later ones on its topic still do, if it is retained.
+    /// Gives up waiting for confirmation. If an ordering permit is held, a background task keeps it until the message
+    /// is confirmed or a timeout expires.
     pub fn detach(mut self) {
         if self.ordering_permit.is_some() && !self.confirmations.is_empty() {
-            tokio::spawn(async move { timeout(DETACHED_CONFIRMATION_TIMEOUT, self.wait_for_confirmation()).await.is_ok() });
+            tokio::spawn(
+                async move { timeout(DETACHED_CONFIRMATION_TIMEOUT, self.wait_for_confirmation()).await.is_ok() },
+            );
         }
     }
 
-    /// Waits until every inbox and every other node has the message, or the node has been silent for too long to be
-    /// waited for. May be dropped and called again.
+    /// Waits until every shard and node has confirmed the message. A node that has been unresponsive for too long is
+    /// not waited for. Cancel safe.
     ///
     /// # Errors
-    /// [`ClusterError`] when a shard does not take it: it must not be acknowledged.
+    /// Returns an error if a shard did not store the message, which must then not be acknowledged as successful.
     pub async fn wait_for_confirmation(&mut self) -> Result<(), ClusterError> {
         poll_fn(|cx| self.poll_confirmed(cx)).await
     }
 
-    /// As [`Self::wait_for_confirmation`].
+    /// The polling form of [`Self::wait_for_confirmation`].
     pub fn poll_confirmed(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClusterError>> {
         while let Some(confirmation) = self.confirmations.last_mut() {
             match confirmation {
@@ -76,19 +82,21 @@ impl RoutedPublish {
     }
 }
 
-/// Why a publish cannot be routed now. Nothing was done with it; it can be tried again after [`Backpressure::wait_until_cleared`].
+/// Why a publish cannot be routed now. It has not been sent anywhere, and can be retried after
+/// [`Backpressure::wait_until_cleared`].
 pub enum Backpressure {
-    /// This node has no route lease: its subscriptions may be outdated.
+    /// This node has no route lease, so its routing table may be outdated.
     Lease(Cluster),
     /// The window of a link is full.
     Link { link: Arc<NodeLink>, may_be_dropped: bool },
     /// The queue of a shard is full.
     Shard(Cluster, GroupId),
-    /// A node that would store the message for a shard has an almost full disk.
+    /// One of the shard's replicas has an almost full disk.
     Disk(Cluster, GroupId),
 }
 
 impl Backpressure {
+    /// Waits until the publish should be retried.
     pub async fn wait_until_cleared(self) {
         match self {
             Backpressure::Lease(cluster) => cluster.leases().wait_for_route_lease().await,

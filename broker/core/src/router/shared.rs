@@ -1,5 +1,7 @@
-//! Shared subscriptions: each message goes to one member [MQTT 5.0 §4.8.2]. Connected members take turns. If none of
-//! them can get it, persistent sessions that are offline do.
+//! Member selection for shared subscriptions, which deliver each message to one member [MQTT 5.0 §4.8.2].
+//!
+//! Connected members are chosen round-robin. If none of them can get the message, it goes to an offline persistent
+//! session.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,28 +19,31 @@ use rollcall_state::routes::{self, ShareMember};
 use super::destinations::ClientDestination;
 use crate::router::mailbox::Mailbox;
 
-/// The members of one shared subscription, as this node sees them.
+/// The members of one shared subscription, resolved to their mailboxes, nodes and inboxes.
 pub(super) struct SharedSubscriptionGroup {
+    /// The whole filter, including `$share/` and the group name.
     share: Arc<str>,
     round_robin: AtomicUsize,
     online: Vec<DeliveryCandidate>,
     offline: Vec<DeliveryCandidate>,
-    /// For a will, all nodes have to choose the same member: it is chosen from these.
+    /// The members as all nodes know them. A will is assigned from these, because every node must choose the same
+    /// member.
     members: routes::ShareGroup,
 }
 
-/// A client that may be given a message.
+/// A session that can be chosen as the recipient of a message.
 pub(super) struct DeliveryCandidate {
     client_id: Arc<str>,
     member: ShareMember,
-    /// The shard of its inbox.
+    /// The shard of the session's inbox.
     shard: GroupId,
     location: ClientLocation,
 }
 
+/// Where a client is connected.
 enum ClientLocation {
     Local(Arc<Mailbox>),
-    /// To another node, by its number there.
+    /// On another node, with its connection number there.
     Remote(NodeId, u64),
     Offline,
 }
@@ -57,28 +62,35 @@ impl DeliveryCandidate {
         member: &ShareMember,
     ) -> Self {
         let location = match member.owner {
-            Some(owner) if owner.node == cluster.node_id() => {
-                connections.get(&owner.connection).map_or(ClientLocation::Offline, |mailbox| ClientLocation::Local(mailbox.clone()))
-            }
+            Some(owner) if owner.node == cluster.node_id() => connections
+                .get(&owner.connection)
+                .map_or(ClientLocation::Offline, |mailbox| ClientLocation::Local(mailbox.clone())),
             Some(owner) => ClientLocation::Remote(owner.node, owner.connection),
             None => ClientLocation::Offline,
         };
-        DeliveryCandidate { client_id: client_id.clone(), member: *member, shard: cluster.shard_of(client_id), location }
+        DeliveryCandidate {
+            client_id: client_id.clone(),
+            member: *member,
+            shard: cluster.shard_of(client_id),
+            location,
+        }
     }
 
-    /// Whether the client does not keep up, as far as this node knows.
+    /// Returns whether the client is not keeping up, as far as this node knows.
     fn is_busy(&self, destination: &ClientDestination, cluster: &Cluster) -> bool {
         let is_slow = match (&self.location, destination) {
             (ClientLocation::Local(mailbox), _) => mailbox.is_busy(),
-            (ClientLocation::Remote(..), ClientDestination::Link(link, addressee)) => link.is_busy(addressee.connection),
+            (ClientLocation::Remote(..), ClientDestination::Link(link, addressee)) => {
+                link.is_busy(addressee.connection)
+            }
             (ClientLocation::Remote(..) | ClientLocation::Offline, _) => false,
         };
         is_slow
             || matches!(destination, ClientDestination::Inbox(shard, _) if cluster.shards().has_backlog(*shard, &self.client_id))
     }
 
-    /// `share` is the shared subscription that the client was chosen from; empty if the message is for this client
-    /// alone.
+    /// Returns the path by which the message reaches this client, or `None` if there is none. `share` is the filter of
+    /// the shared subscription, or empty for a direct message.
     pub(super) fn destination(
         &self,
         share: &str,
@@ -100,7 +112,9 @@ impl DeliveryCandidate {
             ClientLocation::Local(mailbox) => {
                 Some(ClientDestination::Mailbox(mailbox.clone(), addressed_delivery(message.clone(), addressee(0))))
             }
-            ClientLocation::Remote(node, connection) => Some(ClientDestination::Link(link_to(*node)?, addressee(*connection))),
+            ClientLocation::Remote(node, connection) => {
+                Some(ClientDestination::Link(link_to(*node)?, addressee(*connection)))
+            }
             ClientLocation::Offline => None,
         }
     }
@@ -117,11 +131,12 @@ impl SharedSubscriptionGroup {
         share: &Arc<str>,
         members: &routes::ShareGroup,
     ) -> Self {
-        let candidate =
-            |(client_id, member): (&Arc<str>, &ShareMember)| DeliveryCandidate::new(cluster, connections, client_id, member);
+        let candidate = |(client_id, member): (&Arc<str>, &ShareMember)| {
+            DeliveryCandidate::new(cluster, connections, client_id, member)
+        };
         let is_online = |candidate: &DeliveryCandidate| !matches!(candidate.location, ClientLocation::Offline);
         let (online, offline) = members.members().map(candidate).partition(is_online);
-        // Random: if all nodes began at the same member, it would get more than its share.
+        // Start at a random member. If all nodes started at the same one, it would get more than its share.
         let round_robin = AtomicUsize::new(rand::random::<u16>().into());
         SharedSubscriptionGroup { share: share.clone(), round_robin, online, offline, members: members.clone() }
     }
@@ -130,7 +145,7 @@ impl SharedSubscriptionGroup {
         *self.share == *share
     }
 
-    /// Chooses the next member that can get the message, if possible one that keeps up.
+    /// Chooses the next member that can get the message, preferring those that are not busy.
     pub(super) fn choose(&self, message: &Arc<Message>, cluster: &Cluster) -> Option<ClientDestination> {
         let link_to = |node| cluster.links().link_to(node);
         let round_robin = self.round_robin.fetch_add(1, Ordering::Relaxed);
@@ -152,17 +167,19 @@ impl SharedSubscriptionGroup {
         })
     }
 
-    /// Chooses a connected member that keeps up.
+    /// Chooses a connected member that is not busy.
     pub(super) fn choose_idle(&self, message: &Arc<Message>, cluster: &Cluster) -> Option<ClientDestination> {
         let link_to = |node| cluster.links().link_to(node);
-        let destinations =
-            self.online.iter().filter_map(|candidate| Some((candidate, candidate.destination(&self.share, message, &link_to)?)));
+        let destinations = self
+            .online
+            .iter()
+            .filter_map(|candidate| Some((candidate, candidate.destination(&self.share, message, &link_to)?)));
         let mut idle = destinations.filter(|(candidate, destination)| !candidate.is_busy(destination, cluster));
         idle.next().map(|(_, destination)| destination)
     }
 
-    /// What the member that is chosen for a will gets, if it is connected to this node and does not find the will in
-    /// its inbox.
+    /// Returns the delivery of a will, if the member chosen for it is connected to this node and does not get it
+    /// through its inbox.
     pub(super) fn local_will_delivery(&self, message: &Arc<Message>) -> Option<(Arc<Mailbox>, Delivery)> {
         let (client_id, _) = self.members.member_for_will(message)?;
         let member = self.online.iter().find(|candidate| candidate.client_id == *client_id)?;
@@ -173,7 +190,7 @@ impl SharedSubscriptionGroup {
     }
 }
 
-/// What an addressee of another node's parcel gets.
+/// Builds the delivery of a message for one addressed client.
 pub(super) fn addressed_delivery(message: Arc<Message>, addressee: ShareRecipient) -> Delivery {
     let ShareRecipient { shared_filter, qos, retain, subscription_id, .. } = addressee;
     Delivery {

@@ -1,4 +1,4 @@
-//! Where the messages of one topic go, found out once and cached.
+//! The result of matching one topic against all subscriptions, in the form that the router caches.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,34 +9,35 @@ use rollcall_cluster::Cluster;
 use rollcall_proto::ids::NodeId;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
+use rollcall_state::delivery_options::{DeliveryOptions, MatchingSubscriptions};
 use rollcall_state::routes::LocalSubscription;
-use rollcall_state::targets::{TargetCollector, DurableTargets};
-use rollcall_state::delivery_options::{MatchingSubscriptions, DeliveryOptions};
+use rollcall_state::targets::{DurableTargets, TargetCollector};
 
 use super::shared::SharedSubscriptionGroup;
 use crate::router::mailbox::Mailbox;
 
-/// One subscriber on this node, all its matching subscriptions taken together.
+/// A subscriber on this node, with all its subscriptions that match the topic merged.
 #[derive(Debug, Clone)]
 pub(super) struct LocalSubscriber {
     pub mailbox: Arc<Mailbox>,
-    /// Messages above QoS 0 reach it through its inbox.
+    /// Whether the session is persistent, and so gets QoS 1 and 2 messages through its inbox.
     pub durable: bool,
     pub client_id: Arc<str>,
     pub options: DeliveryOptions,
 }
 
-/// Where a topic's messages go.
+/// The subscribers, nodes, inboxes and shared subscriptions that get the messages of one topic.
 #[derive(Debug, Default)]
 pub(super) struct TopicRoutes {
-    /// The generation of the routes that were matched.
+    /// The generation of the routing table that was matched.
     pub generation: u64,
     pub topic: ByteString,
     pub local: Vec<LocalSubscriber>,
-    /// Other nodes with a live subscription.
+    /// The other nodes with a connected subscriber. They get QoS 0 messages.
     pub nodes: Vec<NodeId>,
-    /// Those of them that also need messages above QoS 0, as not all of their subscribers have inboxes.
+    /// The subset of `nodes` with a subscriber that has no inbox. These also get QoS 1 and 2 messages.
     pub live_nodes: Vec<NodeId>,
+    /// The inboxes of the persistent sessions that are subscribed.
     pub durable: DurableTargets,
     pub shared_groups: Vec<SharedSubscriptionGroup>,
 }
@@ -49,7 +50,8 @@ impl TopicRoutes {
         let mut nodes = BTreeSet::new();
         let mut live_nodes = BTreeSet::new();
         let mut shared_groups = Vec::new();
-        // Read before the routes: a change in between makes this match outdated, but never wrong.
+        // Read the generation first. A concurrent change then makes this entry look outdated, instead of making an
+        // outdated entry look current.
         let generation = replica.routes_generation();
         replica.routes().for_each_match(topic, |route| {
             nodes.extend(route.remote.keys().copied());
@@ -60,12 +62,16 @@ impl TopicRoutes {
                     subscribers.add(client_id, local, mailbox.value());
                 }
             }
-            shared_groups
-                .extend(route.shared.iter().map(|(share, group)| SharedSubscriptionGroup::new(cluster, connections, share, group)));
+            shared_groups.extend(
+                route
+                    .shared
+                    .iter()
+                    .map(|(share, group)| SharedSubscriptionGroup::new(cluster, connections, share, group)),
+            );
         });
         TopicRoutes {
             generation,
-            // A copy, as the topic would keep the buffer that the PUBLISH was read into.
+            // Copy the topic, because the original would keep the PUBLISH's read buffer alive.
             topic: ByteString::from(topic),
             local: subscribers.finish(),
             nodes: nodes.into_iter().collect(),
@@ -75,7 +81,7 @@ impl TopicRoutes {
         }
     }
 
-    /// Estimates the bytes that it takes in the cache.
+    /// Estimates the size of this entry in the route cache, in bytes.
     pub(super) fn weight(&self) -> usize {
         let members: usize = self.shared_groups.iter().map(SharedSubscriptionGroup::member_count).sum();
         let subscribers = self.local.len() + self.durable.session_count() + members;
@@ -88,7 +94,7 @@ impl TopicRoutes {
 }
 
 impl LocalSubscriber {
-    /// Whether [`Self::delivery`] gives one.
+    /// Returns whether [`Self::delivery`] would return `Some`.
     pub(super) fn receives_live(&self, message: &Message) -> bool {
         let options = self.options.for_message(|| *self.client_id == *message.publisher);
         options.is_some_and(|options| self.is_live_at(message.qos.min(options.qos)))
@@ -98,7 +104,8 @@ impl LocalSubscriber {
         !self.durable || qos == QoS::AtMostOnce
     }
 
-    /// `None` if the subscriber does not get the message, or finds it in its inbox.
+    /// Returns the delivery for this subscriber, or `None` if No Local excludes the message or it goes through the
+    /// inbox.
     pub(super) fn delivery(&self, message: &Arc<Message>) -> Option<Delivery> {
         let options = self.options.for_message(|| *self.client_id == *message.publisher)?;
         let qos = message.qos.min(options.qos);
@@ -113,10 +120,11 @@ impl LocalSubscriber {
     }
 }
 
-/// Live subscribers of this node by their connections, each with all its matching subscriptions.
+/// Groups the matching local subscriptions by connection number.
 #[derive(Default)]
 struct LocalSubscribersBuilder(BTreeMap<u64, SubscriberMatches>);
 
+/// The matching subscriptions of one local subscriber, before they are merged.
 struct SubscriberMatches {
     mailbox: Arc<Mailbox>,
     durable: bool,

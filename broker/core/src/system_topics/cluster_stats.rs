@@ -1,4 +1,6 @@
-//! The figures of all nodes at one moment. Sessions are counted in the roster; for the rest, each node is asked.
+//! A snapshot of the statistics of all nodes, for `$SYS` and the EMQX-compatible API.
+//!
+//! Sessions are counted in the local roster. Everything else is requested from each node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,32 +16,37 @@ use rollcall_telemetry::{process, table, totals};
 use serde::{Deserialize, Serialize};
 use tokio::{task::spawn_blocking, time::timeout};
 
-/// Where a node gives its [`NodeStats`] to other nodes. It is not served over HTTP.
+/// The path at which a node serves its [`NodeStats`] to other nodes. It is not exposed over HTTP.
 pub const NODE_STATS_PATH: &str = "/figures";
-/// How long another node may take to answer.
+/// How long to wait for another node's statistics.
 const STATS_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Bytes of its answer.
+/// Reading a node's response stops at this size.
 const MAX_STATS_RESPONSE_BYTES: usize = 64 << 10;
 
-/// What only a node itself knows.
+/// The statistics that only the node itself knows.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeStats {
-    /// Tells one run of the node from the next.
-    #[serde(rename = "started")] pub started_at_ms: u64,
-    /// In milliseconds.
-    #[serde(rename = "uptime")] pub uptime_ms: u64,
-    /// Resident bytes.
-    #[serde(rename = "memory")] pub resident_bytes: u64,
-    /// This and the next two are about the shards that it leads.
-    #[serde(rename = "retained")] pub retained_messages: u64,
-    #[serde(rename = "stored")] pub stored_messages: u64,
+    /// The process start time, which identifies one run of the node.
+    #[serde(rename = "started")]
+    pub started_at_ms: u64,
+    #[serde(rename = "uptime")]
+    pub uptime_ms: u64,
+    #[serde(rename = "memory")]
+    pub resident_bytes: u64,
+    /// The size of the inbox messages in the shards that the node leads.
+    #[serde(rename = "retained")]
+    pub retained_messages: u64,
+    #[serde(rename = "stored")]
+    pub stored_messages: u64,
     pub stored_bytes: u64,
-    /// Totals since its start, by name.
-    #[serde(rename = "counted")] pub counters: BTreeMap<String, u64>,
+    /// Totals since the node started, by name.
+    #[serde(rename = "counted")]
+    pub counters: BTreeMap<String, u64>,
 }
 
 impl NodeStats {
+    /// Returns the statistics of this node.
     pub fn local(cluster: &Cluster) -> Self {
         let [dropped, connected, refused, disconnected] = totals::read_counters([
             &table::MESSAGES_DROPPED,
@@ -75,6 +82,7 @@ impl NodeStats {
         }
     }
 
+    /// Returns the statistics of `node`, or `None` if it is down or does not respond in time.
     async fn fetch(cluster: &Cluster, node: &NodeRecord) -> Option<Self> {
         if node.id() == cluster.node_id() {
             return Some(Self::local(cluster));
@@ -83,7 +91,8 @@ impl NodeStats {
             return None;
         }
         let request = async {
-            let mut response = cluster.relay(node.id(), NODE_STATS_PATH).await.ok().filter(|response| response.status == 200)?;
+            let mut response =
+                cluster.relay(node.id(), NODE_STATS_PATH).await.ok().filter(|response| response.status == 200)?;
             let mut body = Vec::new();
             while let Some(part) = response.body.next().await.filter(|_| body.len() < MAX_STATS_RESPONSE_BYTES) {
                 body.extend_from_slice(&part.ok()?);
@@ -94,36 +103,40 @@ impl NodeStats {
     }
 }
 
-/// The sessions of one node.
+/// The numbers of sessions and subscriptions on one node, or in the cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SessionCounts {
     pub total: u64,
     pub online: u64,
-    /// Including the shared ones.
+    /// The number of subscriptions, including shared ones.
     pub subscriptions: u64,
+    /// The number of shared subscriptions.
     pub shared: u64,
 }
 
+/// One node's part of the [`ClusterStats`].
 pub struct NodeSummary {
     pub id: NodeId,
     pub name: String,
     pub version: String,
     pub is_running: bool,
     pub sessions: SessionCounts,
-    /// `None` if it has not answered.
+    /// `None` if the node did not respond.
     pub stats: Option<NodeStats>,
 }
 
+/// The statistics of all nodes at one moment.
 pub struct ClusterStats {
-    /// Sorted by name.
+    /// All nodes, sorted by name.
     pub nodes: Vec<NodeSummary>,
-    /// Different filters that somebody is subscribed to.
+    /// The number of distinct filters that have a subscriber.
     pub filter_count: u64,
 }
 
 impl ClusterStats {
+    /// Counts the sessions and queries all nodes concurrently.
     pub async fn collect(cluster: &Cluster) -> Self {
-        // A copy shares everything with the original, which is locked only while it is made.
+        // Count in a clone, which is cheap because it shares its data, so that the roster is locked only briefly.
         let roster = cluster.roster().clone();
         let mut roster_nodes: Vec<NodeRecord> = roster.nodes().cloned().collect();
         roster_nodes.sort_by(|a, b| a.name.cmp(&b.name));
@@ -145,7 +158,7 @@ impl ClusterStats {
         self.nodes.iter().filter(|node| node.is_running)
     }
 
-    /// The sessions of all nodes, added up.
+    /// Returns the session counts summed over all nodes.
     pub fn sessions(&self) -> SessionCounts {
         self.nodes.iter().fold(SessionCounts::default(), |sum, NodeSummary { sessions, .. }| SessionCounts {
             total: sum.total + sessions.total,
@@ -155,7 +168,7 @@ impl ClusterStats {
         })
     }
 
-    /// Over the nodes that have answered.
+    /// Sums one statistic over the nodes that responded.
     pub fn sum(&self, select: impl Fn(&NodeStats) -> u64) -> u64 {
         self.nodes.iter().filter_map(|node| node.stats.as_ref()).map(select).sum()
     }
@@ -165,7 +178,8 @@ fn is_running(node: &NodeRecord) -> bool {
     matches!(node.state(), NodeState::Up | NodeState::Draining)
 }
 
-/// An offline session belongs to no node, but EMQX's formats need one: the first that is running, by name.
+/// Returns the node under which offline sessions are reported: the first running one by name. They belong to no node,
+/// but EMQX's formats need one.
 pub fn offline_session_node(roster: &Roster) -> NodeId {
     roster.nodes().min_by_key(|node| (!is_running(node), &node.name)).map(NodeRecord::id).unwrap_or_default()
 }

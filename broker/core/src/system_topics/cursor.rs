@@ -1,5 +1,6 @@
-//! The subscriptions of a connection or a bridge below `$SYS`. Their messages are fetched as fast as they are consumed, so none
-//! is dropped, although they have QoS 0.
+//! The `$SYS` subscriptions of one connection or bridge.
+//!
+//! Messages are pulled only as fast as they are consumed, so none is dropped although they have QoS 0.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,15 +16,17 @@ use rollcall_proto::topic::TopicFilter;
 use rollcall_proto::trie::TopicTrie;
 use tokio::sync::watch;
 
-use crate::system_topics::{SystemTopics, StatsMessages};
+use crate::system_topics::{StatsMessages, SystemTopics};
 
+/// A subscription whose filter can match `$SYS` topics.
 pub struct SystemSubscription {
+    /// The whole filter, including a share group.
     pub filter: ByteString,
     /// The filter without its share group.
     pub topics: ByteString,
     pub options: SubscribeOptions,
     pub subscription_id: Option<u32>,
-    /// The last event when it was made.
+    /// The newest event at the time of the subscription. Only later events match.
     pub since: Seq,
 }
 
@@ -35,29 +38,30 @@ impl SystemSubscription {
 
 struct SubscriptionState {
     subscription: SystemSubscription,
-    /// The round in which it gets the current values, as if they were retained.
+    /// The round in which the subscription is sent the current statistics, as if they were retained.
     new_in_round: Option<u64>,
 }
 
+/// Produces the `$SYS` messages for the subscriptions of one connection or bridge.
 pub struct SystemCursor {
     topics: Arc<SystemTopics>,
     cluster: Cluster,
     client_id: ByteString,
-    /// By the filter without its share group, and then by the whole filter.
+    /// The subscriptions, keyed by the filter without its share group, and then by the whole filter.
     subscriptions: TopicTrie<BTreeMap<ByteString, SubscriptionState>>,
-    /// How many subscriptions are to counters.
+    /// The number of subscriptions that can match statistics.
     stats_filter_count: usize,
-    /// How many are to messages about clients.
+    /// The number of subscriptions that can match client events.
     event_filter_count: usize,
-    /// Counts how often values were sent.
+    /// Incremented each time statistics are sent.
     round: u64,
-    /// A subscription may be new in this round.
+    /// Whether a subscription may be due its initial statistics in this round.
     has_new: bool,
-    /// While a subscription is to counters.
+    /// The current statistics. Set while a subscription can match them.
     values: Option<watch::Receiver<StatsMessages>>,
-    /// The values that were sent last.
+    /// The statistics that were sent last.
     sent: StatsMessages,
-    /// While a subscription is to messages about clients: the last event that was handled, and the last one there is.
+    /// The last event handled, and the newest event in the log. Set while a subscription can match client events.
     events: Option<(Seq, watch::Receiver<Seq>)>,
 }
 
@@ -78,10 +82,12 @@ impl SystemCursor {
         }
     }
 
+    /// Adds a subscription, or replaces the one with the same filter.
     pub fn subscribe(&mut self, mut subscription: SystemSubscription) {
         let same_topics = self.subscriptions.get_or_insert_with(&subscription.topics, BTreeMap::new);
         let previous = same_topics.get(&subscription.filter);
-        let mut is_new = !subscription.is_shared() && subscription.options.retain_handling.sends_retained(previous.is_some());
+        let mut is_new =
+            !subscription.is_shared() && subscription.options.retain_handling.sends_retained(previous.is_some());
         if let Some(previous) = previous {
             subscription.since = previous.subscription.since;
             is_new |= previous.new_in_round == Some(self.round);
@@ -96,11 +102,13 @@ impl SystemCursor {
             self.events = Some((subscription.since, self.cluster.events().watch()));
         }
         self.has_new |= is_new;
-        same_topics
-            .insert(subscription.filter.clone(), SubscriptionState { subscription, new_in_round: is_new.then_some(self.round) });
+        same_topics.insert(
+            subscription.filter.clone(),
+            SubscriptionState { subscription, new_in_round: is_new.then_some(self.round) },
+        );
     }
 
-    /// Returns whether any subscription is left.
+    /// Removes a subscription. Returns whether any subscription remains.
     pub fn unsubscribe(&mut self, filter: &str) -> bool {
         if let Ok(TopicFilter { filter: topics, .. }) = TopicFilter::parse(filter)
             && let Some(same_topics) = self.subscriptions.get_mut(topics)
@@ -130,12 +138,12 @@ impl SystemCursor {
         tokio::select! {
             Some(true) = OptionFuture::from(values) => {}
             Some(true) = OptionFuture::from(events) => {}
-            // The node is stopping, and with it this connection.
+            // The node is stopping, which also ends this connection.
             else => std::future::pending().await,
         }
     }
 
-    /// The values that are due, and the messages about at most so many events.
+    /// Returns the statistics that are due, and the messages for up to `max_events` events.
     pub fn next_messages(&mut self, max_events: usize) -> io::Result<Vec<Delivery>> {
         let mut deliveries = self.next_values();
         let Some((position, _)) = self.events.as_mut().filter(|(position, last)| *last.borrow() > *position) else {
@@ -144,7 +152,9 @@ impl SystemCursor {
         let events = self.cluster.events().read(*position, max_events)?;
         *position = events.last().map_or(*position, |recorded| recorded.event.seq());
         for event in events.iter().map(|recorded| &recorded.event) {
-            if let Some(message) = self.topics.client_event_message(event, |topic| self.matching(topic).next().is_some()) {
+            if let Some(message) =
+                self.topics.client_event_message(event, |topic| self.matching(topic).next().is_some())
+            {
                 deliveries.extend(self.delivery(&message, |state| state.subscription.since < event.seq()));
             }
         }
@@ -158,7 +168,8 @@ impl SystemCursor {
         if !are_fresh && !self.has_new {
             return Vec::new();
         }
-        let deliveries = values.iter().filter_map(|value| self.delivery(value, |state| are_fresh || self.is_new(state)));
+        let deliveries =
+            values.iter().filter_map(|value| self.delivery(value, |state| are_fresh || self.is_new(state)));
         let deliveries = deliveries.collect();
         self.round += 1;
         self.has_new = false;
@@ -176,7 +187,7 @@ impl SystemCursor {
         matching.into_iter()
     }
 
-    /// One delivery for all matching subscriptions to which the message is due.
+    /// Returns a single delivery for all subscriptions that match the message and pass `is_due`.
     fn delivery(&self, message: &Arc<Message>, is_due: impl Fn(&SubscriptionState) -> bool) -> Option<Delivery> {
         let mut is_wanted = false;
         let mut retain = false;
@@ -190,10 +201,15 @@ impl SystemCursor {
             }
         }
         let subscription_ids = SubscriptionIds::from(ids.as_slice());
-        is_wanted.then(|| Delivery { retain, subscription_ids, ..Delivery::unsolicited(message.clone(), QoS::AtMostOnce) })
+        is_wanted.then(|| Delivery {
+            retain,
+            subscription_ids,
+            ..Delivery::unsolicited(message.clone(), QoS::AtMostOnce)
+        })
     }
 
-    /// As with a will, all members of a shared subscription choose the same one without asking each other.
+    /// Returns whether this client is the member of a shared subscription that gets the message. As for a will, every
+    /// member computes the same choice without coordination.
     fn is_chosen(&self, share: &str, message: &Message) -> bool {
         let mut is_chosen = false;
         self.cluster.replica().routes().for_each_match(&message.topic, |route| {

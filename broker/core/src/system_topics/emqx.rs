@@ -1,4 +1,4 @@
-//! EMQX's `$SYS/brokers/…`: the figures of each node, and the clients that come and go.
+//! The EMQX-compatible topics under `$SYS/brokers/…`: statistics per node, and client connects and disconnects.
 
 use std::net::SocketAddr;
 
@@ -17,13 +17,12 @@ pub(super) const STATS_FILTERS: [&str; 4] =
     ["$SYS/brokers", "$SYS/brokers/+/+", "$SYS/brokers/+/stats/#", "$SYS/brokers/+/metrics/#"];
 pub(super) const CLIENT_EVENTS_FILTER: &str = "$SYS/brokers/+/clients/+/#";
 
-/// Topics with their payloads.
+/// Returns the topic and payload of each statistic.
 pub(super) fn stats_messages(cluster_stats: &ClusterStats) -> Vec<(String, String)> {
     let names: Vec<&str> = cluster_stats.running().map(|node| node.name.as_str()).collect();
     let mut values = vec![("$SYS/brokers".to_owned(), names.join(","))];
     for node in cluster_stats.running() {
-        let mut add =
-            |topic: &str, value: String| values.push((format!("$SYS/brokers/{}/{topic}", node.name), value));
+        let mut add = |topic: &str, value: String| values.push((format!("$SYS/brokers/{}/{topic}", node.name), value));
         add("version", node.version.clone());
         add("sysdescr", "Rollcall".to_owned());
         for (name, count) in stats(cluster_stats, Some(node)) {
@@ -39,7 +38,8 @@ pub(super) fn stats_messages(cluster_stats: &ClusterStats) -> Vec<(String, Strin
     values
 }
 
-/// The statistics of one node, or of all together. EMQX counts an offline session as a connection that is not live.
+/// Returns EMQX's statistics for one node, or for the cluster if `only_node` is `None`. EMQX counts an offline session
+/// as a connection that is not live.
 pub fn stats(cluster_stats: &ClusterStats, only_node: Option<&NodeSummary>) -> [(&'static str, u64); 11] {
     let sessions = only_node.map_or_else(|| cluster_stats.sessions(), |node| node.sessions);
     [
@@ -57,20 +57,22 @@ pub fn stats(cluster_stats: &ClusterStats, only_node: Option<&NodeSummary>) -> [
     ]
 }
 
-/// `None` for an event that is not announced.
+/// Returns the topic for a connect or disconnect event, or `None` if the event is not published.
 pub(super) fn topic(event: &LifecycleEvent, config: &config::SystemTopicsSection) -> Option<String> {
     let action = match &event.body {
         Some(Body::Connected(_)) if config.emqx_connected => "connected",
-        // A refused client has no epoch. It was never connected, and another one with its id may still be.
+        // Skip refused clients, which have epoch 0. They were never connected, and another client with the same id may
+        // still be.
         Some(Body::Disconnected(_)) if config.emqx_disconnected && event.epoch > 0 => "disconnected",
         Some(_) | None => return None,
     };
-    // Subscribers disconnect when they get a topic with a wildcard [MQTT-3.3.2-2].
+    // Escape wildcards, because subscribers disconnect when a topic name has one [MQTT-3.3.2-2].
     let client_id = event.client_id.replace('+', "%2B").replace('#', "%23");
     let topic = format!("$SYS/brokers/{}/clients/{client_id}/{action}", event.node_name);
     validate_name(&topic).is_ok().then_some(topic)
 }
 
+/// Renders a connect or disconnect event as EMQX's JSON payload.
 pub(super) fn render(event: &LifecycleEvent) -> String {
     let mut payload = json!({
         "clientid": event.client_id,
@@ -101,17 +103,18 @@ pub(super) fn render(event: &LifecycleEvent) -> String {
     payload.to_string()
 }
 
+/// Returns the protocol name that a CONNECT with this protocol level has.
 pub fn protocol_name(level: u32) -> &'static str {
     if level == 3 { "MQIsdp" } else { "MQTT" }
 }
 
-/// The IP address and the port.
+/// Splits a socket address into its IP address and port. An unparsable one is returned unchanged, with port 0.
 pub fn split_address(socket: &str) -> (String, u16) {
     let parsed = socket.parse::<SocketAddr>();
     parsed.map_or_else(|_| (socket.to_owned(), 0), |socket| (socket.ip().to_canonical().to_string(), socket.port()))
 }
 
-/// Milliseconds since 1970 in the form of RFC 3339.
+/// Formats milliseconds since the Unix epoch as an RFC 3339 timestamp.
 pub fn format_rfc3339(unix_ms: u64) -> String {
     DateTime::from_timestamp_millis(unix_ms as i64).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, false)
 }

@@ -1,4 +1,5 @@
-//! Mosquitto's `$SYS/broker/…`. Its readers expect one broker, so the figures are those of the whole cluster.
+//! The Mosquitto-compatible topics under `$SYS/broker/…`. Their consumers expect a single broker, so the values cover
+//! the whole cluster.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +11,8 @@ use super::cluster_stats::{ClusterStats, NodeStats};
 
 pub(super) const STATS_FILTER: &str = "$SYS/broker/#";
 
-/// The name in [`NodeStats::counters`], the topic of the total, and the topic of the rates below `load/`. Mosquitto calls
-/// every packet a message.
+/// For each counter: its name in [`NodeStats::counters`], the topic of its total, and the topic of its rates under
+/// `load/`. Mosquitto calls every packet a message.
 const COUNTER_TOPICS: [(&str, Option<&str>, Option<&str>); 11] = [
     ("bytes/received", Some("bytes/received"), Some("bytes/received")),
     ("bytes/sent", Some("bytes/sent"), Some("bytes/sent")),
@@ -25,23 +26,23 @@ const COUNTER_TOPICS: [(&str, Option<&str>, Option<&str>); 11] = [
     ("client/connected", None, Some("connections")),
     ("client/connect", None, Some("sockets")),
 ];
-/// The minutes over which rates are averaged.
+/// The windows over which rates are averaged.
 const LOAD_WINDOWS_MINUTES: [f64; 3] = [1.0, 5.0, 15.0];
 
 type CounterTotals = [u64; COUNTER_TOPICS.len()];
 
-/// A node at its last answer.
+/// A node's counters and moving averages as of its last response.
 #[derive(Default)]
 struct NodeHistory {
     started_at_ms: u64,
     uptime_ms: u64,
     totals: CounterTotals,
-    /// Per minute.
+    /// The rate per minute of each counter, for each window.
     rates: [[f64; LOAD_WINDOWS_MINUTES.len()]; COUNTER_TOPICS.len()],
 }
 
 impl NodeHistory {
-    /// Adds to `totals` what the node has counted since its last answer.
+    /// Updates the rates, and adds the increase since the node's last response to `totals`.
     fn update(&mut self, stats: &NodeStats, totals: &mut CounterTotals) {
         if self.started_at_ms != stats.started_at_ms {
             *self = NodeHistory { started_at_ms: stats.started_at_ms, ..NodeHistory::default() };
@@ -59,18 +60,19 @@ impl NodeHistory {
     }
 }
 
-/// What is remembered from one census to the next.
+/// The totals, rates and peaks that are accumulated across collections.
 #[derive(Default)]
 pub(super) struct MosquittoStats {
     history: BTreeMap<NodeId, NodeHistory>,
-    /// They do not fall when another node stops or restarts: Prometheus would take that for a reset, and show a spike.
+    /// The cluster's totals. They never decrease when another node stops or restarts, because Prometheus would treat
+    /// that as a counter reset and show a spike.
     totals: CounterTotals,
     peak_clients: u64,
     peak_memory_bytes: u64,
 }
 
 impl MosquittoStats {
-    /// Topics with their payloads.
+    /// Updates the totals and rates, and returns the topic and payload of each statistic.
     pub(super) fn stats_messages(&mut self, cluster_stats: &ClusterStats) -> Vec<(String, String)> {
         self.history.retain(|id, _| cluster_stats.nodes.iter().any(|node| node.id == *id));
         for node in &cluster_stats.nodes {

@@ -1,4 +1,4 @@
-//! The steps of an authentication, taken by AUTH packets.
+//! The session's handling of AUTH packets.
 
 use bytes::Bytes;
 
@@ -6,17 +6,19 @@ use super::NextSender;
 use crate::packet::{Auth, Packet};
 use crate::properties::AuthProperties;
 use crate::reason::{DisconnectReason, ReasonCode};
-use crate::session::{SessionAction, Session, SessionStage};
+use crate::session::{Session, SessionAction, SessionStage};
 
 impl Session {
-    /// The method needs another answer of the client, before its claim or to know it anew.
+    /// Sends an AUTH that asks the client to continue the exchange, before the CONNACK or during a re-authentication.
     pub fn send_challenge(&mut self, data: Bytes) {
-        if self.send_auth(ReasonCode::ContinueAuthentication, Some(data), NextSender::Client) && self.stage == SessionStage::Claiming {
+        if self.send_auth(ReasonCode::ContinueAuthentication, Some(data), NextSender::Client)
+            && self.stage == SessionStage::Claiming
+        {
             self.stage = SessionStage::Authenticating;
         }
     }
 
-    /// The client is who it says. Before the claim is answered, the CONNACK will say so.
+    /// Completes the exchange successfully. `data` is sent in the CONNACK, or in an AUTH after a re-authentication.
     pub fn complete_authentication(&mut self, data: Option<Bytes>) {
         if self.stage == SessionStage::Claiming {
             if let Some(exchange) = &mut self.auth_exchange {
@@ -29,9 +31,10 @@ impl Session {
         }
     }
 
-    /// Whether an AUTH was due.
+    /// Sends an AUTH if it is the server's turn. Returns whether it did.
     fn send_auth(&mut self, reason: ReasonCode, authentication_data: Option<Bytes>, next: NextSender) -> bool {
-        let Some(exchange) = self.auth_exchange.as_mut().filter(|exchange| exchange.next_sender == NextSender::Server) else {
+        let Some(exchange) = self.auth_exchange.as_mut().filter(|exchange| exchange.next_sender == NextSender::Server)
+        else {
             return false;
         };
         exchange.next_sender = next;
@@ -42,7 +45,7 @@ impl Session {
         true
     }
 
-    /// What comes before the CONNACK.
+    /// Handles a packet that arrives while a challenge is open before the CONNACK.
     pub(in crate::session) fn on_packet_while_authenticating(&mut self, packet: Packet) {
         if let Packet::Auth(auth) = packet {
             return self.on_auth(*auth);
@@ -54,7 +57,8 @@ impl Session {
 
     pub(in crate::session) fn on_auth(&mut self, auth: Auth) {
         let method = auth.properties.authentication_method;
-        let Some(exchange) = self.auth_exchange.as_mut().filter(|exchange| method.as_ref() == Some(&exchange.method)) else {
+        let Some(exchange) = self.auth_exchange.as_mut().filter(|exchange| method.as_ref() == Some(&exchange.method))
+        else {
             return self.fail_authentication("AUTH without the method of the CONNECT [MQTT-4.12.0-7]");
         };
         let is_reauthentication = match (auth.reason, exchange.next_sender) {

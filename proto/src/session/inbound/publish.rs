@@ -1,13 +1,13 @@
-//! PUBLISH from the client, and what it is answered.
+//! The session's handling of PUBLISH and PUBREL from the client, and their acknowledgements.
 
 use std::sync::Arc;
 
-use super::{PendingAck, InboundStage, ProtocolViolation};
+use super::{InboundStage, PendingAck, ProtocolViolation};
 use crate::message::Message;
 use crate::packet::{Ack, Packet, PacketId, Publish, QoS};
 use crate::properties::DisconnectProperties;
 use crate::reason::{DisconnectReason, ReasonCode};
-use crate::session::{SessionAction, PublishToken, Session, SessionStage};
+use crate::session::{PublishToken, Session, SessionAction, SessionStage};
 use crate::time::BootTime;
 use crate::topic::is_reserved;
 
@@ -25,15 +25,17 @@ impl Session {
             return;
         }
         if denied && !self.config.drops_forbidden && (packet_id.is_none() || !self.is_v5()) {
-            // There is no other way to tell it [MQTT-3.3.5-2 of 3.1.1].
+            // Without an error code, closing is the only way to signal the refusal [MQTT-3.3.5-2 of 3.1.1].
             return self.disconnect_with_reason(DisconnectReason::NotAuthorized);
         }
         let token = match packet_id {
             None => None,
-            Some(id) => match self.track_publish(id, publish.qos, publish.dup, denied.then_some(ReasonCode::NotAuthorized)) {
-                Some(token) => Some(token),
-                None => return,
-            },
+            Some(id) => {
+                match self.track_publish(id, publish.qos, publish.dup, denied.then_some(ReasonCode::NotAuthorized)) {
+                    Some(token) => Some(token),
+                    None => return,
+                }
+            }
         };
         let message = Arc::new(Message::from_publish(publish, self.client_id.clone(), now));
         self.actions.push_back(SessionAction::Publish { token, packet_id, message });
@@ -55,8 +57,8 @@ impl Session {
         Ok(())
     }
 
-    /// A PUBLISH larger than the listener takes, of which the shell has read no more than this and will read nothing: it
-    /// is answered and dropped. 3.x has no words for that: there it counts as taken, or it would come again for ever.
+    /// Acknowledges an oversized PUBLISH that the caller is skipping. MQTT 5 clients get an error code. MQTT 3 has
+    /// none, so it gets a normal acknowledgement, because the client would otherwise resend the message forever.
     pub fn handle_oversized(&mut self, qos: QoS, dup: bool, packet_id: Option<PacketId>, now: BootTime) {
         if self.stage != SessionStage::Online {
             return;
@@ -68,7 +70,8 @@ impl Session {
         }
     }
 
-    /// A PUBLISH of QoS 1 or 2: `Some` if it is a new one for the shell to answer, unless it is `decided`.
+    /// Tracks a QoS 1 or 2 PUBLISH. Returns a token if the caller has to route it, and `None` for a duplicate, a
+    /// violation or if `immediate_code` is set.
     fn track_publish(
         &mut self,
         packet_id: PacketId,
@@ -84,7 +87,7 @@ impl Session {
             }
             Err(index) => index,
         };
-        // A 3.x client knows no receive maximum; it is slowed down by `accepts_packets`.
+        // MQTT 3 has no Receive Maximum. Those clients are throttled by `accepts_packets` instead.
         if self.is_v5() && self.inbound.in_flight.len() >= usize::from(self.config.receive_maximum.get()) {
             self.fail_protocol(ReasonCode::ReceiveMaximumExceeded, "more publishes in flight than the receive maximum");
             return None;
@@ -93,9 +96,17 @@ impl Session {
             self.fail_protocol(ReasonCode::ProtocolError, "a packet identifier in use [MQTT-2.2.1-3]");
             return None;
         }
-        self.inbound.in_flight.insert(index, (packet_id, if exactly_once { InboundStage::PubRecPending } else { InboundStage::PubAckPending }));
+        self.inbound.in_flight.insert(
+            index,
+            (packet_id, if exactly_once { InboundStage::PubRecPending } else { InboundStage::PubAckPending }),
+        );
         let token = PublishToken(self.inbound.first_token + self.inbound.pending_acks.len() as u64);
-        self.inbound.pending_acks.push_back(PendingAck { packet_id, exactly_once, is_immediate: immediate_code.is_some(), code: immediate_code });
+        self.inbound.pending_acks.push_back(PendingAck {
+            packet_id,
+            exactly_once,
+            is_immediate: immediate_code.is_some(),
+            code: immediate_code,
+        });
         if immediate_code.is_some() {
             self.flush_acks();
             return None;
@@ -103,24 +114,31 @@ impl Session {
         Some(token)
     }
 
-    /// A PUBLISH with an id that is in use: the same one again, or a violation.
+    /// Handles a PUBLISH whose packet id is in use, which is either a retransmission or a protocol violation.
     fn handle_duplicate_id(&mut self, packet_id: PacketId, stage: InboundStage, exactly_once: bool, dup: bool) {
         match (stage, exactly_once) {
-            // Its PUBREC got lost on the way; the message is not published twice [MQTT-4.3.3-10].
+            // The PUBREC was lost. Resend it, but do not publish the message again [MQTT-4.3.3-10].
             (InboundStage::AwaitPubRel, true) => self.send(Packet::PubRec(Ack::new(packet_id, ReasonCode::Success))),
-            // The answer is on its way.
+            // The acknowledgement of the original is still pending.
             (InboundStage::PubRecPending, true) => {}
             (InboundStage::PubAckPending, false) if dup => {}
-            (InboundStage::PubAckPending | InboundStage::PubRecPending | InboundStage::AwaitPubRel | InboundStage::PubCompPending, _) => {
+            (
+                InboundStage::PubAckPending
+                | InboundStage::PubRecPending
+                | InboundStage::AwaitPubRel
+                | InboundStage::PubCompPending,
+                _,
+            ) => {
                 self.fail_protocol(ReasonCode::ProtocolError, "a packet identifier in use [MQTT-2.2.1-3]");
             }
         }
     }
 
-    /// The answer to [`SessionAction::Publish`]. A second one for the same token is without effect.
+    /// Acknowledges a publish, in response to [`SessionAction::Publish`]. A second call for the same token has no
+    /// effect.
     ///
-    /// 3.x has no words for a refusal: a publish that is not allowed or not valid is acknowledged as if it had been
-    /// taken [MQTT-3.3.5-2 of 3.1.1]; after any other error the connection is closed, so that the client repeats it.
+    /// MQTT 3 has no error codes here. An unauthorized or invalid publish is acknowledged as successful [MQTT-3.3.5-2
+    /// of 3.1.1]. Any other error closes the connection, so that the client resends the message.
     pub fn acknowledge_publish(&mut self, token: PublishToken, code: ReasonCode) {
         if self.stage != SessionStage::Online {
             return;
@@ -132,8 +150,9 @@ impl Session {
         }
     }
 
-    /// As [`Session::acknowledge_publish`], of a publish that is not allowed: a 5.0 client that waits for an answer is told so. There is no
-    /// other way to tell the others than to end the connection [MQTT-3.3.5-2 of 3.1.1].
+    /// Rejects an unauthorized publish, in response to [`SessionAction::Publish`]. An MQTT 5 client gets an error code
+    /// for QoS 1 and 2. In all other cases the client is disconnected [MQTT-3.3.5-2 of 3.1.1], unless `drops_forbidden`
+    /// is set.
     pub fn reject_forbidden_publish(&mut self, token: Option<PublishToken>) {
         match token {
             Some(token) if self.is_v5() || self.config.drops_forbidden => {
@@ -147,8 +166,10 @@ impl Session {
         }
     }
 
+    /// Sends the acknowledgements at the front of the queue whose reason codes are known.
     fn flush_acks(&mut self) {
-        while let Some((PendingAck { packet_id, exactly_once, is_immediate, .. }, code)) = self.inbound.pop_ready_ack() {
+        while let Some((PendingAck { packet_id, exactly_once, is_immediate, .. }, code)) = self.inbound.pop_ready_ack()
+        {
             if code.is_error() && !self.is_v5() && !is_permanent_error(code) {
                 let detail = Some("a publish failed and MQTT 3 cannot say so");
                 let properties = DisconnectProperties::default();
@@ -162,7 +183,9 @@ impl Session {
             } else {
                 self.inbound.remove(packet_id);
             }
-            let properties = self.quota_reason_properties(code, if is_immediate { PACKET_TOO_LARGE_REASON } else { STORAGE_FULL_REASON }).map(Box::new);
+            let properties = self
+                .quota_reason_properties(code, if is_immediate { PACKET_TOO_LARGE_REASON } else { STORAGE_FULL_REASON })
+                .map(Box::new);
             let ack = Ack { properties, ..Ack::new(packet_id, code) };
             self.send(if exactly_once { Packet::PubRec(ack) } else { Packet::PubAck(ack) });
         }
@@ -182,7 +205,7 @@ impl Session {
                 self.inbound.remove(packet_id);
                 ReasonCode::Success
             }
-            // Its PUBCOMP is on its way.
+            // The PUBCOMP follows when the commit completes.
             Some(InboundStage::PubCompPending) => return,
             Some(InboundStage::PubRecPending) => {
                 return self.fail_protocol(ReasonCode::ProtocolError, "PUBREL before its PUBREC [MQTT-4.3.3-4]");
@@ -192,7 +215,7 @@ impl Session {
         self.send(Packet::PubComp(Ack::new(packet_id, code)));
     }
 
-    /// The answer to [`SessionAction::Complete`].
+    /// Sends the PUBCOMP after the PUBREL has been committed, in response to [`SessionAction::Complete`].
     pub fn send_pubcomp(&mut self, packet_id: PacketId) {
         if self.stage != SessionStage::Online {
             return;
@@ -207,9 +230,10 @@ impl Session {
 }
 
 const PACKET_TOO_LARGE_REASON: &str = "larger than the listener's max_packet";
-const STORAGE_FULL_REASON: &str = "no room to store it: disk.reserve, retained.max_messages or retained.max_bytes is reached";
+const STORAGE_FULL_REASON: &str =
+    "no room to store it: disk.reserve, retained.max_messages or retained.max_bytes is reached";
 
-/// Errors that repeating the publish would not mend.
+/// Returns whether resending the publish would fail with the same error.
 fn is_permanent_error(code: ReasonCode) -> bool {
     matches!(code, ReasonCode::NotAuthorized | ReasonCode::TopicNameInvalid | ReasonCode::PayloadFormatInvalid)
 }

@@ -1,16 +1,16 @@
-//! Messages towards the client, and what it answers.
+//! The session's sending of messages to the client, and its handling of their acknowledgements.
 
-use super::{BUSY_IN_FLIGHT_THRESHOLD, OutboundState, OutboundSlot};
+use super::{BUSY_IN_FLIGHT_THRESHOLD, OutboundSlot, OutboundState};
 use crate::codec;
 use crate::message::{Delivery, OutgoingPublish};
 use crate::packet::{Ack, Packet, PacketId, QoS};
 use crate::reason::ReasonCode;
-use crate::session::{SessionAction, DeliveryOutcome, DropReason, OverflowPolicy, Session, SessionStage};
+use crate::session::{DeliveryOutcome, DropReason, OverflowPolicy, Session, SessionAction, SessionStage};
 use crate::time::BootTime;
 
 impl Session {
-    /// A message for the client. QoS 0 goes out at once, QoS 1 and 2 when the client's window has room; where the session
-    /// has an inbox these come by [`Session::deliver_with_id`] only.
+    /// Sends or queues a message for the client. QoS 0 is sent immediately, and QoS 1 and 2 when the send window has
+    /// space. A persistent session must get QoS 1 and 2 through [`Session::deliver_with_id`] instead.
     pub fn deliver(&mut self, delivery: Delivery, now: BootTime) -> DeliveryOutcome {
         if self.stage != SessionStage::Online {
             return DeliveryOutcome::Dropped(DropReason::Offline);
@@ -29,7 +29,7 @@ impl Session {
             return DeliveryOutcome::Sent;
         }
         if self.has_inbox {
-            debug_assert!(false, "a message that bypasses the inbox");
+            debug_assert!(false, "QoS 1 or 2 message bypassed the inbox");
             return DeliveryOutcome::Dropped(DropReason::Offline);
         }
         if self.outbound.queue.is_empty() && self.outbound.can_send() {
@@ -39,18 +39,19 @@ impl Session {
         self.enqueue(delivery)
     }
 
-    /// Whether the client is behind with what it was sent. A shared subscription then prefers its other members.
+    /// Returns whether the client is falling behind, so that shared subscriptions should prefer other members.
     pub fn is_busy(&self) -> bool {
         let OutboundState { congested, queue, in_flight, window, .. } = &self.outbound;
         *congested || !queue.is_empty() || *in_flight >= BUSY_IN_FLIGHT_THRESHOLD.min(window.size())
     }
 
-    /// Whether another message would take the place of one that waits.
+    /// Returns whether queuing this message would overflow the outbound queue.
     pub fn is_full_for(&self, delivery: &Delivery) -> bool {
         self.is_queue_full_for(delivery.message.weight())
     }
 
-    /// An empty queue takes any one message: the largest packet weighs a little more than the lowest limit allows.
+    /// Returns whether a message of this weight would overflow the queue. An empty queue accepts any message, because
+    /// the largest packet weighs slightly more than the lowest allowed limit.
     fn is_queue_full_for(&self, weight: usize) -> bool {
         let OutboundState { queue, queue_bytes, .. } = &self.outbound;
         let is_over =
@@ -58,7 +59,7 @@ impl Session {
         is_over && !queue.is_empty()
     }
 
-    /// How many numbered messages the client's window has room for now.
+    /// Returns how many more messages [`Session::deliver_with_id`] may send now.
     pub fn available_window(&self) -> usize {
         if self.stage != SessionStage::Online || self.outbound.congested {
             return 0;
@@ -66,14 +67,16 @@ impl Session {
         self.outbound.window.size().saturating_sub(self.outbound.in_flight)
     }
 
-    /// A message of QoS 1 or 2 with the packet id that the shell has given it, for a session with an inbox; only with
-    /// [`Session::available_window`]. [`SessionAction::Settled`] says when the client is done with it; so is the caller at once where it is
-    /// dropped.
+    /// Sends a QoS 1 or 2 message of a persistent session with a packet id that the caller assigned. Call it only
+    /// within [`Session::available_window`].
+    ///
+    /// [`SessionAction::Settled`] follows when the client has acknowledged the message. If it is dropped, the caller
+    /// must settle it.
     pub fn deliver_with_id(&mut self, delivery: Delivery, id: PacketId, now: BootTime) -> DeliveryOutcome {
         if self.stage != SessionStage::Online {
             return DeliveryOutcome::Dropped(DropReason::Offline);
         }
-        // What the client may have had before is no longer ours to drop [MQTT-4.3.3-7].
+        // A message that may have been sent before must not be dropped as expired [MQTT-4.3.3-7].
         if !delivery.dup && delivery.message.is_expired(now) {
             return DeliveryOutcome::Dropped(DropReason::Expired);
         }
@@ -85,7 +88,7 @@ impl Session {
         DeliveryOutcome::Sent
     }
 
-    /// A message from the inbox that the client received on an earlier connection: only its PUBREL is due.
+    /// Sends the PUBREL for an inbox message whose PUBREC arrived on an earlier connection.
     pub fn resend_pubrel(&mut self, id: PacketId) {
         if self.stage == SessionStage::Online {
             self.outbound.track_external_id(id, OutboundSlot::AwaitPubComp);
@@ -93,7 +96,7 @@ impl Session {
         }
     }
 
-    /// The answer to [`SessionAction::Received`]: that the client has the message is recorded, and PUBREL may leave.
+    /// Sends the PUBREL after the PUBREC has been committed, in response to [`SessionAction::Received`].
     pub fn send_pubrel(&mut self, id: PacketId) {
         if self.stage != SessionStage::Online {
             return;
@@ -104,7 +107,7 @@ impl Session {
         }
     }
 
-    /// Whether the client takes a packet of this size [MQTT-3.1.2-24].
+    /// Returns whether the encoded message is within the client's maximum packet size [MQTT-3.1.2-24].
     fn fits(&self, delivery: &Delivery, limit: usize, now: BootTime) -> bool {
         let packet_id = (delivery.qos != QoS::AtMostOnce).then_some(PacketId::MIN);
         let outgoing = OutgoingPublish::new(delivery.clone(), packet_id, now);
@@ -123,6 +126,7 @@ impl Session {
         self.actions.push_back(SessionAction::Deliver(outgoing));
     }
 
+    /// Allocates a packet id for a QoS 1 or 2 message and sends it.
     fn transmit(&mut self, delivery: Delivery, now: BootTime) {
         let packet_id = self.outbound.allocate_id(OutboundSlot::awaiting(delivery.qos));
         if let Some(id) = packet_id
@@ -141,7 +145,9 @@ impl Session {
                 OverflowPolicy::DropOldest if weight <= self.config.outbound_queue_bytes => self.outbound.pop(),
                 OverflowPolicy::DropOldest | OverflowPolicy::DropNewest => None,
                 OverflowPolicy::EndSession => {
-                    self.disconnect_over_limit("more waits for the client than inbox.max_messages or inbox.max_bytes allows");
+                    self.disconnect_over_limit(
+                        "more waits for the client than inbox.max_messages or inbox.max_bytes allows",
+                    );
                     None
                 }
             };
@@ -152,21 +158,23 @@ impl Session {
         DeliveryOutcome::Queued
     }
 
-    /// What the client was to have as a member of shared subscriptions and another member is to have instead, now that the
-    /// connection has ended: of QoS 1 what it has not acknowledged, of QoS 2 what was not sent [MQTT-4.8.2-4],
-    /// [MQTT-4.8.2-5]. In their order.
+    /// Takes the shared subscription messages to redeliver to another member after the connection has closed:
+    /// unacknowledged ones for QoS 1, and unsent ones for QoS 2 [MQTT-4.8.2-4], [MQTT-4.8.2-5]. Those in flight come
+    /// before the queued ones.
     pub fn take_shared(&mut self) -> Vec<Delivery> {
         let in_flight = self.outbound.shared.take().map(|shared| shared.deliveries).unwrap_or_default().into_values();
         let queued = std::mem::take(&mut self.outbound.queue).into_iter().filter(|delivery| delivery.share.is_some());
         in_flight.chain(queued).collect()
     }
 
-    /// Whether the client reads too slowly: then QoS 0 is dropped and QoS 1 and 2 wait in the queue.
+    /// Sets whether the client is reading too slowly. While it is, QoS 0 messages are dropped and the others are
+    /// queued.
     pub fn set_congested(&mut self, congested: bool, now: BootTime) {
         self.outbound.congested = congested;
         self.send_queued(now);
     }
 
+    /// Sends queued messages while the window has space, and drops the expired ones.
     fn send_queued(&mut self, now: BootTime) {
         if self.stage != SessionStage::Online {
             return;
@@ -175,14 +183,15 @@ impl Session {
             && let Some(delivery) = self.outbound.pop()
         {
             if delivery.message.is_expired(now) {
-                self.actions.push_back(SessionAction::Dropped { message: delivery.message, reason: DropReason::Expired });
+                self.actions
+                    .push_back(SessionAction::Dropped { message: delivery.message, reason: DropReason::Expired });
             } else {
                 self.transmit(delivery, now);
             }
         }
     }
 
-    /// Frees the place of a message that the client has, or does not want.
+    /// Frees the packet id of a message that the client has acknowledged or rejected.
     fn settle(&mut self, id: PacketId, now: BootTime) {
         self.outbound.free_id(id);
         if self.outbound.uses_external_ids {
@@ -200,7 +209,7 @@ impl Session {
             Some(OutboundSlot::AwaitPubRec | OutboundSlot::AwaitCommit | OutboundSlot::AwaitPubComp) => {
                 self.fail_protocol(ReasonCode::ProtocolError, "PUBACK for a QoS 2 message");
             }
-            // From an earlier connection, perhaps: it harms nobody.
+            // Ignore it: it may belong to an earlier connection.
             Some(OutboundSlot::Done) | None => {}
         }
     }
@@ -215,15 +224,19 @@ impl Session {
                 *slot = OutboundSlot::AwaitCommit;
                 self.actions.push_back(SessionAction::Received(id));
             }
-            // The PUBREL is on its way.
+            // The PUBREL follows when the commit completes.
             Some(OutboundSlot::AwaitCommit) => {}
             Some(slot @ (OutboundSlot::AwaitPubRec | OutboundSlot::AwaitPubComp)) => {
                 *slot = OutboundSlot::AwaitPubComp;
                 self.send(Packet::PubRel(Ack::new(id, ReasonCode::Success)));
             }
-            Some(OutboundSlot::AwaitPubAck) => self.fail_protocol(ReasonCode::ProtocolError, "PUBREC for a QoS 1 message"),
+            Some(OutboundSlot::AwaitPubAck) => {
+                self.fail_protocol(ReasonCode::ProtocolError, "PUBREC for a QoS 1 message")
+            }
             Some(OutboundSlot::Done) | None if refused => {}
-            Some(OutboundSlot::Done) | None => self.send(Packet::PubRel(Ack::new(id, ReasonCode::PacketIdentifierNotFound))),
+            Some(OutboundSlot::Done) | None => {
+                self.send(Packet::PubRel(Ack::new(id, ReasonCode::PacketIdentifierNotFound)))
+            }
         }
     }
 

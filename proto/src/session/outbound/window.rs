@@ -1,19 +1,21 @@
-//! How many messages may be in flight towards one client.
+//! The adaptive limit on the number of messages in flight to one client.
 
 use crate::time::BootTime;
 
-/// The size of the window until the client has shown that it handles more.
+/// The window size until the client has acknowledged more than this in one second.
 const MIN_WINDOW_SIZE: u16 = 100;
 
-/// Holds what the client acknowledges in one second. A fast client then never waits for a round trip, and a slow one
-/// does not find its PINGRESP behind a long line of messages.
+/// A send window that holds as many messages as the client acknowledges in one second.
+///
+/// A fast client then never waits for a round trip, and a slow one does not get its PINGRESP behind a long backlog.
 #[derive(Debug, Default)]
 pub(super) struct InFlightWindow {
     max_size: u16,
-    /// The second of the last PUBACK. It wraps around.
+    /// The second in which the last PUBACK arrived, truncated to 16 bits.
     second: u16,
-    /// PUBACKs in that second, and in the last one before it that had any.
+    /// The number of PUBACKs in that second.
     current_acks: u16,
+    /// The number of PUBACKs in the last earlier second that had any.
     previous_acks: u16,
 }
 
@@ -26,7 +28,8 @@ impl InFlightWindow {
         self.current_acks.max(self.previous_acks).max(MIN_WINDOW_SIZE).min(self.max_size).into()
     }
 
-    /// QoS 2 does not count: a client has to remember each such message, however fast it is.
+    /// Counts a PUBACK. QoS 2 does not grow the window, because a client must store each such message however fast it
+    /// is.
     pub(super) fn count_puback(&mut self, now: BootTime) {
         let second = (now.as_millis() / 1_000) as u16;
         if second != self.second {

@@ -1,10 +1,10 @@
-//! SUBSCRIBE and UNSUBSCRIBE, and what they are answered.
+//! The session's handling of SUBSCRIBE and UNSUBSCRIBE, and their acknowledgements.
 
-use super::{RequestKind, MALFORMED_FILTER_REASON, SubscriptionRequest, TOO_MANY_FILTERS_REASON};
+use super::{MALFORMED_FILTER_REASON, RequestKind, SubscriptionRequest, TOO_MANY_FILTERS_REASON};
 use crate::packet::{Packet, PacketId, SubAck, Subscribe, Unsubscribe};
 use crate::reason::ReasonCode;
-use crate::session::{SessionAction, Session, SessionStage, SubscribeRequest, UnsubscribeRequest};
-use crate::topic::{TopicFilter, SHARE_PREFIX, TopicError, is_event_topic, validate_filter};
+use crate::session::{Session, SessionAction, SessionStage, SubscribeRequest, UnsubscribeRequest};
+use crate::topic::{SHARE_PREFIX, TopicError, TopicFilter, is_event_topic, validate_filter};
 
 impl Session {
     pub(in crate::session) fn on_subscribe(&mut self, subscribe: Subscribe) {
@@ -16,7 +16,7 @@ impl Session {
         let mut each = decided.iter();
         filters.retain(|_| each.next().is_some_and(Option::is_none));
         for (filter, options) in &mut filters {
-            // Granted less, not refused [MQTT-3.2.2-10].
+            // Downgrade the QoS instead of refusing the subscription [MQTT-3.2.2-10].
             options.qos = options.qos.min(self.config.max_qos);
             if self.is_bridge {
                 // A shared subscription cannot be No Local [MQTT-3.8.3-4].
@@ -42,7 +42,7 @@ impl Session {
         }
     }
 
-    /// Whether there is something left for the shell to decide.
+    /// Adds a request to the queue. Returns whether the caller has to decide on any of its filters.
     fn register_request(&mut self, packet_id: PacketId, kind: RequestKind, reasons: Vec<Option<ReasonCode>>) -> bool {
         if self.requests.contains(packet_id) || self.inbound.contains(packet_id) {
             self.fail_protocol(ReasonCode::ProtocolError, "a packet identifier in use [MQTT-2.2.1-3]");
@@ -55,12 +55,14 @@ impl Session {
         is_pending
     }
 
-    /// The answer to [`SessionAction::Subscribe`]: one reason per filter, in their order. What is missing counts as 0x80.
+    /// Sends the SUBACK, in response to [`SessionAction::Subscribe`]. `reasons` has one code per filter, in order.
+    /// Missing ones become 0x80.
     pub fn acknowledge_subscribe(&mut self, packet_id: PacketId, reasons: &[ReasonCode]) {
         self.complete_request(packet_id, RequestKind::Subscribe, reasons);
     }
 
-    /// The answer to [`SessionAction::Unsubscribe`]: one reason per filter, in their order. What is missing counts as 0x80.
+    /// Sends the UNSUBACK, in response to [`SessionAction::Unsubscribe`]. `reasons` has one code per filter, in order.
+    /// Missing ones become 0x80.
     pub fn acknowledge_unsubscribe(&mut self, packet_id: PacketId, reasons: &[ReasonCode]) {
         self.complete_request(packet_id, RequestKind::Unsubscribe, reasons);
     }
@@ -77,13 +79,15 @@ impl Session {
         }
     }
 
-    /// Those at the front that are decided.
+    /// Acknowledges the requests at the front of the queue that have all their reason codes.
     fn flush_request_acks(&mut self) {
         while self.requests.0.first().is_some_and(|request| !request.is_pending()) {
             let SubscriptionRequest { packet_id, kind, reasons: decided } = self.requests.0.remove(0);
             let reasons: Vec<ReasonCode> = decided.into_iter().flatten().collect();
             let refused = reasons.iter().copied().find(|code| *code == ReasonCode::QuotaExceeded);
-            let properties = refused.and_then(|code| self.quota_reason_properties(code, TOO_MANY_FILTERS_REASON)).unwrap_or_default();
+            let properties = refused
+                .and_then(|code| self.quota_reason_properties(code, TOO_MANY_FILTERS_REASON))
+                .unwrap_or_default();
             let ack = Box::new(SubAck { packet_id, reasons, properties });
             self.send(match kind {
                 RequestKind::Subscribe => Packet::SubAck(ack),
@@ -92,6 +96,7 @@ impl Session {
         }
     }
 
+    /// Returns the error code for a filter that the listener's rules reject.
     fn check_filter(&self, TopicFilter { group, filter }: &TopicFilter<'_>) -> Option<ReasonCode> {
         if filter.split('/').count() > self.config.max_topic_levels {
             return Some(ReasonCode::TopicFilterInvalid);
@@ -99,7 +104,7 @@ impl Session {
         if group.is_some() && !self.config.shared_subscriptions {
             return Some(ReasonCode::SharedSubscriptionsNotSupported);
         }
-        // Events are not shared out: each subscriber reads the log for itself.
+        // Events cannot be shared, because each subscriber reads the event log itself.
         (group.is_some() && is_event_topic(filter)).then_some(ReasonCode::TopicFilterInvalid)
     }
 }

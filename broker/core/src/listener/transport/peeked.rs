@@ -1,4 +1,4 @@
-//! A stream whose first byte was read to find out what the client wants.
+//! A stream wrapper for peeking at the first byte, which distinguishes a WebSocket upgrade from an HTTP publish.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -9,17 +9,18 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
 use super::LayeredStream;
 
+/// A stream whose first byte has been read ahead, and is returned again by the next read.
 pub struct PeekedStream<S> {
-    /// Until it is read again.
+    /// `None` once the byte has been read again.
     first_byte: Option<u8>,
     inner: S,
 }
 
 impl<S: AsyncRead + Unpin> PeekedStream<S> {
-    /// Also returns the first byte.
+    /// Reads the first byte of `inner`, and returns it together with a stream that still starts with it.
     ///
     /// # Errors
-    /// The client has gone.
+    /// Returns an error if the client has disconnected.
     pub async fn new(mut inner: S) -> io::Result<(u8, Self)> {
         let first_byte = inner.read_u8().await?;
         Ok((first_byte, PeekedStream { first_byte: Some(first_byte), inner }))

@@ -1,5 +1,7 @@
-//! The PROXY protocol, versions 1 and 2: a load balancer says whose connection it passes on, before anything else. As
-//! specified by HAProxy, "The PROXY protocol, versions 1 & 2".
+//! Parser for the PROXY protocol header, in which a load balancer passes on the client's address at the start of a
+//! connection.
+//!
+//! See HAProxy's specification "The PROXY protocol, versions 1 & 2".
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -7,14 +9,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use rollcall_config::ProxyProtocol;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// Bytes of the longest header of version 1, its CRLF included.
+/// The maximum length of a version 1 header, including its CRLF.
 const MAX_V1_HEADER_BYTES: usize = 107;
 const SIGNATURE_V2: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
-/// Bytes before the addresses of version 2.
+/// The length of the part of a version 2 header that precedes the addresses.
 const V2_FIXED_HEADER_BYTES: usize = 16;
-/// Bytes of addresses and further fields of version 2; what is longer is refused.
+/// The maximum accepted length of the addresses and TLV fields in a version 2 header.
 const MAX_V2_BODY_BYTES: usize = 2_048;
 
+/// Why a PROXY header could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyHeaderError {
     #[error("{0}")]
@@ -23,11 +26,11 @@ pub enum ProxyHeaderError {
     Malformed(&'static str),
 }
 
-/// Reads the header and nothing after it; `None` if the connection is the proxy's own, or it does not know the client's
-/// address.
+/// Reads the header, and no byte beyond it, and returns the client's address. Returns `None` if the connection is the
+/// proxy's own, or the proxy does not know the address.
 ///
 /// # Errors
-/// [`ProxyHeaderError`] if there is none, or one that is not right.
+/// Returns an error if the header is missing, malformed or of a version that is not enabled.
 pub async fn read(
     stream: &mut (impl AsyncRead + Unpin),
     version: ProxyProtocol,
@@ -42,14 +45,15 @@ pub async fn read(
 
 async fn read_v1(stream: &mut (impl AsyncRead + Unpin), first: u8) -> Result<Option<SocketAddr>, ProxyHeaderError> {
     let mut line = vec![first];
-    // Byte by byte, as everything after the line is from the client.
+    // Read byte by byte, because everything after the line belongs to the client's stream.
     while !line.ends_with(b"\r\n") {
         if line.len() >= MAX_V1_HEADER_BYTES {
             return Err(ProxyHeaderError::Malformed("the line is too long"));
         }
         line.push(stream.read_u8().await?);
     }
-    let line = std::str::from_utf8(&line[..line.len() - 2]).map_err(|_| ProxyHeaderError::Malformed("it is no text"))?;
+    let line =
+        std::str::from_utf8(&line[..line.len() - 2]).map_err(|_| ProxyHeaderError::Malformed("it is no text"))?;
     parse_v1(line).map_err(ProxyHeaderError::Malformed)
 }
 
@@ -68,7 +72,7 @@ async fn read_v2(stream: &mut (impl AsyncRead + Unpin), first: u8) -> Result<Opt
     parse_v2(head[12], head[13], &rest).map_err(ProxyHeaderError::Malformed)
 }
 
-/// A line without its CRLF: `PROXY TCP4 source destination source-port destination-port`.
+/// Parses a version 1 line without its CRLF: `PROXY TCP4 source destination source-port destination-port`.
 fn parse_v1(line: &str) -> Result<Option<SocketAddr>, &'static str> {
     let mut words = line.split(' ');
     if words.next() != Some("PROXY") {
@@ -96,7 +100,7 @@ fn parse_v1(line: &str) -> Result<Option<SocketAddr>, &'static str> {
     }
 }
 
-/// What follows the signature.
+/// Parses the fields of a version 2 header that follow its signature.
 fn parse_v2(version_and_command: u8, family: u8, rest: &[u8]) -> Result<Option<SocketAddr>, &'static str> {
     const LOCAL: u8 = 0x20;
     const PROXY: u8 = 0x21;
@@ -117,7 +121,7 @@ fn parse_v2(version_and_command: u8, family: u8, rest: &[u8]) -> Result<Option<S
             let port = u16::from_be_bytes([port[0], port[1]]);
             Ok(Some(SocketAddr::new(Ipv6Addr::from(*address).into(), port)))
         }
-        // No MQTT client has an address of another family.
+        // MQTT clients use no other address family.
         (PROXY, _) => Ok(None),
         (_, _) => Err("the version or the command is unknown"),
     }
@@ -131,8 +135,11 @@ mod tests {
         Some(text.parse().unwrap())
     }
 
-    /// The header's meaning and the bytes that are left for the client.
-    async fn read_all(mut bytes: &[u8], version: ProxyProtocol) -> (Result<Option<SocketAddr>, ProxyHeaderError>, usize) {
+    /// Returns the parsed header and the number of bytes left unread.
+    async fn read_all(
+        mut bytes: &[u8],
+        version: ProxyProtocol,
+    ) -> (Result<Option<SocketAddr>, ProxyHeaderError>, usize) {
         let read = read(&mut bytes, version).await;
         (read, bytes.len())
     }
@@ -158,14 +165,15 @@ mod tests {
 
     #[tokio::test]
     async fn v2_header_yields_source_and_skips_tlvs() {
-        let (read, left) = read_all(&[&v2(0x21, 0x11, &IPV4_ADDRESSES), &b"\x10"[..]].concat(), ProxyProtocol::V2).await;
+        let (read, left) =
+            read_all(&[&v2(0x21, 0x11, &IPV4_ADDRESSES), &b"\x10"[..]].concat(), ProxyProtocol::V2).await;
         assert_eq!((read.unwrap(), left), (address("192.0.2.1:4660"), 1));
         let fields = [&IPV4_ADDRESSES[..], &[0x04, 0, 2, 0, 0]].concat();
         let (read, left) = read_all(&v2(0x21, 0x11, &fields), ProxyProtocol::Any).await;
         assert_eq!((read.unwrap(), left), (address("192.0.2.1:4660"), 0));
         let ipv6 = [&[0x20, 1, 0x0D, 0xB8][..], &[0; 11], &[1], &[0; 16], &[0, 7, 0, 8]].concat();
         assert_eq!(read_all(&v2(0x21, 0x21, &ipv6), ProxyProtocol::V2).await.0.unwrap(), address("[2001:db8::1]:7"));
-        assert_eq!(read_all(&v2(0x20, 0, &[]), ProxyProtocol::V2).await.0.unwrap(), None, "it speaks for itself");
+        assert_eq!(read_all(&v2(0x20, 0, &[]), ProxyProtocol::V2).await.0.unwrap(), None, "LOCAL command");
         assert_eq!(read_all(&v2(0x21, 0x31, &[0; 216]), ProxyProtocol::V2).await.0.unwrap(), None, "a UNIX socket");
     }
 

@@ -1,4 +1,5 @@
-//! TLS 1.2 and 1.3. Certificates can be exchanged while connections stay: the next handshake gets the new one.
+//! Server-side TLS 1.2 and 1.3 with reloadable certificates. A reload applies to new handshakes and keeps existing
+//! connections.
 
 mod files;
 mod stream;
@@ -13,10 +14,10 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rollcall_access::{AccessDirectory, CertificateVerdict, verdict_from_listener_ca};
-use rollcall_config::{ClientAuth, ListenerTlsSection, HttpTlsSection};
+use rollcall_config::{ClientAuth, HttpTlsSection, ListenerTlsSection};
 use rollcall_telemetry::table;
-use rollcall_util::pem::{ReloadStatus, PemError, chain_expiry_secs, reload_periodically};
-use rollcall_x509::{ChainVerifier, CertificateProfile, RevocationError};
+use rollcall_util::pem::{PemError, ReloadStatus, chain_expiry_secs, reload_periodically};
+use rollcall_x509::{CertificateProfile, ChainVerifier, RevocationError};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -27,9 +28,10 @@ use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use files::{TlsFileContents, ParsedTlsFiles, TlsFiles};
+use files::{ParsedTlsFiles, TlsFileContents, TlsFiles};
 pub use stream::TlsStream;
 
+/// Why a TLS server could not be configured from its files.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error(transparent)]
@@ -40,25 +42,25 @@ pub enum TlsError {
     Setup(#[from] rustls::Error),
 }
 
-/// The certificate and key of a listener, and the authorities that it accepts clients' certificates of: as they were in
-/// the files when these were last good.
+/// A server's certificate and key, and the CAs that it trusts for client certificates, as last loaded successfully from
+/// their files.
 pub struct TlsIdentity {
     files: TlsFiles,
     certified_key: ArcSwap<CertifiedKey>,
     client_verifier: Option<Arc<ClientVerifier>>,
-    /// What the files had in them at the last look, so that a bad one is logged once.
+    /// The file contents at the last check, so that an invalid file is reported only once.
     last_contents: Mutex<TlsFileContents>,
 }
 
 impl fmt::Debug for TlsIdentity {
-    /// Leaves out the key.
+    /// Omits the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the certificate in {}", self.files.cert.display())
     }
 }
 
 impl ResolvesServerCert for TlsIdentity {
-    /// The same certificate for every host name.
+    /// Returns the same certificate for every host name, and notes the name that the client requested.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         update_handshake_info(|info| info.host = hello.server_name().map(Into::into));
         Some(self.certified_key.load_full())
@@ -73,19 +75,25 @@ impl TlsIdentity {
             Some(verifier) => TrustSource::File(ArcSwap::from_pointee(verifier)),
             None => TrustSource::Registry(directory.clone()),
         };
-        let client_verifier = (auth != ClientAuth::None).then(|| Arc::new(ClientVerifier { auth, profile: files.profile, trust }));
-        Ok(TlsIdentity { files, certified_key: ArcSwap::from_pointee(certified), client_verifier, last_contents: Mutex::new(contents) })
+        let client_verifier =
+            (auth != ClientAuth::None).then(|| Arc::new(ClientVerifier { auth, profile: files.profile, trust }));
+        Ok(TlsIdentity {
+            files,
+            certified_key: ArcSwap::from_pointee(certified),
+            client_verifier,
+            last_contents: Mutex::new(contents),
+        })
     }
 
-    /// When the certificate in use expires, in seconds since 1970.
+    /// Returns when the current certificate expires, in seconds since the Unix epoch.
     pub fn expires_at(&self) -> Option<i64> {
         chain_expiry_secs(&self.certified_key.load())
     }
 
-    /// Reads the files again. Returns whether they have changed.
+    /// Reloads the files. Returns whether they have changed.
     ///
     /// # Errors
-    /// [`TlsError`] if they have changed and are bad: the old contents stay in use.
+    /// Returns an error if they are unreadable, or changed and invalid. The previous contents then stay in use.
     pub fn reload(&self) -> Result<bool, TlsError> {
         let contents = self.files.read()?;
         let mut last_contents = self.last_contents.lock();
@@ -96,7 +104,9 @@ impl TlsIdentity {
         *last_contents = contents;
         let ParsedTlsFiles { certified, verifier } = loaded?;
         self.certified_key.store(Arc::new(certified));
-        if let (Some(TrustSource::File(current)), Some(verifier)) = (self.client_verifier.as_ref().map(|c| &c.trust), verifier) {
+        if let (Some(TrustSource::File(current)), Some(verifier)) =
+            (self.client_verifier.as_ref().map(|c| &c.trust), verifier)
+        {
             current.store(Arc::new(verifier));
         }
         Ok(true)
@@ -104,7 +114,8 @@ impl TlsIdentity {
 }
 
 impl TlsIdentity {
-    /// Reads the files again every so often, and reports when the certificate in use expires. Runs for ever.
+    /// Reloads the files every `interval` and updates the certificate expiry metric, which is labelled with
+    /// `config_key`. Never returns.
     pub async fn reload_periodically(self: Arc<Self>, config_key: String, interval: Duration) {
         let expiry = table::CERT_EXPIRY.gauge(&[&config_key]);
         let check = move || ReloadStatus { reloaded: self.reload(), expires_at_secs: self.expires_at() };
@@ -112,38 +123,39 @@ impl TlsIdentity {
     }
 }
 
-/// Verifies clients' certificates by the authorities that are accepted at the moment of the handshake.
+/// Verifies client certificates against the CAs that are trusted at the time of the handshake.
 struct ClientVerifier {
     auth: ClientAuth,
     profile: CertificateProfile,
     trust: TrustSource,
 }
 
+/// Where the CAs for client certificates come from.
 enum TrustSource {
     File(ArcSwap<ChainVerifier>),
     Registry(Arc<AccessDirectory>),
 }
 
-/// What a client has presented in its handshake.
+/// What a client sent in its TLS handshake. It is available even if the handshake failed.
 #[derive(Default)]
 pub struct HandshakeInfo {
-    /// Its certificate, if there was one, and whether that is good.
+    /// The result of verifying the client's certificate, if it sent one.
     pub verdict: Option<CertificateVerdict>,
-    /// The host name that it has connected to.
+    /// The host name that the client requested (SNI).
     pub host: Option<Box<str>>,
 }
 
 tokio::task_local! {
-    /// For the handshake that this task is in.
+    /// Carries data out of the rustls callbacks of the handshake that this task is running.
     static HANDSHAKE_INFO: RefCell<HandshakeInfo>;
 }
 
-/// Does nothing outside of [`accept`], where nobody needs it.
+/// Updates the current task's [`HandshakeInfo`]. Does nothing outside of [`accept`].
 fn update_handshake_info(update_handshake_info: impl FnOnce(&mut HandshakeInfo)) {
     let _ = HANDSHAKE_INFO.try_with(|info| update_handshake_info(&mut info.borrow_mut()));
 }
 
-/// Shakes hands, and returns what the client has presented.
+/// Performs the server side of a TLS handshake. Also returns what the client sent in it.
 pub async fn accept(acceptor: &TlsAcceptor, stream: TcpStream) -> (io::Result<TlsStream>, HandshakeInfo) {
     let handshake = async {
         let accepted = TlsStream::accept(acceptor.config().clone(), stream).await;
@@ -181,7 +193,8 @@ impl ClientCertVerifier for ClientVerifier {
         self.auth == ClientAuth::Required
     }
 
-    /// Without hints, as these could not change later. A client then offers the certificate that it has.
+    /// Sends no hints, because they could not be updated when the CAs change. A client then offers whatever certificate
+    /// it has.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -220,10 +233,10 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// The acceptor of an MQTT listener.
+/// Creates the TLS acceptor of an MQTT listener, and the identity through which its files are reloaded.
 ///
 /// # Errors
-/// [`TlsError`], which names the file.
+/// Returns an error that names the file that could not be loaded.
 pub fn listener_acceptor(
     tls: &ListenerTlsSection,
     cert: &Path,
@@ -254,17 +267,17 @@ fn load_acceptor(
     };
     let mut config = builder.with_cert_resolver(identity.clone());
     if client_auth != ClientAuth::None {
-        // A resumed session would not be asked for its certificate again.
+        // Disable resumption, because a resumed session would skip the verification of the client certificate.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
     }
     Ok((TlsAcceptor::from(Arc::new(config)), identity))
 }
 
-/// The acceptor of a server that does not ask its clients for certificates; `None` if it has no certificate itself.
+/// Creates the TLS acceptor of a server without client authentication. Returns `None` if no certificate is configured.
 ///
 /// # Errors
-/// [`TlsError`], which names the file.
+/// Returns an error that names the file that could not be loaded.
 pub fn server_acceptor(tls: &HttpTlsSection) -> Result<Option<(TlsAcceptor, Arc<TlsIdentity>)>, TlsError> {
     let (Some(cert), Some(key)) = (&tls.cert, &tls.key) else { return Ok(None) };
     load_acceptor(TlsFiles::new(cert, key), ClientAuth::None, &Arc::default()).map(Some)

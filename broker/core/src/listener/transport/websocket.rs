@@ -1,4 +1,4 @@
-//! MQTT over WebSocket [MQTT 5.0 §6]: a stream of bytes out of binary frames, wherever these are cut.
+//! MQTT over WebSocket [MQTT 5.0 §6]. Binary frames are joined into one byte stream, so packets may span frames.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -16,27 +16,29 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::LayeredStream;
 
-/// Subprotocols that are MQTT, the standard's own first [MQTT-6.0.0-3].
+/// The accepted subprotocols, in order of preference. The first is the standard one [MQTT-6.0.0-3].
 const MQTT_SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 /// The value of `listeners.NAME.path` that accepts every path.
 const ANY_PATH: &str = "*";
-/// Bytes of one frame to the client.
+/// The maximum payload of a frame sent to the client.
 const MAX_OUTBOUND_FRAME_BYTES: usize = 64 << 10;
-/// Bytes of the buffer that frames are read into.
+/// The size of the buffer into which frames are read.
 const READ_BUFFER_BYTES: usize = 4 << 10;
 
-/// A client's stream of bytes.
+/// Presents the binary frames of a WebSocket connection as a byte stream.
 pub struct WebSocketByteStream<S> {
     inner: WebSocketStream<S>,
-    /// What is left of the last frame.
+    /// The unread part of the last frame.
     frame: Bytes,
     received_close_frame: bool,
 }
 
-/// Shakes hands with a client that asks for MQTT at `path`. A frame may be somewhat larger than `max_packet` bytes.
+/// Performs the WebSocket upgrade for a client that requests MQTT at `path`. Inbound frames may be slightly larger than
+/// `max_packet_bytes`.
 ///
 /// # Errors
-/// The client has gone, or has asked for something else and got an HTTP error.
+/// Returns an error if the client disconnects, or requests another path or subprotocol. In that case it gets an HTTP
+/// error.
 pub async fn accept<S>(stream: S, path: &str, max_packet_bytes: usize) -> Result<WebSocketByteStream<S>, Box<Error>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -47,7 +49,7 @@ where
         .write_buffer_size(0)
         .max_message_size(Some(max_inbound_bytes))
         .max_frame_size(Some(max_inbound_bytes));
-    // The type is the library's.
+    // tungstenite dictates the error type.
     #[allow(clippy::result_large_err)]
     let check = |request: &Request, response: Response| check_upgrade_request(request, response, path);
     let inner = tokio_tungstenite::accept_hdr_async_with_config(stream, check, Some(config)).await;
@@ -95,7 +97,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketByteStream<S> {
                     // [MQTT-6.0.0-1]
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, "a text frame")));
                 }
-                // Pings are answered by the library.
+                // tungstenite responds to pings itself.
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {}
                 Some(Ok(Message::Close(_))) => {
                     self.received_close_frame = true;
@@ -127,7 +129,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocketByteStream<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match ready!(Pin::new(&mut self.inner).poll_close(cx)) {
-            // The layer below has its own way to end.
+            // Also shut down the underlying stream, which may have its own closing handshake.
             Ok(()) | Err(Error::ConnectionClosed | Error::AlreadyClosed) => {
                 Pin::new(self.inner.get_mut()).poll_shutdown(cx)
             }

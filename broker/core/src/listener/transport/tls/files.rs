@@ -3,21 +3,23 @@
 use std::path::{Path, PathBuf};
 
 use rollcall_util::pem::{PemFile, append_issuers};
-use rollcall_x509::{ChainVerifier, CertificateProfile, RevocationLists};
+use rollcall_x509::{CertificateProfile, ChainVerifier, RevocationLists};
 use rustls::sign::CertifiedKey;
 
 use super::TlsError;
 
+/// The paths of a TLS server's PEM files.
 pub struct TlsFiles {
     pub cert: PathBuf,
     pub key: PathBuf,
     pub chain: Option<PathBuf>,
-    /// Set if clients are asked for certificates, and the accepted authorities are not those of the registry.
+    /// Set if client certificates are verified against a file instead of the CAs in the registry.
     pub client_ca: Option<PathBuf>,
     pub crl: Option<PathBuf>,
     pub profile: CertificateProfile,
 }
 
+/// The raw contents of [`TlsFiles`], which are compared to detect changes.
 #[derive(PartialEq, Eq)]
 pub struct TlsFileContents {
     cert: PemFile,
@@ -27,14 +29,14 @@ pub struct TlsFileContents {
     crl: Option<PemFile>,
 }
 
-/// The parsed contents of the files, if all of them are good.
+/// The server's key and certificate chain, and the verifier for client certificates, as parsed from [`TlsFiles`].
 pub struct ParsedTlsFiles {
     pub certified: CertifiedKey,
     pub verifier: Option<ChainVerifier>,
 }
 
 impl TlsFiles {
-    /// The files of a server that does not verify its clients.
+    /// Returns the files of a server without client authentication.
     pub fn new(cert: &Path, key: &Path) -> Self {
         TlsFiles {
             cert: cert.into(),

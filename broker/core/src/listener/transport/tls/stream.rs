@@ -1,5 +1,7 @@
-//! The server's end of a TLS connection. It has no buffers while the client is silent: with those of `tokio-rustls`, an
-//! idle connection would take half as much memory again.
+//! A server-side TLS stream that frees its buffers while the connection is idle.
+//!
+//! It uses the unbuffered API of rustls. With the buffers of `tokio-rustls`, an idle connection would take 50 % more
+//! memory.
 
 use std::error::Error;
 use std::io;
@@ -17,35 +19,37 @@ use tokio::net::TcpStream;
 
 use crate::listener::transport::{LayeredStream, free_if_empty};
 
-/// Bytes that are read from the socket at once.
+/// The size of one read from the socket.
 const READ_CHUNK_BYTES: usize = 4 << 10;
-/// Most bytes that may be read before a message is complete. The longest messages are those of handshakes with many
-/// certificates.
+/// The maximum input that is buffered for an incomplete message. The largest messages are handshakes with long
+/// certificate chains.
 const MAX_INCOMPLETE_MESSAGE_BYTES: usize = 64 << 10;
-/// Bytes that are encrypted at once, and then sent before more are.
+/// The maximum plaintext that is encrypted before the result has to be sent.
 const WRITE_CHUNK_BYTES: usize = 64 << 10;
-/// Most bytes that a record takes besides its content.
+/// The maximum size of a record in addition to its plaintext.
 const MAX_RECORD_OVERHEAD_BYTES: usize = 64;
-/// Bytes in a record, at most [RFC 8446 §5.1].
+/// The maximum plaintext in one record [RFC 8446 §5.1].
 const MAX_RECORD_BYTES: usize = 16 << 10;
 
+/// The server side of a TLS connection.
 pub struct TlsStream {
     socket: TcpStream,
     tls: UnbufferedServerConnection,
-    /// Read from the socket and not yet handled: part of a record.
+    /// Ciphertext that has been read but is not a complete record yet.
     incoming: BytesMut,
-    /// Decrypted and not yet asked for.
+    /// Decrypted input that has not been returned yet.
     plaintext: BytesMut,
-    /// Encrypted and not yet sent.
+    /// Ciphertext that has not been sent yet.
     outgoing: BytesMut,
-    /// The client has announced that it sends no more.
+    /// Whether the client has sent `close_notify`.
     peer_closed: bool,
     close_notify_queued: bool,
-    /// Why the connection is broken. rustls must not be asked again then: it would handle the same bytes once more.
+    /// The fatal error, if there was one. rustls must not process input after it, because it would process the same
+    /// bytes again.
     failure: Option<Box<rustls::Error>>,
 }
 
-/// What to do with the connection once all that has come is handled.
+/// What to do after all buffered input has been processed.
 enum TlsOperation<'a> {
     Read,
     Write(&'a [u8]),
@@ -53,17 +57,25 @@ enum TlsOperation<'a> {
 }
 
 impl TlsStream {
-    /// Shakes hands.
+    /// Performs the server side of the handshake.
     ///
     /// # Errors
-    /// The client has gone, or was refused and told so.
+    /// Returns an error if the client disconnects or is rejected. A rejected client is sent an alert.
     pub async fn accept(config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<Self> {
         let tls = UnbufferedServerConnection::new(config).map_err(io::Error::other)?;
         let incoming = BytesMut::new();
         let plaintext = BytesMut::new();
         let outgoing = BytesMut::new();
-        let mut stream =
-            TlsStream { socket, tls, incoming, plaintext, outgoing, peer_closed: false, close_notify_queued: false, failure: None };
+        let mut stream = TlsStream {
+            socket,
+            tls,
+            incoming,
+            plaintext,
+            outgoing,
+            peer_closed: false,
+            close_notify_queued: false,
+            failure: None,
+        };
         while stream.tls.is_handshaking() {
             let filled = std::future::poll_fn(|cx| stream.poll_fill(cx)).await;
             stream.flush().await?;
@@ -72,10 +84,10 @@ impl TlsStream {
         Ok(stream)
     }
 
-    /// Handles everything that has come, and then fulfils the wish.
+    /// Processes all buffered input, and then performs `operation`.
     fn process_records(&mut self, operation: TlsOperation<'_>) -> io::Result<()> {
         let mut is_done = false;
-        // After an error, the only thing left to do is to send the client an alert.
+        // After an error, continue only to encode the alert for the client.
         while !is_done && (self.failure.is_none() || self.tls.wants_write()) {
             let UnbufferedStatus { discard, state } = self.tls.process_tls_records(&mut self.incoming);
             match state {
@@ -89,7 +101,7 @@ impl TlsStream {
                         append_with(&mut self.outgoing, needed.required_size, |room| data.encode(room))?;
                     }
                 }
-                // `outgoing` is sent before anything else.
+                // Acknowledging the transmission early is safe, because `outgoing` is sent in order.
                 Ok(ConnectionState::TransmitTlsData(data)) => data.done(),
                 Ok(ConnectionState::PeerClosed) => self.peer_closed = true,
                 Ok(ConnectionState::WriteTraffic(mut traffic)) => {
@@ -97,16 +109,20 @@ impl TlsStream {
                     match operation {
                         TlsOperation::Read => {}
                         TlsOperation::Write(plaintext) => {
-                            let room = plaintext.len() + MAX_RECORD_OVERHEAD_BYTES * (1 + plaintext.len() / MAX_RECORD_BYTES);
+                            let room =
+                                plaintext.len() + MAX_RECORD_OVERHEAD_BYTES * (1 + plaintext.len() / MAX_RECORD_BYTES);
                             append_with(&mut self.outgoing, room, |room| traffic.encrypt(plaintext, room))?;
                         }
-                        TlsOperation::Close => append_with(&mut self.outgoing, MAX_RECORD_OVERHEAD_BYTES, |room| traffic.queue_close_notify(room))?,
+                        TlsOperation::Close => append_with(&mut self.outgoing, MAX_RECORD_OVERHEAD_BYTES, |room| {
+                            traffic.queue_close_notify(room)
+                        })?,
                     }
                 }
                 Ok(_) => is_done = true,
                 Err(error) => self.failure = Some(Box::new(error)),
             }
-            // At most what is there: `advance` would panic otherwise, and a client must not be able to cause that.
+            // Clamp, because `advance` panics beyond the end of the buffer, and a client must not be able to trigger
+            // that.
             self.incoming.advance(discard.min(self.incoming.len()));
         }
         free_if_empty(&mut self.incoming);
@@ -117,7 +133,7 @@ impl TlsStream {
         self.failure.clone().map_or(Ok(()), |error| Err(io::Error::new(io::ErrorKind::InvalidData, *error)))
     }
 
-    /// Reads once from the socket, and handles it.
+    /// Reads once from the socket and processes the records.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check_failure()?;
         self.incoming.reserve(READ_CHUNK_BYTES);
@@ -146,7 +162,7 @@ impl TlsStream {
     }
 }
 
-/// Has at most `room` bytes written to the end of the buffer.
+/// Lets `write` append at most `room` bytes to the buffer.
 fn append_with<E: Error + Send + Sync + 'static>(
     bytes: &mut BytesMut,
     room: usize,
@@ -171,7 +187,7 @@ impl AsyncRead for TlsStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         while self.plaintext.is_empty() && !self.peer_closed {
             let filled = ready!(self.poll_fill(cx));
-            // What came before a damaged record counts. The error is for the next call.
+            // Return the data that preceded a corrupt record first. The next call reports the error.
             if self.plaintext.is_empty() {
                 filled?;
             }

@@ -1,3 +1,5 @@
+//! Tests of `TlsStream` against a `tokio-rustls` client.
+
 use futures_util::FutureExt as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::version::{TLS12, TLS13};
@@ -7,7 +9,7 @@ use tokio_rustls::TlsConnector;
 
 use super::*;
 
-/// A server and a client that trusts it.
+/// Returns a server configuration, and a client configuration that trusts it.
 fn configs(version: &'static SupportedProtocolVersion) -> (Arc<ServerConfig>, Arc<ClientConfig>) {
     let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let cert: CertificateDer<'static> = generated.cert.into();
@@ -82,7 +84,7 @@ async fn eof_without_close_notify_is_an_error() {
         let name = ServerName::try_from("localhost").unwrap();
         let mut stream = TlsConnector::from(client).connect(name, other).await.unwrap();
         stream.write_all(b"last").await.unwrap();
-        // The socket alone is closed.
+        // Closes the socket without a `close_notify`.
         drop(stream);
     });
     let mut stream = TlsStream::accept(server, socket).await.unwrap();
@@ -113,8 +115,8 @@ async fn corrupt_record_fails_with_one_alert_after_earlier_data() {
         let mut received = Vec::new();
         let error = stream.read_to_end(&mut received).await.unwrap_err();
         assert_eq!((error.kind(), &received[..]), (io::ErrorKind::InvalidData, &b"goodbye"[..]));
-        // Although the client sends nothing more.
-        let again = stream.read(&mut [0]).now_or_never().expect("it does not wait");
+        // The error is returned again without further input.
+        let again = stream.read(&mut [0]).now_or_never().expect("read should fail immediately");
         assert_eq!(again.unwrap_err().kind(), io::ErrorKind::InvalidData);
         assert_eq!(stream.write(b"late").await.unwrap_err().kind(), io::ErrorKind::InvalidData);
         stream.shutdown().await.unwrap();
