@@ -141,8 +141,8 @@ pub struct Connection {
     mailbox_buffer: VecDeque<Delivery>,
     /// Messages routed in this turn. Allocated at the client's first publish.
     batch: Option<Box<PublishBatch>>,
-    publishing: PublishQueue,
-    unacknowledged: PendingAcks,
+    publish_queue: PublishQueue,
+    pending_acks: PendingAcks,
     /// The read position in the inbox, if the session is persistent.
     inbox: Option<Box<InboxCursor>>,
     /// The read position in the event log, if the client subscribes to events or `$SYS`.
@@ -184,8 +184,8 @@ enum WakeReason {
 
 impl Connection {
     /// Serves the client until the connection is closed and its session is released.
-    pub async fn serve(new: Box<NewConnection>) {
-        let mut connection = Connection::new(new);
+    pub async fn serve(accepted: Box<NewConnection>) {
+        let mut connection = Connection::new(accepted);
         connection.listener.router.register(connection.connection_number, connection.mailbox.clone());
         let close = connection.run().await;
         let connection_number = connection.connection_number;
@@ -199,8 +199,8 @@ impl Connection {
     /// Takes the box by value to free it on return. If `serve` unboxed it, the allocation would live as long as the
     /// connection.
     #[allow(clippy::boxed_local)]
-    fn new(new: Box<NewConnection>) -> Self {
-        let NewConnection { listener, connection_number, established, handshake_permit } = *new;
+    fn new(accepted: Box<NewConnection>) -> Self {
+        let NewConnection { listener, connection_number, established, handshake_permit } = *accepted;
         let AcceptedConnection { transport, peername, sockname, accepted_at, certificate, host } = established;
         Connection {
             connection_number,
@@ -218,8 +218,8 @@ impl Connection {
             close_request: None,
             mailbox_buffer: VecDeque::new(),
             batch: None,
-            publishing: PublishQueue::new(RateQuota::new(&listener.client_rates, accepted_at)),
-            unacknowledged: PendingAcks::default(),
+            publish_queue: PublishQueue::new(RateQuota::new(&listener.client_rates, accepted_at)),
+            pending_acks: PendingAcks::default(),
             inbox: None,
             events: None,
             retained: RetainedScanQueue::default(),
@@ -250,13 +250,12 @@ impl Connection {
     /// Runs one turn: handles the wakeup and the buffered input, executes the session's actions, and flushes the
     /// output.
     fn run_turn(&mut self, wake_reason: WakeReason) -> Option<Box<SessionClose>> {
-        let close =
-            self.handle_wakeup(wake_reason).or_else(|| self.handle_actions()).or_else(|| self.handle_input()).or_else(
-                || {
-                    self.send_stored();
-                    self.handle_actions()
-                },
-            );
+        let mut close =
+            self.handle_wakeup(wake_reason).or_else(|| self.handle_actions()).or_else(|| self.handle_input());
+        if close.is_none() {
+            self.send_stored();
+            close = self.handle_actions();
+        }
         self.flush_batch();
         self.commit_acks();
         // A redirected client reconnects as soon as it gets the DISCONNECT, so that is flushed only after the session
@@ -288,7 +287,7 @@ impl Connection {
             | WakeReason::StoredMessages
             | WakeReason::PublishesAcknowledged => {}
             WakeReason::Response(response) => return self.on_response(*response),
-            WakeReason::PublishUnblocked(resume) => self.resume(*resume),
+            WakeReason::PublishUnblocked(unblocked) => self.on_unblocked(*unblocked),
             WakeReason::Mailbox => return self.process_mailbox(),
             WakeReason::Timer => {
                 self.timer_deadline = TIMER_UNSET;
@@ -303,7 +302,10 @@ impl Connection {
 
     /// Decodes buffered packets and passes them to the session for as long as it accepts them.
     fn handle_input(&mut self) -> Option<Box<SessionClose>> {
-        let now = if self.framed.has_undecoded() { boottime() } else { return None };
+        if !self.framed.has_undecoded() {
+            return None;
+        }
+        let now = boottime();
         for _ in 0..MAX_PACKETS_PER_TURN {
             if !self.framed.has_undecoded() || !self.may_read() {
                 return None;
@@ -326,7 +328,7 @@ impl Connection {
     }
 
     fn may_read(&self) -> bool {
-        !self.publishing.blocks_reading()
+        !self.publish_queue.blocks_reading()
             && self.session.accepts_packets()
             && !self.framed.has_too_many_unsent_replies()
     }
@@ -334,7 +336,7 @@ impl Connection {
     /// Passes a packet to the session. SUBSCRIBE, UNSUBSCRIBE and DISCONNECT wait behind deferred publishes, because
     /// they would change who receives those, or close the connection.
     fn handle_packet(&mut self, packet: Packet, now: BootTime) {
-        let must_defer = self.publishing.has_deferred()
+        let must_defer = self.publish_queue.has_deferred()
             && matches!(packet, Packet::Subscribe(_) | Packet::Unsubscribe(_) | Packet::Disconnect(_));
         if must_defer {
             self.defer(DeferredInput::Packet(Box::new(packet)));
@@ -348,7 +350,8 @@ impl Connection {
         let is_dropped = matches!(error, DecodeError::PacketTooLarge { .. })
             && self.listener.drops_oversized
             && self.session.is_online();
-        match if is_dropped { self.framed.skip_oversized() } else { Err(error) } {
+        let skipped = if is_dropped { self.framed.skip_oversized() } else { Err(error) };
+        match skipped {
             Ok(Some(OversizedPublish { qos, dup, packet_id, .. })) => {
                 self.count_drop(DropReason::TooLarge);
                 self.session.handle_oversized(qos, dup, packet_id, now);
@@ -363,7 +366,7 @@ impl Connection {
 
     /// Handles the end of the client's stream, after all input that preceded it.
     fn on_end_of_stream(&mut self, end: EndOfStream) {
-        if self.publishing.has_deferred() {
+        if self.publish_queue.has_deferred() {
             self.defer(DeferredInput::EndOfStream(end));
         } else {
             self.end_stream(end);
@@ -387,8 +390,8 @@ impl Connection {
                     self.framed.count_received(&message);
                     self.handle_publish(InboundPublish { token, packet_id, message, ordering_permit: None });
                 }
-                SessionAction::Complete(id) => self.complete(id),
-                SessionAction::Received(id) => {
+                SessionAction::CommitPubRel(id) => self.commit_pubrel(id),
+                SessionAction::CommitPubRec(id) => {
                     if let Some(inbox) = &mut self.inbox {
                         inbox.on_received(id);
                     }
@@ -401,7 +404,7 @@ impl Connection {
                 SessionAction::Subscribe(request) => self.handle_subscribe(*request),
                 SessionAction::Unsubscribe(request) => self.handle_unsubscribe(*request),
                 SessionAction::Dropped { reason, .. } => self.count_drop(reason),
-                SessionAction::SessionClose(close) => return Some(close),
+                SessionAction::Close(close) => return Some(close),
             }
         }
         None
@@ -412,10 +415,10 @@ impl Connection {
         match response {
             ConnectionResponse::ReadinessWaitEnded(request) => self.on_readiness_wait_ended(request),
             ConnectionResponse::Authenticated(request, proof) => self.on_authenticated(request, proof),
-            ConnectionResponse::WillAuthorized(request, answer) => self.on_will_authorized(request, answer),
-            ConnectionResponse::DeliveryAuthorized(answer) => return self.on_delivery_authorized(answer),
+            ConnectionResponse::WillAuthorized(request, decision) => self.on_will_authorized(request, decision),
+            ConnectionResponse::DeliveryAuthorized(decision) => return self.on_delivery_authorized(decision),
             ConnectionResponse::Claimed(claimed) => self.on_claim_response(claimed),
-            ConnectionResponse::Subscribed(asked, result) => self.on_subscribed(*asked, result),
+            ConnectionResponse::Subscribed(pending, result) => self.on_subscribed(*pending, result),
             ConnectionResponse::SubscriptionsRevoked(Ok(_)) => {}
             // The removal is retried when the session is resumed.
             ConnectionResponse::SubscriptionsRevoked(Err(error)) => {
@@ -428,9 +431,12 @@ impl Connection {
             ConnectionResponse::PubRelCommitted(id, Ok(())) => self.session.send_pubcomp(id),
             // The client resends its PUBREL on its next connection.
             ConnectionResponse::PubRelCommitted(_, Err(error)) => tracing::debug!(%error, "failed to commit PUBREL"),
-            ConnectionResponse::RetainedPage(query, page) => self.on_retained_page(*query, page),
+            ConnectionResponse::RetainedPage(scan, page) => self.on_retained_page(*scan, page),
             ConnectionResponse::RetainedEnqueued => self.retained.on_page_delivered(),
-            ConnectionResponse::GatewayReply(reply) => self.send_direct(reply.0.into(), reply.1, QoS::AtMostOnce),
+            ConnectionResponse::GatewayReply(reply) => {
+                let (topic, payload) = *reply;
+                self.send_direct(topic.into(), payload, QoS::AtMostOnce);
+            }
         }
         None
     }

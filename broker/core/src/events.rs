@@ -89,7 +89,7 @@ pub fn render(event: &LifecycleEvent, node: EventNodeFormat) -> Bytes {
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
-#[schema(as = Shape)]
+#[cfg_attr(feature = "openapi", schema(as = Shape))]
 pub enum EventJson<'a> {
     Connected(ConnectedEventJson<'a>),
     Disconnected(DisconnectedEventJson<'a>),
@@ -102,7 +102,7 @@ pub enum EventJson<'a> {
 /// A client has connected.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = ConnectedShape)]
+#[cfg_attr(feature = "openapi", schema(as = ConnectedShape))]
 pub struct ConnectedEventJson<'a> {
     clientid: &'a str,
     clean_start: bool,
@@ -129,7 +129,7 @@ pub struct ConnectedEventJson<'a> {
 /// A client has disconnected, or its connection was refused.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = DisconnectedShape)]
+#[cfg_attr(feature = "openapi", schema(as = DisconnectedShape))]
 pub struct DisconnectedEventJson<'a> {
     clientid: &'a str,
     event: &'static str,
@@ -149,7 +149,7 @@ pub struct DisconnectedEventJson<'a> {
 /// A client has subscribed or unsubscribed.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = SubscriptionShape)]
+#[cfg_attr(feature = "openapi", schema(as = SubscriptionShape))]
 pub struct SubscriptionEventJson<'a> {
     clientid: &'a str,
     event: &'static str,
@@ -168,7 +168,7 @@ pub struct SubscriptionEventJson<'a> {
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
-#[schema(as = CertificateShape)]
+#[cfg_attr(feature = "openapi", schema(as = CertificateShape))]
 pub struct CertificateEventJson<'a> {
     event: &'static str,
     timestamp: u64,
@@ -193,7 +193,7 @@ pub struct CertificateEventJson<'a> {
 /// A client in the registry was created, changed or removed.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = ClientShape)]
+#[cfg_attr(feature = "openapi", schema(as = ClientShape))]
 pub struct ClientEventJson<'a> {
     event: &'static str,
     timestamp: u64,
@@ -211,7 +211,7 @@ pub struct ClientEventJson<'a> {
 /// An event of a type that was added in a newer version of Rollcall.
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[schema(as = UnknownShape)]
+#[cfg_attr(feature = "openapi", schema(as = UnknownShape))]
 pub struct UnknownEventJson<'a> {
     clientid: &'a str,
     event: &'static str,

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use libfuzzer_sys::fuzz_target;
-use rollcall_proto::topic::{Filter, matches, validate_name};
+use rollcall_proto::topic::{TopicFilter, matches, validate_name};
 use rollcall_proto::trie::TopicTrie;
 
 fuzz_target!(|text: &str| {
@@ -14,7 +14,7 @@ fuzz_target!(|text: &str| {
         return;
     }
     let filters: BTreeSet<&str> =
-        filters.lines().filter_map(|line| Filter::parse(line).ok()).map(|filter| filter.filter).collect();
+        filters.lines().filter_map(|line| TopicFilter::parse(line).ok()).map(|filter| filter.filter).collect();
     let mut trie = TopicTrie::new();
     for &filter in &filters {
         trie.get_or_insert_with(filter, || filter);

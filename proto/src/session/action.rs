@@ -1,4 +1,4 @@
-//! The actions that a [`Session`] asks its caller to execute, and their payloads.
+//! The actions that a [`Session`](super::Session) asks its caller to execute, and their payloads.
 
 use std::sync::Arc;
 
@@ -10,36 +10,36 @@ use crate::packet::{Packet, PacketId, SubscribeOptions, Version, Will};
 use crate::properties::UserProperties;
 use crate::reason::DisconnectReason;
 
-/// Work that the caller of a [`Session`] must execute, in the order in which it is polled.
+/// Work that the caller of a [`Session`](super::Session) must execute, in the order in which it is polled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SessionAction {
-    /// Authenticate the client and claim its session. Then call [`Session::accept_connection`] or
-    /// [`Session::refuse_connection`].
+    /// Authenticate the client and claim its session. Then call `Session::accept_connection` or
+    /// `Session::refuse_connection`.
     Claim(Box<ConnectRequest>),
-    /// Process the data of an AUTH packet. Then call [`Session::send_challenge`], [`Session::complete_authentication`],
-    /// or on failure [`Session::refuse_connection`] ([`Session::disconnect`] once online).
+    /// Process the data of an AUTH packet. Then call `Session::send_challenge`, `Session::complete_authentication`,
+    /// or on failure `Session::refuse_connection` (`Session::disconnect` once online).
     Authenticate { data: Bytes, is_reauthentication: bool },
     /// Write this packet.
     Send(Packet),
     /// Write this PUBLISH.
     Deliver(OutgoingPublish),
-    /// Route the message. If there is a token, call [`Session::acknowledge_publish`] once the message is safe.
+    /// Route the message. If there is a token, call `Session::acknowledge_publish` once the message is safe.
     Publish { token: Option<PublishToken>, packet_id: Option<PacketId>, message: Arc<Message> },
     /// The client has sent the PUBREL for a QoS 2 publish of a persistent session. Commit that its packet id is free,
-    /// and then call [`Session::send_pubcomp`].
-    Complete(PacketId),
-    /// The client has sent the PUBREC for an inbox message. Commit that, and then call [`Session::send_pubrel`].
-    Received(PacketId),
+    /// and then call `Session::send_pubcomp`.
+    CommitPubRel(PacketId),
+    /// The client has sent the PUBREC for an inbox message. Commit that, and then call `Session::send_pubrel`.
+    CommitPubRec(PacketId),
     /// The client has finished acknowledging an inbox message, which can now be removed.
     Settled(PacketId),
-    /// Subscribe, and then call [`Session::acknowledge_subscribe`].
+    /// Subscribe, and then call `Session::acknowledge_subscribe`.
     Subscribe(Box<SubscribeRequest>),
-    /// Unsubscribe, and then call [`Session::acknowledge_unsubscribe`].
+    /// Unsubscribe, and then call `Session::acknowledge_unsubscribe`.
     Unsubscribe(Box<UnsubscribeRequest>),
     /// Count a queued message that was dropped.
     Dropped { message: Arc<Message>, reason: DropReason },
     /// Flush the output and close the stream. This occurs exactly once, as the last action.
-    SessionClose(Box<SessionClose>),
+    Close(Box<SessionClose>),
 }
 
 /// Identifies a QoS 1 or 2 publish that awaits its acknowledgement.
@@ -82,7 +82,7 @@ pub struct AuthenticationStart {
 /// The filters of a SUBSCRIBE that passed the listener's rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubscribeRequest {
-    /// Identifies the request in [`Session::acknowledge_subscribe`].
+    /// Identifies the request in `Session::acknowledge_subscribe`.
     pub packet_id: PacketId,
     /// The valid filters with their options. Never empty.
     pub filters: Vec<(ByteString, SubscribeOptions)>,
@@ -93,7 +93,7 @@ pub struct SubscribeRequest {
 /// The filters of a valid UNSUBSCRIBE.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnsubscribeRequest {
-    /// Identifies the request in [`Session::acknowledge_unsubscribe`].
+    /// Identifies the request in `Session::acknowledge_unsubscribe`.
     pub packet_id: PacketId,
     /// The filters to remove. Never empty.
     pub filters: Vec<ByteString>,
@@ -125,7 +125,7 @@ pub enum CloseStage {
     Online,
 }
 
-/// The result of passing a message to [`Session::deliver`].
+/// The result of passing a message to `Session::deliver`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeliveryOutcome {
     /// The message is written with the next actions.

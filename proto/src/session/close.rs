@@ -184,7 +184,7 @@ impl Session {
         self.stage = SessionStage::Closed;
         // A will applies only after a successful CONNACK [MQTT-3.1.2-7].
         let will = self.will.take().filter(|_| stage == CloseStage::Online);
-        self.actions.push_back(SessionAction::SessionClose(Box::new(SessionClose {
+        self.actions.push_back(SessionAction::Close(Box::new(SessionClose {
             reason,
             detail,
             stage,

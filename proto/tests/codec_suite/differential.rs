@@ -135,11 +135,11 @@ proptest! {
     #[test]
     fn mutated_bytes_decode_alike_except_for_known_differences(
         (version, packet) in packet_in_common_version(),
-        damage in proptest::collection::vec(damage(), 1..4),
+        mutation in proptest::collection::vec(mutation(), 1..4),
     ) {
         let mut bytes = encoded(&packet, version).to_vec();
-        for damage in damage {
-            damage.apply(&mut bytes);
+        for mutation in mutation {
+            mutation.apply(&mut bytes);
         }
         compare(version, &bytes)?;
     }
@@ -154,7 +154,7 @@ enum Mutation {
     Add(prop::sample::Index, u8),
 }
 
-fn damage() -> impl Strategy<Value = Mutation> {
+fn mutation() -> impl Strategy<Value = Mutation> {
     let at = any::<prop::sample::Index>;
     prop_oneof![
         (at(), any::<u8>()).prop_map(|(at, byte)| Mutation::Set(at, byte)),
@@ -221,7 +221,7 @@ fn known_oracle_bugs_are_reproducible() {
     let v5 = Version::V5;
     let connect_31 = b"\x10\x0F\x00\x06MQIsdp\x03\x02\x00\x00\x00\x01c";
     let connect_password = b"\x10\x14\x00\x04MQTT\x04\xC2\x00\x00\x00\x01c\x00\x01u\x00\x02\xFF\xFE";
-    for (version, bytes, fault) in [
+    for (version, bytes, bug) in [
         (Version::V31, &connect_31[..], OracleReadBug::No31),
         (Version::V311, connect_password, OracleReadBug::BinaryPassword),
         (v5, b"\xF0\x00", OracleReadBug::NoAuth),
@@ -230,8 +230,8 @@ fn known_oracle_bugs_are_reproducible() {
         (v5, b"\xE0\x02\x8C\x00", OracleReadBug::BadAuthenticationMethod),
     ] {
         let (ours, oracle_packet) = decode_with_both(version, bytes);
-        assert_eq!(oracle_packet, None, "{fault:?}");
-        assert_eq!(known_read_bug(version, &ours.unwrap()), Some(fault));
+        assert_eq!(oracle_packet, None, "{bug:?}");
+        assert_eq!(known_read_bug(version, &ours.unwrap()), Some(bug));
     }
     let three_ids = b"\x30\x0D\x00\x01t\x06\x0B\x01\x0B\x02\x0B\x03who";
     let (Ok(Packet::Publish(ours)), Some(Packet::Publish(oracle_packet))) = decode_with_both(v5, three_ids) else {

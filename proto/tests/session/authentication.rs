@@ -34,39 +34,42 @@ fn authenticate_action(data: &'static str, is_reauthentication: bool) -> Vec<Ses
 
 /// Returns a session that is online after one challenge.
 fn authenticated_session() -> SessionHarness {
-    let mut rig = SessionHarness::new(config());
-    let request = rig.claim(connect_with_auth("first"));
+    let mut harness = SessionHarness::new(config());
+    let request = harness.claim(connect_with_auth("first"));
     let data = Bytes::from_static(b"first");
     assert_eq!(request.authentication, Some(AuthenticationStart { method: AUTH_METHOD.into(), data }));
-    rig.session.send_challenge(Bytes::from_static(b"nonce"));
+    harness.session.send_challenge(Bytes::from_static(b"nonce"));
     // [MQTT-4.12.0-2], [MQTT-4.12.0-5]
-    assert_eq!(sent(&rig.actions()), [auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "nonce")]);
-    assert!(rig.session.accepts_packets());
+    assert_eq!(sent(&harness.actions()), [auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "nonce")]);
+    assert!(harness.session.accepts_packets());
     assert_eq!(
-        rig.handle(auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "proof")),
+        harness.handle(auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "proof")),
         authenticate_action("proof", false)
     );
-    assert!(!rig.session.accepts_packets(), "the claim is pending again");
-    rig.session.complete_authentication(Some(Bytes::from_static(b"signature")));
-    let properties = rig.grant(false).properties;
+    assert!(!harness.session.accepts_packets(), "the claim is pending again");
+    harness.session.complete_authentication(Some(Bytes::from_static(b"signature")));
+    let properties = harness.grant(false).properties;
     assert_eq!(properties.authentication_method.as_deref(), Some(AUTH_METHOD));
     assert_eq!(properties.authentication_data.as_deref(), Some(&b"signature"[..]));
-    rig
+    harness
 }
 
 #[test]
 fn enhanced_authentication_and_reauthentication_succeed() {
-    let mut rig = authenticated_session();
-    assert_eq!(rig.handle(auth(ReasonCode::ReAuthenticate, AUTH_METHOD, "anew")), authenticate_action("anew", true));
-    rig.session.send_challenge(Bytes::from_static(b"n2"));
-    assert_eq!(sent(&rig.actions()), [auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "n2")]);
-    assert_eq!(sent(&rig.handle(Packet::PingReq)), [Packet::PingResp], "the connection goes on meanwhile");
+    let mut harness = authenticated_session();
     assert_eq!(
-        rig.handle(auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "p2")),
+        harness.handle(auth(ReasonCode::ReAuthenticate, AUTH_METHOD, "anew")),
+        authenticate_action("anew", true)
+    );
+    harness.session.send_challenge(Bytes::from_static(b"n2"));
+    assert_eq!(sent(&harness.actions()), [auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "n2")]);
+    assert_eq!(sent(&harness.handle(Packet::PingReq)), [Packet::PingResp], "the connection goes on meanwhile");
+    assert_eq!(
+        harness.handle(auth(ReasonCode::ContinueAuthentication, AUTH_METHOD, "p2")),
         authenticate_action("p2", false)
     );
-    rig.session.complete_authentication(Some(Bytes::from_static(b"s2")));
-    assert_eq!(sent(&rig.actions()), [auth(ReasonCode::Success, AUTH_METHOD, "s2")]);
+    harness.session.complete_authentication(Some(Bytes::from_static(b"s2")));
+    assert_eq!(sent(&harness.actions()), [auth(ReasonCode::Success, AUTH_METHOD, "s2")]);
 }
 
 #[test]
@@ -85,30 +88,30 @@ fn unexpected_auth_or_different_method_closes_the_connection() {
 #[test]
 fn challenged_client_must_send_auth_within_the_connect_timeout() {
     let challenged = || {
-        let mut rig = SessionHarness::new(SessionConfig { connect_timeout: Duration::from_secs(1), ..config() });
-        rig.claim(connect_with_auth(""));
-        rig.session.send_challenge(Bytes::new());
-        rig.actions();
-        rig
+        let mut harness = SessionHarness::new(SessionConfig { connect_timeout: Duration::from_secs(1), ..config() });
+        harness.claim(connect_with_auth(""));
+        harness.session.send_challenge(Bytes::new());
+        harness.actions();
+        harness
     };
     let end = close(&challenged().handle(subscribe(1, &["a"])));
     assert_eq!((end.stage, end.detail.is_some()), (CloseStage::BeforeClaim, true), "[MQTT-3.1.2-30]");
     let end = close(&challenged().handle(disconnect(ReasonCode::Success)));
     assert_eq!((end.stage, end.detail), (CloseStage::BeforeClaim, None));
-    let mut rig = challenged();
-    assert_eq!(rig.advance(999), []);
-    assert_eq!(close(&rig.advance(1)).detail, Some("no AUTH in time"));
+    let mut harness = challenged();
+    assert_eq!(harness.advance(999), []);
+    assert_eq!(close(&harness.advance(1)).detail, Some("no AUTH in time"));
 }
 
 #[test]
 fn failed_authentication_closes_before_and_after_connack() {
-    let mut rig = SessionHarness::new(config());
-    rig.claim(connect_with_auth(""));
-    rig.session.refuse_connection(DisconnectReason::NotAuthenticated, ReasonCode::BadAuthenticationMethod, None);
-    let actions = rig.actions();
+    let mut harness = SessionHarness::new(config());
+    harness.claim(connect_with_auth(""));
+    harness.session.refuse_connection(DisconnectReason::NotAuthenticated, ReasonCode::BadAuthenticationMethod, None);
+    let actions = harness.actions();
     assert_eq!(connack(&actions).reason, ReasonCode::BadAuthenticationMethod, "[MQTT-4.12.0-1], [MQTT-4.12.0-4]");
-    let mut rig = authenticated_session();
-    rig.handle(auth(ReasonCode::ReAuthenticate, AUTH_METHOD, ""));
-    rig.session.disconnect(DisconnectReason::NotAuthenticated, None);
-    assert_eq!(disconnect_code(&rig.actions()), Some(ReasonCode::NotAuthorized), "[MQTT-4.12.1-2]");
+    let mut harness = authenticated_session();
+    harness.handle(auth(ReasonCode::ReAuthenticate, AUTH_METHOD, ""));
+    harness.session.disconnect(DisconnectReason::NotAuthenticated, None);
+    assert_eq!(disconnect_code(&harness.actions()), Some(ReasonCode::NotAuthorized), "[MQTT-4.12.1-2]");
 }

@@ -12,8 +12,8 @@ pub fn expect_refusal(
     connect: rollcall_proto::packet::Connect,
     config: SessionConfig,
 ) -> (Option<ReasonCode>, DisconnectReason) {
-    let mut rig = SessionHarness::new(config);
-    let actions = rig.handle(Packet::Connect(Box::new(connect)));
+    let mut harness = SessionHarness::new(config);
+    let actions = harness.handle(Packet::Connect(Box::new(connect)));
     let close = close(&actions);
     assert_eq!(close.stage, CloseStage::BeforeClaim);
     assert_eq!(close.will, None);
@@ -23,14 +23,14 @@ pub fn expect_refusal(
 #[test]
 fn granted_claim_sends_connack() {
     for version in [Version::V31, Version::V311, Version::V5] {
-        let mut rig = SessionHarness::new(config());
-        let request = rig.claim(connect(version, "c"));
+        let mut harness = SessionHarness::new(config());
+        let request = harness.claim(connect(version, "c"));
         assert_eq!((request.client_id.as_ref() as &str, request.version, request.keep_alive), ("c", version, 10));
-        assert!(!rig.session.accepts_packets());
-        let connack = rig.grant(true);
+        assert!(!harness.session.accepts_packets());
+        let connack = harness.grant(true);
         assert_eq!(connack.reason, ReasonCode::Success);
         assert_eq!(connack.session_present, version != Version::V31);
-        assert!(rig.session.accepts_packets());
+        assert!(harness.session.accepts_packets());
     }
 }
 
@@ -43,11 +43,11 @@ fn v5_connack_advertises_non_default_capabilities() {
         session_expiry_max_secs: 60,
         ..config()
     };
-    let mut rig = SessionHarness::new(config);
+    let mut harness = SessionHarness::new(config);
     let mut packet = connect(Version::V5, "c");
     packet.properties.session_expiry = Some(100);
-    assert_eq!(rig.claim(packet).session_expiry, 60);
-    let p = rig.grant(false).properties;
+    assert_eq!(harness.claim(packet).session_expiry, 60);
+    let p = harness.grant(false).properties;
     assert_eq!(p.maximum_qos, Some(QoS::AtLeastOnce));
     assert_eq!(p.retain_available, Some(false));
     assert_eq!(p.shared_subscription_available, Some(false));
@@ -69,10 +69,10 @@ fn session_expiry_of_3_x_follows_clean_session() {
 
 #[test]
 fn empty_client_id_is_assigned_if_the_version_allows() {
-    let mut rig = SessionHarness::new(config());
-    let request = rig.claim(connect(Version::V5, ""));
+    let mut harness = SessionHarness::new(config());
+    let request = harness.claim(connect(Version::V5, ""));
     assert_eq!((request.client_id.as_ref() as &str, request.client_id_assigned), (ASSIGNED_CLIENT_ID, true));
-    let assigned = rig.grant(false).properties.assigned_client_id;
+    let assigned = harness.grant(false).properties.assigned_client_id;
     assert_eq!(assigned.as_deref(), Some(ASSIGNED_CLIENT_ID), "[MQTT-3.1.3-7]");
 
     assert_eq!(SessionHarness::new(config()).claim(connect(Version::V311, "")).client_id, ASSIGNED_CLIENT_ID);
@@ -103,12 +103,12 @@ fn invalid_client_id_is_refused_and_kept_for_the_event() {
     );
     SessionHarness::new(strict.clone()).claim(connect(Version::V311, "aB3"));
 
-    let mut rig = SessionHarness::new(strict);
+    let mut harness = SessionHarness::new(strict);
     let mut named = connect(Version::V311, "abcde");
     named.username = Some("ann".into());
-    rig.handle(Packet::Connect(Box::new(named)));
-    assert_eq!(rig.session.client_id(), "abcde");
-    assert_eq!(rig.session.username().map(|u| u.as_ref() as &str), Some("ann"));
+    harness.handle(Packet::Connect(Box::new(named)));
+    assert_eq!(harness.session.client_id(), "abcde");
+    assert_eq!(harness.session.username().map(|u| u.as_ref() as &str), Some("ann"));
 }
 
 #[test]
@@ -151,9 +151,9 @@ fn out_of_range_keep_alive_is_adjusted_or_refused() {
     {
         let mut v5 = connect(Version::V5, "c");
         v5.keep_alive = requested;
-        let mut rig = SessionHarness::new(adjust.clone());
-        assert_eq!(rig.claim(v5.clone()).keep_alive, server_keep_alive.unwrap_or(requested));
-        assert_eq!(rig.grant(false).properties.server_keep_alive, server_keep_alive, "[MQTT 5.0 §3.2.2.3.14]");
+        let mut harness = SessionHarness::new(adjust.clone());
+        assert_eq!(harness.claim(v5.clone()).keep_alive, server_keep_alive.unwrap_or(requested));
+        assert_eq!(harness.grant(false).properties.server_keep_alive, server_keep_alive, "[MQTT 5.0 §3.2.2.3.14]");
 
         let mut old = v5.clone();
         old.version = Version::V311;
@@ -183,13 +183,17 @@ fn first_packet_other_than_connect_closes_silently() {
 
 #[test]
 fn refused_claim_reports_code_and_reason() {
-    let mut rig = SessionHarness::new(config());
+    let mut harness = SessionHarness::new(config());
     let mut packet = connect(Version::V5, "c");
     packet.will = Some(will("w"));
-    rig.claim(packet);
+    harness.claim(packet);
     let elsewhere = Some("other:1883".into());
-    rig.session.refuse_connection(DisconnectReason::TooManyConnections, ReasonCode::QuotaExceeded, elsewhere.clone());
-    let actions = rig.actions();
+    harness.session.refuse_connection(
+        DisconnectReason::TooManyConnections,
+        ReasonCode::QuotaExceeded,
+        elsewhere.clone(),
+    );
+    let actions = harness.actions();
     assert_eq!(connack(&actions).reason, ReasonCode::QuotaExceeded);
     assert_eq!(connack(&actions).properties.server_reference, elsewhere);
     let close = close(&actions);
@@ -199,35 +203,35 @@ fn refused_claim_reports_code_and_reason() {
 
 #[test]
 fn refusal_never_has_a_success_code() {
-    let mut rig = SessionHarness::new(config());
-    rig.claim(connect(Version::V5, "c"));
-    rig.session.refuse_connection(DisconnectReason::ServerInternalError, ReasonCode::Success, None);
-    assert!(connack(&rig.actions()).reason.is_error());
+    let mut harness = SessionHarness::new(config());
+    harness.claim(connect(Version::V5, "c"));
+    harness.session.refuse_connection(DisconnectReason::ServerInternalError, ReasonCode::Success, None);
+    assert!(connack(&harness.actions()).reason.is_error());
 }
 
 #[test]
 fn eof_during_claim_closes_in_the_claiming_stage() {
-    let mut rig = SessionHarness::new(config());
-    rig.claim(connect(Version::V5, "c"));
-    rig.session.handle_closed();
-    assert_eq!(close(&rig.actions()).stage, CloseStage::Claiming);
-    rig.session.accept_connection(false, at(5));
-    assert_eq!(rig.actions(), []);
+    let mut harness = SessionHarness::new(config());
+    harness.claim(connect(Version::V5, "c"));
+    harness.session.handle_closed();
+    assert_eq!(close(&harness.actions()).stage, CloseStage::Claiming);
+    harness.session.accept_connection(false, at(5));
+    assert_eq!(harness.actions(), []);
 }
 
 #[test]
 fn second_connect_is_a_protocol_error() {
     // [MQTT-3.1.0-2]
-    let mut rig = SessionHarness::online(Version::V5, config());
-    let actions = rig.handle(Packet::Connect(Box::new(connect(Version::V5, "c"))));
+    let mut harness = SessionHarness::online(Version::V5, config());
+    let actions = harness.handle(Packet::Connect(Box::new(connect(Version::V5, "c"))));
     assert_eq!(disconnect_code(&actions), Some(ReasonCode::ProtocolError));
     assert_eq!(close(&actions).reason, DisconnectReason::TcpClosed);
 }
 
 #[test]
 fn packet_handled_during_claim_closes_the_connection() {
-    let mut rig = SessionHarness::new(config());
-    rig.claim(connect(Version::V5, "c"));
-    let actions = rig.handle(Packet::PingReq);
-    assert!(matches!(actions[..], [SessionAction::SessionClose(_)]));
+    let mut harness = SessionHarness::new(config());
+    harness.claim(connect(Version::V5, "c"));
+    let actions = harness.handle(Packet::PingReq);
+    assert!(matches!(actions[..], [SessionAction::Close(_)]));
 }

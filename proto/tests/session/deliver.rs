@@ -19,8 +19,8 @@ fn config_with_window(size: u16) -> SessionConfig {
 }
 
 /// Delivers each of `PAYLOADS` at QoS 1 and returns the outcomes.
-fn deliver_all(rig: &mut SessionHarness) -> Vec<DeliveryOutcome> {
-    PAYLOADS.iter().map(|name| rig.session.deliver(delivery(name, QoS::AtLeastOnce), rig.now)).collect()
+fn deliver_all(harness: &mut SessionHarness) -> Vec<DeliveryOutcome> {
+    PAYLOADS.iter().map(|name| harness.session.deliver(delivery(name, QoS::AtLeastOnce), harness.now)).collect()
 }
 
 fn payloads(actions: &[SessionAction]) -> Vec<Bytes> {
@@ -39,7 +39,7 @@ fn expiring(millis: u64, qos: QoS) -> Delivery {
 
 #[test]
 fn delivery_is_encoded_directly_from_the_message() {
-    let mut rig = SessionHarness::online(Version::V5, config());
+    let mut harness = SessionHarness::online(Version::V5, config());
     let properties = PublishProperties { content_type: Some("x".into()), ..PublishProperties::default() };
     let message = Message { properties: Some(Box::new(properties)), ..message("hello") };
     let given = Delivery {
@@ -48,8 +48,8 @@ fn delivery_is_encoded_directly_from_the_message() {
         subscription_ids: SubscriptionIds::from(&[3, 500][..]),
         ..delivery("", QoS::AtLeastOnce)
     };
-    assert_eq!(rig.session.deliver(given, at(0)), DeliveryOutcome::Sent);
-    let mut bytes = encode_outgoing(&outgoing(&rig.actions())[0], Version::V5);
+    assert_eq!(harness.session.deliver(given, at(0)), DeliveryOutcome::Sent);
+    let mut bytes = encode_outgoing(&outgoing(&harness.actions())[0], Version::V5);
     let packet = Decoder::with_version(Version::V5, 1000).decode(&mut bytes);
     let Ok(Some(Packet::Publish(publish))) = packet else { panic!("{packet:?}") };
     assert_eq!((publish.topic.as_ref() as &str, &publish.payload[..]), ("t", &b"hello"[..]));
@@ -60,24 +60,24 @@ fn delivery_is_encoded_directly_from_the_message() {
 
 /// Keeps the queue filled while the client acknowledges `ids`, one every `pause_ms`. Returns the number of messages in
 /// flight afterwards.
-fn in_flight_after(rig: &mut SessionHarness, ids: std::ops::RangeInclusive<u16>, pause_ms: u64) -> usize {
+fn in_flight_after(harness: &mut SessionHarness, ids: std::ops::RangeInclusive<u16>, pause_ms: u64) -> usize {
     for packet_id in ids {
-        while rig.session.queued() < 2 {
-            rig.session.deliver(delivery("m", QoS::AtLeastOnce), rig.now);
+        while harness.session.queued() < 2 {
+            harness.session.deliver(delivery("m", QoS::AtLeastOnce), harness.now);
         }
-        rig.advance(pause_ms);
-        rig.handle(Packet::PubAck(ok(packet_id)));
+        harness.advance(pause_ms);
+        harness.handle(Packet::PubAck(ok(packet_id)));
     }
-    rig.session.in_flight()
+    harness.session.in_flight()
 }
 
 #[test]
 fn window_grows_and_shrinks_with_the_ack_rate() {
-    let mut rig = SessionHarness::online(Version::V311, config());
-    assert_eq!(in_flight_after(&mut rig, 1..=500, 100), 100);
-    assert_eq!(in_flight_after(&mut rig, 501..=1_500, 4), 250);
-    assert_eq!(in_flight_after(&mut rig, 1_501..=4_000, 0), 1_000);
-    assert_eq!(in_flight_after(&mut rig, 4_001..=5_000, 100), 100);
+    let mut harness = SessionHarness::online(Version::V311, config());
+    assert_eq!(in_flight_after(&mut harness, 1..=500, 100), 100);
+    assert_eq!(in_flight_after(&mut harness, 501..=1_500, 4), 250);
+    assert_eq!(in_flight_after(&mut harness, 1_501..=4_000, 0), 1_000);
+    assert_eq!(in_flight_after(&mut harness, 4_001..=5_000, 100), 100);
 }
 
 #[test]
@@ -92,52 +92,52 @@ fn client_receive_maximum_limits_messages_in_flight() {
     // [MQTT-3.3.4-9]
     let mut packet = connect(Version::V5, "c");
     packet.properties.receive_maximum = Some(2);
-    let mut rig = SessionHarness::online_as(packet, config());
-    let outcomes = deliver_all(&mut rig);
+    let mut harness = SessionHarness::online_as(packet, config());
+    let outcomes = deliver_all(&mut harness);
     assert_eq!(outcomes[..3], [DeliveryOutcome::Sent, DeliveryOutcome::Sent, DeliveryOutcome::Queued]);
     assert_eq!(
-        rig.session.deliver(delivery("now", QoS::AtMostOnce), at(0)),
+        harness.session.deliver(delivery("now", QoS::AtMostOnce), at(0)),
         DeliveryOutcome::Sent,
         "QoS 0 does not count"
     );
-    assert_eq!(payloads(&rig.actions()), ["0", "1", "now"]);
-    let actions = rig.handle(Packet::PubAck(ok(2)));
+    assert_eq!(payloads(&harness.actions()), ["0", "1", "now"]);
+    let actions = harness.handle(Packet::PubAck(ok(2)));
     assert_eq!(payloads(&actions), ["2"]);
     assert_eq!(outgoing(&actions)[0].packet_id, Some(id(3)));
-    assert_eq!((rig.session.in_flight(), rig.session.queued()), (2, 3));
+    assert_eq!((harness.session.in_flight(), harness.session.queued()), (2, 3));
 }
 
 #[test]
 fn qos_2_delivery_occupies_the_window_until_pubcomp() {
     // [MQTT-4.3.3-1], [MQTT-4.3.3-2], [MQTT-4.3.3-4]
-    let mut rig = SessionHarness::online(Version::V5, config_with_window(1));
-    rig.session.deliver(delivery("two", QoS::ExactlyOnce), at(0));
-    rig.session.deliver(delivery("next", QoS::AtLeastOnce), at(0));
-    rig.actions();
-    assert_eq!(rig.handle(Packet::PubRec(ok(1))), [SessionAction::Send(Packet::PubRel(ok(1)))]);
-    assert_eq!(rig.handle(Packet::PubRec(ok(1))), [SessionAction::Send(Packet::PubRel(ok(1)))], "PUBREL got lost");
-    assert_eq!(payloads(&rig.handle(Packet::PubComp(ok(1)))), ["next"]);
+    let mut harness = SessionHarness::online(Version::V5, config_with_window(1));
+    harness.session.deliver(delivery("two", QoS::ExactlyOnce), at(0));
+    harness.session.deliver(delivery("next", QoS::AtLeastOnce), at(0));
+    harness.actions();
+    assert_eq!(harness.handle(Packet::PubRec(ok(1))), [SessionAction::Send(Packet::PubRel(ok(1)))]);
+    assert_eq!(harness.handle(Packet::PubRec(ok(1))), [SessionAction::Send(Packet::PubRel(ok(1)))], "PUBREL got lost");
+    assert_eq!(payloads(&harness.handle(Packet::PubComp(ok(1)))), ["next"]);
 }
 
 #[test]
 fn pubrec_with_error_ends_the_delivery() {
     // [MQTT-4.3.3-4]: no PUBREL follows, and the window slot is freed [MQTT 5.0 §4.9].
-    let mut rig = SessionHarness::online(Version::V5, config_with_window(1));
-    rig.session.deliver(delivery("two", QoS::ExactlyOnce), at(0));
-    rig.session.deliver(delivery("next", QoS::AtLeastOnce), at(0));
-    rig.actions();
-    let actions = rig.handle(Packet::PubRec(ack(1, ReasonCode::QuotaExceeded)));
+    let mut harness = SessionHarness::online(Version::V5, config_with_window(1));
+    harness.session.deliver(delivery("two", QoS::ExactlyOnce), at(0));
+    harness.session.deliver(delivery("next", QoS::AtLeastOnce), at(0));
+    harness.actions();
+    let actions = harness.handle(Packet::PubRec(ack(1, ReasonCode::QuotaExceeded)));
     assert_eq!((sent(&actions), payloads(&actions)), (vec![], vec![Bytes::from_static(b"next")]));
 }
 
 #[test]
 fn acks_for_unknown_packet_ids_are_tolerated() {
-    let mut rig = SessionHarness::online(Version::V5, config());
-    assert_eq!(rig.handle(Packet::PubAck(ok(5))), []);
-    assert_eq!(rig.handle(Packet::PubComp(ok(5))), []);
+    let mut harness = SessionHarness::online(Version::V5, config());
+    assert_eq!(harness.handle(Packet::PubAck(ok(5))), []);
+    assert_eq!(harness.handle(Packet::PubComp(ok(5))), []);
     let unknown = Packet::PubRel(ack(5, ReasonCode::PacketIdentifierNotFound));
-    assert_eq!(rig.handle(Packet::PubRec(ok(5))), [SessionAction::Send(unknown)]);
-    assert_eq!(rig.handle(Packet::PubRec(ack(5, ReasonCode::UnspecifiedError))), []);
+    assert_eq!(harness.handle(Packet::PubRec(ok(5))), [SessionAction::Send(unknown)]);
+    assert_eq!(harness.handle(Packet::PubRec(ack(5, ReasonCode::UnspecifiedError))), []);
 }
 
 #[test]
@@ -148,32 +148,32 @@ fn ack_of_mismatched_type_is_a_protocol_error() {
         (QoS::ExactlyOnce, Packet::PubAck(ok(1))),
         (QoS::ExactlyOnce, Packet::PubComp(ok(1))),
     ] {
-        let mut rig = SessionHarness::online(Version::V5, config());
-        rig.session.deliver(delivery("x", qos), at(0));
-        rig.actions();
-        assert_eq!(disconnect_code(&rig.handle(mismatched)), Some(ReasonCode::ProtocolError));
+        let mut harness = SessionHarness::online(Version::V5, config());
+        harness.session.deliver(delivery("x", qos), at(0));
+        harness.actions();
+        assert_eq!(disconnect_code(&harness.handle(mismatched)), Some(ReasonCode::ProtocolError));
     }
 }
 
 #[test]
 fn packet_ids_wrap_around_without_reusing_one_in_flight() {
-    let mut rig = SessionHarness::online(Version::V311, config_with_window(3));
-    rig.session.deliver(delivery("slow", QoS::AtLeastOnce), at(0));
-    rig.actions();
+    let mut harness = SessionHarness::online(Version::V311, config_with_window(3));
+    harness.session.deliver(delivery("slow", QoS::AtLeastOnce), at(0));
+    harness.actions();
     let mut last = 1;
     for round in 2..140_000_u32 {
-        let outcome = rig.session.deliver(delivery("x", QoS::AtLeastOnce), at(0));
-        let [SessionAction::Deliver(out)] = &rig.actions()[..] else {
+        let outcome = harness.session.deliver(delivery("x", QoS::AtLeastOnce), at(0));
+        let [SessionAction::Deliver(out)] = &harness.actions()[..] else {
             // The ids have wrapped around to the unacknowledged one, so the message is queued.
             assert_eq!((outcome, round), (DeliveryOutcome::Queued, 65_536));
             break;
         };
         last = out.packet_id.unwrap().get();
         assert_ne!(last, 1);
-        rig.session.handle_packet(Packet::PubAck(ok(last)), at(0));
+        harness.session.handle_packet(Packet::PubAck(ok(last)), at(0));
     }
     assert_eq!(last, u16::MAX);
-    let actions = rig.handle(Packet::PubAck(ok(1)));
+    let actions = harness.handle(Packet::PubAck(ok(1)));
     assert_eq!(outgoing(&actions)[0].packet_id, Some(id(1)), "the oldest is free again");
 }
 
@@ -182,18 +182,18 @@ fn full_queue_follows_the_overflow_policy() {
     let full = |overflow| SessionConfig { outbound_queue: 2, overflow, ..config_with_window(1) };
     let dropped = DeliveryOutcome::Dropped(DropReason::QueueFull);
 
-    let mut rig = SessionHarness::online(Version::V5, full(OverflowPolicy::DropNewest));
-    assert_eq!(deliver_all(&mut rig)[2..], [DeliveryOutcome::Queued, dropped, dropped, dropped]);
+    let mut harness = SessionHarness::online(Version::V5, full(OverflowPolicy::DropNewest));
+    assert_eq!(deliver_all(&mut harness)[2..], [DeliveryOutcome::Queued, dropped, dropped, dropped]);
 
-    let mut rig = SessionHarness::online(Version::V5, full(OverflowPolicy::DropOldest));
-    assert_eq!(deliver_all(&mut rig)[2..], [DeliveryOutcome::Queued; 4]);
-    let gone = rig.actions().iter().filter(|a| matches!(a, SessionAction::Dropped { .. })).count();
+    let mut harness = SessionHarness::online(Version::V5, full(OverflowPolicy::DropOldest));
+    assert_eq!(deliver_all(&mut harness)[2..], [DeliveryOutcome::Queued; 4]);
+    let gone = harness.actions().iter().filter(|a| matches!(a, SessionAction::Dropped { .. })).count();
     assert_eq!(gone, 3);
-    assert_eq!(payloads(&rig.handle(Packet::PubAck(ok(1)))), ["4"]);
+    assert_eq!(payloads(&harness.handle(Packet::PubAck(ok(1)))), ["4"]);
 
-    let mut rig = SessionHarness::online(Version::V5, full(OverflowPolicy::EndSession));
-    assert_eq!(deliver_all(&mut rig)[3], dropped);
-    let actions = rig.actions();
+    let mut harness = SessionHarness::online(Version::V5, full(OverflowPolicy::EndSession));
+    assert_eq!(deliver_all(&mut harness)[3], dropped);
+    let actions = harness.actions();
     assert_eq!(disconnect_code(&actions), Some(ReasonCode::QuotaExceeded));
     assert_eq!(close(&actions).reason, DisconnectReason::TooManyConnections);
 }
@@ -202,31 +202,31 @@ fn full_queue_follows_the_overflow_policy() {
 fn queue_is_bounded_in_bytes() {
     let heavy = message(PAYLOADS[0]).weight();
     for overflow in [OverflowPolicy::DropOldest, OverflowPolicy::DropNewest] {
-        let mut rig = SessionHarness::online(
+        let mut harness = SessionHarness::online(
             Version::V5,
             SessionConfig { outbound_queue_bytes: heavy * 2, overflow, ..config_with_window(1) },
         );
-        deliver_all(&mut rig);
-        assert_eq!(rig.session.queued(), 2);
-        let mut rig = SessionHarness::online(
+        deliver_all(&mut harness);
+        assert_eq!(harness.session.queued(), 2);
+        let mut harness = SessionHarness::online(
             Version::V5,
             SessionConfig { outbound_queue_bytes: heavy - 1, overflow, ..config_with_window(1) },
         );
-        assert_eq!(deliver_all(&mut rig)[1], DeliveryOutcome::Queued, "an empty queue takes any one message");
-        assert_eq!(rig.session.queued(), 1);
+        assert_eq!(deliver_all(&mut harness)[1], DeliveryOutcome::Queued, "an empty queue takes any one message");
+        assert_eq!(harness.session.queued(), 1);
     }
 }
 
 #[test]
 fn congestion_drops_qos_0_and_queues_qos_1() {
-    let mut rig = SessionHarness::online(Version::V311, config());
-    rig.session.set_congested(true, at(0));
-    let zero = rig.session.deliver(delivery("zero", QoS::AtMostOnce), at(0));
+    let mut harness = SessionHarness::online(Version::V311, config());
+    harness.session.set_congested(true, at(0));
+    let zero = harness.session.deliver(delivery("zero", QoS::AtMostOnce), at(0));
     assert_eq!(zero, DeliveryOutcome::Dropped(DropReason::Congested));
-    assert_eq!(rig.session.deliver(delivery("one", QoS::AtLeastOnce), at(0)), DeliveryOutcome::Queued);
-    assert_eq!(rig.actions(), []);
-    rig.session.set_congested(false, at(0));
-    assert_eq!(payloads(&rig.actions()), ["one"]);
+    assert_eq!(harness.session.deliver(delivery("one", QoS::AtLeastOnce), at(0)), DeliveryOutcome::Queued);
+    assert_eq!(harness.actions(), []);
+    harness.session.set_congested(false, at(0));
+    assert_eq!(payloads(&harness.actions()), ["one"]);
 }
 
 #[test]
@@ -234,9 +234,9 @@ fn message_over_client_maximum_packet_size_is_dropped() {
     // [MQTT-3.1.2-24], [MQTT-3.1.2-25]
     const LARGE_PAYLOAD: &str = "larger than any other packet of such a client's connection";
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
-        let mut rig = SessionHarness::online(Version::V5, config());
-        rig.session.deliver(delivery(LARGE_PAYLOAD, qos), at(0));
-        let size = encode_outgoing(&outgoing(&rig.actions())[0], Version::V5).len() as u32;
+        let mut harness = SessionHarness::online(Version::V5, config());
+        harness.session.deliver(delivery(LARGE_PAYLOAD, qos), at(0));
+        let size = encode_outgoing(&outgoing(&harness.actions())[0], Version::V5).len() as u32;
         assert_eq!(
             session_with_max_packet(size).session.deliver(delivery(LARGE_PAYLOAD, qos), at(0)),
             DeliveryOutcome::Sent
@@ -249,16 +249,16 @@ fn message_over_client_maximum_packet_size_is_dropped() {
 #[test]
 fn expired_message_is_dropped_and_others_carry_remaining_expiry() {
     // [MQTT-3.3.2-5], [MQTT-3.3.2-6]
-    let mut rig = SessionHarness::online(Version::V5, config_with_window(1));
-    rig.now = at(1_000);
-    let outcome = rig.session.deliver(expiring(1_000, QoS::AtMostOnce), at(1_000));
+    let mut harness = SessionHarness::online(Version::V5, config_with_window(1));
+    harness.now = at(1_000);
+    let outcome = harness.session.deliver(expiring(1_000, QoS::AtMostOnce), at(1_000));
     assert_eq!(outcome, DeliveryOutcome::Dropped(DropReason::Expired));
-    rig.session.deliver(delivery("first", QoS::AtLeastOnce), at(1_000));
-    rig.session.deliver(expiring(2_000, QoS::AtLeastOnce), at(1_000));
-    rig.session.deliver(expiring(9_500, QoS::AtLeastOnce), at(1_000));
-    rig.actions();
-    rig.now = at(3_000);
-    let actions = rig.handle(Packet::PubAck(ok(1)));
+    harness.session.deliver(delivery("first", QoS::AtLeastOnce), at(1_000));
+    harness.session.deliver(expiring(2_000, QoS::AtLeastOnce), at(1_000));
+    harness.session.deliver(expiring(9_500, QoS::AtLeastOnce), at(1_000));
+    harness.actions();
+    harness.now = at(3_000);
+    let actions = harness.handle(Packet::PubAck(ok(1)));
     assert!(matches!(actions[0], SessionAction::Dropped { reason: DropReason::Expired, .. }));
     let out = &outgoing(&actions)[0];
     assert_eq!(out.parts().properties.and_then(|p| p.message_expiry), Some(7), "6.5 s, rounded up");
@@ -267,15 +267,15 @@ fn expired_message_is_dropped_and_others_carry_remaining_expiry() {
 
 #[test]
 fn trim_loses_no_queued_messages() {
-    let mut rig = SessionHarness::online(Version::V311, config_with_window(1));
-    deliver_all(&mut rig);
-    rig.actions();
-    rig.session.trim();
-    assert_eq!(rig.session.queued(), PAYLOADS.len() - 1);
+    let mut harness = SessionHarness::online(Version::V311, config_with_window(1));
+    deliver_all(&mut harness);
+    harness.actions();
+    harness.session.trim();
+    assert_eq!(harness.session.queued(), PAYLOADS.len() - 1);
     let mut got = Vec::new();
     for next in 1.. {
-        rig.session.trim();
-        let actions = rig.handle(Packet::PubAck(ok(next)));
+        harness.session.trim();
+        let actions = harness.handle(Packet::PubAck(ok(next)));
         let Some(payload) = payloads(&actions).pop() else { break };
         got.push(payload);
     }
@@ -285,19 +285,19 @@ fn trim_loses_no_queued_messages() {
 #[test]
 fn take_shared_returns_unacked_qos_1_and_unsent_qos_2() {
     // [MQTT-4.8.2-4], [MQTT-4.8.2-5]
-    let mut rig = SessionHarness::online(Version::V311, config_with_window(4));
+    let mut harness = SessionHarness::online(Version::V311, config_with_window(4));
     let shared = |name, qos| Delivery { share: Some("$share/g/t".into()), ..delivery(name, qos) };
-    rig.session.deliver(shared("0", QoS::AtLeastOnce), at(0));
-    rig.session.deliver(shared("1", QoS::AtLeastOnce), at(0));
-    rig.session.deliver(shared("2", QoS::ExactlyOnce), at(0));
-    rig.session.deliver(delivery("own", QoS::AtLeastOnce), at(0));
-    rig.handle(Packet::PubAck(ok(1)));
+    harness.session.deliver(shared("0", QoS::AtLeastOnce), at(0));
+    harness.session.deliver(shared("1", QoS::AtLeastOnce), at(0));
+    harness.session.deliver(shared("2", QoS::ExactlyOnce), at(0));
+    harness.session.deliver(delivery("own", QoS::AtLeastOnce), at(0));
+    harness.handle(Packet::PubAck(ok(1)));
     for name in ["3", "4"] {
-        rig.session.deliver(shared(name, QoS::ExactlyOnce), at(0));
+        harness.session.deliver(shared(name, QoS::ExactlyOnce), at(0));
     }
-    rig.session.handle_closed();
-    let left = rig.session.take_shared();
+    harness.session.handle_closed();
+    let left = harness.session.take_shared();
     let names: Vec<&[u8]> = left.iter().map(|delivery| &delivery.message.payload[..]).collect();
     assert_eq!(names, [b"1", b"4"], "the first was acknowledged, 2 and 3 are in flight at QoS 2");
-    assert!(rig.session.take_shared().is_empty());
+    assert!(harness.session.take_shared().is_empty());
 }

@@ -21,8 +21,8 @@ fn device_config() -> SessionConfig {
 
 #[test]
 fn parameters_are_split_from_the_client_id() {
-    let mut rig = SessionHarness::new(device_config());
-    let request = rig.claim(connect(Version::V311, "pk&dn|securemode=3,signmethod=hmacsha1|"));
+    let mut harness = SessionHarness::new(device_config());
+    let request = harness.claim(connect(Version::V311, "pk&dn|securemode=3,signmethod=hmacsha1|"));
     assert_eq!(
         (&*request.client_id, request.parameters.as_deref()),
         ("pk&dn", Some("securemode=3,signmethod=hmacsha1"))
@@ -55,16 +55,16 @@ fn retain_is_ignored_and_forbidden_publish_is_acknowledged() {
     let mut retained = connect(Version::V311, "a|b=c|");
     retained.will = Some(will("w"));
     retained.will.as_mut().expect("a will").retain = true;
-    let mut rig = SessionHarness::online_as(retained, device_config());
+    let mut harness = SessionHarness::online_as(retained, device_config());
     let Packet::Publish(plain) = publish("t", QoS::AtLeastOnce, 1) else { panic!("a PUBLISH") };
-    let actions = rig.handle(Packet::Publish(Publish { retain: true, ..plain }));
+    let actions = harness.handle(Packet::Publish(Publish { retain: true, ..plain }));
     let [SessionAction::Publish { token, message, .. }] = &actions[..] else { panic!("{actions:?}") };
     assert!(!message.retain);
-    rig.session.reject_forbidden_publish(*token);
-    assert!(matches!(&rig.actions()[..], [SessionAction::Send(Packet::PubAck(_))]));
-    rig.session.reject_forbidden_publish(None);
-    assert!(rig.actions().is_empty(), "QoS 0 has no acknowledgement");
-    assert!(rig.handle(publish("$events/x", QoS::AtMostOnce, 0)).is_empty());
-    let response = rig.handle(publish("/as/mqtt/status/pk/dn", QoS::AtLeastOnce, 2));
+    harness.session.reject_forbidden_publish(*token);
+    assert!(matches!(&harness.actions()[..], [SessionAction::Send(Packet::PubAck(_))]));
+    harness.session.reject_forbidden_publish(None);
+    assert!(harness.actions().is_empty(), "QoS 0 has no acknowledgement");
+    assert!(harness.handle(publish("$events/x", QoS::AtMostOnce, 0)).is_empty());
+    let response = harness.handle(publish("/as/mqtt/status/pk/dn", QoS::AtLeastOnce, 2));
     assert!(matches!(&response[..], [SessionAction::Send(Packet::PubAck(_))]), "{response:?}");
 }

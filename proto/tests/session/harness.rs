@@ -42,11 +42,11 @@ impl SessionHarness {
     }
 
     pub fn online_as(connect: Connect, config: SessionConfig) -> Self {
-        let mut rig = SessionHarness::new(config);
-        rig.claim(connect);
-        let connack = rig.grant(false);
+        let mut harness = SessionHarness::new(config);
+        harness.claim(connect);
+        let connack = harness.grant(false);
         assert_eq!(connack.reason, ReasonCode::Success);
-        rig
+        harness
     }
 
     pub fn handle(&mut self, packet: Packet) -> Vec<SessionAction> {
@@ -186,7 +186,7 @@ pub fn connack(actions: &[SessionAction]) -> ConnAck {
 /// Returns the close action, which must be the last one.
 pub fn close(actions: &[SessionAction]) -> SessionClose {
     match actions.last() {
-        Some(SessionAction::SessionClose(close)) => (**close).clone(),
+        Some(SessionAction::Close(close)) => (**close).clone(),
         _ => panic!("not closed: {actions:?}"),
     }
 }
@@ -205,7 +205,7 @@ pub fn reason_string(actions: &[SessionAction]) -> Option<String> {
         Packet::ConnAck(refusal) => refusal.properties.reason_string,
         Packet::PubAck(ack) | Packet::PubRec(ack) => ack.properties.and_then(|properties| properties.reason_string),
         Packet::SubAck(ack) => ack.properties.reason_string,
-        Packet::Disconnect(goodbye) => goodbye.properties.reason_string,
+        Packet::Disconnect(disconnect) => disconnect.properties.reason_string,
         _ => None,
     });
     text.map(|text| text.to_string())

@@ -12,135 +12,135 @@ use crate::harness::*;
 
 /// Returns a resumed persistent session that awaits the PUBREL for these packet ids.
 fn resumed_session(config: SessionConfig, awaiting_pubrel: &[u16]) -> SessionHarness {
-    let mut rig = SessionHarness::new(config);
-    rig.claim(connect(Version::V5, "c"));
-    rig.session.accept_connection_with_inbox(
+    let mut harness = SessionHarness::new(config);
+    harness.claim(connect(Version::V5, "c"));
+    harness.session.accept_connection_with_inbox(
         true,
         awaiting_pubrel.iter().map(|awaiting_pubrel| id(*awaiting_pubrel)),
-        rig.now,
+        harness.now,
     );
-    assert!(connack(&rig.actions()).session_present);
-    rig
+    assert!(connack(&harness.actions()).session_present);
+    harness
 }
 
-fn deliver(rig: &mut SessionHarness, qos: QoS, packet_id: u16) -> Vec<SessionAction> {
-    assert_eq!(rig.session.deliver_with_id(delivery("m", qos), id(packet_id), rig.now), DeliveryOutcome::Sent);
-    let actions = rig.actions();
+fn deliver(harness: &mut SessionHarness, qos: QoS, packet_id: u16) -> Vec<SessionAction> {
+    assert_eq!(harness.session.deliver_with_id(delivery("m", qos), id(packet_id), harness.now), DeliveryOutcome::Sent);
+    let actions = harness.actions();
     assert_eq!(outgoing(&actions)[0].packet_id, Some(id(packet_id)));
     actions
 }
 
 #[test]
 fn inbox_message_keeps_its_packet_id_and_is_settled_by_puback() {
-    let mut rig = resumed_session(config(), &[]);
-    deliver(&mut rig, QoS::AtLeastOnce, 77);
-    assert_eq!(rig.session.in_flight(), 1);
-    assert_eq!(rig.handle(Packet::PubAck(ok(77))), [SessionAction::Settled(id(77))]);
-    assert_eq!(rig.session.in_flight(), 0);
-    assert_eq!(rig.handle(Packet::PubAck(ok(77))), [], "a duplicate PUBACK is ignored");
+    let mut harness = resumed_session(config(), &[]);
+    deliver(&mut harness, QoS::AtLeastOnce, 77);
+    assert_eq!(harness.session.in_flight(), 1);
+    assert_eq!(harness.handle(Packet::PubAck(ok(77))), [SessionAction::Settled(id(77))]);
+    assert_eq!(harness.session.in_flight(), 0);
+    assert_eq!(harness.handle(Packet::PubAck(ok(77))), [], "a duplicate PUBACK is ignored");
 }
 
 #[test]
 fn pubrel_is_sent_only_after_pubrec_is_committed() {
-    let mut rig = resumed_session(config(), &[]);
-    deliver(&mut rig, QoS::ExactlyOnce, 5);
-    assert_eq!(rig.handle(Packet::PubRec(ok(5))), [SessionAction::Received(id(5))]);
-    assert_eq!(rig.handle(Packet::PubRec(ok(5))), [], "recorded once");
-    rig.session.send_pubrel(id(5));
-    assert_eq!(rig.actions(), [SessionAction::Send(Packet::PubRel(ok(5)))]);
-    rig.session.send_pubrel(id(5));
-    assert_eq!(rig.actions(), []);
+    let mut harness = resumed_session(config(), &[]);
+    deliver(&mut harness, QoS::ExactlyOnce, 5);
+    assert_eq!(harness.handle(Packet::PubRec(ok(5))), [SessionAction::CommitPubRec(id(5))]);
+    assert_eq!(harness.handle(Packet::PubRec(ok(5))), [], "recorded once");
+    harness.session.send_pubrel(id(5));
+    assert_eq!(harness.actions(), [SessionAction::Send(Packet::PubRel(ok(5)))]);
+    harness.session.send_pubrel(id(5));
+    assert_eq!(harness.actions(), []);
     assert_eq!(
-        rig.handle(Packet::PubRec(ok(5))),
+        harness.handle(Packet::PubRec(ok(5))),
         [SessionAction::Send(Packet::PubRel(ok(5)))],
         "a lost PUBREL is resent"
     );
-    assert_eq!(rig.handle(Packet::PubComp(ok(5))), [SessionAction::Settled(id(5))]);
+    assert_eq!(harness.handle(Packet::PubComp(ok(5))), [SessionAction::Settled(id(5))]);
 }
 
 #[test]
 fn pubrec_with_error_settles_the_message() {
-    let mut rig = resumed_session(config(), &[]);
-    deliver(&mut rig, QoS::ExactlyOnce, 5);
-    assert_eq!(rig.handle(Packet::PubRec(ack(5, ReasonCode::QuotaExceeded))), [SessionAction::Settled(id(5))]);
+    let mut harness = resumed_session(config(), &[]);
+    deliver(&mut harness, QoS::ExactlyOnce, 5);
+    assert_eq!(harness.handle(Packet::PubRec(ack(5, ReasonCode::QuotaExceeded))), [SessionAction::Settled(id(5))]);
 }
 
 #[test]
 fn message_received_on_earlier_connection_gets_only_pubrel() {
-    let mut rig = resumed_session(config(), &[]);
-    rig.session.resend_pubrel(id(9));
-    assert_eq!(rig.actions(), [SessionAction::Send(Packet::PubRel(ok(9)))]);
-    assert_eq!(rig.handle(Packet::PubComp(ok(9))), [SessionAction::Settled(id(9))]);
+    let mut harness = resumed_session(config(), &[]);
+    harness.session.resend_pubrel(id(9));
+    assert_eq!(harness.actions(), [SessionAction::Send(Packet::PubRel(ok(9)))]);
+    assert_eq!(harness.handle(Packet::PubComp(ok(9))), [SessionAction::Settled(id(9))]);
 }
 
 #[test]
 fn pubcomp_before_pubrel_is_a_protocol_error() {
-    let mut rig = resumed_session(config(), &[]);
-    deliver(&mut rig, QoS::ExactlyOnce, 5);
-    rig.handle(Packet::PubRec(ok(5)));
-    let actions = rig.handle(Packet::PubComp(ok(5)));
+    let mut harness = resumed_session(config(), &[]);
+    deliver(&mut harness, QoS::ExactlyOnce, 5);
+    harness.handle(Packet::PubRec(ok(5)));
+    let actions = harness.handle(Packet::PubComp(ok(5)));
     assert_eq!(disconnect_code(&actions), Some(ReasonCode::ProtocolError));
 }
 
 #[test]
 fn available_window_tracks_in_flight_and_congestion() {
-    let mut rig = resumed_session(SessionConfig { outbound_window: NonZeroU16::new(2).unwrap(), ..config() }, &[]);
-    assert_eq!(rig.session.available_window(), 2);
-    deliver(&mut rig, QoS::AtLeastOnce, 1);
-    assert_eq!(rig.session.deliver(delivery("live", QoS::AtMostOnce), at(0)), DeliveryOutcome::Sent);
-    rig.actions();
-    assert_eq!(rig.session.available_window(), 1, "QoS 0 takes no place");
-    deliver(&mut rig, QoS::ExactlyOnce, 65_535);
-    assert_eq!(rig.session.available_window(), 0);
-    rig.handle(Packet::PubAck(ok(1)));
-    assert_eq!(rig.session.available_window(), 1);
-    rig.session.set_congested(true, at(0));
-    assert_eq!(rig.session.available_window(), 0);
+    let mut harness = resumed_session(SessionConfig { outbound_window: NonZeroU16::new(2).unwrap(), ..config() }, &[]);
+    assert_eq!(harness.session.available_window(), 2);
+    deliver(&mut harness, QoS::AtLeastOnce, 1);
+    assert_eq!(harness.session.deliver(delivery("live", QoS::AtMostOnce), at(0)), DeliveryOutcome::Sent);
+    harness.actions();
+    assert_eq!(harness.session.available_window(), 1, "QoS 0 takes no place");
+    deliver(&mut harness, QoS::ExactlyOnce, 65_535);
+    assert_eq!(harness.session.available_window(), 0);
+    harness.handle(Packet::PubAck(ok(1)));
+    assert_eq!(harness.session.available_window(), 1);
+    harness.session.set_congested(true, at(0));
+    assert_eq!(harness.session.available_window(), 0);
 }
 
 #[test]
 fn oversized_inbox_message_is_dropped_for_the_caller_to_settle() {
     let mut small = connect(Version::V5, "c");
     small.properties.maximum_packet_size = Some(16);
-    let mut rig = SessionHarness::new(config());
-    rig.claim(small);
-    rig.session.accept_connection_with_inbox(false, [], at(0));
-    rig.actions();
+    let mut harness = SessionHarness::new(config());
+    harness.claim(small);
+    harness.session.accept_connection_with_inbox(false, [], at(0));
+    harness.actions();
     let large = delivery("much too large for it", QoS::AtLeastOnce);
-    assert_eq!(rig.session.deliver_with_id(large, id(1), at(0)), DeliveryOutcome::Dropped(DropReason::TooLarge));
-    assert_eq!((rig.session.in_flight(), rig.actions()), (0, vec![]));
+    assert_eq!(harness.session.deliver_with_id(large, id(1), at(0)), DeliveryOutcome::Dropped(DropReason::TooLarge));
+    assert_eq!((harness.session.in_flight(), harness.actions()), (0, vec![]));
 }
 
 #[test]
 fn redelivered_message_does_not_expire() {
     // [MQTT-4.3.3-7]
     for (dup, outcome) in [(false, DeliveryOutcome::Dropped(DropReason::Expired)), (true, DeliveryOutcome::Sent)] {
-        let mut rig = resumed_session(config(), &[]);
+        let mut harness = resumed_session(config(), &[]);
         let message = Arc::new(Message { expires_at: Some(at(10)), ..message("m") });
         let again = Delivery { message, dup, ..delivery("m", QoS::ExactlyOnce) };
-        assert_eq!(rig.session.deliver_with_id(again, id(1), at(10)), outcome);
+        assert_eq!(harness.session.deliver_with_id(again, id(1), at(10)), outcome);
     }
 }
 
 #[test]
 fn resumed_qos_2_duplicate_is_acknowledged_but_not_republished() {
-    let mut rig = resumed_session(config(), &[4, 8]);
-    assert_eq!(rig.handle(publish("t", QoS::ExactlyOnce, 8)), [SessionAction::Send(Packet::PubRec(ok(8)))]);
-    assert!(matches!(rig.handle(publish("t", QoS::ExactlyOnce, 6))[..], [SessionAction::Publish { .. }]));
+    let mut harness = resumed_session(config(), &[4, 8]);
+    assert_eq!(harness.handle(publish("t", QoS::ExactlyOnce, 8)), [SessionAction::Send(Packet::PubRec(ok(8)))]);
+    assert!(matches!(harness.handle(publish("t", QoS::ExactlyOnce, 6))[..], [SessionAction::Publish { .. }]));
 }
 
 #[test]
 fn pubcomp_is_sent_only_after_pubrel_is_committed() {
-    let mut rig = resumed_session(config(), &[4]);
-    assert_eq!(rig.handle(Packet::PubRel(ok(4))), [SessionAction::Complete(id(4))]);
-    assert_eq!(rig.handle(Packet::PubRel(ok(4))), [], "the commit is requested only once");
-    assert_eq!(disconnect_code(&rig.handle(publish("t", QoS::ExactlyOnce, 4))), Some(ReasonCode::ProtocolError));
+    let mut harness = resumed_session(config(), &[4]);
+    assert_eq!(harness.handle(Packet::PubRel(ok(4))), [SessionAction::CommitPubRel(id(4))]);
+    assert_eq!(harness.handle(Packet::PubRel(ok(4))), [], "the commit is requested only once");
+    assert_eq!(disconnect_code(&harness.handle(publish("t", QoS::ExactlyOnce, 4))), Some(ReasonCode::ProtocolError));
 
-    let mut rig = resumed_session(config(), &[4]);
-    rig.handle(Packet::PubRel(ok(4)));
-    rig.session.send_pubcomp(id(4));
-    assert_eq!(rig.actions(), [SessionAction::Send(Packet::PubComp(ok(4)))]);
-    assert!(matches!(rig.handle(publish("t", QoS::ExactlyOnce, 4))[..], [SessionAction::Publish { .. }]));
-    rig.session.send_pubcomp(id(4));
-    assert_eq!(rig.actions(), [], "no commit is pending");
+    let mut harness = resumed_session(config(), &[4]);
+    harness.handle(Packet::PubRel(ok(4)));
+    harness.session.send_pubcomp(id(4));
+    assert_eq!(harness.actions(), [SessionAction::Send(Packet::PubComp(ok(4)))]);
+    assert!(matches!(harness.handle(publish("t", QoS::ExactlyOnce, 4))[..], [SessionAction::Publish { .. }]));
+    harness.session.send_pubcomp(id(4));
+    assert_eq!(harness.actions(), [], "no commit is pending");
 }

@@ -58,7 +58,7 @@ fn step() -> impl Strategy<Value = ModelStep> {
 
 /// A session together with the state that its actions are checked against.
 struct SessionModel {
-    rig: SessionHarness,
+    harness: SessionHarness,
     /// The publishes that the caller has not acknowledged yet.
     tokens: Vec<PublishToken>,
     seen: BTreeSet<PublishToken>,
@@ -84,7 +84,7 @@ impl SessionModel {
             ..config()
         };
         SessionModel {
-            rig: SessionHarness::online(version, config),
+            harness: SessionHarness::online(version, config),
             tokens: Vec::new(),
             seen: BTreeSet::new(),
             acknowledged: BTreeSet::new(),
@@ -111,10 +111,10 @@ impl SessionModel {
             ModelStep::PubRec(id, bad) => self.pubrec(id, bad),
             ModelStep::PubRel(id) => {
                 let expected = self.received.remove(&id);
-                let before = self.rig.session.is_closed();
+                let before = self.harness.session.is_closed();
                 let actions = self.feed(Packet::PubRel(ok(id)));
                 let comp = sent(&actions).into_iter().any(|p| p == Packet::PubComp(ok(id)));
-                assert!(before || !expected || comp, "PUBREL is answered");
+                assert!(before || !expected || comp, "PUBREL must get a PUBCOMP");
             }
             ModelStep::PubComp(id) => {
                 self.in_flight.retain(|&other, state| other != id || *state != (QoS::ExactlyOnce, true));
@@ -127,33 +127,33 @@ impl SessionModel {
                 if !self.tokens.is_empty() {
                     let token = self.tokens.swap_remove(at.index(self.tokens.len()));
                     self.acknowledged.insert(token);
-                    self.rig.session.acknowledge_publish(token, code);
-                    self.rig.session.acknowledge_publish(token, ReasonCode::Success);
+                    self.harness.session.acknowledge_publish(token, code);
+                    self.harness.session.acknowledge_publish(token, ReasonCode::Success);
                 }
             }
             ModelStep::AckSubscribe => {
                 if let Some(number) = self.requests.pop_first() {
-                    self.rig.session.acknowledge_subscribe(id(number), &[ReasonCode::GrantedQoS1]);
+                    self.harness.session.acknowledge_subscribe(id(number), &[ReasonCode::GrantedQoS1]);
                 }
             }
             ModelStep::Deliver(qos) => {
-                self.rig.session.deliver(delivery("x", qos), self.rig.now);
+                self.harness.session.deliver(delivery("x", qos), self.harness.now);
             }
-            ModelStep::Congested(congested) => self.rig.session.set_congested(congested, self.rig.now),
-            ModelStep::PauseKeepAlive(true) => self.rig.session.pause_keep_alive(self.rig.now),
-            ModelStep::PauseKeepAlive(false) => self.rig.session.resume_keep_alive(self.rig.now),
+            ModelStep::Congested(congested) => self.harness.session.set_congested(congested, self.harness.now),
+            ModelStep::PauseKeepAlive(true) => self.harness.session.pause_keep_alive(self.harness.now),
+            ModelStep::PauseKeepAlive(false) => self.harness.session.resume_keep_alive(self.harness.now),
             ModelStep::Advance(ms) => {
-                self.rig.now = self.rig.now + Duration::from_millis(ms.into());
-                self.rig.session.handle_timeout(self.rig.now);
+                self.harness.now = self.harness.now + Duration::from_millis(ms.into());
+                self.harness.session.handle_timeout(self.harness.now);
             }
             ModelStep::Ping => {
                 self.feed(Packet::PingReq);
             }
-            ModelStep::Rare(0) => self.rig.session.disconnect(DisconnectReason::Kicked, None),
-            ModelStep::Rare(1) => self.rig.session.handle_closed(),
+            ModelStep::Rare(0) => self.harness.session.disconnect(DisconnectReason::Kicked, None),
+            ModelStep::Rare(1) => self.harness.session.handle_closed(),
             ModelStep::Rare(2) => drop(self.feed(disconnect(ReasonCode::Success))),
             ModelStep::Rare(3) => drop(self.feed(Packet::PingResp)),
-            ModelStep::Rare(_) => self.rig.session.trim(),
+            ModelStep::Rare(_) => self.harness.session.trim(),
         }
         self.check_actions();
     }
@@ -169,13 +169,13 @@ impl SessionModel {
     }
 
     fn feed(&mut self, packet: Packet) -> Vec<SessionAction> {
-        self.rig.session.handle_packet(packet, self.rig.now);
+        self.harness.session.handle_packet(packet, self.harness.now);
         self.check_actions()
     }
 
     /// Takes all pending actions and checks them against the model.
     fn check_actions(&mut self) -> Vec<SessionAction> {
-        let actions = self.rig.actions();
+        let actions = self.harness.actions();
         for action in &actions {
             assert!(!self.closed, "an action after the end: {action:?}");
             match action {
@@ -192,25 +192,25 @@ impl SessionModel {
                         assert_eq!(taken, None, "a packet id given out twice");
                         assert!(self.in_flight.len() <= usize::from(OUTBOUND_WINDOW), "above the window");
                     }
-                    encode_outgoing(out, self.rig.session.version());
+                    encode_outgoing(out, self.harness.session.version());
                 }
                 SessionAction::Subscribe(request) => {
                     assert!(self.requests.insert(request.packet_id.get()), "a request id twice");
                 }
-                SessionAction::SessionClose(_) => self.closed = true,
+                SessionAction::Close(_) => self.closed = true,
                 SessionAction::Send(_) | SessionAction::Dropped { .. } => {}
                 SessionAction::Claim(_)
                 | SessionAction::Authenticate { .. }
                 | SessionAction::Unsubscribe(_)
-                | SessionAction::Complete(_)
-                | SessionAction::Received(_)
-                | SessionAction::Settled(_) => panic!("never asked for: {action:?}"),
+                | SessionAction::CommitPubRel(_)
+                | SessionAction::CommitPubRec(_)
+                | SessionAction::Settled(_) => panic!("unexpected action: {action:?}"),
             }
         }
-        assert_eq!(self.closed, self.rig.session.is_closed());
+        assert_eq!(self.closed, self.harness.session.is_closed());
         if !self.closed {
-            assert_eq!(self.rig.session.in_flight(), self.in_flight.len());
-            assert!(self.rig.session.queued() <= 4);
+            assert_eq!(self.harness.session.in_flight(), self.in_flight.len());
+            assert!(self.harness.session.queued() <= 4);
         }
         actions
     }
@@ -220,7 +220,7 @@ impl SessionModel {
         let Some(token) = token else { return };
         assert!(self.seen.insert(token), "a token given out twice");
         self.tokens.push(token);
-        if self.rig.session.version() == Version::V5 {
+        if self.harness.session.version() == Version::V5 {
             assert!(self.tokens.len() <= usize::from(RECEIVE_MAXIMUM), "above the receive maximum");
         }
         self.expected_acks.push_back((self.current, qos, token));
@@ -232,7 +232,7 @@ impl SessionModel {
             panic!("unexpected acknowledgement for {id}")
         };
         assert_eq!((expected_id, expected_qos), (id, qos), "out of order");
-        assert!(self.acknowledged.contains(&token), "acknowledged before it was safe");
+        assert!(self.acknowledged.contains(&token), "acknowledged before the caller confirmed the publish");
     }
 
     fn on_pubrec(&mut self, id: u16, refused: bool) {
@@ -262,7 +262,7 @@ proptest! {
         // Once the caller has confirmed all publishes, no acknowledgement may be outstanding.
         while let Some(token) = model.tokens.pop() {
             model.acknowledged.insert(token);
-            model.rig.session.acknowledge_publish(token, ReasonCode::Success);
+            model.harness.session.acknowledge_publish(token, ReasonCode::Success);
             model.check_actions();
         }
         prop_assert!(model.closed || model.expected_acks.is_empty(), "unacknowledged publishes: {:?}", model.expected_acks);

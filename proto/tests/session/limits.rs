@@ -13,12 +13,12 @@ fn exceed_quotas(maximum: Option<u32>, request_problem_information: Option<bool>
     let mut client = connect(Version::V5, "c");
     client.properties.maximum_packet_size = maximum;
     client.properties.request_problem_information = request_problem_information;
-    let mut rig = SessionHarness::online_as(client, config());
-    rig.handle(subscribe(3, &["a"]));
-    rig.session.acknowledge_subscribe(id(3), &[ReasonCode::QuotaExceeded]);
-    let suback = rig.actions();
-    let token = rig.publish(QoS::ExactlyOnce, 4);
-    [suback, rig.acknowledge(token, ReasonCode::QuotaExceeded)]
+    let mut harness = SessionHarness::online_as(client, config());
+    harness.handle(subscribe(3, &["a"]));
+    harness.session.acknowledge_subscribe(id(3), &[ReasonCode::QuotaExceeded]);
+    let suback = harness.actions();
+    let token = harness.publish(QoS::ExactlyOnce, 4);
+    [suback, harness.acknowledge(token, ReasonCode::QuotaExceeded)]
 }
 
 #[test]
@@ -41,20 +41,22 @@ fn reason_string_is_omitted_if_unwanted_or_too_large() {
 
 #[test]
 fn disconnect_names_the_exceeded_limit() {
-    let mut rig = SessionHarness::online(Version::V5, config());
-    rig.session.handle_decode_error(&DecodeError::PacketTooLarge { size: 3_000_000, limit: 1_000 }, Some(Version::V5));
-    let reason = reason_string(&rig.actions()).unwrap();
+    let mut harness = SessionHarness::online(Version::V5, config());
+    harness
+        .session
+        .handle_decode_error(&DecodeError::PacketTooLarge { size: 3_000_000, limit: 1_000 }, Some(Version::V5));
+    let reason = reason_string(&harness.actions()).unwrap();
     assert!(reason.contains("3000000 bytes") && reason.contains("max_packet"), "{reason}");
 
-    let mut rig = SessionHarness::online(Version::V5, config());
-    rig.session.disconnect_over_limit("the limit");
-    let actions = rig.actions();
+    let mut harness = SessionHarness::online(Version::V5, config());
+    harness.session.disconnect_over_limit("the limit");
+    let actions = harness.actions();
     assert_eq!(
         (disconnect_code(&actions), reason_string(&actions)),
         (Some(ReasonCode::QuotaExceeded), Some("the limit".into()))
     );
 
-    let mut rig = SessionHarness::new(SessionConfig { client_id_max_length: 3, ..config() });
-    let actions = rig.handle(Packet::Connect(Box::new(connect(Version::V5, "long"))));
+    let mut harness = SessionHarness::new(SessionConfig { client_id_max_length: 3, ..config() });
+    let actions = harness.handle(Packet::Connect(Box::new(connect(Version::V5, "long"))));
     assert!(reason_string(&actions).unwrap().contains("client_id_max_length"));
 }

@@ -19,8 +19,8 @@ fn client_is_refused_before_claim_if_connack_does_not_fit() {
     for (bytes, expected_code) in
         [(15, Some(ReasonCode::PacketTooLarge)), (5, Some(ReasonCode::PacketTooLarge)), (4, None)]
     {
-        let mut rig = SessionHarness::new(config());
-        let actions = rig.handle(Packet::Connect(Box::new(connect_with_max_packet(bytes))));
+        let mut harness = SessionHarness::new(config());
+        let actions = harness.handle(Packet::Connect(Box::new(connect_with_max_packet(bytes))));
         let connacks = sent(&actions).into_iter().map(|packet| match packet {
             Packet::ConnAck(connack) => connack.reason,
             other => panic!("{other:?} before a CONNACK"),
@@ -35,10 +35,10 @@ fn client_is_refused_before_claim_if_connack_does_not_fit() {
 fn ack_over_client_maximum_packet_size_closes_the_connection() {
     // [MQTT-3.1.2-24]: a SUBACK of 20 reasons and five bytes.
     let subscribe = subscribe(3, &["$share/g/$events/#"; 20]);
-    let mut rig = SessionHarness::online_as(connect_with_max_packet(25), config());
-    assert_eq!(sent(&rig.handle(subscribe.clone())).len(), 1);
-    let mut rig = SessionHarness::online_as(connect_with_max_packet(24), config());
-    let actions = rig.handle(subscribe);
+    let mut harness = SessionHarness::online_as(connect_with_max_packet(25), config());
+    assert_eq!(sent(&harness.handle(subscribe.clone())).len(), 1);
+    let mut harness = SessionHarness::online_as(connect_with_max_packet(24), config());
+    let actions = harness.handle(subscribe);
     assert_eq!((sent(&actions).len(), disconnect_code(&actions)), (1, Some(ReasonCode::PacketTooLarge)));
     close(&actions);
 }
@@ -46,9 +46,9 @@ fn ack_over_client_maximum_packet_size_closes_the_connection() {
 #[test]
 fn oversized_disconnect_omits_its_properties() {
     // [MQTT-3.1.2-24]
-    let mut rig = SessionHarness::online_as(connect_with_max_packet(16), config());
-    rig.session.disconnect(DisconnectReason::GoAway, Some("a.long.name.of.another.server:1883".into()));
-    let actions = rig.actions();
+    let mut harness = SessionHarness::online_as(connect_with_max_packet(16), config());
+    harness.session.disconnect(DisconnectReason::GoAway, Some("a.long.name.of.another.server:1883".into()));
+    let actions = harness.actions();
     assert_eq!(disconnect_code(&actions), Some(ReasonCode::UseAnotherServer));
     assert!(
         matches!(&sent(&actions)[..], [Packet::Disconnect(disconnect)] if disconnect.properties.server_reference.is_none())
@@ -60,12 +60,12 @@ fn new_alias_is_omitted_if_the_packet_would_not_fit() {
     // [MQTT-3.1.2-24]: 2 bytes of fixed header, 2 + 9 of topic, 1 of property length, the payload; 3 more with an alias.
     let mut packet = connect_with_max_packet(2 + 2 + 9 + 1 + 5);
     packet.properties.topic_alias_maximum = Some(1);
-    let mut rig = SessionHarness::online_as(packet, config());
+    let mut harness = SessionHarness::online_as(packet, config());
     let mut sent_topic_and_alias = |payload: &'static str| {
         let message = Message { topic: "some/long".into(), ..message(payload) };
         let live = Delivery { message: message.into(), ..delivery("", QoS::AtMostOnce) };
-        assert_eq!(rig.session.deliver(live, at(0)), DeliveryOutcome::Sent);
-        let actions = rig.actions();
+        assert_eq!(harness.session.deliver(live, at(0)), DeliveryOutcome::Sent);
+        let actions = harness.actions();
         let [SessionAction::Deliver(outgoing)] = &actions[..] else { panic!("{actions:?}") };
         let parts = outgoing.parts();
         (parts.topic.to_owned(), parts.topic_alias)

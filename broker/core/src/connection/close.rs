@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::Either;
 use rollcall_access::Refusal;
 use rollcall_cluster::ClaimOutcome;
+use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::roster::{ConnectionRefused, Reason, Release};
@@ -49,7 +50,7 @@ impl Connection {
     /// The slow path is boxed, because most clients have no publishes left to route.
     pub(super) fn finish(mut self, close: Option<Box<SessionClose>>) -> impl Future<Output = ()> {
         match close {
-            Some(close) if self.publishing.is_idle() => Either::Left(self.close_and_release(close)),
+            Some(close) if self.publish_queue.is_idle() => Either::Left(self.close_and_release(close)),
             close => Either::Right(Box::pin(async move {
                 let close = match close {
                     Some(close) => close,
@@ -66,7 +67,7 @@ impl Connection {
     async fn handle_remaining_input(&mut self) -> Box<SessionClose> {
         let mut timer = pin!(sleep_until(Instant::now()));
         let handling = async {
-            while !self.publishing.is_idle() || self.framed.has_unread() {
+            while !self.publish_queue.is_idle() || self.framed.has_unread() {
                 let wake_reason = self.wait_for_wakeup(timer.as_mut()).await;
                 if let Some(close) = self.run_turn(wake_reason) {
                     return Some(close);
@@ -77,7 +78,7 @@ impl Connection {
         let handled = timeout(REMAINING_INPUT_TIMEOUT, handling).await.ok().flatten();
         let close = handled.unwrap_or_else(|| {
             // Publishes can be blocked by a full disk or a network partition. A DISCONNECT behind them still counts.
-            if let Some(disconnect) = self.publishing.take_disconnect().or_else(|| self.framed.find_disconnect()) {
+            if let Some(disconnect) = self.publish_queue.take_disconnect().or_else(|| self.framed.find_disconnect()) {
                 self.session.handle_packet(disconnect, boottime());
             } else if let Some(request) = &self.close_request {
                 self.session.disconnect(request.reason, request.server_reference.clone());
@@ -97,9 +98,12 @@ impl Connection {
     /// them, because the client may have published newer messages elsewhere.
     async fn route_remaining_publishes(&mut self) {
         let publishing = async {
-            while !self.publishing.is_idle() && self.listener.cluster.leases().may_route() && !self.has_lost_session() {
-                let resume = self.publishing.ready(&self.listener.cluster).await;
-                self.resume(resume);
+            while !self.publish_queue.is_idle()
+                && self.listener.cluster.leases().may_route()
+                && !self.has_lost_session()
+            {
+                let unblocked = self.publish_queue.ready(&self.listener.cluster).await;
+                self.on_unblocked(unblocked);
                 self.flush_batch();
             }
         };
@@ -120,24 +124,18 @@ impl Connection {
         let released = self.close_request.as_ref().is_some_and(|request| request.released);
         // Check the roster too: a snapshot that predates the claim may have closed the connection as released while the
         // claim was being granted. Nothing else would release that session.
-        let is_held = || self.listener.cluster.roster().is_owned_at(&client_id, self.epoch);
-        let owned = close.stage == CloseStage::Online && (!released || is_held());
+        let is_still_owner = || self.listener.cluster.roster().is_owned_at(&client_id, self.epoch);
+        let owned = close.stage == CloseStage::Online && (!released || is_still_owner());
         let release = self.release_command(&close);
         let inbox = self.inbox.as_ref().map(|inbox| (inbox.shard(), inbox.incarnation()));
         let final_acks = self.inbox.take().map(|inbox| (inbox.shard(), inbox.into_final_acks(&client_id, self.epoch)));
         let refusal_event = self.refusal_event(&close);
         let peer = self.peername.ip();
-        let mut undelivered = self.session.take_shared();
-        if let Some(held) = self.authorization.pending_deliveries_mut() {
-            undelivered.extend(
-                held.drain(..)
-                    .map(|(_, delivery)| delivery)
-                    .filter(|delivery| delivery.share.is_some() && delivery.qos > QoS::AtMostOnce),
-            );
-        }
-        let Connection { framed, listener, mut requests, mailbox, retained, unacknowledged, .. } = self;
+        let undelivered = self.take_undelivered_shared();
+
+        let Connection { framed, listener, mut requests, mailbox, retained, pending_acks, .. } = self;
         let (transport, output) = framed.into_parts();
-        unacknowledged.detach();
+        pending_acks.detach();
         async move {
             let releasing = async {
                 // Commit before the release, because the next connection resends every message that is not committed as
@@ -198,9 +196,18 @@ impl Connection {
             }
         }
     }
-}
 
-impl Connection {
+    /// Takes the shared subscription messages that another member has to get instead of this client.
+    fn take_undelivered_shared(&mut self) -> Vec<Delivery> {
+        let mut undelivered = self.session.take_shared();
+        if let Some(pending) = self.authorization.pending_deliveries_mut() {
+            let deliveries = pending.drain(..).map(|(_, delivery)| delivery);
+            undelivered
+                .extend(deliveries.filter(|delivery| delivery.share.is_some() && delivery.qos > QoS::AtMostOnce));
+        }
+        undelivered
+    }
+
     fn count_close(&self, close: &SessionClose) {
         let meters = &self.listener.meters;
         match close.stage {

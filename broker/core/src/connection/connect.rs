@@ -10,7 +10,7 @@ use rollcall_proto::ids::Seq;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet, PacketId, QoS, Will};
 use rollcall_proto::reason::{DisconnectReason, ReasonCode};
-use rollcall_proto::schema::roster::{self as logged, Claim};
+use rollcall_proto::schema::roster::{self, Claim};
 use rollcall_proto::session::ConnectRequest;
 use rollcall_proto::time::BootTime;
 use rollcall_state::message::to_body;
@@ -45,8 +45,8 @@ impl Connection {
 
     /// Starts to handle a valid CONNECT: authenticates it now, waits until the node is ready, or refuses it.
     pub(super) fn handle_connect(&mut self, request: Box<ConnectRequest>) {
-        if let Some(arrival) = &mut self.connect_state {
-            arrival.connect_received_at = Some(Instant::now());
+        if let Some(state) = &mut self.connect_state {
+            state.connect_received_at = Some(Instant::now());
         }
         // A node that lags behind may have outdated credentials and rules.
         match self.listener.cluster.readiness() {
@@ -99,7 +99,7 @@ impl Connection {
             );
             return self.on_authentication_step(enhanced, step);
         }
-        let shared = self.listener.clone();
+        let listener = self.listener.clone();
         let source = self.peername.ip();
         let certificate = self.authorization.certificate();
         let host = self.authorization.take_host();
@@ -107,9 +107,10 @@ impl Connection {
             // Without a route lease this node may not know a user that was just added. The client would be admitted as
             // anonymous, and then disconnected once the node has caught up.
             let lease =
-                timeout(shared.cluster.config().claim_timeout, shared.cluster.leases().wait_for_route_lease()).await;
+                timeout(listener.cluster.config().claim_timeout, listener.cluster.leases().wait_for_route_lease())
+                    .await;
             let proof = match lease {
-                Ok(()) => shared.access.authenticate(&request, certificate.as_deref(), host.as_deref(), source).await,
+                Ok(()) => listener.access.authenticate(&request, certificate.as_deref(), host.as_deref(), source).await,
                 Err(_) => Err(Refusal::Busy),
             };
             ConnectionResponse::Authenticated(request, proof)
@@ -180,7 +181,8 @@ impl Connection {
                 self.process_mailbox();
                 let meters = &self.listener.meters;
                 meters.connected.increment(1);
-                if session_present { &meters.session_resumed } else { &meters.session_created }.increment(1);
+                let sessions = if session_present { &meters.session_resumed } else { &meters.session_created };
+                sessions.increment(1);
             }
             Ok(ClaimOutcome::Refused(reason)) => {
                 let reason = DisconnectReason::from(reason);
@@ -200,7 +202,7 @@ impl Connection {
                 self.session.refuse_connection(DisconnectReason::ServerInternalError, code, None);
             }
         }
-        if let Some(at) = self.connect_state.as_mut().and_then(|arrival| arrival.connect_received_at.take()) {
+        if let Some(at) = self.connect_state.as_mut().and_then(|state| state.connect_received_at.take()) {
             self.listener.meters.connect_seconds.record(at.elapsed());
         }
         if self.session.is_online() {
@@ -364,9 +366,9 @@ impl Connection {
 
 /// Converts a will to its form in the roster. The delay and expiry remain durations, because only the roster knows when
 /// they start.
-fn to_roster_will(will: &Will, client_id: ByteString) -> logged::SessionWill {
+fn to_roster_will(will: &Will, client_id: ByteString) -> roster::SessionWill {
     let message = Message { expires_at: None, ..Message::from_will(will, client_id, BootTime::default()) };
-    logged::SessionWill {
+    roster::SessionWill {
         message: to_body(&message),
         retain: will.retain,
         delay_secs: will.properties.delay_interval.unwrap_or(0),

@@ -107,8 +107,8 @@ impl Connection {
     pub(super) fn send_stored(&mut self) {
         self.send_inbox();
         self.send_events();
-        if self.may_query_retained() {
-            self.query_retained();
+        if self.may_scan_retained() {
+            self.request_retained_page();
         }
     }
 
@@ -241,37 +241,37 @@ impl Connection {
 
     /// Returns whether the next page of retained messages can be read. If the session has an inbox, that must be
     /// drained first, because a full inbox would drop messages.
-    pub(super) fn may_query_retained(&self) -> bool {
+    pub(super) fn may_scan_retained(&self) -> bool {
         let is_drained = |inbox: &InboxCursor| self.session.available_window() > 0 && !inbox.has_unsent();
         self.retained.has_next() && self.is_caught_up() && self.inbox.as_deref().is_none_or(is_drained)
     }
 
-    fn query_retained(&mut self) {
-        let Some(mut query) = self.retained.next() else { return };
+    fn request_retained_page(&mut self) {
+        let Some(mut scan) = self.retained.next() else { return };
         let cluster = self.listener.cluster.clone();
         self.requests.push(async move {
-            let page = query.read_page(&cluster).await;
-            ConnectionResponse::RetainedPage(Box::new(query), page)
+            let page = scan.read_page(&cluster).await;
+            ConnectionResponse::RetainedPage(Box::new(scan), page)
         });
     }
 
     /// Delivers a page of retained messages, through the inbox for QoS 1 and 2 if the session has one.
-    pub(super) fn on_retained_page(&mut self, query: RetainedScan, page: Result<RetainedMessagePage, ClusterError>) {
+    pub(super) fn on_retained_page(&mut self, scan: RetainedScan, page: Result<RetainedMessagePage, ClusterError>) {
         let page = match page {
             Ok(page) => page,
             Err(error) => {
-                tracing::debug!(%error, shard = query.shard.0, "failed to read retained messages, retrying");
+                tracing::debug!(%error, shard = scan.shard.0, "failed to read retained messages, retrying");
                 return self.retained.on_page_delivered();
             }
         };
         if self.retained.is_current_cancelled() {
             return self.retained.on_page_delivered();
         }
-        let mark = query.mark;
+        let mark = scan.mark;
         if let Some(inbox) = &mut self.inbox {
-            inbox.retained_page = mark.map(|mark| (query.shard, mark.index));
+            inbox.retained_page = mark.map(|mark| (scan.shard, mark.index));
         }
-        let (mut deliveries, rest) = query.into_deliveries(page, self.listener.cluster.retained_watermarks());
+        let (mut deliveries, rest) = scan.into_deliveries(page, self.listener.cluster.retained_watermarks());
         // Drop denied messages now, so that they take no space in the inbox.
         deliveries.retain(|delivery| {
             !matches!(

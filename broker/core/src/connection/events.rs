@@ -171,7 +171,10 @@ impl EventCursor {
 
     /// Resumes after `position`. Events up to `sent` may have been sent on an earlier connection.
     pub(super) fn resume(&mut self, position: Seq, sent: Seq) {
-        (self.position, self.committed, self.previously_sent, self.sent) = (position, position, sent, sent);
+        self.position = position;
+        self.committed = position;
+        self.previously_sent = sent;
+        self.sent = sent;
     }
 
     /// Reads the next events and returns the messages for this client. For a session with an inbox, `capacity` limits

@@ -74,8 +74,8 @@ impl Connection {
         };
         // Queue at the front: all input before the SUBSCRIBE has been handled, but later packets may already be
         // deferred.
-        self.publishing.push_front(DeferredInput::Authorization(Box::pin(maybe_done(authorizing.boxed()))));
-        if self.publishing.blocks_reading() {
+        self.publish_queue.push_front(DeferredInput::Authorization(Box::pin(maybe_done(authorizing.boxed()))));
+        if self.publish_queue.blocks_reading() {
             self.session.pause_keep_alive(boottime());
         }
     }
@@ -112,8 +112,8 @@ impl Connection {
             && let Some(is_allowed) = self.check_delivery(id, &delivery)
         {
             self.deliver_if_allowed(is_allowed, id, delivery, now);
-        } else if let Some(held) = self.authorization.pending_deliveries_mut() {
-            held.push_back((id, delivery));
+        } else if let Some(pending) = self.authorization.pending_deliveries_mut() {
+            pending.push_back((id, delivery));
         }
     }
 

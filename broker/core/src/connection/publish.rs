@@ -1,4 +1,4 @@
-//! Handling of a client's PUBLISH: rate limits, authorization, plug-in hooks, retention and routing, all in arrival
+//! Handling of a client's PUBLISH: rate limits, authorization, plug-in hooks, retention and routing, all in state
 //! order.
 
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::router::{Backpressure, Qos2Receipt, RoutedPublish};
 
 impl Connection {
     pub(super) fn handle_publish(&mut self, publish: InboundPublish) {
-        match self.publishing.charge_quotas(&publish.message, &self.listener.quotas, self.listener.excess) {
+        match self.publish_queue.charge_quotas(&publish.message, &self.listener.quotas, self.listener.excess) {
             QuotaAction::Continue => {}
             QuotaAction::Pause => self.session.pause_keep_alive(boottime()),
             QuotaAction::Disconnect => {
@@ -56,7 +56,7 @@ impl Connection {
             self.submit_retained(publish);
         } else if let Some(commit) = commit {
             self.defer(DeferredInput::Publish(publish, commit));
-        } else if self.publishing.is_idle() {
+        } else if self.publish_queue.is_idle() {
             self.route(publish);
         } else {
             self.defer(DeferredInput::Publish(publish, CommitState::NotNeeded));
@@ -112,7 +112,7 @@ impl Connection {
             return self.refuse_publish(publish.token, &ClusterError::DiskFull);
         }
         let cluster = &self.listener.cluster;
-        let commit = if has_disk_space && cluster.leases().may_route() && !self.publishing.has_unsubmitted() {
+        let commit = if has_disk_space && cluster.leases().may_route() && !self.publish_queue.has_unsubmitted() {
             CommitState::Submitted(cluster.retain(&retained, self.connection_number))
         } else {
             CommitState::NotSubmitted
@@ -122,17 +122,17 @@ impl Connection {
 
     /// Queues input behind the input that is already deferred. Pauses the keep alive if that stops reading.
     pub(super) fn defer(&mut self, item: DeferredInput) {
-        if self.publishing.defer(item) {
+        if self.publish_queue.defer(item) {
             self.session.pause_keep_alive(boottime());
         }
     }
 
     /// Continues the publish, deferred input or reading that has become unblocked.
-    pub(super) fn resume(&mut self, resume: Unblocked) {
-        match resume {
+    pub(super) fn on_unblocked(&mut self, unblocked: Unblocked) {
+        match unblocked {
             Unblocked::BlockedPublish => self.retry_blocked_publish(),
             Unblocked::PauseElapsed => {
-                self.publishing.end_pause();
+                self.publish_queue.end_pause();
                 self.resume_keep_alive();
             }
             Unblocked::Deferred(result) => self.handle_first_deferred(result),
@@ -141,18 +141,18 @@ impl Connection {
 
     /// Resumes the keep alive, unless reading is still blocked for another reason.
     fn resume_keep_alive(&mut self) {
-        if !self.publishing.blocks_reading() {
+        if !self.publish_queue.blocks_reading() {
             self.session.resume_keep_alive(boottime());
         }
     }
 
     fn handle_first_deferred(&mut self, result: Result<Option<OrderingPermit>, ClusterError>) {
-        match (self.publishing.pop_front(), result) {
+        match (self.publish_queue.pop_front(), result) {
             (None, _) => {}
             (Some(DeferredInput::Publish(publish, CommitState::NotSubmitted)), _) => {
                 if !self.has_lost_session() {
                     let response = self.listener.cluster.retain(&publish.message, self.connection_number);
-                    self.publishing.push_front(DeferredInput::Publish(publish, CommitState::Submitted(response)));
+                    self.publish_queue.push_front(DeferredInput::Publish(publish, CommitState::Submitted(response)));
                 }
                 return;
             }
@@ -184,13 +184,13 @@ impl Connection {
 
     /// Routes the publishes at the front of the queue that were deferred only to keep their order.
     fn route_deferred(&mut self) {
-        while let Some(publish) = self.publishing.take_routable() {
+        while let Some(publish) = self.publish_queue.take_routable() {
             self.route(publish);
         }
     }
 
     fn retry_blocked_publish(&mut self) {
-        let Some(publish) = self.publishing.take_blocked() else { return };
+        let Some(publish) = self.publish_queue.take_blocked() else { return };
         if self.has_lost_session() {
             return;
         }
@@ -218,7 +218,7 @@ impl Connection {
             Err(backpressure) => {
                 self.listener.router.count_backpressure(&backpressure);
                 self.session.pause_keep_alive(boottime());
-                self.publishing.block(publish, backpressure.wait_until_cleared());
+                self.publish_queue.block(publish, backpressure.wait_until_cleared());
             }
         }
     }
@@ -250,17 +250,17 @@ impl Connection {
         if let Some(permit) = permit {
             routed.hold_permit(permit);
         }
-        if routed.is_confirmed() && self.unacknowledged.is_empty() {
+        if routed.is_confirmed() && self.pending_acks.is_empty() {
             self.acknowledge(token, ack_reason_code(&routed));
         } else if let Some(token) = token {
-            self.unacknowledged.push(token, routed);
+            self.pending_acks.push(token, routed);
         } else {
             routed.detach();
         }
     }
 
     /// Commits the PUBREL of a QoS 2 publish to the session's shard, which frees its packet id.
-    pub(super) fn complete(&mut self, id: PacketId) {
+    pub(super) fn commit_pubrel(&mut self, id: PacketId) {
         let Some(inbox) = &self.inbox else { return };
         let complete = CompleteQos2 {
             client_id: self.session.client_id().to_string(),
@@ -279,7 +279,7 @@ impl Connection {
         if !self.mailbox.is_released() {
             return false;
         }
-        self.publishing.drop_deferred();
+        self.publish_queue.drop_deferred();
         if let Some(request) = self.mailbox.close_request() {
             self.session.disconnect(request.reason, request.server_reference.clone());
             self.close_request = Some(Box::new(request));

@@ -31,7 +31,7 @@ pub struct ReaderOptions {
 /// Reads the retained messages that existed before a reader subscribed, page by page.
 pub struct RetainedReader {
     cluster: Cluster,
-    queries: Vec<RetainedScan>,
+    scans: Vec<RetainedScan>,
 }
 
 /// Creates a reader for the user at address `peername`. Live messages arrive in the mailbox of the returned session.
@@ -59,8 +59,8 @@ pub async fn open(
     let roster_subscriptions =
         subscriptions.iter().map(|new| to_roster_subscription(&new.filter, new.options, None)).collect();
     let existed = session.subscribe(roster_subscriptions).await?;
-    let queries = plan_retained_scans(cluster, subscriptions.into_iter().zip(existed).collect()).await;
-    Ok((session, RetainedReader { cluster: cluster.clone(), queries }))
+    let scans = plan_retained_scans(cluster, subscriptions.into_iter().zip(existed).collect()).await;
+    Ok((session, RetainedReader { cluster: cluster.clone(), scans }))
 }
 
 impl RetainedReader {
@@ -68,16 +68,16 @@ impl RetainedReader {
     /// subscription are omitted, because they would arrive after the newer ones.
     pub async fn next_page(&mut self) -> Option<Vec<Delivery>> {
         loop {
-            let mut query = self.queries.pop()?;
-            match query.read_page(&self.cluster).await {
+            let mut scan = self.scans.pop()?;
+            match scan.read_page(&self.cluster).await {
                 Ok(page) => {
-                    let (deliveries, rest) = query.into_deliveries(page, self.cluster.retained_watermarks());
-                    self.queries.extend(rest);
+                    let (deliveries, rest) = scan.into_deliveries(page, self.cluster.retained_watermarks());
+                    self.scans.extend(rest);
                     return Some(deliveries);
                 }
                 Err(error) => {
-                    tracing::debug!(%error, shard = query.shard.0, "failed to read retained messages, retrying");
-                    self.queries.push(query);
+                    tracing::debug!(%error, shard = scan.shard.0, "failed to read retained messages, retrying");
+                    self.scans.push(scan);
                 }
             }
         }

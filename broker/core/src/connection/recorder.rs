@@ -137,12 +137,12 @@ fn connect_json(packet: &Connect) -> Value {
     })
 }
 
-fn will_json(will_json: &Will) -> Value {
-    let (payload, encoding) = payload_preview(&will_json.payload);
+fn will_json(will: &Will) -> Value {
+    let (payload, encoding) = payload_preview(&will.payload);
     json!({
-        "topic": &*will_json.topic, "qos": will_json.qos as u8, "retain": will_json.retain,
-        "delay": will_json.properties.delay_interval,
-        "payload": payload, "encoding": encoding, "size": will_json.payload.len(),
+        "topic": &*will.topic, "qos": will.qos as u8, "retain": will.retain,
+        "delay": will.properties.delay_interval,
+        "payload": payload, "encoding": encoding, "size": will.payload.len(),
     })
 }
 

@@ -48,7 +48,7 @@ pub(super) struct PendingSubscribe {
     pub allowed: Vec<bool>,
     pub started_at: Instant,
     /// The scans for the retained messages that match the filters.
-    pub retained_queries: Vec<RetainedScan>,
+    pub retained_scans: Vec<RetainedScan>,
 }
 
 type ResponseFuture = Pin<Box<dyn Future<Output = ConnectionResponse> + Send>>;

@@ -52,14 +52,14 @@ pub(super) async fn plan_retained_scans(
     cluster: &Cluster,
     subscriptions: Vec<(NewSubscription, bool)>,
 ) -> Vec<RetainedScan> {
-    let mut queries = Vec::new();
+    let mut scans = Vec::new();
     for (NewSubscription { filter, options, subscription_id }, existed) in subscriptions {
         let is_wanted = options.retain_handling.sends_retained(existed);
         let Some(parsed) = TopicFilter::parse(&filter).ok().filter(|parsed| is_wanted && parsed.group.is_none()) else {
             continue;
         };
         let shards = if parsed.has_wildcard() { cluster.all_shards() } else { vec![cluster.shard_of(&filter)] };
-        queries.extend(shards.into_iter().map(|shard| RetainedScan {
+        scans.extend(shards.into_iter().map(|shard| RetainedScan {
             filter: filter.clone(),
             qos: options.qos,
             subscription_id,
@@ -68,12 +68,12 @@ pub(super) async fn plan_retained_scans(
             after_topic: None,
         }));
     }
-    let shards: BTreeSet<GroupId> = queries.iter().map(|query| query.shard).collect();
+    let shards: BTreeSet<GroupId> = scans.iter().map(|scan| scan.shard).collect();
     let marks =
         join_all(shards.into_iter().map(async |shard| (shard, cluster.retained_read_point(shard).await.ok()))).await;
     let marks: BTreeMap<GroupId, Option<RetainedReadPoint>> = marks.into_iter().collect();
-    queries.iter_mut().for_each(|query| query.mark = marks.get(&query.shard).copied().flatten());
-    queries
+    scans.iter_mut().for_each(|scan| scan.mark = marks.get(&scan.shard).copied().flatten());
+    scans
 }
 
 impl RetainedScan {
@@ -153,11 +153,11 @@ pub(super) struct OfflineSession<'a> {
 }
 
 impl RetainedScanQueue {
-    pub(super) fn push(&mut self, query: RetainedScan) {
+    pub(super) fn push(&mut self, scan: RetainedScan) {
         if self.waiting.len() >= MAX_REPEATED_QUERIES && self.waiting.is_at_capacity() {
             self.drop_repeated();
         }
-        self.waiting.push_back(query);
+        self.waiting.push_back(scan);
     }
 
     /// Keeps only the newest scan for each filter and shard. Otherwise a client that resubscribes faster than it reads
@@ -165,9 +165,9 @@ impl RetainedScanQueue {
     fn drop_repeated(&mut self) {
         let mut seen = BTreeSet::new();
         let mut kept = VecDeque::new();
-        for query in std::mem::take(&mut self.waiting).into_iter().rev() {
-            if seen.insert((query.filter.clone(), query.shard)) {
-                kept.push_front(query);
+        for scan in std::mem::take(&mut self.waiting).into_iter().rev() {
+            if seen.insert((scan.filter.clone(), scan.shard)) {
+                kept.push_front(scan);
             }
         }
         // Double the capacity, so that the cost of this function is amortized over as many pushes as there are scans.
@@ -185,9 +185,9 @@ impl RetainedScanQueue {
         if self.current.is_some() {
             return None;
         }
-        let query = self.waiting.pop_front()?;
-        self.current = Some(Box::new(query.clone()));
-        Some(query)
+        let scan = self.waiting.pop_front()?;
+        self.current = Some(Box::new(scan.clone()));
+        Some(scan)
     }
 
     /// Stores `rest`, the continuation of the scan whose page has been read. Nothing more is read until
@@ -210,7 +210,7 @@ impl RetainedScanQueue {
     /// Cancels the scans for filters that the client has unsubscribed from.
     pub(super) fn cancel(&mut self, filters: &[ByteString]) {
         let filters: HashSet<&str> = filters.iter().map(|filter| &**filter).collect();
-        self.waiting.retain(|query| !filters.contains(&*query.filter));
+        self.waiting.retain(|scan| !filters.contains(&*scan.filter));
         if let Some(current) = self.current.as_mut().filter(|current| filters.contains(&*current.filter)) {
             current.finish();
         }
@@ -224,26 +224,26 @@ impl RetainedScanQueue {
     /// Finishes all scans after the connection has closed, and stores their QoS 1 and 2 messages in the session's
     /// inbox.
     pub(super) async fn finish_offline(self, cluster: &Cluster, session: OfflineSession<'_>) {
-        let queries = self.current.map(|query| *query).into_iter().chain(self.waiting);
-        let mut queries: VecDeque<RetainedScan> =
-            queries.filter(|query| query.qos > QoS::AtMostOnce && !query.is_finished()).collect();
-        while let Some(mut query) = queries.pop_front() {
-            let page = match query.read_page(cluster).await {
+        let scans = self.current.map(|scan| *scan).into_iter().chain(self.waiting);
+        let mut scans: VecDeque<RetainedScan> =
+            scans.filter(|scan| scan.qos > QoS::AtMostOnce && !scan.is_finished()).collect();
+        while let Some(mut scan) = scans.pop_front() {
+            let page = match scan.read_page(cluster).await {
                 Ok(page) => page,
                 Err(error) => {
-                    tracing::debug!(%error, shard = query.shard.0, "failed to read retained messages, retrying");
-                    queries.push_front(query);
+                    tracing::debug!(%error, shard = scan.shard.0, "failed to read retained messages, retrying");
+                    scans.push_front(scan);
                     continue;
                 }
             };
-            let mark = query.mark;
-            let (deliveries, rest) = query.into_deliveries(page, cluster.retained_watermarks());
+            let mark = scan.mark;
+            let (deliveries, rest) = scan.into_deliveries(page, cluster.retained_watermarks());
             for delivery in deliveries.iter().filter(|delivery| delivery.qos > QoS::AtMostOnce) {
                 // The command is already submitted, and its response is not needed.
                 drop(cluster.enqueue_for(session.shard, session.client_id, session.incarnation, delivery, mark));
             }
             if let Some(rest) = rest {
-                queries.push_front(rest);
+                scans.push_front(rest);
             }
         }
     }

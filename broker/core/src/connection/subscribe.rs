@@ -43,11 +43,11 @@ impl Connection {
         let epoch = self.epoch;
         let limits = self.listener.subscription_limits;
         let mut pending =
-            Box::new(PendingSubscribe { request, allowed, started_at: Instant::now(), retained_queries: Vec::new() });
+            Box::new(PendingSubscribe { request, allowed, started_at: Instant::now(), retained_scans: Vec::new() });
         self.requests.push(async move {
             let result = cluster.subscribe(&client_id, epoch, subscriptions, limits).await;
             if let Ok(SubscribeOutcome::Accepted { existed, .. }) = &result {
-                pending.retained_queries = plan_retained_scans(&cluster, new_subscriptions(&pending, existed)).await;
+                pending.retained_scans = plan_retained_scans(&cluster, new_subscriptions(&pending, existed)).await;
             }
             ConnectionResponse::Subscribed(pending, result)
         });
@@ -55,7 +55,7 @@ impl Connection {
 
     /// Sends the SUBACK, and starts the retained scans and the event and `$SYS` subscriptions.
     pub(super) fn on_subscribed(&mut self, pending: PendingSubscribe, result: Result<SubscribeOutcome, ClusterError>) {
-        let PendingSubscribe { request, allowed, started_at, retained_queries } = pending;
+        let PendingSubscribe { request, allowed, started_at, retained_scans } = pending;
         self.listener.meters.subscribe_seconds.record(started_at.elapsed());
         let SubscribeRequest { packet_id, filters, subscription_id, .. } = request;
         let refuse_all = |code| {
@@ -72,7 +72,7 @@ impl Connection {
                 return self.session.acknowledge_subscribe(packet_id, &refuse_all(ReasonCode::UnspecifiedError));
             }
         };
-        retained_queries.into_iter().for_each(|query| self.retained.push(query));
+        retained_scans.into_iter().for_each(|scan| self.retained.push(scan));
         let mut reasons = Vec::with_capacity(filters.len());
         for ((filter, options), allowed) in filters.iter().zip(&allowed) {
             if !allowed {

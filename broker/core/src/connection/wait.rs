@@ -22,7 +22,7 @@ impl Connection {
             tokio::task::yield_now().await;
             return WakeReason::UndecodedInput;
         }
-        if self.may_query_retained() {
+        if self.may_scan_retained() {
             return WakeReason::StoredMessages;
         }
         let polls_transport = reading || self.framed.is_writing();
@@ -30,15 +30,15 @@ impl Connection {
         let mut rare_sources = {
             let inbox = self.inbox.as_ref().filter(|_| is_caught_up && self.session.available_window() > 0);
             let events = self.events.as_mut().filter(|events| is_caught_up && events.is_active());
-            let has_rare_source = self.publishing.is_waiting() || inbox.is_some() || events.is_some();
+            let has_rare_source = self.publish_queue.is_waiting() || inbox.is_some() || events.is_some();
             // Boxed, so that the majority of connections, which wait for none of these, reserve no memory for them.
             has_rare_source.then(|| {
-                let publishing = self.publishing.ready(&self.listener.cluster);
+                let publishing = self.publish_queue.ready(&self.listener.cluster);
                 let inbox = OptionFuture::from(inbox.map(|inbox| inbox.changed()));
                 let events = OptionFuture::from(events.map(|events| events.changed()));
                 Box::pin(async move {
                     tokio::select! {
-                        resume = publishing => WakeReason::PublishUnblocked(Box::new(resume)),
+                        unblocked = publishing => WakeReason::PublishUnblocked(Box::new(unblocked)),
                         Some(()) = inbox => WakeReason::StoredMessages,
                         Some(()) = events => WakeReason::StoredMessages,
                     }
@@ -55,7 +55,7 @@ impl Connection {
                     2 => self.requests.poll_next(cx).map(|response| WakeReason::Response(Box::new(response))),
                     3 => rare_sources.as_mut().map_or(Poll::Pending, |rare_sources| rare_sources.as_mut().poll(cx)),
                     4 => self
-                        .unacknowledged
+                        .pending_acks
                         .poll_acknowledge(&mut self.session, cx)
                         .map(|()| WakeReason::PublishesAcknowledged),
                     5 if self.timer_deadline != TIMER_UNSET => timer.as_mut().poll(cx).map(|()| WakeReason::Timer),

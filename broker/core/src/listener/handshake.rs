@@ -150,9 +150,8 @@ impl ListenerHandshake {
         let accepted_at = boottime();
         if self.proxy_protocol == ProxyProtocol::Off && self.tls.is_none() && self.websocket_path.is_none() {
             let transport = Transport::Tcp(stream);
-            let certificate = None;
-            let host = None;
-            let established = AcceptedConnection { transport, peername, sockname, accepted_at, certificate, host };
+            let established =
+                AcceptedConnection { transport, peername, sockname, accepted_at, certificate: None, host: None };
             return Ok(HandshakeOutcome::Mqtt(established));
         }
         // Boxed, so that a plain TCP connection does not reserve memory for handshakes that it never runs.

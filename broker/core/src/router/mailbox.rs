@@ -252,12 +252,12 @@ impl Mailbox {
     }
 
     /// Asks the connection to close. The first request determines the reason, but a later one can still set `released`.
-    pub fn request_close(&self, request_close: CloseRequest) {
+    pub fn request_close(&self, request: CloseRequest) {
         {
             let mut state = self.state.lock();
             match &mut state.close_state {
-                Some(earlier) => earlier.request.released |= request_close.released,
-                None => state.close_state = Some(request_close.into()),
+                Some(earlier) => earlier.request.released |= request.released,
+                None => state.close_state = Some(request.into()),
             }
         }
         self.wake();

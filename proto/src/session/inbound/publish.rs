@@ -199,7 +199,7 @@ impl Session {
                 if let Ok(index) = self.inbound.find(packet_id) {
                     self.inbound.in_flight[index].1 = InboundStage::PubCompPending;
                 }
-                return self.actions.push_back(SessionAction::Complete(packet_id));
+                return self.actions.push_back(SessionAction::CommitPubRel(packet_id));
             }
             Some(InboundStage::AwaitPubRel) => {
                 self.inbound.remove(packet_id);
@@ -215,7 +215,7 @@ impl Session {
         self.send(Packet::PubComp(Ack::new(packet_id, code)));
     }
 
-    /// Sends the PUBCOMP after the PUBREL has been committed, in response to [`SessionAction::Complete`].
+    /// Sends the PUBCOMP after the PUBREL has been committed, in response to [`SessionAction::CommitPubRel`].
     pub fn send_pubcomp(&mut self, packet_id: PacketId) {
         if self.stage != SessionStage::Online {
             return;

@@ -96,7 +96,7 @@ impl Session {
         }
     }
 
-    /// Sends the PUBREL after the PUBREC has been committed, in response to [`SessionAction::Received`].
+    /// Sends the PUBREL after the PUBREC has been committed, in response to [`SessionAction::CommitPubRec`].
     pub fn send_pubrel(&mut self, id: PacketId) {
         if self.stage != SessionStage::Online {
             return;
@@ -222,7 +222,7 @@ impl Session {
             Some(OutboundSlot::AwaitPubRec) if refused => self.settle(id, now),
             Some(slot @ OutboundSlot::AwaitPubRec) if uses_external_ids => {
                 *slot = OutboundSlot::AwaitCommit;
-                self.actions.push_back(SessionAction::Received(id));
+                self.actions.push_back(SessionAction::CommitPubRec(id));
             }
             // The PUBREL follows when the commit completes.
             Some(OutboundSlot::AwaitCommit) => {}

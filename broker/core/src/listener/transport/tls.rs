@@ -151,8 +151,8 @@ tokio::task_local! {
 }
 
 /// Updates the current task's [`HandshakeInfo`]. Does nothing outside of [`accept`].
-fn update_handshake_info(update_handshake_info: impl FnOnce(&mut HandshakeInfo)) {
-    let _ = HANDSHAKE_INFO.try_with(|info| update_handshake_info(&mut info.borrow_mut()));
+fn update_handshake_info(update: impl FnOnce(&mut HandshakeInfo)) {
+    let _ = HANDSHAKE_INFO.try_with(|info| update(&mut info.borrow_mut()));
 }
 
 /// Performs the server side of a TLS handshake. Also returns what the client sent in it.
