@@ -18,6 +18,7 @@ use rollcall_config::{self as config, Config, ListenerSection};
 use rollcall_proto::schema::roster::NodeState;
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_util::clock::boottime;
+use rollcall_util::retry::wait_until;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -143,17 +144,13 @@ impl BrokerNode {
         let _ = timeout_at(deadline, self.wait_for_clients_to_leave()).await;
         self.report_drain_step(self.cluster.finish_drain()).await;
         self.cluster.shutdown().await;
-        tracing::info!(left = self.router.connection_count(), "drained");
+        tracing::info!(remaining_connections = self.router.connection_count(), "drained");
     }
 
     /// Waits until all connections are closed. Without a quorum their sessions cannot be released, so it then waits
     /// only until every client has been redirected.
     async fn wait_for_clients_to_leave(&self) {
-        let all_closed = async {
-            while self.router.connection_count() > 0 {
-                sleep(DRAIN_POLL_INTERVAL).await;
-            }
-        };
+        let all_closed = wait_until(DRAIN_POLL_INTERVAL, || self.router.connection_count() == 0);
         tokio::select! {
             () = all_closed => {}
             () = self.wait_for_quorum_loss() => sleep(GO_AWAY_TIMEOUT).await,
@@ -161,9 +158,7 @@ impl BrokerNode {
     }
 
     async fn wait_for_quorum_loss(&self) {
-        while self.cluster.leases().has_recent_quorum_contact() {
-            sleep(DRAIN_POLL_INTERVAL).await;
-        }
+        wait_until(DRAIN_POLL_INTERVAL, || !self.cluster.leases().has_recent_quorum_contact()).await;
     }
 
     /// Reports a drain step to the cluster, but stops waiting if the quorum is lost. When all nodes stop together, the

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rollcall_config::EffectiveConfig;
 use rollcall_core::node::{BrokerNode, NodeFailure};
+use rollcall_util::retry::wait_until;
 use tokio::runtime::{self, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -59,9 +60,7 @@ impl NodeHandle {
     pub async fn ready(&self) {
         let cluster = self.node.cluster.clone();
         join_task(self.runtime.handle.spawn(async move {
-            while cluster.readiness().is_err() {
-                tokio::time::sleep(READY_POLL_INTERVAL).await;
-            }
+            wait_until(READY_POLL_INTERVAL, || cluster.readiness().is_ok()).await;
         }))
         .await;
     }

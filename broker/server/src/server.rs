@@ -1,6 +1,7 @@
 //! Starts and runs a complete node. This is the only place that wires the core, sinks, clouds and admin API together.
 
 use std::convert::Infallible;
+use std::error::Error;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -40,8 +41,9 @@ pub enum StartError {
     Web(#[from] HttpServerError),
     #[error(transparent)]
     SecretsKey(#[from] SecretsKeyError),
-    #[error("{0}")]
-    Bridge(String),
+    /// A bridge in the configuration is invalid.
+    #[error(transparent)]
+    Bridge(Box<dyn Error + Send + Sync>),
     #[error(transparent)]
     Node(#[from] NodeStartError),
 }
@@ -113,7 +115,7 @@ impl Server {
             () = &mut stop => {}
             // An error means that the cluster has shut down, which is a reason to stop too.
             () = async { drop(drain_requested.wait_for(|requested| *requested).await) } => {
-                tracing::info!("an operator has asked this node to drain");
+                tracing::info!("drain requested by operator");
             }
             _ = self.http.join_next() => supervisor.fail(NodeFailure::TaskPanicked("HTTP server")),
             _ = supervisor.wait_for_failure() => drop(timeout(self.exit_delay, stop).await),
@@ -133,7 +135,7 @@ async fn start_node(
 ) -> Result<(Arc<BrokerNode>, Arc<SinkManager>), StartError> {
     // Validate the configuration before the node opens its data directory.
     let seal = SecretCipher::new(&config.node)?;
-    config_sync::check_bridges(config).map_err(StartError::Bridge)?;
+    config_sync::check_bridges(config).map_err(|error| StartError::Bridge(error.into()))?;
     alibaba.bind(&config.device_http)?;
     let directory = Arc::new(AccessDirectory::new(config, Some(alibaba.device_registry())));
     let joined = JoinedNode::join(config, directory.clone()).await?;

@@ -14,7 +14,7 @@ pub enum DecodeError {
     PacketTooLarge { size: usize, limit: usize },
     #[error("the first packet is {0}: a connection begins with CONNECT")]
     ExpectedConnect(PacketType),
-    #[error("packet type 0 is reserved: this is not MQTT, or the stream has lost its place")]
+    #[error("packet type 0 is reserved: this is not MQTT, or the stream is out of sync")]
     ReservedPacketType,
     #[error("AUTH exists in MQTT 5.0 only")]
     AuthBeforeV5,
@@ -24,7 +24,7 @@ pub enum DecodeError {
     VarintTooLong,
     #[error("a length is written in more bytes than it needs, which MQTT 5.0 forbids")]
     VarintNotMinimal,
-    #[error("a field reaches over the end of its packet or of its properties")]
+    #[error("a field extends beyond the end of its packet or of its properties")]
     UnexpectedEnd,
     #[error("bytes follow the last field of the packet")]
     TrailingBytes,
@@ -34,7 +34,7 @@ pub enum DecodeError {
     NulInString,
     #[error("the protocol name is neither MQTT nor MQIsdp")]
     UnsupportedProtocolName,
-    #[error("protocol level {0} is not spoken here: use MQTT 3.1 (3), 3.1.1 (4) or 5.0 (5)")]
+    #[error("protocol level {0} is not supported: use MQTT 3.1 (3), 3.1.1 (4) or 5.0 (5)")]
     UnsupportedProtocolLevel(u8),
     #[error("the reserved bit of the CONNECT flags is set")]
     ReservedConnectFlag,
@@ -57,17 +57,17 @@ pub enum DecodeError {
     EmptyTopicWithoutAlias,
     #[error("topic alias 0 is not allowed")]
     TopicAliasZero,
-    #[error("property {id:#04x} has no place in {packet}")]
+    #[error("property {id:#04x} is not allowed in {packet}")]
     PropertyNotAllowed { id: u32, packet: &'static str },
     #[error("property {0:#04x} appears twice")]
     DuplicateProperty(u8),
     #[error("property {0:#04x} has a value out of its range")]
     PropertyValue(u8),
-    #[error("reason code {code:#04x} is not one of {packet_type}")]
+    #[error("reason code {code:#04x} is not allowed in {packet_type}")]
     ReasonNotAllowed { packet_type: PacketType, code: u8 },
     #[error("the CONNACK flags are neither 0 nor session present, or a refusal has session present")]
     InvalidConnAckFlags,
-    #[error("{0} lists nothing: at least one entry is needed")]
+    #[error("{0} must have at least one entry")]
     EmptyList(PacketType),
     #[error("a subscription has reserved option bits set")]
     ReservedSubscribeOptions,
@@ -124,7 +124,7 @@ impl DecodeError {
 /// Why a packet cannot be encoded in a protocol version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
-    #[error("{packet_type} as it is has no form in MQTT {}: close the connection instead", version.name())]
+    #[error("this {packet_type} cannot be encoded in MQTT {}", version.name())]
     NotInVersion { packet_type: PacketType, version: Version },
     /// The packet's remaining length, in bytes, exceeds the protocol's maximum.
     #[error("{0} bytes do not fit into one packet: at most 268435455 do")]
@@ -143,13 +143,13 @@ pub enum EncodeError {
     EmptyTopicWithoutAlias,
     #[error("property {0:#04x} has a value out of its range")]
     PropertyValue(u8),
-    #[error("reason code {reason:?} is not one of {packet_type}")]
+    #[error("reason code {reason:?} is not allowed in {packet_type}")]
     ReasonNotAllowed { packet_type: PacketType, reason: ReasonCode },
     #[error("a CONNACK that refuses cannot have session present")]
     SessionPresentInRefusal,
     #[error("in MQTT 3.1.1 a password needs a user name")]
     PasswordWithoutUsername,
-    #[error("{0} lists nothing: at least one entry is needed")]
+    #[error("{0} must have at least one entry")]
     EmptyList(PacketType),
     #[error("a shared subscription cannot be no-local")]
     NoLocalOnShared,

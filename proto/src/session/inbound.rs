@@ -48,8 +48,45 @@ struct PendingAck {
     code: Option<ReasonCode>,
 }
 
-/// The reason code and explanation for a protocol violation.
-type ProtocolViolation = (ReasonCode, &'static str);
+/// Why a well-formed PUBLISH is not allowed on this connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ProtocolViolation {
+    QoSNotSupported,
+    RetainNotSupported,
+    PacketIdQoSMismatch,
+    SubscriptionIdFromClient,
+    MissingTopic,
+    TopicAliasOutOfRange,
+    UnknownTopicAlias,
+}
+
+impl ProtocolViolation {
+    /// Returns the reason code for the DISCONNECT.
+    fn reason_code(self) -> ReasonCode {
+        match self {
+            Self::QoSNotSupported => ReasonCode::QoSNotSupported,
+            Self::RetainNotSupported => ReasonCode::RetainNotSupported,
+            Self::TopicAliasOutOfRange => ReasonCode::TopicAliasInvalid,
+            Self::PacketIdQoSMismatch
+            | Self::SubscriptionIdFromClient
+            | Self::MissingTopic
+            | Self::UnknownTopicAlias => ReasonCode::ProtocolError,
+        }
+    }
+
+    /// Returns the text for the DISCONNECT's reason string and the `detail` of the disconnect event.
+    fn detail(self) -> &'static str {
+        match self {
+            Self::QoSNotSupported => "QoS above the listener's max_qos",
+            Self::RetainNotSupported => "RETAIN on a listener without it",
+            Self::PacketIdQoSMismatch => "packet identifier and QoS contradict each other",
+            Self::SubscriptionIdFromClient => "a subscription identifier from a client [MQTT-3.3.4-6]",
+            Self::MissingTopic => "a PUBLISH without topic and alias",
+            Self::TopicAliasOutOfRange => "a topic alias out of range",
+            Self::UnknownTopicAlias => "an unknown topic alias",
+        }
+    }
+}
 
 impl InboundState {
     /// Returns the number of publishes whose PUBACK or PUBREC has not been sent.
@@ -91,20 +128,16 @@ impl InboundState {
     /// Replaces a topic alias with its topic, or stores a new mapping [MQTT 5.0 §3.3.2.3.4].
     fn resolve_alias(&mut self, publish: &mut Publish, maximum: u16) -> Result<(), ProtocolViolation> {
         let Some(alias) = publish.properties.as_ref().and_then(|p| p.topic_alias) else {
-            return if publish.topic.is_empty() {
-                Err((ReasonCode::ProtocolError, "a PUBLISH without topic and alias"))
-            } else {
-                Ok(())
-            };
+            return if publish.topic.is_empty() { Err(ProtocolViolation::MissingTopic) } else { Ok(()) };
         };
         if alias == 0 || alias > maximum {
             // [MQTT-3.3.2-8], [MQTT-3.3.2-9]
-            return Err((ReasonCode::TopicAliasInvalid, "a topic alias out of range"));
+            return Err(ProtocolViolation::TopicAliasOutOfRange);
         }
         let index = usize::from(alias) - 1;
         if publish.topic.is_empty() {
             let Some(Some(topic)) = self.aliases.get(index) else {
-                return Err((ReasonCode::ProtocolError, "an unknown topic alias"));
+                return Err(ProtocolViolation::UnknownTopicAlias);
             };
             publish.topic = topic.clone();
             return Ok(());

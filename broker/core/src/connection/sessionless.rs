@@ -21,7 +21,7 @@ use super::authorization::ClientAuthorization;
 pub enum AdmissionError {
     #[error(transparent)]
     NotReady(#[from] NotReadyReason),
-    #[error("the node is out of touch with the others")]
+    #[error("the node has lost contact with the cluster")]
     NoLease,
     #[error("the connect rate is exceeded")]
     RateLimited,

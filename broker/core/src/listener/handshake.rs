@@ -70,17 +70,17 @@ pub struct AcceptedConnection<T = Transport> {
 pub enum HandshakeError {
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("it is none of trusted_proxies")]
+    #[error("peer address is not in trusted_proxies")]
     UntrustedProxy,
     #[error(transparent)]
     Proxy(#[from] ProxyHeaderError),
     #[error("TLS: {0}")]
     Tls(io::Error),
-    #[error("its certificate {} is {} {}", .0.peer_certificate.sn, .0.status.as_str(), .0.detail)]
+    #[error("client certificate {} is {} {}", .0.peer_certificate.sn, .0.status.as_str(), .0.detail)]
     Certificate(Box<RejectedCertificate>, SocketAddr),
     #[error("WebSocket: {0}")]
     WebSocket(Box<tokio_tungstenite::tungstenite::Error>),
-    #[error("not in time (session.connect_timeout)")]
+    #[error("handshake timed out (session.connect_timeout)")]
     TimedOut,
 }
 

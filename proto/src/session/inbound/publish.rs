@@ -16,8 +16,8 @@ impl Session {
         publish.retain &= !self.config.retain_ignored;
         let checked = self.check_publish(&publish);
         let checked = checked.and_then(|()| self.inbound.resolve_alias(&mut publish, self.config.topic_alias_maximum));
-        if let Err((code, detail)) = checked {
-            return self.fail_protocol(code, detail);
+        if let Err(violation) = checked {
+            return self.fail_protocol(violation.reason_code(), violation.detail());
         }
         let denied = is_reserved(&publish.topic);
         let packet_id = publish.packet_id;
@@ -43,16 +43,16 @@ impl Session {
 
     fn check_publish(&self, publish: &Publish) -> Result<(), ProtocolViolation> {
         if publish.qos > self.config.max_qos {
-            return Err((ReasonCode::QoSNotSupported, "QoS above the listener's max_qos"));
+            return Err(ProtocolViolation::QoSNotSupported);
         }
         if publish.retain && !self.config.retain_available {
-            return Err((ReasonCode::RetainNotSupported, "RETAIN on a listener without it"));
+            return Err(ProtocolViolation::RetainNotSupported);
         }
         if publish.packet_id.is_some() == (publish.qos == QoS::AtMostOnce) {
-            return Err((ReasonCode::ProtocolError, "packet identifier and QoS contradict each other"));
+            return Err(ProtocolViolation::PacketIdQoSMismatch);
         }
         if publish.properties.as_ref().is_some_and(|p| !p.subscription_ids.is_empty()) {
-            return Err((ReasonCode::ProtocolError, "a subscription identifier from a client [MQTT-3.3.4-6]"));
+            return Err(ProtocolViolation::SubscriptionIdFromClient);
         }
         Ok(())
     }

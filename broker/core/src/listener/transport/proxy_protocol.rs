@@ -22,8 +22,22 @@ const MAX_V2_BODY_BYTES: usize = 2_048;
 pub enum ProxyHeaderError {
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("no proper PROXY header: {0}")]
-    Malformed(&'static str),
+    #[error("missing PROXY header, or its version is not enabled")]
+    MissingHeader,
+    #[error("invalid PROXY header signature")]
+    InvalidSignature,
+    #[error("PROXY header is longer than {max_bytes} bytes")]
+    TooLong { max_bytes: usize },
+    #[error("PROXY header is not valid UTF-8")]
+    InvalidUtf8,
+    #[error("PROXY header does not have six fields")]
+    InvalidFieldCount,
+    #[error("invalid address or port in PROXY header")]
+    InvalidAddress,
+    #[error("truncated addresses in PROXY header")]
+    TruncatedAddresses,
+    #[error("unsupported version or command {0:#04x} in PROXY header")]
+    UnsupportedCommand(u8),
 }
 
 /// Reads the header, and no byte beyond it, and returns the client's address. Returns `None` if the connection is the
@@ -39,7 +53,7 @@ pub async fn read(
     match (first, version) {
         (b'P', ProxyProtocol::V1 | ProxyProtocol::Any) => read_v1(stream, first).await,
         (b'\r', ProxyProtocol::V2 | ProxyProtocol::Any) => read_v2(stream, first).await,
-        _ => Err(ProxyHeaderError::Malformed("it begins with something else")),
+        _ => Err(ProxyHeaderError::MissingHeader),
     }
 }
 
@@ -48,35 +62,34 @@ async fn read_v1(stream: &mut (impl AsyncRead + Unpin), first: u8) -> Result<Opt
     // Read byte by byte, because everything after the line belongs to the client's stream.
     while !line.ends_with(b"\r\n") {
         if line.len() >= MAX_V1_HEADER_BYTES {
-            return Err(ProxyHeaderError::Malformed("the line is too long"));
+            return Err(ProxyHeaderError::TooLong { max_bytes: MAX_V1_HEADER_BYTES });
         }
         line.push(stream.read_u8().await?);
     }
-    let line =
-        std::str::from_utf8(&line[..line.len() - 2]).map_err(|_| ProxyHeaderError::Malformed("it is no text"))?;
-    parse_v1(line).map_err(ProxyHeaderError::Malformed)
+    let line = std::str::from_utf8(&line[..line.len() - 2]).map_err(|_| ProxyHeaderError::InvalidUtf8)?;
+    parse_v1(line)
 }
 
 async fn read_v2(stream: &mut (impl AsyncRead + Unpin), first: u8) -> Result<Option<SocketAddr>, ProxyHeaderError> {
     let mut head = [first; V2_FIXED_HEADER_BYTES];
     stream.read_exact(&mut head[1..]).await?;
     if head[..SIGNATURE_V2.len()] != SIGNATURE_V2 {
-        return Err(ProxyHeaderError::Malformed("the signature is another"));
+        return Err(ProxyHeaderError::InvalidSignature);
     }
     let length = usize::from(u16::from_be_bytes([head[14], head[15]]));
     if length > MAX_V2_BODY_BYTES {
-        return Err(ProxyHeaderError::Malformed("it is too long"));
+        return Err(ProxyHeaderError::TooLong { max_bytes: V2_FIXED_HEADER_BYTES + MAX_V2_BODY_BYTES });
     }
     let mut rest = vec![0; length];
     stream.read_exact(&mut rest).await?;
-    parse_v2(head[12], head[13], &rest).map_err(ProxyHeaderError::Malformed)
+    parse_v2(head[12], head[13], &rest)
 }
 
 /// Parses a version 1 line without its CRLF: `PROXY TCP4 source destination source-port destination-port`.
-fn parse_v1(line: &str) -> Result<Option<SocketAddr>, &'static str> {
+fn parse_v1(line: &str) -> Result<Option<SocketAddr>, ProxyHeaderError> {
     let mut words = line.split(' ');
     if words.next() != Some("PROXY") {
-        return Err("it does not begin with PROXY");
+        return Err(ProxyHeaderError::InvalidSignature);
     }
     let family = words.next();
     if family == Some("UNKNOWN") {
@@ -85,7 +98,7 @@ fn parse_v1(line: &str) -> Result<Option<SocketAddr>, &'static str> {
     let (Some(source), Some(destination), Some(port), Some(destination_port), None) =
         (words.next(), words.next(), words.next(), words.next(), words.next())
     else {
-        return Err("it has not six words");
+        return Err(ProxyHeaderError::InvalidFieldCount);
     };
     let address = |text: &str| -> Option<IpAddr> {
         match family {
@@ -96,34 +109,34 @@ fn parse_v1(line: &str) -> Result<Option<SocketAddr>, &'static str> {
     };
     match (address(source), address(destination), port.parse(), destination_port.parse::<u16>()) {
         (Some(source), Some(_), Ok(port), Ok(_)) => Ok(Some(SocketAddr::new(source, port))),
-        _ => Err("an address or a port is not right"),
+        _ => Err(ProxyHeaderError::InvalidAddress),
     }
 }
 
 /// Parses the fields of a version 2 header that follow its signature.
-fn parse_v2(version_and_command: u8, family: u8, rest: &[u8]) -> Result<Option<SocketAddr>, &'static str> {
-    const LOCAL: u8 = 0x20;
-    const PROXY: u8 = 0x21;
+fn parse_v2(version_and_command: u8, family: u8, rest: &[u8]) -> Result<Option<SocketAddr>, ProxyHeaderError> {
+    const LOCAL_COMMAND: u8 = 0x20;
+    const PROXY_COMMAND: u8 = 0x21;
     const TCP_OVER_IPV4: u8 = 0x11;
     const TCP_OVER_IPV6: u8 = 0x21;
     match (version_and_command, family) {
-        (LOCAL, _) => Ok(None),
-        (PROXY, TCP_OVER_IPV4) => {
+        (LOCAL_COMMAND, _) => Ok(None),
+        (PROXY_COMMAND, TCP_OVER_IPV4) => {
             // Source, destination, source port, destination port.
-            let (address, rest) = rest.split_first_chunk::<4>().ok_or("the addresses are cut")?;
-            let port = rest.get(4..6).filter(|_| rest.len() >= 8).ok_or("the addresses are cut")?;
+            let (address, rest) = rest.split_first_chunk::<4>().ok_or(ProxyHeaderError::TruncatedAddresses)?;
+            let port = rest.get(4..6).filter(|_| rest.len() >= 8).ok_or(ProxyHeaderError::TruncatedAddresses)?;
             let port = u16::from_be_bytes([port[0], port[1]]);
             Ok(Some(SocketAddr::new(Ipv4Addr::from(*address).into(), port)))
         }
-        (PROXY, TCP_OVER_IPV6) => {
-            let (address, rest) = rest.split_first_chunk::<16>().ok_or("the addresses are cut")?;
-            let port = rest.get(16..18).filter(|_| rest.len() >= 20).ok_or("the addresses are cut")?;
+        (PROXY_COMMAND, TCP_OVER_IPV6) => {
+            let (address, rest) = rest.split_first_chunk::<16>().ok_or(ProxyHeaderError::TruncatedAddresses)?;
+            let port = rest.get(16..18).filter(|_| rest.len() >= 20).ok_or(ProxyHeaderError::TruncatedAddresses)?;
             let port = u16::from_be_bytes([port[0], port[1]]);
             Ok(Some(SocketAddr::new(Ipv6Addr::from(*address).into(), port)))
         }
         // MQTT clients use no other address family.
-        (PROXY, _) => Ok(None),
-        (_, _) => Err("the version or the command is unknown"),
+        (PROXY_COMMAND, _) => Ok(None),
+        (_, _) => Err(ProxyHeaderError::UnsupportedCommand(version_and_command)),
     }
 }
 
