@@ -3,7 +3,7 @@
 //!
 //! Each connection has one task. One iteration of its loop is called a *turn*. The task reads only while the session
 //! accepts packets, so TCP applies backpressure to a client that floods, and it writes all output of a turn in one
-//! call. An idle connection holds no buffers.
+//! call. An idle connection holds no buffers. At the log level `debug`, the task runs in a span (see `span`).
 //!
 //! The submodules fall into three groups:
 //!
@@ -30,6 +30,7 @@ mod requests;
 mod restrictions;
 mod retained;
 mod sessionless;
+pub(crate) mod span;
 mod subscribe;
 mod system;
 mod traffic;
@@ -358,7 +359,7 @@ impl Connection {
             }
             Ok(None) => {}
             Err(error) => {
-                tracing::debug!(peername = %self.peername, %error, "received malformed packet");
+                tracing::debug!(%error, "received malformed packet");
                 self.session.handle_decode_error(&error, self.framed.version());
             }
         }
@@ -422,7 +423,8 @@ impl Connection {
             ConnectionResponse::SubscriptionsRevoked(Ok(_)) => {}
             // The removal is retried when the session is resumed.
             ConnectionResponse::SubscriptionsRevoked(Err(error)) => {
-                tracing::warn!(%error, "a subscription that is not allowed may go on")
+                let client_id = self.session.client_id();
+                tracing::warn!(%client_id, peername = %self.peername, %error, "failed to remove unauthorized subscriptions");
             }
             ConnectionResponse::Unsubscribed(packet_id, filters, result) => {
                 self.on_unsubscribed(packet_id, &filters, result)
@@ -443,7 +445,9 @@ impl Connection {
 
     fn write(&mut self, packet: &Packet) {
         if let Err(error) = self.framed.write(packet, self.session.version()) {
-            tracing::error!(%error, "a packet of our own cannot be encoded");
+            let client_id = self.session.client_id();
+            let packet_type = packet.packet_type();
+            tracing::error!(%client_id, peername = %self.peername, %packet_type, %error, "failed to encode packet");
             self.session.handle_closed();
         }
     }

@@ -107,7 +107,7 @@ impl AutomaticSubscriptions {
             match subscribing.await {
                 Ok(SubscribeOutcome::Accepted { .. }) | Err(ClusterError::Superseded) => return,
                 Ok(SubscribeOutcome::LimitExceeded) => return log_limit_reached(client_id, self.limits),
-                Err(error) => tracing::debug!(%client_id, %error, "automatic subscribe attempt failed"),
+                Err(error) => tracing::debug!(%error, "automatic subscribe attempt failed"),
             }
         }
         tracing::warn!(%client_id, "failed to subscribe device to its topics (_ss=1)");

@@ -108,7 +108,7 @@ impl Connection {
             }
         };
         if timeout(REMAINING_PUBLISH_TIMEOUT, publishing).await.is_err() {
-            tracing::debug!(peername = %self.peername, "timed out routing publishes of closed connection");
+            tracing::debug!("timed out routing publishes of closed connection");
         }
     }
 
@@ -117,7 +117,7 @@ impl Connection {
     fn close_and_release(mut self, close: Box<SessionClose>) -> impl Future<Output = ()> {
         self.count_close(&close);
         self.update_queued_gauge(0);
-        tracing::debug!(peername = %self.peername, reason = close.reason.as_str(), detail = close.detail, "connection closed");
+        tracing::debug!(reason = close.reason.as_str(), detail = close.detail, "connection closed");
         let client_id = self.session.client_id().clone();
         // The roster may have released the session since the mailbox was last checked.
         self.process_mailbox();
@@ -143,7 +143,7 @@ impl Connection {
                 if let Some((shard, acks)) = final_acks
                     && timeout(FINAL_ACK_COMMIT_TIMEOUT, listener.cluster.acknowledge(shard, acks)).await.is_err()
                 {
-                    tracing::debug!(client_id = %client_id, "timed out committing final acknowledgements");
+                    tracing::debug!("timed out committing final acknowledgements");
                 }
                 let epoch = if close.stage == CloseStage::Claiming {
                     wait_for_granted_epoch(&mut requests).await
@@ -191,7 +191,7 @@ impl Connection {
                     .await
                     .is_err()
                 {
-                    tracing::warn!(client_id = %client_id, "timed out enqueuing retained messages for offline session");
+                    tracing::warn!(%client_id, "timed out enqueuing retained messages for offline session");
                 }
             }
         }

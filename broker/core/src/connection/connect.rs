@@ -22,7 +22,7 @@ use super::authorization::EnhancedAuthentication;
 use super::events::EventCursor;
 use super::inbox::InboxCursor;
 use super::requests::ConnectionResponse;
-use super::{ClientHandle, Connection, ListenerContext};
+use super::{ClientHandle, Connection, ListenerContext, span};
 
 impl Connection {
     /// Adds a received packet to the client's packet recordings. For a CONNECT, first looks up whether the client is
@@ -45,6 +45,7 @@ impl Connection {
 
     /// Starts to handle a valid CONNECT: authenticates it now, waits until the node is ready, or refuses it.
     pub(super) fn handle_connect(&mut self, request: Box<ConnectRequest>) {
+        span::record_client_id(&request.client_id);
         if let Some(state) = &mut self.connect_state {
             state.connect_received_at = Some(Instant::now());
         }
@@ -119,8 +120,13 @@ impl Connection {
 
     pub(super) fn on_authenticated(&mut self, mut request: Box<ConnectRequest>, proof: Result<Proof, Refusal>) {
         let admitted = proof.and_then(|proof| {
-            let source = self.peername.ip();
-            self.authorization.admit(proof, &mut request, &mut self.session, &self.listener.access, source)
+            let access = &self.listener.access;
+            let replaces_client_id = access.client_id_from_username || proof.client_id.is_some();
+            let admitted = self.authorization.admit(proof, &mut request, &mut self.session, access, self.peername.ip());
+            if replaces_client_id {
+                span::record_client_id(&request.client_id);
+            }
+            admitted
         });
         match admitted {
             Ok(()) if self.authorization.has_external_authorizer() => self.authorize_will_externally(request),
@@ -194,7 +200,7 @@ impl Connection {
                 self.session.refuse_connection(reason, code, None);
             }
             Err(error) => {
-                tracing::debug!(%error, peername = %self.peername, "refused connection: failed to claim session");
+                tracing::debug!(%error, "refused connection: failed to claim session");
                 let code = match error {
                     ClusterError::DiskFull => ReasonCode::QuotaExceeded,
                     _ => ReasonCode::ServerUnavailable,
@@ -332,7 +338,8 @@ impl Connection {
             Ok(revoked) if revoked.is_empty() => {}
             Ok(revoked) => self.revoke_subscriptions(revoked),
             Err(refusal) => {
-                tracing::info!(client_id = %self.session.client_id(), %refusal, "disconnecting client that is no longer authorized");
+                let client_id = self.session.client_id();
+                tracing::info!(%client_id, %refusal, "disconnecting client that is no longer authorized");
                 self.authorization.set_refusal(refusal);
                 self.session.disconnect(refusal.reason(), None);
             }
@@ -346,7 +353,7 @@ impl Connection {
         if !self.listener.cluster.leases().may_route() {
             return self.refuse_not_ready(NotReadyReason::CatchingUp);
         }
-        tracing::debug!(peername = %self.peername, %refusal, "refused connection");
+        tracing::debug!(%refusal, "refused connection");
         self.authorization.set_refusal(refusal);
         self.session.refuse_connection(refusal.reason(), refusal.code(), None);
     }

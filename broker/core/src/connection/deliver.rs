@@ -90,7 +90,9 @@ impl Connection {
     pub(super) fn write_publish(&mut self, outgoing: &OutgoingPublish) {
         self.listener.meters.delivery.on_delivery(&outgoing.delivery.message);
         if let Err(error) = self.framed.write_publish(outgoing, self.session.version()) {
-            tracing::error!(%error, topic = %outgoing.delivery.message.topic, "a message cannot be encoded");
+            let client_id = self.session.client_id();
+            let topic = &outgoing.delivery.message.topic;
+            tracing::error!(%client_id, peername = %self.peername, %topic, %error, "failed to encode PUBLISH");
             self.session.handle_closed();
         }
     }
@@ -124,7 +126,8 @@ impl Connection {
         let messages = match inbox.next_messages(capacity) {
             Ok(messages) => messages,
             Err(error) => {
-                tracing::error!(%error, client_id = %self.session.client_id(), "failed to read inbox");
+                let client_id = self.session.client_id();
+                tracing::error!(%client_id, peername = %self.peername, %error, "failed to read inbox");
                 return self.session.disconnect(DisconnectReason::ServerInternalError, None);
             }
         };
@@ -172,7 +175,8 @@ impl Connection {
         ) {
             Ok(messages) => messages,
             Err(error) => {
-                tracing::error!(%error, "the event log cannot be read");
+                let client_id = self.session.client_id();
+                tracing::error!(%client_id, peername = %self.peername, %error, "failed to read event log");
                 return self.session.disconnect(DisconnectReason::ServerInternalError, None);
             }
         };

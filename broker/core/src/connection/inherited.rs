@@ -58,7 +58,8 @@ impl InheritedSubscriptions {
             }
         }
         if !forbidden.is_empty() {
-            tracing::info!(client_id = %self.client_id, count = forbidden.len(), "removing unauthorized subscriptions of resumed session");
+            let count = forbidden.len();
+            tracing::info!(client_id = %self.client_id, count, "removing unauthorized subscriptions of resumed session");
             self.cluster.unsubscribe(&self.client_id, epoch, forbidden).await?;
         }
         Ok(())

@@ -89,7 +89,8 @@ impl Connection {
     pub(super) fn reject_forbidden_publish(&mut self, publish: &InboundPublish) {
         let message = &publish.message;
         if self.authorization.may_log_refusal() {
-            tracing::info!(client_id = %self.session.client_id(), topic = %message.topic, "no authorization");
+            let client_id = self.session.client_id();
+            tracing::info!(%client_id, topic = %message.topic, "dropped publish: no authorization");
         }
         self.listener.meters.dropped.forbidden.increment(1);
         if let Some(dialect) = self.listener.dialect.clone() {
@@ -294,7 +295,7 @@ impl Connection {
     }
 
     fn refuse_publish(&mut self, token: Option<PublishToken>, error: &ClusterError) {
-        tracing::debug!(error = %error, peername = %self.peername, client_id = %self.session.client_id(), "refused publish");
+        tracing::debug!(%error, "refused publish");
         let dropped = &self.listener.meters.dropped;
         match error {
             ClusterError::DiskFull => dropped.disk_low.increment(1),

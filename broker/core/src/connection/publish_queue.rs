@@ -322,7 +322,7 @@ impl PendingAcks {
             let code = match result {
                 Ok(()) => ack_reason_code(routed),
                 Err(error) => {
-                    tracing::debug!(%error, client_id = %session.client_id(), "failed to store publish");
+                    tracing::debug!(%error, "failed to store publish");
                     error_reason_code(&error)
                 }
             };

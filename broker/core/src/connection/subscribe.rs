@@ -68,7 +68,7 @@ impl Connection {
                 return self.session.acknowledge_subscribe(packet_id, &refuse_all(ReasonCode::QuotaExceeded));
             }
             Err(error) => {
-                tracing::debug!(%error, peername = %self.peername, "failed to subscribe");
+                tracing::debug!(%error, "failed to subscribe");
                 return self.session.acknowledge_subscribe(packet_id, &refuse_all(ReasonCode::UnspecifiedError));
             }
         };
@@ -157,7 +157,7 @@ pub(super) fn log_limit_reached(client_id: &str, limits: SubscriptionLimits) {
         client_id,
         max_filters = limits.max_filters,
         max_filter_bytes = limits.max_bytes,
-        "a session would have more subscriptions than it may: raise the listener's max_filters or max_filter_bytes"
+        "subscription limit reached; raise the listener's max_filters or max_filter_bytes"
     );
 }
 

@@ -12,7 +12,7 @@ use rollcall_telemetry::table;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use crate::connection::{Connection, ListenerContext, NewConnection};
+use crate::connection::{Connection, ListenerContext, NewConnection, span};
 use crate::listener::handshake::{HandshakeError, HandshakeOutcome, ListenerHandshake};
 
 /// The delay after a failed accept, which usually means that file descriptors have run out.
@@ -48,7 +48,7 @@ impl ListenerAcceptor {
                 accepted = self.listener.accept() => match accepted {
                     Ok(accepted) => accepted,
                     Err(error) => {
-                        tracing::warn!(%error, listener = self.name, "failed to accept connection; a system limit may be reached");
+                        tracing::warn!(%error, listener = self.name, "failed to accept connection");
                         tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                         continue;
                     }
@@ -63,9 +63,8 @@ impl ListenerAcceptor {
             }
             // One address may use at most half of the sockets for connections without a session, so that it cannot lock
             // others out.
-            let Some(handshake_permit) =
-                handshake_limiter.try_acquire(peername.ip(), (settings.max_connections / 2).max(1))
-            else {
+            let max_per_address = (settings.max_connections / 2).max(1);
+            let Some(handshake_permit) = handshake_limiter.try_acquire(peername.ip(), max_per_address) else {
                 refused.increment(1);
                 continue;
             };
@@ -80,9 +79,9 @@ impl ListenerAcceptor {
                 handshake_permit,
                 refused.clone(),
             ));
-            tokio::spawn(async move {
-                if let Some(new) = handshake.await {
-                    Connection::serve(new).await;
+            span::spawn_in_span(&self.name, async move {
+                if let Some(accepted) = handshake.await {
+                    Connection::serve(accepted).await;
                 }
                 drop(socket);
             });
@@ -126,22 +125,16 @@ async fn run_handshake(
     let http_handler = settings.context.dialect.as_ref().and_then(|dialect| dialect.http_handler());
     match settings.handshake.run(stream, peername, http_handler.is_some()).await {
         Ok(HandshakeOutcome::Http(established)) => {
-            http_handler?
-                .serve(NewConnection {
-                    listener: settings.context.clone(),
-                    connection_number,
-                    established,
-                    handshake_permit,
-                })
-                .await;
+            span::record_peername(established.peername);
+            let listener = settings.context.clone();
+            http_handler?.serve(NewConnection { listener, connection_number, established, handshake_permit }).await;
             None
         }
-        Ok(HandshakeOutcome::Mqtt(established)) => Some(Box::new(NewConnection {
-            listener: settings.context.clone(),
-            connection_number,
-            established,
-            handshake_permit,
-        })),
+        Ok(HandshakeOutcome::Mqtt(established)) => {
+            span::record_peername(established.peername);
+            let listener = settings.context.clone();
+            Some(Box::new(NewConnection { listener, connection_number, established, handshake_permit }))
+        }
         Err(error) => {
             tracing::debug!(%error, %peername, "handshake failed");
             refused.increment(1);
