@@ -177,7 +177,7 @@ impl ClientAuthorization {
         self.device().filter(|_| rights.policy_decision(request) != Some(false))?.delegate(request)
     }
 
-    /// Returns whether the client is a device and the request concerns another device. See [`Device::is_foreign`].
+    /// Returns whether the client is a device and the message belongs to another device. See [`Device::is_foreign`].
     pub(super) fn is_foreign(&self, request: AccessRequest<'_>) -> bool {
         self.device().is_some_and(|device| device.is_foreign(request))
     }

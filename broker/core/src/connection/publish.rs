@@ -1,4 +1,4 @@
-//! Handling of a client's PUBLISH: rate limits, authorization, plug-in hooks, retention and routing, all in state
+//! Handling of a client's PUBLISH: rate limits, authorization, plug-in hooks, retention and routing, all in arrival
 //! order.
 
 use std::sync::Arc;

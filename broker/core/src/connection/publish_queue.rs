@@ -300,7 +300,7 @@ async fn wait_until_ready(
     }
 }
 
-/// Routed QoS 1 and 2 publishes that other nodes or shards have not confirmed yet, in state order.
+/// Routed QoS 1 and 2 publishes that other nodes or shards have not confirmed yet, in arrival order.
 #[derive(Default)]
 pub(super) struct PendingAcks(VecDeque<(PublishToken, RoutedPublish)>);
 

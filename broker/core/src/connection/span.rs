@@ -1,7 +1,7 @@
 //! The `tracing` span of a connection, which attributes everything that its task logs to the client.
 //!
-//! The span has the level `debug`, so with the default log filter it is never created, stored or entered. For the same
-//! reason, a log line at `info` or above must have `client_id` in its own fields.
+//! The span has the level `debug`, so with the default log filter it is never created, stored or entered. A log line
+//! at `info` or above must therefore have `client_id` in its own fields.
 
 use std::net::SocketAddr;
 
