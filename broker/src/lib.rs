@@ -4,11 +4,20 @@
 //! `examples/embed.rs` shows how.
 
 pub use futures_util::future::BoxFuture;
-pub use rollcall_access::{Authenticator, Authorizer, ClientAuthorizer, Login, Proof, Refusal, Who, Wish};
+pub use rollcall_access::{
+    AccessRequest, Authenticator, Authorizer, ClientAuthorizer, Login, Principal, Proof, Refusal,
+};
 pub use rollcall_config::version;
 pub use rollcall_server::{Builder, ClusterHandle, NodeFailure, NodeHandle, StartError};
 
-/// A [`Builder`] with the default configuration, whose nodes serve the live page.
+/// The former name of [`Principal`], which is kept for programs that embed the broker.
+#[doc(hidden)]
+pub type Who<'a> = Principal<'a>;
+/// The former name of [`AccessRequest`], which is kept for programs that embed the broker.
+#[doc(hidden)]
+pub type Wish<'a> = AccessRequest<'a>;
+
+/// Returns a [`Builder`] with the default configuration, whose nodes serve the live page.
 pub fn builder() -> Builder {
     Builder::new(rollcall_web::FILES)
 }

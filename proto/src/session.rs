@@ -1,12 +1,12 @@
-//! The MQTT session protocol of one network connection, from CONNECT to the end, without any I/O.
+//! The server-side MQTT state machine of one connection, from CONNECT to close, without any I/O.
 
 mod action;
 mod aliases;
 mod authentication;
+mod close;
 mod config;
 mod connect;
 mod detach;
-mod end;
 mod inbound;
 mod outbound;
 mod request;
@@ -19,104 +19,108 @@ use std::sync::Arc;
 use bytestring::ByteString;
 
 pub use action::{
-    Action, Authentication, Close, CloseStage, ConnectRequest, Delivered, DropReason, PublishToken, SubscribeRequest,
-    UnsubscribeRequest,
+    AuthenticationStart, CloseStage, ConnectRequest, DeliveryOutcome, DropReason, PublishToken, SessionAction,
+    SessionClose, SubscribeRequest, UnsubscribeRequest,
 };
-pub use config::{ClientIdPolicy, KeepAliveGrace, KeepAliveOutside, Overflow, SessionConfig};
+pub use config::{ClientIdPolicy, KeepAliveGrace, KeepAliveOutOfRange, OverflowPolicy, SessionConfig};
 
 use crate::packet::{Packet, Version, Will};
 use crate::properties::ConnAckProperties;
 use crate::reason::{DisconnectReason, ReasonCode};
 use crate::time::BootTime;
-use authentication::Exchange;
-use inbound::Inbound;
-use outbound::Outbound;
-use request::Requests;
-use timers::Clock;
+use authentication::AuthExchange;
+use inbound::InboundState;
+use outbound::OutboundState;
+use request::SubscriptionRequests;
+use timers::IdleTimer;
 
-/// The server's side of one connection.
+/// The server-side protocol state of one MQTT connection.
 ///
-/// It does nothing by itself. The shell around it
-/// - tells it what happened: `handle_*` (a packet, a decode error, the end of the stream, the time),
-/// - answers what it asked: `claimed`, `refused`, `published`, `subscribed`, `unsubscribed`, `challenge`, `authenticated`,
-/// - gives it messages for the client (`deliver`) or ends it (`disconnect`),
-/// - slows it down: `hold`, `release`, `set_congested`,
+/// It does no I/O and reads no clock. The caller drives it by
 ///
-/// and after every such call carries out all of `poll_action`. `poll_timeout` says when `handle_timeout` is due; a
-/// packet only ever moves that later, so a timer once set need not be moved before it fires.
+/// - reporting input with the `handle_*` methods: a packet, a decode error, the end of the stream, or a timeout,
+/// - responding to its actions, as each [`SessionAction`] describes,
+/// - passing messages to [`Session::deliver`], or closing it with [`Session::disconnect`],
+/// - applying flow control with [`Session::pause_keep_alive`] and [`Session::set_congested`].
 ///
-/// After [`Action::Close`] every call is without effect.
+/// After each such call, the caller must execute all actions from [`Session::poll_action`]. [`Session::poll_timeout`]
+/// says when to call [`Session::handle_timeout`]. A packet only ever postpones that, so an armed timer does not need to
+/// be moved before it fires.
+///
+/// After [`SessionAction::Close`], all calls have no effect.
 #[derive(Debug)]
 pub struct Session {
     config: Arc<SessionConfig>,
-    stage: Stage,
+    stage: SessionStage,
     version: Version,
     /// See [`crate::packet::Connect::is_bridge`].
     is_bridge: bool,
     client_id: ByteString,
     username: Option<ByteString>,
     will: Option<Box<Will>>,
-    /// Seconds, as the client's CONNECT asked.
-    asked_expiry: u32,
-    /// Seconds.
-    keep_alive: u16,
-    /// What the CONNACK will say if the claim is granted.
-    greeting: Option<Box<ConnAckProperties>>,
-    /// The session outlives its connections, and what it sends and receives above QoS 0 is recorded.
+    /// The session expiry interval that the CONNECT requested.
+    requested_expiry_secs: u32,
+    /// The negotiated keep alive, or 0 if it is disabled.
+    keep_alive_secs: u16,
+    /// The properties for the CONNACK, until it is sent.
+    connack_properties: Option<Box<ConnAckProperties>>,
+    /// Whether the session is persistent, so that its QoS 1 and 2 state is committed to an inbox.
     has_inbox: bool,
-    /// Acknowledgements may say more than their code.
-    wants_reasons: bool,
-    /// For a client that authenticates by a method.
-    exchange: Option<Box<Exchange>>,
-    clock: Clock,
-    inbound: Inbound,
-    requests: Requests,
-    outbound: Outbound,
-    actions: VecDeque<Action>,
+    /// Whether acknowledgements may carry a reason string (Request Problem Information).
+    wants_problem_information: bool,
+    /// Set if the client uses enhanced authentication.
+    auth_exchange: Option<Box<AuthExchange>>,
+    idle_timer: IdleTimer,
+    inbound: InboundState,
+    requests: SubscriptionRequests,
+    outbound: OutboundState,
+    actions: VecDeque<SessionAction>,
 }
 
+/// The lifecycle stage of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum SessionStage {
     AwaitConnect,
-    /// The client owes an AUTH before its claim goes on.
+    /// Waiting for the client's next AUTH, before the CONNACK.
     Authenticating,
+    /// Waiting for the caller to accept or refuse the connection.
     Claiming,
     Online,
     Closed,
 }
 
 impl Session {
-    /// For a connection accepted at `now`.
+    /// Creates the session for a connection that was accepted at `now`.
     pub fn new(config: Arc<SessionConfig>, now: BootTime) -> Self {
         Session {
-            stage: Stage::AwaitConnect,
+            stage: SessionStage::AwaitConnect,
             version: Version::V311,
             is_bridge: false,
             client_id: ByteString::new(),
             username: None,
             will: None,
-            asked_expiry: 0,
-            keep_alive: 0,
-            greeting: None,
+            requested_expiry_secs: 0,
+            keep_alive_secs: 0,
+            connack_properties: None,
             has_inbox: false,
-            wants_reasons: true,
-            exchange: None,
-            clock: Clock::new(now, Some(config.connect_timeout)),
-            inbound: Inbound::default(),
-            requests: Requests::default(),
-            outbound: Outbound::default(),
+            wants_problem_information: true,
+            auth_exchange: None,
+            idle_timer: IdleTimer::new(now, Some(config.connect_timeout)),
+            inbound: InboundState::default(),
+            requests: SubscriptionRequests::default(),
+            outbound: OutboundState::default(),
             actions: VecDeque::new(),
             config,
         }
     }
 
-    /// A packet from the client.
+    /// Handles a packet received from the client at `now`.
     pub fn handle_packet(&mut self, packet: Packet, now: BootTime) {
         match self.stage {
-            Stage::Closed => {}
-            Stage::AwaitConnect => match packet {
+            SessionStage::Closed => {}
+            SessionStage::AwaitConnect => match packet {
                 Packet::Connect(connect) => self.on_connect(*connect),
-                Packet::PingReq => self.finish(DisconnectReason::PingWithoutConnect, None),
+                Packet::PingReq => self.close_silently(DisconnectReason::PingWithoutConnect, None),
                 Packet::ConnAck(_)
                 | Packet::Publish(_)
                 | Packet::PubAck(_)
@@ -129,14 +133,19 @@ impl Session {
                 | Packet::UnsubAck(_)
                 | Packet::PingResp
                 | Packet::Disconnect(_)
-                | Packet::Auth(_) => self.finish(DisconnectReason::TcpClosed, Some("the first packet is no CONNECT")),
+                | Packet::Auth(_) => {
+                    self.close_silently(DisconnectReason::TcpClosed, Some("the first packet is no CONNECT"))
+                }
             },
-            Stage::Authenticating => self.on_answer(packet),
-            Stage::Claiming => {
-                self.finish(DisconnectReason::ServerInternalError, Some("a packet was handled before the claim was"));
+            SessionStage::Authenticating => self.on_packet_while_authenticating(packet),
+            SessionStage::Claiming => {
+                self.close_silently(
+                    DisconnectReason::ServerInternalError,
+                    Some("a packet was handled before the claim was"),
+                );
             }
-            Stage::Online => {
-                self.clock.touch(now);
+            SessionStage::Online => {
+                self.idle_timer.touch(now);
                 self.on_packet(packet, now);
             }
         }
@@ -153,63 +162,66 @@ impl Session {
             Packet::Unsubscribe(unsubscribe) => self.on_unsubscribe(*unsubscribe),
             Packet::PingReq => self.send(Packet::PingResp),
             Packet::Disconnect(disconnect) => self.on_disconnect(*disconnect),
-            Packet::Connect(_) => self.fail(ReasonCode::ProtocolError, "a second CONNECT [MQTT-3.1.0-2]"),
+            Packet::Connect(_) => self.fail_protocol(ReasonCode::ProtocolError, "a second CONNECT [MQTT-3.1.0-2]"),
             Packet::Auth(auth) => self.on_auth(*auth),
             Packet::ConnAck(_) | Packet::SubAck(_) | Packet::UnsubAck(_) | Packet::PingResp => {
-                self.fail(ReasonCode::ProtocolError, "a packet that only a server sends");
+                self.fail_protocol(ReasonCode::ProtocolError, "a packet that only a server sends");
             }
         }
     }
 
-    /// The time is `now`.
+    /// Closes the session if its CONNECT, AUTH or keep alive deadline has passed at `now`.
     pub fn handle_timeout(&mut self, now: BootTime) {
         if self.poll_timeout().is_none_or(|at| now < at) {
             return;
         }
         match self.stage {
-            Stage::AwaitConnect => self.finish(DisconnectReason::TcpClosed, Some("no CONNECT in time")),
-            Stage::Authenticating => self.finish(DisconnectReason::TcpClosed, Some("no AUTH in time")),
-            Stage::Online => self.end_for(DisconnectReason::KeepAliveTimeout),
-            Stage::Claiming | Stage::Closed => {}
+            SessionStage::AwaitConnect => self.close_silently(DisconnectReason::TcpClosed, Some("no CONNECT in time")),
+            SessionStage::Authenticating => self.close_silently(DisconnectReason::TcpClosed, Some("no AUTH in time")),
+            SessionStage::Online => self.disconnect_with_reason(DisconnectReason::KeepAliveTimeout),
+            SessionStage::Claiming | SessionStage::Closed => {}
         }
     }
 
-    /// When [`Session::handle_timeout`] is due; `None` while nothing is timed.
+    /// Returns when to call [`Session::handle_timeout`], or `None` if no timer is running.
     pub fn poll_timeout(&self) -> Option<BootTime> {
         match self.stage {
-            Stage::AwaitConnect | Stage::Authenticating | Stage::Online => self.clock.deadline(),
-            Stage::Claiming | Stage::Closed => None,
+            SessionStage::AwaitConnect | SessionStage::Authenticating | SessionStage::Online => {
+                self.idle_timer.deadline()
+            }
+            SessionStage::Claiming | SessionStage::Closed => None,
         }
     }
 
-    /// What is to be done next.
-    pub fn poll_action(&mut self) -> Option<Action> {
+    /// Returns the next action for the caller to execute.
+    pub fn poll_action(&mut self) -> Option<SessionAction> {
         self.actions.pop_front()
     }
 
-    /// Whether the client's next packet should be read now. While it is false, leave the bytes where they are: an
-    /// answer is outstanding, or the client has more waiting than it may. Never ignore it while a claim is open.
+    /// Returns whether the caller should pass in the client's next packet. It is `false` while a claim is pending or
+    /// too many requests await their acknowledgement. Passing a packet during a claim closes the session.
     pub fn accepts_packets(&self) -> bool {
         match self.stage {
-            Stage::AwaitConnect | Stage::Authenticating => true,
-            Stage::Claiming | Stage::Closed => false,
-            Stage::Online => {
-                self.requests.len() < self.config.max_requests
-                    && self.inbound.unanswered() < usize::from(self.config.receive_maximum.get())
+            SessionStage::AwaitConnect | SessionStage::Authenticating => true,
+            SessionStage::Claiming | SessionStage::Closed => false,
+            SessionStage::Online => {
+                self.requests.len() < self.config.max_pending_requests
+                    && self.inbound.pending_ack_count() < usize::from(self.config.receive_maximum.get())
             }
         }
     }
 
-    /// The shell stops reading from this client: its keep alive stands still until [`Session::release`].
-    pub fn hold(&mut self, now: BootTime) {
-        self.clock.hold(now);
+    /// Pauses the keep alive timer, because the caller has stopped reading from the client.
+    pub fn pause_keep_alive(&mut self, now: BootTime) {
+        self.idle_timer.pause(now);
     }
 
-    pub fn release(&mut self, now: BootTime) {
-        self.clock.release(now);
+    /// Resumes the keep alive timer after [`Session::pause_keep_alive`].
+    pub fn resume_keep_alive(&mut self, now: BootTime) {
+        self.idle_timer.resume(now);
     }
 
-    /// Gives back the memory of queues that are empty, for a connection that idles.
+    /// Frees the memory of empty queues, so that an idle connection stays small.
     pub fn trim(&mut self) {
         if self.actions.is_empty() {
             self.actions = VecDeque::new();
@@ -220,19 +232,19 @@ impl Session {
     }
 
     pub fn is_closed(&self) -> bool {
-        self.stage == Stage::Closed
+        self.stage == SessionStage::Closed
     }
 
     pub fn is_online(&self) -> bool {
-        self.stage == Stage::Online
+        self.stage == SessionStage::Online
     }
 
-    /// How to encode for this client: 3.1.1 until its CONNECT said otherwise.
+    /// Returns the protocol version to encode with. It is 3.1.1 until a CONNECT has set it.
     pub fn version(&self) -> Version {
         self.version
     }
 
-    /// Empty until a CONNECT gave it; then also that of a client that was refused.
+    /// Returns the client id, which is empty before the CONNECT. It is also set for a refused client.
     pub fn client_id(&self) -> &ByteString {
         &self.client_id
     }
@@ -241,37 +253,37 @@ impl Session {
         self.username.as_ref()
     }
 
-    /// For a client that does not know its own yet.
+    /// Replaces the client id with one that authentication has determined.
     pub fn set_client_id(&mut self, client_id: ByteString) {
         self.client_id = client_id;
     }
 
-    /// The client's credentials say better than its CONNECT who it is.
+    /// Replaces the username from the CONNECT with the one that authentication has determined.
     pub fn set_username(&mut self, username: Option<ByteString>) {
         self.username = username;
     }
 
-    /// The method of enhanced authentication, where the client's CONNECT named one.
+    /// Returns the enhanced authentication method, if the CONNECT named one.
     pub fn authentication_method(&self) -> Option<&ByteString> {
-        self.exchange.as_ref().map(|exchange| &exchange.method)
+        self.auth_exchange.as_ref().map(|auth_exchange| &auth_exchange.method)
     }
 
-    /// When the client's last packet came.
-    pub fn heard_at(&self) -> BootTime {
-        self.clock.last_seen()
+    /// Returns when the client's last packet arrived, plus any time for which the keep alive has been paused since.
+    pub fn last_packet_at(&self) -> BootTime {
+        self.idle_timer.last_seen()
     }
 
-    /// Seconds; 0 is none.
-    pub fn keep_alive(&self) -> u16 {
-        self.keep_alive
+    /// Returns the negotiated keep alive, or 0 if it is disabled.
+    pub fn keep_alive_secs(&self) -> u16 {
+        self.keep_alive_secs
     }
 
-    /// Messages waiting for a place in the client's window.
+    /// Returns the number of messages that wait for space in the send window.
     pub fn queued(&self) -> usize {
         self.outbound.queued()
     }
 
-    /// QoS 1 and 2 messages sent and not yet acknowledged.
+    /// Returns the number of QoS 1 and 2 messages that are sent but not acknowledged.
     pub fn in_flight(&self) -> usize {
         self.outbound.in_flight()
     }

@@ -1,76 +1,79 @@
-//! Topic names and topic filters [MQTT 5.0 §4.7, §4.8.2].
+//! Validation and matching of topic names and topic filters [MQTT 5.0 §4.7, §4.8.2].
 
-/// Bytes of the longest topic name or filter, given by its two-byte length on the wire.
+/// The maximum length in bytes of a topic name or filter, which has a two-byte length on the wire.
 pub const MAX_TOPIC_LEN: usize = 65_535;
 
-/// What a shared subscription's filter begins with, as SUBSCRIBE carries it.
+/// The prefix of a shared subscription's filter.
 pub const SHARE_PREFIX: &str = "$share/";
 
-/// Where only the server writes, what happens to clients; and, as Alibaba Cloud's IoT platform has it, to devices.
-pub const EVENTS: [&str; 2] = ["$events", "/as/mqtt/status"];
+/// The topics under which the server publishes lifecycle events: Rollcall's own, and the device status topic of Alibaba
+/// Cloud's IoT platform.
+pub const EVENT_TOPIC_ROOTS: [&str; 2] = ["$events", "/as/mqtt/status"];
 
-/// What a filter of one of [`EVENTS`] matches, with `/#` after it.
+/// Returns whether a topic is one of [`EVENT_TOPIC_ROOTS`] or below one.
 pub fn is_event_topic(topic: &str) -> bool {
     let is_below = |events| topic.strip_prefix(events).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-    EVENTS.into_iter().any(is_below)
+    EVENT_TOPIC_ROOTS.into_iter().any(is_below)
 }
 
-/// Whether clients may not publish there: on the server's own topics. Mosquitto's bridges say below `$SYS` whether they are
-/// connected, also by their will, and so that topic is open.
-pub fn is_closed(topic: &str) -> bool {
-    let is_own =
+/// Returns whether only the server may publish on a topic, which is true for events and `$SYS`. The exception is the
+/// `$SYS` topic on which Mosquitto bridges publish their connection state, also as a will.
+pub fn is_reserved(topic: &str) -> bool {
+    let is_system =
         |rest: &str| (rest.is_empty() || rest.starts_with('/')) && !matches("$SYS/broker/connection/+/state", topic);
-    is_event_topic(topic) || topic.strip_prefix("$SYS").is_some_and(is_own)
+    is_event_topic(topic) || topic.strip_prefix("$SYS").is_some_and(is_system)
 }
 
-/// Why a string is no topic name or no topic filter.
+/// Why a string is not a valid topic name or topic filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TopicError {
-    /// [MQTT-4.7.3-1]
+    /// The topic is empty [MQTT-4.7.3-1].
     #[error("a topic has at least one character")]
     Empty,
-    /// [MQTT-4.7.3-3]
+    /// The topic is longer than [`MAX_TOPIC_LEN`] [MQTT-4.7.3-3].
     #[error("a topic has at most {MAX_TOPIC_LEN} bytes")]
     TooLong,
-    /// [MQTT-4.7.3-2]
+    /// The topic contains U+0000 [MQTT-4.7.3-2].
     #[error("a topic cannot contain U+0000")]
     Nul,
-    /// [MQTT-3.3.2-2]
+    /// A topic name contains a wildcard [MQTT-3.3.2-2].
     #[error("a topic that is published to cannot contain + or #")]
     WildcardInName,
-    /// [MQTT-4.7.1-1]
+    /// `#` is not alone in the last level [MQTT-4.7.1-1].
     #[error("# stands alone in the last level of a filter")]
     MisplacedHash,
-    /// [MQTT-4.7.1-2]
+    /// `+` is not alone in its level [MQTT-4.7.1-2].
     #[error("+ stands alone in its level of a filter")]
     MisplacedPlus,
-    /// [MQTT-4.8.2-1], [MQTT-4.8.2-2]
+    /// The group or filter of a shared subscription is missing or invalid [MQTT-4.8.2-1], [MQTT-4.8.2-2].
     #[error("a shared subscription is $share/GROUP/FILTER, the group without wildcards and neither part empty")]
     MalformedShare,
 }
 
-/// A topic filter as SUBSCRIBE carries it, taken apart.
+/// A valid topic filter, split into its share group and the filter itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Filter<'a> {
+pub struct TopicFilter<'a> {
     /// The share name of a shared subscription.
     pub group: Option<&'a str>,
-    /// What topics are matched against.
+    /// The filter without the `$share/GROUP/` prefix.
     pub filter: &'a str,
 }
 
-impl<'a> Filter<'a> {
-    /// Whether it may match more than one topic.
+impl<'a> TopicFilter<'a> {
+    /// Returns whether the filter contains `+` or `#`.
     pub fn has_wildcard(&self) -> bool {
         self.filter.contains(['+', '#'])
     }
 
+    /// Parses and validates a filter as it appears in a SUBSCRIBE.
+    ///
     /// # Errors
-    /// [`TopicError`] if `filter` is not valid: the packet that has it is malformed.
+    /// Returns an error if the filter is invalid, which makes its packet malformed.
     pub fn parse(filter: &'a str) -> Result<Self, TopicError> {
         check_length(filter)?;
         let Some(shared) = filter.strip_prefix(SHARE_PREFIX) else {
             validate_levels(filter)?;
-            return Ok(Filter { group: None, filter });
+            return Ok(TopicFilter { group: None, filter });
         };
         let (group, rest) = shared.split_once('/').ok_or(TopicError::MalformedShare)?;
         if group.is_empty() || group.contains(['+', '#']) || rest.is_empty() {
@@ -80,23 +83,23 @@ impl<'a> Filter<'a> {
             return Err(TopicError::Nul);
         }
         validate_levels(rest)?;
-        Ok(Filter { group: Some(group), filter: rest })
+        Ok(TopicFilter { group: Some(group), filter: rest })
     }
 }
 
-/// Whether `name` can be published to.
+/// Checks that `name` is a valid topic name for a PUBLISH.
 ///
 /// # Errors
-/// [`TopicError`] if it is empty or too long or has a wildcard or U+0000.
+/// Returns an error if it is empty or too long, or contains a wildcard or U+0000.
 pub fn validate_name(name: &str) -> Result<(), TopicError> {
     check_length(name)?;
     validate_characters(name)
 }
 
-/// The part of [`validate_name`] that a topic left empty for its alias has to satisfy too.
+/// Checks the characters of a topic name. Unlike [`validate_name`], it accepts the empty topic that goes with an alias.
 ///
 /// # Errors
-/// [`TopicError::Nul`] or [`TopicError::WildcardInName`].
+/// Returns [`TopicError::Nul`] or [`TopicError::WildcardInName`].
 pub fn validate_characters(name: &str) -> Result<(), TopicError> {
     if !has_nul_or_wildcard(name.as_bytes()) {
         return Ok(());
@@ -104,7 +107,8 @@ pub fn validate_characters(name: &str) -> Result<(), TopicError> {
     if name.contains('\0') { Err(TopicError::Nul) } else { Err(TopicError::WildcardInName) }
 }
 
-/// Looks at eight bytes at a time: every PUBLISH passes through here.
+/// Returns whether `bytes` contain NUL, `+` or `#`. It tests eight bytes at a time, because every PUBLISH passes
+/// through it.
 #[inline]
 fn has_nul_or_wildcard(bytes: &[u8]) -> bool {
     let Some(last) = bytes.last_chunk::<8>() else {
@@ -116,24 +120,24 @@ fn has_nul_or_wildcard(bytes: &[u8]) -> bool {
 
 #[inline]
 fn word_has_nul_or_wildcard(chunk: [u8; 8]) -> bool {
-    const LOW: u64 = u64::from_ne_bytes([0x01; 8]);
-    const HIGH: u64 = u64::from_ne_bytes([0x80; 8]);
-    // `+` and `#` differ in this bit alone.
-    const DIFFERENCE: u64 = u64::from_ne_bytes([b'+' ^ b'#'; 8]);
-    const PLUS: u64 = u64::from_ne_bytes([b'+'; 8]);
+    const LOW_BITS: u64 = u64::from_ne_bytes([0x01; 8]);
+    const HIGH_BITS: u64 = u64::from_ne_bytes([0x80; 8]);
+    // `+` and `#` differ only in this bit.
+    const WILDCARD_DIFFERENCE_BIT: u64 = u64::from_ne_bytes([b'+' ^ b'#'; 8]);
+    const PLUS_BYTES: u64 = u64::from_ne_bytes([b'+'; 8]);
     let word = u64::from_ne_bytes(chunk);
-    let wildcards = (word | DIFFERENCE) ^ PLUS;
-    // Not zero exactly if some byte is zero.
-    let zero_byte = |word: u64| word.wrapping_sub(LOW) & !word & HIGH;
+    let wildcards = (word | WILDCARD_DIFFERENCE_BIT) ^ PLUS_BYTES;
+    // The result is non-zero if and only if one of the word's bytes is zero.
+    let zero_byte = |word: u64| word.wrapping_sub(LOW_BITS) & !word & HIGH_BITS;
     (zero_byte(word) | zero_byte(wildcards)) != 0
 }
 
-/// Whether `filter` is a valid filter, shared or not.
+/// Checks that `filter` is a valid topic filter, shared or not.
 ///
 /// # Errors
-/// Those of [`Filter::parse`].
+/// The same as [`TopicFilter::parse`].
 pub fn validate_filter(filter: &str) -> Result<(), TopicError> {
-    Filter::parse(filter).map(|_| ())
+    TopicFilter::parse(filter).map(|_| ())
 }
 
 fn check_length(topic: &str) -> Result<(), TopicError> {
@@ -160,9 +164,9 @@ fn validate_levels(filter: &str) -> Result<(), TopicError> {
     Ok(())
 }
 
-/// Whether a message published to `topic` (a valid name) is for `filter` (valid, its share group taken off).
+/// Returns whether `filter` matches `topic`. Both must be valid, and the filter must have no share group.
 ///
-/// A wildcard in the first level matches no topic that begins with `$` [MQTT-4.7.2-1].
+/// A wildcard in the first level does not match a topic that starts with `$` [MQTT-4.7.2-1].
 pub fn matches(filter: &str, topic: &str) -> bool {
     if topic.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
@@ -170,7 +174,7 @@ pub fn matches(filter: &str, topic: &str) -> bool {
     let mut topic_levels = topic.split('/');
     for level in filter.split('/') {
         if level == "#" {
-            // Also of the level before it: `a/#` matches `a` [MQTT 5.0 §4.7.1.2].
+            // This includes the parent level: `a/#` matches `a` [MQTT 5.0 §4.7.1.2].
             return true;
         }
         match topic_levels.next() {
@@ -181,8 +185,9 @@ pub fn matches(filter: &str, topic: &str) -> bool {
     topic_levels.next().is_none()
 }
 
-/// Whether every topic that `filter` is for, `wider` is for too; both are valid, their share groups taken off. At worst it is
-/// not seen: `+/#` and `#` are for the same topics.
+/// Returns whether `wider` matches every topic that `filter` matches. Both must be valid and have no share group.
+///
+/// It can give a false negative: `+/#` is not found to cover `#`, although they match the same topics.
 pub fn covers(wider: &str, filter: &str) -> bool {
     if filter.starts_with('$') && wider.starts_with(['+', '#']) {
         return false;
@@ -199,16 +204,16 @@ pub fn covers(wider: &str, filter: &str) -> bool {
     }
 }
 
-/// Whether there is a topic that both filters are for; they are valid, their share groups taken off.
+/// Returns whether some topic matches both filters. They must be valid and have no share group.
 pub fn overlap(one: &str, other: &str) -> bool {
     let reaches = |filter: &str, beyond: &str| !(beyond.starts_with('$') && filter.starts_with(['+', '#']));
     if !reaches(one, other) || !reaches(other, one) {
         return false;
     }
-    let mut ones = one.split('/');
-    let mut others = other.split('/');
+    let mut one_levels = one.split('/');
+    let mut other_levels = other.split('/');
     loop {
-        match (ones.next(), others.next()) {
+        match (one_levels.next(), other_levels.next()) {
             (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
             (Some(one), Some(other)) if one == other || one == "+" || other == "+" => {}
             (Some(_), _) | (None, Some(_)) => return false,
@@ -221,17 +226,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_do_not_publish_on_topics_of_the_server() {
-        for closed in ["$SYS", "$SYS/broker/uptime", "$SYS/broker/connection/edge", "$events/client_connected/x"] {
-            assert!(is_closed(closed), "{closed}");
+    fn server_topics_are_reserved() {
+        for reserved in ["$SYS", "$SYS/broker/uptime", "$SYS/broker/connection/edge", "$events/client_connected/x"] {
+            assert!(is_reserved(reserved), "{reserved}");
         }
         for open in ["$SYSTEM", "a/$SYS", "$thing/up", "SYS", "$SYS/broker/connection/edge/state"] {
-            assert!(!is_closed(open), "{open}");
+            assert!(!is_reserved(open), "{open}");
         }
     }
 
     #[test]
-    fn a_filter_matches_as_the_specification_says() {
+    fn filters_match_the_specification_examples() {
         let cases = [
             ("sport/tennis/player1/#", "sport/tennis/player1", true),
             ("sport/tennis/player1/#", "sport/tennis/player1/score/wimbledon", true),
@@ -258,12 +263,12 @@ mod tests {
         }
     }
 
-    /// All filters of up to three levels of a small alphabet, and all topics of one level more.
+    /// Compares all filters of up to three levels from a small alphabet, against all topics of up to four.
     #[test]
-    fn filters_cover_and_overlap_as_the_topics_that_they_match() {
-        let all = |letters: &[&str], most: usize| {
+    fn covers_and_overlap_agree_with_exhaustive_matching() {
+        let all = |letters: &[&str], max_levels: usize| {
             let mut found = vec![Vec::new()];
-            for _ in 0..most {
+            for _ in 0..max_levels {
                 let longer = found.iter().flat_map(|levels: &Vec<String>| {
                     letters.iter().map(|letter| [levels.clone(), vec![(*letter).to_owned()]].concat())
                 });
@@ -290,7 +295,7 @@ mod tests {
 
     /// [MQTT-4.7.2-1]
     #[test]
-    fn a_leading_wildcard_never_matches_a_dollar_topic() {
+    fn leading_wildcard_never_matches_a_dollar_topic() {
         assert!(!matches("#", "$SYS/uptime"));
         assert!(!matches("+/uptime", "$SYS/uptime"));
         assert!(!matches("+", "$SYS"));
@@ -301,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_shares_its_level_with_nothing() {
+    fn wildcard_must_occupy_a_whole_level() {
         for valid in ["#", "+", "a/#", "+/a", "a/+/b", "/", "//", "+/#", "+/+", "$SYS/#", "$share", "$sharez/a"] {
             assert_eq!(validate_filter(valid), Ok(()), "{valid}");
         }
@@ -324,19 +329,19 @@ mod tests {
 
     /// [MQTT-4.8.2-1], [MQTT-4.8.2-2]
     #[test]
-    fn a_shared_filter_is_taken_apart() {
-        assert_eq!(Filter::parse("$share/g/a/+"), Ok(Filter { group: Some("g"), filter: "a/+" }));
-        assert_eq!(Filter::parse("$share/g//"), Ok(Filter { group: Some("g"), filter: "/" }));
-        assert_eq!(Filter::parse("$SHARE/g/a"), Ok(Filter { group: None, filter: "$SHARE/g/a" }));
+    fn shared_filter_is_split_into_group_and_filter() {
+        assert_eq!(TopicFilter::parse("$share/g/a/+"), Ok(TopicFilter { group: Some("g"), filter: "a/+" }));
+        assert_eq!(TopicFilter::parse("$share/g//"), Ok(TopicFilter { group: Some("g"), filter: "/" }));
+        assert_eq!(TopicFilter::parse("$SHARE/g/a"), Ok(TopicFilter { group: None, filter: "$SHARE/g/a" }));
         for malformed in ["$share/", "$share/g", "$share/g/", "$share//a", "$share/+/a", "$share/g#/a"] {
-            assert_eq!(Filter::parse(malformed), Err(TopicError::MalformedShare), "{malformed}");
+            assert_eq!(TopicFilter::parse(malformed), Err(TopicError::MalformedShare), "{malformed}");
         }
-        assert_eq!(Filter::parse("$share/g/a#"), Err(TopicError::MisplacedHash));
-        assert_eq!(Filter::parse("$share/g\0/a"), Err(TopicError::Nul));
+        assert_eq!(TopicFilter::parse("$share/g/a#"), Err(TopicError::MisplacedHash));
+        assert_eq!(TopicFilter::parse("$share/g\0/a"), Err(TopicError::Nul));
     }
 
     #[test]
-    fn a_forbidden_character_is_found_wherever_it_is() {
+    fn forbidden_character_is_detected_at_every_position() {
         for len in 1..40 {
             for at in 0..len {
                 for byte in 0..=0x7F_u8 {
@@ -356,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_has_no_wildcards_no_nul_and_a_length() {
+    fn topic_name_rejects_wildcards_nul_and_invalid_length() {
         assert_eq!(validate_name("a/b $ é"), Ok(()));
         assert_eq!(validate_name(&"x".repeat(MAX_TOPIC_LEN)), Ok(()));
         assert_eq!(validate_name(&"x".repeat(MAX_TOPIC_LEN + 1)), Err(TopicError::TooLong));

@@ -1,5 +1,7 @@
-//! Each packet is written by one function, run twice: into a [`Counter`], which finds its length and every fault, and
-//! then into the buffer. So a length can never disagree with what follows it.
+//! Encoding of MQTT's primitive data types.
+//!
+//! Each packet is written by one function that runs twice: first into a [`LengthCounter`], which finds its length and
+//! any error, and then into the buffer. So a length prefix always matches the bytes that follow it.
 
 use bytes::{BufMut, BytesMut};
 
@@ -7,11 +9,13 @@ use super::error::EncodeError;
 use super::header::MAX_VARINT;
 use crate::packet::PacketType;
 
-pub(super) trait Out: Sized {
+/// A destination for encoded packet fields: the output buffer or a [`LengthCounter`].
+pub(super) trait PacketSink: Sized {
     fn bytes(&mut self, bytes: &[u8]);
 
-    /// Notes why the packet cannot be sent. Only the counting pass listens: after a fault there is no other.
-    fn fault(&mut self, error: EncodeError);
+    /// Reports that the packet is invalid. Only the counting pass keeps the error, because the writing pass runs only
+    /// if there was none.
+    fn report_error(&mut self, error: EncodeError);
 
     fn u8(&mut self, value: u8) {
         self.bytes(&[value]);
@@ -25,7 +29,7 @@ pub(super) trait Out: Sized {
         self.bytes(&value.to_be_bytes());
     }
 
-    /// `value` is at most [`MAX_VARINT`].
+    /// Writes a variable byte integer. `value` must be at most [`MAX_VARINT`].
     fn varint(&mut self, value: u32) {
         let low = (value & 0x7F) as u8 | 0x80;
         let middle = (value >> 7 & 0x7F) as u8 | 0x80;
@@ -41,91 +45,91 @@ pub(super) trait Out: Sized {
     fn binary(&mut self, bytes: &[u8]) {
         match u16::try_from(bytes.len()) {
             Ok(len) => self.u16(len),
-            Err(_) => self.fault(EncodeError::FieldTooLong(bytes.len())),
+            Err(_) => self.report_error(EncodeError::FieldTooLong(bytes.len())),
         }
         self.bytes(bytes);
     }
 
     fn string(&mut self, string: &str) {
         if string.as_bytes().contains(&0) {
-            self.fault(EncodeError::NulInString);
+            self.report_error(EncodeError::NulInString);
         }
         self.binary(string.as_bytes());
     }
 
-    /// Faults on an empty list.
-    fn not_empty<T>(&mut self, list: &[T], packet_type: PacketType) {
+    /// Reports an error if `list` is empty.
+    fn require_non_empty<T>(&mut self, list: &[T], packet_type: PacketType) {
         if list.is_empty() {
-            self.fault(EncodeError::EmptyList(packet_type));
+            self.report_error(EncodeError::EmptyList(packet_type));
         }
     }
 
-    /// Properties with their length before them.
-    fn properties<P: Properties>(&mut self, properties: &P) {
-        let mut counter = Counter::default();
+    /// Writes properties with their length prefix.
+    fn properties<P: WriteProperties>(&mut self, properties: &P) {
+        let mut counter = LengthCounter::default();
         properties.write(&mut counter);
         match counter.finish() {
             Ok(len) => self.varint(len),
-            Err(error) => self.fault(error),
+            Err(error) => self.report_error(error),
         }
         properties.write(self);
     }
 }
 
-/// The properties of one kind of packet.
-pub(super) trait Properties {
-    fn write<W: Out>(&self, w: &mut W);
+/// A set of MQTT 5 properties that can be written to a [`PacketSink`].
+pub(super) trait WriteProperties {
+    fn write<W: PacketSink>(&self, sink: &mut W);
 }
 
-/// Makes room for a whole packet and writes its fixed header; `remaining` bytes have to follow.
+/// Reserves space for a whole packet and writes its fixed header. The caller must then write `remaining` bytes.
 pub(super) fn write_header(first: u8, remaining: u32, out: &mut BytesMut) {
     out.reserve(1 + varint_len(remaining) + remaining as usize);
     out.u8(first);
     out.varint(remaining);
 }
 
-impl Out for BytesMut {
+impl PacketSink for BytesMut {
     #[inline]
     fn bytes(&mut self, bytes: &[u8]) {
         self.put_slice(bytes);
     }
 
-    fn fault(&mut self, _: EncodeError) {}
+    fn report_error(&mut self, _: EncodeError) {}
 }
 
-/// Counts bytes and keeps the first fault.
+/// A sink that only counts bytes and keeps the first error.
 #[derive(Debug, Default)]
-pub(super) struct Counter {
+pub(super) struct LengthCounter {
     len: usize,
-    fault: Option<EncodeError>,
+    error: Option<EncodeError>,
 }
 
-impl Counter {
-    /// The bytes counted, at most [`MAX_VARINT`].
+impl LengthCounter {
+    /// Returns the counted length, which is at most [`MAX_VARINT`], or the first error.
     pub fn finish(self) -> Result<u32, EncodeError> {
-        match self.fault {
-            Some(fault) => Err(fault),
-            None => fits(self.len),
+        match self.error {
+            Some(error) => Err(error),
+            None => check_remaining_len(self.len),
         }
     }
 }
 
-impl Out for Counter {
+impl PacketSink for LengthCounter {
     fn bytes(&mut self, bytes: &[u8]) {
         self.len += bytes.len();
     }
 
-    fn fault(&mut self, error: EncodeError) {
-        self.fault.get_or_insert(error);
+    fn report_error(&mut self, error: EncodeError) {
+        self.error.get_or_insert(error);
     }
 }
 
-/// `len` if one packet can have that many bytes after its fixed header.
-pub(super) fn fits(len: usize) -> Result<u32, EncodeError> {
+/// Converts `len` to a remaining length, or fails if it exceeds the protocol's maximum.
+pub(super) fn check_remaining_len(len: usize) -> Result<u32, EncodeError> {
     u32::try_from(len).ok().filter(|&len| len <= MAX_VARINT).ok_or(EncodeError::PacketTooLarge(len))
 }
 
-/// Bytes of `value` as a variable byte integer. `value` is at most [`MAX_VARINT`].
+/// Returns the encoded length of a variable byte integer. `value` must be at most [`MAX_VARINT`].
 pub(super) fn varint_len(value: u32) -> usize {
     match value {
         0..0x80 => 1,

@@ -1,26 +1,27 @@
-//! Enhanced authentication: by a method that CONNECT names, in steps of AUTH packets [MQTT 5.0 §4.12].
+//! The state of enhanced authentication, a challenge-response exchange in AUTH packets [MQTT 5.0 §4.12].
 
 mod steps;
 
 use bytestring::ByteString;
 
+/// The method of a connection's enhanced authentication, and whose packet is next.
 #[derive(Debug)]
-pub(super) struct Exchange {
+pub(super) struct AuthExchange {
     pub(super) method: ByteString,
-    turn: Turn,
+    next_sender: NextSender,
 }
 
-/// Whose step is next.
+/// The side that must send the next packet of the exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Turn {
+enum NextSender {
     Server,
     Client,
-    /// The client is known; it may begin again.
+    /// The exchange is complete. The client may start a re-authentication.
     Nobody,
 }
 
-impl Exchange {
+impl AuthExchange {
     pub(super) fn new(method: ByteString) -> Self {
-        Exchange { method, turn: Turn::Server }
+        AuthExchange { method, next_sender: NextSender::Server }
     }
 }

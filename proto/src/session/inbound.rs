@@ -1,4 +1,4 @@
-//! The client's publishes that are not done with.
+//! The state of the publishes that a client has sent: packet ids in use, pending acknowledgements and topic aliases.
 
 mod publish;
 
@@ -10,115 +10,151 @@ use super::detach::detach;
 use crate::packet::{PacketId, Publish};
 use crate::reason::ReasonCode;
 
-/// The client's publishes that are not done with.
+/// The in-flight QoS 1 and 2 publishes of a client, and its topic aliases.
 #[derive(Debug, Default)]
-pub(super) struct Inbound {
-    /// Sorted by packet id; ids mostly rise, so insertion is mostly at the end. Its length is what the client has
-    /// used up of our receive maximum.
-    held: Vec<(PacketId, Held)>,
-    /// PUBLISH packets of QoS 1 and 2 in the order of arrival, which is the order of the answers [MQTT-4.6.0-2],
-    /// [MQTT-4.6.0-3].
-    answers: VecDeque<Answer>,
-    /// The token of the front of `answers`.
+pub(super) struct InboundState {
+    /// The packet ids in use, sorted. Ids usually increase, so most insertions are at the end. The length counts
+    /// against the server's Receive Maximum.
+    in_flight: Vec<(PacketId, InboundStage)>,
+    /// The acknowledgements to send, which must be in the order of arrival [MQTT-4.6.0-2], [MQTT-4.6.0-3].
+    pending_acks: VecDeque<PendingAck>,
+    /// The token of the first entry in `pending_acks`.
     first_token: u64,
-    /// Index 0 is alias 1.
+    /// The topic for each alias, starting with alias 1.
     aliases: Vec<Option<ByteString>>,
 }
 
+/// How far the acknowledgement of an inbound publish has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Held {
-    /// QoS 1, PUBACK not sent.
-    Once,
-    /// QoS 2, PUBREC not sent.
-    Exactly,
-    /// QoS 2, PUBREC sent, PUBREL awaited.
-    Received,
-    /// QoS 2 of a session with an inbox: PUBREL has come, and that the packet id is free is being recorded.
-    Completing,
+enum InboundStage {
+    /// QoS 1: the PUBACK has not been sent yet.
+    PubAckPending,
+    /// QoS 2: the PUBREC has not been sent yet.
+    PubRecPending,
+    /// QoS 2: the PUBREC has been sent.
+    AwaitPubRel,
+    /// QoS 2 in a persistent session: the PUBREL has arrived and is being committed.
+    PubCompPending,
 }
 
+/// A PUBACK or PUBREC that has not been sent yet.
 #[derive(Debug, Clone, Copy)]
-struct Answer {
+struct PendingAck {
     packet_id: PacketId,
     exactly_once: bool,
-    /// It was answered as it came, and went no further.
-    at_once: bool,
+    /// Whether the session decided the code itself, without passing the publish to the caller.
+    is_immediate: bool,
+    /// The reason code, or `None` until the caller has provided it.
     code: Option<ReasonCode>,
 }
 
-type Violation = (ReasonCode, &'static str);
+/// Why a well-formed PUBLISH is not allowed on this connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ProtocolViolation {
+    QoSNotSupported,
+    RetainNotSupported,
+    PacketIdQoSMismatch,
+    SubscriptionIdFromClient,
+    MissingTopic,
+    TopicAliasOutOfRange,
+    UnknownTopicAlias,
+}
 
-impl Inbound {
-    /// Publishes waiting for the shell.
-    pub(super) fn unanswered(&self) -> usize {
-        self.answers.len()
+impl ProtocolViolation {
+    /// Returns the reason code for the DISCONNECT.
+    fn reason_code(self) -> ReasonCode {
+        match self {
+            Self::QoSNotSupported => ReasonCode::QoSNotSupported,
+            Self::RetainNotSupported => ReasonCode::RetainNotSupported,
+            Self::TopicAliasOutOfRange => ReasonCode::TopicAliasInvalid,
+            Self::PacketIdQoSMismatch
+            | Self::SubscriptionIdFromClient
+            | Self::MissingTopic
+            | Self::UnknownTopicAlias => ReasonCode::ProtocolError,
+        }
+    }
+
+    /// Returns the text for the DISCONNECT's reason string and the `detail` of the disconnect event.
+    fn detail(self) -> &'static str {
+        match self {
+            Self::QoSNotSupported => "QoS above the listener's max_qos",
+            Self::RetainNotSupported => "RETAIN on a listener without it",
+            Self::PacketIdQoSMismatch => "packet identifier and QoS contradict each other",
+            Self::SubscriptionIdFromClient => "a subscription identifier from a client [MQTT-3.3.4-6]",
+            Self::MissingTopic => "a PUBLISH without topic and alias",
+            Self::TopicAliasOutOfRange => "a topic alias out of range",
+            Self::UnknownTopicAlias => "an unknown topic alias",
+        }
+    }
+}
+
+impl InboundState {
+    /// Returns the number of publishes whose PUBACK or PUBREC has not been sent.
+    pub(super) fn pending_ack_count(&self) -> usize {
+        self.pending_acks.len()
     }
 
     pub(super) fn trim(&mut self) {
-        if self.held.is_empty() {
-            self.held = Vec::new();
+        if self.in_flight.is_empty() {
+            self.in_flight = Vec::new();
         }
-        if self.answers.is_empty() {
-            self.answers = VecDeque::new();
+        if self.pending_acks.is_empty() {
+            self.pending_acks = VecDeque::new();
         }
     }
 
-    /// QoS 2 messages whose PUBREL has not come on an earlier connection; sorted.
-    pub(super) fn resume(&mut self, held: impl IntoIterator<Item = PacketId>) {
-        self.held = held.into_iter().map(|id| (id, Held::Received)).collect();
+    /// Restores the QoS 2 publishes from earlier connections that await their PUBREL. The ids must be sorted.
+    pub(super) fn resume(&mut self, awaiting_pubrel: impl IntoIterator<Item = PacketId>) {
+        self.in_flight = awaiting_pubrel.into_iter().map(|id| (id, InboundStage::AwaitPubRel)).collect();
     }
 
-    pub(super) fn holds(&self, id: PacketId) -> bool {
+    pub(super) fn contains(&self, id: PacketId) -> bool {
         self.find(id).is_ok()
     }
 
     fn find(&self, id: PacketId) -> Result<usize, usize> {
-        match self.held.last() {
-            Some((last, _)) if *last < id => Err(self.held.len()),
-            _ => self.held.binary_search_by_key(&id, |(held, _)| *held),
+        match self.in_flight.last() {
+            Some((last, _)) if *last < id => Err(self.in_flight.len()),
+            _ => self.in_flight.binary_search_by_key(&id, |(packet_id, _)| *packet_id),
         }
     }
 
     fn remove(&mut self, id: PacketId) {
-        if let Ok(at) = self.find(id) {
-            self.held.remove(at);
+        if let Ok(index) = self.find(id) {
+            self.in_flight.remove(index);
         }
     }
 
-    /// Replaces the alias by its topic, or remembers a new one [MQTT 5.0 §3.3.2.3.4].
-    fn resolve_alias(&mut self, publish: &mut Publish, maximum: u16) -> Result<(), Violation> {
+    /// Replaces a topic alias with its topic, or stores a new mapping [MQTT 5.0 §3.3.2.3.4].
+    fn resolve_alias(&mut self, publish: &mut Publish, maximum: u16) -> Result<(), ProtocolViolation> {
         let Some(alias) = publish.properties.as_ref().and_then(|p| p.topic_alias) else {
-            return if publish.topic.is_empty() {
-                Err((ReasonCode::ProtocolError, "a PUBLISH without topic and alias"))
-            } else {
-                Ok(())
-            };
+            return if publish.topic.is_empty() { Err(ProtocolViolation::MissingTopic) } else { Ok(()) };
         };
         if alias == 0 || alias > maximum {
             // [MQTT-3.3.2-8], [MQTT-3.3.2-9]
-            return Err((ReasonCode::TopicAliasInvalid, "a topic alias out of range"));
+            return Err(ProtocolViolation::TopicAliasOutOfRange);
         }
-        let at = usize::from(alias) - 1;
+        let index = usize::from(alias) - 1;
         if publish.topic.is_empty() {
-            let Some(Some(topic)) = self.aliases.get(at) else {
-                return Err((ReasonCode::ProtocolError, "an unknown topic alias"));
+            let Some(Some(topic)) = self.aliases.get(index) else {
+                return Err(ProtocolViolation::UnknownTopicAlias);
             };
             publish.topic = topic.clone();
             return Ok(());
         }
-        if self.aliases.len() <= at {
-            self.aliases.resize(at + 1, None);
+        if self.aliases.len() <= index {
+            self.aliases.resize(index + 1, None);
         }
-        self.aliases[at] = Some(detach(&publish.topic));
+        self.aliases[index] = Some(detach(&publish.topic));
         Ok(())
     }
 
-    /// Takes the front answer once it is there.
-    fn next_answer(&mut self) -> Option<(Answer, ReasonCode)> {
-        let answer = *self.answers.front()?;
-        let code = answer.code?;
-        self.answers.pop_front();
+    /// Removes the first pending acknowledgement if its reason code is known.
+    fn pop_ready_ack(&mut self) -> Option<(PendingAck, ReasonCode)> {
+        let ack = *self.pending_acks.front()?;
+        let code = ack.code?;
+        self.pending_acks.pop_front();
         self.first_token += 1;
-        Some((answer, code))
+        Some((ack, code))
     }
 }

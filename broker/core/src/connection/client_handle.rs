@@ -1,11 +1,12 @@
-//! What a [`Dialect`](crate::plugin::Dialect) can do with a connection: send messages, and change its subscriptions.
+//! The interface through which a [`Dialect`](crate::plugin::Dialect) sends messages to a client and changes its
+//! subscriptions.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use bytestring::ByteString;
-use rollcall_access::Device;
-use rollcall_cluster::{Claimed, Cluster, Subscribed, SubscriptionLimits, Unavailable};
+use rollcall_access::DeviceIdentity;
+use rollcall_cluster::{ClaimOutcome, Cluster, ClusterError, SubscribeOutcome, SubscriptionLimits};
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{QoS, SubscribeOptions};
@@ -14,58 +15,59 @@ use rollcall_proto::session::ConnectRequest;
 use rollcall_util::clock::boottime;
 
 use super::Connection;
-use super::requests::Response;
-use super::subscribe::{log_limit_reached, to_logged};
+use super::requests::ConnectionResponse;
+use super::subscribe::{log_limit_reached, to_roster_subscription};
 
-/// A connected client, for the duration of one hook.
+/// Gives a dialect hook access to a connected client for the duration of the call.
 pub struct ClientHandle<'a>(pub(super) &'a mut Connection);
 
 impl ClientHandle<'_> {
-    /// `None` if the client has not authenticated as a device.
-    pub fn device(&self) -> Option<Arc<dyn Device>> {
+    /// Returns the device that the client authenticated as, if any.
+    pub fn device(&self) -> Option<Arc<dyn DeviceIdentity>> {
         self.0.authorization.device().cloned()
     }
 
-    /// Whether the client is a gateway that may publish this message for a device behind it.
+    /// Returns whether the client is a gateway that may publish this message for one of its sub-devices.
     pub fn may_publish_as_gateway(&self, message: &Message) -> bool {
         self.0.authorization.may_publish_as_gateway(message)
     }
 
-    /// Whether one of the client's subscriptions matches the topic.
+    /// Returns whether one of the client's subscriptions matches the topic.
     pub fn is_subscribed(&self, topic: &str) -> bool {
         self.0.is_subscribed(topic)
     }
 
-    /// Sends the client a message at QoS 0, whether it has subscribed or not.
+    /// Sends the client a message at QoS 0, regardless of its subscriptions.
     pub fn send(&mut self, topic: String, payload: Bytes) {
-        self.0.tell(topic.into(), payload, QoS::AtMostOnce);
+        self.0.send_direct(topic.into(), payload, QoS::AtMostOnce);
     }
 
-    /// Subscribes the client to those of the filters that it may have, at QoS 1 and with No Local. Sends the message when
-    /// the subscriptions are in force, or have failed.
+    /// Subscribes the client to the filters that it is authorized for, at QoS 1 with No Local. Sends the message once
+    /// the subscriptions have taken effect or failed.
     pub fn subscribe_then_send(&mut self, filters: Vec<String>, topic: String, payload: Bytes) {
         let subscriptions = self.0.allowed_subscriptions(filters, self.0.session.client_id().clone());
         let epoch = self.0.epoch;
         self.0.requests.push(async move {
-            subscriptions.make(epoch).await;
-            Response::Replied(Box::new((topic, payload)))
+            subscriptions.subscribe(epoch).await;
+            ConnectionResponse::GatewayReply(Box::new((topic, payload)))
         });
     }
 
-    /// Removes the subscriptions that the client may no longer have.
+    /// Removes the subscriptions that the client is no longer authorized for.
     pub fn remove_forbidden_subscriptions(&mut self) {
         let connection = &mut *self.0;
-        let forbidden = connection.authorization.lost_filters(&connection.session, &connection.shared.cluster);
+        let forbidden = connection.authorization.forbidden_filters(&connection.session, &connection.listener.cluster);
         if !forbidden.is_empty() {
-            connection.withdraw(forbidden);
+            connection.revoke_subscriptions(forbidden);
         }
     }
 }
 
-/// How often the cluster is asked for automatic subscriptions. Without them, the device would hear nothing.
+/// The maximum number of attempts to create automatic subscriptions. They are retried because the device receives
+/// nothing without them.
 const MAX_SUBSCRIBE_ATTEMPTS: u32 = 3;
 
-/// Subscriptions that a device gets before its CONNACK.
+/// Subscriptions that the broker creates on behalf of a device, without a SUBSCRIBE.
 pub(super) struct AutomaticSubscriptions {
     cluster: Cluster,
     client_id: ByteString,
@@ -74,22 +76,23 @@ pub(super) struct AutomaticSubscriptions {
 }
 
 impl AutomaticSubscriptions {
-    /// Carries out a claim, and subscribes the session that it opens.
-    pub(super) async fn make_after(
+    /// Awaits a claim and, if it is granted, creates the subscriptions.
+    pub(super) async fn subscribe_after_claim(
         self,
-        claiming: impl Future<Output = Result<Claimed, Unavailable>>,
-    ) -> Result<Claimed, Unavailable> {
+        claiming: impl Future<Output = Result<ClaimOutcome, ClusterError>>,
+    ) -> Result<ClaimOutcome, ClusterError> {
         let claimed = claiming.await;
-        if let Ok(Claimed::Granted { epoch, session_present, .. }) = &claimed
-            && !(*session_present && self.are_there())
+        if let Ok(ClaimOutcome::Granted { epoch, session_present, .. }) = &claimed
+            && !(*session_present && self.are_all_present())
         {
-            self.make(*epoch).await;
+            self.subscribe(*epoch).await;
         }
         claimed
     }
 
-    /// A resumed session still has them. When many devices return at once, the cluster is not asked for each.
-    fn are_there(&self) -> bool {
+    /// Returns whether the session already has all the subscriptions. This saves a request to the cluster per device
+    /// when many devices resume their sessions together.
+    fn are_all_present(&self) -> bool {
         let roster = self.cluster.roster();
         let session = roster.session(&self.client_id);
         session.is_some_and(|session| {
@@ -97,43 +100,43 @@ impl AutomaticSubscriptions {
         })
     }
 
-    async fn make(&self, epoch: Epoch) {
+    async fn subscribe(&self, epoch: Epoch) {
         let client_id = &self.client_id;
         for _ in 0..MAX_SUBSCRIBE_ATTEMPTS {
-            let asking = self.cluster.subscribe(client_id, epoch, self.subscriptions.clone(), self.limits);
-            match asking.await {
-                Ok(Subscribed::After { .. }) | Err(Unavailable::Superseded) => return,
-                Ok(Subscribed::TooMany) => return log_limit_reached(client_id, self.limits),
-                Err(error) => tracing::debug!(%client_id, %error, "a device is not subscribed yet"),
+            let subscribing = self.cluster.subscribe(client_id, epoch, self.subscriptions.clone(), self.limits);
+            match subscribing.await {
+                Ok(SubscribeOutcome::Accepted { .. }) | Err(ClusterError::Superseded) => return,
+                Ok(SubscribeOutcome::LimitExceeded) => return log_limit_reached(client_id, self.limits),
+                Err(error) => tracing::debug!(%error, "automatic subscribe attempt failed"),
             }
         }
-        tracing::warn!(%client_id, "a device could not be subscribed to its topics (_ss=1)");
+        tracing::warn!(%client_id, "failed to subscribe device to its topics (_ss=1)");
     }
 }
 
 impl Connection {
-    /// The subscriptions that the listener's dialect gives a device before its CONNACK.
+    /// Returns the subscriptions that the listener's dialect gives a device before its CONNACK.
     pub(super) fn automatic_subscriptions(&self, request: &ConnectRequest) -> Option<AutomaticSubscriptions> {
         let device = self.authorization.device()?;
-        let filters = self.shared.dialect.as_ref()?.initial_subscriptions(&**device, request)?;
+        let filters = self.listener.dialect.as_ref()?.initial_subscriptions(&**device, request)?;
         Some(self.allowed_subscriptions(filters, request.client_id.clone()))
     }
 
     fn allowed_subscriptions(&self, filters: Vec<String>, client_id: ByteString) -> AutomaticSubscriptions {
-        // Devices also publish on these topics, and must not get their own messages back.
+        // No Local, because devices also publish on these topics and must not receive their own messages.
         let options = SubscribeOptions { qos: QoS::AtLeastOnce, no_local: true, ..SubscribeOptions::default() };
         let allowed = filters.iter().filter(|filter| self.authorization.may_subscribe(filter, options.qos));
         AutomaticSubscriptions {
-            cluster: self.shared.cluster.clone(),
+            cluster: self.listener.cluster.clone(),
             client_id,
-            subscriptions: allowed.map(|filter| to_logged(filter, options, None)).collect(),
-            limits: self.shared.subscription_limits,
+            subscriptions: allowed.map(|filter| to_roster_subscription(filter, options, None)).collect(),
+            limits: self.listener.subscription_limits,
         }
     }
 
-    /// Sends the client a message that it has not subscribed to.
-    pub(super) fn tell(&mut self, topic: ByteString, payload: Bytes, qos: QoS) {
+    /// Sends the client a message regardless of its subscriptions.
+    pub(super) fn send_direct(&mut self, topic: ByteString, payload: Bytes, qos: QoS) {
         let message = Message { recipient: Some(Box::default()), ..Message::from_server(topic, payload, qos) };
-        self.deliver(Delivery::unasked(message.into(), qos), boottime());
+        self.deliver(Delivery::unsolicited(message.into(), qos), boottime());
     }
 }

@@ -1,4 +1,5 @@
-//! Accepts the clients of an MQTT listener, shakes hands with them, and then starts their connections.
+//! The accept loop of an MQTT listener. It spawns one task per connection, which runs the handshakes and then serves
+//! the client.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,53 +7,53 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rollcall_cluster::{Guest, Guests};
+use rollcall_cluster::{HandshakeLimiter, HandshakePermit};
 use rollcall_telemetry::table;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use crate::connection::{Connection, ListenerContext, NewConnection};
-use crate::listener::handshake::{Arrived, Handshake, HandshakeError};
+use crate::connection::{Connection, ListenerContext, NewConnection, span};
+use crate::listener::handshake::{HandshakeError, HandshakeOutcome, ListenerHandshake};
 
-/// Pause after a failed accept: file descriptors may have run out.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
+/// The delay after a failed accept, which usually means that file descriptors have run out.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// What a listener's next client gets. Replaced as a whole when the configuration changes.
+/// The settings that apply to a listener's new connections. They are replaced as a whole on a configuration reload.
 pub struct ListenerSettings {
-    /// Most open sockets of the listener.
+    /// The maximum number of open sockets on the listener.
     pub max_connections: usize,
-    pub handshake: Handshake,
-    pub shared: Arc<ListenerContext>,
+    pub handshake: ListenerHandshake,
+    pub context: Arc<ListenerContext>,
 }
 
-/// One bound listener.
-pub struct Acceptor {
+/// Accepts connections on one bound listener.
+pub struct ListenerAcceptor {
     pub name: String,
     pub listener: TcpListener,
     pub settings: Arc<ArcSwap<ListenerSettings>>,
-    /// The next connection's number, for all listeners of the node.
-    pub numbers: Arc<AtomicU64>,
+    /// The counter for connection numbers, shared by all listeners of the node.
+    pub next_connection_number: Arc<AtomicU64>,
 }
 
-impl Acceptor {
-    /// Accepts until told to stop.
+impl ListenerAcceptor {
+    /// Accepts connections until `stop` becomes `true`.
     pub async fn run(self, mut stop: watch::Receiver<bool>) {
         let sockets =
-            Arc::new(Sockets { open: AtomicUsize::new(0), gauge: table::LIVE_CONNECTIONS.gauge(&[&self.name]) });
+            Arc::new(SocketCounter { open: AtomicUsize::new(0), gauge: table::LIVE_CONNECTIONS.gauge(&[&self.name]) });
         let accepted = table::ACCEPTED_SOCKETS.counter(&[&self.name]);
         let refused = table::REFUSED_SOCKETS.counter(&[&self.name]);
-        let guests = Guests::default();
+        let handshake_limiter = HandshakeLimiter::default();
         loop {
             let (stream, peername) = tokio::select! {
                 accepted = self.listener.accept() => match accepted {
                     Ok(accepted) => accepted,
                     Err(error) => {
-                        tracing::warn!(%error, listener = self.name, "cannot accept; a limit of the system may be reached");
-                        tokio::time::sleep(ACCEPT_AGAIN).await;
+                        tracing::warn!(%error, listener = self.name, "failed to accept connection");
+                        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                         continue;
                     }
                 },
-                () = closed(&mut stop) => return,
+                () = wait_for_stop(&mut stop) => return,
             };
             accepted.increment(1);
             let settings = self.settings.load_full();
@@ -60,18 +61,27 @@ impl Acceptor {
                 refused.increment(1);
                 continue;
             }
-            // At most half of all sockets, so that silent ones from one address leave room for others.
-            let Some(guest) = guests.enter(peername.ip(), (settings.max_connections / 2).max(1)) else {
+            // One address may use at most half of the sockets for connections without a session, so that it cannot lock
+            // others out.
+            let max_per_address = (settings.max_connections / 2).max(1);
+            let Some(handshake_permit) = handshake_limiter.try_acquire(peername.ip(), max_per_address) else {
                 refused.increment(1);
                 continue;
             };
-            let number = self.numbers.fetch_add(1, Ordering::Relaxed);
-            let socket = OpenSocket::new(&sockets);
-            // Boxed, so that a connection that lasts keeps no memory for its handshake.
-            let handshake = Box::pin(shake_hands(settings, number, stream, peername, guest, refused.clone()));
-            tokio::spawn(async move {
-                if let Some(new) = handshake.await {
-                    Connection::serve(new).await;
+            let connection_number = self.next_connection_number.fetch_add(1, Ordering::Relaxed);
+            let socket = OpenSocketGuard::new(&sockets);
+            // Boxed, so that a long-lived connection keeps no memory for its handshake.
+            let handshake = Box::pin(run_handshake(
+                settings,
+                connection_number,
+                stream,
+                peername,
+                handshake_permit,
+                refused.clone(),
+            ));
+            span::spawn_in_span(&self.name, async move {
+                if let Some(accepted) = handshake.await {
+                    Connection::serve(accepted).await;
                 }
                 drop(socket);
             });
@@ -80,60 +90,65 @@ impl Acceptor {
 }
 
 /// Counts a listener's open sockets.
-struct Sockets {
+struct SocketCounter {
     open: AtomicUsize,
     gauge: metrics::Gauge,
 }
 
-/// Counts as one until it is dropped.
-struct OpenSocket(Arc<Sockets>);
+/// Counts one socket as open until it is dropped.
+struct OpenSocketGuard(Arc<SocketCounter>);
 
-impl OpenSocket {
-    fn new(sockets: &Arc<Sockets>) -> Self {
+impl OpenSocketGuard {
+    fn new(sockets: &Arc<SocketCounter>) -> Self {
         sockets.open.fetch_add(1, Ordering::Relaxed);
         sockets.gauge.increment(1.0);
-        OpenSocket(sockets.clone())
+        OpenSocketGuard(sockets.clone())
     }
 }
 
-impl Drop for OpenSocket {
+impl Drop for OpenSocketGuard {
     fn drop(&mut self) {
         self.0.open.fetch_sub(1, Ordering::Relaxed);
         self.0.gauge.decrement(1.0);
     }
 }
 
-/// `None` if the handshake has failed, or the client wanted to publish over HTTP and has done so.
-async fn shake_hands(
+/// Runs the handshakes and returns the MQTT connection. Returns `None` if they failed, or after serving an HTTP client.
+async fn run_handshake(
     settings: Arc<ListenerSettings>,
-    number: u64,
+    connection_number: u64,
     stream: TcpStream,
     peername: SocketAddr,
-    guest: Guest,
+    handshake_permit: HandshakePermit,
     refused: metrics::Counter,
 ) -> Option<Box<NewConnection>> {
-    let http_handler = settings.shared.dialect.as_ref().and_then(|dialect| dialect.http_handler());
+    let http_handler = settings.context.dialect.as_ref().and_then(|dialect| dialect.http_handler());
     match settings.handshake.run(stream, peername, http_handler.is_some()).await {
-        Ok(Arrived::Http(established)) => {
-            http_handler?.serve(NewConnection { shared: settings.shared.clone(), number, established, guest }).await;
+        Ok(HandshakeOutcome::Http(established)) => {
+            span::record_peername(established.peername);
+            let listener = settings.context.clone();
+            http_handler?.serve(NewConnection { listener, connection_number, established, handshake_permit }).await;
             None
         }
-        Ok(Arrived::Mqtt(established)) => {
-            Some(Box::new(NewConnection { shared: settings.shared.clone(), number, established, guest }))
+        Ok(HandshakeOutcome::Mqtt(established)) => {
+            span::record_peername(established.peername);
+            let listener = settings.context.clone();
+            Some(Box::new(NewConnection { listener, connection_number, established, handshake_permit }))
         }
         Err(error) => {
-            tracing::debug!(%error, %peername, "a socket did not come as far as MQTT");
+            tracing::debug!(%error, %peername, "handshake failed");
             refused.increment(1);
             if let HandshakeError::Certificate(rejected, from) = error {
-                // Boxed, as it is rare, and thousands of clients may connect at once.
-                Box::pin(settings.shared.refusals.report_certificate(&settings.shared.cluster, from, &rejected)).await;
+                // Boxed, because this is rare and thousands of handshakes may run concurrently.
+                Box::pin(settings.context.refusals.report_certificate(&settings.context.cluster, from, &rejected))
+                    .await;
             }
             None
         }
     }
 }
 
-async fn closed(stop: &mut watch::Receiver<bool>) {
-    // An error means that the node has gone.
+async fn wait_for_stop(stop: &mut watch::Receiver<bool>) {
+    // An error means that the node was dropped, which also stops the listener.
     let _ = stop.wait_for(|stop| *stop).await;
 }

@@ -1,4 +1,4 @@
-//! Through its mailbox a connection gets what other tasks have for it: messages for its client, and the request to end.
+//! The mailbox through which other tasks send messages and control requests to a connection.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -9,69 +9,70 @@ use std::task::{Context, Poll};
 use bytestring::ByteString;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
-use rollcall_access::Shown;
+use rollcall_access::PeerCertificate;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::DisconnectReason;
 use rollcall_proto::schema::roster::Release;
-use rollcall_telemetry::traffic::OwnTraffic;
+use rollcall_telemetry::traffic::ConnectionTraffic;
 use tokio::sync::oneshot;
 
-/// Why a connection is told to end.
+/// A request to a connection to close.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct End {
+pub struct CloseRequest {
     pub reason: DisconnectReason,
-    /// For 5.0 clients: where to go instead.
+    /// The address to which an MQTT 5 client is redirected.
     pub server_reference: Option<ByteString>,
-    /// The roster has taken the session away already: there is nothing left to release.
+    /// Whether the roster has already taken the session away, so that the connection must not release it.
     pub released: bool,
 }
 
-impl End {
-    /// Whether everything that the client has sent until now is still handled, as it has to go through no fault of its
-    /// own.
+impl CloseRequest {
+    /// Returns whether the client's pending input is handled before the close. That is the case for a takeover or
+    /// redirect, as long as the connection still owns its session.
     pub fn is_graceful(&self) -> bool {
         !self.released && matches!(self.reason, DisconnectReason::TakenOver | DisconnectReason::GoAway)
     }
 }
 
-/// The connection is to end, or has ended.
+/// The state of a connection that has been asked to close, or has closed.
 #[derive(Debug)]
-struct EndState {
-    end: End,
+struct CloseState {
+    request: CloseRequest,
     successors: Successors,
 }
 
-/// The connections that are to have the session next.
+/// The connections that are taking over the session.
 #[derive(Debug)]
 enum Successors {
-    /// They wait until this connection has ended.
+    /// They are waiting for this connection to close.
     Waiting(Vec<oneshot::Sender<Release>>),
-    /// They are told this, as the connection has ended. `None` if it has released the session itself, or never had one.
-    Informed(Option<Release>),
+    /// This connection has closed, and successors get this release to commit. It is `None` if the connection released
+    /// the session itself, or never had one.
+    Notified(Option<Release>),
 }
 
-impl From<End> for Box<EndState> {
-    fn from(end: End) -> Self {
-        Box::new(EndState { end, successors: Successors::Waiting(Vec::new()) })
+impl From<CloseRequest> for Box<CloseState> {
+    fn from(request: CloseRequest) -> Self {
+        Box::new(CloseState { request, successors: Successors::Waiting(Vec::new()) })
     }
 }
 
+/// The capacity of a [`Mailbox`].
 #[derive(Debug, Clone, Copy)]
 pub struct MailboxLimits {
-    /// Messages.
-    pub messages: usize,
-    /// Bytes of the messages.
-    pub bytes: usize,
+    pub max_messages: usize,
+    pub max_bytes: usize,
 }
 
 impl MailboxLimits {
-    /// Returns how many messages were dropped.
-    fn put(&self, waiting: &mut VecDeque<Delivery>, bytes: &mut usize, delivery: Delivery) -> usize {
+    /// Appends a delivery to the queue within these limits. Returns the number of messages dropped.
+    fn enqueue(&self, waiting: &mut VecDeque<Delivery>, bytes: &mut usize, delivery: Delivery) -> usize {
         let weight = delivery.message.weight();
-        // An empty mailbox takes any one message: the largest packet weighs a little more than the lowest limit allows.
+        // An empty mailbox accepts any message, because the largest packet weighs slightly more than the lowest allowed
+        // limit.
         let is_full = |waiting: &VecDeque<_>, bytes: usize| {
-            (waiting.len() >= self.messages || bytes + weight > self.bytes) && !waiting.is_empty()
+            (waiting.len() >= self.max_messages || bytes + weight > self.max_bytes) && !waiting.is_empty()
         };
         if delivery.qos == QoS::AtMostOnce && is_full(waiting, *bytes) {
             return 1;
@@ -88,86 +89,98 @@ impl MailboxLimits {
     }
 }
 
+/// The part of a [`Mailbox`] that is behind its lock.
 #[derive(Debug)]
-struct Inside {
-    /// `None` once the connection has ended.
+struct MailboxState {
+    /// The queued messages, or `None` once the mailbox is closed.
     waiting: Option<VecDeque<Delivery>>,
     bytes: usize,
-    ending: Option<Box<EndState>>,
+    close_state: Option<Box<CloseState>>,
 }
 
-/// Bounded: a client that does not read never holds up a publisher.
+/// The queue of messages and control requests for one connection. It drops messages when it is full, so a slow client
+/// never blocks a publisher.
 #[derive(Debug)]
 pub struct Mailbox {
     limits: MailboxLimits,
-    inside: Mutex<Inside>,
-    /// The owner has been woken and has taken nothing yet.
+    state: Mutex<MailboxState>,
+    /// Set when the connection has been woken and has not checked the mailbox since.
     woken: AtomicBool,
-    /// The registry has changed: the client may have other rights now.
-    reauthorize: AtomicBool,
-    /// The client does not keep up.
+    /// Set when a registry change may have changed the client's permissions.
+    needs_reauthorization: AtomicBool,
+    /// Set while the client is not keeping up with its messages.
     busy: AtomicBool,
-    /// Somebody has begun to record the client's packets.
-    recorded: AtomicBool,
-    /// What the connection has counted so far.
-    pub traffic: OwnTraffic,
-    owner: AtomicWaker,
-    /// The certificate that the client has shown.
-    certificate: Option<Arc<Shown>>,
+    /// Set when a packet recording of the client has started.
+    recording_started: AtomicBool,
+    /// The connection's traffic totals.
+    pub traffic: ConnectionTraffic,
+    waker: AtomicWaker,
+    /// The certificate that the client presented.
+    certificate: Option<Arc<PeerCertificate>>,
 }
 
 impl Mailbox {
     pub fn new(limits: MailboxLimits) -> Self {
-        let inside = Mutex::new(Inside { waiting: Some(VecDeque::new()), bytes: 0, ending: None });
+        let state = Mutex::new(MailboxState { waiting: Some(VecDeque::new()), bytes: 0, close_state: None });
         let woken = AtomicBool::new(false);
-        let reauthorize = AtomicBool::new(false);
+        let needs_reauthorization = AtomicBool::new(false);
         let busy = AtomicBool::new(false);
-        let recorded = AtomicBool::new(false);
-        let traffic = OwnTraffic::default();
-        let owner = AtomicWaker::new();
-        Mailbox { limits, inside, woken, reauthorize, busy, recorded, traffic, owner, certificate: None }
+        let recording_started = AtomicBool::new(false);
+        let traffic = ConnectionTraffic::default();
+        let waker = AtomicWaker::new();
+        Mailbox {
+            limits,
+            state,
+            woken,
+            needs_reauthorization,
+            busy,
+            recording_started,
+            traffic,
+            waker,
+            certificate: None,
+        }
     }
 
-    pub fn with_certificate(self, certificate: Option<Arc<Shown>>) -> Self {
+    pub fn with_certificate(self, certificate: Option<Arc<PeerCertificate>>) -> Self {
         Mailbox { certificate, ..self }
     }
 
-    /// Serial number of the client's certificate.
-    pub fn certificate(&self) -> Option<&str> {
-        self.certificate.as_ref().map(|shown| &*shown.sn)
+    /// Returns the serial number of the client's certificate.
+    pub fn certificate_serial(&self) -> Option<&str> {
+        self.certificate.as_ref().map(|certificate| &*certificate.sn)
     }
 
-    /// The certificate that the client has shown.
-    pub fn shown(&self) -> Option<&Shown> {
+    /// Returns the certificate that the client presented.
+    pub fn certificate(&self) -> Option<&PeerCertificate> {
         self.certificate.as_deref()
     }
 
-    /// Returns how many messages were dropped. A full mailbox drops a new message of QoS 0, and the oldest one for any
-    /// other.
+    /// Queues a message and returns the number of messages dropped. A full mailbox drops a new QoS 0 message, and
+    /// evicts its oldest messages for QoS 1 and 2.
     ///
     /// # Errors
-    /// The delivery itself once the connection has ended.
+    /// Returns the delivery if the mailbox is closed.
     pub fn deliver(&self, delivery: Delivery) -> Result<usize, Delivery> {
         let dropped = {
-            let mut inside = self.inside.lock();
-            let Inside { waiting, bytes, .. } = &mut *inside;
+            let mut state = self.state.lock();
+            let MailboxState { waiting, bytes, .. } = &mut *state;
             let Some(waiting) = waiting else { return Err(delivery) };
-            self.limits.put(waiting, bytes, delivery)
+            self.limits.enqueue(waiting, bytes, delivery)
         };
         self.wake();
         Ok(dropped)
     }
 
-    /// As [`Self::deliver`], one after another, but nothing is given back once the connection has ended.
+    /// Queues several messages like [`Self::deliver`], with one lock and one wakeup. A closed mailbox discards them.
     pub fn deliver_all(&self, mut deliveries: impl Iterator<Item = Delivery>) -> usize {
         let Some(first) = deliveries.next() else { return 0 };
         let dropped = {
-            let mut inside = self.inside.lock();
-            let Inside { waiting, bytes, .. } = &mut *inside;
+            let mut state = self.state.lock();
+            let MailboxState { waiting, bytes, .. } = &mut *state;
             let Some(waiting) = waiting else { return 0 };
-            let mut dropped = self.limits.put(waiting, bytes, first);
+            let mut dropped = self.limits.enqueue(waiting, bytes, first);
             for delivery in deliveries {
-                dropped += self.limits.put(waiting, bytes, delivery);
+                dropped += self.limits.enqueue(waiting, bytes, delivery);
             }
             dropped
         };
@@ -175,100 +188,101 @@ impl Mailbox {
         dropped
     }
 
-    /// Drops the waiting messages for which `keep` is false. It is called without the lock.
+    /// Drops the queued messages for which `keep` returns `false`. The lock is not held while `keep` runs.
     pub fn retain(&self, keep: impl Fn(&Delivery) -> bool) {
         let mut taken = VecDeque::new();
         self.take(&mut taken);
         taken.retain(keep);
-        let mut inside = self.inside.lock();
-        let Inside { waiting: Some(waiting), bytes, .. } = &mut *inside else { return };
+        let mut state = self.state.lock();
+        let MailboxState { waiting: Some(waiting), bytes, .. } = &mut *state else { return };
         for delivery in taken.into_iter().rev() {
             *bytes += delivery.message.weight();
             waiting.push_front(delivery);
         }
     }
 
-    /// The connection has ended: returns the messages that wait, and takes no more.
+    /// Closes the mailbox and returns the messages that were still queued.
     pub fn close(&self) -> VecDeque<Delivery> {
-        self.inside.lock().waiting.take().unwrap_or_default()
+        self.state.lock().waiting.take().unwrap_or_default()
     }
 
-    /// Another connection is to have the session. This one ends first, and then sends how. It sends nothing if it has
-    /// released the session by then.
+    /// Asks the connection to close for a takeover. Once it has closed, the receiver gets the release to commit with
+    /// the new claim. It gets nothing if the connection has released the session itself.
     pub fn take_over(&self) -> oneshot::Receiver<Release> {
         let (successor, release) = oneshot::channel();
         {
-            let mut inside = self.inside.lock();
-            let end = End { reason: DisconnectReason::TakenOver, server_reference: None, released: false };
-            match &mut inside.ending.get_or_insert_with(|| end.into()).successors {
+            let mut state = self.state.lock();
+            let request = CloseRequest { reason: DisconnectReason::TakenOver, server_reference: None, released: false };
+            match &mut state.close_state.get_or_insert_with(|| request.into()).successors {
                 Successors::Waiting(successors) => successors.push(successor),
-                // The successor may have gone.
-                Successors::Informed(Some(release)) => drop(successor.send(release.clone())),
-                Successors::Informed(None) => {}
+                // The send cannot fail, because the receiver is still held here.
+                Successors::Notified(Some(release)) => drop(successor.send(release.clone())),
+                Successors::Notified(None) => {}
             }
         }
         self.wake();
         release
     }
 
-    /// The connection has ended: sends the connections that are to have its session next how. Returns whether there is
-    /// any.
-    pub fn has_ended(&self, release: Option<Release>) -> bool {
-        let informed = Successors::Informed(release.clone());
-        let end = End { reason: DisconnectReason::TcpClosed, server_reference: None, released: false };
-        let before =
-            std::mem::replace(&mut self.inside.lock().ending.get_or_insert_with(|| end.into()).successors, informed);
+    /// Notifies the connections that are taking over the session that this one has closed. Returns whether any of them
+    /// received `release`.
+    pub fn notify_successors(&self, release: Option<Release>) -> bool {
+        let notified = Successors::Notified(release.clone());
+        let request = CloseRequest { reason: DisconnectReason::TcpClosed, server_reference: None, released: false };
+        let before = std::mem::replace(
+            &mut self.state.lock().close_state.get_or_insert_with(|| request.into()).successors,
+            notified,
+        );
         let (Successors::Waiting(successors), Some(release)) = (before, release) else { return false };
-        // Sent to all of them, as any may fail.
+        // Send to all of them, because any of their claims may fail.
         successors.into_iter().filter_map(|successor| successor.send(release.clone()).ok()).count() > 0
     }
 
-    /// Whether the roster has taken the session away from the connection. After a node was out of touch, this is known
-    /// before it may match publishes again.
+    /// Returns whether the roster has taken the session away from the connection. After a partition, this is set before
+    /// the node may route publishes again.
     pub fn is_released(&self) -> bool {
-        self.inside.lock().ending.as_ref().is_some_and(|ending| ending.end.released)
+        self.state.lock().close_state.as_ref().is_some_and(|close_state| close_state.request.released)
     }
 
     /// Waits until the roster has taken the session away from the connection.
-    pub async fn released(&self) {
-        while !self.ending().is_some_and(|end| end.released) {
+    pub async fn wait_until_released(&self) {
+        while !self.close_request().is_some_and(|request| request.released) {
             self.changed().await;
         }
     }
 
-    /// Asks the connection to end. The first reason counts, but that the session has been taken away is never
-    /// forgotten.
-    pub fn end(&self, end: End) {
+    /// Asks the connection to close. The first request determines the reason, but a later one can still set `released`.
+    pub fn request_close(&self, request: CloseRequest) {
         {
-            let mut inside = self.inside.lock();
-            match &mut inside.ending {
-                Some(earlier) => earlier.end.released |= end.released,
-                None => inside.ending = Some(end.into()),
+            let mut state = self.state.lock();
+            match &mut state.close_state {
+                Some(earlier) => earlier.request.released |= request.released,
+                None => state.close_state = Some(request.into()),
             }
         }
         self.wake();
     }
 
-    /// Has the connection find out anew what its client may do.
-    pub fn reauthorize(&self) {
-        self.reauthorize.store(true, Ordering::Release);
+    /// Asks the connection to check its client's permissions again.
+    pub fn request_reauthorization(&self) {
+        self.needs_reauthorization.store(true, Ordering::Release);
         self.wake();
     }
 
-    /// Whether [`Self::reauthorize`] was called since the last time.
-    pub fn take_reauthorize(&self) -> bool {
-        self.reauthorize.swap(false, Ordering::AcqRel)
+    /// Returns whether [`Self::request_reauthorization`] was called, and clears the flag.
+    pub fn take_reauthorization_request(&self) -> bool {
+        self.needs_reauthorization.swap(false, Ordering::AcqRel)
     }
 
-    /// Has the connection look for recordings of its client.
-    pub fn record(&self) {
-        self.recorded.store(true, Ordering::Release);
+    /// Notifies the connection that a packet recording of its client has started.
+    pub fn notify_recording_started(&self) {
+        self.recording_started.store(true, Ordering::Release);
         self.wake();
     }
 
-    /// Whether [`Self::record`] was called since the last time.
-    pub fn take_recorded(&self) -> bool {
-        self.recorded.load(Ordering::Relaxed) && self.recorded.swap(false, Ordering::AcqRel)
+    /// Returns whether [`Self::notify_recording_started`] was called, and clears the flag.
+    pub fn take_recording_started(&self) -> bool {
+        self.recording_started.load(Ordering::Relaxed) && self.recording_started.swap(false, Ordering::AcqRel)
     }
 
     pub fn set_busy(&self, busy: bool) {
@@ -277,26 +291,26 @@ impl Mailbox {
         }
     }
 
-    /// Whether a shared subscription should prefer its other members.
+    /// Returns whether the client is not keeping up, so that shared subscriptions should prefer other members.
     pub fn is_busy(&self) -> bool {
         self.busy.load(Ordering::Relaxed)
     }
 
     fn wake(&self) {
         if !self.woken.swap(true, Ordering::AcqRel) {
-            self.owner.wake();
+            self.waker.wake();
         }
     }
 
-    /// Waits until there may be something to take. Only for the connection that owns the mailbox.
+    /// Waits until the mailbox may have a message or request. Only the owning connection may call this.
     pub async fn changed(&self) {
-        poll_fn(|task| self.poll_changed(task)).await;
+        poll_fn(|cx| self.poll_changed(cx)).await;
     }
 
-    /// As [`Self::changed`].
-    pub fn poll_changed(&self, task: &Context<'_>) -> Poll<()> {
+    /// The polling form of [`Self::changed`].
+    pub fn poll_changed(&self, cx: &Context<'_>) -> Poll<()> {
         if !self.woken.load(Ordering::Acquire) {
-            self.owner.register(task.waker());
+            self.waker.register(cx.waker());
             if !self.woken.load(Ordering::Acquire) {
                 return Poll::Pending;
             }
@@ -304,22 +318,22 @@ impl Mailbox {
         Poll::Ready(())
     }
 
-    /// Why the connection is to end, if it is. The messages stay.
-    pub fn ending(&self) -> Option<End> {
+    /// Returns the close request, if any, and clears the wakeup flag. Messages stay queued.
+    pub fn close_request(&self) -> Option<CloseRequest> {
         self.woken.store(false, Ordering::Release);
-        self.inside.lock().ending.as_ref().map(|ending| ending.end.clone())
+        self.state.lock().close_state.as_ref().map(|close_state| close_state.request.clone())
     }
 
-    /// Exchanges the waiting messages for an empty queue, so that both keep their memory. Returns why the connection is
-    /// to end, if it is.
-    pub fn take(&self, messages: &mut VecDeque<Delivery>) -> Option<End> {
+    /// Takes all queued messages by swapping them with the empty `messages`, so that both queues keep their
+    /// allocations. Also returns the close request, if any.
+    pub fn take(&self, messages: &mut VecDeque<Delivery>) -> Option<CloseRequest> {
         self.woken.store(false, Ordering::Release);
-        let mut inside = self.inside.lock();
-        if let Some(waiting) = &mut inside.waiting {
+        let mut state = self.state.lock();
+        if let Some(waiting) = &mut state.waiting {
             std::mem::swap(waiting, messages);
         }
-        inside.bytes = 0;
-        inside.ending.as_ref().map(|ending| ending.end.clone())
+        state.bytes = 0;
+        state.close_state.as_ref().map(|close_state| close_state.request.clone())
     }
 }
 
@@ -342,8 +356,8 @@ mod tests {
     }
 
     #[test]
-    fn a_full_mailbox_drops_new_qos_0_and_the_oldest_for_qos_1() {
-        let mailbox = Mailbox::new(MailboxLimits { messages: 2, bytes: usize::MAX });
+    fn full_mailbox_drops_new_qos_0_or_evicts_oldest_for_qos_1() {
+        let mailbox = Mailbox::new(MailboxLimits { max_messages: 2, max_bytes: usize::MAX });
         assert_eq!(mailbox.deliver(delivery("a", QoS::AtMostOnce)), Ok(0));
         assert_eq!(mailbox.deliver(delivery("b", QoS::AtLeastOnce)), Ok(0));
         assert_eq!(mailbox.deliver(delivery("c", QoS::AtMostOnce)), Ok(1));
@@ -354,8 +368,8 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_mailbox_gives_back_what_waits_and_what_comes() {
-        let mailbox = Mailbox::new(MailboxLimits { messages: 2, bytes: usize::MAX });
+    fn closed_mailbox_returns_queued_and_new_deliveries() {
+        let mailbox = Mailbox::new(MailboxLimits { max_messages: 2, max_bytes: usize::MAX });
         assert_eq!(mailbox.deliver(delivery("a", QoS::AtLeastOnce)), Ok(0));
         assert_eq!(mailbox.close(), [delivery("a", QoS::AtLeastOnce)]);
         assert_eq!(mailbox.deliver(delivery("b", QoS::AtLeastOnce)), Err(delivery("b", QoS::AtLeastOnce)));
@@ -363,8 +377,8 @@ mod tests {
     }
 
     #[test]
-    fn many_at_once_are_as_many_one_after_another() {
-        let limits = MailboxLimits { messages: 3, bytes: usize::MAX };
+    fn deliver_all_matches_individual_deliveries() {
+        let limits = MailboxLimits { max_messages: 3, max_bytes: usize::MAX };
         let all = [("a", 1), ("b", 0), ("c", 1), ("d", 0), ("e", 1)]
             .map(|(payload, qos)| delivery(payload, if qos == 0 { QoS::AtMostOnce } else { QoS::AtLeastOnce }));
         for cut in 0..=all.len() {
@@ -382,28 +396,30 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_over_is_told_how_the_connection_ended_whenever_it_asks() {
-        let mailbox = Mailbox::new(MailboxLimits { messages: 1, bytes: 1 });
+    fn successor_receives_release_before_and_after_close() {
+        let mailbox = Mailbox::new(MailboxLimits { max_messages: 1, max_bytes: 1 });
         let mut early = mailbox.take_over();
         let gone = mailbox.take_over();
         drop(gone);
-        assert!(mailbox.ending().is_some_and(|end| end.reason == DisconnectReason::TakenOver && end.is_graceful()));
+        assert!(
+            mailbox.close_request().is_some_and(|end| end.reason == DisconnectReason::TakenOver && end.is_graceful())
+        );
         assert!(early.try_recv().is_err());
-        let ending = Release { epoch: 7, ..Release::default() };
-        assert!(mailbox.has_ended(Some(ending.clone())), "one of them waits");
-        assert_eq!((early.try_recv(), mailbox.take_over().try_recv()), (Ok(ending.clone()), Ok(ending.clone())));
-        assert!(!mailbox.has_ended(None), "the session was given back");
+        let release = Release { epoch: 7, ..Release::default() };
+        assert!(mailbox.notify_successors(Some(release.clone())), "one successor is still waiting");
+        assert_eq!((early.try_recv(), mailbox.take_over().try_recv()), (Ok(release.clone()), Ok(release.clone())));
+        assert!(!mailbox.notify_successors(None), "the session was already released");
         assert!(mailbox.take_over().try_recv().is_err());
-        let alone = Mailbox::new(MailboxLimits { messages: 1, bytes: 1 });
-        assert!(!alone.has_ended(Some(ending)), "nobody is to have it");
+        let alone = Mailbox::new(MailboxLimits { max_messages: 1, max_bytes: 1 });
+        assert!(!alone.notify_successors(Some(release)), "there is no successor");
     }
 
     #[test]
-    fn that_the_session_is_gone_is_remembered_whatever_the_reason_of_the_end() {
-        let mailbox = Mailbox::new(MailboxLimits { messages: 1, bytes: 1 });
-        let end = |reason, released| End { reason, server_reference: None, released };
-        mailbox.end(end(DisconnectReason::GoAway, false));
-        mailbox.end(end(DisconnectReason::TakenOver, true));
+    fn released_flag_is_merged_into_first_close_request() {
+        let mailbox = Mailbox::new(MailboxLimits { max_messages: 1, max_bytes: 1 });
+        let end = |reason, released| CloseRequest { reason, server_reference: None, released };
+        mailbox.request_close(end(DisconnectReason::GoAway, false));
+        mailbox.request_close(end(DisconnectReason::TakenOver, true));
         assert_eq!(mailbox.take(&mut VecDeque::new()), Some(end(DisconnectReason::GoAway, true)));
     }
 }

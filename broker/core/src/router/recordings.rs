@@ -1,5 +1,6 @@
-//! Who records which client's packets on this node. Connections ask for it once, at their CONNECT, and are told when a
-//! recording of their client begins later.
+//! The packet recordings that are running on this node.
+//!
+//! A connection looks up its recordings at CONNECT, and is notified through its mailbox if one starts later.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -8,96 +9,100 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::mpsc;
 
-/// Recordings that may run on a node at once.
-pub const MOST_RECORDINGS: usize = 16;
-/// Packets that wait for whoever reads a recording. Further ones are dropped, and counted.
-pub const MOST_WAITING: usize = 1_000;
+/// The maximum number of concurrent recordings on a node.
+pub const MAX_RECORDINGS: usize = 16;
+/// The maximum number of packets buffered for a recording's reader. Further packets are dropped and counted.
+pub const MAX_BUFFERED_PACKETS: usize = 1_000;
 
+/// The set of running packet recordings.
 #[derive(Debug, Default)]
-pub struct Recordings {
-    running: Mutex<Vec<Arc<Recording>>>,
+pub struct PacketRecordings {
+    running: Mutex<Vec<Arc<PacketRecording>>>,
+    /// The length of `running`, so that connections can skip the lock when there are no recordings.
     count: AtomicUsize,
 }
 
-/// One client's packets, for one reader.
+/// The sending side of a recording of one client's packets.
 #[derive(Debug)]
-pub struct Recording {
+pub struct PacketRecording {
     client_id: String,
     lines: mpsc::Sender<String>,
-    /// Packets that nobody has been told of yet.
+    /// The number of dropped packets that have not been reported to the reader yet.
     dropped: AtomicU64,
 }
 
-/// The reader's end: when it is dropped, the recording ends.
+/// The receiving side of a recording. Dropping it ends the recording.
 #[derive(Debug)]
-pub struct Reader {
+pub struct RecordingReader {
     lines: mpsc::Receiver<String>,
-    recording: Arc<Recording>,
+    recording: Arc<PacketRecording>,
 }
 
-impl Recordings {
-    /// `None` while there are [`MOST_RECORDINGS`].
-    pub fn begin(&self, client_id: &str) -> Option<Reader> {
+impl PacketRecordings {
+    /// Starts recording a client. Returns `None` if [`MAX_RECORDINGS`] are already running.
+    pub fn start(&self, client_id: &str) -> Option<RecordingReader> {
         let mut running = self.running.lock();
-        running.retain(|recording| !recording.is_over());
-        if running.len() >= MOST_RECORDINGS {
+        running.retain(|recording| !recording.is_closed());
+        if running.len() >= MAX_RECORDINGS {
             return None;
         }
-        let (sender, lines) = mpsc::channel(MOST_WAITING);
-        let recording = Arc::new(Recording { client_id: client_id.into(), lines: sender, dropped: AtomicU64::new(0) });
+        let (sender, lines) = mpsc::channel(MAX_BUFFERED_PACKETS);
+        let recording =
+            Arc::new(PacketRecording { client_id: client_id.into(), lines: sender, dropped: AtomicU64::new(0) });
         running.push(recording.clone());
         self.count.store(running.len(), Ordering::Release);
-        Some(Reader { lines, recording })
+        Some(RecordingReader { lines, recording })
     }
 
-    /// Those of this client.
-    pub fn of(&self, client_id: &str) -> Arc<[Arc<Recording>]> {
+    /// Returns the running recordings of a client.
+    pub fn for_client(&self, client_id: &str) -> Arc<[Arc<PacketRecording>]> {
         if self.count.load(Ordering::Acquire) == 0 {
             return Arc::default();
         }
         let mut running = self.running.lock();
-        running.retain(|recording| !recording.is_over());
+        running.retain(|recording| !recording.is_closed());
         self.count.store(running.len(), Ordering::Release);
         running.iter().filter(|recording| recording.client_id == client_id).cloned().collect()
     }
 }
 
-impl Recording {
-    /// Whether nobody reads it any more.
-    pub fn is_over(&self) -> bool {
+impl PacketRecording {
+    /// Returns whether the reader has ended the recording.
+    pub fn is_closed(&self) -> bool {
         self.lines.is_closed()
     }
 
-    /// Adds a packet as a line of JSON, and before it how many were dropped since the last one.
+    /// Adds a packet as a line of JSON. If packets were dropped since the last one, a line with their number precedes
+    /// it.
     pub fn add(&self, line: &str) {
         let dropped = self.dropped.swap(0, Ordering::Relaxed);
-        let is_told = dropped == 0 || self.lines.try_send(told(dropped)).is_ok();
-        if !is_told || self.lines.try_send(line.to_owned()).is_err() {
-            let untold = if is_told { 0 } else { dropped };
-            self.dropped.fetch_add(untold + 1, Ordering::Relaxed);
+        let is_reported = dropped == 0 || self.lines.try_send(dropped_notice(dropped)).is_ok();
+        if !is_reported || self.lines.try_send(line.to_owned()).is_err() {
+            let unreported = if is_reported { 0 } else { dropped };
+            self.dropped.fetch_add(unreported + 1, Ordering::Relaxed);
         }
     }
 }
 
-fn told(dropped: u64) -> String {
+fn dropped_notice(dropped: u64) -> String {
     json!({ "dropped": dropped }).to_string()
 }
 
-impl Reader {
-    /// The next line.
+impl RecordingReader {
+    /// Waits for the next line of JSON.
     pub async fn next(&mut self) -> Option<String> {
         self.lines.recv().await
     }
 
-    /// Ends the recording. What has come before can still be read.
+    /// Ends the recording. Buffered lines can still be read.
     pub fn close(&mut self) {
         self.lines.close();
     }
 
-    /// What is left at the end, without waiting.
-    pub fn last(&mut self) -> Option<String> {
+    /// Returns the next buffered line without waiting, and finally the number of unreported drops, if any.
+    pub fn try_next(&mut self) -> Option<String> {
         let dropped = || Some(self.recording.dropped.swap(0, Ordering::Relaxed)).filter(|dropped| *dropped > 0);
-        self.lines.try_recv().ok().or_else(|| dropped().map(told))
+        self.lines.try_recv().ok().or_else(|| dropped().map(dropped_notice))
     }
 }
 
@@ -106,27 +111,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_reader_is_told_how_many_packets_it_has_missed() {
-        let recordings = Recordings::default();
-        let mut reader = recordings.begin("pump-7").expect("there is room");
-        assert!(recordings.of("pump-8").is_empty());
-        let all = recordings.of("pump-7");
+    fn slow_reader_gets_count_of_dropped_packets() {
+        let recordings = PacketRecordings::default();
+        let mut reader = recordings.start("pump-7").expect("recording limit should not be reached");
+        assert!(recordings.for_client("pump-8").is_empty());
+        let all = recordings.for_client("pump-7");
         let [recording] = &*all else { panic!("{all:?}") };
-        (0..MOST_WAITING + 5).for_each(|number| recording.add(&number.to_string()));
-        assert_eq!((reader.last().as_deref(), reader.last().as_deref()), (Some("0"), Some("1")));
+        (0..MAX_BUFFERED_PACKETS + 5).for_each(|number| recording.add(&number.to_string()));
+        assert_eq!((reader.try_next().as_deref(), reader.try_next().as_deref()), (Some("0"), Some("1")));
         recording.add("later");
-        let rest: Vec<String> = std::iter::from_fn(|| reader.last()).collect();
+        let rest: Vec<String> = std::iter::from_fn(|| reader.try_next()).collect();
         assert_eq!(rest[rest.len() - 3..], ["999", r#"{"dropped":5}"#, "later"]);
         drop(reader);
-        assert!(recording.is_over() && recordings.of("pump-7").is_empty());
+        assert!(recording.is_closed() && recordings.for_client("pump-7").is_empty());
     }
 
     #[test]
-    fn only_so_many_run_at_once() {
-        let recordings = Recordings::default();
-        let mut readers: Vec<_> = (0..MOST_RECORDINGS).map(|_| recordings.begin("a")).collect();
-        assert!(readers.iter().all(Option::is_some) && recordings.begin("b").is_none());
+    fn concurrent_recordings_are_limited() {
+        let recordings = PacketRecordings::default();
+        let mut readers: Vec<_> = (0..MAX_RECORDINGS).map(|_| recordings.start("a")).collect();
+        assert!(readers.iter().all(Option::is_some) && recordings.start("b").is_none());
         readers.pop();
-        assert!(recordings.begin("b").is_some());
+        assert!(recordings.start("b").is_some());
     }
 }

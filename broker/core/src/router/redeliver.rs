@@ -1,4 +1,4 @@
-//! Messages that one member of a shared subscription does not get go to another.
+//! Redelivery of shared subscription messages to another member, when the chosen one has disconnected or is overloaded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,59 +8,60 @@ use rollcall_proto::packet::QoS;
 use rollcall_util::clock::boottime;
 use tokio::time::timeout;
 
-use super::destinations::Destinations;
-use super::{Hold, Routed, Router};
+use super::destinations::PublishDestinations;
+use super::{Backpressure, RoutedPublish, Router};
 
-/// How long a message may wait until this node can give it to another member.
-const PASS_ON: Duration = Duration::from_secs(30);
+/// How long the redelivery of a closed connection's messages may take.
+const REDELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Router {
-    /// The connection that these messages were for has ended. Those of a shared subscription go to another member;
-    /// others, and those of QoS 0, are lost.
-    pub fn pass_on(&self, undelivered: Vec<Delivery>) {
-        let left: Vec<_> = undelivered
+    /// Redelivers a closed connection's QoS 1 and 2 messages of shared subscriptions to other members, in the
+    /// background. All other messages are dropped.
+    pub fn redeliver(&self, undelivered: Vec<Delivery>) {
+        let shared_messages: Vec<_> = undelivered
             .into_iter()
             .filter(|delivery| delivery.qos > QoS::AtMostOnce)
             .filter_map(|delivery| Some((delivery.message, delivery.share?)))
             .collect();
-        let Some(router) = self.me.upgrade().filter(|_| !left.is_empty()) else { return };
+        let Some(router) = self.weak_self.upgrade().filter(|_| !shared_messages.is_empty()) else { return };
         tokio::spawn(async move {
-            let count = left.len();
-            if timeout(PASS_ON, router.give_to_others(left)).await.is_err() {
-                tracing::debug!(count, "messages of members that had left found no other in time");
+            let count = shared_messages.len();
+            if timeout(REDELIVERY_TIMEOUT, router.redeliver_in_order(shared_messages)).await.is_err() {
+                tracing::debug!(count, "timed out redelivering shared subscription messages");
             }
         });
     }
 
-    /// A member of a shared subscription has no room for the message: gives it to another one that keeps up.
+    /// Redelivers a shared subscription message to a member that is not busy, because the queue of the chosen one is
+    /// full.
     ///
     /// # Errors
-    /// The message itself if there is no such member.
-    pub fn try_pass_on(&self, delivery: Delivery) -> Result<(), Delivery> {
+    /// Returns the delivery if no such member can take it.
+    pub fn try_redeliver(&self, delivery: Delivery) -> Result<(), Delivery> {
         let Some((cluster, share)) = self.cluster.get().zip(delivery.share.as_ref()) else { return Err(delivery) };
-        let matched = self.matched(cluster, &delivery.message.topic);
-        let group = matched.groups.iter().find(|group| group.is(share));
-        let Some(destination) = group.and_then(|group| group.choose_free(&delivery.message, cluster)) else {
+        let routes = self.topic_routes(cluster, &delivery.message.topic);
+        let group = routes.shared_groups.iter().find(|group| group.has_filter(share));
+        let Some(destination) = group.and_then(|group| group.choose_idle(&delivery.message, cluster)) else {
             return Err(delivery);
         };
-        let mut destinations = Destinations::default();
+        let mut destinations = PublishDestinations::default();
         destinations.add(destination, &delivery.message);
-        if self.send(cluster, &delivery.message, destinations, None).is_err() {
+        if self.dispatch(cluster, &delivery.message, destinations, None).is_err() {
             return Err(delivery);
         }
         self.meters.passed_on.increment(1);
         Ok(())
     }
 
-    /// Keeps the order of the messages.
-    async fn give_to_others(&self, left: Vec<(Arc<Message>, Arc<str>)>) {
-        for (message, share) in left {
+    /// Redelivers messages one at a time, to keep their order.
+    async fn redeliver_in_order(&self, shared_messages: Vec<(Arc<Message>, Arc<str>)>) {
+        for (message, share) in shared_messages {
             loop {
-                match self.give_to_another(&message, &share) {
+                match self.route_to_group_member(&message, &share) {
                     Ok(Some(mut routed)) => {
                         self.meters.passed_on.increment(1);
-                        if let Err(error) = routed.received().await {
-                            tracing::debug!(%error, "a message was not taken for another member");
+                        if let Err(error) = routed.wait_for_confirmation().await {
+                            tracing::debug!(%error, "failed to redeliver shared subscription message");
                         }
                         break;
                     }
@@ -68,26 +69,31 @@ impl Router {
                         self.meters.dropped.no_member.increment(1);
                         break;
                     }
-                    Err(hold) => hold.over().await,
+                    Err(backpressure) => backpressure.wait_until_cleared().await,
                 }
             }
         }
     }
 
-    /// `None` when nobody is left, or the message has expired.
-    fn give_to_another(&self, message: &Arc<Message>, share: &str) -> Result<Option<Routed>, Hold> {
+    /// Routes a message to one member of the shared subscription `share`. Returns `None` if no member is left or the
+    /// message has expired.
+    fn route_to_group_member(
+        &self,
+        message: &Arc<Message>,
+        share: &str,
+    ) -> Result<Option<RoutedPublish>, Backpressure> {
         let Some(cluster) = self.cluster.get() else { return Ok(None) };
         if !cluster.leases().may_route() {
-            return Err(Hold::Lease(cluster.clone()));
+            return Err(Backpressure::Lease(cluster.clone()));
         }
         if message.is_expired(boottime()) {
             return Ok(None);
         }
-        let matched = self.matched(cluster, &message.topic);
-        let Some(group) = matched.groups.iter().find(|group| group.is(share)) else { return Ok(None) };
+        let routes = self.topic_routes(cluster, &message.topic);
+        let Some(group) = routes.shared_groups.iter().find(|group| group.has_filter(share)) else { return Ok(None) };
         let Some(destination) = self.choose_member(cluster, group, message)? else { return Ok(None) };
-        let mut destinations = Destinations::default();
+        let mut destinations = PublishDestinations::default();
         destinations.add(destination, message);
-        Ok(Some(Routed::new(true, self.send(cluster, message, destinations, None)?)))
+        Ok(Some(RoutedPublish::new(true, self.dispatch(cluster, message, destinations, None)?)))
     }
 }

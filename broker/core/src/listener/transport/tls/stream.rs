@@ -1,5 +1,7 @@
-//! The server's end of a TLS connection. It has no buffers while the client is silent: with those of `tokio-rustls`, an
-//! idle connection would take half as much memory again.
+//! A server-side TLS stream that frees its buffers while the connection is idle.
+//!
+//! It uses the unbuffered API of rustls. With the buffers of `tokio-rustls`, an idle connection would take 50 % more
+//! memory.
 
 use std::error::Error;
 use std::io;
@@ -15,139 +17,153 @@ use rustls::unbuffered::{ConnectionState, EncodeError, UnbufferedStatus};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::listener::transport::{Layers, release};
+use crate::listener::transport::{LayeredStream, free_if_empty};
 
-/// Bytes that are read from the socket at once.
-const READ: usize = 4 << 10;
-/// Most bytes that may be read before a message is complete. The longest messages are those of handshakes with many
-/// certificates.
-const LONGEST: usize = 64 << 10;
-/// Bytes that are encrypted at once, and then sent before more are.
-const WRITE: usize = 64 << 10;
-/// Most bytes that a record takes besides its content.
-const OVERHEAD: usize = 64;
-/// Bytes in a record, at most [RFC 8446 §5.1].
-const RECORD: usize = 16 << 10;
+/// The size of one read from the socket.
+const READ_CHUNK_BYTES: usize = 4 << 10;
+/// The maximum input that is buffered for an incomplete message. The largest messages are handshakes with long
+/// certificate chains.
+const MAX_INCOMPLETE_MESSAGE_BYTES: usize = 64 << 10;
+/// The maximum plaintext that is encrypted before the result has to be sent.
+const WRITE_CHUNK_BYTES: usize = 64 << 10;
+/// The maximum size of a record in addition to its plaintext.
+const MAX_RECORD_OVERHEAD_BYTES: usize = 64;
+/// The maximum plaintext in one record [RFC 8446 §5.1].
+const MAX_RECORD_BYTES: usize = 16 << 10;
 
+/// The server side of a TLS connection.
 pub struct TlsStream {
     socket: TcpStream,
     tls: UnbufferedServerConnection,
-    /// Read from the socket and not yet handled: part of a record.
+    /// Ciphertext that has been read but is not a complete record yet.
     incoming: BytesMut,
-    /// Decrypted and not yet asked for.
-    plain: BytesMut,
-    /// Encrypted and not yet sent.
+    /// Decrypted input that has not been returned yet.
+    plaintext: BytesMut,
+    /// Ciphertext that has not been sent yet.
     outgoing: BytesMut,
-    /// The client has announced that it sends no more.
-    ended: bool,
-    closed: bool,
-    /// Why the connection is broken. rustls must not be asked again then: it would handle the same bytes once more.
+    /// Whether the client has sent `close_notify`.
+    peer_closed: bool,
+    close_notify_queued: bool,
+    /// The fatal error, if there was one. rustls must not process input after it, because it would process the same
+    /// bytes again.
     failure: Option<Box<rustls::Error>>,
 }
 
-/// What to do with the connection once all that has come is handled.
-enum Wish<'a> {
+/// What to do after all buffered input has been processed.
+enum TlsOperation<'a> {
     Read,
     Write(&'a [u8]),
     Close,
 }
 
 impl TlsStream {
-    /// Shakes hands.
+    /// Performs the server side of the handshake.
     ///
     /// # Errors
-    /// The client has gone, or was refused and told so.
+    /// Returns an error if the client disconnects or is rejected. A rejected client is sent an alert.
     pub async fn accept(config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<Self> {
         let tls = UnbufferedServerConnection::new(config).map_err(io::Error::other)?;
         let incoming = BytesMut::new();
-        let plain = BytesMut::new();
+        let plaintext = BytesMut::new();
         let outgoing = BytesMut::new();
-        let mut stream =
-            TlsStream { socket, tls, incoming, plain, outgoing, ended: false, closed: false, failure: None };
+        let mut stream = TlsStream {
+            socket,
+            tls,
+            incoming,
+            plaintext,
+            outgoing,
+            peer_closed: false,
+            close_notify_queued: false,
+            failure: None,
+        };
         while stream.tls.is_handshaking() {
-            let shaken = std::future::poll_fn(|task| stream.poll_fill(task)).await;
+            let filled = std::future::poll_fn(|cx| stream.poll_fill(cx)).await;
             stream.flush().await?;
-            shaken?;
+            filled?;
         }
         Ok(stream)
     }
 
-    /// Handles everything that has come, and then fulfils the wish.
-    fn proceed(&mut self, wish: Wish<'_>) -> io::Result<()> {
+    /// Processes all buffered input, and then performs `operation`.
+    fn process_records(&mut self, operation: TlsOperation<'_>) -> io::Result<()> {
         let mut is_done = false;
-        // After an error, the only thing left to do is to send the client an alert.
+        // After an error, continue only to encode the alert for the client.
         while !is_done && (self.failure.is_none() || self.tls.wants_write()) {
             let UnbufferedStatus { discard, state } = self.tls.process_tls_records(&mut self.incoming);
             match state {
                 Ok(ConnectionState::ReadTraffic(mut traffic)) => {
                     while let Some(record) = traffic.next_record() {
-                        self.plain.extend_from_slice(record.map_err(io::Error::other)?.payload);
+                        self.plaintext.extend_from_slice(record.map_err(io::Error::other)?.payload);
                     }
                 }
                 Ok(ConnectionState::EncodeTlsData(mut data)) => {
                     if let Err(EncodeError::InsufficientSize(needed)) = data.encode(&mut []) {
-                        append(&mut self.outgoing, needed.required_size, |room| data.encode(room))?;
+                        append_with(&mut self.outgoing, needed.required_size, |room| data.encode(room))?;
                     }
                 }
-                // `outgoing` is sent before anything else.
+                // Acknowledging the transmission early is safe, because `outgoing` is sent in order.
                 Ok(ConnectionState::TransmitTlsData(data)) => data.done(),
-                Ok(ConnectionState::PeerClosed) => self.ended = true,
+                Ok(ConnectionState::PeerClosed) => self.peer_closed = true,
                 Ok(ConnectionState::WriteTraffic(mut traffic)) => {
                     is_done = true;
-                    match wish {
-                        Wish::Read => {}
-                        Wish::Write(plain) => {
-                            let room = plain.len() + OVERHEAD * (1 + plain.len() / RECORD);
-                            append(&mut self.outgoing, room, |room| traffic.encrypt(plain, room))?;
+                    match operation {
+                        TlsOperation::Read => {}
+                        TlsOperation::Write(plaintext) => {
+                            let room =
+                                plaintext.len() + MAX_RECORD_OVERHEAD_BYTES * (1 + plaintext.len() / MAX_RECORD_BYTES);
+                            append_with(&mut self.outgoing, room, |room| traffic.encrypt(plaintext, room))?;
                         }
-                        Wish::Close => append(&mut self.outgoing, OVERHEAD, |room| traffic.queue_close_notify(room))?,
+                        TlsOperation::Close => append_with(&mut self.outgoing, MAX_RECORD_OVERHEAD_BYTES, |room| {
+                            traffic.queue_close_notify(room)
+                        })?,
                     }
                 }
                 Ok(_) => is_done = true,
                 Err(error) => self.failure = Some(Box::new(error)),
             }
-            // At most what is there: `advance` would panic otherwise, and a client must not be able to cause that.
+            // Clamp, because `advance` panics beyond the end of the buffer, and a client must not be able to trigger
+            // that.
             self.incoming.advance(discard.min(self.incoming.len()));
         }
-        release(&mut self.incoming);
-        self.check()
+        free_if_empty(&mut self.incoming);
+        self.check_failure()
     }
 
-    fn check(&self) -> io::Result<()> {
+    fn check_failure(&self) -> io::Result<()> {
         self.failure.clone().map_or(Ok(()), |error| Err(io::Error::new(io::ErrorKind::InvalidData, *error)))
     }
 
-    /// Reads once from the socket, and handles it.
-    fn poll_fill(&mut self, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.check()?;
-        self.incoming.reserve(READ);
-        let read = pin!(self.socket.read_buf(&mut self.incoming)).poll(task);
+    /// Reads once from the socket and processes the records.
+    fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_failure()?;
+        self.incoming.reserve(READ_CHUNK_BYTES);
+        let read = pin!(self.socket.read_buf(&mut self.incoming)).poll(cx);
         if read.is_pending() {
-            release(&mut self.incoming);
+            free_if_empty(&mut self.incoming);
         }
         if ready!(read)? == 0 {
             return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
         }
-        self.proceed(Wish::Read)?;
-        let is_too_long = self.incoming.len() > LONGEST;
+        self.process_records(TlsOperation::Read)?;
+        let is_too_long = self.incoming.len() > MAX_INCOMPLETE_MESSAGE_BYTES;
         Poll::Ready(if is_too_long { Err(io::ErrorKind::InvalidData.into()) } else { Ok(()) })
     }
 
-    fn poll_send(&mut self, task: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.outgoing.is_empty() {
-            let count = ready!(Pin::new(&mut self.socket).poll_write(task, &self.outgoing))?;
+            let count = ready!(Pin::new(&mut self.socket).poll_write(cx, &self.outgoing))?;
             if count == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.outgoing.advance(count);
         }
-        release(&mut self.outgoing);
+        free_if_empty(&mut self.outgoing);
         Poll::Ready(Ok(()))
     }
 }
 
-/// Has at most `room` bytes written to the end of the buffer.
-fn append<E: Error + Send + Sync + 'static>(
+/// Lets `write` append at most `room` bytes to the buffer.
+fn append_with<E: Error + Send + Sync + 'static>(
     bytes: &mut BytesMut,
     room: usize,
     write: impl FnOnce(&mut [u8]) -> Result<usize, E>,
@@ -159,7 +175,7 @@ fn append<E: Error + Send + Sync + 'static>(
     written.map(drop).map_err(io::Error::other)
 }
 
-impl Layers for TlsStream {}
+impl LayeredStream for TlsStream {}
 
 impl AsFd for TlsStream {
     fn as_fd(&self) -> BorrowedFd<'_> {
@@ -168,41 +184,41 @@ impl AsFd for TlsStream {
 }
 
 impl AsyncRead for TlsStream {
-    fn poll_read(mut self: Pin<&mut Self>, task: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        while self.plain.is_empty() && !self.ended {
-            let filled = ready!(self.poll_fill(task));
-            // What came before a damaged record counts. The error is for the next call.
-            if self.plain.is_empty() {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        while self.plaintext.is_empty() && !self.peer_closed {
+            let filled = ready!(self.poll_fill(cx));
+            // Return the data that preceded a corrupt record first. The next call reports the error.
+            if self.plaintext.is_empty() {
                 filled?;
             }
         }
-        let count = self.plain.len().min(into.remaining());
-        into.put_slice(&self.plain[..count]);
-        self.plain.advance(count);
-        release(&mut self.plain);
+        let count = self.plaintext.len().min(buffer.remaining());
+        buffer.put_slice(&self.plaintext[..count]);
+        self.plaintext.advance(count);
+        free_if_empty(&mut self.plaintext);
         Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for TlsStream {
-    fn poll_write(mut self: Pin<&mut Self>, task: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_send(task))?;
-        let count = bytes.len().min(WRITE);
-        self.proceed(Wish::Write(&bytes[..count]))?;
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_send(cx))?;
+        let count = bytes.len().min(WRITE_CHUNK_BYTES);
+        self.process_records(TlsOperation::Write(&bytes[..count]))?;
         Poll::Ready(Ok(count))
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_send(task)
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_send(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.closed && self.failure.is_none() {
-            self.closed = true;
-            self.proceed(Wish::Close)?;
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.close_notify_queued && self.failure.is_none() {
+            self.close_notify_queued = true;
+            self.process_records(TlsOperation::Close)?;
         }
-        ready!(self.poll_send(task))?;
-        Pin::new(&mut self.socket).poll_shutdown(task)
+        ready!(self.poll_send(cx))?;
+        Pin::new(&mut self.socket).poll_shutdown(cx)
     }
 }
 

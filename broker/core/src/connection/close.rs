@@ -1,0 +1,309 @@
+//! Connection shutdown: handles the remaining input, flushes the last output, and releases the session.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::Either;
+use rollcall_access::Refusal;
+use rollcall_cluster::ClaimOutcome;
+use rollcall_proto::message::Delivery;
+use rollcall_proto::packet::QoS;
+use rollcall_proto::reason::DisconnectReason;
+use rollcall_proto::schema::roster::{ConnectionRefused, Reason, Release};
+use rollcall_proto::session::{CloseStage, SessionClose};
+use rollcall_util::clock::{boottime, wall_ms};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::requests::{ConnectionResponse, PendingRequests};
+use super::retained::OfflineSession;
+use super::{Connection, WakeReason};
+use crate::events::ADDRESS_BLOCKED;
+use crate::listener::transport::Transport;
+
+/// How long the client's input is still handled after a close request. A limit is needed because the client may keep
+/// sending, or its publishes may be blocked.
+const REMAINING_INPUT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long deferred publishes may still wait to be routed after the connection has closed.
+const REMAINING_PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long writing the last packets may take.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the final commit of acknowledgements may take before the session is released without it. The sum of this
+/// and [`REMAINING_PUBLISH_TIMEOUT`] is less than `cluster.claim_timeout`, which is how long a takeover waits.
+const FINAL_ACK_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for the connection that takes over the session to claim it.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a redirected client's DISCONNECT is held back while its session is being released.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum time until a redirected client is disconnected, even if the cluster does not respond.
+pub const GO_AWAY_TIMEOUT: Duration = RELEASE_TIMEOUT.saturating_add(CLOSE_TIMEOUT);
+/// How long unfinished retained scans continue for a persistent session after its connection has closed.
+const OFFLINE_RETAINED_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Connection {
+    /// Returns whether another task has requested a graceful close, before which the client's pending input is handled.
+    pub(super) fn is_close_requested(&self) -> bool {
+        self.close_request.is_some() && self.session.is_online()
+    }
+
+    /// Shuts the connection down. If `close` is `None`, the reason is taken from `close_request`.
+    ///
+    /// The slow path is boxed, because most clients have no publishes left to route.
+    pub(super) fn finish(mut self, close: Option<Box<SessionClose>>) -> impl Future<Output = ()> {
+        match close {
+            Some(close) if self.publish_queue.is_idle() => Either::Left(self.close_and_release(close)),
+            close => Either::Right(Box::pin(async move {
+                let close = match close {
+                    Some(close) => close,
+                    None => self.handle_remaining_input().await,
+                };
+                self.route_remaining_publishes().await;
+                self.close_and_release(close).await;
+            })),
+        }
+    }
+
+    /// Handles all input that the client has sent so far. This matters most for a DISCONNECT: with one, the client left
+    /// normally and was not taken over.
+    async fn handle_remaining_input(&mut self) -> Box<SessionClose> {
+        let mut timer = pin!(sleep_until(Instant::now()));
+        let handling = async {
+            while !self.publish_queue.is_idle() || self.framed.has_unread() {
+                let wake_reason = self.wait_for_wakeup(timer.as_mut()).await;
+                if let Some(close) = self.run_turn(wake_reason) {
+                    return Some(close);
+                }
+            }
+            None
+        };
+        let handled = timeout(REMAINING_INPUT_TIMEOUT, handling).await.ok().flatten();
+        let close = handled.unwrap_or_else(|| {
+            // Publishes can be blocked by a full disk or a network partition. A DISCONNECT behind them still counts.
+            if let Some(disconnect) = self.publish_queue.take_disconnect().or_else(|| self.framed.find_disconnect()) {
+                self.session.handle_packet(disconnect, boottime());
+            } else if let Some(request) = &self.close_request {
+                self.session.disconnect(request.reason, request.server_reference.clone());
+            }
+            loop {
+                // This terminates, because the session has been closed above.
+                if let Some(close) = self.run_turn(WakeReason::UndecodedInput) {
+                    return close;
+                }
+            }
+        });
+        self.framed.flush_traffic_counters(&self.mailbox.traffic);
+        close
+    }
+
+    /// Routes the publishes that were still deferred when the connection closed. A node without a route lease drops
+    /// them, because the client may have published newer messages elsewhere.
+    async fn route_remaining_publishes(&mut self) {
+        let publishing = async {
+            while !self.publish_queue.is_idle()
+                && self.listener.cluster.leases().may_route()
+                && !self.has_lost_session()
+            {
+                let unblocked = self.publish_queue.ready(&self.listener.cluster).await;
+                self.on_unblocked(unblocked);
+                self.flush_batch();
+            }
+        };
+        if timeout(REMAINING_PUBLISH_TIMEOUT, publishing).await.is_err() {
+            tracing::debug!("timed out routing publishes of closed connection");
+        }
+    }
+
+    /// Closes the transport and releases the session. The returned future captures as little as possible, because a
+    /// network failure closes many connections together.
+    fn close_and_release(mut self, close: Box<SessionClose>) -> impl Future<Output = ()> {
+        self.count_close(&close);
+        self.update_queued_gauge(0);
+        tracing::debug!(reason = close.reason.as_str(), detail = close.detail, "connection closed");
+        let client_id = self.session.client_id().clone();
+        // The roster may have released the session since the mailbox was last checked.
+        self.process_mailbox();
+        let released = self.close_request.as_ref().is_some_and(|request| request.released);
+        // Check the roster too: a snapshot that predates the claim may have closed the connection as released while the
+        // claim was being granted. Nothing else would release that session.
+        let is_still_owner = || self.listener.cluster.roster().is_owned_at(&client_id, self.epoch);
+        let owned = close.stage == CloseStage::Online && (!released || is_still_owner());
+        let release = self.release_command(&close);
+        let inbox = self.inbox.as_ref().map(|inbox| (inbox.shard(), inbox.incarnation()));
+        let final_acks = self.inbox.take().map(|inbox| (inbox.shard(), inbox.into_final_acks(&client_id, self.epoch)));
+        let refusal_event = self.refusal_event(&close);
+        let peer = self.peername.ip();
+        let undelivered = self.take_undelivered_shared();
+
+        let Connection { framed, listener, mut requests, mailbox, retained, pending_acks, .. } = self;
+        let (transport, output) = framed.into_parts();
+        pending_acks.detach();
+        async move {
+            let releasing = async {
+                // Commit before the release, because the next connection resends every message that is not committed as
+                // acknowledged.
+                if let Some((shard, acks)) = final_acks
+                    && timeout(FINAL_ACK_COMMIT_TIMEOUT, listener.cluster.acknowledge(shard, acks)).await.is_err()
+                {
+                    tracing::debug!("timed out committing final acknowledgements");
+                }
+                let epoch = if close.stage == CloseStage::Claiming {
+                    wait_for_granted_epoch(&mut requests).await
+                } else {
+                    owned.then_some(release.epoch)
+                };
+                if let Some(epoch) = epoch {
+                    let release = Release { epoch, ..release };
+                    // In a takeover, the new connection commits this release together with its own claim.
+                    let is_taken_over = mailbox.notify_successors(Some(release.clone()))
+                        && timeout(TAKEOVER_TIMEOUT, mailbox.wait_until_released()).await.is_ok();
+                    if !is_taken_over {
+                        listener.cluster.release(clear_takeover_reason(release)).await;
+                    }
+                    return;
+                }
+                if let Some(event) = refusal_event {
+                    Box::pin(listener.refusals.report(&listener.cluster, peer, event)).await;
+                }
+                mailbox.notify_successors(None);
+            };
+            tokio::pin!(releasing);
+            // A client may reconnect as soon as it sees the end of the stream or the redirect. Release its session
+            // first, so that the reconnect does not count as a takeover.
+            let released = if close.reason == DisconnectReason::Normal {
+                releasing.as_mut().await;
+                true
+            } else if close.reason == DisconnectReason::GoAway {
+                // Without a quorum the release cannot finish, but the client must still be redirected.
+                timeout(RELEASE_TIMEOUT, releasing.as_mut()).await.is_ok()
+            } else {
+                false
+            };
+            if released {
+                close_transport(transport, &output).await;
+            } else {
+                tokio::join!(close_transport(transport, &output), releasing);
+            }
+            // Redeliver only after the release, when the session has left its shared subscriptions. The router
+            // redelivers messages that arrive at the closed mailbox.
+            listener.router.redeliver(undelivered.into_iter().chain(mailbox.close()).collect());
+            if let Some((shard, incarnation)) = inbox {
+                let session = OfflineSession { client_id: &client_id, shard, incarnation };
+                if timeout(OFFLINE_RETAINED_TIMEOUT, Box::pin(retained.finish_offline(&listener.cluster, session)))
+                    .await
+                    .is_err()
+                {
+                    tracing::warn!(%client_id, "timed out enqueuing retained messages for offline session");
+                }
+            }
+        }
+    }
+
+    /// Takes the shared subscription messages that another member has to get instead of this client.
+    fn take_undelivered_shared(&mut self) -> Vec<Delivery> {
+        let mut undelivered = self.session.take_shared();
+        if let Some(pending) = self.authorization.pending_deliveries_mut() {
+            let deliveries = pending.drain(..).map(|(_, delivery)| delivery);
+            undelivered
+                .extend(deliveries.filter(|delivery| delivery.share.is_some() && delivery.qos > QoS::AtMostOnce));
+        }
+        undelivered
+    }
+
+    fn count_close(&self, close: &SessionClose) {
+        let meters = &self.listener.meters;
+        match close.stage {
+            CloseStage::Online => meters.disconnected.increment(close.reason),
+            CloseStage::BeforeClaim | CloseStage::Claiming | CloseStage::Refused => {
+                meters.refused.increment(close.reason)
+            }
+        }
+        if close.reason == DisconnectReason::TakenOver {
+            meters.session_takenover.increment(1);
+        }
+    }
+
+    /// Builds the roster command that releases this connection's session.
+    fn release_command(&self, close: &SessionClose) -> Release {
+        let is_removed = self.authorization.refusal() == Some(Refusal::Removed);
+        Release {
+            client_id: self.session.client_id().to_string(),
+            epoch: self.epoch.0,
+            reason: Reason::from(close.reason).into(),
+            detail: self.event_detail(close),
+            session_expiry_secs: if is_removed { Some(0) } else { close.session_expiry },
+            // A will applies from the CONNACK until a normal DISCONNECT [MQTT-3.1.2-7], [MQTT-3.14.4-3].
+            discard_will: close.will.is_none(),
+            last_seen_ms: self.authorization.device().map(|_| self.last_packet_at_ms()),
+        }
+    }
+
+    /// Returns when the client's last packet arrived, in milliseconds since the Unix epoch.
+    fn last_packet_at_ms(&self) -> u64 {
+        let last_packet_at_ms =
+            wall_ms().saturating_sub(boottime().since(self.session.last_packet_at()).as_millis() as u64);
+        // Never earlier than the connect time, which may come from another node's clock: consumers trust the status
+        // with the later timestamp.
+        let roster = self.listener.cluster.roster();
+        roster
+            .session(self.session.client_id())
+            .map_or(last_packet_at_ms, |session| last_packet_at_ms.max(session.connected_at_ms))
+    }
+
+    /// Returns the `detail` field of the disconnect event. It is empty unless the reason alone is ambiguous.
+    fn event_detail(&self, close: &SessionClose) -> String {
+        let is_address_blocked = self.authorization.refusal() == Some(Refusal::AddressBlocked);
+        let detail = match close.reason {
+            DisconnectReason::TcpClosed => close.detail,
+            DisconnectReason::NotAuthorized if is_address_blocked => Some(ADDRESS_BLOCKED),
+            _ => None,
+        };
+        detail.unwrap_or_default().into()
+    }
+
+    /// Builds the event for a connection that this node refused without a claim. Returns `None` if no event is due, for
+    /// example because the client sent nothing.
+    fn refusal_event(&self, close: &SessionClose) -> Option<ConnectionRefused> {
+        let is_reported = match close.stage {
+            CloseStage::BeforeClaim => {
+                self.framed.has_received() && (close.reason != DisconnectReason::TcpClosed || close.detail.is_some())
+            }
+            // Without a local refusal, either the roster refused the client and emits the event itself, or it was
+            // unreachable.
+            CloseStage::Refused => self.authorization.refusal().is_some(),
+            CloseStage::Claiming | CloseStage::Online => false,
+        };
+        is_reported.then(|| ConnectionRefused {
+            client_id: self.session.client_id().to_string(),
+            username: self.session.username().map(ToString::to_string),
+            peername: self.peername.to_string(),
+            sockname: self.sockname(),
+            reason: Reason::from(close.reason).into(),
+            detail: self.event_detail(close),
+        })
+    }
+}
+
+/// Waits for the claim of a connection that has already closed, and returns its epoch if it was granted.
+async fn wait_for_granted_epoch(requests: &mut PendingRequests) -> Option<u64> {
+    while let Some(response) = requests.next().await {
+        if let ConnectionResponse::Claimed(Ok(ClaimOutcome::Granted { epoch, .. })) = response {
+            return Some(epoch.0);
+        }
+    }
+    None
+}
+
+/// Replaces the reason "taken over" with an internal error, for a takeover that failed. The event would otherwise imply
+/// that another connection has the session.
+fn clear_takeover_reason(release: Release) -> Release {
+    let reason = if release.reason() == Reason::Takeovered { Reason::ServerInternalError } else { release.reason() };
+    Release { reason: reason.into(), ..release }
+}
+
+/// Writes the remaining output and closes the transport. Output that is not sent within [`CLOSE_TIMEOUT`] is discarded.
+async fn close_transport(mut transport: Transport, output: &[u8]) {
+    match timeout(CLOSE_TIMEOUT, transport.close(output)).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::trace!(%error, "failed to write final packets"),
+        Err(_) => tracing::trace!("timed out writing final packets"),
+    }
+}

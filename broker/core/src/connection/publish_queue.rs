@@ -1,0 +1,356 @@
+//! The queues of a client's publishes: those that cannot be routed yet, and those that await their acknowledgement.
+
+use std::collections::VecDeque;
+use std::future::{Future, pending};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, MaybeDone, OptionFuture};
+use rollcall_access::quota::RateQuota;
+use rollcall_access::{Refusal, quota};
+use rollcall_cluster::{Cluster, ClusterError, OrderingPermit, RetainFuture};
+use rollcall_config::RateLimitAction;
+use rollcall_proto::codec::encoded_len;
+use rollcall_proto::message::Message;
+use rollcall_proto::packet::{Packet, PacketId, Version};
+use rollcall_proto::reason::ReasonCode;
+use rollcall_proto::session::{PublishToken, Session, SubscribeRequest};
+use rollcall_util::clock::boottime;
+use tokio::sync::oneshot;
+use tokio::time::{Sleep, sleep};
+
+use super::framed::EndOfStream;
+use super::lazy_queue::LazyQueue;
+use crate::router::RoutedPublish;
+
+/// Reading stops when this many items are deferred.
+const MAX_DEFERRED_PACKETS: usize = 256;
+/// Reading stops when the deferred items take this many bytes.
+const MAX_DEFERRED_BYTES: usize = 4 << 20;
+
+/// A PUBLISH received from the client, on its way to the router.
+pub(super) struct InboundPublish {
+    pub token: Option<PublishToken>,
+    pub packet_id: Option<PacketId>,
+    pub message: Arc<Message>,
+    /// Set for a retained message once its shard has committed it.
+    pub ordering_permit: Option<OrderingPermit>,
+}
+
+/// Client input that waits for a commit, a dialect or the authorizer, or behind other input that does.
+///
+/// A retained message, for example, is routed only after its shard has committed it. No later publish, SUBSCRIBE or end
+/// of stream may overtake it.
+pub(super) enum DeferredInput {
+    Publish(InboundPublish, CommitState),
+    Packet(Box<Packet>),
+    EndOfStream(EndOfStream),
+    /// A publish or SUBSCRIBE that awaits the external authorizer's decision.
+    Authorization(Pin<Box<MaybeDone<BoxFuture<'static, AuthorizerResponse>>>>),
+}
+
+impl DeferredInput {
+    /// Returns the bytes that count towards [`MAX_DEFERRED_BYTES`].
+    fn weight(&self) -> usize {
+        match self {
+            DeferredInput::Publish(publish, _) => publish.message.weight(),
+            DeferredInput::Packet(packet) => encoded_len(packet, Version::V5).unwrap_or_default(),
+            DeferredInput::EndOfStream(_) | DeferredInput::Authorization(_) => 0,
+        }
+    }
+}
+
+/// A publish or SUBSCRIBE together with the external authorizer's decision on it.
+pub(super) enum AuthorizerResponse {
+    Publish(InboundPublish, Result<bool, Refusal>),
+    /// The decision for each filter, or `None` if the authorizer failed.
+    Subscribe(SubscribeRequest, Option<Vec<bool>>),
+}
+
+/// What a deferred publish waits for before it can be routed.
+pub(super) enum CommitState {
+    /// The message is not retained, and waits only for the input before it.
+    NotNeeded,
+    /// The retained message is not submitted yet, because this node has no route lease or a replica's disk is almost
+    /// full.
+    ///
+    /// A node that was paused or partitioned must not overwrite what the client has since published elsewhere. Once it
+    /// has a lease again, it knows whether it still owns the session.
+    NotSubmitted,
+    /// The retained message is being committed by its shard.
+    Submitted(RetainFuture),
+    /// The listener's dialect is still handling the message. The channel closes when it is done.
+    Dialect(oneshot::Receiver<()>),
+}
+
+/// What the connection must do after charging a publish to the rate limits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum QuotaAction {
+    Continue,
+    /// Stop reading from the client until the quota has refilled.
+    Pause,
+    /// Disconnect the client.
+    Disconnect,
+}
+
+/// What became unblocked in [`PublishQueue::ready`].
+pub(super) enum Unblocked {
+    /// The publish that met backpressure can be retried.
+    BlockedPublish,
+    /// The rate limit pause is over.
+    PauseElapsed,
+    /// The first deferred item can be handled. A committed retained message comes with its ordering permit.
+    Deferred(Result<Option<OrderingPermit>, ClusterError>),
+}
+
+/// A publish that met backpressure in the router.
+struct BlockedPublish {
+    publish: InboundPublish,
+    /// Completes when the publish should be retried.
+    routable: Pin<Box<dyn Future<Output = ()> + Send>>,
+}
+
+/// Keeps a client's input in order while one of its publishes has to wait, and enforces its rate limits.
+pub(super) struct PublishQueue {
+    deferred: LazyQueue<DeferredInput>,
+    deferred_bytes: usize,
+    blocked: Option<Box<BlockedPublish>>,
+    /// The client's own rate limit, if the listener sets one.
+    quota: Option<Box<RateQuota>>,
+    /// Set while reading is paused because a rate limit was exceeded.
+    rate_limit_pause: Option<Pin<Box<Sleep>>>,
+}
+
+impl PublishQueue {
+    pub(super) fn new(quota: Option<RateQuota>) -> Self {
+        PublishQueue {
+            deferred: LazyQueue::default(),
+            deferred_bytes: 0,
+            blocked: None,
+            quota: quota.map(Box::new),
+            rate_limit_pause: None,
+        }
+    }
+
+    /// Returns whether no input is blocked or deferred.
+    pub(super) fn is_idle(&self) -> bool {
+        self.blocked.is_none() && self.deferred.is_empty()
+    }
+
+    pub(super) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
+    /// Returns whether reading from the client must stop for now.
+    pub(super) fn blocks_reading(&self) -> bool {
+        self.blocked.is_some() || self.rate_limit_pause.is_some() || (self.has_deferred() && self.is_full())
+    }
+
+    /// Returns whether no more input may be deferred: a limit is reached, or the last item is a DISCONNECT, the end of
+    /// the stream or an authorizer request.
+    fn is_full(&self) -> bool {
+        let is_last = |item: &DeferredInput| match item {
+            DeferredInput::Publish(..) => false,
+            DeferredInput::Packet(packet) => matches!(**packet, Packet::Disconnect(_)),
+            DeferredInput::EndOfStream(_) | DeferredInput::Authorization(_) => true,
+        };
+        self.deferred.len() >= MAX_DEFERRED_PACKETS
+            || self.deferred_bytes >= MAX_DEFERRED_BYTES
+            || self.deferred.back().is_some_and(is_last)
+    }
+
+    /// Returns whether [`Self::ready`] has anything to wait for.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.rate_limit_pause.is_some() || !self.is_idle()
+    }
+
+    /// Waits until something becomes unblocked, or forever if nothing is blocked. Cancel safe.
+    pub(super) async fn ready(&mut self, cluster: &Cluster) -> Unblocked {
+        let is_blocked = self.blocked.is_some();
+        let blocked = OptionFuture::from(self.blocked.as_mut().map(|blocked| blocked.routable.as_mut()));
+        let pause = OptionFuture::from(self.rate_limit_pause.as_mut().map(|pause| pause.as_mut()));
+        let deferred = wait_until_ready(self.deferred.front_mut(), cluster);
+        tokio::select! {
+            Some(()) = blocked => Unblocked::BlockedPublish,
+            Some(()) = pause => Unblocked::PauseElapsed,
+            result = deferred, if !is_blocked => Unblocked::Deferred(result),
+            else => pending().await,
+        }
+    }
+
+    /// Charges a message to the client's own rate limit and to the shared ones.
+    pub(super) fn charge_quotas(
+        &mut self,
+        message: &Message,
+        shared: &quota::SharedQuotas,
+        excess: RateLimitAction,
+    ) -> QuotaAction {
+        if self.quota.is_none() && shared.is_unlimited() {
+            return QuotaAction::Continue;
+        }
+        let now = boottime();
+        let client_wait_ms = self.quota.as_mut().map_or(0, |quota| quota.charge_publish(message, now));
+        if client_wait_ms > 0 && excess == RateLimitAction::Disconnect {
+            return QuotaAction::Disconnect;
+        }
+        let wait_ms = client_wait_ms.max(shared.charge_publish(message, now));
+        if wait_ms == 0 {
+            return QuotaAction::Continue;
+        }
+        self.rate_limit_pause = Some(Box::pin(sleep(Duration::from_millis(wait_ms))));
+        QuotaAction::Pause
+    }
+
+    pub(super) fn end_pause(&mut self) {
+        self.rate_limit_pause = None;
+    }
+
+    /// Blocks the queue on a publish until `routable` completes.
+    pub(super) fn block(&mut self, publish: InboundPublish, routable: impl Future<Output = ()> + Send + 'static) {
+        self.blocked = Some(Box::new(BlockedPublish { publish, routable: Box::pin(routable) }));
+    }
+
+    pub(super) fn take_blocked(&mut self) -> Option<InboundPublish> {
+        self.blocked.take().map(|blocked| blocked.publish)
+    }
+
+    /// Returns whether a deferred retained message is not submitted yet. Later ones must not be submitted before it.
+    pub(super) fn has_unsubmitted(&self) -> bool {
+        self.deferred.iter().any(|item| matches!(item, DeferredInput::Publish(_, CommitState::NotSubmitted)))
+    }
+
+    /// Appends an item to the deferred input. Returns whether reading must stop.
+    pub(super) fn defer(&mut self, item: DeferredInput) -> bool {
+        self.deferred_bytes += item.weight();
+        self.deferred.push_back(item);
+        self.is_full()
+    }
+
+    pub(super) fn pop_front(&mut self) -> Option<DeferredInput> {
+        self.deferred.pop_front().inspect(|item| self.deferred_bytes -= item.weight())
+    }
+
+    pub(super) fn push_front(&mut self, item: DeferredInput) {
+        self.deferred_bytes += item.weight();
+        self.deferred.push_front(item);
+    }
+
+    /// Removes the first deferred item if it is a publish that has nothing more to wait for.
+    pub(super) fn take_routable(&mut self) -> Option<InboundPublish> {
+        let is_routable = matches!(self.deferred.front()?, DeferredInput::Publish(_, CommitState::NotNeeded));
+        if self.blocked.is_some() || !is_routable {
+            return None;
+        }
+        match self.pop_front()? {
+            DeferredInput::Publish(publish, _) => Some(publish),
+            DeferredInput::Packet(_) | DeferredInput::EndOfStream(_) | DeferredInput::Authorization(_) => None,
+        }
+    }
+
+    /// Removes the last deferred item if it is a DISCONNECT, regardless of the items before it.
+    pub(super) fn take_disconnect(&mut self) -> Option<Packet> {
+        let is_disconnect =
+            matches!(self.deferred.back()?, DeferredInput::Packet(packet) if matches!(**packet, Packet::Disconnect(_)));
+        if !is_disconnect {
+            return None;
+        }
+        match self.deferred.pop_back().inspect(|item| self.deferred_bytes -= item.weight())? {
+            DeferredInput::Packet(packet) => Some(*packet),
+            DeferredInput::Publish(..) | DeferredInput::EndOfStream(_) | DeferredInput::Authorization(_) => None,
+        }
+    }
+
+    pub(super) fn drop_deferred(&mut self) {
+        self.deferred = LazyQueue::default();
+        self.deferred_bytes = 0;
+    }
+}
+
+/// Waits until the first deferred item can be handled, or forever if there is none. For a retained message that is when
+/// it has been committed, or can be submitted.
+async fn wait_until_ready(
+    first: Option<&mut DeferredInput>,
+    cluster: &Cluster,
+) -> Result<Option<OrderingPermit>, ClusterError> {
+    match first {
+        Some(DeferredInput::Publish(_, CommitState::Submitted(response))) => {
+            response.await.map(|response| response.ordering_permit)
+        }
+        Some(DeferredInput::Publish(publish, CommitState::NotSubmitted)) => {
+            cluster.wait_for_disk_space_to_retain(&publish.message).await;
+            cluster.leases().wait_for_route_lease().await;
+            Ok(None)
+        }
+        Some(
+            DeferredInput::Publish(_, CommitState::NotNeeded)
+            | DeferredInput::Packet(_)
+            | DeferredInput::EndOfStream(_),
+        ) => Ok(None),
+        Some(DeferredInput::Publish(_, CommitState::Dialect(handled))) => {
+            let _ = handled.await;
+            Ok(None)
+        }
+        Some(DeferredInput::Authorization(authorizing)) => {
+            authorizing.await;
+            Ok(None)
+        }
+        None => pending().await,
+    }
+}
+
+/// Routed QoS 1 and 2 publishes that other nodes or shards have not confirmed yet, in arrival order.
+#[derive(Default)]
+pub(super) struct PendingAcks(VecDeque<(PublishToken, RoutedPublish)>);
+
+impl PendingAcks {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn push(&mut self, token: PublishToken, routed: RoutedPublish) {
+        self.0.push_back((token, routed));
+    }
+
+    /// Acknowledges all confirmed publishes at the front of the queue, so that the acknowledgements are written
+    /// together. Returns `Pending` if there are none.
+    pub(super) fn poll_acknowledge(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<()> {
+        let mut progress = Poll::Pending;
+        while let Some((token, routed)) = self.0.front_mut() {
+            let Poll::Ready(result) = routed.poll_confirmed(cx) else { break };
+            let code = match result {
+                Ok(()) => ack_reason_code(routed),
+                Err(error) => {
+                    tracing::debug!(%error, "failed to store publish");
+                    error_reason_code(&error)
+                }
+            };
+            session.acknowledge_publish(*token, code);
+            self.0.pop_front();
+            progress = Poll::Ready(());
+        }
+        progress
+    }
+
+    /// Stops waiting for confirmations, because the publisher has disconnected.
+    ///
+    /// This goes from newest to oldest: a publish that nobody waits for may be dropped, but only together with all that
+    /// follow it.
+    pub(super) fn detach(self) {
+        self.0.into_iter().rev().for_each(|(_, routed)| routed.detach());
+    }
+}
+
+/// Returns the reason code for the PUBACK or PUBREC of a routed publish.
+pub(super) fn ack_reason_code(routed: &RoutedPublish) -> ReasonCode {
+    if routed.matched { ReasonCode::Success } else { ReasonCode::NoMatchingSubscribers }
+}
+
+/// Returns the reason code for the PUBACK or PUBREC of a publish that the cluster could not store.
+pub(super) fn error_reason_code(error: &ClusterError) -> ReasonCode {
+    match error {
+        ClusterError::DiskFull | ClusterError::TooManyRetained => ReasonCode::QuotaExceeded,
+        _ => ReasonCode::UnspecifiedError,
+    }
+}

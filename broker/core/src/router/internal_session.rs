@@ -1,0 +1,85 @@
+//! Sessions that the broker opens for itself, for example for sinks and message readers.
+//!
+//! They receive messages like a client's session, but no client can claim them, they count towards no limit, and they
+//! are not listed as clients.
+
+use std::sync::Arc;
+
+use rollcall_cluster::{ClaimOutcome, Cluster, ClusterError, InboxReader, SubscribeOutcome, SubscriptionLimits};
+use rollcall_proto::ids::Epoch;
+use rollcall_proto::schema::roster::{Claim, Reason, Release, Subscription};
+use rollcall_state::roster::INTERNAL_USERNAME;
+
+use super::Router;
+use super::mailbox::{Mailbox, MailboxLimits};
+
+/// A session owned by the broker instead of a client. It is released when dropped.
+pub struct InternalSession {
+    cluster: Cluster,
+    router: Arc<Router>,
+    connection: u64,
+    pub client_id: String,
+    pub epoch: Epoch,
+    /// Receives live messages, and a close request if the session is lost.
+    pub mailbox: Arc<Mailbox>,
+}
+
+impl Drop for InternalSession {
+    fn drop(&mut self) {
+        self.router.unregister(self.connection);
+        let release = Release {
+            client_id: std::mem::take(&mut self.client_id),
+            epoch: self.epoch.0,
+            reason: Reason::Normal.into(),
+            ..Release::default()
+        };
+        let cluster = self.cluster.clone();
+        tokio::spawn(async move { cluster.release(release).await });
+    }
+}
+
+impl InternalSession {
+    /// Claims the session described by the client id, expiry and peer address in `claim`. Also returns the inbox of a
+    /// persistent session.
+    ///
+    /// # Errors
+    /// Returns an error if the cluster is unavailable or refuses the claim.
+    pub async fn claim(
+        cluster: &Cluster,
+        router: &Arc<Router>,
+        limits: MailboxLimits,
+        claim: Claim,
+    ) -> Result<(Self, Option<Box<InboxReader>>), ClusterError> {
+        let connection = rand::random::<u64>() | (1 << 63);
+        let mailbox = Arc::new(Mailbox::new(limits));
+        router.register(connection, mailbox.clone());
+        let mut session = InternalSession {
+            cluster: cluster.clone(),
+            router: router.clone(),
+            connection,
+            client_id: claim.client_id.clone(),
+            epoch: Epoch(0),
+            mailbox,
+        };
+        // No registered client can have this name, so no client can take the session over.
+        let username = Some(INTERNAL_USERNAME.to_owned());
+        let claim = Claim { connection, protocol_level: 5, username, registered: true, ..claim };
+        let ClaimOutcome::Granted { epoch, inbox, .. } = cluster.claim(claim).await? else {
+            return Err(ClusterError::NodeNotUp);
+        };
+        session.epoch = epoch;
+        Ok((session, inbox))
+    }
+
+    /// Subscribes, and returns once the subscriptions are in effect on every node. The result says for each whether it
+    /// already existed.
+    ///
+    /// # Errors
+    /// Returns an error if the cluster is unavailable.
+    pub async fn subscribe(&self, subscriptions: Vec<Subscription>) -> Result<Vec<bool>, ClusterError> {
+        match self.cluster.subscribe(&self.client_id, self.epoch, subscriptions, SubscriptionLimits::UNLIMITED).await? {
+            SubscribeOutcome::Accepted { existed, .. } => Ok(existed),
+            SubscribeOutcome::LimitExceeded => Err(ClusterError::UnexpectedOutcome),
+        }
+    }
+}
