@@ -10,13 +10,6 @@ pub use rollcall_access::{
 pub use rollcall_config::version;
 pub use rollcall_server::{Builder, ClusterHandle, NodeFailure, NodeHandle, StartError};
 
-/// The former name of [`Principal`], which is kept for programs that embed the broker.
-#[doc(hidden)]
-pub type Who<'a> = Principal<'a>;
-/// The former name of [`AccessRequest`], which is kept for programs that embed the broker.
-#[doc(hidden)]
-pub type Wish<'a> = AccessRequest<'a>;
-
 /// Returns a [`Builder`] with the default configuration, whose nodes serve the live page.
 pub fn builder() -> Builder {
     Builder::new(rollcall_web::FILES)
