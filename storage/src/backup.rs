@@ -1,11 +1,11 @@
-//! The form of a backup file: a sequence of records, written as a stream and read as one.
+//! The framing of a backup file: a stream of checksummed records, whose payloads are opaque here.
 //!
 //! ```text
 //! magic [8] | version u32 | (length u32 | payload | crc u32)…
 //! ```
 //!
-//! Each checksum covers all of the file before it, but for the other checksums. So a byte that is changed, missing, added or elsewhere is noticed at the
-//! record it is in, before anything is made of it.
+//! Each checksum covers everything before it in the file, except the other checksums. So a changed, missing, added or
+//! moved byte is detected at its record, before that record is used.
 
 use std::io::{self, Read};
 
@@ -13,10 +13,10 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 
 const BACKUP_MAGIC: [u8; 8] = *b"rollcBAK";
 const FORMAT_VERSION: u32 = 1;
-/// No record is larger.
+/// The largest payload of a record.
 const MAX_RECORD_BYTES: usize = 64 << 20;
 
-/// Why a backup cannot be read.
+/// An error reading a backup file. The messages follow a mention of the file, which they call "it".
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     #[error("it broke off: {0}")]
@@ -31,7 +31,7 @@ pub enum BackupError {
     Truncated { offset: u64 },
 }
 
-/// Makes a file's bytes, record by record.
+/// Encodes the records of a backup file. The caller writes the resulting bytes in order.
 #[derive(Debug, Default)]
 pub struct BackupWriter {
     crc: crc32fast::Hasher,
@@ -39,9 +39,10 @@ pub struct BackupWriter {
 }
 
 impl BackupWriter {
-    /// What follows in the file. A payload may have up to 64 MiB.
+    /// Returns the bytes of the next record, preceded by the file header on the first call. The payload may have up to
+    /// 64 MiB.
     pub fn encode_record(&mut self, payload: &[u8]) -> Bytes {
-        debug_assert!(payload.len() <= MAX_RECORD_BYTES, "a record that nobody would read");
+        debug_assert!(payload.len() <= MAX_RECORD_BYTES, "backup record is too large");
         let mut bytes = BytesMut::with_capacity(payload.len() + 20);
         if !std::mem::replace(&mut self.header_written, true) {
             bytes.put_slice(&BACKUP_MAGIC);
@@ -50,23 +51,26 @@ impl BackupWriter {
         bytes.put_u32_le(payload.len() as u32);
         bytes.put_slice(payload);
         self.crc.update(&bytes);
-        // Left out of what the next one covers: a CRC over data and its own CRC is the same for all data.
+        // The checksum itself is not hashed: a CRC over data and its own CRC is the same for all data.
         bytes.put_u32_le(self.crc.clone().finalize());
         bytes.freeze()
     }
 }
 
-/// Reads a file's records.
+/// Reads and verifies the records of a backup file.
 #[derive(Debug)]
 pub struct BackupReader<R> {
     input: R,
     crc: crc32fast::Hasher,
+    /// The number of bytes read so far.
     offset: u64,
 }
 
 impl<R: Read> BackupReader<R> {
+    /// Reads and checks the file header.
+    ///
     /// # Errors
-    /// [`BackupError`] if it does not begin as a backup that this version can read.
+    /// If the input is not a backup in a format that this version supports.
     pub fn new(input: R) -> Result<Self, BackupError> {
         let mut reader = BackupReader { input, crc: crc32fast::Hasher::new(), offset: 0 };
         let mut magic = [0; 8];
@@ -82,10 +86,11 @@ impl<R: Read> BackupReader<R> {
         }
     }
 
-    /// The next record's payload.
+    /// Returns the payload of the next record, after verifying its checksum.
     ///
     /// # Errors
-    /// [`BackupError`]; also at the end of the file, since only a payload can say that it is the last.
+    /// If the record is damaged or cannot be read. The end of the file is an error too, because only a payload can mark
+    /// itself as the last.
     pub fn read_record(&mut self) -> Result<Bytes, BackupError> {
         let begin = self.offset;
         let damaged = || BackupError::Damaged { offset: begin };
@@ -95,16 +100,17 @@ impl<R: Read> BackupReader<R> {
         }
         let mut payload = vec![0; length];
         self.read_exact(&mut payload)?;
+        // Reading the stored checksum would hash it, so save the hasher and restore it afterwards.
         let covered = self.crc.clone();
         let stored_crc = self.read_u32()?;
         self.crc = covered.clone();
         if stored_crc == covered.finalize() { Ok(payload.into()) } else { Err(damaged()) }
     }
 
-    /// After the last record.
+    /// Checks that the file ends here. Call it after the last record.
     ///
     /// # Errors
-    /// [`BackupError`] if the file goes on.
+    /// If more bytes follow, or reading fails.
     pub fn expect_eof(&mut self) -> Result<(), BackupError> {
         match self.read_exact(&mut [0]) {
             Err(BackupError::Truncated { .. }) => Ok(()),
@@ -119,6 +125,7 @@ impl<R: Read> BackupReader<R> {
         Ok(u32::from_le_bytes(bytes))
     }
 
+    /// Fills `bytes` from the input, and adds them to the running checksum.
     fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
         self.input.read_exact(bytes).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => BackupError::Truncated { offset: self.offset },
@@ -141,7 +148,7 @@ mod tests {
         RECORDS.iter().flat_map(|record| writer.encode_record(record)).collect()
     }
 
-    /// The records before the first error, and that.
+    /// Returns the records before the first error, and that error.
     fn read(file: &[u8]) -> (Vec<Bytes>, Result<(), BackupError>) {
         let mut records = Vec::new();
         let mut reader = match BackupReader::new(file) {

@@ -1,4 +1,5 @@
-//! The node's data directory: whose data it holds, and the lock that keeps a second process out.
+//! The node's data directory: its layout, the identity of the node that it belongs to, and the lock that keeps a second
+//! process out.
 
 mod discard;
 mod error;
@@ -19,11 +20,11 @@ pub use repair::RepairMarker;
 const LOCK_FILE: &str = "lock";
 const META_FILE: &str = "meta";
 const META_TMP_FILE: &str = "meta.tmp";
-/// What may stand in a directory that is not ours yet: leftovers of a first start that was cut short, and what a file
-/// system puts at its root.
+/// The files that a directory without a meta file may contain: leftovers of an interrupted first start or discard, and
+/// `lost+found`.
 const ALLOWED_IN_EMPTY_DIR: [&str; 4] = [LOCK_FILE, META_TMP_FILE, DISCARD_MARKER_FILE, LOST_AND_FOUND];
 
-/// An open, locked data directory; the lock is held until it is dropped.
+/// An open data directory. It is locked against other processes until this is dropped.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -33,13 +34,13 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// The name of the [`DiskReserve`](crate::DiskReserve) within it.
+    /// The file name of the [`DiskReserve`](crate::DiskReserve) in the directory.
     pub const RESERVE_FILE: &str = "reserve";
 
-    /// Opens the directory, or makes an empty one this node's with `new_node_id` as its id.
+    /// Opens and locks the directory. If it is missing or empty, it is initialized for this node with `new_node_id`.
     ///
     /// # Errors
-    /// [`DataDirError`]; nothing in the directory was changed then.
+    /// If it is in use, damaged, or belongs to something else. Its data is then unchanged.
     pub fn open(path: &Path, identity: &DataDirIdentity, new_node_id: u64) -> Result<DataDir, DataDirError> {
         check_name("cluster", &identity.cluster)?;
         check_name("node", &identity.node)?;
@@ -52,9 +53,10 @@ impl DataDir {
         let (node_id, created) = match std::fs::read(&meta_path) {
             Ok(bytes) => (check_identity(path, &DataDirMeta::parse(&meta_path, &bytes)?, identity)?, false),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                // Between the first look and the lock another process may have filled the directory.
+                // Another process may have filled the directory between the first check and the lock.
                 check_no_foreign_files(path)?;
-                write_meta(path, &DataDirMeta { node_id: new_node_id, identity: identity.clone() }).map_err(io_error)?;
+                write_meta(path, &DataDirMeta { node_id: new_node_id, identity: identity.clone() })
+                    .map_err(io_error)?;
                 (new_node_id, true)
             }
             Err(source) => return Err(DataDirError::Io { path: meta_path, source }),
@@ -62,10 +64,10 @@ impl DataDir {
         Ok(DataDir { path: path.to_path_buf(), node_id, created, _lock: lock })
     }
 
-    /// As [`DataDir::open`], but of a directory that is this node's already.
+    /// Like [`DataDir::open`], but never initializes a directory.
     ///
     /// # Errors
-    /// [`DataDirError`]
+    /// As for [`DataDir::open`], and if the directory has no meta file.
     pub fn open_existing(path: &Path, identity: &DataDirIdentity) -> Result<DataDir, DataDirError> {
         let meta = path.join(META_FILE);
         match meta.try_exists() {
@@ -75,10 +77,11 @@ impl DataDir {
         }
     }
 
-    /// An empty directory, to be filled: until [`Self::change_node_id`] it is no node's, and cannot be opened as one.
+    /// Creates and locks an empty directory, for the caller to fill. It cannot be opened as a node's directory until
+    /// [`Self::change_node_id`] is called.
     ///
     /// # Errors
-    /// [`DataDirError`]; nothing in the directory was changed then.
+    /// If it is in use or not empty. Its data is then unchanged.
     pub fn prepare(path: &Path, identity: &DataDirIdentity) -> Result<DataDir, DataDirError> {
         check_name("cluster", &identity.cluster)?;
         check_name("node", &identity.node)?;
@@ -86,7 +89,7 @@ impl DataDir {
         create_dir(path).map_err(io_error)?;
         check_no_foreign_files(path)?;
         let lock = acquire_lock(path)?;
-        // Under the lock: a node that runs is told of as such, and none can begin here meanwhile.
+        // Check again under the lock, so that a running node is reported as such and none can start here meanwhile.
         check_no_foreign_files(path)?;
         if path.join(META_FILE).try_exists().map_err(io_error)? {
             return Err(DataDirError::Occupied { path: path.to_path_buf() });
@@ -94,68 +97,70 @@ impl DataDir {
         Ok(DataDir { path: path.to_path_buf(), node_id: 0, created: true, _lock: lock })
     }
 
-    /// From now on it is another node's, of the same name.
+    /// Atomically rewrites the meta file with a new node id.
     ///
     /// # Errors
-    /// When the disk fails; the directory is then still the earlier node's, or already the new one's.
+    /// If the disk fails. The directory then has either the old or the new id.
     pub fn change_node_id(&mut self, identity: &DataDirIdentity, node_id: u64) -> io::Result<()> {
         write_meta(&self.path, &DataDirMeta { node_id, identity: identity.clone() })?;
         self.node_id = node_id;
         Ok(())
     }
 
-    /// The node's random id, as long as it keeps its disk.
+    /// Returns the node's random id, which stays the same for as long as the node keeps this directory.
     pub fn node_id(&self) -> u64 {
         self.node_id
     }
 
-    /// Whether the directory was empty and is this node's only since now. Whether the node has ever been a member is
-    /// for the Raft log to say: a first start may have ended right after this.
+    /// Returns whether this open initialized the directory.
+    ///
+    /// Use the Raft log to find out whether the node has ever been a member: a first start may have ended right after
+    /// initializing.
     pub fn created(&self) -> bool {
         self.created
     }
 
-    /// The directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Where the [`RaftLog`](crate::RaftLog) belongs.
+    /// Returns the directory of the [`RaftLog`](crate::RaftLog).
     pub fn raft_log(&self) -> PathBuf {
         self.path.join("raft-log")
     }
 
-    /// Where the [`SnapshotStore`](crate::SnapshotStore) of all groups belong.
+    /// Returns the directory of the [`SnapshotStore`](crate::SnapshotStore)s of all groups.
     pub fn snapshots(&self) -> PathBuf {
         self.path.join("snapshots")
     }
 
-    /// Where the [`EventLog`](crate::EventLog) belongs.
+    /// Returns the directory of the [`EventLog`](crate::EventLog).
     pub fn events(&self) -> PathBuf {
         self.path.join("events")
     }
 
-    /// Where the [`Bodies`](crate::Bodies) belong.
+    /// Returns the directory of the [`SpillStore`](crate::SpillStore).
     pub fn bodies(&self) -> PathBuf {
         self.path.join("bodies")
     }
 
-    /// Where the [`FileStore`](crate::FileStore) belong.
+    /// Returns the directory of the [`FileStore`](crate::FileStore).
     pub fn files(&self) -> PathBuf {
         self.path.join("files")
     }
 
-    /// Says whether the node is being repaired from its peers.
+    /// Returns the marker that records whether the node is being repaired from its peers.
     pub fn repair_marker(&self) -> RepairMarker {
         RepairMarker::new(self)
     }
 
-    /// Where the [`DiskReserve`](crate::DiskReserve) belongs.
+    /// Returns the path of the [`DiskReserve`](crate::DiskReserve) file.
     pub fn reserve(&self) -> PathBuf {
         self.path.join(Self::RESERVE_FILE)
     }
 }
 
+/// Checks that a cluster or node name fits on one line of the meta file.
 fn check_name(kind: &'static str, name: &str) -> Result<(), DataDirError> {
     if name.is_empty() || name.len() > 255 || name.chars().any(char::is_control) {
         return Err(DataDirError::InvalidName { kind, name: name.to_owned() });
@@ -163,6 +168,7 @@ fn check_name(kind: &'static str, name: &str) -> Result<(), DataDirError> {
     Ok(())
 }
 
+/// Fails if the directory has no meta file but contains other data, which must not be overwritten.
 fn check_no_foreign_files(path: &Path) -> Result<(), DataDirError> {
     let io_error = |source| DataDirError::Io { path: path.to_path_buf(), source };
     if path.join(META_FILE).try_exists().map_err(io_error)? {
@@ -171,12 +177,17 @@ fn check_no_foreign_files(path: &Path) -> Result<(), DataDirError> {
     for item in std::fs::read_dir(path).map_err(io_error)? {
         let name = item.map_err(io_error)?.file_name();
         if !ALLOWED_IN_EMPTY_DIR.iter().any(|allowed| name == *allowed) {
-            return Err(DataDirError::ForeignFiles { path: path.to_path_buf(), file: name.to_string_lossy().into_owned() });
+            return Err(DataDirError::ForeignFiles {
+                path: path.to_path_buf(),
+                file: name.to_string_lossy().into_owned(),
+            });
         }
     }
     Ok(())
 }
 
+/// Locks the directory for as long as the returned file is open, and writes this process's id into it for error
+/// messages.
 fn acquire_lock(path: &Path) -> Result<File, DataDirError> {
     let lock_path = path.join(LOCK_FILE);
     let io_error = |source| DataDirError::Io { path: lock_path.clone(), source };
@@ -198,6 +209,7 @@ fn acquire_lock(path: &Path) -> Result<File, DataDirError> {
     Ok(file)
 }
 
+/// Checks that the meta file names this cluster and node, and returns the stored node id.
 fn check_identity(path: &Path, meta: &DataDirMeta, identity: &DataDirIdentity) -> Result<u64, DataDirError> {
     let path = path.to_path_buf();
     if meta.identity.cluster != identity.cluster {
@@ -213,6 +225,7 @@ fn check_identity(path: &Path, meta: &DataDirMeta, identity: &DataDirIdentity) -
     Ok(meta.node_id)
 }
 
+/// Replaces the meta file atomically and durably.
 fn write_meta(path: &Path, meta: &DataDirMeta) -> io::Result<()> {
     let mut file = DiskFile::create(&path.join(META_TMP_FILE))?;
     file.write_all_at(meta.render().as_bytes(), 0)?;

@@ -1,4 +1,4 @@
-//! The file operations whose failure or order decides what survives a crash.
+//! File operations whose order and error handling decide what survives a crash.
 
 use std::fs::{File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 #[cfg(test)]
 use crate::fault::FaultInjector;
 
-/// A file read and written by offset; in tests its writes and syncs can be made to fail.
+/// A file that is read and written at explicit offsets. Tests can inject faults into its writes and syncs.
 #[derive(Debug)]
 pub(crate) struct DiskFile {
     file: File,
@@ -19,7 +19,7 @@ pub(crate) struct DiskFile {
 }
 
 impl DiskFile {
-    /// Creates the file, or empties one that is there.
+    /// Creates the file, or truncates an existing one.
     pub(crate) fn create(path: &Path) -> io::Result<DiskFile> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
         Ok(DiskFile::from_parts(file, path))
@@ -49,7 +49,7 @@ impl DiskFile {
         &self.path
     }
 
-    /// Renames the file within its directory and makes the new name durable.
+    /// Renames the file within its directory, and syncs the directory.
     pub(crate) fn rename_durably(&mut self, path: &Path) -> io::Result<()> {
         std::fs::rename(&self.path, path)?;
         self.path = path.to_path_buf();
@@ -88,8 +88,10 @@ impl DiskFile {
         self.file.sync_all()
     }
 
-    /// Reserves `len` bytes of zeros, so that later writes change neither the length nor the free blocks and a full
-    /// disk shows here. A file system that cannot reserve gets the length alone.
+    /// Extends the file to `len` bytes and reserves its blocks. Later writes then change no metadata, and a full disk
+    /// is detected here.
+    ///
+    /// If the file system cannot reserve blocks, only the length is set.
     pub(crate) fn preallocate(&self, len: u64) -> io::Result<()> {
         #[cfg(test)]
         self.faults.before_preallocate()?;
@@ -97,19 +99,19 @@ impl DiskFile {
     }
 }
 
-/// Opens a file so that reading it checks the disk, and not the page cache.
+/// Opens a file and drops its cached pages, so that reading it checks the disk and not the page cache.
 pub(crate) fn open_uncached(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     rollcall_platform::drop_cached_pages(&file);
     Ok(file)
 }
 
-/// Makes the names within a directory durable.
+/// Syncs a directory, which makes created, renamed and removed entries durable.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Makes the name of `path` durable.
+/// Syncs the directory that contains `path`.
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(dir) if !dir.as_os_str().is_empty() => sync_dir(dir),
@@ -117,7 +119,7 @@ pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates the directory and its parents, and makes their names durable.
+/// Creates a directory and its missing parents, durably.
 pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
     let missing: Vec<&Path> =
         dir.ancestors().take_while(|part| !part.as_os_str().is_empty() && !part.is_dir()).collect();
@@ -125,13 +127,14 @@ pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
     missing.into_iter().try_for_each(sync_parent)
 }
 
-/// Removes the file and makes its absence durable, so that of two files removed in turn the second never goes first.
+/// Removes a file and syncs its directory, so that a crash cannot reorder consecutive removals.
 pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
     std::fs::remove_file(path)?;
     sync_parent(path)
 }
 
-/// The files of `dir` named `<number><suffix>`, by number. Those ending in `.tmp` are leftovers of a crash and removed.
+/// Lists the files in `dir` that are named `<number><suffix>`, sorted by number. Deletes `.tmp` files, which a crash
+/// has left behind.
 pub(crate) fn numbered_files(dir: &Path, suffix: &str) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut found = Vec::new();
     for item in std::fs::read_dir(dir)? {
@@ -147,12 +150,12 @@ pub(crate) fn numbered_files(dir: &Path, suffix: &str) -> io::Result<Vec<(u64, P
     Ok(found)
 }
 
-/// A number no earlier file was given: it salts checksums, so that it must differ, not be secret.
+/// Returns a random checksum salt for a new file. It must differ from those of earlier files, but need not be secret.
 pub(crate) fn random_salt(number: u64) -> u64 {
     RandomState::new().hash_one(number)
 }
 
-/// Reads little-endian integers off the front of a header.
+/// Reads little-endian integers from the front of a byte slice. Each method returns `None` if too few bytes are left.
 pub(crate) struct FieldReader<'a>(pub(crate) &'a [u8]);
 
 impl FieldReader<'_> {

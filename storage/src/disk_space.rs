@@ -1,30 +1,31 @@
-//! Room on a disk: how much there is, and a part of it that is put by for when the rest is gone.
+//! Free disk space, and a reserve of it that can be released when the disk is full.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::disk::{DiskFile, remove_file};
 
-/// Bytes of a file system.
+/// The size and free space of a file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// For programs without privileges.
+    /// The space that is available to unprivileged processes.
     pub free_bytes: u64,
     pub total_bytes: u64,
 }
 
 impl DiskSpace {
-    /// How much room the file system has that `path` is on.
+    /// Queries the file system that contains `path`.
     ///
     /// # Errors
-    /// If it does not say.
+    /// If `statvfs` fails.
     pub fn query(path: &Path) -> io::Result<DiskSpace> {
         let stat = rustix::fs::statvfs(path)?;
         Ok(DiskSpace { free_bytes: stat.f_bavail * stat.f_frsize, total_bytes: stat.f_blocks * stat.f_frsize })
     }
 }
 
-/// A file that holds nothing but its place. Given up, it lets the logs go on where others have filled the disk.
+/// A placeholder file that only occupies disk space. Releasing it lets the logs continue when other programs have
+/// filled the disk.
 #[derive(Debug)]
 pub struct DiskReserve {
     path: PathBuf,
@@ -32,7 +33,7 @@ pub struct DiskReserve {
 }
 
 impl DiskReserve {
-    /// `size` in bytes; nothing is put by yet.
+    /// Creates a handle to the reserve file. No space is allocated yet.
     pub fn new(path: PathBuf, size_bytes: u64) -> DiskReserve {
         DiskReserve { path, size_bytes }
     }
@@ -41,30 +42,35 @@ impl DiskReserve {
         self.size_bytes
     }
 
+    /// Returns whether the reserve file exists.
     pub fn is_allocated(&self) -> bool {
         self.path.exists()
     }
 
-    /// Puts the space by, unless it is.
+    /// Creates the reserve file and allocates its space, unless it exists or its size is 0.
     ///
     /// # Errors
-    /// If there is not enough; nothing is put by then.
+    /// If there is not enough free space. No file is left behind then.
     pub fn allocate(&self) -> io::Result<()> {
         if self.size_bytes == 0 || self.is_allocated() {
             return Ok(());
         }
-        // Some file systems take all there is before they find that it is not enough.
-        if self.path.parent().is_some_and(|dir| DiskSpace::query(dir).is_ok_and(|space| space.free_bytes < self.size_bytes)) {
+        // Check first, because some file systems take all remaining space before they report that it is not enough.
+        if self
+            .path
+            .parent()
+            .is_some_and(|dir| DiskSpace::query(dir).is_ok_and(|space| space.free_bytes < self.size_bytes))
+        {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let allocated = DiskFile::create(&self.path).and_then(|file| file.preallocate(self.size_bytes));
         allocated.inspect_err(|_| {
-            // What is left of it would only be in the way; whoever cannot remove it hears of the first error.
+            // A partial file would only waste space. If removing it fails too, the first error is the one to report.
             let _ = remove_file(&self.path);
         })
     }
 
-    /// Makes room on the disk.
+    /// Deletes the reserve file, which frees its space.
     ///
     /// # Errors
     /// If the file cannot be removed.

@@ -1,7 +1,10 @@
-//! The numbered events: appended by one, read by many.
+//! The on-disk log of lifecycle events, with one writer and many readers.
 //!
-//! Events are appended without a sync; the owner calls [`EventLog::sync`] before it gives up what they could be made
-//! from again. Numbers have no gaps; the oldest events go with their segment file.
+//! Events have consecutive sequence numbers and are stored in segment files. Old events are deleted a whole segment at
+//! a time.
+//!
+//! Appends are not synced, because the events can be regenerated from the Raft log. The owner must call
+//! [`EventLog::sync`] before it purges those Raft entries.
 
 mod error;
 mod record;
@@ -25,17 +28,17 @@ use crate::failure::{LogFailure, invalid_input};
 #[cfg(test)]
 use crate::fault::FaultInjector;
 use record::{RECORD_HEADER_BYTES, encode_record};
-use segment::{SEGMENT_SUFFIX, EventSegmentFile, SegmentView};
+use segment::{EventSegmentFile, SEGMENT_SUFFIX, SegmentView};
 
-/// One read returns about this much at most, so that a reader far behind takes bounded memory.
+/// The approximate limit of one read, so that a reader that lags far behind uses bounded memory.
 const MAX_READ_BYTES: usize = 4 << 20;
-/// The most bytes one event may have.
+/// The largest size of one event.
 const MAX_EVENT_BYTES: usize = 16 << 20;
 
-/// Sizes of an [`EventLog`].
+/// The configuration of an [`EventLog`].
 #[derive(Clone, Debug)]
 pub struct EventLogOptions {
-    /// A segment file is closed once it has this many bytes: 4 KiB to 1 GiB, 4 MiB by default.
+    /// A new segment is started once the current one has this size. From 4 KiB to 1 GiB, and 4 MiB by default.
     pub segment_size_bytes: u64,
     #[cfg(test)]
     pub(crate) faults: FaultInjector,
@@ -63,41 +66,44 @@ impl EventLogOptions {
     }
 }
 
-/// The log of numbered events. Numbers begin at 1.
+/// An append-only log of opaque events with consecutive sequence numbers, starting at 1.
 #[derive(Debug)]
 pub struct EventLog {
     dir: PathBuf,
     options: EventLogOptions,
     appender: Mutex<AppendState>,
-    /// Never empty; the last one is being written.
+    /// Oldest first, and never empty. Appends go to the last one.
     segments: RwLock<VecDeque<EventSegmentFile>>,
 }
 
-/// Held by whoever changes the log.
+/// The writer's state. Its lock serializes all changes to the log.
 #[derive(Debug)]
 struct AppendState {
     next_seq: u64,
-    /// The highest number known to be durable.
+    /// The highest sequence number that is known to be durable.
     synced_seq: u64,
-    /// Counts resets: a sync that began before one says nothing about the log after it.
+    /// The number of resets so far. A sync that began before a reset says nothing about the events after it.
     resets: u64,
+    /// Reused for encoding records.
     buf: Vec<u8>,
+    /// Set by the first disk error, after which all writes fail.
     failure: Option<LogFailure>,
 }
 
 /// What an append does when the last segment is full.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WhenFull {
-    /// Syncs it, and begins the next one.
+    /// Sync it and start a new one.
     Rotate,
+    /// Leave out the remaining events.
     Stop,
 }
 
 impl EventLog {
-    /// Opens the log in `dir`, creating both if need be. A torn tail is cut, and what remains is durable.
+    /// Opens the log in `dir`, creating it if necessary. A torn write at the end is truncated, and the rest is synced.
     ///
     /// # Errors
-    /// [`EventLogError`] if the disk fails, or what is on it is damaged, incomplete or of a newer format.
+    /// If the disk fails, or the files are damaged, incomplete or of a newer format.
     pub fn open(dir: &Path, options: EventLogOptions) -> Result<EventLog, EventLogError> {
         if !(4 << 10..=1 << 30).contains(&options.segment_size_bytes) {
             return Err(EventLogError::SegmentSize { found: options.segment_size_bytes });
@@ -129,28 +135,37 @@ impl EventLog {
         })
     }
 
-    /// Appends events, to be read at once and durable after the next [`sync`](Self::sync). Numbers up to the last are
-    /// ignored, so that events may be made anew.
+    /// Appends events with their sequence numbers. They are readable at once, and durable after the next
+    /// [`sync`](Self::sync).
+    ///
+    /// Events that the log already has are skipped, so the caller may regenerate them after a restart.
     ///
     /// # Errors
-    /// `InvalidInput`, with nothing appended, if a number is missing before or among them or an event is larger than
-    /// 16 MiB; otherwise the disk failed, and the log takes no more.
+    /// `InvalidInput` if there is a gap before or between the events, or one is larger than 16 MiB. Nothing is appended
+    /// then. Any other error is a disk failure, after which all writes fail.
     pub fn append(&self, events: &[(u64, Bytes)]) -> io::Result<()> {
         self.append_locked(&mut *self.lock()?, events, WhenFull::Rotate)
     }
 
-    /// As [`append`](Self::append), but never waits for a sync. It appends fewer events, or none, if the segment is full or
-    /// the log is busy: see [`last_seq`](Self::last_seq).
+    /// Like [`append`](Self::append), but never waits for a sync.
+    ///
+    /// If the segment is full or the log is locked, it appends only some of the events or none. Check
+    /// [`last_seq`](Self::last_seq) afterwards.
     ///
     /// # Errors
-    /// As [`append`](Self::append).
+    /// As for [`append`](Self::append).
     pub fn append_without_sync(&self, events: &[(u64, Bytes)]) -> io::Result<()> {
         let Some(mut appender) = self.appender.try_lock() else { return Ok(()) };
         appender.check_not_failed()?;
         self.append_locked(&mut appender, events, WhenFull::Stop)
     }
 
-    fn append_locked(&self, appender: &mut AppendState, events: &[(u64, Bytes)], when_full: WhenFull) -> io::Result<()> {
+    fn append_locked(
+        &self,
+        appender: &mut AppendState,
+        events: &[(u64, Bytes)],
+        when_full: WhenFull,
+    ) -> io::Result<()> {
         let known = events.iter().take_while(|event| event.0 < appender.next_seq).count();
         let events = &events[known..];
         for (expected, (seq, payload)) in (appender.next_seq..).zip(events) {
@@ -158,13 +173,17 @@ impl EventLog {
                 return Err(invalid_input(format!("event {seq} was appended where {expected} is due")));
             }
             if payload.len() > MAX_EVENT_BYTES {
-                return Err(invalid_input(format!("event {seq} has {} bytes, more than {MAX_EVENT_BYTES}", payload.len())));
+                return Err(invalid_input(format!(
+                    "event {seq} has {} bytes, more than {MAX_EVENT_BYTES}",
+                    payload.len()
+                )));
             }
         }
         let result = self.write(appender, events, when_full);
         appender.record_failure("writing", result)
     }
 
+    /// Writes validated events, with one write call per segment.
     fn write(&self, appender: &mut AppendState, mut events: &[(u64, Bytes)], when_full: WhenFull) -> io::Result<()> {
         while !events.is_empty() {
             let view = self.active_view()?;
@@ -194,6 +213,7 @@ impl EventLog {
         Ok(())
     }
 
+    /// Syncs the active segment and starts the next one. Only the last segment can therefore have a torn tail.
     fn rotate(&self, appender: &mut AppendState, active: &SegmentView) -> io::Result<()> {
         active.file.sync_data()?;
         appender.synced_seq = appender.next_seq - 1;
@@ -202,10 +222,10 @@ impl EventLog {
         Ok(())
     }
 
-    /// Makes everything appended before the call durable.
+    /// Makes all events durable that were appended before the call.
     ///
     /// # Errors
-    /// If the disk fails; the log then takes no more.
+    /// If the disk fails. All later writes then fail too.
     pub fn sync(&self) -> io::Result<()> {
         let appender = self.lock()?;
         let last = appender.next_seq - 1;
@@ -214,6 +234,7 @@ impl EventLog {
             return Ok(());
         }
         let view = self.active_view()?;
+        // Release the lock, so that appends can continue during the sync.
         drop(appender);
         let result = view.file.sync_data();
         let mut appender = self.appender.lock();
@@ -223,11 +244,13 @@ impl EventLog {
         appender.record_failure("syncing", result)
     }
 
-    /// The events after number `after`, in order: at most `limit`, and not many more than 4 MiB, but none only if there
-    /// is none. If the next one is no longer kept, they begin at [`first_seq`](Self::first_seq).
+    /// Returns the events after sequence number `after`, in order: at most `limit`, and not much more than 4 MiB.
+    ///
+    /// The result is empty only if there are no such events. If the next one has been deleted, it starts at
+    /// [`first_seq`](Self::first_seq).
     ///
     /// # Errors
-    /// If the disk fails or an event on it is damaged.
+    /// If the disk fails or an event is damaged.
     pub fn read(&self, after: u64, limit: usize) -> io::Result<Vec<(u64, Bytes)>> {
         let mut events: Vec<(u64, Bytes)> = Vec::new();
         let mut bytes = 0;
@@ -243,20 +266,20 @@ impl EventLog {
         Ok(events)
     }
 
-    /// The lowest number kept; one more than [`last_seq`](Self::last_seq) if there is none.
+    /// Returns the lowest stored sequence number, or one more than [`last_seq`](Self::last_seq) if the log is empty.
     pub fn first_seq(&self) -> u64 {
         self.segments.read().front().map_or(1, EventSegmentFile::first_seq)
     }
 
-    /// The highest number; 0 in a new log.
+    /// Returns the highest sequence number so far, or 0 in a new log.
     pub fn last_seq(&self) -> u64 {
         self.segments.read().back().map_or(0, |segment| segment.next_seq() - 1)
     }
 
-    /// Drops all events; the next one will be `next` (at least 1). A crash leaves the log as before or as after.
+    /// Deletes all events, and continues at sequence number `next`, or at 1 if that is 0. It is atomic across a crash.
     ///
     /// # Errors
-    /// If the disk fails; the log then takes no more.
+    /// If the disk fails. All later writes then fail too.
     pub fn reset(&self, next: u64) -> io::Result<()> {
         let mut appender = self.lock()?;
         let next = next.max(1);
@@ -269,6 +292,7 @@ impl EventLog {
         appender.record_failure("resetting", result)
     }
 
+    /// Creates a segment that starts a new log, which invalidates all older segments at once, and then deletes those.
     fn replace_all(&self, next: u64) -> io::Result<()> {
         let ordinal = self.active_view()?.ordinal + 1;
         let fresh = EventSegmentFile::create(&self.dir, ordinal, next, true, &self.options)?;
@@ -276,16 +300,17 @@ impl EventLog {
         old.iter().try_for_each(|segment| remove_file(segment.path()))
     }
 
-    /// Drops the oldest files as long as at least `records` events stay.
+    /// Deletes the oldest segments, keeping at least the last `records` events.
     ///
     /// # Errors
-    /// If the disk fails; the log then takes no more.
+    /// If the disk fails. All later writes then fail too.
     pub fn retain(&self, records: u64) -> io::Result<()> {
         let mut appender = self.lock()?;
         let result = self.drop_before(appender.next_seq.saturating_sub(records));
         appender.record_failure("removing old events", result)
     }
 
+    /// Deletes the segments whose events all come before `needed`, except the last segment.
     fn drop_before(&self, needed: u64) -> io::Result<()> {
         loop {
             let mut segments = self.segments.write();
@@ -299,6 +324,7 @@ impl EventLog {
         }
     }
 
+    /// Locks the log for writing, or returns the error that it has failed with.
     fn lock(&self) -> io::Result<parking_lot::MutexGuard<'_, AppendState>> {
         let appender = self.appender.lock();
         appender.check_not_failed().map(|()| appender)
@@ -309,7 +335,8 @@ impl EventLog {
         self.segments.read().back().map(|segment| segment.view(segment.next_seq())).ok_or_else(no_segment)
     }
 
-    /// What is needed to read from number `next` on.
+    /// Returns a view for reading from sequence number `next`, or from the oldest event if that is later. `None` if
+    /// there are no such events.
     fn view_of(&self, next: u64) -> Option<SegmentView> {
         let segments = self.segments.read();
         let index = segments.partition_point(|segment| segment.next_seq() <= next);
@@ -317,7 +344,8 @@ impl EventLog {
     }
 }
 
-/// Removes what a reset that was cut short has left: the files before the last fresh one, in whatever state they are.
+/// Finishes an interrupted reset: deletes all files before the last one that starts a log, whatever their state.
+/// Returns the others.
 fn remove_obsolete_segments(mut files: Vec<(u64, PathBuf)>) -> Result<Vec<(u64, PathBuf)>, EventLogError> {
     let mut valid = files.len();
     while valid > 0 {
@@ -338,6 +366,7 @@ impl AppendState {
         self.failure.as_ref().map_or(Ok(()), |failure| Err(failure.to_error()))
     }
 
+    /// Passes a result through. An error is logged, and makes the log fail permanently.
     fn record_failure(&mut self, operation: &str, result: io::Result<()>) -> io::Result<()> {
         result.map_err(|error| {
             tracing::error!(%error, "the event log failed while {operation}");

@@ -1,8 +1,9 @@
-//! A log that has failed stays failed: what the disk holds is unknown until a restart reads it back.
+//! The permanent failure state of a log. After a disk error, the contents of the files are unknown until a restart
+//! reads them back.
 
 use std::io;
 
-/// Why a log failed; every operation after that fails with the same words.
+/// The error that made a log fail. Every later operation returns the same error.
 #[derive(Clone, Debug)]
 pub(crate) struct LogFailure {
     kind: io::ErrorKind,
@@ -10,6 +11,7 @@ pub(crate) struct LogFailure {
 }
 
 impl LogFailure {
+    /// Describes an `error` that the component `log` met during `operation`, such as "syncing".
     pub(crate) fn new(log: &str, operation: &str, error: &io::Error) -> LogFailure {
         let message = format!(
             "the {log} failed while {operation} ({error}) and takes no more writes; check the disk, then restart the node"
@@ -17,7 +19,7 @@ impl LogFailure {
         LogFailure { kind: error.kind(), message }
     }
 
-    /// Why, as told to those who watch the log.
+    /// Returns the text that is passed to failure callbacks.
     pub(crate) fn message(&self) -> &str {
         &self.message
     }
@@ -27,6 +29,7 @@ impl LogFailure {
     }
 }
 
+/// Returns an `InvalidInput` error, for a caller's mistake that does not make the log fail.
 pub(crate) fn invalid_input(message: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, message)
 }

@@ -1,4 +1,4 @@
-//! The disk's test twin: a disk that fails, tears or is full at a chosen moment.
+//! Fault injection for tests: failed syncs, torn writes and a full disk.
 
 use std::fs::File;
 use std::io;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// What goes wrong next; shared by all files of one log. By default nothing does.
+/// Injects faults into the files of one log, which share it. By default it injects none.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FaultInjector(Arc<Mutex<FaultPlan>>);
 
@@ -23,22 +23,22 @@ const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
 impl FaultInjector {
-    /// The sync after `count` more fails once; those after it would succeed, as they do in the kernel.
+    /// Lets `count` syncs succeed, and makes the next one fail. Later ones succeed again, as they do in the kernel.
     pub(crate) fn fail_sync_after(&self, count: u32) {
         self.0.lock().sync_fails_after = Some(count);
     }
 
-    /// The next write reaches the disk up to `bytes`, then fails.
+    /// Makes the next write fail after its first `bytes` bytes have reached the file.
     pub(crate) fn tear_next_write_at(&self, bytes: usize) {
         self.0.lock().write_tears_at = Some(bytes);
     }
 
-    /// From now on no space can be reserved.
+    /// Makes all further preallocations fail with `ENOSPC`.
     pub(crate) fn fill_disk(&self) {
         self.0.lock().full = true;
     }
 
-    /// From now on no write finds space.
+    /// Makes all further writes fail with `ENOSPC`.
     pub(crate) fn refuse_writes(&self) {
         self.0.lock().refuses_writes = true;
     }

@@ -1,4 +1,5 @@
-//! Files by what is in them: named by their SHA-256, whole and durable before they have that name, never changed.
+//! A content-addressed file store. A file is named by its SHA-256, gets that name only once it is complete and durable,
+//! and never changes.
 
 use std::fmt::Write as _;
 use std::io;
@@ -9,34 +10,37 @@ use sha2::{Digest as _, Sha256};
 
 use crate::disk::{DiskFile, create_dir, remove_file};
 
+/// The extension of files that are still being written.
 const TEMP_EXTENSION: &str = "tmp";
 
-/// A folder of them.
+/// A directory of immutable files, each named by its SHA-256.
 #[derive(Debug)]
 pub struct FileStore {
     dir: PathBuf,
-    /// Numbers those that are being written.
+    /// Gives each unfinished file a unique name.
     next_temp_number: AtomicU64,
 }
 
+/// An error finishing a [`PendingFile`].
 #[derive(Debug, thiserror::Error)]
 pub enum FileStoreError {
     #[error("the disk failed: {0}")]
     Io(#[from] io::Error),
+    /// The content does not have the expected hash. The fields describe the actual content.
     #[error("what came has another SHA-256 ({found}) or length ({length}) than was said")]
     HashMismatch { found: String, length: u64 },
 }
 
-/// Whether a text can be the name of one: 64 digits of `0-9 a-f`.
+/// Returns whether `text` is a valid file name in the store: 64 lowercase hexadecimal digits.
 pub fn is_sha256(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
 }
 
 impl FileStore {
-    /// Removes what an earlier run left unfinished.
+    /// Opens the store in `dir`, creating it if necessary, and deletes the unfinished files of an earlier run.
     ///
     /// # Errors
-    /// When the disk fails.
+    /// If the disk fails.
     pub fn open(dir: PathBuf) -> io::Result<Self> {
         create_dir(&dir)?;
         for item in std::fs::read_dir(&dir)? {
@@ -48,27 +52,33 @@ impl FileStore {
         Ok(FileStore { dir, next_temp_number: AtomicU64::new(0) })
     }
 
-    /// Where it is, if it is here.
+    /// Returns the path of the file with this hash, if it is stored.
     pub fn path(&self, sha256: &str) -> Option<PathBuf> {
         let path = self.dir.join(sha256);
         (is_sha256(sha256) && path.is_file()).then_some(path)
     }
 
+    /// Returns the hashes of all stored files.
+    ///
     /// # Errors
-    /// When the disk fails.
+    /// If the disk fails.
     pub fn list(&self) -> io::Result<Vec<String>> {
         let list = std::fs::read_dir(&self.dir)?.filter_map(|item| item.ok()?.file_name().into_string().ok());
         Ok(list.filter(|name| is_sha256(name)).collect())
     }
 
+    /// Removes the file with this hash, if it is stored.
+    ///
     /// # Errors
-    /// When the disk fails; it is no error if there is no such file.
+    /// If the disk fails.
     pub fn remove(&self, sha256: &str) -> io::Result<()> {
         self.path(sha256).map_or(Ok(()), |path| remove_file(&path))
     }
 
+    /// Starts writing a new file.
+    ///
     /// # Errors
-    /// When the disk fails.
+    /// If the disk fails.
     pub fn begin(&self) -> io::Result<PendingFile> {
         let path = self.dir.join(format!("{}.{TEMP_EXTENSION}", self.next_temp_number.fetch_add(1, Ordering::Relaxed)));
         let file = DiskFile::create(&path)?;
@@ -76,9 +86,9 @@ impl FileStore {
     }
 }
 
-/// One that is being written; dropped, it is gone.
+/// A file that is being written to a [`FileStore`]. It is deleted if it is dropped before [`Self::finish`].
 pub struct PendingFile {
-    /// `None` once it has its name.
+    /// `None` once the file has its final name.
     file: Option<DiskFile>,
     dir: PathBuf,
     hash: Sha256,
@@ -86,6 +96,7 @@ pub struct PendingFile {
 }
 
 impl PendingFile {
+    /// Returns the number of bytes written so far.
     pub fn len(&self) -> u64 {
         self.length
     }
@@ -94,8 +105,10 @@ impl PendingFile {
         self.length == 0
     }
 
+    /// Appends bytes to the file.
+    ///
     /// # Errors
-    /// When the disk fails.
+    /// If the disk fails.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         if let Some(file) = &self.file {
             file.write_all_at(bytes, self.length)?;
@@ -105,10 +118,10 @@ impl PendingFile {
         Ok(())
     }
 
-    /// Its SHA-256, by which it is found from now on; where one is `expected`, it must be that.
+    /// Syncs the file, renames it to its SHA-256, and returns that hash.
     ///
     /// # Errors
-    /// [`FileStoreError`]; the file is gone then.
+    /// If the hash differs from `expected`, or the disk fails. The file is then deleted.
     pub fn finish(mut self, expected: Option<&str>) -> Result<String, FileStoreError> {
         let digest = std::mem::take(&mut self.hash).finalize();
         let found = digest.iter().fold(String::new(), |mut text, byte| {
@@ -131,7 +144,7 @@ impl PendingFile {
 impl Drop for PendingFile {
     fn drop(&mut self) {
         if let Some(file) = &self.file {
-            // If it stays, the next start removes it.
+            // If this fails, the next start removes the file.
             let _ = std::fs::remove_file::<&Path>(file.path());
         }
     }

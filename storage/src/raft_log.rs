@@ -1,9 +1,12 @@
-//! One write-ahead log for all Raft groups of a node.
+//! The write-ahead log (WAL), which all Raft groups of a node share.
 //!
-//! Callers queue operations; one thread writes whatever waits with one `fdatasync` and then answers all of it. What is
-//! queued can be read at once. After any failed write or sync nothing more is written: what the disk holds is then
-//! unknown, and only a restart finds out. A record that reads back damaged, or not at all, fails the log as well: a
-//! replica that cannot show what it has acknowledged must not vote or lead on the strength of it.
+//! Callers queue operations, which are readable at once. One thread writes everything that is queued with a single
+//! `fdatasync` (group commit), and then calls the operations' callbacks. Records are stored in segment files, which are
+//! deleted once every group has purged its entries in them.
+//!
+//! After any failed write or sync the log rejects all operations, because the contents of the disk are unknown until a
+//! restart reads them. A record that cannot be read back fails the log too: a replica that has lost what it
+//! acknowledged must not vote or lead.
 
 mod end_mark;
 mod error;
@@ -38,27 +41,27 @@ pub use shared::RaftLogStats;
 use crate::disk::create_dir;
 use crate::failure::{LogFailure, invalid_input};
 use end_mark::EndMark;
-use group::{GroupLog, EntrySource};
+use group::{EntrySource, GroupLog};
 use record::RECORD_HEADER_BYTES;
 use replay::WalReplay;
 use segment::{SEGMENT_HEADER_BYTES, WalSegment};
-use shared::{WriteOp, SharedWal, WalState};
+use shared::{SharedWal, WalState, WriteOp};
 use writer::WalWriter;
 
-/// The most bytes one entry, vote or purge description may have: a GiB less the headers.
+/// The largest entry, vote or purge metadata: 1 GiB minus the headers.
 pub const MAX_PAYLOAD_BYTES: usize = (1 << 30) - RECORD_HEADER_BYTES - SEGMENT_HEADER_BYTES;
 
-/// A handle to the log; the last one dropped waits until everything queued is durable.
+/// A handle to the write-ahead log. Dropping the last handle blocks until everything queued is durable.
 #[derive(Clone)]
 pub struct RaftLog {
     inner: Arc<RaftLogInner>,
 }
 
-/// Writes a log that was opened by hand.
+/// Replaces the writer thread of a log that was opened with [`RaftLog::open_manual`].
 pub struct ManualWriter(WalWriter);
 
 impl ManualWriter {
-    /// Makes everything durable that waits, and answers it.
+    /// Writes and syncs all queued operations, and calls their callbacks.
     pub fn write_pending(&mut self) {
         let waiting = self.0.shared.try_take_work();
         if let Some((ops, committed)) = waiting {
@@ -70,35 +73,42 @@ impl ManualWriter {
 struct RaftLogInner {
     shared: Arc<SharedWal>,
     options: RaftLogOptions,
-    /// None where a [`ManualWriter`] writes.
+    /// `None` if a [`ManualWriter`] writes the log.
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl RaftLog {
-    /// Opens the log in `dir`, creating both if need be. A torn tail is cut.
+    /// Opens the log in `dir`, creating it if necessary, and starts its writer thread. A torn write at the end is
+    /// discarded.
     ///
     /// # Errors
-    /// [`RaftLogError`] if the disk fails, or what is on it is damaged, incomplete or of a newer format. Nothing is changed
-    /// then.
+    /// If the disk fails, or the files are damaged, incomplete or of a newer format. Such files are left unchanged.
     pub fn open(dir: &Path, options: RaftLogOptions) -> Result<RaftLog, RaftLogError> {
         let writer = Self::recover_writer(dir, &options)?;
         let shared = writer.shared.clone();
         let io_error = |source| RaftLogError::Io { path: dir.to_path_buf(), source };
-        let thread = std::thread::Builder::new().name("raft-log".into()).spawn(|| run_writer(writer)).map_err(io_error)?;
+        let thread =
+            std::thread::Builder::new().name("raft-log".into()).spawn(|| run_writer(writer)).map_err(io_error)?;
         Ok(RaftLog { inner: Arc::new(RaftLogInner { shared, options, thread: Mutex::new(Some(thread)) }) })
     }
 
-    /// As [`Self::open`], but nothing becomes durable unless the [`ManualWriter`] is told to write: for simulations, which have one
-    /// thread and decide themselves how long a disk takes. What is not written when the log is dropped is lost.
+    /// Like [`Self::open`], but without a thread: nothing is written until the caller runs the [`ManualWriter`].
+    ///
+    /// This is for single-threaded simulations, which control the disk's latency. Operations that are still queued when
+    /// the log is dropped are lost.
     ///
     /// # Errors
-    /// As [`Self::open`].
+    /// As for [`Self::open`].
     pub fn open_manual(dir: &Path, options: RaftLogOptions) -> Result<(RaftLog, ManualWriter), RaftLogError> {
         let writer = Self::recover_writer(dir, &options)?;
         let shared = writer.shared.clone();
-        Ok((RaftLog { inner: Arc::new(RaftLogInner { shared, options, thread: Mutex::new(None) }) }, ManualWriter(writer)))
+        Ok((
+            RaftLog { inner: Arc::new(RaftLogInner { shared, options, thread: Mutex::new(None) }) },
+            ManualWriter(writer),
+        ))
     }
 
+    /// Replays the segments in `dir`, and returns a writer that continues at their end.
     fn recover_writer(dir: &Path, options: &RaftLogOptions) -> Result<WalWriter, RaftLogError> {
         options.validate()?;
         create_dir(dir).map_err(|source| RaftLogError::Io { path: dir.to_path_buf(), source })?;
@@ -124,11 +134,13 @@ impl RaftLog {
         Ok(writer)
     }
 
-    /// Appends entries, whose indexes must follow the last one's; `done` is called on the log's thread when they are
-    /// durable, in the order of the calls. They can be read at once. It never waits: see [`Self::has_queue_capacity`].
+    /// Queues entries with their indexes, which must continue the group's log. They are readable at once.
     ///
-    /// `done` gets an error, and nothing is appended, if an index is not the next (the very first entry of a group may
-    /// have any), a payload is larger than [`MAX_PAYLOAD_BYTES`], or the log has failed.
+    /// `done` is called on the writer thread once they are durable, in call order. This method never blocks, so check
+    /// [`Self::has_queue_capacity`] first.
+    ///
+    /// `done` gets an error, and nothing is appended, if an index is not the next one (a group's first entry may have
+    /// any), a payload exceeds [`MAX_PAYLOAD_BYTES`], or the log has failed.
     pub fn append(&self, group: u32, entries: Vec<(u64, Bytes)>, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         let mut state = self.inner.shared.lock();
         let checked = state.check_not_failed().and_then(|()| check_entries(state.groups.get(&group), group, &entries));
@@ -144,8 +156,9 @@ impl RaftLog {
         self.inner.shared.enqueue(&mut state, WriteOp::Append { number, group, entries, done: Box::new(done) });
     }
 
-    /// Saves the group's vote; `done` is called on the log's thread when it is durable, or with an error if it is
-    /// larger than [`MAX_PAYLOAD_BYTES`] or the log has failed.
+    /// Queues the group's vote. `done` is called on the writer thread once it is durable.
+    ///
+    /// `done` gets an error if the vote exceeds [`MAX_PAYLOAD_BYTES`] or the log has failed.
     pub fn save_vote(&self, group: u32, vote: Bytes, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         let mut state = self.inner.shared.lock();
         if let Err(error) = state.check_not_failed().and_then(|()| check_payload(&vote)) {
@@ -156,13 +169,17 @@ impl RaftLog {
         self.inner.shared.enqueue(&mut state, WriteOp::Vote { group, vote, done: Box::new(done) });
     }
 
-    /// Writes and syncs a record that changes nothing: the group's vote again. `done` is called when that and all earlier
-    /// operations are durable, or at once if the group has no vote.
+    /// Tests the disk by writing the group's current vote again, which changes nothing.
+    ///
+    /// `done` is called once that and all earlier operations are durable, or immediately if the group has no vote.
     pub fn probe(&self, group: u32, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         let mut state = self.inner.shared.lock();
-        let vote = state.check_not_failed().map(|()| state.groups.get(&group).and_then(|group_log| group_log.vote.clone()));
+        let vote =
+            state.check_not_failed().map(|()| state.groups.get(&group).and_then(|group_log| group_log.vote.clone()));
         match vote {
-            Ok(Some(vote)) => self.inner.shared.enqueue(&mut state, WriteOp::Vote { group, vote, done: Box::new(done) }),
+            Ok(Some(vote)) => {
+                self.inner.shared.enqueue(&mut state, WriteOp::Vote { group, vote, done: Box::new(done) })
+            }
             other => {
                 drop(state);
                 done(other.map(drop));
@@ -170,16 +187,17 @@ impl RaftLog {
         }
     }
 
-    /// Whether less than `factor` times `queue_bytes` wait to be written. Callers bound the queue by appending only then.
+    /// Returns whether the queue is smaller than `factor` times `max_queue_bytes`. Callers bound the queue by appending
+    /// only while this holds.
     pub fn has_queue_capacity(&self, factor: u64) -> bool {
         self.inner.shared.lock().stats.queued_bytes < factor * self.inner.options.max_queue_bytes
     }
 
-    /// Saves what is committed in the group. It is written along with the next operation, or when the log is closed: a
-    /// crash may bring back an older one.
+    /// Saves the group's commit position lazily: it is written with the next operation, or when the log is closed.
+    /// After a crash, an older position may be read back.
     ///
     /// # Errors
-    /// If it is larger than [`MAX_PAYLOAD_BYTES`], or the log has failed.
+    /// If it exceeds [`MAX_PAYLOAD_BYTES`], or the log has failed.
     pub fn save_committed(&self, group: u32, committed: Bytes) -> io::Result<()> {
         let mut state = self.inner.shared.lock();
         state.check_not_failed()?;
@@ -189,7 +207,8 @@ impl RaftLog {
         Ok(())
     }
 
-    /// Drops the entries after `index`, all with `None`; on disk before anything that is appended later.
+    /// Removes the group's entries after `index`, or all of them if it is `None`. This becomes durable no later than
+    /// any subsequent append.
     ///
     /// # Errors
     /// If the log has failed.
@@ -206,12 +225,14 @@ impl RaftLog {
         Ok(())
     }
 
-    /// Drops the entries up to and including `index`, which may be beyond the last; `meta` describes the entry at
-    /// `index`. The next entry after an emptied log is `index + 1`. An index that is already purged changes nothing.
-    /// Files of the log's front that no group needs any longer are deleted.
+    /// Removes the group's entries up to and including `index`, and deletes the oldest segments if no group needs them
+    /// any more.
+    ///
+    /// `meta` describes the entry at `index`, which may be beyond the last entry. If no entries remain, the next one
+    /// must be `index + 1`. Purging an already purged index has no effect.
     ///
     /// # Errors
-    /// If `meta` is larger than [`MAX_PAYLOAD_BYTES`], `index` is `u64::MAX`, or the log has failed.
+    /// If `meta` exceeds [`MAX_PAYLOAD_BYTES`], `index` is `u64::MAX`, or the log has failed.
     pub fn purge(&self, group: u32, index: u64, meta: Bytes) -> io::Result<()> {
         let mut state = self.inner.shared.lock();
         state.check_not_failed()?;
@@ -226,8 +247,9 @@ impl RaftLog {
         Ok(())
     }
 
-    /// Drops everything of the group: it is then as if it had never been written to. `done` is called on the log's
-    /// thread when that is durable, or with an error if the log has failed.
+    /// Removes all data of a group, as if it had never been written.
+    ///
+    /// `done` is called on the writer thread once that is durable, or with an error if the log has failed.
     pub fn remove_group(&self, group: u32, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         let mut state = self.inner.shared.lock();
         if let Err(error) = state.check_not_failed() {
@@ -239,10 +261,11 @@ impl RaftLog {
         self.inner.shared.enqueue(&mut state, WriteOp::RemoveGroup { group, done: Box::new(done) });
     }
 
-    /// The entries within `range` that are there, in order: as many as fit in `max_bytes`, but at least one.
+    /// Returns the stored entries within `range`, in order: as many as fit in `max_bytes`, but at least one if there is
+    /// any.
     ///
     /// # Errors
-    /// If the disk fails or a record on it is damaged, which fails the whole log, or if the log has failed before.
+    /// If the log has failed. A disk error or a damaged record is returned too, and makes the whole log fail.
     pub fn read(&self, group: u32, range: Range<u64>, max_bytes: u64) -> io::Result<Vec<(u64, Bytes)>> {
         let state = self.inner.shared.lock();
         state.check_not_failed()?;
@@ -255,6 +278,7 @@ impl RaftLog {
             };
             found.push((index, source, file));
         }
+        // Release the lock before reading from disk. The cloned handles keep the files open even if they are deleted.
         drop(state);
         let read = |(index, source, file): (u64, EntrySource, Option<Arc<WalSegment>>)| match (source, file) {
             (EntrySource::Memory(payload), _) => Ok((index, payload)),
@@ -270,36 +294,39 @@ impl RaftLog {
         found.into_iter().map(read).collect()
     }
 
-    /// Whether [`Self::read`] finds all entries from `index` on in memory.
+    /// Returns whether all entries from `index` on are in memory, so that [`Self::read`] does not block on the disk.
     pub fn is_cached(&self, group: u32, index: u64) -> bool {
         self.inner.shared.lock().groups.get(&group).is_none_or(|group_log| group_log.is_cached(index))
     }
 
-    /// The groups that the log has anything of.
+    /// Returns the ids of all groups that have data in the log.
     pub fn groups(&self) -> Vec<u32> {
         self.inner.shared.lock().groups.keys().copied().collect()
     }
 
     fn fail_on_read_error(&self, index: u64, error: &io::Error) -> io::Error {
-        tracing::error!(index, %error, "the write-ahead log cannot be read back");
+        tracing::error!(index, %error, "failed to read write-ahead log entry");
         let failure = LogFailure::new("write-ahead log", "reading an entry back", error);
         self.inner.shared.fail(failure.clone());
         failure.to_error()
     }
 
-    /// Fails the log for what its owner has met elsewhere on the disk, `what` being what it was doing then: the log is
-    /// what lets a node promise anything.
+    /// Makes the log fail because of a disk error that the caller met elsewhere, during `operation`.
+    ///
+    /// Without a working log the node cannot acknowledge anything.
     pub fn mark_failed(&self, operation: &str, error: &io::Error) {
         self.inner.shared.fail(LogFailure::new("node's disk", operation, error));
     }
 
-    /// Why the log has failed, if it has: it takes nothing more then, and the node should end.
+    /// Returns the error message if the log has failed. It then rejects all operations, and the node should exit.
     pub fn failure_reason(&self) -> Option<String> {
         self.inner.shared.lock().failure.as_ref().map(|failure| failure.message().to_owned())
     }
 
-    /// Calls `told` once with the reason when the log fails, or now if it has failed already: on the thread that met
-    /// the failure, before those whose operations fail with it are answered. Never called if the log does not fail.
+    /// Registers a callback that gets the error message when the log fails, or immediately if it already has.
+    ///
+    /// It runs at most once, on the thread that met the failure, before the callbacks of the operations that fail with
+    /// it.
     pub fn on_failure(&self, callback: impl FnOnce(String) + Send + 'static) {
         let mut state = self.inner.shared.lock();
         match state.failure.as_ref().map(|failure| failure.message().to_owned()) {
@@ -311,29 +338,29 @@ impl RaftLog {
         }
     }
 
-    /// What the group's log holds; empty for a group that was never written.
+    /// Returns the group's vote and log positions. They are all empty for a group that was never written.
     pub fn group_state(&self, group: u32) -> GroupState {
         self.inner.shared.lock().groups.get(&group).map(GroupLog::state).unwrap_or_default()
     }
 
-    /// Payload bytes of the group's entries since its purge point.
+    /// Returns the total payload size of the group's entries since its last purge.
     pub fn group_bytes(&self, group: u32) -> u64 {
         self.inner.shared.lock().groups.get(&group).map_or(0, GroupLog::bytes)
     }
 
-    /// A group whose entries keep the oldest file from being deleted; `None` while there is but one file.
+    /// Returns a group whose entries keep the oldest segment from being deleted. `None` if there is only one segment.
     pub fn oldest_pin(&self) -> Option<SegmentPin> {
         self.inner.shared.lock().pin
     }
 
-    /// `told` how long the disk took is called at each sync of records from now on, on the log's thread. Only the first to
-    /// ask is told.
+    /// Registers a callback that gets the duration of every sync of records, on the writer thread. Only the first
+    /// registration takes effect.
     pub fn on_sync(&self, callback: impl Fn(Duration) + Send + Sync + 'static) {
-        // A second one would be a mistake of the caller.
+        // A second registration would be a bug in the caller.
         let _ = self.inner.shared.sync_callback.set(Box::new(callback));
     }
 
-    /// Counters and sizes, for metrics.
+    /// Returns counters and sizes, for metrics.
     pub fn stats(&self) -> RaftLogStats {
         self.inner.shared.lock().stats
     }
@@ -343,24 +370,28 @@ impl Drop for RaftLogInner {
     fn drop(&mut self) {
         self.shared.close();
         let Some(thread) = self.thread.lock().take() else { return };
-        // The last handle may be dropped by a callback, which runs on that very thread.
+        // The last handle may be dropped by a callback on the writer thread, which cannot join itself.
         if thread.thread().id() != std::thread::current().id() && thread.join().is_err() {
-            tracing::error!("the write-ahead log's thread panicked");
+            tracing::error!("write-ahead log thread panicked");
         }
     }
 }
 
+/// Runs the writer thread. A panic makes the log fail, so that no caller waits forever.
 fn run_writer(writer: WalWriter) {
     let shared = writer.shared.clone();
     if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| writer.run())).is_err() {
-        shared.fail(LogFailure::new("write-ahead log", "answering", &io::Error::other("a callback panicked")));
+        shared.fail(LogFailure::new("write-ahead log", "running callbacks", &io::Error::other("a callback panicked")));
         shared.fail_pending(Vec::new());
     }
 }
 
 fn check_payload(payload: &Bytes) -> io::Result<()> {
     if payload.len() > MAX_PAYLOAD_BYTES {
-        return Err(invalid_input(format!("{} bytes are more than the {MAX_PAYLOAD_BYTES} one record may have", payload.len())));
+        return Err(invalid_input(format!(
+            "{} bytes are more than the {MAX_PAYLOAD_BYTES} one record may have",
+            payload.len()
+        )));
     }
     Ok(())
 }
@@ -372,6 +403,7 @@ fn check_index(index: u64) -> io::Result<()> {
     Ok(())
 }
 
+/// Checks that the entries are within the size limit, and continue the group's log without a gap.
 fn check_entries(group_log: Option<&GroupLog>, group: u32, entries: &[(u64, Bytes)]) -> io::Result<()> {
     let mut next = group_log.and_then(GroupLog::next_index);
     for (index, payload) in entries {

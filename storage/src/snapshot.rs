@@ -1,10 +1,11 @@
-//! Snapshots: one group's whole state as a file, of which the newest is kept.
+//! Snapshot files, each with the whole state of one Raft group. Only a group's newest snapshot is kept.
 //!
 //! ```text
 //! magic [8] | version u32 | 0 u32 | data | meta | data length u64 | meta length u32 | data crc u32 | rest crc u32
 //! ```
 //!
-//! A file gets its name only when it is complete and durable.
+//! The last checksum covers `meta` and the three fields before it. A snapshot is written under a temporary name, and
+//! renamed to `<group>-<index>.snapshot` once it is complete and durable.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -24,7 +25,7 @@ const FORMAT_VERSION: u32 = 1;
 const HEADER_BYTES: usize = 16;
 const TRAILER_BYTES: usize = 20;
 
-/// Why the snapshots of a group cannot be opened.
+/// An error opening, verifying or removing snapshots.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotStoreError {
     #[error("{path}: {source}; check that the disk is there, writable and not full", path = .path.display())]
@@ -38,7 +39,7 @@ pub enum SnapshotStoreError {
     NewerFormat { path: PathBuf, found: u32, known: u32 },
 }
 
-/// The snapshots of one group; several groups can share a directory.
+/// Stores the newest snapshot of one Raft group. Several groups can share a directory.
 #[derive(Clone, Debug)]
 pub struct SnapshotStore {
     inner: Arc<SnapshotStoreInner>,
@@ -48,11 +49,12 @@ pub struct SnapshotStore {
 struct SnapshotStoreInner {
     dir: PathBuf,
     group: u32,
-    /// Never held while the disk is waited for.
+    /// Never locked during disk I/O.
     newest: Mutex<Option<StoredSnapshot>>,
     /// Held while files are renamed or removed.
     rename_lock: Mutex<()>,
-    /// Tells these from those of an earlier opening, of which one may still be under way: no two have the same unfinished file.
+    /// Part of every temporary file name. A writer from an earlier open of the same group may still be running, and
+    /// must not share a file.
     store_id: u64,
     next_temp_number: AtomicU64,
     abandoned_count: AtomicU64,
@@ -61,32 +63,33 @@ struct SnapshotStoreInner {
 static NEXT_STORE_ID: AtomicU64 = AtomicU64::new(0);
 
 impl SnapshotStoreInner {
-    /// Where the next one is written.
+    /// Returns an unused path for the temporary file of a new snapshot.
     fn next_temp_path(&self) -> PathBuf {
         let number = self.next_temp_number.fetch_add(1, Ordering::Relaxed);
         self.dir.join(format!("{}-{}-{number}.tmp", self.group, self.store_id))
     }
 }
 
-/// A complete snapshot.
+/// Describes a complete snapshot file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredSnapshot {
-    /// The log index whose state it holds.
+    /// The index of the last log entry that it includes.
     pub index: u64,
-    /// What was given to [`SnapshotWriter::finish`].
+    /// The metadata that was passed to [`SnapshotWriter::finish`].
     pub meta: Bytes,
-    /// Its file, until a newer snapshot replaces it.
+    /// Its file, which exists until a newer snapshot replaces it.
     pub path: PathBuf,
-    /// Bytes of data, without meta and frame.
+    /// The size of the data in bytes, without the metadata and framing.
     pub len: u64,
     data_crc: u32,
 }
 
 impl SnapshotStore {
-    /// Opens the snapshots of `group` in `dir`, creating it if need be. Unfinished ones are removed.
+    /// Opens the store of `group` in `dir`, creating the directory if necessary. Unfinished and outdated snapshots are
+    /// deleted.
     ///
     /// # Errors
-    /// [`SnapshotStoreError`] if the disk fails, or the newest snapshot's frame is damaged or of a newer format.
+    /// If the disk fails, or the framing of the newest snapshot is damaged or of a newer format.
     pub fn open(dir: &Path, group: u32) -> Result<SnapshotStore, SnapshotStoreError> {
         let io_error = |source| SnapshotStoreError::Io { path: dir.to_path_buf(), source };
         create_dir(dir).map_err(io_error)?;
@@ -110,12 +113,19 @@ impl SnapshotStore {
         let newest = Mutex::new(newest);
         let next_temp_number = AtomicU64::new(0);
         let abandoned_count = AtomicU64::new(0);
-        let inner =
-            SnapshotStoreInner { dir: dir.to_path_buf(), group, newest, rename_lock: Mutex::default(), store_id, next_temp_number, abandoned_count };
+        let inner = SnapshotStoreInner {
+            dir: dir.to_path_buf(),
+            group,
+            newest,
+            rename_lock: Mutex::default(),
+            store_id,
+            next_temp_number,
+            abandoned_count,
+        };
         Ok(SnapshotStore { inner: Arc::new(inner) })
     }
 
-    /// Begins a snapshot. Several may be under way; one that is dropped unfinished leaves nothing.
+    /// Starts writing a snapshot. Several can be in progress at once, and one that is dropped unfinished is deleted.
     ///
     /// # Errors
     /// If the file cannot be created.
@@ -134,12 +144,12 @@ impl SnapshotStore {
         Ok(writer)
     }
 
-    /// How many were begun and came to nothing.
+    /// Returns the number of snapshots that were started but never became the newest.
     pub fn abandoned_count(&self) -> u64 {
         self.inner.abandoned_count.load(Ordering::Relaxed)
     }
 
-    /// Removes all of the group's.
+    /// Durably deletes the group's snapshot.
     ///
     /// # Errors
     /// If the disk fails.
@@ -154,19 +164,21 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Checks the newest snapshot against the disk. Returns the bytes read.
+    /// Reads the newest snapshot from disk and verifies its checksums. Returns the number of bytes read, or 0 if there
+    /// is none or it was replaced meanwhile.
     ///
     /// # Errors
     /// If it is damaged or cannot be read.
     pub fn verify(&self) -> Result<u64, SnapshotStoreError> {
         let Some(snapshot) = self.latest() else { return Ok(0) };
         let verified = verify_file(&snapshot.path, snapshot.index);
-        // A file is renamed into place before it becomes the newest, and the older one is removed after that.
+        // Wait for a replacement in progress, and ignore the result if the file was replaced while it was read.
         let _rename_guard = self.inner.rename_lock.lock();
         if self.latest() == Some(snapshot) { verified } else { Ok(0) }
     }
 
-    /// Checks the newest snapshot of every group in `dir`, and returns their indexes by group. None of them may be in use.
+    /// Verifies the newest snapshot of every group in `dir`, and returns their indexes by group. None of these groups
+    /// may be in use.
     ///
     /// # Errors
     /// If one is damaged or cannot be read.
@@ -186,13 +198,13 @@ impl SnapshotStore {
         Ok(newest)
     }
 
-    /// The newest complete snapshot.
+    /// Returns the newest complete snapshot.
     pub fn latest(&self) -> Option<StoredSnapshot> {
         self.inner.newest.lock().clone()
     }
 }
 
-/// Takes a snapshot's data.
+/// Writes the data of a new snapshot to a temporary file, which is deleted unless [`Self::finish`] succeeds.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     inner: Arc<SnapshotStoreInner>,
@@ -204,11 +216,11 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    /// Makes the snapshot durable and removes the older ones. If there is already one of a higher `index`, that one
-    /// stays and is returned.
+    /// Makes the snapshot durable as of log `index`, and deletes the older one. If a snapshot with a higher index
+    /// exists, that one is kept and returned instead.
     ///
     /// # Errors
-    /// If the disk fails; the snapshot before this one is then still the newest. `meta` must be less than 4 GiB.
+    /// If `meta` has 4 GiB or more, or the disk fails. The previous snapshot is then still the newest.
     pub fn finish(mut self, index: u64, meta: &[u8]) -> io::Result<StoredSnapshot> {
         let too_long = |_| io::Error::new(io::ErrorKind::InvalidInput, "a snapshot's meta must be less than 4 GiB");
         let meta_len = u32::try_from(meta.len()).map_err(too_long)?;
@@ -230,7 +242,7 @@ impl SnapshotWriter {
         let snapshot = StoredSnapshot { index, meta: Bytes::copy_from_slice(meta), path, len: self.len, data_crc };
         let older = inner.newest.lock().replace(snapshot.clone());
         if let Some(older) = older.filter(|older| older.path != snapshot.path) {
-            // A file that has vanished is repaired by taking a new snapshot.
+            // The older file may be missing: taking a new snapshot is how that is repaired.
             std::fs::remove_file(older.path).or_else(ignore_not_found)?;
         }
         Ok(snapshot)
@@ -257,12 +269,13 @@ impl Drop for SnapshotWriter {
         }
         self.inner.abandoned_count.fetch_add(1, Ordering::Relaxed);
         if let Err(error) = std::fs::remove_file(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "an unfinished snapshot stays until the next start");
+            tracing::warn!(path = %self.path.display(), %error, "failed to remove unfinished snapshot");
         }
     }
 }
 
 impl StoredSnapshot {
+    /// Reads and verifies a file's header, metadata and trailer. The data is verified when it is read.
     fn load(path: &Path, index: u64) -> Result<StoredSnapshot, SnapshotStoreError> {
         let io_error = |source| SnapshotStoreError::Io { path: path.to_path_buf(), source };
         let damaged = || SnapshotStoreError::Damaged { path: path.to_path_buf() };
@@ -275,7 +288,11 @@ impl StoredSnapshot {
         file.read_exact_at(&mut head, 0).map_err(io_error)?;
         let version = FieldReader(&head[8..]).u32().ok_or_else(damaged)?;
         if head[..8] == SNAPSHOT_MAGIC && version > FORMAT_VERSION {
-            return Err(SnapshotStoreError::NewerFormat { path: path.to_path_buf(), found: version, known: FORMAT_VERSION });
+            return Err(SnapshotStoreError::NewerFormat {
+                path: path.to_path_buf(),
+                found: version,
+                known: FORMAT_VERSION,
+            });
         }
         let mut tail = [0; TRAILER_BYTES];
         file.read_exact_at(&mut tail, trailer_at).map_err(io_error)?;
@@ -295,10 +312,10 @@ impl StoredSnapshot {
         Ok(StoredSnapshot { index, meta: meta.into(), path: path.to_path_buf(), len, data_crc })
     }
 
-    /// Opens the data for reading; an open reader keeps it, also when a newer snapshot takes its place.
+    /// Opens the data for reading. The reader keeps working even if a newer snapshot replaces this one.
     ///
     /// # Errors
-    /// `NotFound` if a newer one has replaced it, or if the disk fails.
+    /// `NotFound` if a newer snapshot has already replaced it. Any other error is a disk failure.
     pub fn open(&self) -> io::Result<SnapshotReader> {
         let mut file = BufReader::with_capacity(256 << 10, File::open(&self.path)?);
         file.seek_relative(HEADER_BYTES as i64)?;
@@ -307,7 +324,7 @@ impl StoredSnapshot {
     }
 }
 
-/// Reads a snapshot's data. The read that reaches its end fails if the data is damaged.
+/// Reads the data of a snapshot. The read that reaches the end fails if the checksum is wrong.
 #[derive(Debug)]
 pub struct SnapshotReader {
     file: BufReader<File>,
@@ -338,17 +355,19 @@ fn file_name(group: u32, index: u64) -> String {
     format!("{group}-{index:020}.snapshot")
 }
 
-/// The group and the index.
+/// Parses a snapshot's file name into its group and index.
 fn parse_name(name: &str) -> Option<(u32, u64)> {
     let (group, index) = name.strip_suffix(".snapshot")?.split_once('-')?;
     Some((group.parse().ok()?, index.parse().ok()?))
 }
 
+/// Reads a whole snapshot file and verifies its checksums. Returns the size of its data.
 fn verify_file(path: &Path, index: u64) -> Result<u64, SnapshotStoreError> {
     let io_error = |source: io::Error| match source.kind() {
         io::ErrorKind::InvalidData => SnapshotStoreError::Damaged { path: path.to_path_buf() },
         _ => SnapshotStoreError::Io { path: path.to_path_buf(), source },
     };
+    // Drop the cached pages, so that the read below comes from the disk.
     open_uncached(path).map_err(io_error)?;
     let mut reader = StoredSnapshot::load(path, index)?.open().map_err(io_error)?;
     io::copy(&mut reader, &mut io::sink()).map_err(io_error)
@@ -479,9 +498,9 @@ mod tests {
         let tmp = tempfile::tempdir().unwrap();
         let snapshots = SnapshotStore::open(tmp.path(), 0).unwrap();
         let kept = write(&snapshots, 5, b"five");
-        // The state fits into the writer's buffer, or does not: the error comes at the end, or on the way.
+        // A small state fits into the write buffer and fails in `finish`. A large one fails while it is written.
         for size in [100, 1 << 20] {
-            // The kernel's own full disk, where the next unfinished snapshot will be.
+            // Point the next temporary file at the kernel's always-full device.
             let next = snapshots.inner.next_temp_path();
             snapshots.inner.next_temp_number.fetch_sub(1, Ordering::Relaxed);
             std::os::unix::fs::symlink("/dev/full", next).unwrap();

@@ -1,12 +1,12 @@
-//! Message bodies that no longer fit in memory, spilled to sled.
+//! The spill store: a disk cache for message bodies that no longer fit in memory, built on sled.
 //!
-//! A record is written once, given up once, and never the only copy: the Raft log and the snapshots have it too. So
-//! nothing here is synced and nothing outlives the process; a failure is an error to whoever asked, who then builds
-//! anew what was spilled.
+//! A spilled body is written once, removed once, and is never the only copy: the Raft log or a snapshot has it too. So
+//! nothing here is synced, and nothing outlives the process. A failure is returned to the caller, which then rebuilds
+//! its state.
 //!
-//! sled never gives disk back, so records live in generations, each a sled in a directory of its own. Giving up a
-//! record touches memory alone. A thread deletes generations in which nothing lives, and when what lives has become a
-//! small part of what was written it moves the rest into a new generation.
+//! sled never returns disk space, so bodies are stored in *generations*, each a sled database in its own directory.
+//! Removing a body only updates an index in memory. A background thread deletes generations that have no live bodies,
+//! and compacts those that have few by moving them to a new generation.
 
 mod index;
 mod manager;
@@ -25,20 +25,20 @@ use bytes::{Bytes, BytesMut};
 use index::{BodyLocation, estimate_disk_bytes};
 use manager::GenerationManager;
 
-/// While sled has more than this in its buffers, a put waits until they are written.
+/// Once sled has buffered more than this, a put waits until it is written.
 const MAX_UNFLUSHED_BYTES: u64 = 4 << 20;
-/// A body is cut into values of this size. sled keeps some sixteen values on a page, and a page of more than 128 KiB in
-/// a file of its own; should making that file fail, sled waits for ever.
+/// Bodies are split into values of this size. sled keeps about sixteen values per page, and stores a page of more than
+/// 128 KiB in a separate file. If creating that file fails, sled hangs forever.
 const CHUNK_BYTES: usize = 4 << 10;
-/// Bytes before the chunk in a value: its checksum.
+/// The size of the checksum that precedes the chunk in each value.
 const VALUE_HEADER_BYTES: usize = 4;
 
-/// Sizes of [`SpillStore`], in bytes.
+/// The configuration of a [`SpillStore`].
 #[derive(Clone, Debug)]
 pub struct SpillOptions {
-    /// What sled keeps in memory for reading; 8 MiB by default.
+    /// The size of sled's read cache. The default is 8 MiB.
     pub cache_bytes: u64,
-    /// Up to this much written, nothing is moved to give disk back; 64 MiB by default.
+    /// A generation is not compacted until more than this was written to it. The default is 64 MiB.
     pub compact_above_bytes: u64,
 }
 
@@ -48,25 +48,25 @@ impl Default for SpillOptions {
     }
 }
 
-/// Why no bodies can be spilled.
+/// An error opening a [`SpillStore`].
 #[derive(Debug, thiserror::Error)]
 pub enum SpillError {
     #[error("{path}: {source}; check that the disk is there, writable and not full", path = .path.display())]
     Io { path: PathBuf, source: io::Error },
 }
 
-/// What is spilled, for metrics.
+/// The size of a [`SpillStore`], for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SpillStats {
-    /// Bytes of the bodies that are live.
+    /// The total size of the bodies that have not been removed.
     pub live_bytes: u64,
-    /// Records that are live; each takes about 20 bytes of memory.
+    /// The number of those bodies. Each takes about 20 bytes of memory.
     pub live_records: u64,
-    /// Bytes the files take on disk.
+    /// The disk space that the files occupy.
     pub disk_bytes: u64,
 }
 
-/// The spilled bodies of all groups of a node.
+/// Stores the spilled message bodies of all Raft groups of a node, by group and body id.
 #[derive(Debug)]
 pub struct SpillStore {
     manager: Arc<GenerationManager>,
@@ -74,48 +74,49 @@ pub struct SpillStore {
 }
 
 impl SpillStore {
-    /// Begins with nothing in `dir`, creating it if need be: what an earlier run has left is discarded unread.
+    /// Opens an empty store in `dir`, creating the directory if necessary. Files of an earlier run are deleted unread.
     ///
     /// # Errors
-    /// [`SpillError`] if that cannot be removed or the directory not be made.
+    /// If the directory cannot be emptied or created.
     pub fn open(dir: &Path, options: SpillOptions) -> Result<SpillStore, SpillError> {
         let io_error = |source| SpillError::Io { path: dir.to_path_buf(), source };
         reset_dir(dir).map_err(io_error)?;
         let manager = Arc::new(GenerationManager::new(dir, options));
         let thread_manager = manager.clone();
-        let thread = std::thread::Builder::new().name("bodies".into()).spawn(move || thread_manager.run()).map_err(io_error)?;
+        let thread =
+            std::thread::Builder::new().name("bodies".into()).spawn(move || thread_manager.run()).map_err(io_error)?;
         Ok(SpillStore { manager, thread: Some(thread) })
     }
 
-    /// Spills bodies, all or none; one that is there already is replaced.
+    /// Stores bodies under their ids, either all or none. An existing body with the same id is replaced.
     ///
     /// # Errors
-    /// If the disk or sled fails. The bodies are then not here, those spilled before may be lost, and what is spilled
-    /// next goes to a new generation.
+    /// If the disk or sled fails. These bodies are then not stored, earlier ones may be lost, and the next put starts a
+    /// new generation.
     pub fn put(&self, group: u32, records: &[(u64, Bytes)]) -> io::Result<()> {
         self.manager.put(group, records)
     }
 
-    /// A spilled body.
+    /// Reads a spilled body.
     ///
     /// # Errors
-    /// `NotFound` if it is not here; anything else if the disk or sled fails or what they hold is damaged: the owner
-    /// then builds its state anew.
+    /// `NotFound` if it is not stored. Any other error means that the disk or sled has failed or that the data is
+    /// damaged, and the caller must rebuild its state.
     pub fn get(&self, group: u32, id: u64) -> io::Result<Bytes> {
         self.manager.get(group, id)
     }
 
-    /// Gives bodies up; those that are not here are passed over.
+    /// Removes bodies. Unknown ids are ignored.
     pub fn remove(&self, group: u32, ids: impl IntoIterator<Item = u64>) {
         self.manager.remove(group, ids);
     }
 
-    /// Gives up all bodies of the group.
+    /// Removes all bodies of a group.
     pub fn remove_group(&self, group: u32) {
         self.manager.remove_group(group);
     }
 
-    /// What is live, and what it takes on disk; looks at the files.
+    /// Returns the size of the live bodies and of the files. This lists the directory.
     pub fn stats(&self) -> SpillStats {
         self.manager.stats()
     }
@@ -125,27 +126,27 @@ impl Drop for SpillStore {
     fn drop(&mut self) {
         self.manager.close();
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the thread that keeps spilled bodies panicked");
+            tracing::error!("spill store thread panicked");
         }
     }
 }
 
-/// Empties `dir`, or makes it.
+/// Makes `dir` an empty directory, whatever is at that path now.
 fn reset_dir(dir: &Path) -> io::Result<()> {
     match std::fs::symlink_metadata(dir) {
         Ok(found) if found.is_dir() => match remove_dir_contents(dir) {
             Ok(0) => return Ok(()),
             Ok(removed_entries) => {
-                tracing::debug!(dir = %dir.display(), removed_entries, "discarded the spilled bodies of an earlier run");
+                tracing::debug!(dir = %dir.display(), removed_entries, "removed spilled bodies of an earlier run");
                 return Ok(());
             }
             Err(error) => {
-                tracing::warn!(dir = %dir.display(), %error, "spilled bodies cannot be read, their directory is made anew");
+                tracing::warn!(dir = %dir.display(), %error, "failed to empty spill directory, recreating it");
                 std::fs::remove_dir_all(dir)?;
             }
         },
         Ok(_) => {
-            tracing::warn!(path = %dir.display(), "a file stands where spilled bodies belong, and is removed");
+            tracing::warn!(path = %dir.display(), "removing file at the path of the spill directory");
             std::fs::remove_file(dir)?;
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -154,7 +155,7 @@ fn reset_dir(dir: &Path) -> io::Result<()> {
     std::fs::create_dir_all(dir)
 }
 
-/// Removes what is in `dir`; returns how much it was.
+/// Removes everything in `dir`, and returns the number of directory entries removed.
 fn remove_dir_contents(dir: &Path) -> io::Result<usize> {
     let mut removed = 0;
     for item in std::fs::read_dir(dir)? {
@@ -169,25 +170,28 @@ fn remove_dir_contents(dir: &Path) -> io::Result<usize> {
     Ok(removed)
 }
 
-/// One generation: a sled, and how much was ever written to it. Its directory goes with it.
+/// One sled database of spilled bodies. Dropping it deletes its directory.
 #[derive(Debug)]
 struct SpillGeneration {
     number: u32,
     dir: PathBuf,
-    /// None once it is being dropped.
+    /// `None` while the generation is being dropped.
     sled: Option<sled::Db>,
+    /// The estimated disk usage of everything ever written to it, including removed bodies.
     written_bytes: AtomicU64,
+    /// The bytes written since the last flush.
     unflushed_bytes: AtomicU64,
+    /// Whether a read or write has failed. See [`Self::mark_broken`].
     broken: AtomicBool,
 }
 
 impl SpillGeneration {
     fn open(parent: &Path, number: u32, options: &SpillOptions) -> io::Result<SpillGeneration> {
-        // sled may hold on to a generation for a moment after it was dropped and then remove its directory, so that no
-        // two of one process may have the same.
+        // sled may keep a dropped database for a moment and then remove its directory, so a process must never reuse a
+        // directory name.
         static NEXT_DIR_NUMBER: AtomicU64 = AtomicU64::new(0);
         let dir = parent.join(format!("{:08}", NEXT_DIR_NUMBER.fetch_add(1, Ordering::Relaxed)));
-        // A temporary sled syncs nothing.
+        // A temporary sled database never syncs.
         let config = sled::Config::new()
             .path(&dir)
             .temporary(true)
@@ -196,13 +200,21 @@ impl SpillGeneration {
         let sled = catch_sled_failure("opening", || config.open())?;
         let written_bytes = AtomicU64::new(0);
         let unflushed_bytes = AtomicU64::new(0);
-        Ok(SpillGeneration { number, dir, sled: Some(sled), written_bytes, unflushed_bytes, broken: AtomicBool::new(false) })
+        Ok(SpillGeneration {
+            number,
+            dir,
+            sled: Some(sled),
+            written_bytes,
+            unflushed_bytes,
+            broken: AtomicBool::new(false),
+        })
     }
 
     fn sled(&self) -> io::Result<&sled::Db> {
         self.sled.as_ref().ok_or_else(|| io::Error::other("this generation of spilled bodies is closed"))
     }
 
+    /// Writes bodies, given with their group and id, in one atomic batch of checksummed chunks.
     fn put<'a>(&self, records: impl Iterator<Item = (u32, u64, &'a Bytes)>) -> io::Result<()> {
         let mut batch = sled::Batch::default();
         let mut size = 0;
@@ -226,6 +238,7 @@ impl SpillGeneration {
         Ok(())
     }
 
+    /// Reads a body, and verifies the checksum of each chunk.
     fn get(&self, group: u32, id: u64, location: BodyLocation) -> io::Result<Bytes> {
         let sled = self.sled()?;
         let mut body = BytesMut::zeroed(location.len as usize);
@@ -248,10 +261,10 @@ impl SpillGeneration {
         self.written_bytes.load(Ordering::Relaxed)
     }
 
-    /// Nothing is written to it or moved out of it any more; what it holds is read as far as that still goes.
+    /// Excludes the generation from writes and compaction. Its bodies can still be read, as far as that works.
     fn mark_broken(&self, error: &io::Error) {
         if !self.broken.swap(true, Ordering::Relaxed) {
-            tracing::warn!(dir = %self.dir.display(), %error, "spilling bodies failed, what comes next gets a new directory");
+            tracing::warn!(dir = %self.dir.display(), %error, "spill directory failed, switching to a new one");
         }
     }
 
@@ -264,16 +277,17 @@ impl Drop for SpillGeneration {
     fn drop(&mut self) {
         let sled = self.sled.take();
         if catch_unwind(AssertUnwindSafe(|| drop(sled))).is_err() {
-            tracing::warn!(dir = %self.dir.display(), "sled panicked while it was closed");
+            tracing::warn!(dir = %self.dir.display(), "sled panicked while closing");
         }
         match std::fs::remove_dir_all(&self.dir) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => tracing::warn!(dir = %self.dir.display(), %error, "spilled bodies stay until the next start"),
+            Err(error) => tracing::warn!(dir = %self.dir.display(), %error, "failed to remove spill directory"),
         }
     }
 }
 
+/// Returns the sled key of one chunk. It is big-endian, so that the chunks of a body are adjacent.
 fn chunk_key(group: u32, id: u64, chunk: u32) -> [u8; 16] {
     let mut key = [0; 16];
     key[..4].copy_from_slice(&group.to_be_bytes());
@@ -282,7 +296,7 @@ fn chunk_key(group: u32, id: u64, chunk: u32) -> [u8; 16] {
     key
 }
 
-/// An empty body has none.
+/// Splits a body into numbered chunks. An empty body has none.
 fn chunks(body: &Bytes) -> impl Iterator<Item = (u32, &[u8])> {
     (0..).zip(body.chunks(CHUNK_BYTES))
 }
@@ -294,7 +308,7 @@ fn checksum(key: &[u8], body: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// Lets sled work; whatever it meets there, also a panic on damaged files, comes back as an error.
+/// Runs a sled call, and converts its error or panic to an I/O error. sled can panic on damaged files.
 fn catch_sled_failure<T>(operation: &str, work: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(done)) => Ok(done),

@@ -1,5 +1,7 @@
-//! A client that behaves as devices do: it leaves a retained `offline` as its will, says `online` when it is there, and comes
-//! and goes without waiting for anything. What it has said last is what stays, for those who listen and for those who ask.
+//! A client that behaves like a typical device, and a subscriber that follows its status.
+//!
+//! The device has a retained `offline` will, publishes a retained `online` after connecting, and reconnects without
+//! waiting for anything. Its last status must be the one that subscribers see last, and the one that stays retained.
 
 use std::time::Duration;
 
@@ -12,20 +14,19 @@ use tokio::time::timeout;
 
 use super::broker::ClientPacket;
 use super::recorder::SimPhase;
-use super::sim_client::{ConnectionLost, ClientContext, SimClient, ConnectOptions};
+use super::sim_client::{ClientContext, ConnectOptions, ConnectionLost, SimClient};
 
 const STATUS_TOPIC: &str = "appliance";
-/// Seconds for which its session outlives a connection.
 const SESSION_EXPIRY_SECS: u32 = 3;
-/// Away for no longer than this, it finds its session.
+/// A device that reconnects within this time must find its session.
 const MAX_ABSENCE_FOR_RESUME: Duration = Duration::from_millis(2_000);
-/// How long what it has said last may take to its follower.
+/// How long the last status may take to reach a subscriber.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
-/// Between two looks at that.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long nothing else may come after it.
+/// How long to check that no other message follows the last status.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
+/// Returns the options for connection `number`, whose will carries that number.
 fn connect_options(number: u64) -> ConnectOptions {
     let will = Message {
         topic: STATUS_TOPIC.into(),
@@ -38,9 +39,14 @@ fn connect_options(number: u64) -> ConnectOptions {
         retained_index: 0,
         recipient: None,
     };
-    ConnectOptions { session_expiry_secs: SESSION_EXPIRY_SECS, will: Some(will), ..ConnectOptions::persistent(STATUS_TOPIC.into()) }
+    ConnectOptions {
+        session_expiry_secs: SESSION_EXPIRY_SECS,
+        will: Some(will),
+        ..ConnectOptions::persistent(STATUS_TOPIC.into())
+    }
 }
 
+/// Connects and disconnects in various ways until the faults are over, and then checks the final status.
 pub(super) async fn run_device(context: ClientContext, seed: u64, follower_ready: tokio::sync::oneshot::Receiver<()>) {
     let mut rng = SmallRng::seed_from_u64(seed);
     if follower_ready.await.is_err() {
@@ -55,7 +61,7 @@ pub(super) async fn run_device(context: ClientContext, seed: u64, follower_ready
         let is_last = !context.recorder.is_working();
         let node = context.any_node(&mut rng);
         let opened = context.connect(node, connect_options(number), &mut rng).await;
-        // Whoever is refused may have had a session for a moment, and left it.
+        // A refused attempt may have owned the session briefly, so its expiry is now unknown.
         let Ok(mut client) = opened else {
             disconnected_at = None;
             current = None;
@@ -64,7 +70,10 @@ pub(super) async fn run_device(context: ClientContext, seed: u64, follower_ready
         };
         let absence = disconnected_at.take().map(|disconnected_at| context.recorder.now() - disconnected_at);
         if absence.is_some_and(|absence| absence < MAX_ABSENCE_FOR_RESUME) && !client.session_present {
-            report_violation(&context, format!("P12: a session of {SESSION_EXPIRY_SECS} s was gone after {:?}", absence.unwrap_or_default()));
+            report_violation(
+                &context,
+                format!("P12: a session of {SESSION_EXPIRY_SECS} s was gone after {:?}", absence.unwrap_or_default()),
+            );
         }
         if let (Some(old), Some(granted)) = (current.take(), client.log.granted_at) {
             older.spawn_local(old.observe_takeover(granted));
@@ -89,13 +98,13 @@ pub(super) async fn run_device(context: ClientContext, seed: u64, follower_ready
                 drop(client);
                 disconnected_at = Some(now);
             }
-            // It connects again while this connection is still open.
+            // Reconnect while this connection is still open.
             _ => current = Some(client),
         }
     }
 }
 
-/// What was acknowledged last is what the follower has heard last, and what every node tells who asks.
+/// Checks that the last acknowledged status is the follower's last message, and the retained message on every node.
 async fn check_final_status(context: &ClientContext, online: &Bytes, rng: &mut SmallRng) {
     let received = async {
         while *context.last_device_status.lock() != *online {
@@ -104,12 +113,12 @@ async fn check_final_status(context: &ClientContext, online: &Bytes, rng: &mut S
     };
     if timeout(DELIVERY_TIMEOUT, received).await.is_err() {
         let last = context.last_device_status.lock().clone();
-        return report_violation(context, format!("P11: {online:?} was acknowledged, {last:?} is what was heard last"));
+        return report_violation(context, format!("P11: {online:?} was acknowledged, {last:?} was received last"));
     }
     tokio::time::sleep(QUIET_PERIOD).await;
     let last = context.last_device_status.lock().clone();
     if last != *online {
-        report_violation(context, format!("P11: {last:?} came behind {online:?}"));
+        report_violation(context, format!("P11: {last:?} arrived after {online:?}"));
     }
     for node in 0..context.node_count {
         let read_retained = async {
@@ -121,10 +130,15 @@ async fn check_final_status(context: &ClientContext, online: &Bytes, rng: &mut S
         };
         match timeout(DELIVERY_TIMEOUT, read_retained).await {
             Ok(Ok(retained)) if retained != *online => {
-                report_violation(context, format!("P11: {online:?} was acknowledged, node {node} has kept {retained:?}"));
+                report_violation(
+                    context,
+                    format!("P11: {online:?} was acknowledged, node {node} has retained {retained:?}"),
+                );
             }
             Ok(_) => {}
-            Err(_) => report_violation(context, format!("P11: {online:?} was acknowledged, node {node} has kept nothing")),
+            Err(_) => {
+                report_violation(context, format!("P11: {online:?} was acknowledged, node {node} has retained nothing"))
+            }
         }
     }
 }
@@ -133,7 +147,7 @@ fn report_violation(context: &ClientContext, description: String) {
     context.recorder.update(|history| history.findings.push(description));
 }
 
-/// A persistent session that hears all of it, in order.
+/// Runs a persistent subscriber that records the device's latest status. Signals `ready` once it is subscribed.
 pub(super) async fn run_follower(context: ClientContext, seed: u64, ready: tokio::sync::oneshot::Sender<()>) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut ready = Some(ready);
@@ -142,14 +156,15 @@ pub(super) async fn run_follower(context: ClientContext, seed: u64, ready: tokio
     let mut phase = context.recorder.phase.subscribe();
     loop {
         let node = context.any_node(&mut rng);
-        let Ok(mut client) = context.connect(node, ConnectOptions::persistent("follower".into()), &mut rng).await else {
+        let Ok(mut client) = context.connect(node, ConnectOptions::persistent("follower".into()), &mut rng).await
+        else {
             context.pause(&mut rng, 20..120).await;
             continue;
         };
         if ready.is_some() {
             let received = client.subscribe(STATUS_TOPIC, QoS::AtLeastOnce).await;
             if std::mem::replace(&mut subscribe_sent, true) {
-                // The session may have had it already: then it makes no event.
+                // The session may already have this subscription, in which case no event is expected.
                 client.log.subscribed.pop();
             }
             if received.is_err() {
@@ -164,7 +179,8 @@ pub(super) async fn run_follower(context: ClientContext, seed: u64, ready: tokio
     }
 }
 
-/// `done` is the position of the last message that was heard: what is sent again is no news.
+/// Records and acknowledges messages until the connection is lost. Those up to `last_position` are retransmissions, and
+/// are not recorded again.
 async fn listen(context: &ClientContext, client: &mut SimClient, last_position: &mut u64) -> ConnectionLost {
     loop {
         let (payload, position) = match client.next_message().await {

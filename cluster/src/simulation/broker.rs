@@ -1,5 +1,5 @@
-//! The least broker there can be around a node's cluster: it claims, subscribes, publishes and delivers as the program
-//! does, without MQTT and without sockets.
+//! A minimal broker on top of a node's [`Cluster`]. It claims, subscribes, publishes and delivers like the real one,
+//! but over channels instead of MQTT and sockets.
 
 mod session;
 
@@ -24,20 +24,29 @@ use super::seeded_rng;
 use crate::cluster::{ClaimOutcome, Cluster};
 use crate::replica::ClusterObserver;
 use crate::transport::forward::LinkMessage;
-use crate::{ShardResponseFuture, ClusterError};
+use crate::{ClusterError, ShardResponseFuture};
 use session::SimSession;
 
-/// What a client says.
+/// A packet from a simulated client to its broker.
 pub(super) enum ClientPacket {
-    Subscribe { filter: String, qos: QoS },
+    Subscribe {
+        filter: String,
+        qos: QoS,
+    },
     Unsubscribe(String),
-    Publish { topic: String, payload: Bytes, qos: QoS, retain: bool },
+    Publish {
+        topic: String,
+        payload: Bytes,
+        qos: QoS,
+        retain: bool,
+    },
+    /// Acknowledges the message at this inbox position.
     Acknowledge(u64),
     Ping,
     Disconnect,
 }
 
-/// What it is told.
+/// A packet from a simulated broker to its client.
 #[derive(Debug)]
 pub(super) enum BrokerPacket {
     Granted {
@@ -46,14 +55,14 @@ pub(super) enum BrokerPacket {
     Refused,
     Subscribed(bool),
     Unsubscribed(bool),
-    /// Whether there was room for it.
+    /// Whether the message was accepted. It is refused if the disk is too full.
     Published(bool),
     Pong,
     GoAway,
     TakenOver,
-    /// Without a word, at that moment of the simulation, which a client may notice later.
+    /// The connection was closed without a DISCONNECT at this simulated time. The client may notice it later.
     Closed(Duration),
-    /// With its position in the inbox, if it comes from there.
+    /// An application message, with its position if it comes from the inbox.
     Message {
         topic: String,
         payload: Bytes,
@@ -61,11 +70,11 @@ pub(super) enum BrokerPacket {
     },
 }
 
-/// A connection that a client begins.
+/// A new connection: the contents of its CONNECT, and its two channels.
 pub(super) struct SimConnect {
     pub client_id: String,
+    /// A unique stand-in for the client's address, which identifies the connection in events.
     pub peer: String,
-    /// Seconds.
     pub session_expiry_secs: u32,
     pub clean_start: bool,
     pub will: Option<Arc<Message>>,
@@ -73,31 +82,38 @@ pub(super) struct SimConnect {
     pub to_client: UnboundedSender<BrokerPacket>,
 }
 
-/// Why a connection ends.
+/// The cause of a connection's end.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CloseReason {
-    /// The session has another owner already.
+    /// The roster says that the connection no longer owns its session.
     Lost,
-    /// It is to have one, who waits to hear how this connection ends.
+    /// A new connection is claiming the session, and is waiting to learn how this one ends.
     TakenOver,
+    /// The node has lost its lease.
     Fenced,
+    /// The node is draining.
     Drained,
+    /// The client sent a DISCONNECT.
     Left,
+    /// The client dropped the connection without a DISCONNECT.
     Vanished,
 }
 
+/// The channels through which other tasks reach a connection.
 struct ConnectionHandle {
     mailbox: UnboundedSender<(String, Bytes)>,
     end: UnboundedSender<CloseReason>,
+    /// The takeovers that are waiting to learn how this connection ends.
     successors: Vec<oneshot::Sender<Release>>,
 }
 
+/// The simulated broker of one node.
 pub(super) struct SimBroker {
     cluster: Cluster,
     connections: Arc<ConnectionTable>,
 }
 
-/// Known before the cluster is.
+/// The open connections of one node. It is created before the [`Cluster`], which needs it as its observer.
 #[derive(Default)]
 pub(super) struct ConnectionTable {
     by_number: Mutex<BTreeMap<u64, ConnectionHandle>>,
@@ -106,9 +122,12 @@ pub(super) struct ConnectionTable {
 }
 
 impl ConnectionTable {
-    /// Numbers never return in a later run of the node.
+    /// Creates an empty table. Numbering starts at a random value, so that numbers do not repeat after a restart.
     pub(super) fn new() -> Arc<Self> {
-        Arc::new(ConnectionTable { last_number: AtomicU64::new(seeded_rng::next_u64() >> 1), ..ConnectionTable::default() })
+        Arc::new(ConnectionTable {
+            last_number: AtomicU64::new(seeded_rng::next_u64() >> 1),
+            ..ConnectionTable::default()
+        })
     }
 
     fn take_successors(&self, number: u64) -> Vec<oneshot::Sender<Release>> {
@@ -121,6 +140,7 @@ impl ConnectionTable {
         }
     }
 
+    /// Delivers a message to the matching connections of this node, except those that get it from their inbox.
     fn deliver(&self, cluster: &Cluster, message: &Message) {
         if !cluster.retained_watermarks().try_advance(message) {
             return;
@@ -196,14 +216,14 @@ impl SimBroker {
         &self.cluster
     }
 
-    /// The node has crashed: the two no longer hold each other.
+    /// Breaks the reference cycle between the cluster and the connection table, after the node has crashed or stopped.
     pub(super) fn detach(&self) {
         self.connections.cluster.lock().take();
     }
 
-    /// As an operator's SIGTERM does; the process may then end.
+    /// Sends all clients away, as on SIGTERM. The process may exit afterwards.
     pub(super) async fn drain(&self) -> Result<(), ClusterError> {
-        // Clients are told whether or not the cluster knows.
+        // Clients are sent away even if the cluster could not record the drain.
         let drain_started = self.cluster.begin_drain().await;
         self.connections.end_all(CloseReason::Drained);
         while !self.connections.by_number.lock().is_empty() {
@@ -213,7 +233,7 @@ impl SimBroker {
         self.cluster.finish_drain().await
     }
 
-    /// One connection from its CONNECT to its end.
+    /// Serves one connection from its CONNECT to its end.
     pub(super) async fn serve(self: Arc<Self>, connect: SimConnect) {
         if self.cluster.readiness().is_err() {
             drop(connect.to_client.send(BrokerPacket::Refused));
@@ -227,6 +247,7 @@ impl SimBroker {
         self.connections.by_number.lock().remove(&number);
     }
 
+    /// Claims the session, and runs it if the claim is granted.
     async fn claim(
         &self,
         number: u64,
@@ -264,7 +285,7 @@ impl SimBroker {
         }
     }
 
-    /// Until everybody has it whom it must have reached before the PUBACK.
+    /// Publishes a message, and waits for everything that must happen before its PUBACK.
     async fn publish(&self, mut message: Message, connection: u64) -> Result<(), ClusterError> {
         let mut permit = None;
         if message.retain {
@@ -284,7 +305,12 @@ impl SimBroker {
         Ok(())
     }
 
-    async fn route(&self, message: &Arc<Message>) -> (Vec<(Arc<crate::transport::forward::NodeLink>, u64)>, Vec<ShardResponseFuture>) {
+    /// Waits for capacity, and then sends a message to links, inboxes and local connections. Returns the link and shard
+    /// acknowledgements to wait for.
+    async fn route(
+        &self,
+        message: &Arc<Message>,
+    ) -> (Vec<(Arc<crate::transport::forward::NodeLink>, u64)>, Vec<ShardResponseFuture>) {
         let cluster = &self.cluster;
         loop {
             cluster.leases().wait_for_route_lease().await;
@@ -305,8 +331,7 @@ impl SimBroker {
                 cluster.shards().wait_for_capacity(GroupId(full.shard)).await;
                 continue;
             }
-            if let Some(short) =
-                targets.iter().find(|targets| cluster.shards().is_low_on_disk(GroupId(targets.shard)))
+            if let Some(short) = targets.iter().find(|targets| cluster.shards().is_low_on_disk(GroupId(targets.shard)))
             {
                 cluster.shards().wait_for_disk_space(GroupId(short.shard)).await;
                 continue;

@@ -1,4 +1,5 @@
-//! The clients of a simulation: all kinds at once, each by itself, at any node that is there.
+//! The client workloads of a simulation. They all run concurrently, connect to random nodes, and record what they
+//! observe for the checkers.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -7,34 +8,35 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use rollcall_chaos::durable::plan::{self, StreamId};
-use rollcall_chaos::history::{WillDisposition, SessionResumption, DeliveryRound, DeliveryExpectation, WillRecord};
+use rollcall_chaos::history::{DeliveryExpectation, DeliveryRound, SessionResumption, WillDisposition, WillRecord};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
 use tokio::time::timeout;
 
 use super::broker::ClientPacket;
 use super::recorder::SimPhase;
-use super::sim_client::{ConnectionLost, ClientContext, SimClient, ConnectOptions};
+use super::sim_client::{ClientContext, ConnectOptions, ConnectionLost, SimClient};
 
-/// How long a message that was promised is waited for.
+/// How long to wait for a message that must arrive.
 pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long one that must not come is.
+/// How long to wait for a message that must not arrive.
 const NO_DELIVERY_WAIT: Duration = Duration::from_millis(60);
-/// Between two looks at whether everything has come.
+/// The interval between checks whether all messages have arrived.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// With how many of its connections a receiver does nothing.
+/// The probability that a receiver reads nothing on a connection.
 const STUCK_PROBABILITY: f64 = 0.2;
-/// Messages published at least, however short the faults were.
+/// The fewest messages that the publisher sends, however short the faults are.
 const MIN_PUBLISHES: u32 = 5;
 
-/// One client id connects again and again, anywhere.
+/// Connects one client id repeatedly to random nodes, usually while its previous connection is still open.
 pub(super) async fn run_takeovers(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut older = tokio::task::JoinSet::new();
     let mut current: Option<SimClient> = None;
     while context.recorder.is_working() {
         let node = context.any_node(&mut rng);
-        let Ok(mut newer) = context.connect(node, ConnectOptions::clean(format!("taken-{seed}")), &mut rng).await else {
+        let Ok(mut newer) = context.connect(node, ConnectOptions::clean(format!("taken-{seed}")), &mut rng).await
+        else {
             context.pause(&mut rng, 20..120).await;
             continue;
         };
@@ -57,7 +59,7 @@ pub(super) async fn run_takeovers(context: ClientContext, seed: u64) {
     older.join_all().await;
 }
 
-/// Subscribe at one node, publish at another; sometimes a retained message first, or an unsubscription last.
+/// Repeatedly subscribes on one node and publishes on another, with a new topic each time.
 pub(super) async fn run_subscribe_rounds(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut number = 0;
@@ -70,24 +72,37 @@ pub(super) async fn run_subscribe_rounds(context: ClientContext, seed: u64) {
     }
 }
 
+/// Runs one round, which checks delivery of an optional retained message, then of a live one, and that nothing arrives
+/// after unsubscribing.
 async fn run_round(context: &ClientContext, seed: u64, topic: &str, rng: &mut SmallRng) -> Result<(), ConnectionLost> {
     let subscriber_node = context.any_node(rng);
     let publisher_node = context.any_node(rng);
-    let mut publisher = context.connect(publisher_node, ConnectOptions::clean(format!("publisher-{seed}")), rng).await?;
+    let mut publisher =
+        context.connect(publisher_node, ConnectOptions::clean(format!("publisher-{seed}")), rng).await?;
     let retained = rng.random_bool(0.3);
     let record_round = |expectation, published_at, result: &Result<bool, ConnectionLost>| {
         let topic = topic.to_owned();
         let arrived = matches!(result, Ok(true));
         let ended_at = context.recorder.now();
         let interrupted = result.is_err();
-        let round = DeliveryRound { expectation, topic, subscriber_node, publisher_node, published_at, ended_at, arrived, interrupted };
+        let round = DeliveryRound {
+            expectation,
+            topic,
+            subscriber_node,
+            publisher_node,
+            published_at,
+            ended_at,
+            arrived,
+            interrupted,
+        };
         context.recorder.update(|history| history.rounds.push(round));
     };
     let published = context.recorder.now();
     if retained {
         publisher.publish(topic, Bytes::from_static(b"retained"), true).await?;
     }
-    let mut subscriber = context.connect(subscriber_node, ConnectOptions::clean(format!("subscriber-{seed}")), rng).await?;
+    let mut subscriber =
+        context.connect(subscriber_node, ConnectOptions::clean(format!("subscriber-{seed}")), rng).await?;
     subscriber.subscribe(topic, QoS::AtLeastOnce).await?;
     if retained {
         let result = subscriber.wait_for_payload(b"retained", DELIVERY_TIMEOUT).await;
@@ -109,7 +124,8 @@ async fn run_round(context: &ClientContext, seed: u64, topic: &str, rng: &mut Sm
     Ok(())
 }
 
-/// Clients that come, stay and go, more than may be there at once.
+/// Connects, stays briefly and disconnects, repeatedly. Together with the other clients, this exceeds the connection
+/// limit.
 pub(super) async fn run_crowd_client(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
     while context.recorder.is_working() {
@@ -131,7 +147,7 @@ pub(super) async fn run_crowd_client(context: ClientContext, seed: u64) {
     }
 }
 
-/// Publishes numbered messages, each until it is acknowledged.
+/// Publishes numbered messages, retrying each until it is acknowledged.
 pub(super) async fn run_publisher(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let stream = StreamId { publisher: 0, topic: 0, qos: 1 };
@@ -174,7 +190,7 @@ fn record_sent(context: &ClientContext, stream: StreamId, number: u32, acknowled
     });
 }
 
-/// A persistent session that is there most of the time, and in the end takes all that is still owed to it.
+/// Runs a persistent subscriber that reconnects often, and at the end receives everything that is still queued for it.
 pub(super) async fn run_receiver(context: ClientContext, seed: u64, subscriber: usize) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let client_id = format!("receiver-{subscriber}");
@@ -183,18 +199,23 @@ pub(super) async fn run_receiver(context: ClientContext, seed: u64, subscriber: 
     loop {
         let finishing = !context.recorder.is_working();
         let node = context.any_node(&mut rng);
-        let Ok(mut client) = context.connect(node, ConnectOptions::persistent(client_id.clone()), &mut rng).await else {
+        let Ok(mut client) = context.connect(node, ConnectOptions::persistent(client_id.clone()), &mut rng).await
+        else {
             context.pause(&mut rng, 20..120).await;
             continue;
         };
         if let Some(disconnected_at) = had_session {
-            let resumption =
-                SessionResumption { client_id: client_id.clone(), disconnected_at, resumed_at: context.recorder.now(), session_present: client.session_present };
+            let resumption = SessionResumption {
+                client_id: client_id.clone(),
+                disconnected_at,
+                resumed_at: context.recorder.now(),
+                session_present: client.session_present,
+            };
             context.recorder.update(|history| history.resumptions.push(resumption));
         } else {
             let subscribed = client.subscribe(&context.plan.filter_text(subscriber), QoS::AtLeastOnce).await;
             if std::mem::replace(&mut subscribe_sent, true) {
-                // The session may have had it already: then it makes no event.
+                // The session may already have this subscription, in which case no event is expected.
                 client.log.subscribed.pop();
             }
             if subscribed.is_err() {
@@ -205,7 +226,7 @@ pub(super) async fn run_receiver(context: ClientContext, seed: u64, subscriber: 
         had_session = Some(context.recorder.now());
         let stay_duration = if finishing { DELIVERY_TIMEOUT } else { Duration::from_millis(rng.random_range(50..800)) };
         if !finishing && rng.random_bool(STUCK_PROBABILITY) {
-            // What comes meanwhile is not even looked at.
+            // Neither read nor acknowledge what arrives meanwhile.
             tokio::time::sleep(stay_duration).await;
             continue;
         }
@@ -219,8 +240,13 @@ pub(super) async fn run_receiver(context: ClientContext, seed: u64, subscriber: 
     }
 }
 
-/// Ends when everything acknowledged is here, if it is `to_the_end`.
-async fn receive_messages(context: &ClientContext, client: &mut SimClient, subscriber: usize, until_complete: bool) -> Result<(), ConnectionLost> {
+/// Records and acknowledges messages. With `until_complete`, returns once every acknowledged publish has arrived.
+async fn receive_messages(
+    context: &ClientContext,
+    client: &mut SimClient,
+    subscriber: usize,
+    until_complete: bool,
+) -> Result<(), ConnectionLost> {
     while !(until_complete && context.published.load(Ordering::Relaxed) && has_received_all(context, subscriber)) {
         let Ok(result) = timeout(POLL_INTERVAL, client.next_message()).await else { continue };
         let (_, payload, position) = result?;
@@ -250,7 +276,8 @@ fn has_received_all(context: &ClientContext, subscriber: usize) -> bool {
     all
 }
 
-/// Leaves wills, and takes some of them back.
+/// Connects repeatedly with a will, and then either drops the connection or disconnects normally, which discards the
+/// will.
 pub(super) async fn run_will_client(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut number = 0;
@@ -284,12 +311,18 @@ pub(super) async fn run_will_client(context: ClientContext, seed: u64) {
             }
         }
         let ended_at = context.recorder.now();
-        context.recorder.update(|history| history.wills.push(WillRecord { token, client_id, peer, disposition, ended_at }));
+        context
+            .recorder
+            .update(|history| history.wills.push(WillRecord { token, client_id, peer, disposition, ended_at }));
     }
 }
 
-/// The persistent session that all wills go to; subscribed before the first is left.
-pub(super) async fn run_will_subscriber(context: ClientContext, seed: u64, subscribed: tokio::sync::oneshot::Sender<()>) {
+/// Runs the persistent subscriber that records all wills. Signals `subscribed` once it is ready for the first one.
+pub(super) async fn run_will_subscriber(
+    context: ClientContext,
+    seed: u64,
+    subscribed: tokio::sync::oneshot::Sender<()>,
+) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut subscribe_sent = false;
     let mut subscribed = Some(subscribed);
@@ -318,7 +351,7 @@ pub(super) async fn run_will_subscriber(context: ClientContext, seed: u64, subsc
             };
             let Ok((_, payload, position)) = result else { break };
             let Some(position) = position else { continue };
-            // The same position again is the same message, sent again.
+            // A repeated position is a retransmission of the same message.
             if seen_positions.insert(position) {
                 let token = String::from_utf8_lossy(&payload).into_owned();
                 context.recorder.update(|history| history.will_arrivals.push(token));

@@ -1,4 +1,4 @@
-//! Wall clocks that are wrong, each node's by as much as the simulation wants.
+//! Simulated skew of each node's wall clock.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -7,9 +7,9 @@ use tokio::runtime::{Handle, Id};
 
 #[derive(Default)]
 struct ClockSkews {
-    /// In milliseconds, by node.
+    /// How far each node's clock is ahead, by node index. Negative if it is behind.
     skew_ms: Vec<i64>,
-    /// Which node a runtime is of; a node has another one after each start.
+    /// The node that each Tokio runtime belongs to. A node gets a new runtime with each start.
     nodes: HashMap<Id, usize>,
 }
 
@@ -17,7 +17,7 @@ thread_local! {
     static CLOCK_SKEWS: RefCell<ClockSkews> = RefCell::default();
 }
 
-/// The calling runtime is that node's.
+/// Records that the calling runtime belongs to `node`.
 pub(super) fn register_runtime(node: usize) {
     CLOCK_SKEWS.with_borrow_mut(|clocks| clocks.nodes.insert(Handle::current().id(), node));
 }
@@ -29,7 +29,7 @@ pub(super) fn set_skew(node: usize, skew_ms: i64) {
     });
 }
 
-/// By how much the clock of the node that asks is ahead.
+/// Returns how far the calling node's clock is ahead. 0 outside a node.
 pub(super) fn current_skew_ms() -> i64 {
     let Ok(runtime) = Handle::try_current() else { return 0 };
     CLOCK_SKEWS.with_borrow(|clocks| {

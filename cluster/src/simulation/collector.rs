@@ -1,25 +1,25 @@
-//! Many retained messages, and somebody who subscribes to all of them at once, again and again.
+//! A client that retains many messages, and then repeatedly subscribes to all of them and checks that they arrive.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
-use rollcall_chaos::history::{DeliveryRound, DeliveryExpectation};
+use rollcall_chaos::history::{DeliveryExpectation, DeliveryRound};
 use rollcall_proto::packet::QoS;
 use tokio::time::timeout;
 
 use super::clients::DELIVERY_TIMEOUT;
-use super::sim_client::{ConnectionLost, ClientContext, ConnectOptions};
+use super::sim_client::{ClientContext, ConnectOptions, ConnectionLost};
 
-/// Several pages.
+/// Enough to fill several pages.
 const RETAINED_COUNT: usize = 60;
 
 pub(super) async fn run_collector(context: ClientContext, seed: u64) {
     let mut rng = SmallRng::seed_from_u64(seed);
     while context.recorder.is_working() && retain_all(&context, &mut rng).await.is_err() {}
     while context.recorder.is_working() {
-        // It comes again.
+        // After a lost connection, the next iteration tries again.
         let _ = check_all_delivered(&context, &mut rng).await;
         context.pause(&mut rng, 20..400).await;
     }
@@ -39,6 +39,7 @@ async fn retain_all(context: &ClientContext, rng: &mut SmallRng) -> Result<(), C
     Ok(())
 }
 
+/// Subscribes to the whole collection, and records whether every message arrives in time.
 async fn check_all_delivered(context: &ClientContext, rng: &mut SmallRng) -> Result<(), ConnectionLost> {
     let node = context.any_node(rng);
     let mut client = context.connect(node, ConnectOptions::clean("collector".into()), rng).await?;
@@ -56,7 +57,16 @@ async fn check_all_delivered(context: &ClientContext, rng: &mut SmallRng) -> Res
     let arrived = matches!(result, Ok(Ok(())));
     let interrupted = matches!(result, Ok(Err(_)));
     let ended_at = context.recorder.now();
-    let round = DeliveryRound { expectation: DeliveryExpectation::Retained, topic, subscriber_node: node, publisher_node: node, published_at, ended_at, arrived, interrupted };
+    let round = DeliveryRound {
+        expectation: DeliveryExpectation::Retained,
+        topic,
+        subscriber_node: node,
+        publisher_node: node,
+        published_at,
+        ended_at,
+        arrived,
+        interrupted,
+    };
     context.recorder.update(|history| history.rounds.push(round));
     client.disconnect().await;
     Ok(())

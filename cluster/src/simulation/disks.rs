@@ -1,5 +1,7 @@
-//! Small disks: what lies in a node's folder takes room, and nothing else does. Spilled messages do not count: threads of their own
-//! write them, whenever they come to it, and a seed is to give the same history again.
+//! Simulated disks: their small capacity, and the faults of their syncs.
+//!
+//! Only the files in a node's data directory use space. Spilled bodies are not counted, because background threads
+//! write them at unpredictable times, which would make a seed's history irreproducible.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -10,9 +12,9 @@ use std::time::Duration;
 
 use rollcall_storage::DiskSpace;
 
-/// Bytes; a few times what a simulated node has without those who fill it.
+/// The capacity of each disk: a few times what a node uses unless a client fills it on purpose.
 pub(super) const DISK_BYTES: u64 = 24 << 20;
-/// Bytes in one block: file systems count in blocks what a file takes.
+/// The unit in which `stat` reports the allocated size of a file.
 const STAT_BLOCK_BYTES: u64 = 512;
 const SPILL_DIR: &str = "bodies";
 
@@ -21,7 +23,7 @@ thread_local! {
     static SYNC_MODES: RefCell<BTreeMap<usize, SyncMode>> = RefCell::default();
 }
 
-/// How the syncs of one node behave.
+/// How the syncs of one node's disk behave.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum SyncMode {
     #[default]
@@ -39,13 +41,14 @@ pub(super) fn sync_mode(node: usize) -> SyncMode {
     SYNC_MODES.with_borrow(|all| all.get(&node).copied().unwrap_or_default())
 }
 
+/// Returns the space on the simulated disk that holds `dir`, and records whether it has overflowed.
 pub(super) fn disk_space(dir: &Path) -> io::Result<DiskSpace> {
     let used = used_bytes(dir)?;
     OVERFLOWED.set(OVERFLOWED.get() || used > DISK_BYTES);
     Ok(DiskSpace { free_bytes: DISK_BYTES.saturating_sub(used), total_bytes: DISK_BYTES })
 }
 
-/// Whether a node has ever had more on its disk than that holds.
+/// Returns whether any node has ever stored more than its disk's capacity.
 pub(super) fn have_overflowed() -> bool {
     OVERFLOWED.get()
 }

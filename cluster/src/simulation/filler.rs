@@ -1,5 +1,6 @@
-//! A client that retains more than the disks hold, and deletes it again: it is refused before they are full, and then there is room
-//! again.
+//! A client that tries to retain more than the disks can hold, and then deletes it again.
+//!
+//! Its publishes must be refused before the disks are full, and be accepted again after the deletion.
 
 use std::time::Duration;
 
@@ -8,11 +9,10 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::time::timeout;
 
-use super::sim_client::{ConnectionLost, ClientContext, SimClient, ConnectOptions};
+use super::sim_client::{ClientContext, ConnectOptions, ConnectionLost, SimClient};
 
-/// Bytes of one message.
 const PAYLOAD_BYTES: usize = 100_000;
-/// Until there is room again: a quiet log gives way to a snapshot after some seconds.
+/// How long it may take until space is free again. An idle log is replaced by a snapshot after a few seconds.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn run_disk_filler(context: ClientContext, seed: u64) {
@@ -34,7 +34,7 @@ pub(super) async fn run_disk_filler(context: ClientContext, seed: u64) {
     filler.delete(retained_count, &mut rng).await;
     let retain_again = async { while !matches!(filler.retain(0, &payload, &mut rng).await, Ok(true)) {} };
     if timeout(RECLAIM_TIMEOUT, retain_again).await.is_err() {
-        let finding = format!("there is no room {RECLAIM_TIMEOUT:?} after everything was deleted");
+        let finding = format!("still no disk space {RECLAIM_TIMEOUT:?} after everything was deleted");
         filler.context.recorder.update(|history| history.findings.push(finding));
     }
     if let Some(client) = filler.client {
@@ -48,7 +48,7 @@ struct DiskFiller {
 }
 
 impl DiskFiller {
-    /// Whether it was taken.
+    /// Retains a message on topic `index`, connecting first if necessary. Returns whether it was accepted.
     async fn retain(&mut self, index: usize, payload: &Bytes, rng: &mut SmallRng) -> Result<bool, ConnectionLost> {
         let mut client = match self.client.take() {
             Some(client) => client,
@@ -63,7 +63,7 @@ impl DiskFiller {
         Ok(accepted)
     }
 
-    /// One that was not acknowledged may have been kept, too.
+    /// Deletes all retained messages, including the one after the last acknowledged, which may have been stored too.
     async fn delete(&mut self, retained_count: usize, rng: &mut SmallRng) {
         for index in (0..=retained_count).rev() {
             while !matches!(self.retain(index, &Bytes::new(), rng).await, Ok(true)) {}

@@ -1,5 +1,6 @@
-//! Ways between nodes that can be closed, each direction by itself: what is sent meanwhile comes later and in order, as
-//! with TCP over a network that is cut for a while.
+//! Simulated network partitions, in which each direction between two nodes can be blocked separately.
+//!
+//! Data sent meanwhile arrives later and in order, as with TCP on a network that is interrupted for a while.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -13,7 +14,9 @@ use turmoil::net::TcpStream;
 
 #[derive(Default)]
 struct NetworkGates {
+    /// The blocked directions, as sender and receiver.
     closed: BTreeSet<(IpAddr, IpAddr)>,
+    /// The readers that are waiting for a direction to open.
     waiting: Vec<Waker>,
 }
 
@@ -21,10 +24,12 @@ thread_local! {
     static GATES: RefCell<NetworkGates> = RefCell::default();
 }
 
+/// Blocks traffic from one node to another.
 pub(super) fn close(from: IpAddr, to: IpAddr) {
     GATES.with_borrow_mut(|gates| gates.closed.insert((from, to)));
 }
 
+/// Unblocks traffic from one node to another.
 pub(super) fn open(from: IpAddr, to: IpAddr) {
     let waiting = GATES.with_borrow_mut(|gates| {
         gates.closed.remove(&(from, to));
@@ -33,7 +38,7 @@ pub(super) fn open(from: IpAddr, to: IpAddr) {
     waiting.into_iter().for_each(Waker::wake);
 }
 
-/// One end of a connection.
+/// One end of a connection, whose reads stall while the incoming direction is blocked.
 pub(super) struct GatedStream {
     stream: TcpStream,
     direction: (IpAddr, IpAddr),

@@ -1,5 +1,7 @@
-//! The system's monotonic clock stands still for a thread that simulates. Libraries that read it instead of the runtime's clock would
-//! make a history depend on the speed of the machine: h2 forgets a stream one real second after it has reset it.
+//! Freezes the system's monotonic clock on a simulation thread.
+//!
+//! Libraries that read it instead of the runtime's clock would make a history depend on the speed of the machine. For
+//! example, h2 forgets a stream one real second after resetting it.
 
 use std::cell::Cell;
 use std::ffi::c_int;
@@ -10,21 +12,21 @@ thread_local! {
     static FROZEN_AT: Cell<Option<Timespec>> = const { Cell::new(None) };
 }
 
-/// For this thread, from here on.
+/// Freezes the monotonic clock for the rest of this thread's life.
 pub(super) fn freeze() {
     FROZEN_AT.set(Some(rustix::time::clock_gettime(ClockId::Monotonic)));
 }
 
-/// Takes the place of the C library's function.
+/// Overrides the C library's function, to return the frozen time on a simulation thread.
 ///
 /// # Safety
-/// `time` must be valid for writing, as for the C library's function of this name.
+/// `time` must be valid for writing.
 #[allow(unsafe_code)]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_int {
     let Ok(clock) = ClockId::try_from(clock) else { return -1 };
     let frozen = FROZEN_AT.get().filter(|_| clock == ClockId::Monotonic);
-    // SAFETY: the caller's part.
+    // SAFETY: the caller guarantees that `time` is valid for writing.
     unsafe { time.write(frozen.unwrap_or_else(|| rustix::time::clock_gettime(clock))) };
     0
 }

@@ -1,4 +1,4 @@
-//! One simulated node: its disk, its port, its cluster, and the listener by which clients come in.
+//! One simulated node: its configuration, its disk, its RPC port and its broker.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,32 +13,32 @@ use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
 use turmoil::net::TcpListener;
 
-use super::broker::{SimBroker, ConnectionTable, SimConnect};
+use super::broker::{ConnectionTable, SimBroker, SimConnect};
 use super::disks::SyncMode;
-use super::{seeded_rng, clocks, disks};
+use super::{clocks, disks, seeded_rng};
 use crate::cluster::Cluster;
 use crate::node::config::ClusterNodeConfig;
-use crate::node::disk::{self, NodeStorage, DiskError};
+use crate::node::disk::{self, DiskError, NodeStorage};
 use crate::recovery::repair::discard_if_replicated;
 use crate::testing;
 use crate::transport::peers::PeerConnections;
 use crate::transport::socket::NodeSocket;
 
 const RPC_PORT: u16 = 7400;
-/// Connections of other nodes that may wait.
+/// The most connections from other nodes that can wait to be accepted.
 const ACCEPT_BACKLOG: usize = 16;
-/// How long a disk takes to make durable what waits.
+/// The range of the time that one sync of the write-ahead log takes.
 const SYNC_LATENCY_MICROS: std::ops::Range<u64> = 100..4_000;
 
-/// What a process would be to its clients: gone when it has crashed.
+/// The handles to a node while its process runs.
 struct RunningNode {
     connects: UnboundedSender<SimConnect>,
     broker: Arc<SimBroker>,
-    /// Asks it to drain, as SIGTERM does.
+    /// Makes the node drain and stop, as SIGTERM does.
     drain_signal: Arc<Notify>,
 }
 
-/// The nodes that run, by their number.
+/// The nodes of a simulation, by index. A node's entry is `None` while it is not running.
 #[derive(Clone, Default)]
 pub(super) struct RunningNodes(Arc<Mutex<Vec<Option<RunningNode>>>>);
 
@@ -51,14 +51,14 @@ impl RunningNodes {
         self.0.lock()[node] = Some(running);
     }
 
-    /// Nothing of the node may outlive it.
+    /// Unregisters a node that has crashed or stopped, so that none of its state stays alive.
     pub(super) fn remove(&self, node: usize) {
         if let Some(running) = self.0.lock()[node].take() {
             running.broker.detach();
         }
     }
 
-    /// Whether the node is there at all.
+    /// Passes a new connection to a node. Returns false if the node is not running.
     pub(super) fn connect(&self, node: usize, connect: SimConnect) -> bool {
         self.0.lock()[node].as_ref().is_some_and(|running| running.connects.send(connect).is_ok())
     }
@@ -69,7 +69,7 @@ impl RunningNodes {
         }
     }
 
-    /// It has crashed, or left.
+    /// Returns whether the node has crashed or stopped.
     pub(super) fn is_stopped(&self, node: usize) -> bool {
         self.0.lock()[node].is_none()
     }
@@ -78,9 +78,9 @@ impl RunningNodes {
         self.0.lock()[node].as_ref().map(|running| running.broker.clone())
     }
 
-    /// In words.
+    /// Describes the state of a node, for timeout messages.
     pub(super) fn describe(&self, node: usize) -> String {
-        let Some(broker) = self.broker(node) else { return "gone".into() };
+        let Some(broker) = self.broker(node) else { return "not running".into() };
         let cluster = broker.cluster();
         let groups = cluster.groups();
         let leaders: Vec<_> = groups.iter().map(|group| (group.leader, group.term, group.applied_index)).collect();
@@ -94,7 +94,8 @@ impl RunningNodes {
         )
     }
 
-    /// And in touch: a lease from before a partition may still run.
+    /// Returns whether the node is ready and has a route lease. Readiness alone could come from a lease granted before
+    /// a partition.
     pub(super) fn is_ready(&self, node: usize) -> bool {
         self.0.lock()[node].as_ref().is_some_and(|running| {
             let cluster = running.broker.cluster();
@@ -107,7 +108,8 @@ pub(super) fn node_name(node: usize) -> String {
     format!("node-{node}")
 }
 
-/// Everything shorter than by default by about the same, so that little happens in vain between two leases.
+/// Returns the configuration of a node. All timeouts are shortened by about the same factor, so that little simulated
+/// time is idle.
 pub(super) fn node_config(node: usize, nodes: usize, root: &std::path::Path) -> ClusterNodeConfig {
     let address = |node: usize| format!("{}:{RPC_PORT}", node_name(node));
     ClusterNodeConfig {
@@ -126,11 +128,11 @@ pub(super) fn node_config(node: usize, nodes: usize, root: &std::path::Path) -> 
         rpc_timeout: Duration::from_millis(500),
         shards: 1,
         link_window: 64,
-        // Small, so that nodes that were away are brought up to date by snapshots.
+        // Small, so that nodes which were down catch up through snapshots.
         snapshot_after_bytes: 8 << 10,
         reap_batch: 2,
         event_retention: 1_000_000,
-        // Small, so that what waits for who does not take it goes to disk.
+        // Small, so that the messages of slow subscribers are spilled to disk.
         inbox_memory_bytes: 1 << 10,
         disk_reserve_bytes: disks::DISK_BYTES,
         internal_inbox_limits: Default::default(),
@@ -143,11 +145,12 @@ pub(super) fn node_config(node: usize, nodes: usize, root: &std::path::Path) -> 
     }
 }
 
+/// Everything needed to start the process of one simulated node.
 pub(super) struct NodeProcess {
     pub node: usize,
     pub config: ClusterNodeConfig,
     pub running_nodes: RunningNodes,
-    /// The disk, a directory in memory.
+    /// The node's data directory, which is on a RAM disk if there is one.
     pub root: PathBuf,
 }
 
@@ -159,14 +162,15 @@ impl NodeProcess {
         Ok((NodeStorage::open_with_log(&self.config, data_dir, log)?, writer))
     }
 
-    /// From the start of the process until it is killed.
+    /// Runs the node from the start of its process until the simulation kills it.
     pub(super) async fn run(self) -> turmoil::Result {
         clocks::register_runtime(self.node);
         std::fs::create_dir_all(&self.root)?;
         let (disk, writer) = match self.open_disk() {
             Ok(opened) => opened,
             Err(error) => {
-                discard_if_replicated(&self.config, &PeerConnections::new(self.config.rpc_timeout, None), error).await?;
+                discard_if_replicated(&self.config, &PeerConnections::new(self.config.rpc_timeout, None), error)
+                    .await?;
                 self.open_disk()?
             }
         };
@@ -178,7 +182,8 @@ impl NodeProcess {
         let broker = SimBroker::new(cluster, connections);
         let (connects, mut incoming) = unbounded_channel::<SimConnect>();
         let drain_signal = Arc::new(Notify::new());
-        self.running_nodes.insert(self.node, RunningNode { connects, broker: broker.clone(), drain_signal: drain_signal.clone() });
+        self.running_nodes
+            .insert(self.node, RunningNode { connects, broker: broker.clone(), drain_signal: drain_signal.clone() });
         let drain_requested = drain_signal.notified();
         tokio::pin!(drain_requested);
         loop {
@@ -190,7 +195,7 @@ impl NodeProcess {
         }
         drop(incoming);
         if let Err(error) = broker.drain().await {
-            tracing::debug!(%error, "a drain that nobody has confirmed");
+            tracing::debug!(%error, "drain was not confirmed");
         }
         broker.cluster().shutdown().await;
         self.running_nodes.remove(self.node);
@@ -198,6 +203,7 @@ impl NodeProcess {
     }
 }
 
+/// Returns the stream of incoming RPC connections.
 fn accept(listener: TcpListener) -> ReceiverStream<io::Result<NodeSocket>> {
     let (accepted, wires) = mpsc::channel(ACCEPT_BACKLOG);
     tokio::spawn(async move {
@@ -210,9 +216,11 @@ fn accept(listener: TcpListener) -> ReceiverStream<io::Result<NodeSocket>> {
     ReceiverStream::new(wires)
 }
 
+/// Writes the node's write-ahead log with a random latency, subject to the current [`SyncMode`].
 async fn run_log_writer(node: usize, log: RaftLog, mut writer: ManualWriter) {
     loop {
-        let latency_micros = SYNC_LATENCY_MICROS.start + seeded_rng::next_u64() % (SYNC_LATENCY_MICROS.end - SYNC_LATENCY_MICROS.start);
+        let latency_micros =
+            SYNC_LATENCY_MICROS.start + seeded_rng::next_u64() % (SYNC_LATENCY_MICROS.end - SYNC_LATENCY_MICROS.start);
         sleep(Duration::from_micros(latency_micros)).await;
         match disks::sync_mode(node) {
             SyncMode::Normal => {}

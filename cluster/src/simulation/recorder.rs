@@ -1,4 +1,4 @@
-//! What clients and faults leave behind, in the terms of the checkers that judge real clusters.
+//! Records the history of a simulation, for the same checkers that verify chaos runs on real clusters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,30 +7,32 @@ use parking_lot::Mutex;
 use rollcall_chaos::history::RunHistory;
 use tokio::sync::watch;
 
-/// Where everybody in a simulation writes down what happens.
+/// A shared handle to the history and the current phase of a simulation.
 #[derive(Clone)]
 pub(super) struct HistoryRecorder {
     history: Arc<Mutex<RunHistory>>,
     pub phase: watch::Sender<SimPhase>,
 }
 
+/// The phases of a simulation, in order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SimPhase {
-    /// Faults come and go.
+    /// Clients work while faults are injected.
     Working,
-    /// They are over, and clients come to their end.
+    /// The faults are over, and clients finish their work.
     Finishing,
-    /// All have, but for those who hear what the others leave behind.
+    /// Only the subscribers that observe wills and device status are left, and they now disconnect.
     Closing,
 }
 
 impl HistoryRecorder {
+    /// Creates an empty history for a cluster with this connection limit.
     pub(super) fn new(connection_limit: u64) -> Self {
         let history = RunHistory { connection_limit, ..RunHistory::default() };
         HistoryRecorder { history: Arc::new(Mutex::new(history)), phase: watch::Sender::new(SimPhase::Working) }
     }
 
-    /// Since the simulation began; only within it.
+    /// Returns the simulated time since the start. It is zero when called outside a simulated host.
     pub(super) fn now(&self) -> Duration {
         turmoil::sim_elapsed().unwrap_or_default()
     }

@@ -1,5 +1,7 @@
-//! One simulation from its seed to the verdicts: a cluster forms, clients work while it is hurt, it heals, all finish, and
-//! the checkers look at what was written down.
+//! Runs one simulation from its seed to the verdicts.
+//!
+//! A cluster forms, and clients work while faults are injected. Then it heals, the clients finish, and the checkers
+//! evaluate the recorded history.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
@@ -14,67 +16,68 @@ use rollcall_chaos::check::{self, Verdict};
 use rollcall_chaos::disk::damage;
 use rollcall_chaos::durable::check::{ReceivedMessages, SentMessages};
 use rollcall_chaos::durable::plan::StreamPlan;
-use rollcall_chaos::history::{DrainRecord, LoggedEvent, RunHistory, LoggedEventKind, DurableHistory, FaultSpan};
+use rollcall_chaos::history::{DrainRecord, DurableHistory, FaultSpan, LoggedEvent, LoggedEventKind, RunHistory};
 use rollcall_chaos::run::schedule::FaultKind;
 use rollcall_proto::ids::{GroupId, Seq};
 use rollcall_proto::schema::roster::{self, ConnectionLimits, lifecycle_event};
 use turmoil::{Builder, Sim};
 
 use super::disks::SyncMode;
-use super::node::{RunningNodes, NodeProcess, node_config, node_name};
-use super::recorder::{SimPhase, HistoryRecorder};
+use super::node::{NodeProcess, RunningNodes, node_config, node_name};
+use super::recorder::{HistoryRecorder, SimPhase};
 use super::sim_client::ClientContext;
-use super::{appliance, seeded_rng, clients, clocks, collector, disks, filler, gates, monotonic};
+use super::{appliance, clients, clocks, collector, disks, filler, gates, monotonic, seeded_rng};
 use crate::node::config::ClusterNodeConfig;
 
 const NODE_COUNT: usize = 3;
 /// The roster and the only shard.
 const RAFT_GROUPS: [u32; 2] = [0, 1];
-/// Fewer than there are clients.
+/// The cluster's connection limit. It is lower than the number of clients.
 const MAX_CONNECTIONS: u64 = 12;
 const TICK_INTERVAL: Duration = Duration::from_millis(3);
-/// The longest time that a message between nodes takes.
+/// The longest delay of a message between nodes.
 const MAX_LATENCY: Duration = Duration::from_millis(3);
 const MIN_LATENCY: Duration = Duration::from_micros(100);
+/// The longest round trip when the nodes are far apart.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(250);
-/// The same for a slow link.
 const SLOW_LINK_MAX_LATENCY: Duration = Duration::from_millis(60);
-/// How long a link that flaps is there, and is not.
+/// How long a flapping link stays down, and how long it stays up.
 const FLAP_INTERVAL: Duration = Duration::from_millis(90);
-/// How long a cluster may take to form or to heal, and clients to finish.
+/// How long the cluster may take to form or heal, and clients to finish.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than a death goes unnoticed and its sessions unreaped.
+/// Longer than it takes to detect a dead node and reap its sessions.
 const SETTLE_TIME: Duration = Duration::from_secs(4);
-/// With how many faults a node's wall clock is set to anything, and stays so.
+/// The probability that a fault also skews one node's wall clock, permanently.
 const CLOCK_SKEW_PROBABILITY: f64 = 0.3;
-/// Milliseconds by which it is wrong then, at most: a month.
+/// One month, in either direction.
 const MAX_CLOCK_SKEW_MS: i64 = 30 * 86_400_000;
-/// Clients that stay to the end, to hear what the others leave behind.
+/// The number of clients that stay until the end, to observe the wills and status messages of the others.
 const OBSERVER_CLIENTS: usize = 2;
-/// Faults of one simulation, at most.
+/// The most faults in one simulation.
 const MAX_FAULTS: u32 = 3;
 const SUBSCRIBER_COUNT: usize = 2;
-/// In how many simulations somebody fills the disks.
+/// The probability that a simulation includes the client that fills the disks.
 const DISK_FILLER_PROBABILITY: f64 = 0.2;
-/// 2026, in seconds since 1970.
+/// The simulated wall-clock time at the start: 1 January 2026.
 const START_UNIX_SECS: u64 = 1_767_225_600;
 
-/// What one simulation came to.
+/// The results of one simulation.
 pub(super) struct SimulationReport {
     pub verdicts: Vec<Verdict>,
-    /// A hash of everything that happened.
+    /// A hash of the whole history, by which runs are compared.
     pub digest: u64,
     pub faults: Vec<FaultKind>,
+    /// The number of lifecycle events.
     pub events: usize,
+    /// The number of acknowledged publishes.
     pub acknowledged: usize,
-    /// Virtual time.
     pub simulated_time: Duration,
 }
 
-/// To be called on a thread of its own: its chance is the seed's from here on.
+/// Runs the simulation for a seed. Call it on a new thread, because it takes over that thread's randomness and clock.
 ///
 /// # Errors
-/// When the cluster does not form, heal or come to rest.
+/// If the cluster does not form, heal or become quiescent in time.
 pub(super) fn simulate(seed: u64) -> Result<SimulationReport, String> {
     seeded_rng::seed_thread(seed);
     monotonic::freeze();
@@ -88,14 +91,15 @@ pub(super) fn simulate(seed: u64) -> Result<SimulationReport, String> {
     report
 }
 
+/// A running simulation: its hosts, its history, and the generator that picks faults.
 struct Simulation<'a> {
     sim: Sim<'a>,
     running_nodes: RunningNodes,
     recorder: HistoryRecorder,
     rng: SmallRng,
-    /// Has the data directories.
+    /// The parent of the nodes' data directories.
     root: PathBuf,
-    /// Clients that have not finished.
+    /// The number of clients that have not finished.
     active_clients: Arc<AtomicUsize>,
 }
 
@@ -118,13 +122,20 @@ impl<'a> Simulation<'a> {
             let running_nodes: RunningNodes = running_nodes.clone();
             let root: PathBuf = config.data_dir.clone();
             sim.host(node_name(node), move || {
-                NodeProcess { node, config: config.clone(), running_nodes: running_nodes.clone(), root: root.clone() }.run()
+                NodeProcess { node, config: config.clone(), running_nodes: running_nodes.clone(), root: root.clone() }
+                    .run()
             });
         }
         let recorder = HistoryRecorder::new(MAX_CONNECTIONS);
         let plan = StreamPlan { root: "streams".into(), publishers: 1, topics: 1, subscribers: SUBSCRIBER_COUNT };
         let received = (0..SUBSCRIBER_COUNT).map(|_| ReceivedMessages::default()).collect();
-        let queues = DurableHistory { started_at: Duration::ZERO, plan: plan.clone(), sent: SentMessages::default(), received, unacknowledged: 0 };
+        let queues = DurableHistory {
+            started_at: Duration::ZERO,
+            plan: plan.clone(),
+            sent: SentMessages::default(),
+            received,
+            unacknowledged: 0,
+        };
         recorder.update(|history| history.durable = Some(queues));
         let active_clients = Arc::new(AtomicUsize::new(0));
         let context = ClientContext {
@@ -137,7 +148,14 @@ impl<'a> Simulation<'a> {
             last_device_status: Arc::default(),
         };
         sim.client("clients", run_clients(context, seed, active_clients.clone()));
-        Simulation { sim, running_nodes, recorder, rng: SmallRng::seed_from_u64(seed), root: root.to_owned(), active_clients }
+        Simulation {
+            sim,
+            running_nodes,
+            recorder,
+            rng: SmallRng::seed_from_u64(seed),
+            root: root.to_owned(),
+            active_clients,
+        }
     }
 
     fn run(&mut self) -> Result<SimulationReport, String> {
@@ -146,11 +164,15 @@ impl<'a> Simulation<'a> {
             self.inject_fault()?;
         }
         self.recorder.phase.send_replace(SimPhase::Finishing);
-        self.advance_until("clients did not finish", |simulation| simulation.active_clients.load(Ordering::Relaxed) == OBSERVER_CLIENTS)?;
+        self.advance_until("clients did not finish", |simulation| {
+            simulation.active_clients.load(Ordering::Relaxed) == OBSERVER_CLIENTS
+        })?;
         self.advance(SETTLE_TIME)?;
         self.recorder.phase.send_replace(SimPhase::Closing);
-        self.advance_until("the last clients did not finish", |simulation| simulation.active_clients.load(Ordering::Relaxed) == 0)?;
-        self.advance_until("the cluster did not come to rest", Self::is_quiescent)?;
+        self.advance_until("the last clients did not finish", |simulation| {
+            simulation.active_clients.load(Ordering::Relaxed) == 0
+        })?;
+        self.advance_until("the cluster did not become quiescent", Self::is_quiescent)?;
         Ok(self.evaluate())
     }
 
@@ -160,6 +182,7 @@ impl<'a> Simulation<'a> {
         stepped
     }
 
+    /// Runs the simulation for a span of virtual time.
     fn advance(&mut self, time: Duration) -> Result<(), String> {
         let end = self.sim.elapsed() + time;
         while self.sim.elapsed() < end {
@@ -168,6 +191,7 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
+    /// Runs the simulation until `done` holds, or fails with `timeout_message` after [`PHASE_TIMEOUT`].
     fn advance_until(&mut self, timeout_message: &str, done: impl Fn(&Self) -> bool) -> Result<(), String> {
         let end = self.sim.elapsed() + PHASE_TIMEOUT;
         while !done(self) {
@@ -184,7 +208,7 @@ impl<'a> Simulation<'a> {
         (0..NODE_COUNT).all(|node| self.running_nodes.is_ready(node))
     }
 
-    /// Nobody is connected, nothing is left to reap, and all have applied the same.
+    /// Returns whether no client is connected, no orphans are left, and all nodes have applied the same entries.
     fn is_quiescent(&self) -> bool {
         let states = (0..NODE_COUNT).map(|node| {
             let broker = self.running_nodes.broker(node)?;
@@ -197,7 +221,7 @@ impl<'a> Simulation<'a> {
         states.iter().all(|state| state.is_some() && *state == states[0])
     }
 
-    /// One fault from its beginning until all nodes are ready again.
+    /// Injects one random fault, removes it again, and waits until all nodes are ready.
     fn inject_fault(&mut self) -> Result<(), String> {
         let quiet = Duration::from_millis(self.rng.random_range(50..400));
         self.advance(quiet)?;
@@ -208,7 +232,10 @@ impl<'a> Simulation<'a> {
         let started_at = self.sim.elapsed();
         let all = || (0..NODE_COUNT).collect::<Vec<_>>();
         if self.rng.random_bool(CLOCK_SKEW_PROBABILITY) {
-            clocks::set_skew(self.rng.random_range(0..NODE_COUNT), self.rng.random_range(-MAX_CLOCK_SKEW_MS..MAX_CLOCK_SKEW_MS));
+            clocks::set_skew(
+                self.rng.random_range(0..NODE_COUNT),
+                self.rng.random_range(-MAX_CLOCK_SKEW_MS..MAX_CLOCK_SKEW_MS),
+            );
         }
         let (fault, nodes) = match self.rng.random_range(0..15) {
             0 => (FaultKind::Kill, vec![one]),
@@ -227,14 +254,16 @@ impl<'a> Simulation<'a> {
             13 => (FaultKind::Distance, all()),
             _ => (FaultKind::RollingRestart, vec![one]),
         };
-        tracing::info!(?fault, ?nodes, variant, at = ?self.sim.elapsed(), ?duration, "a fault");
+        tracing::info!(?fault, ?nodes, variant, at = ?self.sim.elapsed(), ?duration, "injecting fault");
         match fault {
             FaultKind::Kill | FaultKind::KillAll => self.restart(&nodes, duration)?,
             FaultKind::RollingRestart => self.drain(one, duration / 4)?,
             FaultKind::SlowDisk => self.delay_syncs(&nodes, SyncMode::Slow(duration / 4), duration)?,
             FaultKind::HangingDisk => self.delay_syncs(&nodes, SyncMode::Hang, 2 * duration)?,
             FaultKind::SyncError => self.fail_syncs(one, duration)?,
-            FaultKind::FlippedBit | FaultKind::TruncatedLog | FaultKind::RolledBack => self.damage(fault, one, duration)?,
+            FaultKind::FlippedBit | FaultKind::TruncatedLog | FaultKind::RolledBack => {
+                self.damage(fault, one, duration)?
+            }
             FaultKind::Distance => self.add_wan_latency(duration)?,
             _ => self.disturb_network(fault, &nodes, variant, duration)?,
         }
@@ -256,9 +285,10 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
-    /// The nodes with healthy disks must keep their leases. So must all, if all disks are alike.
+    /// Slows or hangs the disks of `nodes`. The other nodes must keep their leases, and so must all nodes if all disks
+    /// are affected.
     fn delay_syncs(&mut self, nodes: &[usize], mode: SyncMode, duration: Duration) -> Result<(), String> {
-        // Leaders that are still being handed back after the last fault would need the disks.
+        // Wait first, because leadership transfers after the previous fault would need the disks.
         self.advance(SETTLE_TIME / 2)?;
         nodes.iter().for_each(|node| disks::set_sync_mode(*node, mode));
         self.advance(duration)?;
@@ -272,6 +302,7 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
+    /// Makes a node's syncs fail, checks that it exits, and restarts it.
     fn fail_syncs(&mut self, node: usize, duration: Duration) -> Result<(), String> {
         disks::set_sync_mode(node, SyncMode::Fail);
         self.advance(TICK_INTERVAL * 10 + duration / 2)?;
@@ -282,7 +313,7 @@ impl<'a> Simulation<'a> {
         self.restart(&[node], duration / 2)
     }
 
-    /// Kills a node, and starts it again with damaged or older files.
+    /// Kills a node, and restarts it with damaged or outdated files.
     fn damage(&mut self, fault: FaultKind, node: usize, duration: Duration) -> Result<(), String> {
         let data_dir = self.root.join(node_name(node));
         let volume_snapshot = self.root.join("volume-snapshot");
@@ -303,6 +334,7 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
+    /// Gives all links the latency of a wide-area network for a while.
     fn add_wan_latency(&mut self, duration: Duration) -> Result<(), String> {
         let one_way = self.rng.random_range(SLOW_LINK_MAX_LATENCY / 2..=MAX_ROUND_TRIP / 2);
         let pairs = (0..NODE_COUNT).map(|node| (node_name(node), node_name((node + 1) % NODE_COUNT)));
@@ -322,6 +354,7 @@ impl<'a> Simulation<'a> {
         self.sim.crash(node_name(node));
     }
 
+    /// Stops a node gracefully, and restarts it `after` that.
     fn drain(&mut self, node: usize, after: Duration) -> Result<(), String> {
         let started_at = self.sim.elapsed();
         self.running_nodes.request_drain(node);
@@ -331,16 +364,23 @@ impl<'a> Simulation<'a> {
         self.restart(&[node], after)
     }
 
-    /// The network around one node, or between two.
-    fn disturb_network(&mut self, fault: FaultKind, nodes: &[usize], outbound: bool, duration: Duration) -> Result<(), String> {
+    /// Blocks or slows the network around one node, or between two.
+    fn disturb_network(
+        &mut self,
+        fault: FaultKind,
+        nodes: &[usize],
+        outbound: bool,
+        duration: Duration,
+    ) -> Result<(), String> {
         let one = nodes[0];
         let others: Vec<usize> = match nodes.get(1) {
             Some(other) => vec![*other],
             None => (0..NODE_COUNT).filter(|node| *node != one).collect(),
         };
         let directions = others.iter().flat_map(|other| [(one, *other), (*other, one)]);
-        // One way only, of all to it or of all from it.
-        let directions: Vec<_> = directions.filter(|(from, _)| fault != FaultKind::OneWay || (*from == one) == outbound).collect();
+        // A one-way fault affects either all traffic from the node or all traffic to it.
+        let directions: Vec<_> =
+            directions.filter(|(from, _)| fault != FaultKind::OneWay || (*from == one) == outbound).collect();
         let end = self.sim.elapsed() + duration;
         while self.sim.elapsed() < end {
             let rest = end - self.sim.elapsed();
@@ -361,13 +401,18 @@ impl<'a> Simulation<'a> {
     fn set_link_fault(&mut self, fault: FaultKind, from: usize, to: usize, is_faulty: bool) {
         let ends = (self.sim.lookup(node_name(from)), self.sim.lookup(node_name(to)));
         match (fault, is_faulty) {
-            (FaultKind::Slow, true) => self.sim.set_link_max_message_latency(node_name(from), node_name(to), SLOW_LINK_MAX_LATENCY),
-            (FaultKind::Slow, false) => self.sim.set_link_max_message_latency(node_name(from), node_name(to), MAX_LATENCY),
+            (FaultKind::Slow, true) => {
+                self.sim.set_link_max_message_latency(node_name(from), node_name(to), SLOW_LINK_MAX_LATENCY)
+            }
+            (FaultKind::Slow, false) => {
+                self.sim.set_link_max_message_latency(node_name(from), node_name(to), MAX_LATENCY)
+            }
             (_, true) => gates::close(ends.0, ends.1),
             (_, false) => gates::open(ends.0, ends.1),
         }
     }
 
+    /// Adds the nodes' final states to the history, and runs the checkers.
     fn evaluate(&mut self) -> SimulationReport {
         let mut history = self.recorder.take();
         let logs: Vec<Vec<roster::LifecycleEvent>> = (0..NODE_COUNT).map(|node| self.events(node)).collect();
@@ -402,7 +447,7 @@ impl<'a> Simulation<'a> {
         read.map_or(Vec::new(), |records| records.iter().map(|record| record.event.clone()).collect())
     }
 
-    /// A hash of what the node has applied of the group, and up to where that is.
+    /// Returns the node's applied index of a group, and a hash of that group's state.
     fn state_digest(&self, node: usize, group: GroupId) -> Option<(u64, u64)> {
         let mut outline = Vec::new();
         let index = self.running_nodes.broker(node)?.cluster().write_state_fingerprint(group, &mut outline)?.ok()?;
@@ -416,7 +461,7 @@ impl<'a> Simulation<'a> {
     }
 }
 
-/// All kinds of clients until each has finished.
+/// Runs all client workloads until each has finished.
 async fn run_clients(context: ClientContext, seed: u64, active_clients: Arc<AtomicUsize>) -> turmoil::Result {
     let mut tasks = tokio::task::JoinSet::new();
     let mut number = seed.wrapping_mul(1_000);
@@ -467,24 +512,32 @@ fn hash(bytes: &[u8]) -> u64 {
     hasher.finish()
 }
 
+/// Converts a roster event to the form that the checkers use.
 fn to_history_event(event: &roster::LifecycleEvent) -> LoggedEvent {
     let (kind, reason, topic) = match &event.body {
-        Some(lifecycle_event::Body::Connected(_) | lifecycle_event::Body::Certificate(_) | lifecycle_event::Body::Client(_)) | None => {
-            (LoggedEventKind::Connected, String::new(), String::new())
-        }
+        Some(
+            lifecycle_event::Body::Connected(_)
+            | lifecycle_event::Body::Certificate(_)
+            | lifecycle_event::Body::Client(_),
+        )
+        | None => (LoggedEventKind::Connected, String::new(), String::new()),
         Some(lifecycle_event::Body::Disconnected(end)) => {
             let reason = end.reason().as_str_name().trim_start_matches("REASON_").to_lowercase();
             (LoggedEventKind::Disconnected, reason, String::new())
         }
-        Some(lifecycle_event::Body::Subscribed(subscription)) => (LoggedEventKind::Subscribed, String::new(), subscription.filter.clone()),
-        Some(lifecycle_event::Body::Unsubscribed(subscription)) => (LoggedEventKind::Unsubscribed, String::new(), subscription.filter.clone()),
+        Some(lifecycle_event::Body::Subscribed(subscription)) => {
+            (LoggedEventKind::Subscribed, String::new(), subscription.filter.clone())
+        }
+        Some(lifecycle_event::Body::Unsubscribed(subscription)) => {
+            (LoggedEventKind::Unsubscribed, String::new(), subscription.filter.clone())
+        }
     };
     let client = event.client_id.clone();
     let peer = event.peername.clone();
     LoggedEvent { seq: event.seq, kind, client, epoch: event.epoch, reason, peer, topic }
 }
 
-/// A hash of all that is in it, times included.
+/// Returns a hash of the whole history, including its timestamps.
 fn digest(history: &RunHistory) -> u64 {
     let mut hasher = DefaultHasher::new();
     format!("{history:?}").hash(&mut hasher);

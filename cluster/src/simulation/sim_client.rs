@@ -1,4 +1,4 @@
-//! A client's way into the cluster, and one connection as the client sees it.
+//! The client side of a simulated connection, and the context that all simulated clients share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -15,61 +15,67 @@ use rollcall_proto::packet::QoS;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
-use super::broker::{SimConnect, BrokerPacket, ClientPacket};
+use super::broker::{BrokerPacket, ClientPacket, SimConnect};
 use super::node::RunningNodes;
 use super::recorder::HistoryRecorder;
 
-/// How long an answer is waited for.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a connection that was taken over is watched.
+/// How long to wait for the broker to close a connection that was taken over.
 const SUPERSEDED_CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Seconds, unless a client wants another.
 const DEFAULT_SESSION_EXPIRY_SECS: u32 = 3_600;
 
-/// Use another server.
+/// The MQTT reason code "Use another server".
 const GO_AWAY: u8 = 0x9C;
-/// Session taken over.
+/// The MQTT reason code "Session taken over".
 const TAKEN_OVER: u8 = 0x8E;
 
+/// The state that all simulated clients share.
 #[derive(Clone)]
 pub(super) struct ClientContext {
     pub running_nodes: RunningNodes,
     pub node_count: usize,
     pub recorder: HistoryRecorder,
+    /// The topics and subscribers of the numbered message streams.
     pub plan: StreamPlan,
-    /// Receivers that have subscribed.
+    /// The number of receivers that have subscribed.
     pub subscribed: Arc<AtomicUsize>,
-    /// Everything is published and acknowledged.
+    /// Whether the publisher has finished, with all its messages acknowledged.
     pub published: Arc<AtomicBool>,
-    /// What the follower of the appliance heard last.
+    /// The last status that the device's follower has received.
     pub last_device_status: Arc<Mutex<Bytes>>,
 }
 
+/// The connection was refused or closed, or a request on it failed or timed out.
 #[derive(Debug)]
 pub(super) struct ConnectionLost;
 
-/// A client's connection, as the client sees it; written down when it is over.
+/// The client side of one connection. Dropping it closes the connection, and adds it to the history.
 pub(super) struct SimClient {
     context: ClientContext,
+    /// `None` once the connection has ended.
     to_broker: Option<UnboundedSender<ClientPacket>>,
     from_broker: UnboundedReceiver<BrokerPacket>,
+    /// Messages that have arrived but not been read, as topic, payload and inbox position.
     messages: Vec<(String, Bytes, Option<u64>)>,
     pub session_present: bool,
+    /// What the history will record about this connection.
     pub log: ConnectionRecord,
 }
 
 impl Drop for SimClient {
     fn drop(&mut self) {
-        self.log.ended_at = if self.log.end == ObservedEnd::ClientClosed { self.context.recorder.now() } else { self.log.ended_at };
+        self.log.ended_at =
+            if self.log.end == ObservedEnd::ClientClosed { self.context.recorder.now() } else { self.log.ended_at };
         let log = self.log.clone();
         self.context.recorder.update(|history| history.connections.push(log));
     }
 }
 
+/// The contents of a simulated client's CONNECT.
 pub(super) struct ConnectOptions {
     pub client_id: String,
     pub persistent: bool,
-    /// Seconds for which a persistent session outlives its connection.
+    /// Used only if the session is persistent.
     pub session_expiry_secs: u32,
     pub will: Option<Message>,
 }
@@ -89,11 +95,18 @@ impl ClientContext {
         rng.random_range(0..self.node_count)
     }
 
+    /// Sleeps for a random number of milliseconds in the range `ms`.
     pub(super) async fn pause(&self, rng: &mut SmallRng, ms: std::ops::Range<u64>) {
         sleep(Duration::from_millis(rng.random_range(ms))).await;
     }
 
-    pub(super) async fn connect(&self, node: usize, options: ConnectOptions, rng: &mut SmallRng) -> Result<SimClient, ConnectionLost> {
+    /// Connects to a node, and waits until the session is granted.
+    pub(super) async fn connect(
+        &self,
+        node: usize,
+        options: ConnectOptions,
+        rng: &mut SmallRng,
+    ) -> Result<SimClient, ConnectionLost> {
         let (to_broker, from_client) = unbounded_channel();
         let (to_client, from_broker) = unbounded_channel();
         let peer = format!("{}@{:016x}", options.client_id, rng.random::<u64>());
@@ -127,7 +140,8 @@ impl ClientContext {
         }
         let context = self.clone();
         let messages = Vec::new();
-        let mut client = SimClient { context, to_broker: Some(to_broker), from_broker, messages, session_present: false, log };
+        let mut client =
+            SimClient { context, to_broker: Some(to_broker), from_broker, messages, session_present: false, log };
         let is_connack = |packet: &BrokerPacket| match packet {
             BrokerPacket::Granted { present } => Some(Ok(*present)),
             BrokerPacket::Refused => Some(Err(ConnectionLost)),
@@ -148,6 +162,7 @@ impl SimClient {
         self.record_end_at(end, self.context.recorder.now())
     }
 
+    /// Records how and when the connection ended, unless an end is already recorded.
     fn record_end_at(&mut self, end: ObservedEnd, at: Duration) -> ConnectionLost {
         if self.log.end == ObservedEnd::ClientClosed {
             self.log.end = end;
@@ -167,11 +182,17 @@ impl SimClient {
         }
     }
 
-    pub(super) async fn wait_for_response<T>(&mut self, extract: impl Fn(&BrokerPacket) -> Option<T>) -> Result<T, ConnectionLost> {
+    /// Waits for the first packet from which `extract` returns a value. Messages that arrive meanwhile are buffered.
+    pub(super) async fn wait_for_response<T>(
+        &mut self,
+        extract: impl Fn(&BrokerPacket) -> Option<T>,
+    ) -> Result<T, ConnectionLost> {
         let waiting = async {
             loop {
                 match self.next_packet().await? {
-                    BrokerPacket::Message { topic, payload, position } => self.messages.push((topic, payload, position)),
+                    BrokerPacket::Message { topic, payload, position } => {
+                        self.messages.push((topic, payload, position))
+                    }
                     packet => {
                         if let Some(found) = extract(&packet) {
                             return Ok(found);
@@ -187,14 +208,18 @@ impl SimClient {
         let index = self.log.subscribed.len();
         self.log.subscribed.push((filter.into(), false));
         self.send(ClientPacket::Subscribe { filter: filter.into(), qos })?;
-        let granted = self.wait_for_response(|packet| if let BrokerPacket::Subscribed(done) = packet { Some(*done) } else { None }).await?;
+        let granted = self
+            .wait_for_response(|packet| if let BrokerPacket::Subscribed(done) = packet { Some(*done) } else { None })
+            .await?;
         self.log.subscribed[index].1 = granted;
         granted.then_some(()).ok_or(ConnectionLost)
     }
 
     pub(super) async fn unsubscribe(&mut self, filter: &str) -> Result<(), ConnectionLost> {
         self.send(ClientPacket::Unsubscribe(filter.into()))?;
-        let done = self.wait_for_response(|packet| if let BrokerPacket::Unsubscribed(done) = packet { Some(*done) } else { None }).await?;
+        let done = self
+            .wait_for_response(|packet| if let BrokerPacket::Unsubscribed(done) = packet { Some(*done) } else { None })
+            .await?;
         done.then_some(()).ok_or(ConnectionLost)
     }
 
@@ -202,14 +227,17 @@ impl SimClient {
         self.try_publish(topic, payload, retain).await?.then_some(()).ok_or(ConnectionLost)
     }
 
-    /// Says whether it was taken: there may be no room.
+    /// Publishes a retained message, and returns whether it was accepted. It is refused if the disks are too full.
     pub(super) async fn retain(&mut self, topic: &str, payload: Bytes) -> Result<bool, ConnectionLost> {
         self.try_publish(topic, payload, true).await
     }
 
     async fn try_publish(&mut self, topic: &str, payload: Bytes, retain: bool) -> Result<bool, ConnectionLost> {
         self.send(ClientPacket::Publish { topic: topic.into(), payload, qos: QoS::AtLeastOnce, retain })?;
-        self.wait_for_response(|packet| if let BrokerPacket::Published(accepted) = packet { Some(*accepted) } else { None }).await
+        self.wait_for_response(
+            |packet| if let BrokerPacket::Published(accepted) = packet { Some(*accepted) } else { None },
+        )
+        .await
     }
 
     pub(super) async fn ping(&mut self) -> Result<(), ConnectionLost> {
@@ -220,7 +248,7 @@ impl SimClient {
         Ok(())
     }
 
-    /// The next message.
+    /// Returns the topic, payload and inbox position of the next message.
     pub(super) async fn next_message(&mut self) -> Result<(String, Bytes, Option<u64>), ConnectionLost> {
         while self.messages.is_empty() {
             if let BrokerPacket::Message { topic, payload, position } = self.next_packet().await? {
@@ -230,7 +258,7 @@ impl SimClient {
         Ok(self.messages.remove(0))
     }
 
-    /// Whether it comes in time.
+    /// Returns whether a message with this payload arrives within `limit`. Other messages are discarded.
     pub(super) async fn wait_for_payload(&mut self, payload: &[u8], limit: Duration) -> Result<bool, ConnectionLost> {
         let waiting = async {
             loop {
@@ -242,7 +270,7 @@ impl SimClient {
         timeout(limit, waiting).await.map_or(Ok(false), |result| result.map(|()| true))
     }
 
-    /// Waits until the session is given back.
+    /// Sends a DISCONNECT, and waits until the session is released.
     pub(super) async fn disconnect(mut self) {
         if self.send(ClientPacket::Disconnect).is_ok() {
             self.log.end = ObservedEnd::ClientDisconnect;
@@ -251,7 +279,7 @@ impl SimClient {
         }
     }
 
-    /// Says goodbye and waits for nothing.
+    /// Sends a DISCONNECT, and closes the connection at once.
     pub(super) fn disconnect_without_waiting(mut self) {
         if self.send(ClientPacket::Disconnect).is_ok() {
             self.log.end = ObservedEnd::ClientDisconnect;
@@ -259,7 +287,8 @@ impl SimClient {
         }
     }
 
-    /// As one that another has taken the place of: tries to change the session, and waits for its end.
+    /// Checks a connection that was taken over at time `at`: records whether it can still subscribe, and waits until it
+    /// is closed.
     pub(super) async fn observe_takeover(mut self, at: Duration) {
         self.log.superseded_at = Some(at);
         if self.log.end != ObservedEnd::ClientClosed {

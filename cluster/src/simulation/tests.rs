@@ -1,8 +1,9 @@
-//! As many seeds as asked for: 4 by default, `ROLLCALL_SEEDS=N` for more, `ROLLCALL_FIRST_SEED=N` for others. Each runs in a process of its own, since the
-//! runtime counts in each process what its chance follows from.
+//! Runs the simulation for a range of seeds: 4 by default, or `ROLLCALL_SEEDS`, starting at `ROLLCALL_FIRST_SEED`.
 //!
-//! `ROLLCALL_SEED=N cargo test -p rollcall-cluster one_seed -- --nocapture` replays one, with `RUST_LOG` for what its
-//! nodes say.
+//! Each seed runs in its own process, because the runtime derives its randomness from process-wide counters.
+//!
+//! To replay one seed, run `ROLLCALL_SEED=N cargo test -p rollcall-cluster one_seed -- --nocapture`. Set `RUST_LOG` to
+//! see the nodes' logs.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,23 +15,29 @@ use parking_lot::Mutex;
 use super::run::{SimulationReport, simulate};
 
 const DEFAULT_SEED_COUNT: u64 = 4;
-/// Between two words about how far it is.
+/// Progress is printed after this many seeds.
 const PROGRESS_INTERVAL_SEEDS: u64 = 1_000;
 const SINGLE_SEED_TEST: &str = "simulation::tests::one_seed_keeps_every_promise";
-/// Before what one simulation came to.
+/// Starts the line on which a subprocess reports its results.
 const SUMMARY_PREFIX: &str = "simulated: ";
 
 fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap())
 }
 
-/// What one process told: events, acknowledged messages, virtual milliseconds, and what tells histories apart.
+/// Simulates one seed in a subprocess. Returns the number of events, the number of acknowledged messages, the virtual
+/// milliseconds and the history's digest.
 fn run_in_subprocess(seed: u64) -> Result<[u64; 4], String> {
     let test_binary = std::env::current_exe().unwrap();
     let mut command = Command::new(test_binary);
-    let output = command.args([SINGLE_SEED_TEST, "--exact", "--nocapture"]).env("ROLLCALL_SEED", seed.to_string()).output().unwrap();
+    let output = command
+        .args([SINGLE_SEED_TEST, "--exact", "--nocapture"])
+        .env("ROLLCALL_SEED", seed.to_string())
+        .output()
+        .unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
-    let summary = stdout.lines().find_map(|line| line.split_once(SUMMARY_PREFIX)).map(|(_, summary)| summary.split_whitespace());
+    let summary =
+        stdout.lines().find_map(|line| line.split_once(SUMMARY_PREFIX)).map(|(_, summary)| summary.split_whitespace());
     let numbers: Option<Vec<u64>> = summary.and_then(|summary| summary.map(|word| word.parse().ok()).collect());
     match numbers.as_deref() {
         Some(&[events, acknowledged, ms, digest]) if output.status.success() => Ok([events, acknowledged, ms, digest]),
@@ -46,16 +53,16 @@ fn violations(report: &SimulationReport) -> Vec<String> {
 #[test]
 fn one_seed_keeps_every_promise() {
     let filter = tracing_subscriber::EnvFilter::from_default_env();
-    // Another test of this process may have been first.
+    // Another test in this process may already have set the subscriber.
     drop(tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).try_init());
     let seed = env_number("ROLLCALL_SEED").unwrap_or_default();
-    // On a thread of its own, whose chance is the seed's.
+    // Use a new thread, because the simulation takes over its randomness and clock.
     let report = thread::spawn(move || simulate(seed)).join().unwrap().unwrap();
     let SimulationReport { events, acknowledged, simulated_time, digest, .. } = &report;
     println!("{SUMMARY_PREFIX}{events} {acknowledged} {} {digest}", simulated_time.as_millis());
     let violations = violations(&report);
     assert!(violations.is_empty(), "seed {seed}, faults {:?}: {violations:#?}", report.faults);
-    assert!(*events > 0 && *acknowledged > 0, "a simulation in which nothing happens");
+    assert!(*events > 0 && *acknowledged > 0, "the simulation produced no events or messages");
 }
 
 #[test]
@@ -97,7 +104,7 @@ fn every_seed_keeps_every_promise() {
         ms / 1_000,
         failed_seeds.len(),
     );
-    assert!(failed_seeds.is_empty(), "told above; replay one with ROLLCALL_SEED=N: {failed_seeds:?}");
+    assert!(failed_seeds.is_empty(), "seeds failed, see above; replay one with ROLLCALL_SEED=N: {failed_seeds:?}");
 }
 
 #[test]

@@ -1,5 +1,7 @@
-//! What a shard costs: time per command, memory per message, and how long a snapshot's clone holds up `apply`.
-//! `cargo bench -p rollcall-cluster` prints it. Time is that of the processor, so that other programs count little.
+//! Benchmarks a shard: time per command, memory per message, and how long the clone for a snapshot delays `apply`.
+//!
+//! Run it with `cargo bench -p rollcall-state --bench inbox`. It measures CPU time, so that other processes have little
+//! effect.
 
 use std::time::Duration;
 
@@ -7,21 +9,22 @@ use bytes::Bytes;
 use prost::Message as _;
 use rollcall_proto::ids::{GroupId, LogTime};
 use rollcall_proto::schema::message::WireMessage;
-use rollcall_proto::schema::shard::{Acknowledge, ShardBatch, ShardCommand, Enqueue, InboxLimits, OpenInbox, SetRetained, InboxTarget, shard_command};
+use rollcall_proto::schema::shard::{
+    Acknowledge, Enqueue, InboxLimits, InboxTarget, OpenInbox, SetRetained, ShardBatch, ShardCommand, shard_command,
+};
 use rollcall_state::inbox::Shard;
 
-/// As the broker has it.
+/// The same allocator as in the broker.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const INBOX_COUNT: usize = 1_000_000;
-/// Commands of one entry.
 const COMMANDS_PER_BATCH: usize = 500;
 
+/// A shard, and the time that applying batches to it has taken.
 struct ShardBench {
     shard: Shard,
     number: u64,
-    /// The longest that one entry took, and all together.
     max_batch_time: Duration,
     total_time: Duration,
 }
@@ -39,6 +42,7 @@ impl ShardBench {
         std::hint::black_box(effects);
     }
 
+    /// Applies the commands in batches, and prints the time per command and of the slowest batch.
     fn apply_all(&mut self, label: &str, kinds: impl IntoIterator<Item = shard_command::Kind>) {
         (self.max_batch_time, self.total_time) = Default::default();
         let mut kinds = kinds.into_iter().peekable();
@@ -49,7 +53,7 @@ impl ShardBench {
             self.apply(batch);
         }
         let each = self.total_time.as_nanos() / count as u128;
-        println!("{label:<46} {each:>6} ns each, the longest entry of {COMMANDS_PER_BATCH} {:>8.2?}", self.max_batch_time);
+        println!("{label:<46} {each:>6} ns each, slowest batch of {COMMANDS_PER_BATCH} {:>8.2?}", self.max_batch_time);
     }
 }
 
@@ -60,12 +64,20 @@ fn client_id(number: usize) -> String {
 fn message(number: usize) -> Bytes {
     let topic = format!("site/12/device/{number}/command").into();
     let payload = vec![7; 100].into();
-    WireMessage { topic, payload, qos: 1, publisher: "backend-1".into(), ..WireMessage::default() }.encode_to_vec().into()
+    WireMessage { topic, payload, qos: 1, publisher: "backend-1".into(), ..WireMessage::default() }
+        .encode_to_vec()
+        .into()
 }
 
 fn open(number: usize) -> shard_command::Kind {
     let limits = Some(InboxLimits { max_messages: 1000, max_bytes: 64 << 20, overflow: 0 });
-    shard_command::Kind::Open(OpenInbox { client_id: client_id(number), incarnation: 1, epoch: 1, roster_index: 1, limits })
+    shard_command::Kind::Open(OpenInbox {
+        client_id: client_id(number),
+        incarnation: 1,
+        epoch: 1,
+        roster_index: 1,
+        limits,
+    })
 }
 
 fn enqueue(number: usize) -> shard_command::Kind {
@@ -88,31 +100,34 @@ fn retain(number: usize) -> shard_command::Kind {
     shard_command::Kind::Retain(SetRetained { message: message(number), ..SetRetained::default() })
 }
 
-/// Neighbours in this order are far apart in the shard.
+/// Returns all inbox numbers in an order that defeats CPU caches.
 fn scattered_numbers() -> impl Iterator<Item = usize> {
     (0..INBOX_COUNT).map(|number| number.wrapping_mul(7_919) % INBOX_COUNT)
 }
 
-/// What this thread has used of the processor.
 fn thread_cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Bytes of this process that are in memory.
 fn resident_bytes() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or_default() * 4096
 }
 
+/// Prints the growth of resident memory per inbox since `before`, and returns the current size.
 fn report_memory_growth(label: &str, before: u64) -> u64 {
     let thread_cpu_time = resident_bytes();
     println!("{label:<46} {:>6} bytes each", thread_cpu_time.saturating_sub(before) / INBOX_COUNT as u64);
     thread_cpu_time
 }
 
-/// A clone as for a snapshot, and the entries that come while it is written.
-fn apply_during_snapshot(node: &mut ShardBench, label: &str, kinds: impl IntoIterator<Item = shard_command::Kind>) -> Shard {
+/// Clones the shard as a snapshot would, then applies the commands while the clone is alive. Returns the clone.
+fn apply_during_snapshot(
+    node: &mut ShardBench,
+    label: &str,
+    kinds: impl IntoIterator<Item = shard_command::Kind>,
+) -> Shard {
     let start = thread_cpu_time();
     let snapshot = node.shard.clone();
     println!("{:<46} {:>8.2?}", "a clone", thread_cpu_time() - start);
@@ -121,7 +136,12 @@ fn apply_during_snapshot(node: &mut ShardBench, label: &str, kinds: impl IntoIte
 }
 
 fn main() {
-    let mut node = ShardBench { shard: Shard::new(GroupId(1)), number: 0, max_batch_time: Duration::ZERO, total_time: Duration::ZERO };
+    let mut node = ShardBench {
+        shard: Shard::new(GroupId(1)),
+        number: 0,
+        max_batch_time: Duration::ZERO,
+        total_time: Duration::ZERO,
+    };
     println!("{INBOX_COUNT} inboxes, messages of {} bytes", message(0).len());
     let mut memory = resident_bytes();
     node.apply_all("Open", (0..INBOX_COUNT).map(open));
@@ -137,14 +157,18 @@ fn main() {
 
     println!("\na snapshot at {INBOX_COUNT} inboxes and {} messages", node.shard.body_count());
     let snapshot = apply_during_snapshot(&mut node, "Enqueue after it", scattered_numbers().take(100_000).map(enqueue));
-    drop(apply_during_snapshot(&mut node, "Acknowledge after it", scattered_numbers().take(100_000).map(|number| acknowledge(number, 1))));
+    drop(apply_during_snapshot(
+        &mut node,
+        "Acknowledge after it",
+        scattered_numbers().take(100_000).map(|number| acknowledge(number, 1)),
+    ));
     drop(apply_during_snapshot(&mut node, "Retain after it", scattered_numbers().take(100_000).map(retain)));
     let start = thread_cpu_time();
     let mut written = Vec::new();
-    snapshot.write_to(&mut written, &|_| Ok(Bytes::new())).expect("memory takes it");
+    snapshot.write_to(&mut written, &|_| Ok(Bytes::new())).expect("failed to write snapshot");
     println!("{:<46} {:>8.2?}, {} MB", "writing it", thread_cpu_time() - start, written.len() >> 20);
     let start = thread_cpu_time();
-    let read = Shard::read_from(&mut written.as_slice()).expect("it was just written");
+    let read = Shard::read_from(&mut written.as_slice()).expect("failed to read snapshot");
     println!("{:<46} {:>8.2?}", "reading it", thread_cpu_time() - start);
     let start = thread_cpu_time();
     let page = read.find_retained("site/12/device/+/command", None, 1000, None, LogTime(1_000));

@@ -1,26 +1,29 @@
-//! What the death of a node with a million sessions costs: the one entry that declares it, and the reaper's, each of which
-//! holds up everything else for as long as it takes. Exits with an error if one takes too long.
-//! `cargo bench -p rollcall-cluster --bench reaper` prints it. Time is that of the processor, so that other programs count
-//! little.
+//! Benchmarks the failure of a node with a million sessions: the entry that declares it down, and the entries that reap
+//! its sessions. Each of them blocks the roster while it is applied, so the benchmark fails if one takes too long.
+//!
+//! Run it with `cargo bench -p rollcall-state --bench reaper`. It measures CPU time, so that other processes have
+//! little effect.
 
 use std::time::Duration;
 
 use rollcall_proto::ids::LogTime;
-use rollcall_proto::schema::roster::{RosterBatch, Claim, RosterCommand, NodeDown, NodeUp, ReapOrphans, roster_command};
+use rollcall_proto::schema::roster::{
+    Claim, NodeDown, NodeUp, ReapOrphans, RosterBatch, RosterCommand, roster_command,
+};
 use rollcall_state::roster::Roster;
 use rustix::time::{ClockId, clock_gettime};
 
-/// As the broker has it.
+/// The same allocator as in the broker.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const SESSION_COUNT: usize = 1_000_000;
-/// `cluster.reap_batch` as it is by default.
+/// The default of `cluster.reap_batch`.
 const REAP_BATCH_SIZE: u32 = 1_000;
 const FAILED_NODE: u64 = 1;
 const SURVIVING_NODE: u64 = 2;
+/// The longest that applying one entry may take.
 const MAX_PAUSE: Duration = Duration::from_millis(50);
-/// Claims of one entry.
 const CLAIMS_PER_BATCH: usize = 500;
 
 struct ReaperBench {
@@ -29,7 +32,7 @@ struct ReaperBench {
 }
 
 impl ReaperBench {
-    /// How long it took.
+    /// Applies the commands as one batch, and returns how long that took.
     fn apply(&mut self, node: u64, node_epoch: u64, kinds: impl IntoIterator<Item = roster_command::Kind>) -> Duration {
         self.number += 1;
         let commands = kinds.into_iter().map(|kind| RosterCommand { kind: Some(kind) }).collect();
@@ -64,9 +67,10 @@ fn main() {
         bench.apply(FAILED_NODE, 1, (first..first + CLAIMS_PER_BATCH).map(claim));
     }
     assert_eq!(bench.roster.connections(), SESSION_COUNT as u64);
-    // As while a snapshot is written: what the reaper changes it has to copy first.
+    // Keep a clone alive, as while a snapshot is written, so that reaping has to copy every page that it changes.
     let snapshot = bench.roster.clone();
-    let down = bench.apply(SURVIVING_NODE, 1, [roster_command::Kind::NodeDown(NodeDown { node: FAILED_NODE, epoch: 1 })]);
+    let down =
+        bench.apply(SURVIVING_NODE, 1, [roster_command::Kind::NodeDown(NodeDown { node: FAILED_NODE, epoch: 1 })]);
     let mut took = Vec::new();
     while bench.roster.orphans().next().is_some() {
         let reap = ReapOrphans { node: FAILED_NODE, epoch: 1, limit: REAP_BATCH_SIZE };
@@ -77,7 +81,9 @@ fn main() {
     took.sort_unstable();
     let max_pause: Duration = took[took.len() - 1];
     let total: Duration = took.iter().sum();
-    println!("{SESSION_COUNT} sessions of a node that dies, {REAP_BATCH_SIZE} released by one entry, a snapshot under way");
+    println!(
+        "{SESSION_COUNT} sessions of a node that dies, {REAP_BATCH_SIZE} released by one entry, a snapshot under way"
+    );
     println!(
         "declaring it down {down:.2?}; {} entries of the reaper: p50 {:.2?}, p99 {:.2?}, longest {max_pause:.2?}, \
               {:.0} ns a session",

@@ -1,7 +1,9 @@
-//! What the roster costs at a million sessions, or as many as `SESSIONS` says: time per command, memory per session, how long a
-//! snapshot holds up `apply`, and how long a node that starts again takes to read one. Exits with an error where a bound is
-//! broken. `cargo bench -p rollcall-cluster --bench roster` prints it. Time is that of the processor, so that other programs
-//! count little.
+//! Benchmarks the roster with a million sessions, or with `SESSIONS` from the environment: time per command, memory per
+//! session, how long a snapshot delays `apply`, and how long a restarting node takes to read one. It fails if a bound
+//! is exceeded.
+//!
+//! Run it with `cargo bench -p rollcall-state --bench roster`. It measures CPU time, so that other processes have
+//! little effect.
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Write as _};
@@ -10,21 +12,20 @@ use std::time::Duration;
 
 use rollcall_proto::ids::LogTime;
 use rollcall_proto::schema::roster::{
-    RosterBatch, Claim, RosterCommand, NodeUp, Release, SubscribeCommand, Subscription, SubscriptionOptions, roster_command,
+    Claim, NodeUp, Release, RosterBatch, RosterCommand, SubscribeCommand, Subscription, SubscriptionOptions,
+    roster_command,
 };
 use rollcall_state::roster::Roster;
 use rustix::time::{ClockId, clock_gettime};
 
-/// As the broker has it.
+/// The same allocator as in the broker.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Commands of one entry.
 const COMMANDS_PER_BATCH: usize = 500;
 const MIN_COMMANDS_PER_SEC: f64 = 500_000.0;
-/// Bytes.
 const MAX_BYTES_PER_SESSION: u64 = 500;
-/// For one entry while a snapshot is written.
+/// The longest that applying one batch may take, even while a snapshot is written.
 const MAX_PAUSE: Duration = Duration::from_millis(50);
 
 struct RosterBench {
@@ -45,7 +46,7 @@ impl RosterBench {
         took
     }
 
-    /// One for each of the sessions that are named by their numbers.
+    /// Applies one command per session number, in batches. Prints the rate and checks it against the bounds.
     fn apply_all(
         &mut self,
         label: &str,
@@ -65,13 +66,13 @@ impl RosterBench {
             max_pause = max_pause.max(took);
         }
         let rate = count as f64 / total.as_secs_f64();
-        println!("{label:<40} {rate:>10.0} a second, the longest entry of {COMMANDS_PER_BATCH} {max_pause:>8.2?}");
+        println!("{label:<40} {rate:>10.0} a second, slowest batch of {COMMANDS_PER_BATCH} {max_pause:>8.2?}");
         self.check(rate >= min_rate && max_pause <= MAX_PAUSE);
     }
 
     fn check(&mut self, holds: bool) {
         if !holds {
-            println!("{:>40}", "^ breaks its bound");
+            println!("{:>40}", "^ exceeds its bound");
             self.bound_exceeded = true;
         }
     }
@@ -82,13 +83,12 @@ fn thread_cpu_time() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Bytes of this process that are in memory.
 fn resident_bytes() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or_default() * 4096
 }
 
-/// 23 bytes.
+/// Returns a client id of 23 bytes.
 fn client_id(number: usize) -> String {
     format!("site-12/device-{number:08}")
 }
@@ -107,7 +107,7 @@ fn claim(number: usize) -> roster_command::Kind {
     })
 }
 
-/// To one filter of 40 bytes.
+/// Returns a command that subscribes to one filter of 40 bytes.
 fn subscribe(number: usize) -> roster_command::Kind {
     let filter = format!("site/12/device/{number:08}/commands/+/set/#");
     let options = Some(SubscriptionOptions { qos: 1, ..SubscriptionOptions::default() });
@@ -127,7 +127,7 @@ fn release(number: usize) -> roster_command::Kind {
 
 fn main() {
     let sessions = std::env::var("SESSIONS").map_or(1_000_000, |text| text.parse().expect("SESSIONS is a number"));
-    // Neighbours in this order are far apart in the roster.
+    // Visit the sessions in an order that defeats CPU caches.
     let scattered = |range: Range<usize>| range.map(move |number| number.wrapping_mul(7_919) % sessions);
     let mut bench = RosterBench { roster: Roster::default(), number: 0, bound_exceeded: false };
     bench.apply(0, [roster_command::Kind::NodeUp(NodeUp { boot_id: 1, name: "node-1".into(), ..NodeUp::default() })]);
@@ -140,18 +140,19 @@ fn main() {
     let start = thread_cpu_time();
     let snapshot = bench.roster.clone();
     println!("{:<40} {:>10.2?}", "a clone for a snapshot", thread_cpu_time() - start);
-    // Then the first change to each page copies it.
+    // While the clone is alive, the first write to each page copies that page.
     bench.apply_all("disconnect while it is written", 0.0, scattered(0..sessions / 10), release);
-    let file = tempfile::NamedTempFile::new().expect("a file");
+    let file = tempfile::NamedTempFile::new().expect("failed to create temp file");
     let start = thread_cpu_time();
-    let mut out = BufWriter::new(File::create(file.path()).expect("it opens"));
-    snapshot.write_to(&mut out).and_then(|()| out.flush()).expect("the disk takes it");
+    let mut out = BufWriter::new(File::create(file.path()).expect("failed to create file"));
+    snapshot.write_to(&mut out).and_then(|()| out.flush()).expect("failed to write snapshot");
     drop(snapshot);
     bench.apply_all("disconnect", MIN_COMMANDS_PER_SEC, scattered(sessions / 10..sessions / 5), release);
-    let bytes = file.as_file().metadata().expect("it is there").len();
+    let bytes = file.as_file().metadata().expect("failed to stat snapshot").len();
     println!("{:<40} {:>10.2?}, {} MB", "writing it", thread_cpu_time() - start, bytes >> 20);
     let start = thread_cpu_time();
-    let read = Roster::read_from(&mut BufReader::new(File::open(file.path()).expect("it opens"))).expect("it is whole");
+    let read = Roster::read_from(&mut BufReader::new(File::open(file.path()).expect("failed to open snapshot")))
+        .expect("failed to read snapshot");
     println!("{:<40} {:>10.2?}", "reading it, as a node that starts", thread_cpu_time() - start);
     assert_eq!(read.session_count(), sessions);
     if bench.bound_exceeded {

@@ -1,35 +1,41 @@
-//! What several matching subscriptions of one session come to: it gets one copy of a message.
+//! Merges the overlapping subscriptions of one session, so that it receives a single copy of each message.
 
 use rollcall_proto::message::SubscriptionIds;
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::roster::SubscriptionOptions;
 
-/// The subscriptions of one session that match one topic.
+/// Collects the options of one session's subscriptions that match one topic.
 #[derive(Debug, Default)]
 pub struct MatchingSubscriptions(Vec<SubscriptionOptions>);
 
-/// What they ask for together.
+/// The combined options of several subscriptions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MergedOptions {
-    /// The highest of theirs [MQTT-3.3.4-2].
+    /// The highest QoS among them [MQTT-3.3.4-2].
     pub qos: QoS,
-    /// Whether one of them wants RETAIN as it was published.
+    /// Whether any of them has Retain As Published.
     pub retain_as_published: bool,
     pub subscription_ids: SubscriptionIds,
 }
 
-/// What they ask for of others' messages, and of those that their own client publishes: what is no-local is not for these
-/// [MQTT-3.8.3-3].
+/// How one session receives the messages on one topic.
+///
+/// Its own messages are treated separately, because subscriptions with No Local do not apply to them [MQTT-3.8.3-3].
 #[derive(Debug, Clone)]
 pub struct DeliveryOptions {
+    /// The options for messages that other clients publish.
     pub for_others: MergedOptions,
     for_own: OwnMessageOptions,
 }
 
+/// The options for messages that the subscriber itself publishes.
 #[derive(Debug, Clone)]
 enum OwnMessageOptions {
+    /// No subscription has No Local.
     SameAsOthers,
+    /// All subscriptions have No Local, so the message is not delivered.
     Excluded,
+    /// Some have No Local. These are the merged options of the others.
     Reduced(Box<MergedOptions>),
 }
 
@@ -38,6 +44,7 @@ impl MatchingSubscriptions {
         self.0.push(*options);
     }
 
+    /// Merges the collected subscriptions.
     pub fn finish(self) -> DeliveryOptions {
         let without_no_local = self.0.iter().filter(|options| !options.no_local);
         let for_own = match without_no_local.clone().count() {
@@ -62,8 +69,9 @@ impl MergedOptions {
 }
 
 impl DeliveryOptions {
-    /// What the session gets of one message; `None` if it is not for this session. Whether its own client published it is asked only where that
-    /// matters.
+    /// Returns the options for delivering one message, or `None` if the session does not receive it.
+    ///
+    /// `is_own` says whether the subscriber published the message. It is called only if a subscription has No Local.
     pub fn for_message(&self, is_own: impl FnOnce() -> bool) -> Option<&MergedOptions> {
         match &self.for_own {
             OwnMessageOptions::SameAsOthers => Some(&self.for_others),

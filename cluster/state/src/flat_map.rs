@@ -1,7 +1,8 @@
-//! A small map in one piece of memory, sorted: for the many that hold a few keys each.
+//! A small map stored as one sorted vector, for the case of very many maps with a few keys each.
 
 use std::borrow::Borrow;
 
+/// A map stored as a vector of pairs, sorted by key. Inserts and removals take linear time.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FlatMap<K, V>(Vec<(K, V)>);
 
@@ -16,6 +17,7 @@ impl<K: Ord, V> FlatMap<K, V> {
         self.0.len()
     }
 
+    /// Returns the index of the key, or as an error the index at which it would be inserted.
     fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Result<usize, usize>
     where
         K: Borrow<Q>,
@@ -30,7 +32,7 @@ impl<K: Ord, V> FlatMap<K, V> {
         Some(&self.0[self.find(key).ok()?].1)
     }
 
-    /// What was there.
+    /// Inserts a value, and returns the one that it replaces.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.find(&key) {
             Ok(index) => Some(std::mem::replace(&mut self.0[index].1, value)),
@@ -51,7 +53,7 @@ impl<K: Ord, V> FlatMap<K, V> {
         Some(removed)
     }
 
-    /// Everything, in key order.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.0.iter().map(|(key, value)| (key, value))
     }
@@ -61,14 +63,14 @@ impl<K: Ord, V> FlatMap<K, V> {
     }
 }
 
-/// Room for one more: doubled from 1 on, where a `Vec` would begin with 4.
+/// Makes room for one more item. The capacity doubles starting from 1, whereas `Vec` would start with 4.
 pub(crate) fn reserve_one<T>(items: &mut Vec<T>) {
     if items.len() == items.capacity() {
         items.reserve_exact(items.len().max(1));
     }
 }
 
-/// Gives back what there was room for when there was more.
+/// Releases spare capacity if less than a quarter of it is in use.
 pub(crate) fn shrink_if_sparse<T>(items: &mut Vec<T>) {
     if items.capacity() > 4 * items.len() {
         items.shrink_to(2 * items.len());

@@ -1,15 +1,26 @@
-//! A shard: the replicated state machine of the inboxes of persistent sessions, and of retained messages.
+//! The shard state machine, which stores retained messages and the inboxes of persistent sessions.
 //!
-//! `apply` is a pure function of the log: same entries, same state, on every replica. It reads no clock (time comes with
-//! the entry), no random number and no hash order. Where a message's bytes are, in memory or spilled, is each node's own
-//! affair and no part of that state.
+//! An *inbox* is the queue of QoS 1 and 2 messages that a persistent session has yet to receive. Its life is a sequence
+//! of commands in the shard's Raft log:
 //!
-//! Cloning a shard, for a snapshot, clones pointers only.
+//! 1. `OpenInbox` creates or resumes it for a connection, and fences all older connections.
+//! 2. `Enqueue` adds a message, and `Acknowledge` removes the ones that the client has confirmed.
+//! 3. `ReceiveQos2` and `CompleteQos2` deduplicate the client's own QoS 2 publishes. Those for other shards are queued
+//!    as *handoffs* until `ConfirmHandoffs`.
+//! 4. `SweepExpired` removes expired messages, and `CloseInbox` removes the inbox once its session has ended.
+//!
+//! `SetRetained` sets or removes the retained message of a topic.
+//!
+//! [`Shard::apply`] is a pure function of the log: the same entries give the same state on every replica. It uses no
+//! clock (time comes with the entry), no random numbers and no hash order. Whether a message body is in memory or
+//! spilled to disk is local to each node, and is not part of that state.
+//!
+//! The collections are copy-on-write, so cloning a shard for a snapshot copies only pointers.
 
 mod bodies;
-mod invariants;
 mod effects;
 mod entries;
+mod invariants;
 mod origins;
 mod qos2;
 mod queue;
@@ -20,24 +31,26 @@ mod session;
 mod snapshot;
 #[cfg(test)]
 mod tests;
-mod topics;
 mod topic_scan;
+mod topics;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_proto::schema::shard::{ShardBatch, ShardCommand, Handoff, DeadlineExceeded, ProposerRecord, shard_command, shard_outcome};
+use rollcall_proto::schema::shard::{
+    DeadlineExceeded, Handoff, ProposerRecord, ShardBatch, ShardCommand, shard_command, shard_outcome,
+};
 
 pub use bodies::BodyRef;
 pub use effects::ShardEffects;
-pub use origins::{OriginMark, OriginKey};
-pub use queue::{Inbox, MAX_INBOX_PACKET_ID, InboxEntry, packet_id};
+pub use origins::{OriginKey, OriginMark};
+pub use queue::{Inbox, InboxEntry, MAX_INBOX_PACKET_ID, packet_id};
 pub use read::{PendingHandoff, QueuedMessage};
 pub use retained::{RetainedItem, RetainedPage};
 
 use bodies::BodyStore;
-use effects::{done, wrap_outcome, stale};
+use effects::{done, stale, wrap_outcome};
 use origins::OriginTracker;
 use retained_order::RetainedOrder;
 use rollcall_proto::ids::{GroupId, LogTime};
@@ -46,27 +59,32 @@ use topics::RetainedTopics;
 use crate::page_map::PageMap;
 use crate::sorted_map::SortedMap;
 
+/// One replica's state of a shard: inboxes, retained messages and pending handoffs.
 #[derive(Debug, Clone)]
 pub struct Shard {
-    /// Number of its Raft group, 1 and up.
+    /// The id of its Raft group, starting at 1.
     number: GroupId,
-    /// Time of the last entry; milliseconds since 1970.
+    /// The log time of the last applied entry.
     time: LogTime,
-    /// Each node's current epoch, its last batch and what that was answered.
+    /// By node id: the node's current epoch, and the number and outcomes of its last batch, by which retries are
+    /// recognized.
     proposers: BTreeMap<u64, ProposerRecord>,
+    /// By client id.
     inboxes: PageMap<Inbox>,
+    /// The messages that inboxes, retained topics and handoffs refer to.
     bodies: BodyStore,
     retained_topics: RetainedTopics,
-    /// By number; in the order in which they were received.
+    /// QoS 2 messages that other shards have yet to apply, by number, which is the order of their arrival.
     handoffs: SortedMap<u64, Arc<Handoff>>,
-    /// Number of the next one.
     next_handoff_number: u64,
+    /// Deduplicates the handoffs that arrive from other logs.
     origins: OriginTracker,
+    /// Detects outdated copies of retained messages.
     retained_order: RetainedOrder,
 }
 
 impl Shard {
-    /// `number` is that of its group, 1 and up.
+    /// Creates an empty shard for the Raft group `number`, which is 1 or higher.
     pub fn new(number: GroupId) -> Self {
         Shard {
             number,
@@ -82,7 +100,12 @@ impl Shard {
         }
     }
 
-    /// `time` is the leader's stamp; the shard's own time never goes back.
+    /// Applies one log entry, and returns its outcomes and side effects.
+    ///
+    /// `time` is the log time that the leader stamped on the entry. The shard's own time never decreases.
+    ///
+    /// A batch from an older epoch of its node is stale. A retry of the node's last batch changes nothing and returns
+    /// the same outcomes, and an even older batch returns none.
     pub fn apply(&mut self, time: LogTime, batch: &ShardBatch) -> ShardEffects {
         self.time = self.time.max(time);
         let mut effects = ShardEffects::default();
@@ -92,6 +115,7 @@ impl Shard {
             effects.outcomes = batch.commands.iter().map(|_| wrap_outcome(stale())).collect();
             return effects;
         }
+        // The node has restarted, and numbers its batches from the start.
         if batch.node_epoch > node.epoch {
             *node = fresh();
         }
@@ -123,7 +147,8 @@ impl Shard {
         effects
     }
 
-    /// Records a retained message on its way into inboxes. Returns false for a copy that a newer value has overtaken.
+    /// Records a retained message that the command enqueues. Returns false if the command is an outdated copy and must
+    /// be skipped.
     fn order_retained(&mut self, command: &ShardCommand) -> bool {
         match &command.kind {
             Some(shard_command::Kind::Enqueue(copy)) if copy.copy_as_of != 0 => {
@@ -149,46 +174,53 @@ impl Shard {
             Some(Kind::Close(close)) => self.close(close, effects),
             Some(Kind::Sweep(sweep)) => self.sweep(sweep, effects),
             Some(Kind::ForgetOrigins(forget)) => done(self.origins.forget(forget)),
-            // A command that this version does not know changes nothing.
+            // A command that is unknown to this version changes nothing.
             None => stale(),
         }
     }
 
-    /// When a message that may still live for so many milliseconds expires.
+    /// Converts a remaining lifetime to the log time at which it ends.
     fn expiry_time(&self, expires_in_ms: Option<u64>) -> LogTime {
+        // Time 0 is reserved for `LogTime::NEVER`.
         expires_in_ms.map_or(LogTime::NEVER, |millis| self.time.after(millis).max(LogTime(1)))
     }
 
-    /// Bytes of all messages, in memory or spilled.
+    /// Returns the total size of all message bodies, in memory or spilled.
     pub fn body_bytes(&self) -> u64 {
         self.bodies.total_bytes()
     }
 
-    /// Bytes of messages in memory.
+    /// Returns the size of the message bodies that are in memory.
     pub fn body_memory_bytes(&self) -> u64 {
         self.bodies.memory_bytes()
     }
 
-    /// Bytes of memory for the entries of all inboxes and for the list of messages. These cannot be spilled.
+    /// Returns the memory used by inbox entries and by the index of bodies. It cannot be freed by spilling.
     pub fn index_memory_bytes(&self) -> u64 {
         self.bodies.index_memory_bytes()
     }
 
-    /// Messages to spill, oldest first, until they come to so many bytes. What [`Self::mark_spilled`] has not been told is
-    /// named again.
+    /// Returns the oldest in-memory bodies with their ids, until they add up to `bytes`.
+    ///
+    /// The same bodies are returned again until they are passed to [`Self::mark_spilled`].
     pub fn spill_candidates(&self, bytes: u64) -> Vec<(u64, Bytes)> {
         self.bodies.spill_candidates(bytes)
     }
 
-    /// These are written elsewhere and can leave memory. Returns those that no one holds any more, to be removed there
-    /// again: they are not named in [`ShardEffects::freed`].
+    /// Drops bodies from memory after the caller has written them to disk.
+    ///
+    /// Returns the ids of those that were freed in the meantime. The caller must delete these from disk, as they do not
+    /// appear in [`ShardEffects::freed_spilled_bodies`].
     pub fn mark_spilled(&mut self, ids: &[u64]) -> Vec<u64> {
         self.bodies.mark_spilled(ids)
     }
 }
 
-/// Whether it is a client's message as it was read. Others may have moved on since; everything else is only carried out for
-/// the very connection, or in the very place, that it names.
+/// Returns whether the command is a publish that comes directly from a client, and is therefore subject to the batch's
+/// deadline.
+///
+/// Such a publish could overtake newer ones if it were applied late. All other commands are safe at any time, because
+/// they only affect the connection epoch or handoff number that they name.
 pub fn is_client_publish(command: &ShardCommand) -> bool {
     match &command.kind {
         Some(shard_command::Kind::Enqueue(enqueue)) => enqueue.origin.is_none(),

@@ -1,12 +1,20 @@
-//! Pure state machines: what the replicated logs mean, without a clock, a disk or a network.
+//! The pure state machines behind the cluster's replicated logs. They use no clock, disk or network.
+//!
+//! - [`roster`] is replicated to every node. It holds nodes, sessions, subscriptions, wills, shard placements and the
+//!   registry.
+//! - [`inbox`] has the state of a shard: retained messages and the inboxes of persistent sessions.
+//! - [`routes`], [`targets`] and [`delivery_options`] derive from the roster where a publish goes.
+//! - [`page_map`] and [`sorted_map`] are the copy-on-write maps that make snapshots cheap.
+//!
+//! `rollcall-cluster` feeds committed Raft entries to the `apply` methods, and acts on the effects that they return.
 
+pub mod delivery_options;
 pub mod flat_map;
 pub mod inbox;
 pub mod message;
 pub mod page_map;
-pub mod snapshot_records;
 pub mod roster;
 pub mod routes;
+pub mod snapshot_records;
 pub mod sorted_map;
 pub mod targets;
-pub mod delivery_options;

@@ -1,4 +1,7 @@
-//! Application messages as they cross between nodes and lie in logs.
+//! Converts application messages to and from the protobuf form in which they are stored and sent between nodes.
+//!
+//! An encoded message is called a *body*. It has no expiry time, because boot clocks differ between nodes: the
+//! remaining lifetime travels next to it.
 
 use std::time::Duration;
 
@@ -11,6 +14,7 @@ use rollcall_proto::properties::PublishProperties;
 use rollcall_proto::schema::message as wire;
 use rollcall_proto::time::BootTime;
 
+/// Converts a message to its protobuf form, without copying the topic or payload.
 pub fn to_wire(message: &Message) -> wire::WireMessage {
     let properties = message.properties.as_deref().map(|properties| wire::WireProperties {
         payload_format: properties.payload_format,
@@ -37,17 +41,17 @@ pub fn to_wire(message: &Message) -> wire::WireMessage {
     }
 }
 
-/// How many milliseconds a message still has at `now`; `None` if it never expires.
+/// Returns the remaining lifetime of a message at `now`, or `None` if it does not expire.
 pub fn expires_in_ms(message: &Message, now: BootTime) -> Option<u64> {
     message.expires_at.map(|at| at.since(now).as_millis() as u64)
 }
 
-/// When a message expires that has so many milliseconds left at `now`.
+/// Converts a remaining lifetime at `now` to a deadline on this node's clock.
 pub fn expires_at(expires_in_ms: Option<u64>, now: BootTime) -> Option<BootTime> {
     expires_in_ms.map(|remaining_ms| now + Duration::from_millis(remaining_ms))
 }
 
-/// `None` if it is malformed.
+/// Converts a message from its protobuf form. Returns `None` if it is malformed.
 pub fn from_wire(message: wire::WireMessage, expires_at: Option<BootTime>) -> Option<Message> {
     let text = |bytes: Bytes| ByteString::try_from(bytes).ok();
     let properties = message.properties.map(wire::WireProperties::decode).transpose().ok()?;
@@ -74,20 +78,20 @@ pub fn from_wire(message: wire::WireMessage, expires_at: Option<BootTime>) -> Op
     })
 }
 
-/// As logs and inboxes hold it: a copy of its own.
+/// Encodes a message into a new buffer, for logs and inboxes.
 pub fn to_body(message: &Message) -> Bytes {
     to_wire(message).encode_to_vec().into()
 }
 
-/// A view of the body; `None` if it does not decode.
+/// Decodes a body without copying its payload. Returns `None` if it is malformed.
 pub fn from_body(body: Bytes, expires_at: Option<BootTime>) -> Option<Message> {
     from_wire(wire::WireMessage::decode(body).ok()?, expires_at)
 }
 
-/// What is added to a message when it is put into an inbox.
+/// The metadata that is added to a message when it is enqueued in an inbox.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueStamp {
-    /// In milliseconds since 1970. 0 for wills, and for what earlier versions have queued.
+    /// Wall-clock time since the Unix epoch. 0 for wills, and for messages enqueued by earlier versions.
     pub queued_at_ms: u64,
     /// A random number that makes the id of a message for a sink unique. 0 for all other messages.
     pub nonce: u64,
@@ -98,33 +102,34 @@ impl QueueStamp {
         QueueStamp { queued_at_ms: message.queued_at_ms, nonce: message.nonce }
     }
 
+    /// Returns the message with this stamp set.
     pub fn add_to(self, message: wire::WireMessage) -> wire::WireMessage {
         wire::WireMessage { queued_at_ms: self.queued_at_ms, nonce: self.nonce, ..message }
     }
 }
 
-/// As [`to_body`], for an inbox.
+/// Encodes a message like [`to_body`], with a stamp for an inbox.
 pub fn to_stamped_body(message: &Message, stamp: QueueStamp) -> Bytes {
     stamp.add_to(to_wire(message)).encode_to_vec().into()
 }
 
-/// The same body, with the index at which it was retained.
+/// Returns the body with the log index at which it was retained set.
 pub fn with_retained_index(body: &Bytes, retained_index: u64) -> Bytes {
     append_fields(body, &wire::WireMessage { retained_index, ..wire::WireMessage::default() })
 }
 
-/// The same body, with a [`QueueStamp::nonce`].
+/// Returns the body with its [`QueueStamp::nonce`] set.
 pub fn with_nonce(body: &Bytes, nonce: u64) -> Bytes {
     append_fields(body, &wire::WireMessage { nonce, ..wire::WireMessage::default() })
 }
 
-/// In Protocol Buffers, a field that is appended replaces an earlier value.
+/// Overrides fields of a body without decoding it: in protobuf, an appended field replaces an earlier value.
 fn append_fields(body: &Bytes, fields: &wire::WireMessage) -> Bytes {
     let fields = fields.encode_to_vec();
     if fields.is_empty() { body.clone() } else { [&body[..], &fields].concat().into() }
 }
 
-/// As [`from_body`], with the stamp of [`to_stamped_body`].
+/// Decodes a body like [`from_body`], and also returns its stamp.
 pub fn from_stamped_body(body: Bytes, expires_at: Option<BootTime>) -> Option<(Message, QueueStamp)> {
     let message = wire::WireMessage::decode(body).ok()?;
     let stamp = QueueStamp::from_wire(&message);

@@ -1,31 +1,36 @@
-//! A map of copy-on-write pages: cloning it copies one pointer. The first write while a clone exists copies the table of pages.
+//! A copy-on-write hash map for millions of string keys, used for sessions and inboxes.
+//!
+//! Cloning it copies one pointer. While a clone exists, the first write copies the page table, and each write copies at
+//! most one page and one entry.
 
 use std::sync::Arc;
 
 use crate::flat_map::{reserve_one, shrink_if_sparse};
 
-/// Enough that the first write to a page after a snapshot copies few records, even at millions of keys.
+/// The number of pages. It is large enough that copying a page is cheap, even with millions of keys.
 pub const PAGE_COUNT: usize = 32_768;
 
-/// Keys are spread over pages by a fixed hash, so that its order is the same on every node and in every run.
+/// A copy-on-write map from strings to `V`.
+///
+/// A fixed hash assigns keys to pages, so the iteration order is the same on every node and in every run.
 #[derive(Debug, Clone)]
 pub struct PageMap<V> {
     pages: Arc<[Arc<Page<V>>]>,
     len: usize,
 }
 
-/// Sorted by rank: ranks lie side by side, where keys would have to be fetched one by one.
+/// The entries of one page, sorted by rank. Ranks are stored inline, so a search need not load each key from memory.
 #[derive(Debug)]
 struct Page<V>(Vec<RankedEntry<V>>);
 
 #[derive(Debug)]
 struct RankedEntry<V> {
-    /// Spread evenly from 0 to the highest, so that it tells about where its item lies.
+    /// A hash of the key. It is uniformly distributed, so it predicts the entry's index in the page.
     rank: u64,
     entry: Arc<PageEntry<V>>,
 }
 
-/// As it is kept here, for who wants to share it. As long as somebody has it, changing it here copies it.
+/// A key and its value. Callers may keep the `Arc` around it: the map then copies the entry before changing it.
 #[derive(Debug, Clone)]
 pub struct PageEntry<V> {
     pub key: Arc<str>,
@@ -43,7 +48,7 @@ impl<V> Page<V> {
         self.0.iter().map(|item| &item.entry)
     }
 
-    /// The first that has at least this rank.
+    /// Returns the index of the first entry with at least this rank, by interpolation search.
     fn lower_bound(&self, rank: u64) -> usize {
         let mut index = ((u128::from(rank) * self.0.len() as u128) >> 64) as usize;
         while index > 0 && self.0[index - 1].rank >= rank {
@@ -55,12 +60,12 @@ impl<V> Page<V> {
         index
     }
 
-    /// Most likely the one that is looked for.
+    /// Returns the entry that most likely has this rank, without comparing keys.
     fn nearest(&self, rank: u64) -> Option<&Arc<PageEntry<V>>> {
         self.0.get(self.lower_bound(rank)).map(|item| &item.entry)
     }
 
-    /// Where it is, or would be.
+    /// Returns the index of the key, or as an error the index at which it would be inserted.
     fn find(&self, rank: u64, key: &str) -> Result<usize, usize> {
         let mut index = self.lower_bound(rank);
         while let Some(item) = self.0.get(index).filter(|item| item.rank == rank) {
@@ -75,7 +80,7 @@ impl<V> Page<V> {
 
 impl<V> Default for PageMap<V> {
     fn default() -> Self {
-        // All of them share one empty page until they are written to.
+        // All pages share one empty allocation until they are written to.
         let empty = Arc::new(Page(Vec::new()));
         PageMap { pages: std::iter::repeat_n(empty, PAGE_COUNT).collect(), len: 0 }
     }
@@ -90,17 +95,18 @@ impl<V: Clone> PageMap<V> {
         self.len == 0
     }
 
+    /// Returns the shared entry for a key, which gives access to the stored key as well.
     pub fn entry(&self, key: &str) -> Option<&Arc<PageEntry<V>>> {
         let (page, rank) = page_and_rank(key);
         let page = &self.pages[page];
         page.find(rank, key).ok().map(|index| &page.0[index].entry)
     }
 
-    /// Has the processor fetch what there is of these keys, all of them at once: among millions, each would wait for memory in its
-    /// turn otherwise.
+    /// Loads the entries of these keys into the CPU cache. In a large map this overlaps cache misses that later lookups
+    /// would take one by one.
     pub fn prefetch<'key>(&self, keys: impl Iterator<Item = &'key str>) {
         let places: Vec<_> = keys.map(page_and_rank).map(|(page, rank)| (&self.pages[page], rank)).collect();
-        // Each step needs what the one before has fetched; within a step nothing waits for anything.
+        // Each step depends on the loads of the previous one, but the loads within a step are independent.
         let items: usize = places.iter().map(|(page, _)| page.0.len()).sum();
         let entries: Vec<_> = places.iter().filter_map(|(page, rank)| page.nearest(*rank)).collect();
         let first_byte = |entry: &&Arc<PageEntry<V>>| entry.key.as_bytes().first().copied().map_or(0, usize::from);
@@ -116,12 +122,12 @@ impl<V: Clone> PageMap<V> {
         self.entry_mut(key).map(|entry| &mut entry.value)
     }
 
-    /// Copies the page if a snapshot still shares it.
+    /// Returns an entry for modification, first copying it and its page if a clone shares them.
     pub fn entry_mut(&mut self, key: &str) -> Option<&mut PageEntry<V>> {
         self.entry_mut_if(key, |_| true)
     }
 
-    /// Copies nothing for an entry that is not to be changed.
+    /// Like [`Self::entry_mut`], but returns `None` and copies nothing unless `should_modify` accepts the value.
     pub fn entry_mut_if(&mut self, key: &str, should_modify: impl FnOnce(&V) -> bool) -> Option<&mut PageEntry<V>> {
         let (page, rank) = page_and_rank(key);
         let shared = &self.pages[page];
@@ -159,9 +165,9 @@ impl<V: Clone> PageMap<V> {
         Some(item.entry)
     }
 
-    /// One page, in key order; empty beyond the last.
+    /// Iterates over one page in key order. A page number beyond the last gives nothing.
     pub fn page(&self, number: usize) -> impl Iterator<Item = &Arc<PageEntry<V>>> {
-        // Most pages are empty, and housekeeping looks at thousands of them a second.
+        // Most pages are empty, and maintenance scans thousands of them per second.
         let Some(page) = self.pages.get(number).filter(|page| !page.0.is_empty()) else {
             return Vec::new().into_iter();
         };
@@ -170,12 +176,12 @@ impl<V: Clone> PageMap<V> {
         entries.into_iter()
     }
 
-    /// Everything, in an order that is the same on every node.
+    /// Iterates over all entries, in an order that is the same on every node.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<PageEntry<V>>> {
         self.pages.iter().flat_map(|page| page.entries())
     }
 
-    /// Everything page by page, or what comes after `key` in that order, whether or not `key` is still there.
+    /// Iterates page by page in key order, starting after `key` if given. The key need not exist any more.
     pub fn iter_after(&self, key: Option<&str>) -> impl Iterator<Item = &Arc<PageEntry<V>>> {
         let first = key.map_or(0, |key| page_and_rank(key).0);
         let rest = self.page(first).filter(move |entry| key.is_none_or(|key| *entry.key > *key));
@@ -183,12 +189,14 @@ impl<V: Clone> PageMap<V> {
     }
 }
 
-/// Any fixed hash does: this one needs no table and no seed.
+/// The 64-bit FNV-1a hash. It was chosen because it needs no table and no seed. Slots and snapshots depend on it, so it
+/// must not change.
 pub(crate) fn fnv1a(key: &str) -> u64 {
     key.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3))
 }
 
-/// A key's page, and its rank there. Both are folded from all of the hash, whose lower bits are the better spread.
+/// Returns the page of a key and its rank in that page. Both fold in the whole hash, whose low bits are better
+/// distributed.
 fn page_and_rank(key: &str) -> (usize, u64) {
     let hash = fnv1a(key);
     let page = (hash ^ (hash >> 32) ^ (hash >> 17)) % PAGE_COUNT as u64;

@@ -1,17 +1,27 @@
-//! The roster: the replicated state machine of nodes, sessions, subscriptions, limits, wills and placements.
+//! The roster state machine, which every node replicates: nodes, sessions, subscriptions, limits, wills, shard
+//! placements and the registry.
 //!
-//! `apply` is a pure function of the log: same entries, same state, same events, on every node. It reads no clock (time
-//! comes with the entry), no random number and no hash order.
+//! Nodes propose batches of commands to the roster's Raft log, and every node applies them to its own [`Roster`]. Two
+//! kinds of epoch fence outdated proposers:
+//!
+//! - A *node epoch* starts with `NodeUp`, and ends with `NodeStopped`, `NodeDown` or the next `NodeUp`. Batches of an
+//!   ended epoch are stale. The sessions that it still owns are *orphans* until `ReapOrphans` releases them.
+//! - A *session epoch* starts when a connection's `Claim` is granted. Only that connection can subscribe, unsubscribe
+//!   and `Release`. The epoch at which a session began is its *incarnation*.
+//!
+//! [`Roster::apply`] is a pure function of the log: the same entries give the same state and the same events on every
+//! node. It uses no clock (time comes with the entry), no random numbers and no hash order. Changes to its behavior
+//! need a new feature [`level`].
 
-mod invariants;
 mod claim;
 mod effects;
 mod event;
 mod index;
+mod internal;
+mod invariants;
 pub mod level;
 mod list;
 mod node;
-mod internal;
 mod peer;
 mod placement;
 mod plan;
@@ -32,16 +42,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rollcall_proto::schema::roster::{
-    RosterBatch, RosterCommand, InitCluster, DeadlineExceeded, ConnectionLimits, NodeRecord, NodeState, OrphanedSessions, ShardPlacement, Stale, roster_command, roster_outcome,
+    ConnectionLimits, DeadlineExceeded, InitCluster, NodeRecord, NodeState, OrphanedSessions, RosterBatch,
+    RosterCommand, ShardPlacement, Stale, roster_command, roster_outcome,
 };
 
-pub use effects::{RosterEffects, RegistryChange, LostConnection, RouteChange};
-pub use list::{SessionFilter, SessionPage};
+pub use effects::{LostConnection, RegistryChange, RosterEffects, RouteChange};
 pub use internal::INTERNAL_USERNAME;
+pub use list::{SessionFilter, SessionPage};
 pub use peer::PeerInfo;
 pub use placement::{SLOT_COUNT, slot_of};
 pub use plan::{plan_placements, plan_placements_in_zones};
-pub use session::{NEVER_EXPIRES, SessionOwner, ReplacedConnection, SESSION_OVERFLOW, RosterSession};
+pub use session::{NEVER_EXPIRES, ReplacedConnection, RosterSession, SESSION_OVERFLOW, SessionOwner};
 pub use sorted_list::{SessionOrder, SortKey, SortedPage};
 pub use subscription::is_events_filter;
 pub use subscription_map::{SubscriptionMap, subscription_cost};
@@ -50,49 +61,60 @@ pub use zones::NodeZones;
 
 pub use crate::page_map::PageMap;
 use crate::sorted_map::SortedMap;
-use effects::{ProposingNode, conflict, done, wrap_outcome, stale, unknown_command};
-use index::{DeviceSessions, ClientSessionCounts};
+use effects::{ProposingNode, conflict, done, stale, unknown_command, wrap_outcome};
+use index::{ClientSessionCounts, DeviceSessions};
 use internal::InternalConnections;
 use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch, NodeId, Seq};
 use will::WillStore;
 
+/// One node's copy of the roster. The large collections are copy-on-write, so it is cheap to clone for a snapshot or a
+/// long query.
 #[derive(Debug, Clone, Default)]
 pub struct Roster {
+    /// 0 until the cluster is initialized.
     cluster_id: u64,
     limits: ConnectionLimits,
-    /// The time of the last entry, in milliseconds. It alone decides what has expired, whatever clocks say.
+    /// The log time of the last applied entry. It alone decides what has expired, regardless of wall clocks.
     time: LogTime,
-    /// The date of the last entry, in milliseconds since 1970. People are told it; nothing is decided by it.
+    /// The wall-clock time of the last applied entry, since the Unix epoch. For display only.
     wall_time_ms: u64,
-    /// `seq` of the last event.
+    /// The sequence number of the last event.
     seq: Seq,
-    /// No forgotten client id ever had a higher epoch: an unknown one starts above it.
+    /// The highest epoch of any removed session. An unknown client id starts above it, so the epochs of a client id
+    /// never repeat.
     forgotten_epoch: Epoch,
-    /// Sessions with an owner, of living and of ended node epochs: what the limit counts.
+    /// The number of sessions that have an owner, including orphans.
     connections: u64,
-    /// Those among them that are no client's.
+    /// The part of `connections` that belongs to internal sessions, which the limits do not count.
     internal_connections: InternalConnections,
     nodes: BTreeMap<NodeId, NodeRecord>,
-    /// By node and ended epoch: what still has to be released.
+    /// The sessions still to be reaped, by node and ended epoch.
     orphans: BTreeMap<(NodeId, NodeEpoch), OrphanedSessions>,
+    /// By client id.
     sessions: PageMap<RosterSession>,
     client_sessions: ClientSessionCounts,
     devices: DeviceSessions,
-    /// Wills of connections that have ended.
+    /// The wills of connections that have ended.
     wills: WillStore,
-    /// By shard number, which begins at 1.
+    /// The placement of shard `n` is at index `n - 1`.
     placements: Vec<ShardPlacement>,
+    /// The number of replicas that each shard should have.
     replicas: u32,
-    /// Nodes that are members no more.
+    /// Nodes that were removed from the cluster and can never come up again.
     removed: BTreeSet<NodeId>,
-    /// How often the feature level was raised.
+    /// How many times the feature level was raised.
     levels_above_first: u32,
-    /// By section and name.
+    /// Registry values by `section/name`.
     registry: SortedMap<Arc<str>, Bytes>,
 }
 
 impl Roster {
-    /// `time` is the leader's stamp; the roster's own time never goes back.
+    /// Applies one log entry, and returns its outcomes and side effects.
+    ///
+    /// `time` is the log time that the leader stamped on the entry. The roster's own time never decreases.
+    ///
+    /// A batch from an ended node epoch is stale. A retry of the node's last batch changes nothing and returns the same
+    /// outcomes, and an even older batch returns none.
     pub fn apply(&mut self, time: LogTime, batch: &RosterBatch) -> RosterEffects {
         self.time = self.time.max(time);
         self.wall_time_ms = if batch.wall_time_ms == 0 { self.time.0 } else { batch.wall_time_ms };
@@ -103,7 +125,8 @@ impl Roster {
         }
         let Some(node) = self.nodes.get(&batch.node()).filter(|_| self.is_current(batch.node(), batch.node_epoch()))
         else {
-            effects.outcomes = batch.commands.iter().map(|_| wrap_outcome(roster_outcome::Kind::Stale(Stale {}))).collect();
+            effects.outcomes =
+                batch.commands.iter().map(|_| wrap_outcome(roster_outcome::Kind::Stale(Stale {}))).collect();
             return effects;
         };
         if batch.number <= node.last_batch_number {
@@ -121,15 +144,17 @@ impl Roster {
         if batch.commands.len() > 1 {
             self.sessions.prefetch(batch.commands.iter().filter_map(session_client_id));
         }
-        // Most commands are told of once.
+        // Most commands emit one event.
         effects.events.reserve(batch.commands.len());
         effects.outcomes.reserve_exact(batch.commands.len());
         let is_late = batch.deadline_ms != 0 && self.time > LogTime(batch.deadline_ms);
         for command in &batch.commands {
-            // An earlier command of this very batch may have ended the proposer's epoch.
+            // An earlier command of this batch may have ended the proposer's epoch.
             let is_current = self.is_current(batch.node(), batch.node_epoch());
             let kind = match is_current {
-                true if is_late && !ignores_deadline(command) => roster_outcome::Kind::DeadlineExceeded(DeadlineExceeded {}),
+                true if is_late && !ignores_deadline(command) => {
+                    roster_outcome::Kind::DeadlineExceeded(DeadlineExceeded {})
+                }
                 true => self.apply_command(&proposer, command, &mut effects),
                 false => stale(),
             };
@@ -142,7 +167,8 @@ impl Roster {
         effects
     }
 
-    /// The batch of a node that has no epoch yet.
+    /// Applies a batch from a node that has no epoch yet. It can only initialize or recover the cluster, or bring the
+    /// node up.
     fn apply_startup_batch(&mut self, batch: &RosterBatch, effects: &mut RosterEffects) {
         for command in &batch.commands {
             let kind = match &command.kind {
@@ -155,7 +181,12 @@ impl Roster {
         }
     }
 
-    fn apply_command(&mut self, proposer: &ProposingNode, command: &RosterCommand, effects: &mut RosterEffects) -> roster_outcome::Kind {
+    fn apply_command(
+        &mut self,
+        proposer: &ProposingNode,
+        command: &RosterCommand,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
         use roster_command::Kind;
         match &command.kind {
             Some(Kind::Claim(claim)) => self.claim(proposer, claim, effects),
@@ -192,6 +223,7 @@ impl Roster {
         }
     }
 
+    /// Sets the cluster id, limits and shards. Only the first such command takes effect.
     fn init_cluster(&mut self, init_cluster: &InitCluster, effects: &mut RosterEffects) -> roster_outcome::Kind {
         if self.cluster_id == 0 {
             self.cluster_id = init_cluster.cluster_id;
@@ -201,7 +233,7 @@ impl Roster {
         done()
     }
 
-    /// Whether that epoch of that node may still act.
+    /// Returns whether `epoch` is the node's current epoch and has not ended.
     pub fn is_current(&self, node: NodeId, epoch: NodeEpoch) -> bool {
         self.nodes.get(&node).is_some_and(|record| {
             record.epoch() == epoch && matches!(record.state(), NodeState::Up | NodeState::Draining)
@@ -216,22 +248,23 @@ impl Roster {
         self.limits
     }
 
-    /// As of the last entry, in milliseconds. Everything here is measured by it.
+    /// Returns the log time of the last applied entry, by which all expiry is measured.
     pub fn time(&self) -> LogTime {
         self.time
     }
 
-    /// Milliseconds since 1970 at that time of the log, by what the clocks say today.
+    /// Converts a log time to milliseconds since the Unix epoch, using the current offset between the two clocks.
     pub fn wall_time_ms_at(&self, time: LogTime) -> u64 {
         (time.0 + self.wall_time_ms).saturating_sub(self.time.0)
     }
 
-    /// `seq` of the last event.
+    /// Returns the sequence number of the last event.
     pub fn seq(&self) -> Seq {
         self.seq
     }
 
-    /// Connections that the limit counts.
+    /// Returns the number of connections that count towards the limit: orphans are included, and internal sessions are
+    /// not.
     pub fn connections(&self) -> u64 {
         self.connections - self.internal_connections.count()
     }
@@ -244,21 +277,23 @@ impl Roster {
         self.nodes.get(&id)
     }
 
-    /// While a node is replaced there are two of its name: the newer one counts.
+    /// Returns the node with this name. While a node is being replaced, two share its name, and the one that is not
+    /// leaving is returned.
     pub fn node_named(&self, name: &str) -> Option<&NodeRecord> {
         self.nodes.values().filter(|node| node.name == name).min_by_key(|node| node.leaving)
     }
 
+    /// Returns whether the node was a member and has been removed from the cluster.
     pub fn was_removed(&self, id: NodeId) -> bool {
         self.removed.contains(&id)
     }
 
-    /// The node that is on its way out of the cluster.
+    /// Returns a node that is being removed from the cluster, if there is one.
     pub fn leaving_node(&self) -> Option<&NodeRecord> {
         self.nodes.values().find(|node| node.leaving)
     }
 
-    /// Ended node epochs whose sessions still have to be released.
+    /// Iterates over the ended node epochs whose sessions still have to be reaped.
     pub fn orphans(&self) -> impl Iterator<Item = &OrphanedSessions> {
         self.orphans.values()
     }
@@ -267,12 +302,12 @@ impl Roster {
         self.sessions.get(client_id)
     }
 
-    /// Whether the connection that this epoch was granted to still has the session.
+    /// Returns whether the connection that was granted `epoch` still owns the session.
     pub fn is_owned_at(&self, client_id: &str, epoch: Epoch) -> bool {
         self.session(client_id).is_some_and(|session| session.epoch == epoch && session.owner.is_some())
     }
 
-    /// That of a device of the registry, which has one, with its client id.
+    /// Returns the client id and the only session of the registered device `name`.
     pub fn session_of_device(&self, name: &str) -> Option<(&Arc<str>, &RosterSession)> {
         let entry = self.sessions.entry(self.devices.client_id(name)?)?;
         Some((&entry.key, &entry.value))
@@ -282,17 +317,17 @@ impl Roster {
         self.sessions.iter().map(|entry| &entry.value)
     }
 
-    /// Sessions, online and offline.
+    /// Returns the number of sessions, online and offline.
     pub fn session_count(&self) -> usize {
         self.sessions.len()
     }
 
-    /// The owner of every session that is online.
+    /// Iterates over the owners of all online sessions.
     pub fn owners(&self) -> impl Iterator<Item = SessionOwner> + '_ {
         self.sessions().filter_map(|session| session.owner)
     }
 
-    /// All live and all kept subscriptions, to build a route table from.
+    /// Returns the changes that build a route table with all live and durable subscriptions from scratch.
     pub fn routes(&self) -> impl Iterator<Item = RouteChange> + '_ {
         self.sessions.iter().flat_map(|entry| {
             let client_id = &entry.key;
@@ -304,7 +339,7 @@ impl Roster {
     }
 }
 
-/// Whose session it is about, for the commands that come by the hundred.
+/// Returns the client id that a command refers to, for the frequent commands whose sessions are worth prefetching.
 fn session_client_id(command: &RosterCommand) -> Option<&str> {
     match command.kind.as_ref()? {
         roster_command::Kind::Claim(claim) => Some(&claim.client_id),
@@ -315,7 +350,8 @@ fn session_client_id(command: &RosterCommand) -> Option<&str> {
     }
 }
 
-/// Whether it only gives back what this very connection or node holds: that is never too late.
+/// Returns whether a command applies even after the batch's deadline. That is safe if it only gives up what its own
+/// connection or node holds.
 fn ignores_deadline(command: &RosterCommand) -> bool {
     matches!(command.kind, Some(roster_command::Kind::Release(_) | roster_command::Kind::NodeStopped(_)))
 }

@@ -1,6 +1,9 @@
-//! Where publishes go: live sessions of this node one by one, other nodes by the number of their subscriptions, and all
-//! durable sessions for what their inboxes keep. Of a shared subscription every node knows every member: the publisher's
-//! node chooses.
+//! The route table, which maps topic filters to subscribers. Each node builds its own from the roster's
+//! [`RouteChange`]s.
+//!
+//! For each filter it lists this node's live sessions individually, counts those of every other node, and lists the
+//! durable sessions of the whole cluster. Every node knows all members of a shared subscription, because the
+//! publisher's node picks the recipient.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,47 +16,50 @@ use rollcall_proto::schema::shard::InboxTarget;
 use rollcall_proto::topic::TopicFilter;
 use rollcall_proto::trie::TopicTrie;
 
-use crate::roster::{SessionOwner, RouteChange};
+use crate::roster::{RouteChange, SessionOwner};
 
 pub use crate::roster::is_events_filter;
 
-/// One filter's subscribers.
+/// The subscribers of one topic filter.
 #[derive(Debug, Default)]
 pub struct FilterRoute {
-    /// Sessions that this node holds.
+    /// The sessions that are connected to this node, by client id.
     pub local: BTreeMap<Arc<str>, LocalSubscription>,
-    /// Subscriptions of sessions that other nodes hold.
+    /// The number of subscriptions of sessions that are connected to each other node.
     pub remote: BTreeMap<NodeId, RemoteSubscriptions>,
-    /// Durable sessions of the whole cluster, online or not, with their incarnation.
+    /// The durable sessions of the whole cluster, online or not, by client id, with their incarnation.
     pub durable: BTreeMap<Arc<str>, (Epoch, SubscriptionOptions)>,
-    /// Shared subscriptions, by the whole filter with `$share/` and the group's name.
+    /// The shared subscriptions, by their full filter including `$share/` and the group name.
     pub shared: BTreeMap<Arc<str>, ShareGroup>,
 }
 
-/// The members of one shared subscription, of whom each message goes to one.
+/// The members of one shared subscription, by client id. Each message goes to one of them.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ShareGroup(BTreeMap<Arc<str>, ShareMember>);
 
+/// A session that belongs to a shared subscription.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct ShareMember {
-    /// The connection, while there is one.
+    /// Its connection. `None` while it is offline.
     pub owner: Option<SessionOwner>,
-    /// The incarnation of a durable session.
+    /// Its incarnation, if it has an inbox.
     pub durable: Option<Epoch>,
     pub options: SubscriptionOptions,
 }
 
 impl ShareMember {
-    /// The lower of the message's QoS and the subscription's.
+    /// Returns the delivery QoS: the lower of the message's and the subscription's.
     pub fn qos(&self, message: &Message) -> QoS {
         message.qos.min(QoS::from_bits(self.options.qos as u8).unwrap_or_default())
     }
 
+    /// Returns the RETAIN flag that this member receives.
     pub fn retain(&self, message: &Message) -> bool {
         message.retain && self.options.retain_as_published
     }
 
-    /// `None` where no inbox takes the message: of a clean session, or at QoS 0.
+    /// Returns the inbox target for delivering the message to this member. `None` if it has no inbox, or the delivery
+    /// QoS is 0.
     pub fn target(&self, client_id: &str, message: &Message) -> Option<InboxTarget> {
         let incarnation = self.durable?;
         let qos = self.qos(message);
@@ -68,10 +74,10 @@ impl ShareMember {
     }
 }
 
-/// A live subscription of this node.
+/// A subscription of a session that is connected to this node.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct LocalSubscription {
-    /// Number of the connection.
+    /// The number of the connection on this node.
     pub connection: u64,
     pub options: SubscriptionOptions,
     /// The session has an inbox.
@@ -79,26 +85,27 @@ pub struct LocalSubscription {
 }
 
 impl LocalSubscription {
-    /// As [`RemoteSubscriptions::live_only`] counts it.
+    /// Returns whether messages of every QoS go directly to the connection, and none through an inbox.
     pub fn is_live_only(&self) -> bool {
         is_live_only(self.durable, &self.options)
     }
 }
 
-/// How many live subscriptions another node has.
+/// The number of live subscriptions to one filter on another node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RemoteSubscriptions {
-    /// A publish of QoS 0 goes to a node for any of them.
+    /// All of them. A QoS 0 publish is forwarded to the node if there are any.
     pub all: usize,
-    /// Those that no inbox serves: a publish of QoS 1 or 2 goes to a node for these alone.
+    /// Those that no inbox serves. A QoS 1 or 2 publish is forwarded to the node only if there are any of these.
     pub live_only: usize,
 }
 
-/// Whether a subscriber gets messages of QoS 1 and 2 only while it is there: of a clean session, or as QoS 0.
+/// Returns whether a subscription bypasses the inbox: the session has none, or the subscription has QoS 0.
 fn is_live_only(durable: bool, options: &SubscriptionOptions) -> bool {
     !durable || options.qos == 0
 }
 
+/// One node's table of all subscriptions in the cluster, by topic filter.
 #[derive(Debug, Default)]
 pub struct RouteTable {
     this_node: NodeId,
@@ -110,12 +117,12 @@ impl RouteTable {
         RouteTable { this_node, trie: TopicTrie::new() }
     }
 
-    /// Every filter that matches, once each.
+    /// Calls `visit` once for each filter that matches the topic.
     pub fn for_each_match(&self, topic: &str, visit: impl FnMut(&FilterRoute)) {
         self.trie.for_each_match(topic, visit);
     }
 
-    /// Whether a session that is durable, or connected to this node, has a subscription that matches the topic.
+    /// Returns whether a session that is durable, or connected to this node, has a subscription that matches the topic.
     pub fn is_subscribed(&self, client_id: &str, topic: &str) -> bool {
         let mut is_subscribed = false;
         self.for_each_match(topic, |route| {
@@ -127,7 +134,7 @@ impl RouteTable {
         is_subscribed
     }
 
-    /// Filters with a subscriber.
+    /// Returns the number of filters that have a subscriber.
     pub fn len(&self) -> usize {
         self.trie.len()
     }
@@ -136,7 +143,7 @@ impl RouteTable {
         self.trie.is_empty()
     }
 
-    /// Follows one change of the roster.
+    /// Applies one change from the roster. Filters for lifecycle events are ignored.
     pub fn change(&mut self, change: &RouteChange) {
         let (RouteChange::AddLive { filter, .. }
         | RouteChange::RemoveLive { filter, .. }
@@ -145,7 +152,7 @@ impl RouteTable {
         if is_events_filter(filter) {
             return;
         }
-        // What is in the log was checked before it came there.
+        // Filters were validated before they were logged.
         let Ok(TopicFilter { group, filter: key }) = TopicFilter::parse(filter) else { return };
         let route = self.trie.get_or_insert_with(key, FilterRoute::default);
         if group.is_some() {
@@ -164,17 +171,17 @@ impl RouteTable {
 }
 
 impl ShareGroup {
-    /// By client id.
+    /// Iterates over the members in client id order.
     pub fn members(&self) -> impl Iterator<Item = (&Arc<str>, &ShareMember)> {
         self.0.iter()
     }
 
-    /// Whom a will is for, the same member wherever and whenever it is asked of the same routes: one of those who are
-    /// connected, if there are any.
+    /// Picks the member that receives a will, preferring those that are online. Every node with the same routes picks
+    /// the same one.
     pub fn member_for_will(&self, will: &Message) -> Option<(&Arc<str>, &ShareMember)> {
         let is_online = |found: &(&Arc<str>, &ShareMember)| found.1.owner.is_some();
         let online = self.members().filter(is_online).count();
-        // Not at random, yet not the same member for everybody's wills.
+        // Hash the publisher, so that the choice is deterministic but differs between clients.
         let hash = will.publisher.bytes().fold(0_usize, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
         match online {
             0 => self.members().nth(hash % self.0.len().max(1)),
@@ -201,6 +208,7 @@ impl ShareGroup {
         }
     }
 
+    /// Applies `leave` to a member, and removes the member if it then has neither a live nor a durable route.
     fn leave(&mut self, client_id: &Arc<str>, leave: impl FnOnce(&mut ShareMember)) {
         let Some(member) = self.0.get_mut(client_id) else { return };
         leave(member);
@@ -219,7 +227,8 @@ impl FilterRoute {
         match change {
             RouteChange::AddLive { client_id, owner, options, durable, before, .. } => {
                 if owner.node == this_node {
-                    let local = LocalSubscription { connection: owner.connection, options: *options, durable: *durable };
+                    let local =
+                        LocalSubscription { connection: owner.connection, options: *options, durable: *durable };
                     self.local.insert(client_id.clone(), local);
                 } else {
                     let remote = self.remote.entry(owner.node).or_default();

@@ -1,12 +1,13 @@
-//! Records of a snapshot: each with its length before it.
+//! The framing of roster and shard snapshots: protobuf records, each prefixed with its length as a little-endian `u32`.
 
 use std::io::{self, Read, Write};
 
 use prost::Message;
 
-/// No record is larger: a session of the most subscriptions that fit stays far below.
+/// A larger length indicates corruption. Even a session with the most subscriptions possible stays far below it.
 const MAX_RECORD_BYTES: usize = 256 << 20;
 
+/// An error reading a roster or shard snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotDecodeError {
     #[error("the snapshot cannot be read: {0}")]
@@ -15,11 +16,12 @@ pub enum SnapshotDecodeError {
     Decode(#[from] prost::DecodeError),
     #[error("the snapshot has a record of {0} bytes, more than any may have: it is damaged")]
     TooLarge(usize),
+    /// The records decode, but do not fit together.
     #[error("the snapshot contradicts itself ({0}): it is damaged")]
     Inconsistent(&'static str),
 }
 
-/// `buffer` is emptied; who writes many records lends the same one.
+/// Writes one length-prefixed record. `buffer` is scratch space that callers reuse between records.
 pub(crate) fn write_record(record: &impl Message, buffer: &mut Vec<u8>, out: &mut impl Write) -> io::Result<()> {
     buffer.clear();
     record.encode(buffer).map_err(io::Error::other)?;
@@ -27,6 +29,7 @@ pub(crate) fn write_record(record: &impl Message, buffer: &mut Vec<u8>, out: &mu
     out.write_all(buffer)
 }
 
+/// Reads one length-prefixed record.
 pub(crate) fn read_record<M: Message + Default>(input: &mut impl Read) -> Result<M, SnapshotDecodeError> {
     let mut length = [0; 4];
     input.read_exact(&mut length)?;

@@ -1,6 +1,6 @@
-//! A sorted map of copy-on-write chunks: cloning it clones one pointer per chunk, and a write copies one chunk.
+//! A copy-on-write sorted map. Cloning it copies one pointer per chunk, and a later write copies one chunk.
 //!
-//! Chunks are cut by how many keys they hold, so that keys may be as dense or as sparse as they like.
+//! Chunks are split by their number of keys and not by key range, so keys may be arbitrarily dense or sparse.
 
 #[cfg(test)]
 mod tests;
@@ -12,19 +12,20 @@ use std::sync::Arc;
 
 use crate::flat_map::{reserve_one, shrink_if_sparse};
 
-/// Most keys of a chunk: what the first write after a clone copies.
+/// The most keys in a chunk, which bounds what the first write after a clone copies.
 const MAX_CHUNK_LEN: usize = 64;
 
+/// A sorted map that is cheap to clone, stored as a list of shared chunks.
 #[derive(Debug, Clone)]
 pub struct SortedMap<K, V> {
     chunks: VecDeque<Chunk<K, V>>,
     len: usize,
 }
 
-/// Never empty.
+/// A non-empty run of entries, sorted by key.
 #[derive(Debug, Clone)]
 struct Chunk<K, V> {
-    /// Not above any key of this chunk, above every key of the one before.
+    /// At most the lowest key of this chunk, and above every key of the previous one.
     lower_bound: K,
     items: Arc<Vec<(K, V)>>,
 }
@@ -58,7 +59,7 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         Some(&self.chunks[chunk].items[index].1)
     }
 
-    /// Copies the chunk if a clone still shares it.
+    /// Returns a value for modification, first copying its chunk if a clone shares it.
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
@@ -67,7 +68,7 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         Some(&mut Arc::make_mut(&mut self.chunks[chunk].items)[index].1)
     }
 
-    /// What was there.
+    /// Inserts a value, and returns the one that it replaces.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let Some(chunk_index) = self.find_chunk(&key) else {
             self.insert_front(key, value);
@@ -85,7 +86,7 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
             reserve_one(items);
             items.insert(index, (key, value));
         } else if last && index == MAX_CHUNK_LEN {
-            // Keys that only rise fill chunk after chunk.
+            // Start a new chunk instead of splitting, so that ascending keys fill their chunks completely.
             self.chunks.push_back(Chunk::new(vec![(key, value)]));
         } else {
             self.split(chunk_index, index, key, value);
@@ -93,7 +94,7 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         None
     }
 
-    /// The very first key, or one below all others.
+    /// Inserts a key into an empty map, or below all other keys.
     fn insert_front(&mut self, key: K, value: V) {
         self.len += 1;
         match self.chunks.front_mut() {
@@ -105,13 +106,14 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
             }
             Some(_) => self.chunks.push_front(Chunk::new(vec![(key, value)])),
             None => {
-                // Most maps of many small ones stay this small.
+                // There may be many maps, and most never need a second chunk.
                 self.chunks.reserve_exact(1);
                 self.chunks.push_front(Chunk::new(vec![(key, value)]));
             }
         }
     }
 
+    /// Splits a full chunk in half, and inserts the entry into the half where it belongs.
     fn split(&mut self, chunk_index: usize, index: usize, key: K, value: V) {
         let items = Arc::make_mut(&mut self.chunks[chunk_index].items);
         let mut upper = items.split_off(MAX_CHUNK_LEN / 2);
@@ -142,13 +144,17 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         Some(value)
     }
 
-    /// Puts a small chunk together with a neighbour, if that leaves room in it: sparse keys stay in few chunks.
+    /// Merges a small chunk with a neighbor if the result is at most three quarters full, so that removals leave few
+    /// chunks.
     fn merge(&mut self, chunk_index: usize) {
         let fits_with_next = |a: usize| {
             let both = self.chunks.get(a)?.items.len() + self.chunks.get(a + 1)?.items.len();
             (both <= MAX_CHUNK_LEN * 3 / 4).then_some(a)
         };
-        let Some(lower) = chunk_index.checked_sub(1).and_then(fits_with_next).or_else(|| fits_with_next(chunk_index)) else { return };
+        let Some(lower) = chunk_index.checked_sub(1).and_then(fits_with_next).or_else(|| fits_with_next(chunk_index))
+        else {
+            return;
+        };
         let Some(upper) = self.chunks.remove(lower + 1) else { return };
         Arc::make_mut(&mut self.chunks[lower].items).extend(Arc::unwrap_or_clone(upper.items));
         shrink_deque(&mut self.chunks);
@@ -162,12 +168,12 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         self.iter().next()
     }
 
-    /// Everything, in key order.
+    /// Iterates over all entries in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.chunks.iter().flat_map(|chunk| chunk.items.iter()).map(|(key, value)| (key, value))
     }
 
-    /// From `start` on, in key order.
+    /// Iterates in key order over the entries from `start` on.
     pub fn range_from<'a, Q: Ord + ?Sized>(
         &'a self,
         start: Bound<&Q>,
@@ -181,12 +187,13 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
             Bound::Unbounded => false,
         };
         let chunk_index = self.chunks.partition_point(|chunk| is_before(&chunk.lower_bound)).saturating_sub(1);
-        let index = self.chunks.get(chunk_index).map_or(0, |chunk| chunk.items.partition_point(|(key, _)| is_before(key)));
+        let index =
+            self.chunks.get(chunk_index).map_or(0, |chunk| chunk.items.partition_point(|(key, _)| is_before(key)));
         let rest = self.chunks.range(chunk_index.min(self.chunks.len())..).flat_map(|chunk| chunk.items.iter());
         rest.skip(index).map(|(key, value)| (key, value))
     }
 
-    /// The chunk that has the key if any has; `None` if the key is below all.
+    /// Returns the index of the only chunk that can contain the key, or `None` if the key is below all chunks.
     fn find_chunk<Q: Ord + ?Sized>(&self, key: &Q) -> Option<usize>
     where
         K: Borrow<Q>,
@@ -198,6 +205,7 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         self.chunks.partition_point(|chunk| chunk.lower_bound.borrow() <= key).checked_sub(1)
     }
 
+    /// Returns the index of the key's chunk, and the key's index within that chunk.
     fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(usize, usize)>
     where
         K: Borrow<Q>,
@@ -209,12 +217,13 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
 }
 
 impl<K: Clone, V> Chunk<K, V> {
-    /// `items` has at least one.
+    /// Creates a chunk from sorted items, of which there must be at least one.
     fn new(items: Vec<(K, V)>) -> Self {
         Chunk { lower_bound: items[0].0.clone(), items: Arc::new(items) }
     }
 }
 
+/// Releases spare capacity if less than a quarter of it is in use.
 fn shrink_deque<T>(chunks: &mut VecDeque<T>) {
     if chunks.capacity() > 4 * chunks.len() {
         chunks.shrink_to(2 * chunks.len());

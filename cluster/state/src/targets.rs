@@ -1,4 +1,7 @@
-//! Which inboxes a publish goes into.
+//! Determines the inboxes that a publish is added to.
+//!
+//! A [`TargetCollector`] visits the routes that match a topic. Its result depends only on the topic, so it can serve
+//! many messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,39 +9,43 @@ use std::sync::Arc;
 use rollcall_proto::ids::{Epoch, GroupId};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::shard::{ShardTargets, InboxTarget};
+use rollcall_proto::schema::shard::{InboxTarget, ShardTargets};
 
+use crate::delivery_options::{DeliveryOptions, MatchingSubscriptions};
 use crate::routes::FilterRoute;
-use crate::delivery_options::{MatchingSubscriptions, DeliveryOptions};
 
-/// One persistent session, all its matching subscriptions taken together.
+/// A durable session with the merged options of all its matching subscriptions.
 #[derive(Debug, Clone)]
 struct DurableSubscriber {
     incarnation: Epoch,
     options: DeliveryOptions,
 }
 
-/// Gathers the persistent subscribers of one topic from every route that matches it.
+/// Collects the durable subscribers of one topic from all routes that match it.
 #[derive(Debug, Default)]
 pub struct TargetCollector(BTreeMap<Arc<str>, (Epoch, MatchingSubscriptions)>);
 
-/// The persistent subscribers of one topic, by their shards.
+/// The durable subscribers of one topic, grouped by shard.
 #[derive(Debug, Clone, Default)]
 pub struct DurableTargets(Vec<ShardSubscribers>);
 
-/// A shard, and its subscribers by client id.
+/// A shard, and its subscribers with their client ids.
 type ShardSubscribers = (GroupId, Vec<(Arc<str>, DurableSubscriber)>);
 
 impl TargetCollector {
+    /// Adds the durable subscribers of one matching route.
     pub fn add(&mut self, route: &FilterRoute) {
         for (client_id, (incarnation, options)) in &route.durable {
-            let (_, matching) =
-                self.0.entry(client_id.clone()).or_insert_with(|| (Epoch(incarnation.0), MatchingSubscriptions::default()));
+            let (_, matching) = self
+                .0
+                .entry(client_id.clone())
+                .or_insert_with(|| (Epoch(incarnation.0), MatchingSubscriptions::default()));
             matching.add(options);
         }
     }
 
-    /// Those who are to have anything above QoS 0, which alone goes into inboxes.
+    /// Merges each session's subscriptions, and groups the sessions by shard. Those with only QoS 0 are left out, since
+    /// it bypasses inboxes.
     pub fn finish(self, shard_of: impl Fn(&str) -> GroupId) -> DurableTargets {
         let mut shards: BTreeMap<GroupId, Vec<_>> = BTreeMap::new();
         for (client_id, (incarnation, matching)) in self.0 {
@@ -52,7 +59,7 @@ impl TargetCollector {
     }
 }
 
-/// One more inbox, with the others of its shard.
+/// Adds a target to the entry of its shard in `all`, creating that entry if necessary.
 pub fn add_target(all: &mut Vec<ShardTargets>, shard: GroupId, target: InboxTarget) {
     match all.iter_mut().find(|known| known.shard == shard.0) {
         Some(known) => known.targets.push(target),
@@ -69,13 +76,14 @@ impl DurableTargets {
         self.0.iter().map(|(_, subscribers)| subscribers.len()).sum()
     }
 
-    /// The inboxes that this message goes into: none at QoS 0.
+    /// Returns the inboxes that this message is added to, by shard. There are none at QoS 0.
     pub fn for_message(&self, message: &Message) -> Vec<ShardTargets> {
         if message.qos == QoS::AtMostOnce {
             return Vec::new();
         }
         let in_shard = |(shard, subscribers): &ShardSubscribers| {
-            let targets: Vec<InboxTarget> = subscribers.iter().filter_map(|(id, subscriber)| subscriber.to_target(id, message)).collect();
+            let targets: Vec<InboxTarget> =
+                subscribers.iter().filter_map(|(id, subscriber)| subscriber.to_target(id, message)).collect();
             (!targets.is_empty()).then_some(ShardTargets { shard: shard.0, targets })
         };
         self.0.iter().filter_map(in_shard).collect()
@@ -83,7 +91,7 @@ impl DurableTargets {
 }
 
 impl DurableSubscriber {
-    /// `None` if the message is not for it, or not by its inbox.
+    /// Returns the inbox target for a message. `None` if No Local excludes it, or the delivery QoS is 0.
     fn to_target(&self, client_id: &str, message: &Message) -> Option<InboxTarget> {
         let merged = self.options.for_message(|| *client_id == *message.publisher)?;
         let qos = merged.qos.min(message.qos);
@@ -146,7 +154,7 @@ mod tests {
         let targets = collector.finish(shard_of).for_message(&message(QoS::ExactlyOnce, "p"));
         assert_eq!(ids(&targets), [(1, "a", 2), (2, "bb", 1)]);
         assert_eq!(targets[0].targets[0].subscription_ids, [3, 9]);
-        assert!(!targets[0].targets[0].retain, "nobody asked for it as published");
+        assert!(!targets[0].targets[0].retain, "no subscription has Retain As Published");
     }
 
     #[test]
@@ -174,6 +182,10 @@ mod tests {
         let targets = collector.finish(shard_of);
         let own = targets.for_message(&message(QoS::ExactlyOnce, "a"));
         assert_eq!((ids(&own), &*own[0].targets[0].subscription_ids), (vec![(1, "a", 1), (2, "bb", 1)], &[9][..]));
-        assert_eq!(ids(&targets.for_message(&message(QoS::ExactlyOnce, "bb"))), [(1, "a", 2)], "QoS 0 comes without its inbox");
+        assert_eq!(
+            ids(&targets.for_message(&message(QoS::ExactlyOnce, "bb"))),
+            [(1, "a", 2)],
+            "QoS 0 bypasses the inbox"
+        );
     }
 }

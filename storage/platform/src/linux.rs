@@ -41,7 +41,7 @@ pub fn preallocate(file: &File, len: u64) -> io::Result<()> {
 
 /// Asks the kernel to forget its clean pages of the file, so that the next read comes from the disk.
 pub fn drop_cached_pages(file: &File) {
-    // Without it, reads come from the cache.
+    // Errors are ignored: reads then come from the cache.
     let _ = fadvise(file, 0, None, Advice::DontNeed);
 }
 

@@ -49,8 +49,10 @@ pub fn open_descriptors() -> Option<u64> {
 pub struct WriteWatcher(());
 
 impl WriteWatcher {
+    /// Does nothing.
     pub fn watch(&mut self, _path: &Path) {}
 
+    /// Always returns false.
     pub fn is_being_written(&mut self) -> bool {
         false
     }

@@ -1,4 +1,4 @@
-//! What both implementations must do, and what Linux does in addition.
+//! Tests that run against both implementations, and tests of what only Linux provides.
 
 use std::io::{Read as _, Seek as _, Write as _};
 

@@ -1,4 +1,7 @@
-//! A data directory that is of no use any more, and is emptied before it is used again.
+//! Wipes the data directory of a removed node that is started in a new location, so that it can join as a new node.
+//!
+//! The location is the opaque `node.place` setting. In the location where it was a member, a removed node stays
+//! removed.
 
 use std::io;
 use std::path::Path;
@@ -6,16 +9,17 @@ use std::path::Path;
 use super::{LOCK_FILE, META_FILE};
 use crate::disk::{DiskFile, remove_file, sync_dir};
 
+/// While this file exists, the next open empties the directory.
 pub(super) const DISCARD_MARKER_FILE: &str = "discarded";
 const LOCATION_FILE: &str = "place";
 const LOCATION_TMP_FILE: &str = "place.tmp";
-/// Made with the file system.
+/// Created by the file system at the root of a volume.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 
-/// Notes where the data are in use.
+/// Durably records the location in which this directory's node is a member.
 ///
 /// # Errors
-/// When the disk fails; what was noted before stays.
+/// If the disk fails. The previously recorded location then remains.
 pub fn record_location(dir: &Path, location: &str) -> io::Result<()> {
     if is_recorded_location(dir, location)? {
         return Ok(());
@@ -26,11 +30,12 @@ pub fn record_location(dir: &Path, location: &str) -> io::Result<()> {
     file.rename_durably(&dir.join(LOCATION_FILE))
 }
 
-/// Has the next opening find `dir` empty, if `place` is not where its data were in use. A process that works on it may go on until
-/// then. Returns whether that is so.
+/// Marks `dir` to be emptied by the next open, unless `location` is the recorded one. Returns whether it was marked.
+///
+/// A process that has the directory open can keep using it until then.
 ///
 /// # Errors
-/// When the disk fails; the directory stays as it was.
+/// If the disk fails. No data is removed then.
 pub fn discard_if_relocated(dir: &Path, location: &str) -> io::Result<bool> {
     if is_recorded_location(dir, location)? {
         return Ok(false);
@@ -48,7 +53,8 @@ fn is_recorded_location(dir: &Path, location: &str) -> io::Result<bool> {
     }
 }
 
-/// The mark goes last, whose data it was right before: after a crash in between, the next opening goes on.
+/// Empties `dir` if it is marked as discarded. The meta file and then the marker are removed last, so the next open
+/// finishes the job after a crash.
 pub(super) fn empty_if_discarded(dir: &Path) -> io::Result<()> {
     if !dir.join(DISCARD_MARKER_FILE).try_exists()? {
         return Ok(());

@@ -1,4 +1,5 @@
-//! The meta file: lines of text, so that a person can see whose directory it is.
+//! The meta file of a data directory. It is plain text, so that an operator can see which node the directory belongs
+//! to.
 //!
 //! ```text
 //! rollcall data format 1
@@ -8,7 +9,7 @@
 //! crc32 89abcdef
 //! ```
 //!
-//! The checksum covers all lines before it. The first line stays what it is in every later format.
+//! The checksum covers all lines before it. Future formats must keep the form of the first line.
 
 use std::path::Path;
 
@@ -17,6 +18,7 @@ use super::error::{DataDirError, DataDirIdentity};
 const FORMAT_VERSION: u32 = 1;
 const FORMAT_LINE_PREFIX: &str = "rollcall data format ";
 
+/// The contents of the meta file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct DataDirMeta {
     pub(super) node_id: u64,
@@ -24,14 +26,19 @@ pub(super) struct DataDirMeta {
 }
 
 impl DataDirMeta {
+    /// Returns the text of the file, including its checksum.
     pub(super) fn render(&self) -> String {
         let DataDirIdentity { cluster, node } = &self.identity;
-        let mut text = format!("{FORMAT_LINE_PREFIX}{FORMAT_VERSION}\nnode-id {:016x}\ncluster {cluster}\nnode {node}\n", self.node_id);
+        let mut text = format!(
+            "{FORMAT_LINE_PREFIX}{FORMAT_VERSION}\nnode-id {:016x}\ncluster {cluster}\nnode {node}\n",
+            self.node_id
+        );
         let crc = crc32fast::hash(text.as_bytes());
         text.push_str(&format!("crc32 {crc:08x}\n"));
         text
     }
 
+    /// Parses and verifies the file. `path` is only used in errors.
     pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<DataDirMeta, DataDirError> {
         let damaged = || DataDirError::Damaged { path: path.to_path_buf() };
         let text = std::str::from_utf8(bytes).map_err(|_| damaged())?;
@@ -45,7 +52,7 @@ impl DataDirMeta {
             return Err(DataDirError::NewerFormat { path: path.to_path_buf(), found, known: FORMAT_VERSION });
         }
         let meta = DataDirMeta::parse_fields(text).ok_or_else(damaged)?;
-        // Rendering it again checks the checksum and every byte besides.
+        // Comparing with a fresh rendering verifies the checksum and every other byte.
         if meta.render() == text { Ok(meta) } else { Err(damaged()) }
     }
 

@@ -1,4 +1,5 @@
-//! Marks a node that has lost data which it had acknowledged. The mark outlasts restarts, until the node has that data again.
+//! A marker file for a node that has lost data which it had acknowledged. It survives restarts until the node has
+//! copied that data from its peers.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,14 +7,16 @@ use std::path::PathBuf;
 use super::DataDir;
 use crate::disk::{DiskFile, remove_file, sync_dir};
 
+/// Exists while the node is being repaired.
 const REPAIRING_FILE: &str = "repairing";
-/// Exists while the damaged files are being removed, so that this is finished after a crash.
+/// Exists while the damaged files are being removed, so that the removal is finished after a crash.
 const DISCARDING_FILE: &str = "discarding";
 
+/// A handle to the marker file that says that this node is being repaired from its peers.
 #[derive(Clone, Debug)]
 pub struct RepairMarker {
     dir: PathBuf,
-    /// The folders with what the other nodes have too.
+    /// The directories whose contents other nodes also have.
     replicated_dirs: [PathBuf; 3],
 }
 
@@ -23,23 +26,29 @@ impl RepairMarker {
         RepairMarker { dir: data_dir.path().to_owned(), replicated_dirs }
     }
 
+    /// Returns whether the node is being repaired.
     pub fn is_set(&self) -> bool {
         self.dir.join(REPAIRING_FILE).exists()
     }
 
+    /// Durably marks the node as being repaired.
+    ///
     /// # Errors
     /// If the disk fails.
     pub fn set(&self) -> io::Result<()> {
         self.create_marker(REPAIRING_FILE)
     }
 
+    /// Durably removes the marker, if it is set.
+    ///
     /// # Errors
     /// If the disk fails.
     pub fn clear(&self) -> io::Result<()> {
         if self.is_set() { remove_file(&self.dir.join(REPAIRING_FILE)) } else { Ok(()) }
     }
 
-    /// Removes the log, the snapshots and the events, and sets the mark. The node keeps its identity and its other files.
+    /// Removes the Raft log, the snapshots and the event log, and sets the marker. The node keeps its identity and its
+    /// other files.
     ///
     /// # Errors
     /// If the disk fails.

@@ -1,19 +1,21 @@
-//! Why an event log cannot be opened.
+//! The errors of opening and verifying the event log.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why an [`EventLog`](super::EventLog) cannot be opened.
+/// An error opening or verifying an [`EventLog`](super::EventLog).
 #[derive(Debug, thiserror::Error)]
 pub enum EventLogError {
     #[error("{path}: {source}; check that the disk is there, writable and not full", path = .path.display())]
     Io { path: PathBuf, source: io::Error },
+    /// Data that had been synced is damaged, so this is not a torn write.
     #[error(
         "{path} is damaged at byte {offset}, where it had been durable; restore this node from a backup, or let it join \
          anew with an empty data directory",
         path = .path.display()
     )]
     Corrupt { path: PathBuf, offset: u64 },
+    /// Sequence numbers or segments are missing.
     #[error(
         "{path}: event {found} stands where {expected} is due; restore this node from a backup, or let it join anew with \
          an empty data directory",
@@ -27,7 +29,7 @@ pub enum EventLogError {
 }
 
 impl EventLogError {
-    /// Whether the files could be read, but their content is wrong or incomplete.
+    /// Returns whether the files were readable, but their contents are corrupt or incomplete.
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Corrupt { .. } | Self::Gap { .. })
     }

@@ -1,21 +1,24 @@
-//! One event on disk.
+//! The on-disk format of one event.
 //!
 //! ```text
-//! length u32 | crc u32 | seq u64 | synced u64 | payload
+//! length u32 | crc u32 | seq u64 | synced seq u64 | payload
 //! ```
 //!
-//! All integers are little-endian. `length` counts the payload; the crc covers the segment's salt and all but itself.
-//! `synced` is the highest number known to be durable when the event was written: a valid event proves that those up to
-//! its `synced` had been on disk, so that one of them found damaged was no torn write.
+//! All integers are little-endian. `length` is that of the payload. The checksum covers the segment's salt and the rest
+//! of the record.
+//!
+//! `synced seq` is the highest sequence number that was durable when the record was written. A valid record therefore
+//! proves that damage to an event up to that number is corruption, and not a torn write.
 
 use crate::disk::FieldReader;
 
-/// Bytes before the payload.
+/// The size of the fields before the payload.
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
 
+/// Appends the record of one event to `buf`.
 pub(super) fn encode_record(buf: &mut Vec<u8>, salt: u64, seq: u64, synced_seq: u64, payload: &[u8]) {
     let start = buf.len();
-    // An event's length is limited far below 4 GiB where it enters the log.
+    // The log limits events to far less than 4 GiB.
     buf.extend_from_slice(&(payload.len() as u32).to_le_bytes());
     buf.extend_from_slice(&[0; 4]);
     buf.extend_from_slice(&seq.to_le_bytes());
@@ -25,7 +28,7 @@ pub(super) fn encode_record(buf: &mut Vec<u8>, salt: u64, seq: u64, synced_seq: 
     buf[start + 4..start + 8].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// A record as found on disk.
+/// An event record whose checksum has been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct DecodedEvent<'a> {
     pub(super) seq: u64,
@@ -34,16 +37,19 @@ pub(super) struct DecodedEvent<'a> {
 }
 
 impl<'a> DecodedEvent<'a> {
+    /// Returns the size of the record on disk.
     pub(super) fn size(&self) -> usize {
         RECORD_HEADER_BYTES + self.payload.len()
     }
 
-    /// Bytes of the record that begins with `header`, valid or not; `None` if the header is not all there.
+    /// Returns the record size that `header` states, without verifying it. `None` if the header is incomplete.
     pub(super) fn size_of(header: &[u8]) -> Option<usize> {
-        RECORD_HEADER_BYTES.checked_add(FieldReader(header).u32()? as usize).filter(|_| header.len() >= RECORD_HEADER_BYTES)
+        RECORD_HEADER_BYTES
+            .checked_add(FieldReader(header).u32()? as usize)
+            .filter(|_| header.len() >= RECORD_HEADER_BYTES)
     }
 
-    /// The record that `bytes` begin with; `None` if there is no valid one.
+    /// Decodes the record at the start of `bytes`. Returns `None` if it is incomplete or invalid.
     pub(super) fn decode(bytes: &'a [u8], salt: u64) -> Option<DecodedEvent<'a>> {
         let whole = bytes.get(..DecodedEvent::size_of(bytes)?)?;
         let mut fields = FieldReader(&whole[4..]);

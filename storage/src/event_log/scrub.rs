@@ -1,4 +1,5 @@
-//! Finds damaged segments while the log is in use, and replaces them by intact copies of their events.
+//! Scrubbing of the event log: finds damaged segments while the log is in use, and rewrites them from intact copies of
+//! their events.
 
 use std::io;
 use std::ops::Range;
@@ -10,20 +11,21 @@ use super::{EventLog, EventLogError};
 use crate::disk::remove_file;
 use crate::failure::invalid_input;
 
-/// One file of the log.
+/// Identifies one segment file of an [`EventLog`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EventSegmentId(u64);
 
 impl EventLog {
-    /// Oldest first.
+    /// Returns the ids of all segments, oldest first.
     pub fn segments(&self) -> Vec<EventSegmentId> {
         self.segments.read().iter().map(|segment| EventSegmentId(segment.ordinal())).collect()
     }
 
-    /// Reads a segment from the disk and checks it. Returns the bytes read; 0 if it has been deleted.
+    /// Reads a segment from disk and verifies its checksums. Returns the number of bytes read, or 0 if the segment has
+    /// been deleted.
     ///
     /// # Errors
-    /// If it is damaged or cannot be read. This does not fail the log.
+    /// If it is damaged or cannot be read. The log itself keeps working.
     pub fn verify(&self, segment: EventSegmentId) -> Result<u64, EventLogError> {
         let Some((view, _)) = self.find(segment) else { return Ok(0) };
         match view.verify() {
@@ -32,10 +34,11 @@ impl EventLog {
         }
     }
 
-    /// Nothing more is appended to the segment. Returns the numbers of its events; `None` if it has been deleted.
+    /// Ensures that nothing more is appended to a segment. Returns the sequence numbers of its events, or `None` if it
+    /// has been deleted.
     ///
     /// # Errors
-    /// If the disk fails; the log then takes no more.
+    /// If the disk fails. All later writes then fail too.
     pub fn seal(&self, segment: EventSegmentId) -> io::Result<Option<Range<u64>>> {
         let mut appender = self.lock()?;
         let active = self.active_view()?;
@@ -46,10 +49,12 @@ impl EventLog {
         Ok(self.find(segment).map(|(_, seqs)| seqs))
     }
 
-    /// Rewrites a sealed segment with its last events. If these are not all of them, everything older is dropped.
+    /// Replaces a sealed segment with one that contains `events`, which must be a suffix of its events.
+    ///
+    /// If they are not all of its events, all older events are deleted, so that the log has no gap.
     ///
     /// # Errors
-    /// `InvalidInput` if they are not its last events; otherwise the disk failed.
+    /// `InvalidInput` if `events` is not such a suffix. Any other error is a disk failure.
     pub fn rewrite(&self, segment: EventSegmentId, events: &[(u64, Bytes)]) -> io::Result<()> {
         let _appender = self.lock()?;
         let Some((_, seqs)) = self.find(segment) else { return Ok(()) };
@@ -67,6 +72,7 @@ impl EventLog {
         older.iter().try_for_each(|segment| remove_file(segment.path()))
     }
 
+    /// Returns a view of a segment, and the sequence numbers of its events.
     fn find(&self, wanted: EventSegmentId) -> Option<(SegmentView, Range<u64>)> {
         let segments = self.segments.read();
         let segment = segments.iter().find(|segment| segment.ordinal() == wanted.0)?;
@@ -81,11 +87,12 @@ mod tests {
 
     #[test]
     fn damaged_segment_is_detected_and_rewritten() {
-        // The middle segment with all of its events, and the last one with only two.
+        // Rewrite the middle segment with all its events, and the last one with only two.
         for (index, kept) in [(1, u64::MAX), (2, 2)] {
             let dir = tempfile::tempdir().unwrap();
-            let open =
-                || EventLog::open(dir.path(), EventLogOptions { segment_size_bytes: 4096, ..Default::default() }).unwrap();
+            let open = || {
+                EventLog::open(dir.path(), EventLogOptions { segment_size_bytes: 4096, ..Default::default() }).unwrap()
+            };
             let events: Vec<(u64, Bytes)> = (1..=80).map(|seq| (seq, vec![seq as u8; 100].into())).collect();
             let log = open();
             log.append(&events).unwrap();

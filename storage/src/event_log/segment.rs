@@ -1,11 +1,11 @@
-//! One file of the event log: a header, then events.
+//! One file of the event log: a header followed by event records.
 //!
 //! ```text
-//! magic [8] | version u32 | crc u32 | ordinal u64 | salt u64 | first seq u64 | fresh u64
+//! magic [8] | version u32 | crc u32 | ordinal u64 | salt u64 | first seq u64 | starts log u64
 //! ```
 //!
-//! A segment gets its name only when its header is durable, and a successor only when its events are. A fresh one voids
-//! all before it: so the log is emptied in one step.
+//! A segment is renamed into place only after its header is durable, and gets a successor only after its events are. A
+//! segment with `starts log` set invalidates all earlier ones, which makes a reset atomic.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -18,49 +18,54 @@ use super::error::EventLogError;
 use super::record::{DecodedEvent, RECORD_HEADER_BYTES, encode_record};
 use crate::disk::{DiskFile, FieldReader, open_uncached, random_salt};
 
-/// How a segment's file name ends.
 pub(super) const SEGMENT_SUFFIX: &str = ".events";
 
 const SEGMENT_MAGIC: [u8; 8] = *b"rollcEVT";
 const FORMAT_VERSION: u32 = 1;
 const SEGMENT_HEADER_BYTES: usize = 48;
-/// The offset of every so many events is kept in memory.
+/// The offset of one in this many events is kept in memory.
 const INDEX_STRIDE: u64 = 64;
-/// Bytes read at once while following events.
+/// The size of one read while scanning events.
 const READ_CHUNK_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
 struct SegmentHeader {
+    /// The segment's number, which is also its file name.
     ordinal: u64,
+    /// Mixed into every record checksum, so that records of other files are invalid here.
     salt: u64,
     first_seq: u64,
+    /// All earlier segments are obsolete.
     starts_log: bool,
 }
 
-/// A segment and where its events are.
+/// An open segment file, with a sparse index of its events.
 #[derive(Debug)]
 pub(super) struct EventSegmentFile {
     file: Arc<DiskFile>,
     header: SegmentHeader,
     next_seq: u64,
+    /// The offset after the last event.
     end: u64,
-    /// Offsets of the first event and every `INDEX_STRIDE`th after it.
+    /// The offsets of the first event and of every [`INDEX_STRIDE`]th after it.
     sparse_offsets: Vec<u64>,
 }
 
-/// Enough of a segment to read or write it without holding on to the log.
+/// A point-in-time handle to a segment, for reading or writing it without holding the lock on the segment list.
 #[derive(Debug)]
 pub(super) struct SegmentView {
     pub(super) file: Arc<DiskFile>,
     pub(super) ordinal: u64,
     pub(super) salt: u64,
     pub(super) first_seq: u64,
+    /// The offset after the last event when the view was taken.
     pub(super) end: u64,
-    /// Where an event at or before the wanted one begins.
+    /// The offset of an event at or before the requested one.
     offset: u64,
 }
 
 impl EventSegmentFile {
+    /// Creates an empty, durable segment.
     pub(super) fn create(
         dir: &Path,
         ordinal: u64,
@@ -71,7 +76,8 @@ impl EventSegmentFile {
         EventSegmentFile::create_with(dir, ordinal, first_seq, starts_log, &[], options)
     }
 
-    /// A durable segment with these events, whose numbers begin at `first`. It replaces a file with the same ordinal.
+    /// Creates a durable segment with these events, which start at `first_seq`. It replaces a file with the same
+    /// ordinal.
     pub(super) fn create_with(
         dir: &Path,
         ordinal: u64,
@@ -96,10 +102,17 @@ impl EventSegmentFile {
     }
 
     fn empty(file: DiskFile, header: SegmentHeader) -> EventSegmentFile {
-        EventSegmentFile { file: Arc::new(file), header, next_seq: header.first_seq, end: SEGMENT_HEADER_BYTES as u64, sparse_offsets: Vec::new() }
+        EventSegmentFile {
+            file: Arc::new(file),
+            header,
+            next_seq: header.first_seq,
+            end: SEGMENT_HEADER_BYTES as u64,
+            sparse_offsets: Vec::new(),
+        }
     }
 
-    /// Opens the segment. Of the last one a torn tail is cut, and the rest made durable.
+    /// Opens a segment and verifies all its events. In the last segment, a torn tail is truncated and the rest is
+    /// synced.
     pub(super) fn open(
         path: &Path,
         ordinal: u64,
@@ -127,7 +140,7 @@ impl EventSegmentFile {
             if !is_last || was_durable(rest, header.salt, next_seq) {
                 return Err(EventLogError::Corrupt { path: path.to_path_buf(), offset: segment.end });
             }
-            tracing::warn!(path = %path.display(), offset = segment.end, "cut a write that was never finished");
+            tracing::warn!(path = %path.display(), offset = segment.end, "truncating torn write in event log");
             segment.file.set_len(segment.end).map_err(io_error)?;
         }
         if is_last {
@@ -140,7 +153,7 @@ impl EventSegmentFile {
         self.header.ordinal
     }
 
-    /// Whether the segment in this file voids all before it.
+    /// Reads the header of a segment file, and returns whether it invalidates all earlier segments.
     pub(super) fn starts_log(path: &Path, ordinal: u64) -> Result<bool, EventLogError> {
         let io_error = |source| EventLogError::Io { path: path.to_path_buf(), source };
         let mut bytes = Vec::new();
@@ -149,12 +162,12 @@ impl EventSegmentFile {
         Ok(SegmentHeader::parse(path, &bytes, ordinal)?.starts_log)
     }
 
-    /// The number of its first event.
+    /// Returns the sequence number of the first event.
     pub(super) fn first_seq(&self) -> u64 {
         self.header.first_seq
     }
 
-    /// The number after its last event.
+    /// Returns the sequence number after the last event.
     pub(super) fn next_seq(&self) -> u64 {
         self.next_seq
     }
@@ -163,7 +176,7 @@ impl EventSegmentFile {
         self.file.path()
     }
 
-    /// Takes in events of these sizes, written at the end.
+    /// Updates the index after records of these sizes were written at the end.
     pub(super) fn extend(&mut self, sizes: &[usize]) {
         for &size in sizes {
             if (self.next_seq - self.header.first_seq).is_multiple_of(INDEX_STRIDE) {
@@ -174,7 +187,7 @@ impl EventSegmentFile {
         }
     }
 
-    /// What is needed to read from number `seq` on.
+    /// Returns a view that is positioned for reading from `seq`.
     pub(super) fn view(&self, seq: u64) -> SegmentView {
         let index = (seq.saturating_sub(self.header.first_seq) / INDEX_STRIDE) as usize;
         SegmentView {
@@ -189,7 +202,7 @@ impl EventSegmentFile {
 }
 
 impl SegmentView {
-    /// Adds the events from number `seq` on, at most `limit` and until they have `max_bytes`.
+    /// Appends the events from `seq` on to `events`, until `limit` events or `max_bytes` are reached.
     pub(super) fn read(
         &self,
         seq: u64,
@@ -221,7 +234,7 @@ impl SegmentView {
         Ok(())
     }
 
-    /// Reads the file from the disk, and checks its header and all events.
+    /// Reads the file from disk, bypassing the page cache, and verifies its header and all events.
     pub(super) fn verify(&self) -> Result<(), EventLogError> {
         let path = self.file.path();
         let io_error = |source| EventLogError::Io { path: path.to_path_buf(), source };
@@ -239,7 +252,7 @@ impl SegmentView {
         }
     }
 
-    /// The bytes at `offset`: at least one whole record.
+    /// Reads from `offset` enough bytes to contain at least one whole record.
     fn read_chunk(&self, offset: u64) -> std::io::Result<Bytes> {
         let available = usize::try_from(self.end - offset).unwrap_or(usize::MAX);
         let mut bytes = vec![0; READ_CHUNK_BYTES.min(available)];
@@ -267,14 +280,16 @@ impl SegmentHeader {
         bytes
     }
 
-    /// The header at the front of `bytes`, which must be that of segment `ordinal`.
+    /// Parses and verifies the header at the start of `bytes`, which must be that of segment `ordinal`.
     fn parse(path: &Path, bytes: &[u8], ordinal: u64) -> Result<SegmentHeader, EventLogError> {
         let path: PathBuf = path.to_path_buf();
         let Some(bytes) = bytes.get(..SEGMENT_HEADER_BYTES).filter(|bytes| bytes[..8] == SEGMENT_MAGIC) else {
             return Err(EventLogError::Corrupt { path, offset: 0 });
         };
         match FieldReader(&bytes[8..]).u32() {
-            Some(found) if found > FORMAT_VERSION => Err(EventLogError::NewerFormat { path, found, known: FORMAT_VERSION }),
+            Some(found) if found > FORMAT_VERSION => {
+                Err(EventLogError::NewerFormat { path, found, known: FORMAT_VERSION })
+            }
             Some(_) | None => SegmentHeader::parse_fields(&bytes[16..])
                 .filter(|header| header.ordinal == ordinal && header.encode() == bytes)
                 .ok_or(EventLogError::Corrupt { path, offset: 0 }),
@@ -290,7 +305,7 @@ impl SegmentHeader {
     }
 }
 
-/// Whether a valid record in `rest` proves that number `seq`, which is not there, had once been durable.
+/// Returns whether a valid record in `rest` proves that the unreadable event `seq` had been synced.
 fn was_durable(rest: &[u8], salt: u64, seq: u64) -> bool {
     (1..rest.len()).any(|at| DecodedEvent::decode(&rest[at..], salt).is_some_and(|found| found.synced_seq >= seq))
 }

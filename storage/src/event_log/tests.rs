@@ -1,4 +1,4 @@
-//! The event log as its writer and its readers see it, over restarts and crashes.
+//! Tests of the event log through its public interface, across restarts and crashes.
 
 use std::fs;
 use std::ops::Range;
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// The smallest segments, so that a few events fill several.
+/// Opens a log with the smallest segment size, so that a few events fill several segments.
 fn open(dir: &Path) -> Result<EventLog, EventLogError> {
     EventLog::open(dir, small_options())
 }
@@ -230,7 +230,7 @@ fn a_damaged_header_and_a_newer_format_are_refused() {
     assert!(matches!(open(tmp.path()), Err(EventLogError::NewerFormat { found: 2, known: 1, .. })));
 }
 
-/// Every operation that changes the log says the same; what is there can still be read.
+/// Asserts that every write fails with the original error, and that the stored events can still be read.
 fn assert_rejects_all_writes(log: &EventLog, expected_text: &str) {
     let errors = [log.append(&[event(log.last_seq() + 1, 8)]), log.sync(), log.retain(0), log.reset(5000)];
     for error in errors.map(|result| result.unwrap_err().to_string()) {
@@ -264,7 +264,7 @@ fn a_torn_write_is_an_error_and_loses_nothing_synced() {
     assert_eq!(log.last_seq(), 3);
     assert_rejects_all_writes(&log, "Input/output error");
     drop(log);
-    // The whole one of the torn write's events may be there.
+    // The torn write contained one complete event, which survives.
     assert_eq!(read_all(&open(tmp.path()).unwrap()), events(1..5, 100));
 }
 

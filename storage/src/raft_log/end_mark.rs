@@ -1,7 +1,8 @@
-//! A small file that says how far the log has been durable.
+//! The end mark: a small file that records how far the write-ahead log has been synced.
 //!
-//! A log that has lost its last records looks like one whose last write was torn by a crash. This file tells them apart. It is
-//! written after each sync of the log, and is not synced itself: after a power cut it may be old or missing, but it is never ahead.
+//! A log that has lost its last records looks like one whose last write was torn by a crash, and this file
+//! distinguishes the two. It is written after each sync of the log, but is not synced itself. After a power cut it may
+//! be old or missing, but it is never ahead.
 //!
 //! ```text
 //! segment u64 | offset u64 | crc u32
@@ -16,7 +17,7 @@ use crate::disk::FieldReader;
 
 const FILE_NAME: &str = "end";
 
-/// A place in the log.
+/// A position in the write-ahead log: a segment number and a byte offset in that segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WalPosition {
     pub segment: u64,
@@ -34,10 +35,11 @@ impl WalPosition {
     }
 }
 
+/// The open end mark file.
 pub(crate) struct EndMark(File);
 
 impl EndMark {
-    /// `None` if there is no mark, or it is incomplete.
+    /// Reads the recorded position. Returns `None` if the file is missing or damaged.
     pub(crate) fn read(dir: &Path) -> Option<WalPosition> {
         let bytes = std::fs::read(dir.join(FILE_NAME)).ok()?;
         let mut fields = FieldReader(&bytes);
@@ -49,7 +51,7 @@ impl EndMark {
         OpenOptions::new().write(true).create(true).truncate(false).open(dir.join(FILE_NAME)).map(EndMark)
     }
 
-    /// An error is ignored: an older mark is still true, and a failing disk fails the log itself.
+    /// Records a position. Errors are ignored: an older mark is still true, and a failing disk fails the log itself.
     pub(crate) fn write(&self, position: WalPosition) {
         let _ = self.0.write_all_at(&position.encode(), 0);
     }

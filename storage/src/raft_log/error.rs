@@ -1,25 +1,28 @@
-//! Why a log cannot be opened.
+//! The errors of opening the write-ahead log.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why a [`RaftLog`](super::RaftLog) cannot be opened.
+/// An error opening a [`RaftLog`](super::RaftLog).
 #[derive(Debug, thiserror::Error)]
 pub enum RaftLogError {
     #[error("{path}: {source}; check that the disk is there, writable and not full", path = .path.display())]
     Io { path: PathBuf, source: io::Error },
+    /// Data that had been synced is damaged, so this is not a torn write.
     #[error(
         "{path} is damaged at byte {offset}, before records that had been durable; restore this node from a backup, or \
          let it join anew with an empty data directory",
         path = .path.display()
     )]
     Corrupt { path: PathBuf, offset: u64 },
+    /// The entries of a group are not consecutive.
     #[error(
         "{path}, byte {offset}: entry {found} of group {group} stands where {expected} is due; restore this node from a \
          backup, or let it join anew with an empty data directory",
         path = .path.display()
     )]
     Gap { path: PathBuf, offset: u64, group: u32, expected: u64, found: u64 },
+    /// Entries between a group's purge point and its first stored entry are missing.
     #[error(
         "{path}: group {group} is purged up to {purged} but its first entry is {first}; restore this node from a backup, \
          or let it join anew with an empty data directory",
@@ -32,6 +35,7 @@ pub enum RaftLogError {
         path = .path.display()
     )]
     SegmentMissing { path: PathBuf },
+    /// The log ends before the position in its end mark.
     #[error(
         "{path} is shorter than it was: records that had been durable are missing; restore this node from a backup, let it \
          join anew with an empty data directory, or accept the loss with `rollcall recover`",
@@ -45,7 +49,7 @@ pub enum RaftLogError {
 }
 
 impl RaftLogError {
-    /// Whether the files could be read, but their content is wrong or incomplete.
+    /// Returns whether the files were readable, but their contents are corrupt or incomplete.
     pub fn is_damage(&self) -> bool {
         !matches!(self, Self::Io { .. } | Self::NewerFormat { .. } | Self::SegmentSize { .. })
     }

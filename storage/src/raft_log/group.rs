@@ -1,27 +1,30 @@
-//! What the log knows in memory of one Raft group.
+//! The in-memory view of one Raft group's log: its vote, its positions, the location of each entry, and a cache of the
+//! newest entries.
+//!
+//! It includes operations that are queued but not yet written.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
 
-/// What a group's log holds; returned by [`RaftLog::state`](super::RaftLog::state).
+/// A Raft group's vote and log positions, as returned by [`RaftLog::group_state`](super::RaftLog::group_state).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
     /// The last saved vote.
     pub vote: Option<Bytes>,
-    /// The last saved committed position; after a crash it may be an older one.
+    /// The last saved commit position. After a crash it may be an older one.
     pub committed: Option<Bytes>,
-    /// The highest purged index and the bytes given with it.
+    /// The highest purged index, and the metadata that was given with it.
     pub purged: Option<(u64, Bytes)>,
-    /// The index of the last entry; that of the purge point if all entries are purged.
+    /// The index of the last entry, or the purged index if no entries remain.
     pub last_index: Option<u64>,
 }
 
-/// Where an entry is.
+/// Where an entry is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryLocation {
-    /// Waiting to be written, by the queued operation of this number; its bytes are in memory.
+    /// Not written yet. `op` is the number of the queued operation, and the payload is in the cache.
     Queued {
         op: u64,
     },
@@ -31,33 +34,35 @@ pub(crate) enum EntryLocation {
     },
 }
 
+/// The location and payload length of one entry.
 #[derive(Clone, Copy, Debug)]
 struct EntrySlot {
     location: EntryLocation,
     len: u32,
 }
 
-/// An entry to be read: from memory, or from disk.
+/// Where to read an entry from: its cached payload, or its record on disk.
 #[derive(Debug)]
 pub(crate) enum EntrySource {
     Memory(Bytes),
     Disk { segment: u64, offset: u32, len: u32 },
 }
 
-/// One group's vote, positions and entries. Indexes are contiguous.
+/// One group's vote, positions and entries. The entries have consecutive indexes.
 #[derive(Debug, Default)]
 pub(crate) struct GroupLog {
     pub(crate) vote: Option<Bytes>,
     pub(crate) committed: Option<Bytes>,
     purged: Option<(u64, Bytes)>,
-    /// Index of the first slot; while there is none, of the next entry if `started`.
+    /// The index of the first entry. If there is none and the group is `started`, the index of the next one.
     first_index: u64,
-    /// Whether the next index is settled. A group that never had an entry or a purge starts anywhere.
+    /// Whether the next index is determined. A group that never had an entry or a purge may start at any index.
     started: bool,
     slots: VecDeque<EntrySlot>,
-    /// The bytes of the last `cached.len()` slots; always including those that are queued.
+    /// The payloads of the last `cached.len()` entries, which always include those that are not written yet.
     cached: VecDeque<Bytes>,
     cached_bytes: u64,
+    /// The total payload size of all entries.
     bytes: u64,
 }
 
@@ -75,26 +80,27 @@ impl GroupLog {
         }
     }
 
-    /// The index an appended entry must have; `None` if it may have any.
+    /// Returns the index that the next entry must have, or `None` if it may have any.
     pub(crate) fn next_index(&self) -> Option<u64> {
         self.started.then_some(self.first_index + self.slots.len() as u64)
     }
 
-    /// The lowest index that is not purged.
+    /// Returns the lowest index that is not purged.
     pub(crate) fn first_index(&self) -> u64 {
         self.first_index
     }
 
-    /// The first entry's index, if there is one.
+    /// Returns the index of the first entry, if there is one.
     pub(crate) fn first_entry(&self) -> Option<u64> {
         (!self.slots.is_empty()).then_some(self.first_index)
     }
 
+    /// Returns the highest purged index.
     pub(crate) fn purged(&self) -> Option<u64> {
         self.purged.as_ref().map(|purged| purged.0)
     }
 
-    /// Payload bytes of the entries that are not purged.
+    /// Returns the total payload size of the entries that are not purged.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -103,12 +109,12 @@ impl GroupLog {
         self.cached_bytes
     }
 
-    /// Whether all entries from `index` on are in memory.
+    /// Returns whether all entries from `index` on are in memory.
     pub(crate) fn is_cached(&self, index: u64) -> bool {
         index.saturating_sub(self.first_index) >= (self.slots.len() - self.cached.len()) as u64
     }
 
-    /// Adds a queued entry; the caller has checked that `index` is the next.
+    /// Adds an entry that operation `op` will write. The caller has checked that `index` is the next one.
     pub(crate) fn push(&mut self, index: u64, payload: Bytes, op: u64) {
         let len = payload.len() as u32;
         self.cached_bytes += u64::from(len);
@@ -116,7 +122,7 @@ impl GroupLog {
         self.push_slot(index, EntrySlot { location: EntryLocation::Queued { op }, len });
     }
 
-    /// Adds an entry found on disk.
+    /// Adds an entry that was read from disk while opening the log.
     pub(crate) fn push_replayed(&mut self, index: u64, segment: u64, offset: u32, len: u32) {
         self.push_slot(index, EntrySlot { location: EntryLocation::Disk { segment, offset }, len });
     }
@@ -130,7 +136,7 @@ impl GroupLog {
         self.slots.push_back(slot);
     }
 
-    /// Lets the entries begin at `index`, whatever is missing before it.
+    /// If the group has no entries, makes it continue at `index`, even if that leaves a gap.
     pub(crate) fn restart_at(&mut self, index: u64) {
         if self.slots.is_empty() {
             self.first_index = index;
@@ -138,7 +144,7 @@ impl GroupLog {
         }
     }
 
-    /// Notes where an entry was written; ignored if the entry is gone or was replaced since.
+    /// Records where an entry was written. Ignored if the entry has been removed or replaced since `op` queued it.
     pub(crate) fn mark_written(&mut self, index: u64, op: u64, segment: u64, offset: u32) {
         let slot = index.checked_sub(self.first_index).and_then(|slot_index| self.slots.get_mut(slot_index as usize));
         if let Some(slot) = slot.filter(|slot| slot.location == EntryLocation::Queued { op }) {
@@ -146,7 +152,7 @@ impl GroupLog {
         }
     }
 
-    /// Drops entries from `from` on.
+    /// Removes the entries from index `from` on.
     pub(crate) fn truncate(&mut self, from: u64) {
         while self.slots.len() as u64 > from.saturating_sub(self.first_index) {
             if let Some(slot) = self.slots.pop_back() {
@@ -161,7 +167,7 @@ impl GroupLog {
         }
     }
 
-    /// Drops entries up to and including `index`.
+    /// Removes the entries up to and including `index`, and records the purge point.
     pub(crate) fn purge(&mut self, index: u64, meta: Bytes) {
         while self.first_index <= index {
             let Some(slot) = self.slots.pop_front() else { break };
@@ -180,13 +186,15 @@ impl GroupLog {
         }
     }
 
+    /// Drops the oldest cached payload, and returns its size.
     fn pop_cached(&mut self) -> u64 {
         let len = self.cached.pop_front().map_or(0, |payload| payload.len() as u64);
         self.cached_bytes -= len;
         len
     }
 
-    /// Forgets the oldest written entries' bytes, at least `wanted` of them if there are so many; returns how many.
+    /// Drops the oldest written payloads from the cache until `wanted_bytes` are freed or none is left. Returns the
+    /// bytes freed.
     pub(crate) fn evict(&mut self, wanted_bytes: u64) -> u64 {
         let mut freed = 0;
         while freed < wanted_bytes && !self.cached.is_empty() {
@@ -198,7 +206,7 @@ impl GroupLog {
         freed
     }
 
-    /// The entries within `range`, at most `max_bytes` of them but at least one.
+    /// Returns where to read the entries within `range`: as many as fit in `max_bytes`, but at least one.
     pub(crate) fn sources(&self, range: Range<u64>, max_bytes: u64) -> Vec<(u64, EntrySource)> {
         let uncached = self.slots.len() - self.cached.len();
         let mut total = 0;
@@ -233,7 +241,7 @@ mod tests {
         group.push(5, Bytes::from_static(b"void"), 1);
         group.truncate(5);
         group.push(5, Bytes::from_static(b"valid"), 2);
-        // The writer only now comes to say where the first one went.
+        // The writer only now reports where the first entry was written.
         group.mark_written(5, 1, 1, 40);
         assert_eq!(group.evict(100), 0);
         assert!(matches!(&group.sources(5..6, 100)[..], [(5, EntrySource::Memory(payload))] if payload == "valid"));

@@ -1,7 +1,8 @@
-//! What is on disk, by segment: it decides which segments may be deleted and what must be carried forward first.
+//! Tracks which segments hold records that are still needed. It decides which segments can be deleted, and which
+//! records must be copied forward first.
 //!
-//! It follows the records in the order they are written, so it never runs ahead of the disk as the memory of a group
-//! does.
+//! It follows the records in the order in which they are written. Unlike the groups' in-memory logs, it never reflects
+//! operations that are only queued.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,15 +10,16 @@ use bytes::Bytes;
 
 use super::record::{RecordKind, WalRecord};
 
-/// The group whose entries keep the oldest segment from being deleted.
+/// A group whose entries keep the oldest segment from being deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentPin {
     /// The group to snapshot and purge.
     pub group: u32,
-    /// The last index of the group in the oldest segment: purged up to here, the group no longer needs it.
+    /// The group's last index in that segment. Purging up to here releases the segment.
     pub up_to: u64,
 }
 
+/// A range of consecutive entries of one group in one segment. Both ends are inclusive.
 #[derive(Debug)]
 struct EntryRun {
     segment: u64,
@@ -25,6 +27,7 @@ struct EntryRun {
     last: u64,
 }
 
+/// The latest vote, commit or purge record of a group, and the segment that holds it.
 #[derive(Debug)]
 struct MetadataRecord {
     segment: u64,
@@ -32,6 +35,7 @@ struct MetadataRecord {
     payload: Bytes,
 }
 
+/// The records of one group that are still needed.
 #[derive(Debug, Default)]
 struct GroupLedger {
     runs: VecDeque<EntryRun>,
@@ -40,15 +44,23 @@ struct GroupLedger {
     purged: Option<MetadataRecord>,
 }
 
-/// All groups' records by segment.
+/// The records that each group still needs, and their segments.
 #[derive(Debug, Default)]
 pub(crate) struct SegmentLedger {
     groups: BTreeMap<u32, GroupLedger>,
 }
 
 impl SegmentLedger {
-    /// Notes a record written to `segment`.
-    pub(crate) fn track_record(&mut self, segment: u64, kind: RecordKind, group: u32, index: u64, payload: impl FnOnce() -> Bytes) {
+    /// Accounts for a record in `segment`. `payload` is called only for the kinds of record that may have to be copied
+    /// forward.
+    pub(crate) fn track_record(
+        &mut self,
+        segment: u64,
+        kind: RecordKind,
+        group: u32,
+        index: u64,
+        payload: impl FnOnce() -> Bytes,
+    ) {
         let ledger = self.groups.entry(group).or_default();
         match kind {
             RecordKind::Entry => ledger.extend(segment, index),
@@ -63,12 +75,12 @@ impl SegmentLedger {
         }
     }
 
-    /// The oldest segment that holds an entry some group needs.
+    /// Returns the oldest segment that holds an entry which some group still needs.
     pub(crate) fn first_needed_segment(&self) -> Option<u64> {
         self.groups.values().filter_map(|ledger| ledger.runs.front()).map(|run| run.segment).min()
     }
 
-    /// The group that needs `segment`, the oldest.
+    /// Returns a group that needs `segment`, which must be the oldest one.
     pub(crate) fn pin(&self, segment: u64) -> Option<SegmentPin> {
         self.groups.iter().find_map(|(&group, ledger)| {
             let run = ledger.runs.front().filter(|run| run.segment == segment)?;
@@ -76,15 +88,26 @@ impl SegmentLedger {
         })
     }
 
-    /// The votes and positions that stand in `segment` or before it, as records to be written anew.
+    /// Returns the vote, commit and purge records that must be written again before the segments up to `segment` are
+    /// deleted.
     pub(crate) fn records_to_carry_forward(&self, segment: u64) -> Vec<WalRecord> {
         let mut records = Vec::new();
         for (&group, ledger) in &self.groups {
-            let records_of_group =
-                [(RecordKind::Vote, &ledger.vote), (RecordKind::Committed, &ledger.committed), (RecordKind::Purge, &ledger.purged)];
+            let records_of_group = [
+                (RecordKind::Vote, &ledger.vote),
+                (RecordKind::Committed, &ledger.committed),
+                (RecordKind::Purge, &ledger.purged),
+            ];
             for (kind, records_of_group) in records_of_group {
-                if let Some(records_of_group) = records_of_group.as_ref().filter(|records_of_group| records_of_group.segment <= segment) {
-                    records.push(WalRecord { kind, group, index: records_of_group.index, payload: records_of_group.payload.clone() });
+                if let Some(records_of_group) =
+                    records_of_group.as_ref().filter(|records_of_group| records_of_group.segment <= segment)
+                {
+                    records.push(WalRecord {
+                        kind,
+                        group,
+                        index: records_of_group.index,
+                        payload: records_of_group.payload.clone(),
+                    });
                 }
             }
         }

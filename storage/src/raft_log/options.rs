@@ -1,4 +1,4 @@
-//! What a log may be told when it is opened.
+//! The configuration of the write-ahead log.
 
 use super::error::RaftLogError;
 use super::segment::SEGMENT_HEADER_BYTES;
@@ -6,18 +6,19 @@ use crate::disk::DiskFile;
 #[cfg(test)]
 use crate::fault::FaultInjector;
 
-/// Sizes of a [`RaftLog`](super::RaftLog), in bytes.
+/// The configuration of a [`RaftLog`](super::RaftLog).
 #[derive(Clone, Debug)]
 pub struct RaftLogOptions {
-    /// Size of one segment file, reserved as it fills up: 4 KiB to 1 GiB, 64 MiB by default. A record that is larger gets a
-    /// segment of its own size.
+    /// The size of one segment file, which is allocated as it fills up. From 4 KiB to 1 GiB, and 64 MiB by default. A
+    /// larger record gets a segment of its own.
     pub segment_size_bytes: u64,
-    /// Entries kept in memory for reading, over all groups; 16 MiB by default. Older ones are read from disk. Entries
-    /// that are not yet written are always in memory and bounded by `queue_bytes`.
+    /// The size of the entry cache, across all groups. The default is 16 MiB. Older entries are read from disk. Entries
+    /// that are not written yet always stay in memory, and are bounded by `max_queue_bytes`.
     pub cache_bytes: u64,
-    /// While this much waits to be written, [`RaftLog::has_room`](super::RaftLog::has_room) is false; 64 MiB by default.
+    /// The queue size from which [`RaftLog::has_queue_capacity`](super::RaftLog::has_queue_capacity) returns false. The
+    /// default is 64 MiB.
     pub max_queue_bytes: u64,
-    /// Opens a log that has lost records which had been durable.
+    /// Whether to open the log even if it has lost records that had been synced.
     pub allow_shortened: bool,
     #[cfg(test)]
     pub(crate) faults: FaultInjector,
@@ -44,7 +45,7 @@ impl RaftLogOptions {
         Ok(())
     }
 
-    /// The size of a segment that has room for a record of `record` bytes.
+    /// Returns the capacity of a new segment that must fit a record of `record_bytes`.
     pub(crate) fn capacity_for(&self, record_bytes: usize) -> u64 {
         self.segment_size_bytes.max((SEGMENT_HEADER_BYTES + record_bytes) as u64)
     }

@@ -1,39 +1,43 @@
-//! One record of the write-ahead log.
+//! The on-disk format of one record of the write-ahead log.
 //!
 //! ```text
-//! length u32 | crc u32 | kind u8 | group u32 | index u64 | began u32 | payload
+//! length u32 | crc u32 | kind u8 | group u32 | index u64 | write start u32 | payload
 //! ```
 //!
-//! All integers are little-endian. `length` counts the payload. `began` is the offset at which the write that carried
-//! this record began: a write begins only after all before it were synced, so a valid record proves that every byte
-//! before its `began` had been durable. The crc covers the segment's salt and the record's offset as well, so that
-//! bytes of another segment, another place or another life never pass for a record.
+//! All integers are little-endian. `length` is that of the payload.
+//!
+//! `write start` is the offset at which the write containing this record began. A write begins only after all earlier
+//! ones are synced, so a valid record proves that every byte before that offset had been durable.
+//!
+//! The checksum also covers the segment's salt and the record's offset. So leftover bytes from another segment, another
+//! offset or a deleted file never pass for a record.
 
 use bytes::Bytes;
 
 use crate::disk::FieldReader;
 
-/// Bytes before the payload.
+/// The size of the fields before the payload.
 pub(crate) const RECORD_HEADER_BYTES: usize = 25;
 
-/// What a record says about its group.
+/// The operation that a record applies to its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordKind {
-    /// `index` is the entry's, the payload its bytes.
+    /// Appends the payload as the entry at `index`.
     Entry,
-    /// The payload is the group's vote; `index` is 0.
+    /// Saves the payload as the group's vote. `index` is 0.
     Vote,
-    /// The payload says what is committed; `index` is 0.
+    /// Saves the payload as the group's commit position. `index` is 0.
     Committed,
-    /// Entries from `index` on are void.
+    /// Removes the entries from `index` on.
     Truncate,
-    /// Entries up to and including `index` are void; the payload describes the last of them.
+    /// Removes the entries up to and including `index`. The payload describes the last of them.
     Purge,
-    /// Everything of the group before it is void.
+    /// Removes everything that the group has written before.
     RemoveGroup,
 }
 
 impl RecordKind {
+    /// Returns the byte that represents this kind on disk.
     fn code(self) -> u8 {
         match self {
             RecordKind::Entry => 1,
@@ -58,7 +62,7 @@ impl RecordKind {
     }
 }
 
-/// A record before it is written.
+/// A record that is about to be written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WalRecord {
     pub(crate) kind: RecordKind,
@@ -68,15 +72,15 @@ pub(crate) struct WalRecord {
 }
 
 impl WalRecord {
-    /// Bytes on disk.
+    /// Returns the size of the record on disk.
     pub(crate) fn size(&self) -> usize {
         RECORD_HEADER_BYTES + self.payload.len()
     }
 
-    /// Appends the record to `buf`. It will stand at `offset` of the segment with this `salt`.
+    /// Appends the encoded record to `buf`. It is valid only at `offset` in the segment with this `salt`.
     pub(crate) fn encode(&self, buf: &mut Vec<u8>, salt: u64, write_start: u32, offset: u32) {
         let start = buf.len();
-        // Payloads are limited to less than 4 GiB where they enter the log.
+        // The log limits payloads to less than 4 GiB.
         buf.extend_from_slice(&(self.payload.len() as u32).to_le_bytes());
         buf.extend_from_slice(&[0; 4]);
         buf.push(self.kind.code());
@@ -89,7 +93,7 @@ impl WalRecord {
     }
 }
 
-/// A record as found on disk.
+/// A record that was read from disk and whose checksum has been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DecodedRecord<'a> {
     pub(crate) kind: RecordKind,
@@ -100,12 +104,13 @@ pub(crate) struct DecodedRecord<'a> {
 }
 
 impl<'a> DecodedRecord<'a> {
-    /// Bytes on disk.
+    /// Returns the size of the record on disk.
     pub(crate) fn size(&self) -> usize {
         RECORD_HEADER_BYTES + self.payload.len()
     }
 
-    /// The record that `bytes` begin with, at `offset`; `None` if there is no valid one.
+    /// Decodes the record at the start of `bytes`, which were read from `offset`. Returns `None` if it is incomplete or
+    /// invalid.
     pub(crate) fn decode(bytes: &'a [u8], salt: u64, offset: u32) -> Option<DecodedRecord<'a>> {
         let mut fields = FieldReader(bytes.get(..RECORD_HEADER_BYTES)?);
         let length = fields.u32()? as usize;

@@ -1,7 +1,7 @@
-//! Reading the segments back when the log is opened.
+//! Recovery: replays the segments when the write-ahead log is opened.
 //!
-//! The oldest segments may be gone, so what is found is the end of a longer story: a group's first entry may have any
-//! index, and entries missing before it must be covered by a purge, wherever in the rest that stands.
+//! The oldest segments may have been deleted, so a group's first entry can have any index. The entries before it must
+//! be covered by a purge record, which may be anywhere in the remaining segments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -18,33 +18,36 @@ use super::record::{DecodedRecord, RecordKind};
 use super::segment::{SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX, WalSegment, was_durable};
 use crate::disk::numbered_files;
 
-/// The last segment, ready to be written at `end`.
+/// The last segment, in which writing continues.
 #[derive(Debug)]
 pub(crate) struct ActiveSegment {
     pub(crate) segment: Arc<WalSegment>,
+    /// The offset after the last valid record.
     pub(crate) end: u64,
-    /// How large it may become.
+    /// The size to which the file may grow.
     pub(crate) capacity: u64,
-    /// Its size on disk.
+    /// The current size of the file.
     pub(crate) allocated_bytes: u64,
 }
 
-/// Everything found on disk.
+/// The state that is rebuilt from the segments.
 #[derive(Debug, Default)]
 pub(crate) struct WalReplay {
     pub(crate) segments: BTreeMap<u64, Arc<WalSegment>>,
     pub(crate) groups: BTreeMap<u32, GroupLog>,
     pub(crate) ledger: SegmentLedger,
-    /// Sizes of all segments but the last.
+    /// The sizes of all segments except the last, by number.
     pub(crate) sealed_sizes: BTreeMap<u64, u64>,
+    /// The groups of which an entry has been replayed. A group's first entry may have any index.
     groups_with_entries: BTreeSet<u32>,
 }
 
 impl WalReplay {
-    /// Reads all segments in `dir`, cuts a torn tail and makes what remains durable.
+    /// Replays all segments in `dir`, discards a torn write at the end, and syncs the rest.
     pub(crate) fn run(dir: &Path, options: &RaftLogOptions) -> Result<(WalReplay, ActiveSegment), RaftLogError> {
         let mut replay = WalReplay::default();
         let files = numbered_files(dir, SEGMENT_SUFFIX).map_err(io_error(dir))?;
+        // A segment is replayed only after its successor is opened, whose header says where it ends.
         let mut opened: Option<(Arc<WalSegment>, Vec<u8>)> = None;
         for (number, path) in files {
             let (segment, bytes) = WalSegment::open(&path, number, options)?;
@@ -65,7 +68,7 @@ impl WalReplay {
         Ok((replay, tail))
     }
 
-    /// A segment that has a successor: all its bytes up to `end` had been durable.
+    /// Replays a segment that has a successor. All its bytes up to `end` had been synced, so they must be valid.
     fn replay_sealed(&mut self, segment: Arc<WalSegment>, bytes: &[u8], end: u64) -> Result<(), RaftLogError> {
         let sealed = bytes.get(..end as usize).unwrap_or(bytes);
         let valid = self.replay_records(&segment, sealed)?;
@@ -77,6 +80,8 @@ impl WalReplay {
         Ok(())
     }
 
+    /// Replays the last segment. An invalid tail is discarded as a torn write, unless there is proof that it had been
+    /// synced.
     fn replay_last(
         &mut self,
         dir: &Path,
@@ -93,26 +98,33 @@ impl WalReplay {
         check_end_mark(dir, WalPosition { segment: segment.number, offset: end }, options)?;
         let capacity = options.segment_size_bytes.max(end);
         if bytes[valid..].iter().any(|&byte| byte != 0) {
-            tracing::warn!(path = %segment.file.path().display(), offset = valid, "cut a write that was never finished");
+            tracing::warn!(path = %segment.file.path().display(), offset = valid, "truncating torn write in write-ahead log");
             segment.zero_from(end).map_err(failed)?;
         } else {
-            // A process that was killed leaves records in the page cache that no sync has covered.
+            // A killed process may have left records in the page cache that were never synced.
             segment.file.sync_all().map_err(failed)?;
         }
         Ok(ActiveSegment { segment, end, capacity, allocated_bytes: bytes.len() as u64 })
     }
 
-    /// Takes in all valid records; returns the offset after the last.
+    /// Applies records up to the first invalid one, and returns the offset after the last valid one.
     fn replay_records(&mut self, segment: &WalSegment, bytes: &[u8]) -> Result<usize, RaftLogError> {
         let mut offset = SEGMENT_HEADER_BYTES;
-        while let Some(record) = bytes.get(offset..).and_then(|rest| DecodedRecord::decode(rest, segment.salt, offset as u32)) {
+        while let Some(record) =
+            bytes.get(offset..).and_then(|rest| DecodedRecord::decode(rest, segment.salt, offset as u32))
+        {
             self.apply_record(segment, offset, &record)?;
             offset += record.size();
         }
         Ok(offset)
     }
 
-    fn apply_record(&mut self, segment: &WalSegment, offset: usize, record: &DecodedRecord<'_>) -> Result<(), RaftLogError> {
+    fn apply_record(
+        &mut self,
+        segment: &WalSegment,
+        offset: usize,
+        record: &DecodedRecord<'_>,
+    ) -> Result<(), RaftLogError> {
         let group = self.groups.entry(record.group).or_default();
         match record.kind {
             RecordKind::Entry => {
@@ -145,6 +157,7 @@ impl WalReplay {
         Ok(())
     }
 
+    /// Checks that each group's first entry directly follows its purge point.
     fn check_purged(&self, dir: &Path) -> Result<(), RaftLogError> {
         for (&number, group) in &self.groups {
             if let (Some(purged), Some(first)) = (group.purged(), group.first_entry())
@@ -157,7 +170,7 @@ impl WalReplay {
     }
 }
 
-/// Refuses a log that ends before a position that had been durable.
+/// Fails if the log ends before the position that the end mark records as synced.
 fn check_end_mark(dir: &Path, end: WalPosition, options: &RaftLogOptions) -> Result<(), RaftLogError> {
     match EndMark::read(dir) {
         Some(mark) if end < mark && !options.allow_shortened => {
@@ -167,6 +180,7 @@ fn check_end_mark(dir: &Path, end: WalPosition, options: &RaftLogOptions) -> Res
     }
 }
 
+/// Creates segment 1 of a new log.
 fn create_first(dir: &Path, options: &RaftLogOptions) -> Result<ActiveSegment, RaftLogError> {
     check_end_mark(dir, WalPosition::default(), options)?;
     let capacity = options.segment_size_bytes;

@@ -1,7 +1,7 @@
-//! Finds damaged segments while the log is in use, and gets rid of them.
+//! Scrubbing of the write-ahead log: finds damaged segments while the log is in use.
 //!
-//! A damaged segment is not rewritten. It is retired: the owner takes snapshots and purges the groups, until it is deleted like any
-//! other old segment.
+//! A damaged segment is not rewritten but *retired*: the owner snapshots and purges the groups until it is deleted like
+//! any other old segment.
 
 use std::io;
 
@@ -9,22 +9,23 @@ use super::RaftLog;
 use super::shared::WriteOp;
 
 impl RaftLog {
-    /// The numbers of the segment files, oldest first.
+    /// Returns the numbers of all segments, oldest first.
     pub fn segments(&self) -> Vec<u64> {
         self.inner.shared.lock().segments.keys().copied().collect()
     }
 
-    /// Reads a segment from the disk and checks it. Returns the bytes read; 0 if it has been deleted.
+    /// Reads a segment from disk and verifies its checksums. Returns the number of bytes read, or 0 if the segment has
+    /// been deleted.
     ///
     /// # Errors
-    /// If it is damaged or cannot be read. This does not fail the log.
+    /// If it is damaged or cannot be read. The log itself keeps working.
     pub fn verify(&self, number: u64) -> io::Result<u64> {
         let state = self.inner.shared.lock();
         let Some(segment) = state.segments.get(&number).cloned() else { return Ok(0) };
         let end = match state.segments.get(&(number + 1)) {
             Some(next) => next.previous_end,
             None if state.end.segment == number => state.end.offset,
-            // It has just been created.
+            // The segment has just been created, and has no synced records yet.
             None => return Ok(0),
         };
         drop(state);
@@ -34,7 +35,7 @@ impl RaftLog {
         }
     }
 
-    /// Nothing more is written to this segment, and [`Self::has_retired_segment`] is true until it has been deleted.
+    /// Stops writing to a damaged segment. [`Self::has_retired_segment`] returns true until it has been deleted.
     pub fn retire(&self, number: u64) {
         let mut state = self.inner.shared.lock();
         if number > state.retired_up_to && number == state.end.segment {
@@ -43,7 +44,7 @@ impl RaftLog {
         state.retired_up_to = state.retired_up_to.max(number);
     }
 
-    /// Whether the groups are to be purged now, so that a retired segment can be deleted.
+    /// Returns whether a retired segment still exists. If so, the owner should snapshot and purge the groups now.
     pub fn has_retired_segment(&self) -> bool {
         let state = self.inner.shared.lock();
         state.segments.first_key_value().is_some_and(|(oldest, _)| *oldest <= state.retired_up_to)

@@ -1,11 +1,12 @@
-//! One file of the write-ahead log: a header, records, then preallocated zeros.
+//! One file of the write-ahead log: a header, records, and then preallocated zeros.
 //!
 //! ```text
 //! magic [8] | version u32 | crc u32 | number u64 | salt u64 | previous end u64
 //! ```
 //!
-//! A segment gets its name only when its header is durable, so under its name it always has a valid one. `previous end`
-//! is where the segment before it ends: that one was sealed, and must be valid up to there.
+//! A segment is renamed into place only after its header is durable, so a crash cannot leave it with an invalid one.
+//! `previous end` is the offset at which the previous segment ends. That segment is sealed, and must be valid up to
+//! there.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -17,26 +18,26 @@ use super::options::RaftLogOptions;
 use super::record::{DecodedRecord, RECORD_HEADER_BYTES};
 use crate::disk::{DiskFile, FieldReader, open_uncached, random_salt};
 
-/// Bytes before the first record.
+/// The size of the header, and so the offset of the first record.
 pub(crate) const SEGMENT_HEADER_BYTES: usize = 40;
-/// How a segment's file name ends.
 pub(crate) const SEGMENT_SUFFIX: &str = ".wal";
 
-/// What a segment takes of the disk at first. Each time it is full, it doubles.
+/// The initial size of a segment file. It doubles whenever it is full.
 const INITIAL_ALLOCATION_BYTES: u64 = 1 << 20;
 
-/// Bytes that are read at once to verify a segment.
+/// The size of one read while verifying a segment.
 const VERIFY_CHUNK_BYTES: u64 = 1 << 20;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"rollcWAL";
 const FORMAT_VERSION: u32 = 1;
 
-/// An open segment.
+/// An open segment file of the write-ahead log.
 #[derive(Debug)]
 pub(crate) struct WalSegment {
     pub(crate) number: u64,
+    /// Mixed into every record checksum, so that records of other files are invalid here.
     pub(crate) salt: u64,
-    /// Where the segment before this one ends; 0 for the first of a log.
+    /// The offset at which the previous segment ends. 0 for the first segment of a log.
     pub(crate) previous_end: u64,
     pub(crate) file: DiskFile,
 }
@@ -46,7 +47,7 @@ impl WalSegment {
         dir.join(format!("{number:020}{SEGMENT_SUFFIX}"))
     }
 
-    /// Creates the durable, empty segment for at most `capacity` bytes, its header included.
+    /// Creates an empty, durable segment that may grow to `capacity` bytes, including its header.
     pub(crate) fn create(
         dir: &Path,
         number: u64,
@@ -64,8 +65,12 @@ impl WalSegment {
         Ok(WalSegment { number, salt, previous_end, file })
     }
 
-    /// Opens the segment and returns it with all its bytes.
-    pub(crate) fn open(path: &Path, number: u64, options: &RaftLogOptions) -> Result<(WalSegment, Vec<u8>), RaftLogError> {
+    /// Opens a segment and verifies its header. Also returns the whole contents of the file.
+    pub(crate) fn open(
+        path: &Path,
+        number: u64,
+        options: &RaftLogOptions,
+    ) -> Result<(WalSegment, Vec<u8>), RaftLogError> {
         let io_error = |source| RaftLogError::Io { path: path.to_path_buf(), source };
         let file = options.inject_faults(DiskFile::open(path).map_err(io_error)?);
         let bytes = std::fs::read(path).map_err(io_error)?;
@@ -79,6 +84,7 @@ impl WalSegment {
         if version > FORMAT_VERSION {
             return Err(RaftLogError::NewerFormat { path: path.to_path_buf(), found: version, known: FORMAT_VERSION });
         }
+        // Skip the checksum. Comparing with a freshly encoded header verifies it.
         fields.u32().ok_or_else(corrupt)?;
         let found_number = fields.u64().ok_or_else(corrupt)?;
         let salt = fields.u64().ok_or_else(corrupt)?;
@@ -89,7 +95,7 @@ impl WalSegment {
         Ok((WalSegment { number, salt, previous_end, file }, bytes))
     }
 
-    /// The payload of the record at `offset`, checked again.
+    /// Reads the record at `offset`, verifies its checksum, and returns its payload.
     pub(crate) fn read(&self, offset: u32, payload_len: u32) -> std::io::Result<Bytes> {
         let mut bytes = vec![0; RECORD_HEADER_BYTES + payload_len as usize];
         self.file.read_exact_at(&mut bytes, u64::from(offset))?;
@@ -100,7 +106,7 @@ impl WalSegment {
         Ok(Bytes::from(bytes).slice(RECORD_HEADER_BYTES..))
     }
 
-    /// Reads the file from the disk, and checks its header and all records before `end`.
+    /// Reads the file from disk, bypassing the page cache, and verifies its header and all records before `end`.
     pub(crate) fn verify(&self, end: u64) -> std::io::Result<()> {
         let file = open_uncached(self.file.path())?;
         let corrupt = |offset| {
@@ -124,14 +130,15 @@ impl WalSegment {
             if valid == 0 && offset + chunk_bytes >= end {
                 return Err(corrupt(offset));
             }
-            // Without a valid record, the next one may be larger than the chunk.
+            // If no record was valid, the next one may be larger than the chunk.
             chunk_bytes = if valid == 0 { chunk_bytes * 2 } else { VERIFY_CHUNK_BYTES };
             offset += valid as u64;
         }
         Ok(())
     }
 
-    /// Cuts everything from `end` on and reserves zeros in its place, so that what was there can never come back.
+    /// Durably replaces everything from `end` on with zeros, so that the remains of a torn write can never become valid
+    /// records.
     pub(crate) fn zero_from(&self, end: u64) -> std::io::Result<()> {
         let allocated_bytes = self.file.len()?;
         self.file.set_len(end)?;
@@ -139,11 +146,11 @@ impl WalSegment {
         self.file.sync_all()
     }
 
-    /// Makes room for records up to `end`, which is beyond what is reserved; returns how much is now.
+    /// Extends the file to at least `end` bytes, and returns its new size.
     pub(crate) fn grow(&self, end: u64, capacity: u64) -> std::io::Result<u64> {
         let allocated_bytes = end.next_power_of_two().min(capacity);
         match self.file.preallocate(allocated_bytes) {
-            // What is left of the disk may be enough.
+            // The disk may still have room for the exact size.
             Err(error) if error.kind() == std::io::ErrorKind::StorageFull => self.file.preallocate(end).map(|()| end),
             reserved => reserved.map(|()| allocated_bytes),
         }
@@ -162,10 +169,11 @@ fn encode_header(number: u64, salt: u64, previous_end: u64) -> [u8; SEGMENT_HEAD
     bytes
 }
 
-/// Whether a valid record after `invalid` proves that the bytes there had once been durable.
+/// Returns whether a valid record after offset `invalid` proves that the bytes there had been synced.
 pub(crate) fn was_durable(bytes: &[u8], salt: u64, invalid: usize) -> bool {
     let end = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
     (invalid + 1..end).any(|offset| {
-        DecodedRecord::decode(&bytes[offset..], salt, offset as u32).is_some_and(|found| found.write_start as usize > invalid)
+        DecodedRecord::decode(&bytes[offset..], salt, offset as u32)
+            .is_some_and(|found| found.write_start as usize > invalid)
     })
 }

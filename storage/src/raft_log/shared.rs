@@ -1,4 +1,5 @@
-//! What callers and the writer thread share.
+//! The state that callers of the write-ahead log share with its writer thread: the queue of operations, the groups and
+//! the failure state.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,33 +16,34 @@ use super::record::RECORD_HEADER_BYTES;
 use super::segment::WalSegment;
 use crate::failure::LogFailure;
 
-/// Called once the operation is durable, or has failed.
+/// Called when an operation is durable or has failed.
 pub(crate) type DoneCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
-/// Called with the reason why the log has failed.
+/// Called with the error message when the log fails.
 pub(crate) type FailureCallback = Box<dyn FnOnce(String) + Send>;
-/// Called with the time that each `fdatasync` took.
+/// Called with the duration of each `fdatasync`.
 pub(crate) type SyncCallback = Box<dyn Fn(Duration) + Send + Sync>;
 
-/// What the log has done since it was opened, for metrics.
+/// Counters since the write-ahead log was opened, and its current sizes, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftLogStats {
-    /// `fdatasync` calls for records.
+    /// The number of `fdatasync` calls for records.
     pub syncs: u64,
-    /// Bytes of records written, their headers included.
+    /// The size of all records written, including their headers.
     pub written_bytes: u64,
-    /// Segment files.
+    /// The number of segment files.
     pub segments: u64,
-    /// Bytes the segment files take on disk.
+    /// The disk space that the segment files occupy.
     pub disk_bytes: u64,
-    /// Bytes of entries kept in memory.
+    /// The size of the entries in memory.
     pub cached_bytes: u64,
-    /// Bytes waiting to become durable.
+    /// The size of the operations that are not durable yet.
     pub queued_bytes: u64,
 }
 
-/// An operation waiting for the writer.
+/// An operation that is queued for the writer thread.
 pub(crate) enum WriteOp {
     Append {
+        /// Distinguishes these entries from later ones that replace them at the same indexes.
         number: u64,
         group: u32,
         entries: Vec<(u64, Bytes)>,
@@ -65,14 +67,15 @@ pub(crate) enum WriteOp {
         group: u32,
         done: DoneCallback,
     },
-    /// Begins a new segment.
+    /// Starts a new segment.
     Rotate,
 }
 
-/// Operations, and what is committed in each group.
+/// The queued operations, and the commit position of each group that has a new one.
 pub(crate) type PendingWrites = (Vec<WriteOp>, BTreeMap<u32, Bytes>);
 
 impl WriteOp {
+    /// Returns the size of the operation's records on disk.
     pub(crate) fn size(&self) -> u64 {
         let (records, payload) = match self {
             WriteOp::Append { entries, .. } => (entries.len(), entries.iter().map(|entry| entry.1.len()).sum()),
@@ -91,19 +94,21 @@ impl WriteOp {
     }
 }
 
+/// The mutable state of the write-ahead log, behind one lock.
 #[derive(Default)]
 pub(crate) struct WalState {
     pub(crate) groups: BTreeMap<u32, GroupLog>,
     pub(crate) queue: Vec<WriteOp>,
-    /// Committed positions wait here for the next write.
+    /// Commit positions that will be written with the next batch, by group.
     pub(crate) committed: BTreeMap<u32, Bytes>,
     pub(crate) segments: BTreeMap<u64, Arc<WalSegment>>,
+    /// Set by the first error, after which all operations fail.
     pub(crate) failure: Option<LogFailure>,
     pub(crate) failure_callbacks: Vec<FailureCallback>,
     pub(crate) closing: bool,
-    /// Where the durable records end.
+    /// The position after the last synced record.
     pub(crate) end: WalPosition,
-    /// The newest segment that is to be deleted as soon as possible; 0 if none is.
+    /// The segments up to this number should be deleted as soon as possible. 0 for none.
     pub(crate) retired_up_to: u64,
     pub(crate) stats: RaftLogStats,
     pub(crate) pin: Option<SegmentPin>,
@@ -128,10 +133,11 @@ impl WalState {
         (std::mem::take(&mut self.queue), std::mem::take(&mut self.committed))
     }
 
-    /// Brings the cached entries down to `limit` bytes, as far as they are written: those of the group with most first.
+    /// Shrinks the entry cache to `limit` bytes, starting with the group that has the most. Entries that are not
+    /// written yet stay.
     pub(crate) fn evict(&mut self, limit: u64) {
         let mut total: u64 = self.groups.values().map(GroupLog::cached_bytes).sum();
-        // A little more than needed, so that not every batch evicts.
+        // Evict a little more than needed, so that not every batch has to.
         let slack = limit / 16;
         while total > limit {
             let Some(group) = self.groups.values_mut().max_by_key(|group| group.cached_bytes()) else { break };
@@ -145,6 +151,7 @@ impl WalState {
     }
 }
 
+/// The locked state of the write-ahead log, and the condition variable that wakes its writer.
 #[derive(Default)]
 pub(crate) struct SharedWal {
     state: Mutex<WalState>,
@@ -161,25 +168,27 @@ impl SharedWal {
         self.state.lock()
     }
 
+    /// Queues an operation and wakes the writer.
     pub(crate) fn enqueue(&self, state: &mut WalState, op: WriteOp) {
         state.stats.queued_bytes += op.size();
         state.queue.push(op);
         self.work_available.notify_one();
     }
 
-    /// Lets the writer finish what waits, and end.
+    /// Tells the writer to finish the queued operations and exit.
     pub(crate) fn close(&self) {
         self.lock().closing = true;
         self.work_available.notify_one();
     }
 
-    /// What waits now, unless nothing does or the log has failed.
+    /// Takes the queued operations without blocking. Returns `None` if there are none, or the log has failed.
     pub(crate) fn try_take_work(&self) -> Option<PendingWrites> {
         let mut state = self.state.lock();
         (state.failure.is_none() && !state.queue.is_empty()).then(|| state.take_all())
     }
 
-    /// Waits for work; `None` when the log is closed and all is done, or when it has failed.
+    /// Blocks until there is work, and takes it. Returns `None` if the log has failed, or is closed and has nothing
+    /// left to write.
     pub(crate) fn take_work(&self) -> Option<PendingWrites> {
         let mut state = self.state.lock();
         loop {
@@ -196,8 +205,9 @@ impl SharedWal {
         }
     }
 
-    /// From now on every operation fails, and those who watch are told. What is queued is left to the writer, which
-    /// answers in the order of the calls.
+    /// Makes all further operations fail, and calls the failure callbacks.
+    ///
+    /// Queued operations are left to the writer, so that their callbacks still run in call order.
     pub(crate) fn fail(&self, failure: LogFailure) {
         let mut state = self.state.lock();
         let failure = state.failure.get_or_insert(failure).clone();
@@ -209,7 +219,7 @@ impl SharedWal {
         }
     }
 
-    /// Tells those being written and those queued why the log has failed, if it has.
+    /// If the log has failed, passes the error to the callbacks of `in_flight` and then of all queued operations.
     pub(crate) fn fail_pending(&self, in_flight: Vec<WriteOp>) {
         let mut state = self.state.lock();
         let Some(failure) = state.failure.clone() else { return };

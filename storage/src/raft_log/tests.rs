@@ -1,11 +1,12 @@
-//! The log as its callers see it, over restarts, crashes and failing disks.
+//! Tests of the write-ahead log through its public interface, across restarts, crashes and disk failures, and their
+//! helpers.
 
 mod basics;
 mod crash;
 mod failing;
+mod failure_callbacks;
 mod freeing;
 mod model;
-mod failure_callbacks;
 
 use std::fs;
 use std::path::PathBuf;
@@ -15,8 +16,8 @@ use super::record::DecodedRecord;
 use super::segment::{SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX, WalSegment};
 use super::*;
 
-/// The smallest segments, so that a few entries fill several.
-/// Tests cut files to imitate torn writes, so a log may be shorter than it was.
+/// Returns options with the smallest segment size, so that a few entries fill several segments. They allow a shortened
+/// log, because tests truncate files to imitate torn writes.
 fn small_options() -> RaftLogOptions {
     RaftLogOptions { segment_size_bytes: 4096, allow_shortened: true, ..RaftLogOptions::default() }
 }
@@ -25,19 +26,19 @@ fn entries(range: Range<u64>, size: usize) -> Vec<(u64, Bytes)> {
     range.map(|index| (index, payload(index, size))).collect()
 }
 
-/// `size` bytes that differ from index to index.
+/// Returns `size` bytes that depend on `index`.
 fn payload(index: u64, size: usize) -> Bytes {
     (0..size).map(|at| (index.wrapping_mul(31) as usize + at * 7) as u8).collect()
 }
 
-/// Appends and waits for the answer.
+/// Appends entries and waits for the result.
 fn append(log: &RaftLog, group: u32, entries: Vec<(u64, Bytes)>) -> io::Result<()> {
     let (tx, rx) = mpsc::channel();
     log.append(group, entries, move |result| tx.send(result).unwrap());
     rx.recv().unwrap()
 }
 
-/// Saves a vote and waits for the answer.
+/// Saves a vote and waits for the result.
 fn vote(log: &RaftLog, group: u32, vote: &[u8]) -> io::Result<()> {
     let (tx, rx) = mpsc::channel();
     log.save_vote(group, Bytes::copy_from_slice(vote), move |result| tx.send(result).unwrap());
@@ -48,12 +49,12 @@ fn read_all(log: &RaftLog, group: u32) -> Vec<(u64, Bytes)> {
     log.read(group, 0..u64::MAX, u64::MAX).unwrap()
 }
 
-/// The segment files, oldest first.
+/// Lists the segment files, oldest first.
 fn segments(dir: &Path) -> Vec<PathBuf> {
     crate::disk::numbered_files(dir, SEGMENT_SUFFIX).unwrap().into_iter().map(|(_, path)| path).collect()
 }
 
-/// Where each record of the segment begins, and at last where the records end.
+/// Returns the offset of each record in a segment, followed by the offset after the last one.
 fn offsets(path: &Path) -> Vec<usize> {
     let number = path.file_stem().unwrap().to_str().unwrap().parse().unwrap();
     let (segment, bytes) = WalSegment::open(path, number, &RaftLogOptions::default()).unwrap();

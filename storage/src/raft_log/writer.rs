@@ -1,4 +1,5 @@
-//! The one thread that writes the log: it takes all that waits, writes it, syncs once and answers.
+//! The writer of the write-ahead log. It takes all queued operations, writes them, syncs once and calls their
+//! callbacks.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,49 +14,52 @@ use super::ledger::SegmentLedger;
 use super::options::RaftLogOptions;
 use super::record::{RecordKind, WalRecord};
 use super::segment::{SEGMENT_HEADER_BYTES, WalSegment};
-use super::shared::{WriteOp, SharedWal};
+use super::shared::{SharedWal, WriteOp};
 use crate::disk::remove_file;
 use crate::failure::LogFailure;
 
-/// A buffer that grew beyond this for one large batch is given back.
+/// After a large batch, the write buffer shrinks back to this size.
 const MAX_RETAINED_BUFFER_BYTES: usize = 4 << 20;
 
-/// Where an appended entry went: group, index, operation, segment, offset.
+/// Where an entry was written: its group, index, operation number, segment and offset.
 type WrittenEntry = (u32, u64, u64, u64, u32);
 
+/// The only writer of the segment files. It runs on the log's thread, or in a `ManualWriter`.
 pub(crate) struct WalWriter {
     pub(crate) shared: Arc<SharedWal>,
     pub(crate) dir: PathBuf,
     pub(crate) options: RaftLogOptions,
     pub(crate) ledger: SegmentLedger,
+    /// The segment that is being written.
     pub(crate) active: Arc<WalSegment>,
-    /// Where the active segment's synced records end.
+    /// The offset after the active segment's last synced record.
     pub(crate) end: u64,
     pub(crate) end_mark: EndMark,
-    /// How large it may become.
+    /// The size to which the active segment may grow.
     pub(crate) capacity: u64,
-    /// Its size on disk.
+    /// The current file size of the active segment.
     pub(crate) allocated_bytes: u64,
-    /// The sealed segments and their sizes, oldest first.
+    /// The sizes of all other segments, by number.
     pub(crate) sealed_sizes: BTreeMap<u64, u64>,
+    /// Encoded records that will be written at `end`.
     pub(crate) buf: Vec<u8>,
     pub(crate) syncs: u64,
     pub(crate) written_bytes: u64,
 }
 
 impl WalWriter {
-    /// Works until the log is closed or fails.
+    /// Processes batches until the log is closed or fails.
     pub(crate) fn run(mut self) {
         while let Some((ops, committed)) = self.shared.take_work() {
             if !self.process_batch(ops, &committed) {
                 return;
             }
         }
-        // A read may have found damage; what was queued meanwhile waits for its answer.
+        // A read may have failed the log, and the operations queued until then still need their callbacks.
         self.shared.fail_pending(Vec::new());
     }
 
-    /// Whether the log has not failed.
+    /// Writes one batch, calls its callbacks, and deletes unneeded segments. Returns false if that made the log fail.
     pub(crate) fn process_batch(&mut self, ops: Vec<WriteOp>, committed: &BTreeMap<u32, Bytes>) -> bool {
         let size = ops.iter().map(WriteOp::size).sum();
         match self.write(&ops, committed) {
@@ -75,12 +79,14 @@ impl WalWriter {
         true
     }
 
+    /// Makes the log fail, and passes the error to `ops` and to all queued operations.
     fn fail(&self, ops: Vec<WriteOp>, error: &io::Error, operation: &str) {
         tracing::error!(dir = %self.dir.display(), %error, "the write-ahead log failed while {operation}");
         self.shared.fail(LogFailure::new("write-ahead log", operation, error));
         self.shared.fail_pending(ops);
     }
 
+    /// Writes and syncs the records of a batch. Returns where its entries were written.
     fn write(&mut self, ops: &[WriteOp], committed: &BTreeMap<u32, Bytes>) -> io::Result<Vec<WrittenEntry>> {
         let mut written_entries = Vec::new();
         for op in ops {
@@ -92,9 +98,15 @@ impl WalWriter {
                     }
                 }
                 WriteOp::Vote { group, vote, .. } => _ = self.buffer_record(RecordKind::Vote, *group, 0, vote)?,
-                WriteOp::Truncate { group, from } => _ = self.buffer_record(RecordKind::Truncate, *group, *from, &Bytes::new())?,
-                WriteOp::RemoveGroup { group, .. } => _ = self.buffer_record(RecordKind::RemoveGroup, *group, 0, &Bytes::new())?,
-                WriteOp::Purge { group, index, meta } => _ = self.buffer_record(RecordKind::Purge, *group, *index, meta)?,
+                WriteOp::Truncate { group, from } => {
+                    _ = self.buffer_record(RecordKind::Truncate, *group, *from, &Bytes::new())?
+                }
+                WriteOp::RemoveGroup { group, .. } => {
+                    _ = self.buffer_record(RecordKind::RemoveGroup, *group, 0, &Bytes::new())?
+                }
+                WriteOp::Purge { group, index, meta } => {
+                    _ = self.buffer_record(RecordKind::Purge, *group, *index, meta)?
+                }
                 WriteOp::Rotate => {
                     self.flush()?;
                     self.rotate(0)?;
@@ -108,7 +120,7 @@ impl WalWriter {
         Ok(written_entries)
     }
 
-    /// Adds a record to the buffer; returns where it will stand.
+    /// Adds a record to the buffer, first starting a new segment if it does not fit. Returns its segment and offset.
     fn buffer_record(&mut self, kind: RecordKind, group: u32, index: u64, payload: &Bytes) -> io::Result<(u64, u32)> {
         let record = WalRecord { kind, group, index, payload: payload.clone() };
         if self.end + (self.buf.len() + record.size()) as u64 > self.capacity {
@@ -122,6 +134,7 @@ impl WalWriter {
         Ok((self.active.number, offset))
     }
 
+    /// Writes the buffer to the active segment, syncs it, and updates the end mark.
     fn flush(&mut self) -> io::Result<()> {
         if self.buf.is_empty() {
             return Ok(());
@@ -145,6 +158,7 @@ impl WalWriter {
         Ok(())
     }
 
+    /// Seals the active segment, and starts one that fits a record of `record_bytes`. The buffer must be empty.
     fn rotate(&mut self, record_bytes: usize) -> io::Result<()> {
         let capacity = self.options.capacity_for(record_bytes);
         let next = Arc::new(WalSegment::create(&self.dir, self.active.number + 1, self.end, capacity, &self.options)?);
@@ -158,10 +172,13 @@ impl WalWriter {
         Ok(())
     }
 
-    /// Deletes the oldest segments that no group needs, after the votes and positions in them are durable elsewhere.
+    /// Deletes the oldest segments that no group needs, after copying the votes and positions in them to the active
+    /// segment.
     fn delete_unneeded_segments(&mut self) -> io::Result<()> {
         let needed = self.ledger.first_needed_segment().unwrap_or(self.active.number);
-        let Some(&last) = self.sealed_sizes.range(..needed).next_back().map(|(number, _)| number) else { return Ok(()) };
+        let Some(&last) = self.sealed_sizes.range(..needed).next_back().map(|(number, _)| number) else {
+            return Ok(());
+        };
         for record in self.ledger.records_to_carry_forward(last) {
             self.buffer_record(record.kind, record.group, record.index, &record.payload)?;
         }
@@ -176,7 +193,8 @@ impl WalWriter {
         Ok(())
     }
 
-    /// Shows callers what is durable now.
+    /// Updates the shared state after a write: entry locations, statistics and the cache. `size` is that of the
+    /// operations that left the queue.
     pub(crate) fn publish_progress(&self, written_entries: Vec<WrittenEntry>, size: u64) {
         let mut state = self.shared.lock();
         for (group, index, op, segment, offset) in written_entries {

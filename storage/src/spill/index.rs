@@ -1,38 +1,40 @@
-//! Which records are live, and in which generation: in memory, so that neither giving up a record nor a failing disk
-//! needs sled.
+//! The in-memory index of live spilled bodies and their generations.
+//!
+//! It is kept outside sled, so that removing a body needs no disk access and works even if the disk fails.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Bytes of disk a record takes besides its body, about.
+/// The approximate disk space that a record takes in addition to its body.
 const RECORD_OVERHEAD_BYTES: u64 = 64;
 
-/// What records cost on disk.
+/// Estimates the disk space of `records` bodies with a total size of `bytes`.
 pub(super) fn estimate_disk_bytes(bytes: u64, records: u64) -> u64 {
     bytes + records * RECORD_OVERHEAD_BYTES
 }
 
-/// Where a record is.
+/// The generation that holds a body, and the body's length in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BodyLocation {
     pub(super) generation: u32,
     pub(super) len: u32,
 }
 
-/// A record by group and id.
+/// The group and id of a body.
 pub(super) type BodyKey = (u32, u64);
 
+/// The total size and number of live bodies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LiveTotals {
     pub(super) bytes: u64,
     pub(super) records: u64,
 }
 
-/// All live records.
+/// The locations of all live bodies, by group and id.
 #[derive(Debug, Default)]
 pub(super) struct SpillIndex {
     groups: BTreeMap<u32, BTreeMap<u64, BodyLocation>>,
-    /// What lives in each generation; one in which nothing does is not here.
+    /// The totals of each generation. One without live bodies has no entry.
     live: BTreeMap<u32, LiveTotals>,
 }
 
@@ -64,6 +66,7 @@ impl SpillIndex {
         records.into_values().for_each(|location| self.subtract_live(location));
     }
 
+    /// Subtracts a removed or replaced body from its generation's totals.
     fn subtract_live(&mut self, location: BodyLocation) {
         if let Some(live) = self.live.get_mut(&location.generation) {
             live.bytes -= u64::from(location.len);
@@ -74,12 +77,12 @@ impl SpillIndex {
         }
     }
 
-    /// What lives in the generation.
+    /// Returns the totals of one generation.
     pub(super) fn live_in(&self, generation: u32) -> LiveTotals {
         self.live.get(&generation).copied().unwrap_or_default()
     }
 
-    /// What lives in all generations.
+    /// Returns the totals of all generations.
     pub(super) fn live(&self) -> LiveTotals {
         self.live.values().fold(LiveTotals::default(), |sum, live| LiveTotals {
             bytes: sum.bytes + live.bytes,
@@ -87,9 +90,17 @@ impl SpillIndex {
         })
     }
 
-    /// The first records after `after` that live in `generation`: some `max_bytes` of them, found among so many that
-    /// looking takes bounded time. With them the last record looked at; `None` if there is no record after it.
-    pub(super) fn page(&self, generation: u32, after: Option<BodyKey>, max_bytes: u64) -> (Vec<BodyKey>, Option<BodyKey>) {
+    /// Returns the next keys after `after` whose bodies are in `generation`, up to about `max_bytes`, for one
+    /// compaction step.
+    ///
+    /// Only a bounded number of keys is examined. The second value is the last of them, from which to continue, or
+    /// `None` at the end.
+    pub(super) fn page(
+        &self,
+        generation: u32,
+        after: Option<BodyKey>,
+        max_bytes: u64,
+    ) -> (Vec<BodyKey>, Option<BodyKey>) {
         const MAX_RECORDS_SCANNED: usize = 10_000;
         let mut found = Vec::new();
         let mut bytes = 0;

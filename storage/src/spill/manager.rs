@@ -1,4 +1,5 @@
-//! What callers and the thread share, and the thread's work: deleting generations and moving what lives in old ones.
+//! The state that the spill store shares with its background thread, and that thread's work: deleting and compacting
+//! generations.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,25 +9,26 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
-use super::index::{SpillIndex, BodyKey, BodyLocation, estimate_disk_bytes};
-use super::{SpillOptions, SpillStats, SpillGeneration};
+use super::index::{BodyKey, BodyLocation, SpillIndex, estimate_disk_bytes};
+use super::{SpillGeneration, SpillOptions, SpillStats};
 use crate::failure::invalid_input;
 
-/// What lives is moved once it is less than this part of what was written.
+/// A generation is compacted once more than this many times its live bytes have been written to it.
 const COMPACTION_RATIO: u64 = 4;
-/// How much is moved at once; puts wait for it.
+/// The most bytes moved in one compaction step. Puts wait while a step runs.
 const COMPACTION_STEP_BYTES: u64 = 1 << 20;
 
+/// Owns the generations and the index, and implements the operations of the spill store.
 #[derive(Debug)]
 pub(super) struct GenerationManager {
     dir: PathBuf,
     options: SpillOptions,
-    /// Held by whoever writes to a generation, opens one or closes one. Taken before `state`.
+    /// Held while writing to a generation, or opening or closing one. Lock it before `state`.
     write_lock: Mutex<()>,
-    /// Never locked while sled works.
+    /// Never locked during a sled call.
     state: Mutex<ManagerState>,
     work_available: Condvar,
-    /// Notified when the thread has nothing to do.
+    /// Notified when the background thread has no more tasks.
     became_idle: Condvar,
 }
 
@@ -34,41 +36,49 @@ pub(super) struct GenerationManager {
 struct ManagerState {
     index: SpillIndex,
     generations: BTreeMap<u32, Arc<SpillGeneration>>,
-    /// The one that is written to.
+    /// The number of the generation that is written to. `None` if the next write must open a new one.
     current: Option<u32>,
+    /// The number of the most recently opened generation.
     last_number: u32,
-    /// The last record looked at for moving.
+    /// The last key that compaction has examined.
     compaction_cursor: Option<BodyKey>,
-    /// Moving has failed: not tried again before a put has succeeded.
+    /// Compaction has failed, and is not retried until a put succeeds.
     compaction_failed: bool,
+    /// The background thread is waiting for work.
     is_idle: bool,
     closing: bool,
 }
 
+/// A task for the background thread.
 enum CleanupTask {
-    /// Nothing lives in it.
+    /// Deletes a generation that has no live bodies.
     Delete(Arc<SpillGeneration>),
-    /// What lives in it is to be moved.
+    /// Moves the live bodies of an old generation to the current one.
     Compact(Arc<SpillGeneration>),
 }
 
 impl ManagerState {
+    /// Returns the next task. Deletions come before compactions.
     fn next_task(&self) -> Option<CleanupTask> {
         let live_in = |generation: &SpillGeneration| self.index.live_in(generation.number);
         let dead = self.generations.values().find(|generation| live_in(generation).records == 0);
         if let Some(dead) = dead {
             return Some(CleanupTask::Delete(dead.clone()));
         }
-        let old = |generation: &&Arc<SpillGeneration>| self.current != Some(generation.number) && !generation.is_broken();
+        let old =
+            |generation: &&Arc<SpillGeneration>| self.current != Some(generation.number) && !generation.is_broken();
         let old = self.generations.values().find(old).filter(|_| !self.compaction_failed)?;
         Some(CleanupTask::Compact(old.clone()))
     }
 
-    /// Gives up writing to the current generation if what lives is a small part of it.
+    /// Stops writing to the current generation if only a small part of it is live, which makes it eligible for
+    /// compaction.
     fn seal_if_wasteful(&mut self, compact_above_bytes: u64) {
         let Some(current) = self.current.and_then(|number| self.generations.get(&number)) else { return };
         let live = self.index.live_in(current.number);
-        if current.written_bytes() > compact_above_bytes && estimate_disk_bytes(live.bytes, live.records) < current.written_bytes() / COMPACTION_RATIO {
+        if current.written_bytes() > compact_above_bytes
+            && estimate_disk_bytes(live.bytes, live.records) < current.written_bytes() / COMPACTION_RATIO
+        {
             self.current = None;
         }
     }
@@ -106,7 +116,7 @@ impl GenerationManager {
         Ok(())
     }
 
-    /// Writes to the current generation, or to a new one; the caller holds `writing`.
+    /// Writes to the current generation, and returns it. The caller must hold `write_lock`.
     fn write<'a>(&self, records: impl Iterator<Item = (u32, u64, &'a Bytes)>) -> io::Result<Arc<SpillGeneration>> {
         let generation = self.current_generation()?;
         if let Err(error) = generation.put(records) {
@@ -119,6 +129,7 @@ impl GenerationManager {
         Ok(generation)
     }
 
+    /// Returns the generation to write to, opening a new one if there is none. The caller must hold `write_lock`.
     fn current_generation(&self) -> io::Result<Arc<SpillGeneration>> {
         let mut state = self.state.lock();
         if let Some(current) = state.current.and_then(|number| state.generations.get(&number)) {
@@ -137,7 +148,8 @@ impl GenerationManager {
     pub(super) fn get(&self, group: u32, id: u64) -> io::Result<Bytes> {
         let state = self.state.lock();
         let location = state.index.get((group, id));
-        let found = location.and_then(|location| Some((location, state.generations.get(&location.generation)?.clone())));
+        let found =
+            location.and_then(|location| Some((location, state.generations.get(&location.generation)?.clone())));
         drop(state);
         let Some((location, generation)) = found else {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("no body {id} of group {group} is spilled")));
@@ -157,7 +169,7 @@ impl GenerationManager {
         self.schedule_cleanup(&mut state);
     }
 
-    /// Wakes the thread if there is something to do.
+    /// Wakes the background thread if a generation needs to be deleted or compacted.
     fn schedule_cleanup(&self, state: &mut ManagerState) {
         state.seal_if_wasteful(self.options.compact_above_bytes);
         if state.is_idle && state.next_task().is_some() {
@@ -171,12 +183,13 @@ impl GenerationManager {
         SpillStats { live_bytes: live.bytes, live_records: live.records, disk_bytes: disk_bytes(&self.dir) }
     }
 
+    /// Tells the background thread to exit.
     pub(super) fn close(&self) {
         self.state.lock().closing = true;
         self.work_available.notify_one();
     }
 
-    /// The thread's life.
+    /// Runs the background thread until [`Self::close`] is called.
     pub(super) fn run(&self) {
         loop {
             let mut state = self.state.lock();
@@ -193,7 +206,7 @@ impl GenerationManager {
         }
     }
 
-    /// One bounded piece of work, if there still is any once no put is under way.
+    /// Runs one bounded task, if there still is one once no put is in progress.
     fn run_next_task(&self) {
         let write_lock = self.write_lock.lock();
         let mut state = self.state.lock();
@@ -202,14 +215,14 @@ impl GenerationManager {
                 state.current = state.current.filter(|&number| number != generation.number);
                 state.generations.remove(&generation.number);
                 drop(state);
-                // Deleting files takes its time; nobody writes to these any more.
+                // Deleting the files is slow, so release the lock first. Nothing writes to this generation any more.
                 drop(write_lock);
                 drop(generation);
             }
             Some(CleanupTask::Compact(generation)) => {
                 drop(state);
                 if let Err(error) = self.compact_step(&generation) {
-                    tracing::warn!(%error, "spilled bodies stay where they are, and their disk space in use");
+                    tracing::warn!(%error, "failed to compact spilled bodies");
                     self.state.lock().compaction_failed = true;
                 }
             }
@@ -217,8 +230,10 @@ impl GenerationManager {
         }
     }
 
-    /// Moves some of what lives in the old generation. Nothing can be put meanwhile, so no newer record is overwritten;
-    /// what is given up meanwhile stays given up.
+    /// Moves some live bodies from an old generation to the current one.
+    ///
+    /// The caller holds `write_lock`, so no newer body can be overwritten. A body that is removed meanwhile stays
+    /// removed.
     fn compact_step(&self, old: &SpillGeneration) -> io::Result<()> {
         let state = self.state.lock();
         let (keys, last) = state.index.page(old.number, state.compaction_cursor, COMPACTION_STEP_BYTES);
@@ -249,7 +264,7 @@ impl GenerationManager {
         Ok(())
     }
 
-    /// Waits until the thread has done all it had to.
+    /// Blocks until the background thread has no more tasks.
     #[cfg(test)]
     pub(super) fn wait_until_idle(&self) {
         let mut state = self.state.lock();
@@ -259,9 +274,10 @@ impl GenerationManager {
     }
 }
 
+/// Returns the disk space that the files under `dir` occupy.
 fn disk_bytes(dir: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
-    // What cannot be looked at is being deleted just now.
+    // Anything that cannot be read is being deleted right now.
     let Ok(items) = std::fs::read_dir(dir) else { return 0 };
     let size = |item: std::fs::DirEntry| match item.metadata() {
         Ok(found) if found.is_dir() => disk_bytes(&item.path()),

@@ -1,4 +1,4 @@
-//! Spilled bodies as their owners see them, over drained queues, moves and every kind of damage.
+//! Tests of the spill store through its public interface: removal, compaction and damaged files.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Moves already what a test can write in a moment, and keeps next to nothing in memory.
+/// Returns options with a low compaction threshold and a minimal cache.
 fn small_options() -> SpillOptions {
     SpillOptions { cache_bytes: 1 << 20, compact_above_bytes: 64 << 10 }
 }
@@ -18,7 +18,7 @@ fn open(dir: &Path) -> SpillStore {
     SpillStore::open(dir, small_options()).unwrap()
 }
 
-/// `size` bytes that differ from id to id.
+/// Returns `size` bytes that depend on `id`.
 fn body(id: u64, size: usize) -> Bytes {
     (0..size).map(|at| (id.wrapping_mul(31) as usize + at * 7) as u8).collect()
 }
@@ -43,7 +43,7 @@ fn live(bodies: &SpillStore) -> (u64, u64) {
     (stats.live_records, stats.live_bytes)
 }
 
-/// All files below `dir`.
+/// Lists all files under `dir`, recursively.
 fn files(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for item in fs::read_dir(dir).unwrap() {
@@ -54,14 +54,14 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Files of `dir` that are deleted but still open, so that the disk has not got them back.
+/// Lists the files under `dir` that are deleted but still open, and so still occupy disk space.
 fn deleted_but_open(dir: &Path) -> Vec<PathBuf> {
     let open = fs::read_dir("/proc/self/fd").unwrap().flatten();
     let targets = open.filter_map(|item| fs::read_link(item.path()).ok());
     targets.filter(|path| path.starts_with(dir) && path.to_string_lossy().ends_with("(deleted)")).collect()
 }
 
-/// Each body is what was put, or an error that is not its absence.
+/// Asserts that each read returns the right body or an error other than `NotFound`. Returns the number of errors.
 fn assert_intact_or_error(bodies: &SpillStore, group: u32, ids: Range<u64>, size: usize) -> usize {
     let mut errors = 0;
     for id in ids {
@@ -76,12 +76,12 @@ fn assert_intact_or_error(bodies: &SpillStore, group: u32, ids: Range<u64>, size
     errors
 }
 
-/// However it went before: once the owners have given all up, spilling works again.
+/// Asserts that the store works again after all bodies are removed, whatever failed before.
 fn assert_recovers(bodies: &SpillStore) {
     (0..4).for_each(|group| bodies.remove_group(group));
     bodies.manager.wait_until_idle();
     assert_eq!(live(bodies), (0, 0));
-    // The first put may still meet what is broken.
+    // The first put may still hit a broken generation.
     let _ = bodies.put(1, &records(0..10, 100));
     bodies.put(1, &records(0..100, 100)).unwrap();
     assert_all(bodies, 1, 0..100, 100);
@@ -150,7 +150,7 @@ fn disk_space_is_reclaimed_when_all_bodies_are_removed() {
         assert_eq!(bodies.stats(), SpillStats::default());
         assert_eq!(fs::read_dir(tmp.path()).unwrap().count(), 0);
     }
-    // sled's threads let go of the last one a moment after they have been told to.
+    // sled's threads close the last database shortly after it is dropped.
     let started = Instant::now();
     while !deleted_but_open(tmp.path()).is_empty() {
         assert!(started.elapsed() < Duration::from_secs(120), "{:?}", deleted_but_open(tmp.path()));
@@ -191,7 +191,7 @@ fn disk_usage_is_bounded_under_steady_turnover() {
         bodies.put(1, &records(from..from + 500, 400)).unwrap();
         bodies.remove(1, from.saturating_sub(5_000)..from.saturating_sub(4_500));
         if from % 10_000 == 0 {
-            // On a busy machine the thread would be behind.
+            // On a busy machine the background thread would lag.
             bodies.manager.wait_until_idle();
             max_disk_bytes = max_disk_bytes.max(bodies.stats().disk_bytes);
         }
@@ -208,7 +208,7 @@ fn files_of_earlier_run_are_discarded() {
     let dir = tmp.path().join("a/bodies");
     let bodies = open(&dir);
     bodies.put(1, &records(0..1000, 100)).unwrap();
-    // As if the process had been killed: nothing is tidied up.
+    // Keep a copy of the files, as if the process had been killed without cleaning up.
     let left = tmp.path().join("left");
     fs::create_dir(&left).unwrap();
     for (number, path) in files(&dir).into_iter().enumerate() {
@@ -256,7 +256,7 @@ fn store_recovers_after_dir_is_deleted() {
     bodies.put(1, &records(0..2000, 1000)).unwrap();
     fs::remove_dir_all(&dir).unwrap();
     assert_intact_or_error(&bodies, 1, 0..2000, 1000);
-    // Large enough for a file of its own, for which there is no directory.
+    // Large enough that sled would want a separate file, for which there is no directory.
     let _ = bodies.put(1, &records(2000..2002, 300_000));
     assert_intact_or_error(&bodies, 1, 0..2000, 1000);
     assert_recovers(&bodies);
@@ -311,7 +311,7 @@ fn reads_are_correct_during_concurrent_puts_removes_and_compaction() {
     const LAST: u64 = 20_000;
     let tmp = tempfile::tempdir().unwrap();
     let bodies = open(tmp.path());
-    // These stay while everything around them is moved.
+    // These stay live while everything around them is removed and compacted.
     bodies.put(9, &records(0..100, 200)).unwrap();
     std::thread::scope(|scope| {
         for group in 0..2 {

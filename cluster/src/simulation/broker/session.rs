@@ -1,4 +1,4 @@
-//! One connection of the simulated broker, from its claim to its end.
+//! One connection of the simulated broker, from its granted claim to its release.
 
 use std::time::Duration;
 
@@ -11,16 +11,16 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::timeout;
 
-use super::{SimBroker, CloseReason, SimConnect, BrokerPacket, ClientPacket};
+use super::{BrokerPacket, ClientPacket, CloseReason, SimBroker, SimConnect};
 use crate::cluster::{Cluster, SubscribeOutcome};
 use crate::shard::{InboxReader, ReadLimit};
 use crate::{ShardResponseFuture, SubscriptionLimits};
 
-/// Messages read out of an inbox in one turn.
+/// The number of messages read from the inbox at a time.
 const INBOX_READ_BATCH: usize = 16;
-/// How long the last record of an inbox may take.
+/// How long a closing connection waits for its final acknowledgement to be committed, and for a takeover to complete.
 const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Retained messages read for a subscription.
+/// The size of one page of retained messages.
 const RETAINED_PAGE_LIMIT: ReadLimit = ReadLimit { messages: 16, bytes: usize::MAX };
 
 /// A connection that owns its session.
@@ -33,6 +33,7 @@ pub(super) struct SimSession {
 }
 
 impl SimSession {
+    /// Handles packets and deliveries until the connection ends, and then releases the session.
     pub(super) async fn run(
         mut self,
         broker: &SimBroker,
@@ -72,7 +73,8 @@ impl SimSession {
         self.release(broker, ended, close_reason).await;
     }
 
-    /// What the client has said until now still counts: it may have left before anybody took its session over.
+    /// Returns the actual cause of a close. In a takeover, the client may already have disconnected, and that takes
+    /// precedence.
     fn resolve_close_reason(&mut self, close_reason: CloseReason) -> CloseReason {
         if close_reason != CloseReason::TakenOver {
             return close_reason;
@@ -87,7 +89,7 @@ impl SimSession {
         }
     }
 
-    /// What the client is told, the answer last.
+    /// Handles one packet, and returns the packets to send back.
     async fn handle_packet(&self, broker: &SimBroker, packet: ClientPacket) -> Vec<BrokerPacket> {
         let cluster = &broker.cluster;
         let client_id = &*self.connect.client_id;
@@ -121,7 +123,7 @@ impl SimSession {
                 if retain && cluster.is_disk_too_full_to_retain(&message) {
                     return vec![BrokerPacket::Published(false)];
                 }
-                // One that is not taken is not answered, so that its client sends it again.
+                // A failed publish gets no response, so that the client sends it again.
                 broker.publish(message, self.number).await.map_or(Vec::new(), |()| vec![BrokerPacket::Published(true)])
             }
             ClientPacket::Acknowledge(position) => {
@@ -133,7 +135,7 @@ impl SimSession {
         }
     }
 
-    /// The retained messages that match, which are looked up after the SUBACK's barrier.
+    /// Returns the SUBACK followed by the matching retained messages, which are read after the subscription's barrier.
     async fn read_retained(&self, broker: &SimBroker, filter: &str) -> Vec<BrokerPacket> {
         let mut responses = vec![BrokerPacket::Subscribed(true)];
         // There is only one shard.
@@ -145,7 +147,8 @@ impl SimSession {
             }
         };
         loop {
-            let page = broker.cluster.read_retained_page(shard, filter, after.as_deref(), RETAINED_PAGE_LIMIT, mark).await;
+            let page =
+                broker.cluster.read_retained_page(shard, filter, after.as_deref(), RETAINED_PAGE_LIMIT, mark).await;
             let Ok(page) = page else { continue };
             responses.extend(page.messages.iter().map(|message| BrokerPacket::Message {
                 topic: message.topic.to_string(),
@@ -159,7 +162,7 @@ impl SimSession {
         }
     }
 
-    /// Whether there may be more.
+    /// Sends the next messages from the inbox to the client. Returns whether there may be more.
     fn deliver_from_inbox(&mut self) -> bool {
         let Some(inbox) = &mut self.inbox else { return false };
         let Ok(messages) = inbox.read(INBOX_READ_BATCH) else { return false };
@@ -169,11 +172,16 @@ impl SimSession {
             let Some(body) = &message.message else { continue };
             let topic = body.topic.to_string();
             let payload = body.payload.clone();
-            drop(self.connect.to_client.send(BrokerPacket::Message { topic, payload, position: Some(message.position) }));
+            drop(self.connect.to_client.send(BrokerPacket::Message {
+                topic,
+                payload,
+                position: Some(message.position),
+            }));
         }
         more
     }
 
+    /// Proposes the delivery progress to the inbox's shard. Returns `None` if the session has no inbox.
     fn acknowledge(&self, cluster: &Cluster, completed: Vec<u64>, closed: bool) -> Option<ShardResponseFuture> {
         let inbox = self.inbox.as_ref()?;
         let record = Acknowledge {
@@ -188,9 +196,16 @@ impl SimSession {
         Some(cluster.acknowledge(inbox.shard(), record))
     }
 
-    pub(super) async fn release(self, broker: &SimBroker, mut ended: UnboundedReceiver<CloseReason>, close_reason: CloseReason) {
+    /// Ends the connection: records its final progress, then releases the session or reports the end to the connection
+    /// that takes over.
+    pub(super) async fn release(
+        self,
+        broker: &SimBroker,
+        mut ended: UnboundedReceiver<CloseReason>,
+        close_reason: CloseReason,
+    ) {
         let cluster = &broker.cluster;
-        // As in a real connection's `end`.
+        // This mirrors how a real connection ends.
         let is_held = cluster.roster().is_owned_at(&self.connect.client_id, self.epoch);
         let reason = match close_reason {
             CloseReason::TakenOver => Reason::Takeovered,
@@ -202,12 +217,12 @@ impl SimSession {
         };
         let waits = matches!(close_reason, CloseReason::Left | CloseReason::Drained | CloseReason::TakenOver);
         if !waits {
-            // At once, whatever the cluster says.
+            // Close at once, without waiting for the cluster.
             let closed = BrokerPacket::Closed(turmoil::sim_elapsed().unwrap_or_default());
             drop(self.connect.to_client.send(closed));
         }
         if let Some(commit) = self.acknowledge(cluster, Vec::new(), true) {
-            // Who comes next is sent again what is not recorded.
+            // The next connection resends whatever is not recorded.
             drop(timeout(FINAL_ACK_TIMEOUT, commit).await);
         }
         let client_id = self.connect.client_id;
@@ -219,8 +234,12 @@ impl SimSession {
         let is_awaited = successors.filter_map(|successor| successor.send(release.clone()).ok()).count() > 0;
         let lost = async { while ended.recv().await.is_some_and(|close_reason| close_reason != CloseReason::Lost) {} };
         if !is_awaited || timeout(FINAL_ACK_TIMEOUT, lost).await.is_err() {
-            // Nobody has come.
-            let reason = if close_reason == CloseReason::TakenOver { Reason::ServerInternalError.into() } else { release.reason };
+            // No takeover has completed, so release the session here.
+            let reason = if close_reason == CloseReason::TakenOver {
+                Reason::ServerInternalError.into()
+            } else {
+                release.reason
+            };
             cluster.release(Release { reason, ..release }).await;
         }
         match close_reason {

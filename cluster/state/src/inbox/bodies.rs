@@ -1,4 +1,6 @@
-//! Messages of a shard, each stored once however many inboxes, topics and hand-ons hold it.
+//! Reference-counted storage of a shard's message bodies.
+//!
+//! A body is an encoded message. It is stored once, however many inboxes, retained topics and handoffs refer to it.
 
 use std::ops::Bound;
 
@@ -9,48 +11,54 @@ use super::effects::ShardEffects;
 use super::entries::MemoryMeter;
 use crate::sorted_map::SortedMap;
 
-/// A message as some holder refers to it.
+/// A message body as readers get it: either its bytes, or the id under which to load them from disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BodyRef {
     Memory(Bytes),
-    /// The bytes are wherever this node has put them, under this id.
+    /// The id under which this node has spilled the bytes to disk.
     Spilled(u64),
 }
 
-/// Where the bytes are. That is this node's own affair: it is neither compared nor written to snapshots.
+/// Where the bytes of a body are. This is local to the node: it is neither compared between replicas nor written to
+/// snapshots.
 #[derive(Debug, Clone)]
 enum BodyLocation {
     Memory(Bytes),
     Spilled,
 }
 
+/// A message body with its expiry and reference count.
 #[derive(Debug, Clone)]
 pub(super) struct StoredBody {
-    /// Milliseconds since 1970; 0 never.
+    /// [`LogTime::NEVER`] if the message does not expire.
     pub expires_at: LogTime,
-    /// Inboxes, topics and hand-ons that hold it; never 0 between two commands.
+    /// The number of inbox entries, retained topics and handoffs that refer to it. Never 0 between commands.
     pub ref_count: u32,
-    /// Bytes of the encoded message.
+    /// The size of the encoded message, in bytes.
     pub len: u32,
     location: BodyLocation,
 }
 
+/// All message bodies of a shard, by id.
 #[derive(Debug, Clone)]
 pub(super) struct BodyStore {
     bodies: SortedMap<u64, StoredBody>,
-    /// Ids rise by one per stored body, on every replica alike.
+    /// The id of the next body. Ids are consecutive, and the same on every replica.
     next_id: u64,
-    /// Bytes of all messages.
+    /// The size of all bodies, in memory or spilled.
     total_bytes: u64,
-    /// Bytes of those in memory.
+    /// The size of the bodies in memory.
     memory_bytes: u64,
-    /// Whatever lies before it is spilled.
+    /// All bodies with a lower id are spilled, so the search for more starts here.
     spill_cursor: u64,
-    /// What the inboxes' references to the messages take.
+    /// Counts the memory of the inbox entries that refer to the bodies.
     entry_memory: MemoryMeter,
 }
 
-/// A message on its way to whoever will hold it: stored when the first of them asks for it, held here until all have.
+/// A message that is stored only once the first inbox or handoff needs it.
+///
+/// It holds a reference to the stored body until [`Self::release`], so that an overflow cannot free the body between
+/// two targets.
 pub(super) struct LazyBody<'a> {
     message: &'a [u8],
     expires_at: LogTime,
@@ -62,10 +70,12 @@ impl<'a> LazyBody<'a> {
         LazyBody { message, expires_at, body_id: None }
     }
 
+    /// Returns the id of the body, storing it on the first call.
     pub fn get_or_store(&mut self, bodies: &mut BodyStore) -> u64 {
         *self.body_id.get_or_insert_with(|| bodies.store(self.message, self.expires_at))
     }
 
+    /// Drops the temporary reference. The body is freed unless something else refers to it by now.
     pub fn release(self, bodies: &mut BodyStore, effects: &mut ShardEffects) {
         if let Some(body) = self.body_id {
             bodies.release(body, &mut effects.freed_spilled_bodies);
@@ -75,7 +85,7 @@ impl<'a> LazyBody<'a> {
 
 impl Default for BodyStore {
     fn default() -> Self {
-        // 0 is no body.
+        // Id 0 means "no body".
         BodyStore {
             bodies: SortedMap::default(),
             next_id: 1,
@@ -88,6 +98,7 @@ impl Default for BodyStore {
 }
 
 impl StoredBody {
+    /// Returns when the message expires, if it does.
     pub fn expiry(&self) -> Option<LogTime> {
         (self.expires_at != LogTime::NEVER).then_some(self.expires_at)
     }
@@ -105,8 +116,9 @@ impl StoredBody {
 }
 
 impl BodyStore {
-    /// Held once, by whoever stores it. It is copied, since `message` may be a view of a whole log entry that would
-    /// stay alive with it.
+    /// Stores a body with one reference, which belongs to the caller, and returns its id.
+    ///
+    /// The bytes are copied, because `message` may be a slice of a whole log entry that would otherwise stay in memory.
     pub fn store(&mut self, message: &[u8], expires_at: LogTime) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
@@ -131,7 +143,7 @@ impl BodyStore {
         }
     }
 
-    /// One holder less; with the last one the body goes, and its id into `freed` if its bytes are spilled.
+    /// Drops one reference. The last one frees the body, and adds its id to `freed` if it was spilled.
     pub fn release(&mut self, id: u64, freed: &mut Vec<u64>) {
         let Some(body) = self.bodies.get_mut(&id) else { return };
         body.ref_count -= 1;
@@ -154,7 +166,7 @@ impl BodyStore {
         self.next_id
     }
 
-    /// Bytes of all messages, wherever they are.
+    /// Returns the size of all bodies, in memory or spilled.
     pub fn total_bytes(&self) -> u64 {
         self.total_bytes
     }
@@ -167,11 +179,12 @@ impl BodyStore {
         &self.entry_memory
     }
 
-    /// Bytes of memory that are needed even when all messages are spilled.
+    /// Returns the memory that is in use even if all bodies are spilled.
     pub fn index_memory_bytes(&self) -> u64 {
         (self.len() * size_of::<(u64, StoredBody)>()) as u64 + self.entry_memory.bytes()
     }
 
+    /// Returns the oldest in-memory bodies with their ids, until they add up to `bytes`.
     pub fn spill_candidates(&self, bytes: u64) -> Vec<(u64, Bytes)> {
         let mut chosen = Vec::new();
         let mut gathered = 0;
@@ -187,7 +200,7 @@ impl BodyStore {
         chosen
     }
 
-    /// Lets go of the bytes; ids that have gone meanwhile are given back.
+    /// Drops the bytes of these bodies from memory. Returns the ids that no longer exist.
     pub fn mark_spilled(&mut self, ids: &[u64]) -> Vec<u64> {
         let mut already_freed = Vec::new();
         for id in ids {
@@ -205,17 +218,17 @@ impl BodyStore {
         already_freed
     }
 
-    /// In the order of their ids.
+    /// Iterates over the bodies in id order.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &StoredBody)> {
         self.bodies.iter().map(|(id, body)| (*id, body))
     }
 
-    /// As a snapshot has them: nobody holds them yet.
+    /// Adds a body from a snapshot. It has no references yet.
     pub fn restore(&mut self, id: u64, message: Bytes, expires_at: LogTime) {
         self.put(id, message, expires_at, 0);
     }
 
-    /// After all are restored.
+    /// Sets the next id from a snapshot.
     pub fn restore_next_id(&mut self, next_id: u64) {
         self.next_id = next_id;
     }

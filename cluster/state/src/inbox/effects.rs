@@ -1,34 +1,36 @@
-//! What applying a batch brought about.
+//! The outcomes and side effects of applying a batch to a shard.
 
 use std::sync::Arc;
 
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::schema::shard::{Done, ShardOutcome, Stale, shard_outcome};
 
-/// What applying one batch brought about, for the shell to carry out.
+/// The outcomes and side effects of applying one batch to a shard. The state machine does no I/O, so the caller acts on
+/// them.
 #[derive(Debug, Default, PartialEq)]
 pub struct ShardEffects {
-    /// One per command.
+    /// One outcome per command, in order.
     pub outcomes: Vec<ShardOutcome>,
-    /// Inboxes that have something new to send; one may be named more than once.
+    /// The client ids of inboxes that have new messages. May contain duplicates.
     pub woken_inboxes: Vec<Arc<str>>,
-    /// Bodies that are gone and had been spilled: no replica but this one need have freed the same.
+    /// The ids of spilled bodies that were freed and can be deleted from disk. This differs between replicas.
     pub freed_spilled_bodies: Vec<u64>,
-    /// There are new ones.
+    /// Whether handoffs to other shards were queued.
     pub has_new_handoffs: bool,
-    /// Topics whose retained message changed, each with the place of the command in the batch.
+    /// The topics whose retained message was set or removed, each with the index of its command in the batch.
     pub retained_changes: Vec<(u32, Arc<str>)>,
-    /// Messages that overflow policies dropped.
+    /// The number of messages that overflow policies dropped.
     pub dropped_messages: u64,
-    /// One of the clients that they were for.
+    /// The client id of one of the inboxes that dropped messages.
     pub full_inbox: Option<Arc<str>>,
-    /// Client id and incarnation of sessions that are to end.
+    /// The client id and incarnation of each session that must end because its inbox overflowed.
     pub overflowed_sessions: Vec<(Arc<str>, Epoch)>,
 }
 
 impl ShardEffects {
+    /// Records that the client's inbox has a new message.
     pub(super) fn wake_inbox(&mut self, client_id: &Arc<str>) {
-        // What comes in a burst for one client is said once.
+        // A burst of messages for one client needs only one wake-up.
         if self.woken_inboxes.last() != Some(client_id) {
             self.woken_inboxes.push(client_id.clone());
         }

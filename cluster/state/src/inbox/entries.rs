@@ -1,9 +1,11 @@
-//! The entries of one inbox, packed into blocks.
+//! The compact in-memory queue of one inbox.
 //!
-//! An entry takes four bytes. Full blocks are shared among all inboxes that have the same ones, so a broadcast to many absent
-//! sessions is stored about once. For that, a block ends after certain messages, whichever inbox it is in.
+//! An entry takes four bytes, and entries are grouped into blocks. Identical complete blocks are shared between
+//! inboxes, so a broadcast to many offline sessions is stored about once. To make blocks identical, their boundaries
+//! depend on the body ids and not on the inbox, as in content-defined chunking.
 //!
-//! The division into blocks is local to each replica: it is not in snapshots, and `apply` gives the same results for any division.
+//! Block boundaries are local to each replica: they are not in snapshots, and they do not affect the results of
+//! `apply`.
 
 use std::collections::{HashSet, VecDeque};
 use std::hash::{Hash, Hasher};
@@ -16,17 +18,18 @@ use rollcall_proto::packet::QoS;
 
 use super::queue::InboxEntry;
 
-/// One in this many messages ends a block.
+/// On average, one in this many bodies ends a block.
 const AVERAGE_BLOCK_LEN: u64 = 128;
 
 const FLAG_EXACTLY_ONCE: u8 = 1;
 const FLAG_RETAIN: u8 = 1 << 1;
 const FLAG_PUBREC_RECEIVED: u8 = 1 << 2;
-/// The bits above the flags hold 0 for no subscription ids, or 1 plus an index into [`EntryBlock::subscription_ids`].
+/// The number of flag bits. The bits above them hold 0 for no subscription ids, or 1 plus an index into
+/// [`EntryBlock::subscription_ids`].
 const FLAG_BITS: u32 = 3;
 const MAX_SUBSCRIPTION_ID_SETS: usize = (u8::MAX >> FLAG_BITS) as usize;
 
-/// Counts the bytes that the entries of a shard take, including those that only a snapshot still holds.
+/// Counts the memory used by a shard's inbox entries, including those that only a snapshot's clone still holds.
 #[derive(Debug, Clone, Default)]
 pub(super) struct MemoryMeter(Arc<AtomicU64>);
 
@@ -35,13 +38,14 @@ impl MemoryMeter {
         self.0.load(Ordering::Relaxed)
     }
 
+    /// Counts `bytes` until the returned guard is dropped.
     fn charge(&self, bytes: usize) -> MemoryCharge {
         self.0.fetch_add(bytes as u64, Ordering::Relaxed);
         MemoryCharge { meter: self.clone(), bytes }
     }
 }
 
-/// Bytes that are counted in a [`MemoryMeter`] for as long as this exists.
+/// A guard that counts `bytes` in a [`MemoryMeter`] until it is dropped.
 #[derive(Debug)]
 struct MemoryCharge {
     meter: MemoryMeter,
@@ -69,6 +73,7 @@ impl Drop for MemoryCharge {
     }
 }
 
+/// An [`InboxEntry`] packed into four bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct PackedEntry {
     /// Relative to [`InboxSegment::base_position`].
@@ -78,12 +83,14 @@ struct PackedEntry {
     body: u16,
 }
 
-/// Up to 256 entries. It has no absolute positions, so inboxes of different lengths can share it.
+/// Up to 256 packed entries. It contains no absolute positions, so inboxes of different lengths can share it.
 #[derive(Debug, Clone)]
 struct EntryBlock {
+    /// The body id that the entries' ids are relative to.
     base_body: u64,
     /// Sorted by position, and never empty.
     entries: Vec<PackedEntry>,
+    /// The distinct sets of subscription ids that the entries refer to.
     subscription_ids: Vec<SubscriptionIds>,
     charge: MemoryCharge,
 }
@@ -118,7 +125,9 @@ impl EntryBlock {
         }
     }
 
-    /// `None` if the block cannot hold the entry. Subscription ids that are new to the block get the next free index.
+    /// Packs an entry at a relative `position`, or returns `None` if it does not fit into this block.
+    ///
+    /// Subscription ids that are new to the block get the next free index, and are stored by [`Self::push`].
     fn pack(&self, position: u64, queued: &InboxEntry) -> Option<PackedEntry> {
         let ids = if queued.subscription_ids == SubscriptionIds::None {
             0
@@ -146,7 +155,7 @@ impl EntryBlock {
         self.charge.set(size_of::<EntryBlock>() + self.entries.capacity() * size_of::<PackedEntry>() + ids);
     }
 
-    /// Whether the block is full, or its last entry is a message after which blocks end.
+    /// Returns whether the block takes no more entries: it is full, or its last body is a block boundary.
     fn is_complete(&self) -> bool {
         self.entries
             .last()
@@ -154,13 +163,13 @@ impl EntryBlock {
     }
 }
 
-/// Decides by a hash of the id, because the ids of broadcasts may have any stride.
+/// Returns whether a block ends after this body. It hashes the id, because the ids of broadcasts may have any stride.
 fn ends_block(body: u64) -> bool {
     const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
     body.wrapping_mul(GOLDEN_RATIO) < u64::MAX / AVERAGE_BLOCK_LEN
 }
 
-/// A block as a part of one inbox.
+/// A block's use in one inbox: where it starts, and when its entries may expire.
 #[derive(Debug, Clone)]
 struct InboxSegment {
     base_position: u64,
@@ -175,7 +184,7 @@ impl InboxSegment {
         entries.iter().map(|entry| (self.base_position + u64::from(entry.position), self.block.unpack(*entry)))
     }
 
-    /// The index of the first entry at or after the position.
+    /// Returns the index of the first entry at or after `position`.
     fn index_of(&self, position: u64) -> usize {
         self.block.entries.partition_point(|entry| self.base_position + u64::from(entry.position) < position)
     }
@@ -185,16 +194,17 @@ impl InboxSegment {
     }
 }
 
-/// Complete blocks that other inboxes may share. It lives for one command, or while one snapshot is read.
+/// An interning pool through which inboxes share complete blocks. It lives for one command, or while one snapshot is
+/// read.
 #[derive(Default)]
 pub(super) struct BlockPool(HashSet<Arc<EntryBlock>>);
 
-/// The entries of an inbox by position. An empty one takes no memory of its own.
+/// The entries of one inbox, ordered by position. An empty queue allocates nothing.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PackedQueue {
     segments: VecDeque<InboxSegment>,
     len: usize,
-    /// For `segments`; `None` while there are none.
+    /// Counts the memory of `segments`. `None` while there are none.
     charge: Option<MemoryCharge>,
 }
 
@@ -211,7 +221,7 @@ impl PackedQueue {
         self.iter_from(0)
     }
 
-    /// The entries at and after the position.
+    /// Iterates over the entries at and after `position`.
     pub fn iter_from(&self, position: u64) -> impl Iterator<Item = (u64, InboxEntry)> {
         self.segments.range(self.segment_index(position)..).flat_map(move |segment| segment.iter_from(position))
     }
@@ -222,7 +232,7 @@ impl PackedQueue {
         Some(block.unpack(block.entries[index]))
     }
 
-    /// The position must be above all others.
+    /// Appends an entry. `position` must be higher than all others.
     pub fn push(&mut self, position: u64, queued: InboxEntry, expires_at: Option<LogTime>, meter: &MemoryMeter) {
         let open = self.segments.back().filter(|last| !last.block.is_complete());
         let packed = open.and_then(|last| last.block.pack(position.checked_sub(last.base_position)?, &queued));
@@ -274,15 +284,16 @@ impl PackedQueue {
         Some(queued)
     }
 
-    /// The entry no longer refers to its message.
+    /// Marks an entry as acknowledged by PUBREC. It no longer refers to its body afterwards.
     pub fn mark_received(&mut self, position: u64) {
         if let Some((segment, index)) = self.find(position) {
             Arc::make_mut(&mut self.segments[segment].block).entries[index].flags |= FLAG_PUBREC_RECEIVED;
         }
     }
 
-    /// The positions of the entries that have expired. `expiry_of` may give a later time for an entry than it was pushed with, or
-    /// none, but never an earlier one.
+    /// Returns the positions of the entries that have expired at `now`.
+    ///
+    /// `expiry_of` may return a later time than the entry was pushed with, or `None`, but never an earlier time.
     pub fn expired(
         &self,
         now: LogTime,
@@ -293,7 +304,7 @@ impl PackedQueue {
         entries.filter_map(move |(position, queued)| (expiry_of(position, &queued)? <= now).then_some(position))
     }
 
-    /// After expired entries were removed, finds out when the next ones expire.
+    /// Recomputes when each segment's next entry expires. Call it after removing the expired entries.
     pub fn update_next_expiry(&mut self, now: LogTime, expiry_of: impl Fn(u64, &InboxEntry) -> Option<LogTime>) {
         for segment in self.segments.iter_mut().filter(|segment| segment.may_expire_by(now)) {
             segment.next_expiry =
@@ -301,12 +312,12 @@ impl PackedQueue {
         }
     }
 
-    /// The index of the only segment that can have the position.
+    /// Returns the index of the only segment that can contain `position`.
     fn segment_index(&self, position: u64) -> usize {
         self.segments.partition_point(|segment| segment.base_position <= position).saturating_sub(1)
     }
 
-    /// The index of the entry's segment, and its index in there.
+    /// Returns the index of the entry's segment, and the entry's index within that segment.
     fn find(&self, position: u64) -> Option<(usize, usize)> {
         let number = self.segment_index(position);
         let segment = self.segments.get(number)?;
@@ -331,7 +342,13 @@ mod tests {
     use super::*;
 
     fn queued(body_id: u64) -> InboxEntry {
-        InboxEntry { body_id, subscription_ids: SubscriptionIds::None, qos: QoS::AtLeastOnce, retain: false, pubrec_received: false }
+        InboxEntry {
+            body_id,
+            subscription_ids: SubscriptionIds::None,
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            pubrec_received: false,
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What must hold between any two batches.
+//! Checks the invariants of a shard, for tests.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,10 @@ use super::bodies::BodyRef;
 use super::queue::{Inbox, expiry_of};
 
 impl Shard {
-    /// Panics if something does not hold that must hold between any two batches.
+    /// Recomputes reference counts, sizes and indexes, and compares them with the stored ones.
+    ///
+    /// # Panics
+    /// If an invariant that must hold between any two batches is violated.
     pub fn check_invariants(&self) {
         let mut holders: BTreeMap<u64, u32> = BTreeMap::new();
         for entry in self.inboxes.iter() {
@@ -24,7 +27,7 @@ impl Shard {
             *holders.entry(body).or_default() += 1;
         }
         let refs: BTreeMap<u64, u32> = self.bodies.iter().map(|(id, body)| (id, body.ref_count)).collect();
-        assert_eq!(refs, holders, "each body is held by as many as it counts");
+        assert_eq!(refs, holders, "body reference counts are wrong");
         assert!(refs.keys().all(|id| *id < self.bodies.next_id()));
         self.check_memory();
         self.check_topics();
@@ -48,7 +51,10 @@ impl Shard {
         assert!(inbox.expired_positions(self.time, &self.bodies).eq(expired), "{client_id}");
         assert_eq!(inbox.len(), inbox.queue.iter().count(), "{client_id}");
         assert_eq!(inbox.bytes, bytes, "{client_id}");
-        assert!(inbox.sent_up_to < inbox.next_position && inbox.inbound_qos2_ids.is_sorted_by(|a, b| a < b), "{client_id}");
+        assert!(
+            inbox.sent_up_to < inbox.next_position && inbox.inbound_qos2_ids.is_sorted_by(|a, b| a < b),
+            "{client_id}"
+        );
         assert!(!inbox.overflowed || inbox.is_empty(), "{client_id}");
     }
 
@@ -64,11 +70,13 @@ impl Shard {
     }
 
     fn check_topics(&self) {
-        let body = |id: &u64| self.bodies.get(*id).expect("a retained message has a body");
+        let body = |id: &u64| self.bodies.get(*id).expect("retained message has no body");
         let expiries = self.retained_topics.body_ids.iter().map(|(topic, id)| (body(id).expires_at, topic));
         let mut expiring: Vec<_> = expiries.filter(|(expires_at, _)| *expires_at != LogTime::NEVER).collect();
         expiring.sort_unstable();
-        assert!(self.retained_topics.expiring.iter().map(|((expires_at, topic), ())| (*expires_at, topic)).eq(expiring));
+        assert!(
+            self.retained_topics.expiring.iter().map(|((expires_at, topic), ())| (*expires_at, topic)).eq(expiring)
+        );
         let retained = self.retained_topics.body_ids.iter().map(|(_, id)| u64::from(body(id).len));
         assert_eq!(self.retained_topics.bytes, retained.sum::<u64>());
     }

@@ -1,4 +1,8 @@
-//! What was handed on to this shard from other logs, so that nothing is taken twice.
+//! Deduplication of handoffs.
+//!
+//! QoS 2 messages from other shards and wills from the roster are retried until they are confirmed, so they can arrive
+//! more than once. Each origin numbers its messages in increasing order, and the shard remembers the highest number
+//! that it has applied.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -8,7 +12,7 @@ use rollcall_proto::schema::shard::{ForgetOrigins, HandoffOrigin, OriginKind, Or
 
 use crate::sorted_map::SortedMap;
 
-/// Whose messages are numbered together.
+/// Identifies a sender of handoffs, whose messages are numbered in one sequence.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OriginKey {
     pub kind: OriginKind,
@@ -16,33 +20,38 @@ pub struct OriginKey {
     pub incarnation: Epoch,
 }
 
-/// How far a source has got. Enqueue and Retain count apart, since one message may come to a shard by both.
+/// The highest message numbers that were applied from one origin.
+///
+/// `Enqueue` and `SetRetained` are tracked separately, because one message may reach a shard through both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OriginMark {
     pub last_enqueued: u64,
     pub last_retained: u64,
-    /// When the last message came; milliseconds since 1970.
+    /// The log time of the last applied message.
     pub updated_at: LogTime,
 }
 
+/// The command by which a handoff arrives.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum HandoffKind {
     Enqueue,
     Retain,
 }
 
+/// The [`OriginMark`] of every origin that has handed off messages to this shard.
 #[derive(Debug, Clone, Default)]
 pub(super) struct OriginTracker {
     marks: SortedMap<OriginKey, OriginMark>,
 }
 
 impl OriginKey {
-    /// `None` if this version does not know the kind.
+    /// Returns the key of an origin, or `None` if its kind is unknown to this version.
     pub(super) fn from_origin(origin: &HandoffOrigin) -> Option<OriginKey> {
         let kind = OriginKind::try_from(origin.kind).ok()?;
         Some(OriginKey { kind, client_id: origin.client_id.as_str().into(), incarnation: origin.incarnation() })
     }
 
+    /// Returns the wire form of this origin's message `number`.
     pub fn to_origin(&self, number: u64) -> HandoffOrigin {
         HandoffOrigin {
             kind: self.kind.into(),
@@ -54,14 +63,15 @@ impl OriginKey {
 }
 
 impl OriginMark {
-    /// An [`HandoffOrigin`] of this number is forgotten only if nothing has come since.
+    /// Returns the highest applied number. A `ForgetOrigins` with this number succeeds only if nothing newer has
+    /// arrived.
     pub fn last_number(&self) -> u64 {
         self.last_enqueued.max(self.last_retained)
     }
 }
 
 impl OriginTracker {
-    /// Whether the message is new; it counts as taken from now on. What has no origin is always new.
+    /// Returns whether a message is new, and if so records it as applied. A message without an origin is always new.
     pub fn accept(&mut self, origin: Option<&HandoffOrigin>, kind: HandoffKind, now: LogTime) -> bool {
         let Some(origin) = origin else { return true };
         let Some(key) = OriginKey::from_origin(origin) else { return false };
@@ -79,7 +89,7 @@ impl OriginTracker {
         true
     }
 
-    /// How many went.
+    /// Removes the marks of the listed origins, except those with newer messages. Returns how many were removed.
     pub fn forget(&mut self, forget: &ForgetOrigins) -> u64 {
         let mut removed = 0;
         for origin in &forget.origins {
@@ -100,6 +110,7 @@ impl OriginTracker {
         self.marks.len()
     }
 
+    /// Returns the marks as snapshot records.
     pub fn records(&self) -> impl Iterator<Item = OriginMarkRecord> {
         self.marks.iter().map(|(key, mark)| OriginMarkRecord {
             origin: Some(key.to_origin(mark.last_enqueued)),
@@ -108,13 +119,18 @@ impl OriginTracker {
         })
     }
 
-    /// `false` if this version does not know its kind.
+    /// Adds a mark from a snapshot. Returns false if its kind is unknown to this version, or if it is a duplicate.
     pub fn restore(&mut self, record: &OriginMarkRecord) -> bool {
-        let Some((origin, key)) = record.origin.as_ref().and_then(|origin| Some((origin, OriginKey::from_origin(origin)?)))
+        let Some((origin, key)) =
+            record.origin.as_ref().and_then(|origin| Some((origin, OriginKey::from_origin(origin)?)))
         else {
             return false;
         };
-        let mark = OriginMark { last_enqueued: origin.number, last_retained: record.last_retained, updated_at: LogTime(record.updated_at_ms) };
+        let mark = OriginMark {
+            last_enqueued: origin.number,
+            last_retained: record.last_retained,
+            updated_at: LogTime(record.updated_at_ms),
+        };
         self.marks.insert(key, mark).is_none()
     }
 }

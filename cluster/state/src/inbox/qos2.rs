@@ -1,15 +1,25 @@
-//! QoS 2 from persistent publishers: received once, and handed on to other shards once.
+//! Exactly-once handling of QoS 2 publishes from persistent sessions.
+//!
+//! One command records the packet id in the publisher's inbox, enqueues the message for subscribers in this shard, and
+//! queues a handoff for those in other shards. A retransmitted PUBLISH finds its packet id and changes nothing.
 
 use std::sync::Arc;
 
-use rollcall_proto::schema::shard::{CompleteQos2, Handoff, ConfirmHandoffs, HandoffOrigin, OriginKind, ReceiveQos2, ShardTargets, shard_outcome};
+use rollcall_proto::schema::shard::{
+    CompleteQos2, ConfirmHandoffs, Handoff, HandoffOrigin, OriginKind, ReceiveQos2, ShardTargets, shard_outcome,
+};
 
 use super::Shard;
 use super::bodies::LazyBody;
 use super::effects::{ShardEffects, done, stale};
 
 impl Shard {
-    pub(super) fn receive_qos2(&mut self, receive_qos2: &ReceiveQos2, effects: &mut ShardEffects) -> shard_outcome::Kind {
+    /// Applies a QoS 2 PUBLISH. The outcome counts 1 if it is new, and 0 if it is a retransmission.
+    pub(super) fn receive_qos2(
+        &mut self,
+        receive_qos2: &ReceiveQos2,
+        effects: &mut ShardEffects,
+    ) -> shard_outcome::Kind {
         let Ok(packet_id) = u16::try_from(receive_qos2.packet_id) else { return stale() };
         if !self.is_opened_by(&receive_qos2.client_id, receive_qos2.incarnation(), receive_qos2.epoch()) {
             return stale();
@@ -34,7 +44,7 @@ impl Shard {
         done(1)
     }
 
-    /// One for all other shards, if there are any among the targets.
+    /// Queues one handoff for all targets in other shards, if there are any.
     fn queue_handoff(
         &mut self,
         lazy_body: &mut LazyBody<'_>,
@@ -54,6 +64,7 @@ impl Shard {
         effects.has_new_handoffs = true;
     }
 
+    /// Applies a PUBREL, which frees the packet id for reuse.
     pub(super) fn complete_qos2(&mut self, complete_qos2: &CompleteQos2) -> shard_outcome::Kind {
         if !self.is_opened_by(&complete_qos2.client_id, complete_qos2.incarnation(), complete_qos2.epoch()) {
             return stale();
@@ -66,7 +77,12 @@ impl Shard {
         done(0)
     }
 
-    pub(super) fn confirm_handoffs(&mut self, confirm_handoffs: &ConfirmHandoffs, effects: &mut ShardEffects) -> shard_outcome::Kind {
+    /// Removes the handoffs that their target shards have applied. The outcome counts them.
+    pub(super) fn confirm_handoffs(
+        &mut self,
+        confirm_handoffs: &ConfirmHandoffs,
+        effects: &mut ShardEffects,
+    ) -> shard_outcome::Kind {
         let mut removed = 0;
         while let Some((number, body)) = self.handoffs.first().map(|(number, handoff)| (*number, handoff.body_id))
             && number <= confirm_handoffs.up_to

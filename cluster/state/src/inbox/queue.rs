@@ -1,41 +1,44 @@
-//! One inbox: what waits in it, and what becomes of it when it is full.
+//! A single inbox: its queue, its delivery progress and its overflow policy.
 
 use std::sync::Arc;
 
 use rollcall_proto::ids::{Epoch, LogIndex, LogTime};
 use rollcall_proto::message::SubscriptionIds;
 use rollcall_proto::packet::QoS;
-use rollcall_proto::schema::shard::{InboxLimits, Overflow, InboxTarget};
+use rollcall_proto::schema::shard::{InboxLimits, InboxTarget, Overflow};
 
 use super::bodies::{BodyStore, StoredBody};
 use super::effects::ShardEffects;
 use super::entries::PackedQueue;
 
-/// Packet ids that inboxes give out: 1 to this. Those above are for what does not come out of an inbox.
+/// The highest packet id for messages from an inbox. Higher ids are reserved for messages that bypass the inbox.
 pub const MAX_INBOX_PACKET_ID: u64 = 32_767;
 
-/// The packet id under which the message of that position (1 and up) is sent, on whatever node and however often.
-/// As long as no position from the oldest one that is not done with plus [`MAX_INBOX_PACKET_ID`] on is sent, no two in flight
-/// share one.
+/// Returns the packet id for the message at an inbox position, which starts at 1.
+///
+/// The id is the same on every node and for every retransmission. Ids in flight are unique as long as all sent
+/// positions are less than [`MAX_INBOX_PACKET_ID`] past the oldest unacknowledged one.
 pub fn packet_id(position: u64) -> u16 {
     (position.saturating_sub(1) % MAX_INBOX_PACKET_ID + 1) as u16
 }
 
-/// A message in an inbox.
+/// One queued message of an inbox: a reference to its body, and how to deliver it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InboxEntry {
-    /// 0 once it is received.
+    /// 0 once the PUBREC has arrived.
     pub(super) body_id: u64,
     pub subscription_ids: SubscriptionIds,
     pub qos: QoS,
-    /// As the subscriber is to see it.
+    /// The RETAIN flag that the subscriber receives.
     pub retain: bool,
-    /// Its PUBREC has come: only its PUBREL is still to be sent.
+    /// The client has sent PUBREC, so only PUBREL remains to be sent.
     pub pubrec_received: bool,
 }
 
-/// What a persistent session still has to receive, and its QoS 2 state. An idle one takes about 330 bytes: itself, its
-/// client id and their places in the page (`an_idle_inbox_is_small`).
+/// The messages that a persistent session has yet to receive, and the state of its own QoS 2 publishes.
+///
+/// An idle inbox takes about 330 bytes, including its client id and its slot in the page (see the test
+/// `idle_inbox_is_small`).
 #[derive(Debug, Clone, Default)]
 pub struct Inbox {
     pub(super) incarnation: Epoch,
@@ -44,18 +47,17 @@ pub struct Inbox {
     pub(super) limits: InboxLimits,
     pub(super) next_position: u64,
     pub(super) sent_up_to: u64,
-    /// By position.
     pub(super) queue: PackedQueue,
-    /// Bytes of the messages in the queue that are still kept.
+    /// The total size of the queued bodies.
     pub(super) bytes: u64,
-    /// Sorted.
+    /// Sorted, for binary search.
     pub(super) inbound_qos2_ids: Vec<u16>,
     pub(super) inbound_qos2_count: u64,
     pub(super) events_acked_up_to: Option<u64>,
     pub(super) events_sent_up_to: u64,
-    /// A connection has it open, or had when its node died.
+    /// A connection has the inbox open, or had it open when its node died.
     pub(super) in_use: bool,
-    /// Whoever had it open before has not said how far it came.
+    /// The previous connection did not record its final progress.
     pub(super) unclean: bool,
     pub(super) dropped: u64,
     pub(super) overflowed: bool,
@@ -73,7 +75,7 @@ impl InboxEntry {
     }
 }
 
-/// QoS 0 has no place in an inbox; whoever asks for it anyway gets the next higher.
+/// Converts a QoS from the log. Inboxes hold no QoS 0 messages, so anything other than 2 becomes 1.
 pub(super) fn to_qos(qos: u32) -> QoS {
     if qos == QoS::ExactlyOnce as u32 { QoS::ExactlyOnce } else { QoS::AtLeastOnce }
 }
@@ -83,7 +85,8 @@ impl Inbox {
         Inbox { incarnation, next_position: 1, ..Inbox::default() }
     }
 
-    /// Whether it takes the message, which then has one holder more.
+    /// Appends a message if the limits and the overflow policy allow it, and adds a reference to its body. Returns
+    /// whether it was accepted.
     pub(super) fn push(
         &mut self,
         client_id: &Arc<str>,
@@ -104,14 +107,16 @@ impl Inbox {
         true
     }
 
-    /// Adds an entry after all others. Its body must be stored, unless it is received.
+    /// Appends an entry without checking the limits or adding a reference. Its body must be stored, unless its PUBREC
+    /// has arrived.
     pub(super) fn append(&mut self, position: u64, queued: InboxEntry, bodies: &BodyStore) {
         let body = bodies.get(queued.body_id);
         self.bytes += body.map_or(0, |body| u64::from(body.len));
         self.queue.push(position, queued, body.and_then(StoredBody::expiry), bodies.entry_memory());
     }
 
-    /// By the overflow policy; false where the new message is the one that is dropped.
+    /// Makes room for a message of `len` bytes: first by dropping expired messages, then by the overflow policy.
+    /// Returns false if the new message must be dropped.
     fn apply_overflow_policy(
         &mut self,
         client_id: &Arc<str>,
@@ -146,6 +151,7 @@ impl Inbox {
             && (max_bytes == 0 || self.bytes + len <= max_bytes)
     }
 
+    /// Drops old messages until one of `len` bytes fits. Returns false if it cannot fit.
     fn drop_oldest_until_fits(&mut self, len: u64, bodies: &mut BodyStore, effects: &mut ShardEffects) -> bool {
         if self.limits.max_bytes != 0 && len > self.limits.max_bytes {
             return false;
@@ -158,7 +164,9 @@ impl Inbox {
         true
     }
 
-    /// Rather one that was never sent. A received one is the client's already: what waits is the rest of its handshake.
+    /// Returns the position to drop next: the oldest unsent message, or else the oldest sent one.
+    ///
+    /// Entries after PUBREC are never dropped: the client already has the message, and only the handshake remains.
     fn oldest_to_drop(&self) -> Option<u64> {
         let mut unsent = self.queue.iter_from(self.sent_up_to + 1).filter(|(_, queued)| !queued.pubrec_received);
         let mut any = self.queue.iter().filter(|(_, queued)| !queued.pubrec_received);
@@ -170,16 +178,17 @@ impl Inbox {
         effects.dropped_messages += messages;
     }
 
-    /// Whether there was such a position.
+    /// Removes the entry at `position` and releases its body. Returns whether it existed.
     pub(super) fn remove_entry(&mut self, position: u64, bodies: &mut BodyStore, freed: &mut Vec<u64>) -> bool {
         let Some(queued) = self.queue.remove(position) else { return false };
         self.release_body(queued.body_id, bodies, freed);
         true
     }
 
-    /// Only a QoS 2 message is received.
+    /// Records the PUBREC for the entry at `position`, and releases its body. Ignored unless the entry has QoS 2.
     pub(super) fn mark_pubrec_received(&mut self, position: u64, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
-        let queued = self.queue.get(position).filter(|queued| queued.qos == QoS::ExactlyOnce && !queued.pubrec_received);
+        let queued =
+            self.queue.get(position).filter(|queued| queued.qos == QoS::ExactlyOnce && !queued.pubrec_received);
         let Some(queued) = queued else { return };
         self.queue.mark_received(position);
         self.release_body(queued.body_id, bodies, freed);
@@ -191,12 +200,12 @@ impl Inbox {
         bodies.release(id, freed);
     }
 
-    /// Messages up to this position may have been sent; nothing that is not there yet can have been.
+    /// Records that messages up to `position` may have been sent. The position is capped at the last message.
     pub(super) fn mark_sent(&mut self, position: u64) {
         self.sent_up_to = self.sent_up_to.max(position.min(self.next_position - 1));
     }
 
-    /// How many there were. What is received has nothing left that could expire.
+    /// Removes the expired messages, and returns how many there were.
     pub(super) fn drop_expired(&mut self, now: LogTime, bodies: &mut BodyStore, freed: &mut Vec<u64>) -> u64 {
         let expired: Vec<u64> = self.expired_positions(now, bodies).collect();
         for position in &expired {
@@ -206,18 +215,19 @@ impl Inbox {
         expired.len() as u64
     }
 
-    /// The positions of the messages that have expired.
+    /// Returns the positions of the messages that have expired at `now`.
     pub(super) fn expired_positions(&self, now: LogTime, bodies: &BodyStore) -> impl Iterator<Item = u64> {
         self.queue.expired(now, expiry_of(self.sent_up_to, bodies))
     }
 
-    /// Before it goes, or is emptied.
+    /// Releases the bodies of all entries. Call it before the inbox is removed or emptied.
     pub(super) fn release_all(&self, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
         for (_, queued) in self.queue.iter().filter(|(_, queued)| queued.body_id != 0) {
             bodies.release(queued.body_id, freed);
         }
     }
 
+    /// Empties the inbox and makes it refuse all further messages.
     fn mark_overflowed(&mut self, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
         self.release_all(bodies, freed);
         self.overflowed = true;
@@ -225,17 +235,18 @@ impl Inbox {
         self.bytes = 0;
     }
 
-    /// The epoch at which the session began.
+    /// Returns the epoch at which the session began.
     pub fn incarnation(&self) -> Epoch {
         self.incarnation
     }
 
-    /// Epoch of the connection that opened it last: only that one may acknowledge and publish.
+    /// Returns the epoch of the connection that opened the inbox last. Only that connection may acknowledge and
+    /// publish.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// Index of the roster that the node that opened it last had applied.
+    /// Returns the highest index of the roster's log at which the inbox was opened.
     pub fn roster_index(&self) -> u64 {
         self.roster_index.0
     }
@@ -244,17 +255,17 @@ impl Inbox {
         self.limits
     }
 
-    /// Position of the next message; the first has 1.
+    /// Returns the position that the next message gets. The first one gets 1.
     pub fn next_position(&self) -> u64 {
         self.next_position
     }
 
-    /// Messages up to this position may have been sent.
+    /// Returns the position up to which messages may have been sent to the client.
     pub fn sent_up_to(&self) -> u64 {
         self.sent_up_to
     }
 
-    /// Messages that are not done with.
+    /// Returns the number of messages that are not fully acknowledged.
     pub fn len(&self) -> usize {
         self.queue.len()
     }
@@ -263,49 +274,50 @@ impl Inbox {
         self.queue.is_empty()
     }
 
-    /// Bytes of the messages that wait, without those that were received.
+    /// Returns the total size of the queued messages, not counting those whose PUBREC has arrived.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Packet ids of the client's own QoS 2 messages that are not complete; sorted.
+    /// Returns the sorted packet ids of the client's QoS 2 publishes whose PUBREL has not arrived.
     pub fn inbound_qos2_ids(&self) -> &[u16] {
         &self.inbound_qos2_ids
     }
 
-    /// Number of its last QoS 2 message.
+    /// Returns the number of QoS 2 publishes received from the client. It numbers their handoffs.
     pub fn inbound_qos2_count(&self) -> u64 {
         self.inbound_qos2_count
     }
 
-    /// `seq` of the last lifecycle event that the client is done with.
+    /// Returns the sequence number of the last lifecycle event that the client has acknowledged.
     pub fn events_acked_up_to(&self) -> Option<u64> {
         self.events_acked_up_to
     }
 
-    /// Events up to this one may have been sent.
+    /// Returns the sequence number up to which lifecycle events may have been sent to the client.
     pub fn events_sent_up_to(&self) -> u64 {
         self.events_sent_up_to
     }
 
-    /// Whether the connection before the present one may have sent more than is known here: then everything counts as
-    /// sent that was there when it was opened.
+    /// Returns whether the previous connection ended without recording its progress. If so, every message that was
+    /// queued when the inbox was reopened counts as sent.
     pub fn is_unclean(&self) -> bool {
         self.unclean
     }
 
-    /// Messages that the overflow policy has dropped.
+    /// Returns the number of messages that the overflow policy has dropped.
     pub fn dropped(&self) -> u64 {
         self.dropped
     }
 
-    /// It has overflowed and is to end: it takes nothing more.
+    /// Returns whether the inbox has overflowed under the end-session policy. It then accepts no more messages.
     pub fn is_overflowed(&self) -> bool {
         self.overflowed
     }
 }
 
-/// Tells when an entry expires. One that may have been sent does not expire any more [MQTT-4.3.3-7].
+/// Returns a function that gives the expiry of an entry. A message that may have been sent no longer expires
+/// [MQTT-4.3.3-7].
 pub(super) fn expiry_of(sent_up_to: u64, bodies: &BodyStore) -> impl Fn(u64, &InboxEntry) -> Option<LogTime> {
     move |position, queued| if position > sent_up_to { bodies.get(queued.body_id)?.expiry() } else { None }
 }

@@ -1,4 +1,4 @@
-//! Reading a shard: what to deliver, what to hand on, what there is to clean up.
+//! Read-only queries of a shard, for delivery, handoffs and cleanup.
 
 use std::ops::{Bound, Range};
 use std::sync::Arc;
@@ -8,41 +8,42 @@ use rollcall_proto::schema::shard::{Handoff, ShardOutcome};
 
 use super::Shard;
 use super::bodies::BodyRef;
-use super::origins::{OriginMark, OriginKey};
+use super::origins::{OriginKey, OriginMark};
 use super::queue::{Inbox, InboxEntry};
 
-/// A message of an inbox with what it takes to send it.
+/// A message read from an inbox, with everything needed to send it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueuedMessage {
     pub position: u64,
     pub entry: InboxEntry,
-    /// `None` once it is received: only its PUBREL is to be sent.
+    /// `None` once the PUBREC has arrived: only PUBREL remains to be sent.
     pub body: Option<BodyRef>,
-    /// Milliseconds since 1970; 0 never.
+    /// [`LogTime::NEVER`] if the message does not expire.
     pub expires_at: LogTime,
 }
 
-/// A message for other shards.
+/// A QoS 2 message that must still be added to inboxes in other shards.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PendingHandoff {
-    /// With its number, origin and targets.
+    /// Its number, origin and targets.
     pub handoff: Arc<Handoff>,
     pub body: BodyRef,
-    /// Milliseconds since 1970; 0 never.
+    /// [`LogTime::NEVER`] if the message does not expire.
     pub expires_at: LogTime,
 }
 
 impl Shard {
+    /// Returns the id of the shard's Raft group.
     pub fn number(&self) -> GroupId {
         self.number
     }
 
-    /// Milliseconds since 1970, as of the last entry.
+    /// Returns the log time of the last applied entry.
     pub fn time(&self) -> LogTime {
         self.time
     }
 
-    /// The epoch, number and outcomes of a node's last batch.
+    /// Returns the node epoch, number and outcomes of the last batch from a node.
     pub fn last_outcomes(&self, node: u64) -> Option<(u64, u64, &[ShardOutcome])> {
         let node = self.proposers.get(&node)?;
         Some((node.epoch, node.last_batch_number, &node.last_outcomes))
@@ -56,12 +57,13 @@ impl Shard {
         self.inboxes.len()
     }
 
-    /// Messages that are kept, each counted once.
+    /// Returns the number of stored message bodies. A body that several inboxes share counts once.
     pub fn body_count(&self) -> usize {
         self.bodies.len()
     }
 
-    /// What waits after that position, at most `limit`; nothing if it is another incarnation's inbox.
+    /// Returns up to `limit` messages of an inbox after position `after`. Returns none if the inbox belongs to another
+    /// incarnation.
     pub fn read_inbox(&self, client_id: &str, incarnation: Epoch, after: u64, limit: usize) -> Vec<QueuedMessage> {
         let Some(inbox) = self.inboxes.get(client_id).filter(|inbox| inbox.incarnation == incarnation) else {
             return Vec::new();
@@ -79,33 +81,39 @@ impl Shard {
         .collect()
     }
 
-    /// Hand-ons after that number in their order, at most `limit`.
+    /// Returns up to `limit` unconfirmed handoffs after number `after`, in order.
     pub fn pending_handoffs(&self, after: u64, limit: usize) -> Vec<PendingHandoff> {
         let rest = self.handoffs.range_from(Bound::Excluded(&after)).take(limit);
         rest.filter_map(|(_, handoff)| {
             let body = self.bodies.get(handoff.body_id)?;
-            Some(PendingHandoff { handoff: handoff.clone(), body: body.to_ref(handoff.body_id), expires_at: body.expires_at })
+            Some(PendingHandoff {
+                handoff: handoff.clone(),
+                body: body.to_ref(handoff.body_id),
+                expires_at: body.expires_at,
+            })
         })
         .collect()
     }
 
-    /// The inboxes in these pages of the shard, to compare with the roster's sessions.
+    /// Iterates over the inboxes in a range of pages, so that cleanup can compare them with the roster's sessions piece
+    /// by piece.
     pub fn inboxes(&self, pages: Range<usize>) -> impl Iterator<Item = (&str, &Inbox)> {
         pages.flat_map(|number| self.inboxes.page(number)).map(|entry| (&*entry.key, &entry.value))
     }
 
-    /// Whether a message in one of this shard's inboxes has expired.
+    /// Returns whether `inbox`, which must belong to this shard, contains a message that has expired at `now`.
     pub fn has_expired(&self, inbox: &Inbox, now: LogTime) -> bool {
         inbox.expired_positions(now, &self.bodies).next().is_some()
     }
 
-    /// Client ids of inboxes in these pages in which something has expired at `now`; for a Sweep.
+    /// Returns up to `limit` client ids of inboxes in these pages that contain expired messages, for a `SweepExpired`.
     pub fn inboxes_with_expired(&self, pages: Range<usize>, now: LogTime, limit: usize) -> Vec<String> {
         let expired = self.inboxes(pages).filter(|(_, inbox)| self.has_expired(inbox, now));
         expired.take(limit).map(|(client_id, _)| client_id.to_owned()).collect()
     }
 
-    /// Who has handed on messages to this shard, after `after` in their order; for a Forget.
+    /// Iterates in key order over the origins after `after` that have handed off messages to this shard, for a
+    /// `ForgetOrigins`.
     pub fn origins(&self, after: Option<&OriginKey>) -> impl Iterator<Item = (&OriginKey, &OriginMark)> {
         self.origins.iter_after(after)
     }

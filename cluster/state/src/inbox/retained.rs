@@ -1,4 +1,4 @@
-//! Retained messages: one per topic.
+//! Storing, expiring and querying retained messages, of which each topic has at most one.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use rollcall_proto::ids::LogTime;
 use rollcall_proto::schema::message::WireMessage;
-use rollcall_proto::schema::shard::{RetainedLimitReached, SetRetained, RetainedLimits, shard_outcome};
+use rollcall_proto::schema::shard::{RetainedLimitReached, RetainedLimits, SetRetained, shard_outcome};
 use rollcall_proto::topic::validate_name;
 
 use super::Shard;
@@ -16,27 +16,28 @@ use super::effects::{ShardEffects, done};
 use super::origins::HandoffKind;
 use super::topic_scan::{ScanStep, scan_step};
 
-/// Topics looked at for one page, so that a filter that matches little cannot hold the shard for long.
+/// The most topics examined for one page, so that a filter with few matches cannot block the shard for long.
 const MAX_TOPICS_SCANNED: usize = 10_000;
 
-/// A retained message that matches.
+/// A retained message that matches a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetainedItem {
     pub topic: Arc<str>,
     pub body: BodyRef,
-    /// Milliseconds since 1970; 0 never.
+    /// [`LogTime::NEVER`] if the message does not expire.
     pub expires_at: LogTime,
 }
 
-/// Some of the retained messages that match, in topic order.
+/// One page of the retained messages that match a filter, in topic order.
 #[derive(Debug, Default)]
 pub struct RetainedPage {
     pub items: Vec<RetainedItem>,
-    /// Give it back as `after` to go on, also where there are no items; `None` at the end.
+    /// Pass it as `after` to get the next page, even if this one has no items. `None` on the last page.
     pub next_cursor: Option<Arc<str>>,
 }
 
-/// The topic, and whether the message removes what is retained; `None` if it is no message.
+/// Returns the topic of an encoded message, and whether its payload is empty, which removes the retained message.
+/// `None` if it is malformed.
 fn decode_retained(message: &Bytes) -> Option<(Arc<str>, bool)> {
     let message = WireMessage::decode(message.clone()).ok()?;
     let topic = std::str::from_utf8(&message.topic).ok()?;
@@ -45,7 +46,7 @@ fn decode_retained(message: &Bytes) -> Option<(Arc<str>, bool)> {
 }
 
 impl Shard {
-    /// What is no message is passed over: whoever logged it cannot be helped.
+    /// Sets or removes the retained message of a topic. A malformed message or a repeated handoff is ignored.
     pub(super) fn retain(&mut self, retain: &SetRetained, effects: &mut ShardEffects) -> shard_outcome::Kind {
         let Some((topic, removes)) = decode_retained(&retain.message) else { return done(0) };
         if !self.origins.accept(retain.origin.as_ref(), HandoffKind::Retain, self.time) {
@@ -55,6 +56,7 @@ impl Shard {
         {
             return shard_outcome::Kind::Full(RetainedLimitReached {});
         }
+        // The outcomes so far are those of the earlier commands, so their count is this command's index.
         effects.retained_changes.push((effects.outcomes.len() as u32, topic.clone()));
         self.retained_topics.remove(&topic, &mut self.bodies, &mut effects.freed_spilled_bodies);
         if !removes {
@@ -65,7 +67,8 @@ impl Shard {
         done(1)
     }
 
-    /// What takes the place of another that is no smaller always may.
+    /// Returns whether a message of `len` bytes is within the limits. Replacing one that is at least as large is always
+    /// allowed.
     fn may_retain(&self, topic: &str, len: u64, limits: RetainedLimits) -> bool {
         let before = self.retained_topics.body_ids.get(topic).and_then(|body| self.bodies.get(*body));
         let count = self.retained_count() as u64;
@@ -74,7 +77,7 @@ impl Shard {
         within_count_limit && (len <= replaced || self.retained_topics.bytes - replaced + len <= limits.max_bytes)
     }
 
-    /// Whether it was.
+    /// Removes the topic's retained message if it has expired, and returns whether it did.
     pub(super) fn drop_if_expired(&mut self, topic: &str, effects: &mut ShardEffects) -> bool {
         let body = self.retained_topics.body_ids.get(topic).and_then(|body| self.bodies.get(*body));
         let expired = body.is_some_and(|body| body.is_expired(self.time));
@@ -84,8 +87,10 @@ impl Shard {
         expired
     }
 
-    /// What is retained under topics after `after` that match, at most `limit` and nothing that is expired at `now`.
-    /// `filter` is valid, its share group taken off. Only what was retained before `mark`, where there is one.
+    /// Returns a page of up to `limit` retained messages whose topics match `filter` and sort after `after`.
+    ///
+    /// `filter` must be valid and have no `$share/` prefix. Messages that have expired at `now` are left out, and so
+    /// are those retained after `mark` was taken with [`Self::retained_mark`].
     pub fn find_retained(
         &self,
         filter: &str,
@@ -126,18 +131,18 @@ impl Shard {
         Some(RetainedItem { topic: topic.clone(), body: body.to_ref(id), expires_at: body.expires_at })
     }
 
-    /// Topics whose retained message has expired at `now`, the oldest first; for a Sweep.
+    /// Returns up to `limit` topics whose retained message has expired at `now`, earliest first, for a `SweepExpired`.
     pub fn expired_topics(&self, now: LogTime, limit: usize) -> Vec<String> {
         let due = self.retained_topics.expiring.iter().take_while(|((expires_at, _), ())| *expires_at <= now);
         due.take(limit).map(|((_, topic), ())| topic.to_string()).collect()
     }
 
-    /// Whatever is retained from now on comes after it.
+    /// Returns a mark that separates the messages retained so far from all later ones. See [`Self::find_retained`].
     pub fn retained_mark(&self) -> u64 {
         self.bodies.next_id()
     }
 
-    /// Topics with a retained message.
+    /// Returns the number of topics that have a retained message.
     pub fn retained_count(&self) -> usize {
         self.retained_topics.body_ids.len()
     }

@@ -1,7 +1,8 @@
-//! Keeps the copy of a retained message, which a new subscription gets, from following a newer value into an inbox.
+//! Prevents an old retained message from entering an inbox after a newer one on the same topic.
 //!
-//! The copy is read from the topic's shard and enqueued by the subscriber's node, while a newer value may be enqueued by its
-//! publisher's node. So the inbox's shard remembers the log index of the retained messages that it has enqueued lately.
+//! A new subscription gets a *copy* of the retained message, which the subscriber's node reads from the topic's shard
+//! and enqueues. Meanwhile the publisher's node may enqueue a newer value. So the inbox's shard remembers the log index
+//! of the retained messages that it has recently enqueued, and drops copies that are older.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -12,22 +13,22 @@ use rollcall_proto::schema::shard::RecentRetained;
 use crate::page_map::fnv1a;
 use crate::sorted_map::SortedMap;
 
-/// A message is remembered for one to two periods. A node that is that far behind has long lost its connections.
+/// A message is remembered for one to two periods. A node that lags further behind has long since lost its connections.
 const PERIOD_MS: u64 = 30_000;
 
-/// The highest index by the hash of the topic.
+/// The highest log index of a retained message, by the hash of its topic.
 type IndexByTopic = SortedMap<u64, u64>;
 
+/// The retained messages that were enqueued in the current and the previous period.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RetainedOrder {
     current: IndexByTopic,
     previous: IndexByTopic,
-    /// When the current period began.
     pub period_start: LogTime,
 }
 
 impl RetainedOrder {
-    /// Forgets what is older than two periods.
+    /// Starts a new period if the current one is over, and forgets the previous one.
     pub fn advance(&mut self, now: LogTime) {
         if now >= self.period_start.after(PERIOD_MS) {
             self.previous = std::mem::take(&mut self.current);
@@ -35,14 +36,16 @@ impl RetainedOrder {
         }
     }
 
-    /// Records a live message that is put into inboxes, if it was retained.
+    /// Records a live message that is being enqueued, if it was retained.
     pub fn record(&mut self, message: &Bytes) {
-        if let Some((topic, index)) = topic_hash_and_index(message).filter(|(topic, index)| *index > self.newest_index(*topic)) {
+        if let Some((topic, index)) =
+            topic_hash_and_index(message).filter(|(topic, index)| *index > self.newest_index(*topic))
+        {
             self.current.insert(topic, index);
         }
     }
 
-    /// Whether a value on the copy's topic that was retained after `as_of` has been put into inboxes.
+    /// Returns whether a message on the copy's topic that was retained after index `as_of` has already been enqueued.
     pub fn is_outdated(&self, copy: &Bytes, as_of: u64) -> bool {
         topic_hash_and_index(copy).is_some_and(|(topic, _)| self.newest_index(topic) > as_of)
     }
@@ -55,19 +58,21 @@ impl RetainedOrder {
         self.current.len() + self.previous.len()
     }
 
+    /// Returns the remembered messages as snapshot records.
     pub fn records(&self) -> impl Iterator<Item = RecentRetained> {
         [(&self.current, false), (&self.previous, true)].into_iter().flat_map(|(indexes, previous)| {
             indexes.iter().map(move |(topic, index)| RecentRetained { topic_hash: *topic, index: *index, previous })
         })
     }
 
+    /// Adds a record from a snapshot.
     pub fn restore(&mut self, record: &RecentRetained) {
         let indexes = if record.previous { &mut self.previous } else { &mut self.current };
         indexes.insert(record.topic_hash, record.index);
     }
 }
 
-/// The hash of the topic, and the index at which the message was retained, or 0.
+/// Returns the hash of an encoded message's topic, and the log index at which it was retained, or 0 if it was not.
 fn topic_hash_and_index(message: &Bytes) -> Option<(u64, u64)> {
     let message = WireMessage::decode(message.clone()).ok()?;
     Some((fnv1a(std::str::from_utf8(&message.topic).ok()?), message.retained_index))

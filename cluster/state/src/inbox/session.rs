@@ -1,7 +1,9 @@
-//! An inbox from its opening to its end: open, enqueue, acknowledge, sweep, close.
+//! The commands that make up the life of an inbox: open, enqueue, acknowledge, sweep and close.
 
 use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::shard::{Acknowledge, CloseInbox, Enqueue, OpenInbox, InboxOpened, SweepExpired, InboxTarget, shard_outcome};
+use rollcall_proto::schema::shard::{
+    Acknowledge, CloseInbox, Enqueue, InboxOpened, InboxTarget, OpenInbox, SweepExpired, shard_outcome,
+};
 
 use super::Shard;
 use super::bodies::LazyBody;
@@ -12,6 +14,7 @@ use super::queue::{Inbox, InboxEntry};
 use crate::page_map::PageEntry;
 
 impl Shard {
+    /// Opens an inbox for a connection, which fences all older ones. A new incarnation starts with an empty inbox.
     pub(super) fn open(&mut self, open: &OpenInbox, effects: &mut ShardEffects) -> shard_outcome::Kind {
         let known = self.inboxes.get(&open.client_id).map(|inbox| (inbox.incarnation, inbox.epoch));
         if known.is_some_and(|(incarnation, epoch)| open.incarnation < incarnation.0 || open.epoch < epoch.0) {
@@ -23,6 +26,7 @@ impl Shard {
             self.inboxes.insert(&open.client_id, Inbox::new(open.incarnation()));
         }
         if let Some(inbox) = self.inboxes.get_mut(&open.client_id) {
+            // If the previous connection never recorded its end, it may have sent any queued message.
             inbox.unclean = inbox.in_use;
             inbox.in_use = true;
             if inbox.unclean {
@@ -35,6 +39,8 @@ impl Shard {
         shard_outcome::Kind::Opened(InboxOpened { existed })
     }
 
+    /// Adds a message to its target inboxes, unless it is a repeated handoff. The outcome counts those that accepted
+    /// it.
     pub(super) fn enqueue(&mut self, enqueue: &Enqueue, effects: &mut ShardEffects) -> shard_outcome::Kind {
         if !self.origins.accept(enqueue.origin.as_ref(), HandoffKind::Enqueue, self.time) {
             return done(0);
@@ -45,8 +51,13 @@ impl Shard {
         done(accepted)
     }
 
-    /// Into the inboxes of exactly these incarnations; how many took it.
-    pub(super) fn enqueue_for_targets(&mut self, lazy_body: &mut LazyBody<'_>, targets: &[InboxTarget], effects: &mut ShardEffects) -> u64 {
+    /// Adds a message to the inbox of each target whose incarnation matches. Returns how many accepted it.
+    pub(super) fn enqueue_for_targets(
+        &mut self,
+        lazy_body: &mut LazyBody<'_>,
+        targets: &[InboxTarget],
+        effects: &mut ShardEffects,
+    ) -> u64 {
         let mut accepted = 0;
         let mut pool = BlockPool::default();
         for target in targets {
@@ -72,6 +83,7 @@ impl Shard {
         accepted
     }
 
+    /// Records a connection's delivery progress, and removes the messages that its client has acknowledged.
     pub(super) fn acknowledge(&mut self, acknowledge: &Acknowledge, effects: &mut ShardEffects) -> shard_outcome::Kind {
         if !self.is_opened_by(&acknowledge.client_id, acknowledge.incarnation(), acknowledge.epoch()) {
             return stale();
@@ -92,16 +104,17 @@ impl Shard {
         done(0)
     }
 
-    /// Whether that connection is the one that opened the inbox last.
+    /// Returns whether this connection is the one that opened the inbox last.
     pub(super) fn is_opened_by(&self, client_id: &str, incarnation: Epoch, epoch: Epoch) -> bool {
         self.inboxes.get(client_id).is_some_and(|inbox| inbox.incarnation == incarnation && inbox.epoch == epoch)
     }
 
+    /// Removes the expired messages in the listed inboxes and retained topics. The outcome counts them.
     pub(super) fn sweep(&mut self, sweep: &SweepExpired, effects: &mut ShardEffects) -> shard_outcome::Kind {
         let now = self.time;
         let mut expired = 0;
         for client_id in &sweep.client_ids {
-            // Asked first, so that no page is copied for nothing.
+            // Check first, because `get_mut` copies the page if a snapshot shares it.
             if !self.inboxes.get(client_id).is_some_and(|inbox| self.has_expired(inbox, now)) {
                 continue;
             }
@@ -115,6 +128,7 @@ impl Shard {
         done(expired)
     }
 
+    /// Removes the inbox of an ended session, unless it was opened at a later roster index than the proposer has seen.
     pub(super) fn close(&mut self, close: &CloseInbox, effects: &mut ShardEffects) -> shard_outcome::Kind {
         let ended = self.inboxes.get(&close.client_id).is_some_and(|inbox| {
             inbox.incarnation == close.incarnation() && inbox.roster_index <= close.roster_index()
@@ -125,7 +139,7 @@ impl Shard {
         done(ended.into())
     }
 
-    /// The inbox with all that waits in it. What it has received from its client is still handed on.
+    /// Removes an inbox with its queued messages. Handoffs of its client's publishes are kept.
     fn remove_inbox(&mut self, client_id: &str, effects: &mut ShardEffects) {
         if let Some(entry) = self.inboxes.remove(client_id) {
             entry.value.release_all(&mut self.bodies, &mut effects.freed_spilled_bodies);

@@ -1,5 +1,7 @@
-//! The shard as bytes: one header, then one record per message, inbox, topic, hand-on and origin. Equal states give
-//! equal bytes, wherever their messages lie.
+//! Serialization of a shard for snapshots and backups.
+//!
+//! A snapshot is a header followed by one record per body, inbox, retained topic, handoff, origin and recently enqueued
+//! retained message. Equal states give equal bytes, whether or not their bodies are spilled.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -9,21 +11,21 @@ use rollcall_proto::ids::{GroupId, LogTime};
 use rollcall_proto::schema::shard::{self as wire, ShardSnapshotHeader};
 
 use super::Shard;
-use super::bodies::{BodyStore, StoredBody, BodyRef};
+use super::bodies::{BodyRef, BodyStore, StoredBody};
 use super::entries::BlockPool;
 use super::origins::OriginTracker;
 use super::queue::{Inbox, InboxEntry, to_qos};
 use super::topics::RetainedTopics;
 use crate::snapshot_records::{SnapshotDecodeError, read_record, write_record};
 
-/// Messages of one inbox in one record, which has a largest size.
+/// A longer queue is split over several records, because the size of a record is limited.
 const MAX_ENTRIES_PER_RECORD: usize = 65_536;
 
-/// Is given messages by their ids; whether it has them elsewhere now.
+/// A callback that writes bodies to disk under their ids, and returns whether it succeeded.
 pub type SpillBodies<'a> = dyn FnMut(&[(u64, Bytes)]) -> bool + 'a;
 
 impl Shard {
-    /// `fetch` reads a message that is spilled.
+    /// Writes a snapshot of the shard. `fetch` loads a spilled body by its id.
     pub fn write_to(&self, out: &mut impl Write, fetch: &dyn Fn(u64) -> io::Result<Bytes>) -> io::Result<()> {
         self.write_records(out, &|id, body| match body.to_ref(id) {
             BodyRef::Memory(bytes) => Ok(bytes),
@@ -31,11 +33,13 @@ impl Shard {
         })
     }
 
-    /// The same, but of each message only its length: a hash of it compares replicas without reading what is spilled.
+    /// Writes a snapshot that has only the length of each body. Its hash compares replicas without reading spilled
+    /// bodies.
     pub fn write_outline_to(&self, out: &mut impl Write) -> io::Result<()> {
         self.write_records(out, &|_, body| Ok(Bytes::copy_from_slice(&body.len.to_le_bytes())))
     }
 
+    /// Writes all records. `message_of` supplies the bytes that stand for each body.
     fn write_records(
         &self,
         out: &mut impl Write,
@@ -84,13 +88,13 @@ impl Shard {
         }
     }
 
-    /// All messages are in memory then.
+    /// Reads a snapshot, keeping all bodies in memory.
     pub fn read_from(input: &mut impl Read) -> Result<Shard, SnapshotDecodeError> {
         Self::read_spilling(input, u64::MAX, &mut |_| true)
     }
 
-    /// Whenever messages take more than so many bytes of memory, `spill` is given some to write elsewhere; they are kept if
-    /// it cannot.
+    /// Reads a snapshot, passing bodies to `spill` whenever they exceed `max_memory_bytes`. If `spill` fails, the
+    /// remaining bodies stay in memory.
     pub fn read_spilling(
         input: &mut impl Read,
         max_memory_bytes: u64,
@@ -118,11 +122,12 @@ impl Shard {
             shard.retained_order.restore(&read_record(input)?);
         }
         if shard.bodies.iter().any(|(_, body)| body.ref_count == 0) {
-            return Err(SnapshotDecodeError::Inconsistent("a message that nobody holds"));
+            return Err(SnapshotDecodeError::Inconsistent("unreferenced message body"));
         }
         Ok(shard)
     }
 
+    /// Adds an inbox record. Further records with the same client id only continue its queue.
     fn restore_inbox(&mut self, record: wire::InboxRecord, pool: &mut BlockPool) -> Result<(), SnapshotDecodeError> {
         let client_id = record.client_id.clone();
         let queue = record.queue.clone();
@@ -152,6 +157,7 @@ fn read_bodies(
         let record: wire::BodyRecord = read_record(input)?;
         bodies.restore(record.id, record.message, LogTime(record.expires_at_ms));
         if bodies.memory_bytes() > max_memory_bytes {
+            // Spill down to half of the limit, so that not every record causes a write.
             let chosen = bodies.spill_candidates(bodies.memory_bytes() - max_memory_bytes / 2);
             if spill(&chosen) {
                 let ids: Vec<u64> = chosen.iter().map(|(id, _)| *id).collect();
@@ -165,7 +171,11 @@ fn read_bodies(
     Ok(bodies)
 }
 
-fn read_topics(header: &ShardSnapshotHeader, bodies: &mut BodyStore, input: &mut impl Read) -> Result<RetainedTopics, SnapshotDecodeError> {
+fn read_topics(
+    header: &ShardSnapshotHeader,
+    bodies: &mut BodyStore,
+    input: &mut impl Read,
+) -> Result<RetainedTopics, SnapshotDecodeError> {
     let mut topics = RetainedTopics::default();
     for _ in 0..header.retained_count {
         let record: wire::RetainedRecord = read_record(input)?;
@@ -179,24 +189,25 @@ fn read_origins(header: &ShardSnapshotHeader, input: &mut impl Read) -> Result<O
     let mut origins = OriginTracker::default();
     for _ in 0..header.origin_count {
         if !origins.restore(&read_record(input)?) {
-            return Err(SnapshotDecodeError::Inconsistent("an origin twice, or of a kind that this version does not know"));
+            return Err(SnapshotDecodeError::Inconsistent("duplicate origin or unknown origin kind"));
         }
     }
     Ok(origins)
 }
 
-/// Adds a holder to a message.
+/// Adds a reference to a body, which must exist.
 fn add_body_ref(bodies: &mut BodyStore, id: u64) -> Result<(), SnapshotDecodeError> {
     bodies.add_ref(id);
-    bodies.get(id).map(drop).ok_or(SnapshotDecodeError::Inconsistent("a message that is held and not there"))
+    bodies.get(id).map(drop).ok_or(SnapshotDecodeError::Inconsistent("reference to a missing message body"))
 }
 
 impl Inbox {
-    /// Records that its queue takes.
+    /// Returns the number of snapshot records that the inbox needs.
     fn record_count(&self) -> usize {
         self.queue.len().div_ceil(MAX_ENTRIES_PER_RECORD).max(1)
     }
 
+    /// Returns snapshot record number `part`. Only the first one has the fields other than the queue.
     fn to_wire(&self, client_id: &str, part: usize) -> wire::InboxRecord {
         let queue = self.queue.iter().skip(part * MAX_ENTRIES_PER_RECORD).take(MAX_ENTRIES_PER_RECORD);
         let queue = queue.map(|(position, queued)| queued.to_wire(position)).collect();
@@ -223,7 +234,7 @@ impl Inbox {
         }
     }
 
-    /// All but its queue.
+    /// Restores an inbox from its first record, except for the queue.
     fn from_wire(record: wire::InboxRecord) -> Inbox {
         Inbox {
             epoch: record.epoch(),

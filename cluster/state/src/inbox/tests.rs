@@ -1,4 +1,5 @@
-//! The shard, command by command; `model` holds it against a naive one under any commands.
+//! Tests of the shard state machine, one module per command, and their helpers. `model` compares it with a naive
+//! implementation under random commands.
 
 mod acknowledges;
 mod batches;
@@ -8,8 +9,8 @@ mod model;
 mod opens;
 mod overflows;
 mod qos2;
-mod round_trip;
 mod retained;
+mod round_trip;
 mod snapshots;
 mod sweeps;
 
@@ -18,14 +19,15 @@ use prost::Message as _;
 use rollcall_proto::ids::{Epoch, GroupId, LogTime};
 use rollcall_proto::schema::message::WireMessage;
 use rollcall_proto::schema::shard::{
-    Acknowledge, ShardBatch, ShardCommand, Done, Enqueue, RetainedLimitReached, InboxLimits, OpenInbox, InboxOpened, HandoffOrigin, OriginKind, Overflow, ReceiveQos2,
-    SetRetained, RetainedLimits, ShardTargets, Stale, InboxTarget, shard_command, shard_outcome,
+    Acknowledge, Done, Enqueue, HandoffOrigin, InboxLimits, InboxOpened, InboxTarget, OpenInbox, OriginKind, Overflow,
+    ReceiveQos2, RetainedLimitReached, RetainedLimits, SetRetained, ShardBatch, ShardCommand, ShardTargets, Stale,
+    shard_command, shard_outcome,
 };
 
-use super::{BodyRef, ShardEffects, Shard, QueuedMessage};
+use super::{BodyRef, QueuedMessage, Shard, ShardEffects};
 
 pub(super) const STALE: shard_outcome::Kind = shard_outcome::Kind::Stale(Stale {});
-/// The number of the shard on the bench.
+/// The group id of the shard under test.
 pub(super) const THIS_SHARD: GroupId = GroupId(1);
 
 pub(super) fn done(count: u64) -> shard_outcome::Kind {
@@ -36,7 +38,7 @@ pub(super) fn opened(existed: bool) -> shard_outcome::Kind {
     shard_outcome::Kind::Opened(InboxOpened { existed })
 }
 
-/// A shard, and the one node that speaks to it.
+/// A shard under test, with a manual clock and one node that proposes batches to it.
 pub(super) struct ShardHarness {
     pub shard: Shard,
     pub now: u64,
@@ -48,7 +50,7 @@ impl ShardHarness {
         ShardHarness { shard: Shard::new(THIS_SHARD), now: 1_000_000, number: 0 }
     }
 
-    /// With an inbox of incarnation 1 and epoch 1 for each of them, without limits.
+    /// Creates a shard with an unlimited inbox of incarnation 1 and epoch 1 for each client id.
     pub fn with_inboxes(client_ids: &[&str]) -> Self {
         let mut harness = ShardHarness::new();
         for client_id in client_ids {
@@ -59,11 +61,14 @@ impl ShardHarness {
 
     pub fn with_limited_inbox(client_id: &str, limits: InboxLimits) -> Self {
         let mut harness = ShardHarness::new();
-        harness.run(shard_command::Kind::Open(OpenInbox { limits: Some(limits), ..open_command(client_id, Epoch(1), Epoch(1)) }));
+        harness.run(shard_command::Kind::Open(OpenInbox {
+            limits: Some(limits),
+            ..open_command(client_id, Epoch(1), Epoch(1))
+        }));
         harness
     }
 
-    /// One command, in a batch of its own.
+    /// Applies one command in a batch of its own, and checks the invariants.
     pub fn run(&mut self, kind: shard_command::Kind) -> (shard_outcome::Kind, ShardEffects) {
         self.number += 1;
         let effects = self.shard.apply(LogTime(self.now), &batch(1, Epoch(1), self.number, [kind]));
@@ -76,13 +81,24 @@ impl ShardHarness {
         self.run(shard_command::Kind::Enqueue(enqueue(client_ids, payload)))
     }
 
-    /// With that many milliseconds to live.
-    pub fn enqueue_expiring(&mut self, millis: u64, client_ids: &[&str], payload: &str) -> (shard_outcome::Kind, ShardEffects) {
+    /// Enqueues a message that expires after `millis`.
+    pub fn enqueue_expiring(
+        &mut self,
+        millis: u64,
+        client_ids: &[&str],
+        payload: &str,
+    ) -> (shard_outcome::Kind, ShardEffects) {
         let enqueue = Enqueue { expires_in_ms: Some(millis), ..enqueue(client_ids, payload) };
         self.run(shard_command::Kind::Enqueue(enqueue))
     }
 
-    pub fn acknowledge(&mut self, client_id: &str, done: &[u64], received: &[u64], sent_up_to: u64) -> shard_outcome::Kind {
+    pub fn acknowledge(
+        &mut self,
+        client_id: &str,
+        done: &[u64],
+        received: &[u64],
+        sent_up_to: u64,
+    ) -> shard_outcome::Kind {
         let acknowledge = Acknowledge {
             completed: done.into(),
             pubrec_received: received.into(),
@@ -97,9 +113,10 @@ impl ShardHarness {
         self.shard.read_inbox(client_id, incarnation, 0, usize::MAX)
     }
 
-    /// Each waiting message as POSITION:PAYLOAD; `-` stands for one that is received.
+    /// Describes each queued message as `POSITION:PAYLOAD`. The payload is `-` after PUBREC.
     pub fn describe_inbox(&self, client_id: &str) -> Vec<String> {
-        let describe = |waiting: &QueuedMessage| format!("{}:{}", waiting.position, describe_body(waiting.body.as_ref()));
+        let describe =
+            |waiting: &QueuedMessage| format!("{}:{}", waiting.position, describe_body(waiting.body.as_ref()));
         self.queued_messages(client_id).iter().map(describe).collect()
     }
 }
@@ -116,7 +133,12 @@ pub(super) fn payload(message: &Bytes) -> String {
     String::from_utf8(WireMessage::decode(message.clone()).unwrap().payload.to_vec()).unwrap()
 }
 
-pub(super) fn batch(node: u64, epoch: Epoch, number: u64, kinds: impl IntoIterator<Item = shard_command::Kind>) -> ShardBatch {
+pub(super) fn batch(
+    node: u64,
+    epoch: Epoch,
+    number: u64,
+    kinds: impl IntoIterator<Item = shard_command::Kind>,
+) -> ShardBatch {
     let commands = kinds.into_iter().map(|kind| ShardCommand { kind: Some(kind) }).collect();
     ShardBatch { node, node_epoch: epoch.0, number, commands, ..ShardBatch::default() }
 }
@@ -159,7 +181,12 @@ pub(super) fn enqueue(client_ids: &[&str], payload: &str) -> Enqueue {
     Enqueue { message: message("t", payload), targets, ..Enqueue::default() }
 }
 
-pub(super) fn receive_command(client_id: &str, packet_id: u32, payload: &str, targets: &[(u32, &[&str])]) -> ReceiveQos2 {
+pub(super) fn receive_command(
+    client_id: &str,
+    packet_id: u32,
+    payload: &str,
+    targets: &[(u32, &[&str])],
+) -> ReceiveQos2 {
     let targets = targets
         .iter()
         .map(|(shard, ids)| ShardTargets { shard: *shard, targets: ids.iter().map(|id| target(id)).collect() });
@@ -179,5 +206,10 @@ pub(super) fn retain(topic: &str, payload: &str) -> SetRetained {
 }
 
 pub(super) fn origin(client_id: &str, incarnation: Epoch, number: u64) -> HandoffOrigin {
-    HandoffOrigin { kind: OriginKind::ExactlyOnce.into(), client_id: client_id.into(), incarnation: incarnation.0, number }
+    HandoffOrigin {
+        kind: OriginKind::ExactlyOnce.into(),
+        client_id: client_id.into(),
+        incarnation: incarnation.0,
+        number,
+    }
 }

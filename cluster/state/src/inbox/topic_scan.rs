@@ -1,33 +1,34 @@
-//! Which of many sorted topics a filter is for, without looking at them all.
+//! Skip scan: finds the topics that match a filter in a sorted list, without visiting them all.
 
 use std::cmp::Ordering;
 
-/// What one topic says about where the matches are.
+/// Whether a topic matches the filter, and where the scan continues.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ScanStep {
-    /// This is one.
+    /// The topic matches. Continue with the next one.
     Match,
-    /// This is none; the next may be one.
+    /// The topic does not match, but the next one might.
     Skip,
-    /// This is none, nor is any other before that.
+    /// Nothing matches from this topic up to the given string. Continue there.
     Seek(String),
-    /// Nor is any after it.
+    /// Neither this topic nor any later one matches.
     End,
 }
 
-/// First above all strings that begin with `/` where this replaces it.
+/// The character after `/`. Appended to a topic, it sorts right after all of that topic's subtopics.
 const ABOVE_SLASH: &str = "0";
-/// First above all strings that begin with `$`.
+/// The character after `$`. It sorts right after all topics that start with `$`.
 const ABOVE_DOLLAR: &str = "%";
 
-/// `filter` and `topic` are valid; the filter's share group is taken off.
+/// Compares a topic with a filter, and returns how the scan continues. Both must be valid, and the filter must have no
+/// `$share/` prefix.
 pub(super) fn scan_step(filter: &str, topic: &str) -> ScanStep {
     // [MQTT-4.7.2-1]
     if topic.starts_with('$') && filter.starts_with(['+', '#']) {
         return ScanStep::Seek(ABOVE_DOLLAR.into());
     }
     let mut levels = filter.split('/').peekable();
-    // Of the topic's present level; all before it match.
+    // The offset of the topic's current level. All earlier levels match.
     let mut start = 0;
     while let Some(level) = levels.next() {
         if level == "#" {
@@ -41,19 +42,22 @@ pub(super) fn scan_step(filter: &str, topic: &str) -> ScanStep {
         match (levels.peek(), end) {
             (Some(_), Some(end)) => start = end + 1,
             (None, None) | (Some(&"#"), None) => return ScanStep::Match,
-            // What lies below it can match, and so can others before that: `a-b/c` lies between `a` and `a/c`.
+            // The topic is too short. Its subtopics can match, but so can topics before them: `a-b/c` sorts between `a`
+            // and `a/c`.
             (Some(_), None) if level == "+" => return ScanStep::Skip,
-            // Only what lies below it can match,
+            // The topic is too short, and only its subtopics can match.
             (Some(_), None) => return ScanStep::Seek(format!("{topic}/")),
-            // or only what does not.
+            // The topic is too long, so skip everything below the levels that matched.
             (None, Some(end)) => return ScanStep::Seek(format!("{}{ABOVE_SLASH}", &topic[..end])),
         }
     }
     ScanStep::End
 }
 
-/// Below `prefix` (empty, or ending with `/`) only `level` itself and what lies below that can match; both may have
-/// topics between them, such as `a-b` between `a` and `a/b`. The level of `topic` there is another.
+/// Returns where to continue if the level of `topic` after `prefix` differs from the filter's literal `level`.
+///
+/// `prefix` is empty or ends with `/`. Under it, only `level` itself and its subtopics can match. They are not
+/// adjacent: `a-b` sorts between `a` and `a/b`.
 fn seek_to_level(prefix: &str, level: &str, topic: &str) -> ScanStep {
     let target = format!("{prefix}{level}");
     let below = format!("{target}/");
@@ -77,7 +81,7 @@ mod tests {
 
     use super::*;
 
-    /// What it finds, and how many topics it looked at.
+    /// Returns the matching topics, and the number of topics visited.
     fn scan(filter: &str, topics: &BTreeSet<String>) -> (Vec<String>, usize) {
         let mut found = Vec::new();
         let mut scanned = 0;
@@ -116,7 +120,7 @@ mod tests {
         ] {
             let (matched, scanned) = scan(filter, &topics);
             assert_eq!(matched.len(), found, "{filter}");
-            assert!(scanned <= max_scanned, "{filter} looked at {scanned}");
+            assert!(scanned <= max_scanned, "{filter} scanned {scanned}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Which topics have a retained message.
+//! The index of a shard's retained messages, by topic and by expiry.
 
 use std::sync::Arc;
 
@@ -7,18 +7,19 @@ use rollcall_proto::ids::LogTime;
 use super::bodies::{BodyStore, StoredBody};
 use crate::sorted_map::SortedMap;
 
+/// The topics that have a retained message. Each holds one reference to its body.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RetainedTopics {
-    /// To the message's body.
+    /// The id of the retained body, by topic.
     pub body_ids: SortedMap<Arc<str>, u64>,
-    /// (expiry, topic) of those that will expire; follows from `bodies`.
+    /// The topics whose message expires, ordered by expiry. Derived from `body_ids`.
     pub expiring: SortedMap<(LogTime, Arc<str>), ()>,
-    /// How many bytes all retained messages take.
+    /// The total size of all retained messages.
     pub bytes: u64,
 }
 
 impl RetainedTopics {
-    /// The topic must not have a retained message yet.
+    /// Sets the retained message of a topic that has none, and takes over the caller's reference to the body.
     pub fn insert(&mut self, topic: Arc<str>, body: u64, bodies: &BodyStore) {
         if let Some(StoredBody { expires_at, len, .. }) = bodies.get(body) {
             self.bytes += u64::from(*len);
@@ -29,6 +30,7 @@ impl RetainedTopics {
         self.body_ids.insert(topic, body);
     }
 
+    /// Removes the retained message of a topic, if there is one, and releases its body.
     pub fn remove(&mut self, topic: &Arc<str>, bodies: &mut BodyStore, freed: &mut Vec<u64>) {
         let Some(body) = self.body_ids.remove(topic) else { return };
         if let Some(StoredBody { expires_at, len, .. }) = bodies.get(body) {

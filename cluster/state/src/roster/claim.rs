@@ -1,22 +1,35 @@
-//! A connection claims a session, and takes the place of the one that had it.
+//! The `Claim` command: admission checks, session takeover, and creating or resuming a session.
 
 use std::sync::Arc;
 
 use rollcall_proto::ids::{Epoch, NodeId};
-use rollcall_proto::schema::roster::{Claim, ClaimGranted, NodeState, SessionOccupied, Reason, Release, roster_outcome};
+use rollcall_proto::schema::roster::{
+    Claim, ClaimGranted, NodeState, Reason, Release, SessionOccupied, roster_outcome,
+};
 
-use super::effects::{RosterEffects, ProposingNode};
+use super::effects::{ProposingNode, RosterEffects};
 use super::internal::is_internal;
-use super::session::{ConnectionEnd, SessionOwner, ReplacedConnection, RosterSession};
+use super::session::{ConnectionEnd, ReplacedConnection, RosterSession, SessionOwner};
 use super::{Roster, level};
 
 impl Roster {
-    pub(super) fn claim(&mut self, proposer: &ProposingNode, claim: &Claim, effects: &mut RosterEffects) -> roster_outcome::Kind {
+    /// Makes a connection the owner of a session, unless a limit refuses it or the previous owner must be closed first.
+    ///
+    /// The previous connection, if any, ends in the same step, so its disconnected event precedes the new connected
+    /// event.
+    pub(super) fn claim(
+        &mut self,
+        proposer: &ProposingNode,
+        claim: &Claim,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
         let refused = self.check_node_admission(proposer.node, claim).or_else(|| self.check_client_admission(claim));
         if let Some(reason) = refused {
             self.emit_refused(effects, proposer, claim, reason);
             return roster_outcome::Kind::Refused(reason.into());
         }
+        // The previous connection's node must first report how it ended: its client may already have sent a DISCONNECT
+        // that discards the will.
         if self.level() >= level::ORDERED_TAKEOVER && self.unreported_connections(claim).next().is_some() {
             return roster_outcome::Kind::Occupied(SessionOccupied {});
         }
@@ -25,9 +38,10 @@ impl Roster {
         }
         let old = self.sessions.entry(&claim.client_id).cloned();
         let epoch = old.as_ref().map_or(self.forgotten_epoch, |old| old.value.epoch).next();
-        // A session of expiry 0 ends with its connection, also when that is taken over.
+        // A session with expiry 0 ends with its connection, even in a takeover.
         let before = old.as_ref().map(|old| &old.value);
-        let ending = before.map_or(ConnectionEnd::new(Reason::Takeovered), |old| reported_ending(claim, &claim.client_id, old.epoch));
+        let ending = before
+            .map_or(ConnectionEnd::new(Reason::Takeovered), |old| reported_ending(claim, &claim.client_id, old.epoch));
         let survives = |old: &&RosterSession| ending.session_expiry_secs_for(old) > 0 && !old.is_expired(self.time);
         let resumed = before.filter(|_| !claim.clean_start).filter(survives);
         if let Some(old) = &old {
@@ -63,20 +77,24 @@ impl Roster {
         roster_outcome::Kind::Granted(granted)
     }
 
-    /// The client id of the session that the same device has under another one.
+    /// Returns the client id of the claiming device's existing session, if it differs from the claimed one.
     fn other_session_of_device(&self, claim: &Claim) -> Option<Arc<str>> {
         let name = claim.username.as_deref().filter(|_| claim.device && self.level() >= level::REGISTERED_DEVICES)?;
         self.devices.client_id(name).filter(|known| ***known != *claim.client_id).cloned()
     }
 
-    /// The connections that such a claim at that node would take the place of, and whose end it does not tell of: they are to
-    /// be asked. None where the claim would be refused.
+    /// Returns the connections that must be closed, and added to `claim.replaced_connections`, before the claim can
+    /// succeed on `node_id`.
+    ///
+    /// Returns none if the claim would be refused anyway.
     pub fn connections_to_take_over(&self, claim: &Claim, node_id: NodeId) -> Vec<ReplacedConnection> {
-        let is_refused = self.check_node_admission(node_id, claim).or_else(|| self.check_client_admission(claim)).is_some();
+        let is_refused =
+            self.check_node_admission(node_id, claim).or_else(|| self.check_client_admission(claim)).is_some();
         let needs_takeover = self.level() >= level::ORDERED_TAKEOVER && !is_refused;
         if needs_takeover { self.unreported_connections(claim).collect() } else { Vec::new() }
     }
 
+    /// Returns the connections on running nodes that the claim would replace, and whose end it does not report.
     fn unreported_connections<'a>(&'a self, claim: &'a Claim) -> impl Iterator<Item = ReplacedConnection> + 'a {
         let other = self.other_session_of_device(claim);
         let same_client_id = self.sessions.entry(&claim.client_id).into_iter();
@@ -89,15 +107,24 @@ impl Roster {
         })
     }
 
-    /// Its device has come back as another client: the session ends with its connection.
-    fn evict_device_session(&mut self, proposer: &ProposingNode, client_id: &str, claim: &Claim, effects: &mut RosterEffects) {
+    /// Ends the connection and the session that a device has under another client id.
+    fn evict_device_session(
+        &mut self,
+        proposer: &ProposingNode,
+        client_id: &str,
+        claim: &Claim,
+        effects: &mut RosterEffects,
+    ) {
         let Some(session) = self.sessions.entry(client_id).cloned() else { return };
-        let ending = ConnectionEnd { session_expiry_secs: Some(0), ..reported_ending(claim, client_id, session.value.epoch) };
+        let ending =
+            ConnectionEnd { session_expiry_secs: Some(0), ..reported_ending(claim, client_id, session.value.epoch) };
         self.disconnect(proposer, session, &ending, effects);
         self.remove_session(client_id, effects);
     }
 
-    /// A connection that replaces another of its client id, or of its device, needs no slot of its own.
+    /// Returns the reason to refuse a claim because the node is draining or a connection limit is reached.
+    ///
+    /// A connection that replaces one of the same client id or device does not add to the count.
     fn check_node_admission(&self, node_id: NodeId, claim: &Claim) -> Option<Reason> {
         let node = self.nodes.get(&node_id)?;
         if node.state() == NodeState::Draining {
@@ -105,8 +132,9 @@ impl Roster {
         }
         let other = self.other_session_of_device(claim);
         let replaced = [Some(&*claim.client_id), other.as_deref()].into_iter().flatten();
-        let replaced: Vec<SessionOwner> = replaced.filter_map(|client_id| self.sessions.get(client_id)?.owner).collect();
-        // Earlier versions counted them like any other.
+        let replaced: Vec<SessionOwner> =
+            replaced.filter_map(|client_id| self.sessions.get(client_id)?.owner).collect();
+        // Earlier versions counted internal connections like any other.
         let exempts_internal = self.level() >= level::ORDERED_TAKEOVER;
         if exempts_internal && is_internal(claim.registered, claim.username.as_deref()) {
             return None;
@@ -116,13 +144,15 @@ impl Roster {
             false => [0, 0],
         };
         let full = self.limits.max_connections.is_some_and(|max| self.connections - internal >= max);
-        let node_full = self.limits.max_connections_per_node.is_some_and(|max| node.connections - internal_on_node >= max);
+        let node_full =
+            self.limits.max_connections_per_node.is_some_and(|max| node.connections - internal_on_node >= max);
         let replaced_here = replaced.iter().any(|owner| owner.node == node_id && owner.node_epoch == node.epoch());
         let over = (full && replaced.is_empty()) || (node_full && !replaced_here);
         over.then_some(Reason::TooManyConnection)
     }
 
-    /// Sessions of a client in the registry are nobody else's, and so many.
+    /// Returns the reason to refuse a claim because the session belongs to another registered client, or because this
+    /// one has too many sessions.
     fn check_client_admission(&self, claim: &Claim) -> Option<Reason> {
         if self.level() < level::REGISTERED_CLIENTS {
             return None;
@@ -136,18 +166,19 @@ impl Roster {
         (self.client_sessions.count(name) >= claim.max_sessions).then_some(Reason::TooManyConnection)
     }
 
-    /// Whether the client id belongs to the session of a registered client other than `registered_as`.
+    /// Returns whether the client id belongs to the session of a registered client other than `registered_as`.
     pub fn is_reserved_for_another(&self, client_id: &str, registered_as: Option<&str>) -> bool {
         let session = self.sessions.get(client_id).filter(|session| session.registered);
         session.is_some_and(|session| registered_as.is_none() || session.peer.username() != registered_as)
     }
 }
 
-/// How the connection of that epoch ended that the claim takes the place of, by the word of its node.
+/// Returns the claim's report of how the connection with this client id and epoch ended.
 fn reported_release<'a>(claim: &'a Claim, client_id: &str, epoch: Epoch) -> Option<&'a Release> {
     claim.replaced_connections.iter().find(|release| release.client_id == client_id && release.epoch() == epoch)
 }
 
+/// Returns how a replaced connection ended: as the claim reports, or else by a takeover.
 fn reported_ending<'a>(claim: &'a Claim, client_id: &str, epoch: Epoch) -> ConnectionEnd<'a> {
     reported_release(claim, client_id, epoch).map_or(ConnectionEnd::new(Reason::Takeovered), ConnectionEnd::from)
 }

@@ -1,15 +1,17 @@
-//! Who proposed a batch, and what applying it brought about.
+//! The outcomes and side effects of applying a batch to the roster.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rollcall_proto::ids::{Epoch, NodeEpoch, NodeId};
-use rollcall_proto::schema::roster::{Conflict, Done, LifecycleEvent, RosterOutcome, Reason, Stale, SubscriptionOptions, roster_outcome};
+use rollcall_proto::schema::roster::{
+    Conflict, Done, LifecycleEvent, Reason, RosterOutcome, Stale, SubscriptionOptions, roster_outcome,
+};
 
 use super::session::SessionOwner;
 use super::will::PendingWill;
 
-/// A connection that no longer owns its session.
+/// A connection that no longer owns its session. Its node must close it if it is still open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LostConnection {
     pub client_id: Arc<str>,
@@ -18,20 +20,24 @@ pub struct LostConnection {
     pub reason: Reason,
 }
 
-/// How the tables of live and of kept subscriptions changed.
+/// A change to the route table.
+///
+/// A subscription has a *live* route while its session is connected. If the session has an inbox, it also has a
+/// *durable* route, whether or not the session is connected.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RouteChange {
-    /// A live session's was added, or given other options.
+    /// Adds a live route, or changes its options.
     AddLive {
         filter: Arc<str>,
         client_id: Arc<str>,
         owner: SessionOwner,
         options: SubscriptionOptions,
-        /// The session has an inbox for what comes at QoS 1 and 2.
+        /// The session has an inbox, which receives its QoS 1 and 2 messages.
         durable: bool,
-        /// Where a subscription of this owner was there and only its options changed.
+        /// The previous options, if this owner already had the subscription.
         before: Option<SubscriptionOptions>,
     },
+    /// Removes a live route.
     RemoveLive {
         filter: Arc<str>,
         client_id: Arc<str>,
@@ -39,56 +45,53 @@ pub enum RouteChange {
         options: SubscriptionOptions,
         durable: bool,
     },
-    /// A durable session's was added, or given other options: it is there whether or not anyone owns the session.
-    AddDurable {
-        filter: Arc<str>,
-        client_id: Arc<str>,
-        incarnation: Epoch,
-        options: SubscriptionOptions,
-    },
-    RemoveDurable {
-        filter: Arc<str>,
-        client_id: Arc<str>,
-    },
+    /// Adds a durable route, or changes its options.
+    AddDurable { filter: Arc<str>, client_id: Arc<str>, incarnation: Epoch, options: SubscriptionOptions },
+    /// Removes a durable route.
+    RemoveDurable { filter: Arc<str>, client_id: Arc<str> },
 }
 
-/// What applying one batch brought about, for the shell to carry out.
+/// The outcomes and side effects of applying one batch to the roster. The state machine does no I/O, so the caller acts
+/// on them.
 #[derive(Debug, Default)]
 pub struct RosterEffects {
+    /// New lifecycle events, in order.
     pub events: Vec<LifecycleEvent>,
     pub route_changes: Vec<RouteChange>,
     pub lost_connections: Vec<LostConnection>,
-    /// Node epochs that ended by this batch, through no wish of their node.
+    /// Node epochs that this batch ended other than by a graceful stop.
     pub fenced_nodes: Vec<(NodeId, NodeEpoch)>,
-    /// Published by this batch, in order: every node gives them to its live sessions.
+    /// The wills that this batch published, in order. Every node delivers them to its live sessions.
     pub published_wills: Vec<Arc<PendingWill>>,
-    /// Wills have become due: the leader has to see to them.
+    /// Whether wills have become due, which the leader must now retain or add to inboxes.
     pub wills_fired: bool,
-    /// Placements have changed.
+    /// Whether shard placements or the set of nodes have changed.
     pub placements_changed: bool,
-    /// What has changed in the registry.
+    /// The registry entries that were created, changed or removed.
     pub registry_changes: Vec<RegistryChange>,
-    /// One per command.
+    /// One outcome per command, in order.
     pub outcomes: Vec<RosterOutcome>,
 }
 
-/// Who proposed the batch: the owner it speaks for, and the name its events bear when it speaks for the dead.
+/// The node that proposed a batch. It owns the sessions that the batch claims, and events name it in place of a dead
+/// node.
 #[derive(Debug, Clone)]
 pub(super) struct ProposingNode {
     pub node: NodeId,
     pub epoch: NodeEpoch,
+    /// Its MQTT address.
     pub address: String,
     pub name: String,
 }
 
-/// An entry that was made, changed or removed.
+/// A registry entry that was created, changed or removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryChange {
     pub section: Arc<str>,
     pub name: Arc<str>,
-    /// `None` where there was none.
+    /// `None` if the entry was created.
     pub before: Option<Bytes>,
-    /// `None` where there is none any more.
+    /// `None` if the entry was removed.
     pub after: Option<Bytes>,
 }
 
@@ -104,7 +107,8 @@ pub(super) fn stale() -> roster_outcome::Kind {
     roster_outcome::Kind::Stale(Stale {})
 }
 
-/// As of a command that is not there in every version.
+/// Returns the outcome of a command that this version does not know. Commands above the current feature level must get
+/// the same one.
 pub(super) fn unknown_command() -> roster_outcome::Kind {
     conflict("a command that this version does not know")
 }

@@ -1,13 +1,16 @@
-//! Events as `apply` makes them: numbered here, and nowhere else.
+//! Builds lifecycle events and assigns their sequence numbers. No other code numbers events.
 
 use rollcall_proto::ids::{Epoch, NodeEpoch, NodeId};
-use rollcall_proto::schema::roster::{Claim, ConnectedEvent, DisconnectedEvent, LifecycleEvent, Reason, ConnectionRefused, lifecycle_event, roster_outcome};
+use rollcall_proto::schema::roster::{
+    Claim, ConnectedEvent, ConnectionRefused, DisconnectedEvent, LifecycleEvent, Reason, lifecycle_event,
+    roster_outcome,
+};
 
-use super::effects::{RosterEffects, ProposingNode, done};
+use super::effects::{ProposingNode, RosterEffects, done};
 use super::session::{ConnectionEnd, RosterSession};
 use super::{Roster, level};
 
-/// The node an event names.
+/// The MQTT address and name of the node that an event is attributed to.
 #[derive(Debug, Clone)]
 pub(super) struct EventNodeLabel {
     pub address: String,
@@ -21,7 +24,7 @@ impl From<&ProposingNode> for EventNodeLabel {
 }
 
 impl Roster {
-    /// The node that held the connection; where it has died, the survivor that speaks for it.
+    /// Returns the node to name in a connection's event: its holder, or `survivor` if the holder's epoch has ended.
     pub(super) fn event_node_for(&self, holder: NodeId, epoch: NodeEpoch, survivor: &ProposingNode) -> EventNodeLabel {
         match self.nodes.get(&holder) {
             Some(node) if self.is_current(holder, epoch) => {
@@ -31,6 +34,7 @@ impl Roster {
         }
     }
 
+    /// Stamps an event with the next sequence number and the current time, and adds it to the effects.
     pub(super) fn emit(&mut self, effects: &mut RosterEffects, mut event: LifecycleEvent) {
         self.seq = self.seq.next();
         event.seq = self.seq.0;
@@ -39,7 +43,13 @@ impl Roster {
         effects.events.push(event);
     }
 
-    pub(super) fn emit_connected(&mut self, effects: &mut RosterEffects, proposer: &ProposingNode, claim: &Claim, epoch: Epoch) {
+    pub(super) fn emit_connected(
+        &mut self,
+        effects: &mut RosterEffects,
+        proposer: &ProposingNode,
+        claim: &Claim,
+        epoch: Epoch,
+    ) {
         let body = lifecycle_event::Body::Connected(ConnectedEvent {
             clean_start: claim.clean_start,
             keep_alive_secs: claim.keep_alive_secs,
@@ -50,8 +60,14 @@ impl Roster {
         self.emit(effects, claim_event(claim, proposer, epoch, body));
     }
 
-    /// A Claim that was refused is its own event, as is a connection that came to none.
-    pub(super) fn emit_refused(&mut self, effects: &mut RosterEffects, proposer: &ProposingNode, claim: &Claim, reason: Reason) {
+    /// Emits the disconnected event for a refused claim, the same as for a connection that was refused before claiming.
+    pub(super) fn emit_refused(
+        &mut self,
+        effects: &mut RosterEffects,
+        proposer: &ProposingNode,
+        claim: &Claim,
+        reason: Reason,
+    ) {
         let refused = ConnectionRefused {
             client_id: claim.client_id.clone(),
             username: claim.username.clone(),
@@ -63,7 +79,7 @@ impl Roster {
         self.connection_refused(proposer, &refused, effects);
     }
 
-    /// It never owned a session, so its epoch is 0.
+    /// Emits the disconnected event for a refused connection. It never owned a session, so the event's epoch is 0.
     pub(super) fn connection_refused(
         &mut self,
         proposer: &ProposingNode,
@@ -108,6 +124,7 @@ impl Roster {
     }
 }
 
+/// Builds an event about the connection that made `claim`.
 fn claim_event(claim: &Claim, proposer: &ProposingNode, epoch: Epoch, body: lifecycle_event::Body) -> LifecycleEvent {
     LifecycleEvent {
         client_id: claim.client_id.clone(),
@@ -121,7 +138,13 @@ fn claim_event(claim: &Claim, proposer: &ProposingNode, epoch: Epoch, body: life
     }
 }
 
-pub(super) fn session_event(client_id: &str, session: &RosterSession, node_label: EventNodeLabel, body: lifecycle_event::Body) -> LifecycleEvent {
+/// Builds an event about the current connection of `session`.
+pub(super) fn session_event(
+    client_id: &str,
+    session: &RosterSession,
+    node_label: EventNodeLabel,
+    body: lifecycle_event::Body,
+) -> LifecycleEvent {
     LifecycleEvent {
         client_id: client_id.into(),
         epoch: session.epoch.0,

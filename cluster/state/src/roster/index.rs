@@ -1,11 +1,12 @@
-//! Which sessions belong to a client or a device of the registry.
+//! Secondary indexes of the sessions, by registered client and by registered device. They are rebuilt when a snapshot
+//! is read.
 
 use std::sync::Arc;
 
 use super::session::RosterSession;
 use crate::sorted_map::SortedMap;
 
-/// How many sessions each client of the registry has.
+/// The number of sessions of each registered client, by its name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct ClientSessionCounts(SortedMap<Arc<str>, u32>);
 
@@ -14,7 +15,8 @@ impl ClientSessionCounts {
         self.0.get(name).copied().unwrap_or_default()
     }
 
-    /// One session takes another's place, or nothing's, or leaves it.
+    /// Updates the counts when session `old` is replaced by `new`. `old` is `None` for a new session, and `new` for a
+    /// removed one.
     pub(super) fn replace<'a>(&mut self, old: Option<&'a RosterSession>, new: Option<&'a RosterSession>) {
         let name = |session: Option<&'a RosterSession>| {
             session.filter(|session| session.registered).and_then(|session| session.peer.username())
@@ -37,7 +39,7 @@ impl ClientSessionCounts {
     }
 }
 
-/// The client id of each device's session, by the device's name.
+/// The client id of each registered device's session, by the device's name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct DeviceSessions(SortedMap<Arc<str>, Arc<str>>);
 
@@ -46,8 +48,14 @@ impl DeviceSessions {
         self.0.get(name)
     }
 
-    /// As [`ClientSessionCounts::replace`], of the session under `client_id`.
-    pub(super) fn replace<'a>(&mut self, client_id: &str, old: Option<&'a RosterSession>, new: Option<&'a RosterSession>) {
+    /// Updates the index when the session of `client_id` changes from `old` to `new`. Either is `None` if there is no
+    /// session.
+    pub(super) fn replace<'a>(
+        &mut self,
+        client_id: &str,
+        old: Option<&'a RosterSession>,
+        new: Option<&'a RosterSession>,
+    ) {
         let name = |session: Option<&'a RosterSession>| {
             session.filter(|session| session.device).and_then(|session| session.peer.username())
         };

@@ -1,4 +1,4 @@
-//! Sessions that are no client's, and the places that their connections take.
+//! Internal sessions, which the cluster opens for itself (for example for sinks), and the count of their connections.
 
 use std::collections::BTreeMap;
 
@@ -6,26 +6,28 @@ use rollcall_proto::ids::{NodeEpoch, NodeId};
 
 use super::session::RosterSession;
 
-/// The username of the sessions that are the cluster's own, such as those behind sinks: they are no client's, and count towards no
-/// limit. No client of the registry is called so.
+/// The username of internal sessions, such as those of sinks. They count towards no connection limit. No registered
+/// client can have this name.
 pub const INTERNAL_USERNAME: &str = "$sink";
 
+/// Returns whether a session or claim with these fields is internal.
 pub(super) fn is_internal(registered: bool, username: Option<&str>) -> bool {
     registered && username == Some(INTERNAL_USERNAME)
 }
 
-/// Connections of such sessions, by node and epoch.
+/// The number of connected internal sessions, by node and node epoch.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct InternalConnections(BTreeMap<(NodeId, NodeEpoch), u64>);
 
 impl InternalConnections {
-    /// A connection has such a session from now on.
+    /// Counts the session's connection, if the session is internal.
     pub fn add(&mut self, session: &RosterSession) {
         if let Some(owner) = session.owner.filter(|_| session.is_internal()) {
             *self.0.entry((owner.node, owner.node_epoch)).or_default() += 1;
         }
     }
 
+    /// Stops counting the session's connection, if the session is internal.
     pub fn remove(&mut self, session: &RosterSession) {
         let Some(owner) = session.owner.filter(|_| session.is_internal()) else { return };
         let key = (owner.node, owner.node_epoch);
@@ -47,6 +49,7 @@ impl InternalConnections {
 }
 
 impl RosterSession {
+    /// Returns whether the cluster opened this session for itself, for example for a sink.
     pub fn is_internal(&self) -> bool {
         is_internal(self.registered, self.peer.username())
     }

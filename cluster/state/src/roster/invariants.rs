@@ -1,15 +1,18 @@
-//! What must hold between any two batches.
+//! Checks the invariants of the roster, for tests.
 
 use std::collections::BTreeMap;
 
 use rollcall_proto::ids::{NodeEpoch, NodeId};
 
 use super::Roster;
-use super::index::{DeviceSessions, ClientSessionCounts};
+use super::index::{ClientSessionCounts, DeviceSessions};
 use super::internal::InternalConnections;
 
 impl Roster {
-    /// Panics if something does not hold that must hold between any two batches.
+    /// Recomputes the counters and indexes from the sessions, and compares them with the stored ones.
+    ///
+    /// # Panics
+    /// If an invariant that must hold between any two batches is violated.
     pub fn check_invariants(&self) {
         self.check_connections();
         let mut clients = ClientSessionCounts::default();
@@ -18,7 +21,7 @@ impl Roster {
         for entry in self.sessions.iter() {
             let client_id = &*entry.key;
             let session = &entry.value;
-            assert!(session.incarnation <= session.epoch, "{client_id} began after its last connection");
+            assert!(session.incarnation <= session.epoch, "{client_id} has an incarnation above its epoch");
             assert_eq!(session.owner.is_none(), session.disconnected_at.is_some(), "{client_id}");
             clients.replace(None, Some(session));
             devices.replace(client_id, None, Some(session));
@@ -26,11 +29,12 @@ impl Roster {
         }
         assert_eq!(clients, self.client_sessions, "sessions by client");
         assert_eq!(devices, self.devices, "sessions by device");
-        assert_eq!(internal, self.internal_connections, "the cluster's own connections");
+        assert_eq!(internal, self.internal_connections, "internal connections");
         self.wills.check_invariants();
     }
 
-    /// Every connection is counted once: at its node while that lives, and then among what is left of it.
+    /// Checks that each connection is counted once: by its node while that epoch is current, and as an orphan
+    /// afterwards.
     fn check_connections(&self) {
         let mut owned: BTreeMap<(NodeId, NodeEpoch), u64> = BTreeMap::new();
         for owner in self.owners() {
@@ -44,6 +48,6 @@ impl Roster {
         }
         let left: BTreeMap<_, _> =
             self.orphans.values().map(|left| ((left.node(), left.epoch()), left.remaining)).collect();
-        assert_eq!(owned, left, "what no living node holds waits to be released");
+        assert_eq!(owned, left, "orphans of ended node epochs");
     }
 }

@@ -1,8 +1,10 @@
-//! The feature level: what the log may hold. It rises when every member's version knows the next one, so that no node ever
-//! meets in the log what it cannot apply as the others do.
+//! Feature levels, which keep replicas identical during a rolling upgrade.
 //!
-//! Who changes what `apply` does adds a command or a field, and a level; below that level `apply` answers it as versions do
-//! that have never heard of it.
+//! The level limits what the logs may contain. It is raised only when every member supports the next one, so no node
+//! ever meets an entry that it would apply differently from the others.
+//!
+//! To change what `apply` does, add a command or a field together with a level. Below that level, `apply` must treat it
+//! as older versions do. Each constant here is the level from which a feature is available.
 
 use bytes::Bytes;
 use rollcall_proto::schema::roster::{RaiseLevel, roster_outcome};
@@ -10,61 +12,68 @@ use rollcall_proto::schema::roster::{RaiseLevel, roster_outcome};
 use super::Roster;
 use super::effects::{done, unknown_command};
 
-/// The level of clusters whose log was begun before there were levels: all commands up to `Recovered`.
+/// The level of a new log, and of logs that predate feature levels. It has all commands up to `ClusterRecovered`.
 pub const INITIAL_LEVEL: u32 = 1;
-/// From which on there is a registry.
+/// The level that adds the registry.
 pub const REGISTRY: u32 = 3;
-/// From which on sessions belong to clients of the registry, and changes of these are events.
+/// The level from which sessions belong to registered clients, and changes to those clients emit events.
 pub const REGISTERED_CLIENTS: u32 = 4;
-/// From which on a device of the registry has one session, and its events say that it is one.
+/// The level from which a registered device has only one session, and its events mark it as a device.
 pub const REGISTERED_DEVICES: u32 = 5;
-/// From which on the last word stands: how a connection ended is known before the next one is granted, published wills are
-/// told of when all inboxes have them, what comes too late changes nothing, and the date is set apart from the log's time.
+/// The level that orders takeovers and wills:
+///
+/// - How the previous connection ended is known before the next claim is granted.
+/// - The log records when published wills have reached all inboxes.
+/// - A batch that is logged after its deadline changes nothing.
+/// - Wall-clock time is separate from log time.
 pub const ORDERED_TAKEOVER: u32 = 6;
-/// From which on the registry may hold what comes from other brokers: their password hashes, superusers and kinds of rules.
-/// Older versions could not read these entries, and would judge clients differently.
+/// The level from which the registry may hold entries imported from other brokers: their password hashes, superusers
+/// and rule types.
+///
+/// Older versions cannot read these entries, and would authorize clients differently.
 pub const MIGRATION: u32 = 7;
-/// From which on there are sinks for Kafka and PostgreSQL, and bridges.
+/// The level that adds Kafka and PostgreSQL sinks, and bridges.
 pub const BRIDGES: u32 = MIGRATION;
-/// From which on the subscriptions of a session are limited by their cost in bytes.
+/// The level from which a session's subscriptions are limited by their memory cost.
 pub const SUBSCRIPTION_BUDGET: u32 = 8;
-/// From which on the `token_url` of a sink may be encrypted.
+/// The level from which the `token_url` of a sink may be encrypted.
 pub const SEALED_TOKEN_URL: u32 = SUBSCRIPTION_BUDGET;
-/// From which on nodes have zones.
+/// The level from which nodes have zones.
 pub const ZONES: u32 = SUBSCRIPTION_BUDGET;
-/// From which on inboxes drop the copy of a retained message that a newer one has overtaken.
+/// The level from which inboxes drop the copy of a retained message that a newer one has overtaken.
 pub const RETAINED_ORDER: u32 = SUBSCRIPTION_BUDGET;
-/// From which on the ids of events and messages are unique across clusters and restores.
+/// The level from which event and message ids are unique across clusters and restores.
 pub const UNIQUE_IDS: u32 = SUBSCRIPTION_BUDGET;
-/// From which on sinks are spread over the nodes, and may have the fields that were added with that.
+/// The level from which sinks are spread over the nodes, and may use the fields that were added for that.
 pub const SINK_PLACEMENT: u32 = SUBSCRIPTION_BUDGET;
-/// From which on a policy may be limited to some listeners.
+/// The level from which a policy may be restricted to certain listeners.
 pub const LISTENER_POLICIES: u32 = SUBSCRIPTION_BUDGET;
-/// The highest that this version knows: 2 is [`RaiseLevel`] itself.
+/// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = SUBSCRIPTION_BUDGET;
 
 /// The registry key that marks a cluster which was recovered below [`UNIQUE_IDS`].
 const UNIQUE_IDS_KEY: &str = "features/unique-ids";
 
 impl Roster {
-    /// What the log may hold.
+    /// Returns the cluster's current feature level.
     pub fn level(&self) -> u32 {
         INITIAL_LEVEL + self.levels_above_first
     }
 
-    /// Whether new events and messages get ids that are unique across clusters and restores.
+    /// Returns whether new events and messages get ids that are unique across clusters and restores.
     pub fn has_unique_ids(&self) -> bool {
         self.level() >= UNIQUE_IDS || self.registry.get(UNIQUE_IDS_KEY).is_some()
     }
 
-    /// A recovered cluster cannot wait for the level: its first events already reuse the `seq` of lost ones.
+    /// Enables unique ids below their feature level. A recovered cluster cannot wait for it, because its first events
+    /// already reuse the sequence numbers of lost ones.
     pub(super) fn enable_unique_ids(&mut self) {
         if !self.has_unique_ids() {
             self.registry.insert(UNIQUE_IDS_KEY.into(), Bytes::from_static(b"true"));
         }
     }
 
-    /// One by one. Whoever does not know the new level must not go on; that is up to the shell.
+    /// Raises the level by exactly one. The caller must stop the node if it does not support the new level.
     pub(super) fn raise_level(&mut self, raise: &RaiseLevel) -> roster_outcome::Kind {
         if raise.level != self.level() + 1 {
             return unknown_command();

@@ -1,40 +1,42 @@
-//! Reading the sessions page by page.
+//! Filtered, paginated listing of sessions in the roster's internal order.
 
 use rollcall_proto::ids::{LogTime, NodeId, Seq};
 
 use super::Roster;
 use super::session::RosterSession;
 
-/// Which sessions to list; `None` does not restrict.
+/// The criteria for listing sessions. A session must meet all that are set, and internal sessions never match.
 #[derive(Debug, Clone, Default)]
 pub struct SessionFilter {
     pub client_id_prefix: Option<String>,
-    /// What a client id has in it.
     pub client_id_contains: Option<String>,
-    /// What a username has in it.
     pub username_contains: Option<String>,
-    /// What the client's address has in it.
+    /// A substring of the client's address.
     pub address_contains: Option<String>,
-    /// What a client id, a username or an address has in it.
+    /// A substring of the client id, the username or the address.
     pub any_contains: Option<String>,
+    /// Only sessions that are connected to this node.
     pub node: Option<NodeId>,
     pub online: Option<bool>,
 }
 
-/// One page of sessions, true at `seq`.
+/// One page of sessions, as of the event `seq`.
 #[derive(Debug)]
 pub struct SessionPage<'a> {
+    /// The sessions with their client ids.
     pub items: Vec<(&'a str, &'a RosterSession)>,
-    /// Give it back as `after` to go on; `None` at the end.
+    /// Pass it as `after` to get the next page. `None` on the last page.
     pub next_cursor: Option<String>,
     pub seq: Seq,
 }
 
-/// Sessions looked at for one page, so that a filter that matches nothing cannot hold the roster for long.
+/// The most sessions examined for one page, so that a filter with few matches cannot block the roster for long.
 const MAX_SESSIONS_SCANNED: usize = 20_000;
 
 impl Roster {
-    /// Sessions after `after` in the roster's own order, at most `limit` of them.
+    /// Returns up to `limit` matching sessions after the client id `after`, in the roster's internal order.
+    ///
+    /// A page may be short, or empty, even though more pages follow.
     pub fn list_sessions(&self, filter: &SessionFilter, after: Option<&str>, limit: usize) -> SessionPage<'_> {
         let mut page = SessionPage { items: Vec::new(), next_cursor: None, seq: self.seq };
         let mut last = None;
@@ -53,7 +55,7 @@ impl Roster {
         page
     }
 
-    /// Client ids of offline sessions in these pages of the roster whose expiry has passed at `now`.
+    /// Returns up to `limit` client ids of offline sessions in these pages that have expired at `now`.
     pub fn expired_sessions(&self, pages: std::ops::Range<usize>, now: LogTime, limit: usize) -> Vec<String> {
         pages
             .flat_map(|number| self.sessions.page(number))
@@ -70,7 +72,8 @@ impl SessionFilter {
         !session.is_internal()
             && self.client_id_prefix.as_deref().is_none_or(|prefix| client_id.starts_with(prefix))
             && contains(client_id, &self.client_id_contains)
-            && (self.username_contains.is_none() || session.peer.username().is_some_and(|name| contains(name, &self.username_contains)))
+            && (self.username_contains.is_none()
+                || session.peer.username().is_some_and(|name| contains(name, &self.username_contains)))
             && contains(session.peer.peername(), &self.address_contains)
             && self.any_field_contains(client_id, session)
             && self.node.is_none_or(|node| session.owner.is_some_and(|owner| owner.node == node))

@@ -1,22 +1,26 @@
-//! Nodes: they come up with a new epoch each time, drain, stop, and are declared down; what they held is reaped.
+//! The commands of a node's lifecycle: coming up with a new epoch, draining, stopping, being declared down and leaving
+//! the cluster. Also reaps the sessions that an ended epoch still owns.
 
 use rollcall_proto::ids::{NodeEpoch, NodeId};
 use rollcall_proto::schema::roster::{
-    self as log, NodeRecord, NodeDown, NodeState, NodeUp, OrphanedSessions, ReapOrphans, Reason, ClusterRecovered, roster_outcome,
+    self as log, ClusterRecovered, NodeDown, NodeRecord, NodeState, NodeUp, OrphanedSessions, ReapOrphans, Reason,
+    roster_outcome,
 };
 
 use super::Roster;
-use super::effects::{RosterEffects, ProposingNode, conflict, done, stale};
+use super::effects::{ProposingNode, RosterEffects, conflict, done, stale};
 use super::session::{ConnectionEnd, SessionOwner};
 use crate::page_map::PAGE_COUNT;
 
 impl Roster {
-    /// The same boot asking again gets the same epoch; another boot ends the earlier epoch.
+    /// Starts a new epoch for a node, and ends its previous one. A retry with the same boot id returns the current
+    /// epoch.
     pub(super) fn node_up(&mut self, id: NodeId, up: &NodeUp, effects: &mut RosterEffects) -> roster_outcome::Kind {
         if self.removed.contains(&id) {
             return conflict("it was removed from the cluster; empty its node.data_dir to let it join as a new one");
         }
-        let name_owner = self.nodes.values().find(|other| other.name == up.name && other.id() != id && !has_left(other));
+        let name_owner =
+            self.nodes.values().find(|other| other.name == up.name && other.id() != id && !has_left(other));
         if let Some(other) = name_owner {
             return conflict(&format!("the name {} belongs to another node of this cluster ({})", up.name, other.id()));
         }
@@ -50,18 +54,20 @@ impl Roster {
         roster_outcome::Kind::NodeEpoch(log::NodeEpochGranted { epoch })
     }
 
+    /// Marks the proposer as draining, so that its claims are refused.
     pub(super) fn node_draining(&mut self, proposer: &ProposingNode) -> roster_outcome::Kind {
         self.set_node_state(proposer.node, NodeState::Draining);
         done()
     }
 
+    /// Ends the proposer's epoch after a graceful stop.
     pub(super) fn node_stopped(&mut self, proposer: &ProposingNode) -> roster_outcome::Kind {
         self.end_epoch(proposer.node, true);
         self.set_node_state(proposer.node, NodeState::Stopped);
         done()
     }
 
-    /// One entry however many sessions the node held: the reaper releases them later.
+    /// Declares a node dead. This takes constant time: its sessions become orphans, which are reaped by later commands.
     pub(super) fn node_down(&mut self, down: &NodeDown, effects: &mut RosterEffects) -> roster_outcome::Kind {
         if !self.is_current(down.node(), down.epoch()) {
             return stale();
@@ -72,7 +78,8 @@ impl Roster {
         done()
     }
 
-    /// One at a time, so that no group loses two members at once.
+    /// Marks a node as leaving the cluster. Only one may leave at a time, so that no Raft group loses two members at
+    /// once.
     pub(super) fn node_leaving(&mut self, id: NodeId) -> roster_outcome::Kind {
         if let Some(other) = self.leaving_node().filter(|other| other.id() != id) {
             return conflict(&format!("{} is leaving: one node at a time", other.name));
@@ -85,7 +92,7 @@ impl Roster {
         done()
     }
 
-    /// Only one that has stopped and holds nothing more, and then it is a stranger.
+    /// Removes a leaving node for good. It must have stopped, and hold no shards and no orphans.
     pub(super) fn node_removed(&mut self, id: NodeId, effects: &mut RosterEffects) -> roster_outcome::Kind {
         let Some(node) = self.nodes.get(&id) else { return stale() };
         let holds = self.placements.iter().any(|placement| placement.is_on(id))
@@ -99,8 +106,14 @@ impl Roster {
         done()
     }
 
-    /// Written into the log by hand, where no majority will ever be again.
-    pub(super) fn cluster_recovered(&mut self, cluster_recovered: &ClusterRecovered, effects: &mut RosterEffects) -> roster_outcome::Kind {
+    /// Marks all nodes except the survivor as down and leaving, and resets the placements to the shards that it holds.
+    ///
+    /// The recovery tool writes this command directly into the log, after a quorum has been lost for good.
+    pub(super) fn cluster_recovered(
+        &mut self,
+        cluster_recovered: &ClusterRecovered,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
         if cluster_recovered.unique_ids {
             self.enable_unique_ids();
         }
@@ -131,6 +144,8 @@ impl Roster {
         }
     }
 
+    /// Turns the connections of a node's current epoch into orphans. `drained` says whether the node stopped
+    /// gracefully.
     fn end_epoch(&mut self, id: NodeId, drained: bool) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let remaining = std::mem::take(&mut node.connections);
@@ -140,8 +155,14 @@ impl Roster {
         }
     }
 
-    /// Goes on where the last one stopped, until `limit` sessions (rounded up to a page) are released.
-    pub(super) fn reap(&mut self, proposer: &ProposingNode, reap: &ReapOrphans, effects: &mut RosterEffects) -> roster_outcome::Kind {
+    /// Disconnects orphans page by page, continuing where the last command stopped, until `limit` is reached. A page is
+    /// always finished.
+    pub(super) fn reap(
+        &mut self,
+        proposer: &ProposingNode,
+        reap: &ReapOrphans,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
         let key = (reap.node(), reap.epoch());
         let Some(orphans) = self.orphans.get(&key) else { return stale() };
         let mut page = orphans.next_page as usize;
@@ -158,7 +179,14 @@ impl Roster {
         done()
     }
 
-    fn reap_page(&mut self, proposer: &ProposingNode, page: usize, node_epoch: (NodeId, NodeEpoch), effects: &mut RosterEffects) -> u32 {
+    /// Disconnects the sessions in one page that the ended epoch owns, and returns their number.
+    fn reap_page(
+        &mut self,
+        proposer: &ProposingNode,
+        page: usize,
+        node_epoch: (NodeId, NodeEpoch),
+        effects: &mut RosterEffects,
+    ) -> u32 {
         let orphaned: Vec<_> = self
             .sessions
             .page(page)
@@ -172,7 +200,7 @@ impl Roster {
         released
     }
 
-    /// Why a connection of an ended epoch ended.
+    /// Returns the disconnect reason for a connection whose node epoch has ended.
     pub(super) fn orphan_disconnect_reason(&self, owner: SessionOwner) -> Reason {
         match self.orphans.get(&(owner.node, owner.node_epoch)) {
             Some(orphans) if orphans.drained => Reason::GoAway,
@@ -180,7 +208,7 @@ impl Roster {
         }
     }
 
-    /// Gives back the place that a connection took on its node.
+    /// Subtracts an ended connection from its node's count, or from the orphans if that node epoch has ended.
     pub(super) fn uncount_connection(&mut self, owner: SessionOwner, is_current: bool) {
         if is_current {
             if let Some(node) = self.nodes.get_mut(&owner.node) {
@@ -198,7 +226,7 @@ impl Roster {
     }
 }
 
-/// Whether it leaves the cluster and has stopped, so that another may have its name.
+/// Returns whether a node is leaving and no longer runs, so that its name can be reused.
 fn has_left(node: &NodeRecord) -> bool {
     node.leaving && matches!(node.state(), NodeState::Down | NodeState::Stopped)
 }

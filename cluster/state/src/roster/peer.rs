@@ -1,13 +1,13 @@
-//! Who is at the other end of a connection.
+//! Compact storage of a session's username and socket addresses.
 
-/// Its texts lie in one piece of memory: there are millions.
+/// The username and addresses of a session's latest connection. They share one allocation, because there are millions
+/// of sessions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// Username, peername, sockname.
+    /// The username, peername and sockname, concatenated.
     text: Box<str>,
-    /// Where the username ends; `None` if there is none.
+    /// `None` if there is no username.
     username_end: Option<u32>,
-    /// Where the peername ends.
     peername_end: u32,
 }
 
@@ -22,12 +22,12 @@ impl PeerInfo {
         Some(&self.text[..self.username_end? as usize])
     }
 
-    /// The client's address.
+    /// Returns the client's address.
     pub fn peername(&self) -> &str {
         &self.text[self.username_end.unwrap_or_default() as usize..self.peername_end as usize]
     }
 
-    /// The node's address that the client has connected to.
+    /// Returns the node's address that the client connected to.
     pub fn sockname(&self) -> &str {
         &self.text[self.peername_end as usize..]
     }

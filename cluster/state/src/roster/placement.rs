@@ -1,4 +1,4 @@
-//! Which nodes hold which shards.
+//! Maps keys to shards, and records which nodes hold each shard.
 
 use std::collections::BTreeSet;
 
@@ -9,24 +9,30 @@ use super::Roster;
 use super::effects::{RosterEffects, conflict, done};
 use crate::page_map::fnv1a;
 
-/// Client ids and retained topics fall into so many slots, and slots onto shards in equal runs.
+/// The number of slots that client ids and retained topics are hashed into. Each shard owns an equal, contiguous range
+/// of them.
 pub const SLOT_COUNT: u32 = 4_096;
 
-/// The same on every node and in every version.
+/// Returns the slot of a client id or topic. The result is the same on every node and in every version.
 pub fn slot_of(key: &str) -> Slot {
     Slot((fnv1a(key) % u64::from(SLOT_COUNT)) as u32)
 }
 
 impl Roster {
-    /// The number of shards never changes: a key's shard would.
+    /// Creates the shards, without members. Their number never changes, because keys would move to other shards.
     pub(super) fn init_shards(&mut self, init: &InitCluster, effects: &mut RosterEffects) {
         self.replicas = init.replicas;
-        self.placements = (1..=init.shards).map(|shard| ShardPlacement { shard, ..ShardPlacement::default() }).collect();
+        self.placements =
+            (1..=init.shards).map(|shard| ShardPlacement { shard, ..ShardPlacement::default() }).collect();
         effects.placements_changed = !self.placements.is_empty();
     }
 
-    /// All of it or nothing.
-    pub(super) fn place_shards(&mut self, place_shards: &PlaceShards, effects: &mut RosterEffects) -> roster_outcome::Kind {
+    /// Replaces the members of the listed shards. If any placement is invalid, nothing changes.
+    pub(super) fn place_shards(
+        &mut self,
+        place_shards: &PlaceShards,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
         for placement in &place_shards.placements {
             if let Err(error) = self.validate_placement(placement) {
                 return conflict(&format!("shard {}: {error}", placement.shard));
@@ -55,18 +61,18 @@ impl Roster {
         Ok(())
     }
 
-    /// Shard by shard, from 1 on.
+    /// Returns the placements of all shards, starting with shard 1.
     pub fn placements(&self) -> &[ShardPlacement] {
         &self.placements
     }
 
-    /// Where one shard is, if it has a place at all.
+    /// Returns the placement of a shard, or `None` if it has no members yet.
     pub fn placement(&self, shard: GroupId) -> Option<&ShardPlacement> {
         let index = shard.0.checked_sub(1)? as usize;
         self.placements.get(index).filter(|placement| !placement.members.is_empty())
     }
 
-    /// Members that each shard is to have.
+    /// Returns the number of replicas that each shard should have.
     pub fn replicas(&self) -> u32 {
         self.replicas
     }
@@ -75,7 +81,7 @@ impl Roster {
         self.placements.len() as u32
     }
 
-    /// The shard of a client id or of a retained topic; 0 in a cluster without shards.
+    /// Returns the shard of a client id or a retained topic, or group 0 if the cluster has no shards.
     pub fn shard_of(&self, key: &str) -> GroupId {
         let count = self.shard_count();
         GroupId(if count == 0 { 0 } else { slot_of(key).0 * count / SLOT_COUNT + 1 })

@@ -1,4 +1,6 @@
-//! Where shards should be: a proposal, step by step.
+//! Plans the placement of shards on nodes, one safe step at a time.
+//!
+//! The roster's leader proposes the changes with `PlaceShards`, and plans again until none are left.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -8,17 +10,22 @@ use rollcall_proto::schema::roster::ShardPlacement;
 
 use super::zones::NodeZones;
 
-/// The next step towards an even spread over the nodes that may hold shards: of the shards that change, their new
-/// members, the preferred leader first. Empty once nothing is left to do.
+/// Returns the next step towards an even spread of replicas and leaders over `nodes`: the new placement of each shard
+/// that changes, with the preferred leader first. The result is empty once the spread is even.
 ///
-/// A step replaces, adds or removes one member of a shard, so that it keeps its majority throughout. Only a shard
-/// without members gets all at once; one that has members and is not formed is left alone, as it may be forming at this
-/// very moment.
-pub fn plan_placements(nodes: &[NodeId], shards: u32, replicas: u32, current: &[ShardPlacement]) -> Vec<ShardPlacement> {
+/// A step replaces, adds or removes only one member of a shard, so that the shard keeps its quorum throughout. Only a
+/// shard without members gets all of them at once. A shard that has members but is not formed is left unchanged,
+/// because it may be forming right now.
+pub fn plan_placements(
+    nodes: &[NodeId],
+    shards: u32,
+    replicas: u32,
+    current: &[ShardPlacement],
+) -> Vec<ShardPlacement> {
     plan_placements_in_zones(nodes, &NodeZones::default(), shards, replicas, current)
 }
 
-/// As [`plan_placements`]. Spreading each shard over the zones comes before an even load.
+/// Like [`plan_placements`], but spreading each shard over the zones takes priority over an even load.
 pub fn plan_placements_in_zones(
     nodes: &[NodeId],
     zones: &NodeZones,
@@ -39,44 +46,65 @@ pub fn plan_placements_in_zones(
     planner.changes()
 }
 
+/// A shard's placement while a step is being planned.
 struct PlannedShard {
+    /// The placement before this step.
     before: ShardPlacement,
     members: Vec<NodeId>,
-    /// A replica has been moved in this step, or none may be.
+    /// No more replicas may move in this step, because one already has or the shard is forming.
     members_fixed: bool,
-    /// The order of its members may be changed.
+    /// The order of the members, and so the preferred leader, may change.
     can_reorder: bool,
 }
 
+/// The working state of one planning step.
 struct PlacementPlanner {
+    /// The nodes that may hold replicas.
     nodes: BTreeSet<NodeId>,
     zones: NodeZones,
-    /// Members that a shard is to have.
+    /// The number of members that each shard should have.
     target_replicas: usize,
     shards: Vec<PlannedShard>,
-    /// Replicas of each node in `nodes`.
+    /// The number of replicas on each node in `nodes`.
     loads: BTreeMap<NodeId, usize>,
 }
 
 impl PlacementPlanner {
-    fn new(nodes: &[NodeId], zones: &NodeZones, shards: u32, replicas: u32, current: &[ShardPlacement]) -> PlacementPlanner {
+    fn new(
+        nodes: &[NodeId],
+        zones: &NodeZones,
+        shards: u32,
+        replicas: u32,
+        current: &[ShardPlacement],
+    ) -> PlacementPlanner {
         let nodes: BTreeSet<NodeId> = nodes.iter().copied().collect();
         let shards: Vec<PlannedShard> = (1..=shards)
             .map(|shard| {
                 let known = current.iter().find(|placement| placement.shard == shard);
                 let before = known.cloned().unwrap_or_else(|| ShardPlacement { shard, ..ShardPlacement::default() });
                 let forming = !before.formed && !before.members.is_empty();
-                PlannedShard { members: before.members().collect(), before, members_fixed: forming, can_reorder: !forming }
+                PlannedShard {
+                    members: before.members().collect(),
+                    before,
+                    members_fixed: forming,
+                    can_reorder: !forming,
+                }
             })
             .collect();
         let mut loads: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
         for member in shards.iter().flat_map(|shard| &shard.members) {
             loads.entry(*member).and_modify(|load| *load += 1);
         }
-        PlacementPlanner { target_replicas: nodes.len().min(replicas.max(1) as usize), nodes, zones: zones.clone(), shards, loads }
+        PlacementPlanner {
+            target_replicas: nodes.len().min(replicas.max(1) as usize),
+            nodes,
+            zones: zones.clone(),
+            shards,
+            loads,
+        }
     }
 
-    /// Members that may not be, too few, too many, or too many in one zone.
+    /// Fixes one problem of a shard: an ineligible member, too few or too many members, or too many in one zone.
     fn repair(&mut self, shard_index: usize) {
         if self.shards[shard_index].members_fixed {
             return;
@@ -89,15 +117,20 @@ impl PlacementPlanner {
         let ineligible = members.iter().position(|member| !self.nodes.contains(member));
         match ineligible {
             Some(member_index) => match self.best_new_member(shard_index, Some(members[member_index])) {
-                Some(replacement) if members.len() <= self.target_replicas => self.replace_member(shard_index, member_index, replacement),
+                Some(replacement) if members.len() <= self.target_replicas => {
+                    self.replace_member(shard_index, member_index, replacement)
+                }
                 Some(_) | None => self.drop_member(shard_index, member_index),
             },
             None if members.len() < self.target_replicas => {
                 self.add_member(shard_index);
             }
             None if members.len() > self.target_replicas => {
-                let neighbors = |member_index: usize| self.zones.count_in_same_zone(members[member_index], members, None);
-                let busiest = (1..members.len()).max_by_key(|shard_index| (neighbors(*shard_index), self.loads[&members[*shard_index]], *shard_index));
+                let neighbors =
+                    |member_index: usize| self.zones.count_in_same_zone(members[member_index], members, None);
+                let busiest = (1..members.len()).max_by_key(|shard_index| {
+                    (neighbors(*shard_index), self.loads[&members[*shard_index]], *shard_index)
+                });
                 self.drop_member(shard_index, busiest.unwrap_or(0));
             }
             None => self.spread_over_zones(shard_index),
@@ -117,6 +150,7 @@ impl PlacementPlanner {
         }
     }
 
+    /// Adds the best candidate as a member. Returns false if there is none.
     fn add_member(&mut self, shard_index: usize) -> bool {
         let Some(node) = self.best_new_member(shard_index, None) else { return false };
         self.loads.entry(node).and_modify(|load| *load += 1);
@@ -133,7 +167,7 @@ impl PlacementPlanner {
         self.shards[shard_index].members_fixed = true;
     }
 
-    /// Never the last one: what it holds would be lost.
+    /// Removes a member, unless it is the last one, whose data would be lost.
     fn drop_member(&mut self, shard_index: usize, member_index: usize) {
         let shard = &mut self.shards[shard_index];
         shard.members_fixed = true;
@@ -143,15 +177,18 @@ impl PlacementPlanner {
         }
     }
 
-    /// The idlest node in a zone with the fewest of the shard's replicas, not counting the one that it replaces.
+    /// Returns the least loaded non-member in a zone with the fewest of the shard's replicas, not counting the member
+    /// `replaced`.
     fn best_new_member(&self, shard_index: usize, replaced: Option<NodeId>) -> Option<NodeId> {
         let members = &self.shards[shard_index].members;
         let free = self.loads.iter().filter(|(node, _)| !members.contains(node));
-        let best = free.min_by_key(|(node, load)| (self.zones.count_in_same_zone(**node, members, replaced), **load, **node));
+        let best =
+            free.min_by_key(|(node, load)| (self.zones.count_in_same_zone(**node, members, replaced), **load, **node));
         best.map(|(node, _)| *node)
     }
 
-    /// From the busiest node that can give to the idlest that can take, as long as that evens them out.
+    /// Moves one replica from a heavily loaded node to a lightly loaded one, if that makes the load more even. Returns
+    /// whether it did.
     fn move_one_replica(&mut self) -> bool {
         let mut idle: Vec<(NodeId, usize)> = self.loads.iter().map(|(node, load)| (*node, *load)).collect();
         let mut busy = idle.clone();
@@ -159,7 +196,9 @@ impl PlacementPlanner {
         busy.sort_by_key(|(node, load)| (Reverse(*load), *node));
         let found = idle.iter().find_map(|(to, least)| {
             let mut donors = busy.iter().take_while(|(_, load)| *load > least + 1);
-            donors.find_map(|(from, _)| self.find_movable_replica(*from, *to)).map(|(shard_index, member_index)| (shard_index, member_index, *to))
+            donors
+                .find_map(|(from, _)| self.find_movable_replica(*from, *to))
+                .map(|(shard_index, member_index)| (shard_index, member_index, *to))
         });
         if let Some((shard_index, member_index, to)) = found {
             self.replace_member(shard_index, member_index, to);
@@ -167,15 +206,19 @@ impl PlacementPlanner {
         found.is_some()
     }
 
-    /// A shard that could go from one node to the other, rather one that the first does not lead.
+    /// Returns the shard index and member index of a replica that can move between two nodes. Prefers shards that
+    /// `from` does not lead.
     fn find_movable_replica(&self, from: NodeId, to: NodeId) -> Option<(usize, usize)> {
-        let candidates = self.shards.iter().enumerate().filter(|(_, shard)| !shard.members_fixed && !shard.members.contains(&to));
-        let candidates = candidates.filter_map(|(shard_index, shard)| Some((shard_index, shard.members.iter().position(|id| *id == from)?)));
-        let candidates = candidates.filter(|(shard_index, _)| self.zones.cost_of_swap(&self.shards[*shard_index].members, from, to) <= 0);
+        let candidates =
+            self.shards.iter().enumerate().filter(|(_, shard)| !shard.members_fixed && !shard.members.contains(&to));
+        let candidates = candidates
+            .filter_map(|(shard_index, shard)| Some((shard_index, shard.members.iter().position(|id| *id == from)?)));
+        let candidates = candidates
+            .filter(|(shard_index, _)| self.zones.cost_of_swap(&self.shards[*shard_index].members, from, to) <= 0);
         candidates.min_by_key(|(shard_index, member_index)| (*member_index == 0, *shard_index))
     }
 
-    /// A node that may not hold the shard does not lead it either.
+    /// Picks a preferred leader for each new shard, and for each shard whose leader is no longer eligible.
     fn choose_leaders(&mut self) {
         for shard_index in 0..self.shards.len() {
             let leads = self.leader_counts();
@@ -186,14 +229,14 @@ impl PlacementPlanner {
                 continue;
             }
             let eligible = members.iter().filter(|member| self.nodes.contains(member));
-            // Its own lead does not speak against a fresh shard's first member.
+            // The first member of a new shard already counts as its leader, which must not count against it.
             let own = |member: &NodeId| usize::from(members.first() == Some(member));
             let best = eligible.min_by_key(|member| (leads[member] - own(member), **member)).copied();
             best.into_iter().for_each(|best| self.set_leader(shard_index, best));
         }
     }
 
-    /// Shards that each node in `nodes` comes first in.
+    /// Returns for each eligible node the number of shards that prefer it as leader.
     fn leader_counts(&self) -> BTreeMap<NodeId, usize> {
         let mut leads: BTreeMap<NodeId, usize> = self.nodes.iter().map(|node| (*node, 0)).collect();
         for first in self.shards.iter().filter_map(|shard| shard.members.first()) {
@@ -202,6 +245,7 @@ impl PlacementPlanner {
         leads
     }
 
+    /// Makes `leader` the shard's preferred leader by moving it to the front.
     fn set_leader(&mut self, shard_index: usize, leader: NodeId) {
         let members = &mut self.shards[shard_index].members;
         if let Some(member_index) = members.iter().position(|member| *member == leader) {
@@ -209,13 +253,15 @@ impl PlacementPlanner {
         }
     }
 
-    /// Takes one lead from a node that has two more than another, directly or through nodes in between.
+    /// Moves one leadership from a node to another that has at least two fewer, directly or through a chain of nodes.
+    /// Returns whether it did.
     fn move_one_leadership(&mut self) -> bool {
         let leads = self.leader_counts();
         let mut by_count: Vec<_> = leads.iter().collect();
         by_count.sort_by_key(|(node, count)| (usize::MAX - **count, **node));
         for (from, count) in by_count {
-            let Some(path) = self.find_leadership_path(*from, |node| leads.get(&node).is_some_and(|other| other + 2 <= *count))
+            let Some(path) =
+                self.find_leadership_path(*from, |node| leads.get(&node).is_some_and(|other| other + 2 <= *count))
             else {
                 continue;
             };
@@ -225,7 +271,10 @@ impl PlacementPlanner {
         false
     }
 
-    /// The shortest chain of shards, each led by one node and held by the next, to a node that is good enough.
+    /// Finds by breadth-first search the shortest chain of leadership transfers from `from` to a node that `is_target`
+    /// accepts.
+    ///
+    /// Each element is a shard index and that shard's new leader.
     fn find_leadership_path(&self, from: NodeId, is_target: impl Fn(NodeId) -> bool) -> Option<Vec<(usize, NodeId)>> {
         let mut came_from: BTreeMap<NodeId, (usize, NodeId)> = BTreeMap::new();
         let mut queue = VecDeque::from([from]);
@@ -253,10 +302,14 @@ impl PlacementPlanner {
         None
     }
 
+    /// Returns the placements that differ from those before this step.
     fn changes(self) -> Vec<ShardPlacement> {
         let changed = self.shards.into_iter().filter(|shard| !shard.before.members().eq(shard.members.iter().copied()));
         changed
-            .map(|shard| ShardPlacement { members: shard.members.iter().map(|member| member.0).collect(), ..shard.before })
+            .map(|shard| ShardPlacement {
+                members: shard.members.iter().map(|member| member.0).collect(),
+                ..shard.before
+            })
             .collect()
     }
 }

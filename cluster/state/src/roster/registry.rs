@@ -1,17 +1,20 @@
-//! The registry: what operators enter by name, such as users and policies. The roster keeps it for all nodes and does not
-//! look into it.
+//! The registry: a replicated key-value store for what operators configure by name, such as users and policies.
+//!
+//! Entries are grouped into sections. The roster does not interpret their values.
 
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rollcall_proto::schema::roster::{CertificateRejected, LifecycleEvent, SetRegistryEntry, RegistryUpdated, lifecycle_event, roster_outcome};
+use rollcall_proto::schema::roster::{
+    CertificateRejected, LifecycleEvent, RegistryUpdated, SetRegistryEntry, lifecycle_event, roster_outcome,
+};
 
-use super::effects::{RosterEffects, RegistryChange, ProposingNode, conflict, done, unknown_command};
+use super::effects::{ProposingNode, RegistryChange, RosterEffects, conflict, done, unknown_command};
 use super::{Roster, level};
 use crate::sorted_map::SortedMap;
 
-/// Between a section and a name: no section has it.
+/// Separates the section from the name in a key. Section names cannot contain it.
 const KEY_SEPARATOR: char = '/';
 
 fn registry_key(section: &str, name: &str) -> String {
@@ -19,6 +22,8 @@ fn registry_key(section: &str, name: &str) -> String {
 }
 
 impl Roster {
+    /// Creates, replaces or removes an entry, optionally by compare-and-swap. Emits the command's event only if the
+    /// value changes.
     pub(super) fn set_registry_entry(
         &mut self,
         proposer: &ProposingNode,
@@ -43,7 +48,12 @@ impl Roster {
         if before.as_ref() != value.as_ref() {
             let section = section.as_str().into();
             let name = name.as_str().into();
-            effects.registry_changes.push(RegistryChange { section, name, before: before.clone(), after: value.clone() });
+            effects.registry_changes.push(RegistryChange {
+                section,
+                name,
+                before: before.clone(),
+                after: value.clone(),
+            });
             let certificate = certificate.clone().map(lifecycle_event::Body::Certificate);
             if let Some(body) = certificate.or_else(|| client.clone().map(lifecycle_event::Body::Client)) {
                 self.emit_registry_event(proposer, body, peername, effects);
@@ -52,6 +62,7 @@ impl Roster {
         roster_outcome::Kind::RegistryUpdated(RegistryUpdated { existed: before.is_some() })
     }
 
+    /// Emits the event for a rejected device certificate.
     pub(super) fn certificate_rejected(
         &mut self,
         proposer: &ProposingNode,
@@ -61,12 +72,23 @@ impl Roster {
         let Some(certificate) = rejected.certificate.clone().filter(|_| self.level() >= level::REGISTRY) else {
             return unknown_command();
         };
-        self.emit_registry_event(proposer, lifecycle_event::Body::Certificate(certificate), &rejected.peername, effects);
+        self.emit_registry_event(
+            proposer,
+            lifecycle_event::Body::Certificate(certificate),
+            &rejected.peername,
+            effects,
+        );
         done()
     }
 
-    /// It is about no session.
-    fn emit_registry_event(&mut self, proposer: &ProposingNode, body: lifecycle_event::Body, peername: &str, effects: &mut RosterEffects) {
+    /// Emits an event that belongs to no session.
+    fn emit_registry_event(
+        &mut self,
+        proposer: &ProposingNode,
+        body: lifecycle_event::Body,
+        peername: &str,
+        effects: &mut RosterEffects,
+    ) {
         let event = LifecycleEvent {
             node_address: proposer.address.clone(),
             node_name: proposer.name.clone(),
@@ -77,7 +99,8 @@ impl Roster {
         self.emit(effects, event);
     }
 
-    /// What the registry would be with this entry, or without it. Only for copies that are looked at: nobody else knows of it.
+    /// Returns this roster with an entry set or removed, bypassing the log. Use it only on a clone, to preview a
+    /// change.
     pub fn with_registry_entry(mut self, section: &str, name: &str, value: Option<Bytes>) -> Self {
         let key = registry_key(section, name);
         match value {
@@ -87,11 +110,12 @@ impl Roster {
         self
     }
 
+    /// Returns the value of a registry entry.
     pub fn registry_entry(&self, section: &str, name: &str) -> Option<&Bytes> {
         self.registry.get(&*registry_key(section, name))
     }
 
-    /// Those of a section, by name, after `after`.
+    /// Iterates over the names and values in a registry section, in name order, starting after `after`.
     pub fn registry_entries<'a>(
         &'a self,
         section: &str,
@@ -104,6 +128,7 @@ impl Roster {
         rest.map_while(move |(key, value)| Some((key.strip_prefix(&*prefix)?, value)))
     }
 
+    /// Returns all entries as snapshot records.
     pub(super) fn registry_records(&self) -> impl Iterator<Item = SetRegistryEntry> + '_ {
         self.registry.iter().filter_map(|(key, value)| {
             let (section, name) = key.split_once(KEY_SEPARATOR)?;
@@ -115,6 +140,7 @@ impl Roster {
     }
 }
 
+/// Adds an entry from a snapshot.
 pub(super) fn restore(registry: &mut SortedMap<Arc<str>, Bytes>, record: SetRegistryEntry) {
     registry.insert(registry_key(&record.section, &record.name).into(), record.value.unwrap_or_default());
 }

@@ -1,16 +1,24 @@
-//! A session loses its connection, and ends: release, kick, expire, overflow.
+//! The commands that end a connection or a session: release, kick, expire and overflow.
 
 use std::sync::Arc;
 
-use rollcall_proto::schema::roster::{ExpireSessions, KickSession, NotFound, InboxOverflowed, Reason, Release, roster_outcome};
+use rollcall_proto::schema::roster::{
+    ExpireSessions, InboxOverflowed, KickSession, NotFound, Reason, Release, roster_outcome,
+};
 
 use super::Roster;
-use super::effects::{RosterEffects, LostConnection, ProposingNode, RouteChange, done, stale};
-use super::session::{ConnectionEnd, SESSION_OVERFLOW, RosterSession};
+use super::effects::{LostConnection, ProposingNode, RosterEffects, RouteChange, done, stale};
+use super::session::{ConnectionEnd, RosterSession, SESSION_OVERFLOW};
 use crate::page_map::PageEntry;
 
 impl Roster {
-    pub(super) fn release(&mut self, proposer: &ProposingNode, release: &Release, effects: &mut RosterEffects) -> roster_outcome::Kind {
+    /// Ends a connection at its own request. The command is stale unless that connection still owns the session.
+    pub(super) fn release(
+        &mut self,
+        proposer: &ProposingNode,
+        release: &Release,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
         let Some(session) = self.sessions.entry(&release.client_id) else { return stale() };
         if !session.value.is_owned_by(proposer, release.epoch()) {
             return stale();
@@ -19,7 +27,13 @@ impl Roster {
         done()
     }
 
-    pub(super) fn kick(&mut self, proposer: &ProposingNode, kick: &KickSession, effects: &mut RosterEffects) -> roster_outcome::Kind {
+    /// Disconnects a client on whichever node it is. With `purge`, its session ends too.
+    pub(super) fn kick(
+        &mut self,
+        proposer: &ProposingNode,
+        kick: &KickSession,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
         let Some(session) = self.sessions.entry(&kick.client_id).cloned() else {
             return roster_outcome::Kind::NotFound(NotFound {});
         };
@@ -30,6 +44,7 @@ impl Roster {
         done()
     }
 
+    /// Removes those of the listed sessions that have expired by the current log time.
     pub(super) fn expire(&mut self, expire: &ExpireSessions, effects: &mut RosterEffects) -> roster_outcome::Kind {
         for client_id in &expire.client_ids {
             if self.sessions.get(client_id).is_some_and(|session| session.is_expired(self.time)) {
@@ -39,6 +54,7 @@ impl Roster {
         done()
     }
 
+    /// Ends a session whose inbox has overflowed, unless a new incarnation has replaced it.
     pub(super) fn overflowed(
         &mut self,
         proposer: &ProposingNode,
@@ -50,14 +66,17 @@ impl Roster {
         let Some(session) = self.sessions.entry(client_id).filter(|old| old.value.incarnation == incarnation) else {
             return stale();
         };
-        let ending =
-            ConnectionEnd { detail: SESSION_OVERFLOW, session_expiry_secs: Some(0), ..ConnectionEnd::new(Reason::TooManyConnection) };
+        let ending = ConnectionEnd {
+            detail: SESSION_OVERFLOW,
+            session_expiry_secs: Some(0),
+            ..ConnectionEnd::new(Reason::TooManyConnection)
+        };
         self.disconnect(proposer, session.clone(), &ending, effects);
         self.remove_session(client_id, effects);
         done()
     }
 
-    /// Takes the connection away from a session, if it has one, and what ends with that.
+    /// Ends the session's connection, if it has one, and then handles its will and its expiry.
     pub(super) fn disconnect(
         &mut self,
         proposer: &ProposingNode,
@@ -68,14 +87,17 @@ impl Roster {
         if session.value.owner.is_some() {
             self.end_connection(proposer, &session, ending, effects);
             let client_id = session.key.clone();
-            // While it is shared, a change would copy it.
+            // Drop our reference, or changing the session would copy it.
             drop(session);
             self.mark_offline(&client_id, ending, effects);
         }
     }
 
-    /// Takes the connection away from a session, if it has one: the event, the slot, the routes. What becomes of the
-    /// session and of the will is up to the caller. A dead node's connection ends by its node's death, whatever the occasion.
+    /// Accounts for the end of the session's connection, if it has one: emits the event, updates the counts and removes
+    /// the live routes.
+    ///
+    /// The caller deals with the session and its will. If the owner's node epoch has ended, that is the reported
+    /// reason, whatever `ending` says.
     pub(super) fn end_connection(
         &mut self,
         proposer: &ProposingNode,
@@ -99,10 +121,16 @@ impl Roster {
             options: *options,
             durable: session.durable,
         }));
-        effects.lost_connections.push(LostConnection { client_id: client_id.clone(), owner, epoch: session.epoch, reason });
+        effects.lost_connections.push(LostConnection {
+            client_id: client_id.clone(),
+            owner,
+            epoch: session.epoch,
+            reason,
+        });
     }
 
-    /// After [`Self::end_connection`]: the session goes on without a connection, or ends; the will waits, or is published.
+    /// Marks a session as offline after [`Self::end_connection`], and schedules its will. A session with expiry 0 is
+    /// removed.
     fn mark_offline(&mut self, client_id: &str, ending: &ConnectionEnd<'_>, effects: &mut RosterEffects) {
         let now = self.time;
         let Some(session) = self.sessions.get_mut(client_id) else { return };
@@ -120,6 +148,7 @@ impl Roster {
         }
     }
 
+    /// Removes an offline session and its index entries.
     pub(super) fn remove_session(&mut self, client_id: &str, effects: &mut RosterEffects) {
         if let Some(entry) = self.sessions.remove(client_id) {
             let session = &entry.value;
@@ -130,7 +159,8 @@ impl Roster {
         }
     }
 
-    /// What outlived the connection goes too.
+    /// Cleans up what outlives a connection when its session ends: removes the durable routes, and fires a delayed
+    /// will.
     pub(super) fn end_session(&mut self, entry: &PageEntry<RosterSession>, effects: &mut RosterEffects) {
         let PageEntry { key: client_id, value: session } = entry;
         if session.durable {

@@ -1,4 +1,4 @@
-//! A session, the connection that owns it, and how that connection ended.
+//! The roster's record of a session, its owner, and how a connection ended.
 
 use std::sync::Arc;
 
@@ -10,64 +10,77 @@ use super::effects::{ProposingNode, RouteChange};
 use super::peer::PeerInfo;
 use super::subscription_map::SubscriptionMap;
 
-/// Never expires [MQTT 5.0 §3.1.2.11.2].
+/// The session expiry interval that means "never expires" [MQTT 5.0 §3.1.2.11.2].
 pub const NEVER_EXPIRES: u32 = u32::MAX;
 
-/// The detail of a `too_many_connection` where the session's queue has overflowed.
+/// The detail of a `too_many_connection` disconnect that was caused by an inbox overflow.
 pub const SESSION_OVERFLOW: &str = "session overflow";
 
-/// The connection that holds a session.
+/// Identifies the connection that owns a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct SessionOwner {
     pub node: NodeId,
     pub node_epoch: NodeEpoch,
-    /// Number of the connection on its node.
+    /// The number of the connection on its node.
     pub connection: u64,
 }
 
+/// The replicated state of an MQTT session, online or offline. Its queued messages are in a shard.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RosterSession {
-    /// Numbers the client id's connections and fences the older.
+    /// The epoch of its latest connection. It increases with each claim, which fences older connections.
     pub epoch: Epoch,
-    /// The epoch at which this session began: a clean start begins another.
+    /// The epoch at which this session began. A clean start begins a new incarnation.
     pub incarnation: Epoch,
-    /// It belongs to a client of the registry, whose name is its username.
+    /// It belongs to the registered client that its username names.
     pub registered: bool,
-    /// It is the one session of a device of the registry, whose name is its username.
+    /// It is the only session of the registered device that its username names.
     pub device: bool,
-    /// It has an inbox: it was claimed to outlive its connection, then or before, so that something may still be due.
+    /// It has an inbox, because this or an earlier connection asked for a nonzero expiry and messages may still be
+    /// queued.
     pub durable: bool,
+    /// `None` while the session is offline.
     pub owner: Option<SessionOwner>,
-    /// Milliseconds since 1970.
+    /// When its latest connection was granted, since the Unix epoch.
     pub connected_at_ms: u64,
-    /// By the time of the log: [`Roster::wall_time_ms_at`] makes a date of it.
+    /// When it went offline, in log time. [`super::Roster::wall_time_ms_at`] converts that to wall-clock time.
     pub disconnected_at: Option<LogTime>,
-    /// Seconds after the disconnect; 0 ends with the connection, [`NEVER_EXPIRES`] never.
+    /// How long it outlives its connection. 0 ends it with the connection, and [`NEVER_EXPIRES`] keeps it forever.
     pub session_expiry_secs: u32,
     pub protocol_level: u8,
     pub clean_start: bool,
     pub keep_alive_secs: u16,
     pub peer: PeerInfo,
     pub subscriptions: SubscriptionMap,
-    /// The present connection's: once that has ended, its will is the roster's.
+    /// The will of the current connection. When that ends, the will becomes a [`super::PendingWill`].
     pub will: Option<Arc<SessionWill>>,
 }
 
 impl RosterSession {
-    /// Whether this very connection of the proposer has it.
+    /// Returns whether the proposer's connection with this epoch owns the session.
     pub(super) fn is_owned_by(&self, proposer: &ProposingNode, epoch: Epoch) -> bool {
         let is_proposer = |owner: SessionOwner| owner.node == proposer.node && owner.node_epoch == proposer.epoch;
         self.epoch == epoch && self.owner.is_some_and(is_proposer)
     }
 
+    /// Returns whether the session is offline and its expiry interval has passed at `now`.
     pub fn is_expired(&self, now: LogTime) -> bool {
         match self.disconnected_at {
-            Some(at) if self.session_expiry_secs != NEVER_EXPIRES => at.after(u64::from(self.session_expiry_secs) * 1000) <= now,
+            Some(at) if self.session_expiry_secs != NEVER_EXPIRES => {
+                at.after(u64::from(self.session_expiry_secs) * 1000) <= now
+            }
             Some(_) | None => false,
         }
     }
 
-    pub(super) fn from_claim(claim: &Claim, owner: SessionOwner, epoch: Epoch, wall_time_ms: u64, resumed: Option<&RosterSession>) -> RosterSession {
+    /// Creates the session for a granted claim. If one is `resumed`, its incarnation and subscriptions carry over.
+    pub(super) fn from_claim(
+        claim: &Claim,
+        owner: SessionOwner,
+        epoch: Epoch,
+        wall_time_ms: u64,
+        resumed: Option<&RosterSession>,
+    ) -> RosterSession {
         RosterSession {
             epoch,
             incarnation: resumed.map_or(epoch, |old| old.incarnation),
@@ -87,6 +100,7 @@ impl RosterSession {
         }
     }
 
+    /// Returns the changes that add a live route for each subscription.
     pub(super) fn live_routes(&self, client_id: Arc<str>, owner: SessionOwner) -> impl Iterator<Item = RouteChange> {
         self.subscriptions.iter().map(move |(filter, options)| RouteChange::AddLive {
             filter: filter.clone(),
@@ -98,6 +112,7 @@ impl RosterSession {
         })
     }
 
+    /// Returns the changes that add a durable route for each subscription.
     pub(super) fn durable_routes(&self, client_id: Arc<str>) -> impl Iterator<Item = RouteChange> {
         self.subscriptions.iter().map(move |(filter, options)| RouteChange::AddDurable {
             filter: filter.clone(),
@@ -108,7 +123,7 @@ impl RosterSession {
     }
 }
 
-/// A connection that another takes the place of.
+/// A connection that must be closed before a claim can take over its session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplacedConnection {
     pub client_id: Arc<str>,
@@ -116,13 +131,13 @@ pub struct ReplacedConnection {
     pub owner: SessionOwner,
 }
 
-/// How a connection ended.
+/// How a connection ended, and what that means for its session and will.
 pub(super) struct ConnectionEnd<'a> {
     pub reason: Reason,
     pub detail: &'a str,
-    /// When a device was last heard, in milliseconds.
+    /// For a device: when its last packet arrived, since the Unix epoch.
     pub last_seen_ms: Option<u64>,
-    /// Seconds, as in [`RosterSession`], where that changes at the end.
+    /// A new session expiry interval, if the end of the connection changes it.
     pub session_expiry_secs: Option<u32>,
     pub discard_will: bool,
 }
@@ -132,8 +147,8 @@ impl ConnectionEnd<'_> {
         ConnectionEnd { reason, detail: "", last_seen_ms: None, session_expiry_secs: None, discard_will: false }
     }
 
-    /// Seconds for which a session outlives the connection. What ends with it is not revived: only what was claimed as durable
-    /// is offline [MQTT-3.1.2-23].
+    /// Returns how long the session outlives this connection. An expiry of 0 cannot be extended, so only durable
+    /// sessions are ever offline [MQTT-3.1.2-23].
     pub(super) fn session_expiry_secs_for(&self, session: &RosterSession) -> u32 {
         self.session_expiry_secs.filter(|_| session.session_expiry_secs > 0).unwrap_or(session.session_expiry_secs)
     }
@@ -151,7 +166,7 @@ impl<'a> From<&'a Release> for ConnectionEnd<'a> {
     }
 }
 
-/// A copy of its own: what lives as long as the session must not keep the log entry alive that it came with.
+/// Copies a will into its own buffer, so that the long-lived session does not keep the whole log entry in memory.
 fn copy_will(will: &SessionWill) -> Arc<SessionWill> {
     Arc::new(SessionWill { message: Bytes::copy_from_slice(&will.message), ..will.clone() })
 }

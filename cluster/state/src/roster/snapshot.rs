@@ -1,4 +1,6 @@
-//! The roster as bytes: one header, then one record per session, per pending will and per entry of the registry, each with its length before it.
+//! Serialization of the roster for snapshots and backups.
+//!
+//! A snapshot is a header followed by one record per session, pending will and registry entry.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -6,16 +8,17 @@ use std::sync::Arc;
 use rollcall_proto::ids::{LogTime, NodeId};
 use rollcall_proto::schema::roster::{self as wire, RosterSnapshotHeader, Subscription};
 
-use super::index::{DeviceSessions, ClientSessionCounts};
+use super::index::{ClientSessionCounts, DeviceSessions};
 use super::internal::InternalConnections;
 use super::subscription_map::SubscriptionMap;
 use super::will::WillStore;
-use super::{SessionOwner, PeerInfo, Roster, RosterSession, registry};
+use super::{PeerInfo, Roster, RosterSession, SessionOwner, registry};
 use crate::page_map::PageMap;
 use crate::snapshot_records::{SnapshotDecodeError, read_record, write_record};
 use crate::sorted_map::SortedMap;
 
 impl Roster {
+    /// Writes a snapshot of the roster. Equal states give equal bytes.
     pub fn write_to(&self, out: &mut impl Write) -> io::Result<()> {
         let header = RosterSnapshotHeader {
             cluster_id: self.cluster_id,
@@ -35,7 +38,7 @@ impl Roster {
             levels_above_first: self.levels_above_first,
             registry_entry_count: self.registry.len() as u64,
             wills_delivered: self.wills_delivered(),
-            // Left out while it says nothing new, so that nodes without this field have the same hash of the state.
+            // Omit it while it equals the log time, so that versions without this field compute the same state hash.
             wall_time_ms: if self.wall_time_ms == self.time.0 { 0 } else { self.wall_time_ms },
         };
         let mut buffer = Vec::new();
@@ -52,6 +55,7 @@ impl Roster {
         Ok(())
     }
 
+    /// Reads a snapshot, and rebuilds the indexes that it does not contain.
     pub fn read_from(input: &mut impl Read) -> Result<Roster, SnapshotDecodeError> {
         let header: RosterSnapshotHeader = read_record(input)?;
         let mut sessions = PageMap::default();

@@ -1,4 +1,5 @@
-//! Sessions in an order that people ask for. The roster keeps none of these orders, so every page looks at all sessions.
+//! Paginated listing of sessions in a requested order. The roster has no index for these orders, so every page scans
+//! all sessions.
 
 use std::cmp::Ordering;
 
@@ -6,49 +7,52 @@ use super::Roster;
 use super::list::SessionFilter;
 use super::session::RosterSession;
 
-/// What sessions are sorted by. Those that are equal in it are sorted by client id.
+/// The field by which sessions are sorted. Ties are broken by client id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SortKey {
     ClientId,
     Username,
     Address,
-    /// When the client has connected, or for one that is offline, when it has left.
+    /// The connect time, or the disconnect time if the session is offline.
     Since,
 }
 
+/// The sort key and direction of a session listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionOrder {
     pub key: SortKey,
     pub descending: bool,
 }
 
-/// A page of sessions in that order.
+/// One page of a sorted session listing.
 #[derive(Debug)]
 pub struct SortedPage<'a> {
+    /// The sessions with their client ids.
     pub items: Vec<(&'a str, &'a RosterSession)>,
-    /// Give it back as `after` to go on; `None` at the end.
+    /// Pass it as `after` to get the next page. `None` on the last page.
     pub next_cursor: Option<String>,
-    /// All that match, on whatever page.
+    /// The number of matching sessions on all pages.
     pub total: usize,
 }
 
-/// What is compared.
+/// A session's value for the sort key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum SortValue<'a> {
     Text(&'a str),
     Time(u64),
 }
 
+/// A session's position in the order: its sort value, then its client id.
 type SortPosition<'a> = (SortValue<'a>, &'a str);
 
-/// Sessions whose texts the processor fetches at once.
+/// The number of sessions whose strings are loaded into the CPU cache together.
 const PREFETCH_BATCH: usize = 64;
 
-/// Between the parts of a position: no text of MQTT has it.
+/// Separates the parts of a cursor. MQTT strings cannot contain it.
 const CURSOR_SEPARATOR: char = '\0';
 
 impl SortKey {
-    /// `ahead`: what a date has more than the time of the log.
+    /// Returns the session's value for this key. `clock_offset_ms` is the wall-clock time minus the log time.
     fn value<'a>(self, client_id: &'a str, session: &'a RosterSession, clock_offset_ms: u64) -> SortValue<'a> {
         match self {
             SortKey::ClientId => SortValue::Text(client_id),
@@ -69,11 +73,12 @@ impl SessionOrder {
 }
 
 impl Roster {
-    /// All sessions. Among millions, each text would be waited for in its turn: they are touched before the first one is used.
+    /// Iterates over all sessions, touching the strings of each batch first so that their cache misses overlap.
     fn iter_prefetched(&self) -> impl Iterator<Item = (&str, &RosterSession)> {
         let mut entries = self.sessions.iter();
         let batches = std::iter::from_fn(move || {
-            let batch: Vec<_> = entries.by_ref().take(PREFETCH_BATCH).map(|entry| (&*entry.key, &entry.value)).collect();
+            let batch: Vec<_> =
+                entries.by_ref().take(PREFETCH_BATCH).map(|entry| (&*entry.key, &entry.value)).collect();
             let first = |text: &str| text.as_bytes().first().copied().map_or(0, usize::from);
             let touched = batch.iter().map(|(client_id, session)| first(client_id) + first(session.peer.peername()));
             std::hint::black_box(touched.sum::<usize>());
@@ -82,7 +87,9 @@ impl Roster {
         batches.flatten()
     }
 
-    /// The first `limit` sessions behind `after`. Takes a while where there are many: use a copy of the roster.
+    /// Returns the first `limit` matching sessions in `order` after the cursor `after`.
+    ///
+    /// This scans all sessions, so call it on a clone of the roster and not under its lock.
     pub fn list_sessions_sorted(
         &self,
         filter: &SessionFilter,
@@ -90,11 +97,14 @@ impl Roster {
         after: Option<&str>,
         limit: usize,
     ) -> SortedPage<'_> {
-        // Clocks are set now and then: the next pages count as the first one did.
-        let (clock_offset_ms, after) = after
-            .and_then(|after| decode_cursor(order.key, after))
-            .map_or_else(|| (self.wall_time_ms.wrapping_sub(self.time.0), None), |(clock_offset_ms, after)| (clock_offset_ms, Some(after)));
-        let compare = |one: &(SortPosition<'_>, &RosterSession), other: &(SortPosition<'_>, &RosterSession)| order.compare(&one.0, &other.0);
+        // The cursor carries the first page's clock offset, so that a clock adjustment cannot reorder later pages.
+        let (clock_offset_ms, after) = after.and_then(|after| decode_cursor(order.key, after)).map_or_else(
+            || (self.wall_time_ms.wrapping_sub(self.time.0), None),
+            |(clock_offset_ms, after)| (clock_offset_ms, Some(after)),
+        );
+        let compare = |one: &(SortPosition<'_>, &RosterSession), other: &(SortPosition<'_>, &RosterSession)| {
+            order.compare(&one.0, &other.0)
+        };
         let mut total = 0;
         let mut candidates = Vec::with_capacity(2 * limit + 2);
         let mut cutoff = None;
@@ -110,7 +120,7 @@ impl Roster {
                 continue;
             }
             candidates.push((position, session));
-            // One more than is asked for shows whether there is a next page.
+            // Keep only the best `limit + 1` candidates. The extra one shows whether there is a next page.
             if candidates.len() == 2 * limit + 2 {
                 candidates.select_nth_unstable_by(limit, compare);
                 candidates.truncate(limit + 1);
@@ -120,7 +130,8 @@ impl Roster {
         candidates.sort_unstable_by(compare);
         let has_more = candidates.len() > limit;
         candidates.truncate(limit);
-        let next_cursor = candidates.last().filter(|_| has_more).map(|(position, _)| encode_cursor(*position, clock_offset_ms));
+        let next_cursor =
+            candidates.last().filter(|_| has_more).map(|(position, _)| encode_cursor(*position, clock_offset_ms));
         SortedPage {
             items: candidates.into_iter().map(|((_, client_id), session)| (client_id, session)).collect(),
             next_cursor,
@@ -136,7 +147,8 @@ fn encode_cursor((value, client_id): SortPosition<'_>, clock_offset_ms: u64) -> 
     }
 }
 
-/// `None` for what [`encode_cursor`] has not written for that key.
+/// Parses a cursor into its clock offset and position. Returns `None` unless [`encode_cursor`] produced it for this
+/// kind of key.
 fn decode_cursor(key: SortKey, cursor: &str) -> Option<(u64, SortPosition<'_>)> {
     let (clock_offset_ms, position) = cursor.split_once(CURSOR_SEPARATOR)?;
     let (value, client_id) = position.split_once(CURSOR_SEPARATOR)?;

@@ -1,26 +1,29 @@
-//! What a session is subscribed to.
+//! The commands that add and remove a session's subscriptions.
 
 use std::sync::Arc;
 
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::schema::roster::{
-    LifecycleEvent, SubscribeCommand, SubscribeResult, Subscription, SubscriptionOptions, TooManySubscriptions, UnsubscribeCommand, UnsubscribeResult, lifecycle_event, roster_outcome,
+    LifecycleEvent, SubscribeCommand, SubscribeResult, Subscription, SubscriptionOptions, TooManySubscriptions,
+    UnsubscribeCommand, UnsubscribeResult, lifecycle_event, roster_outcome,
 };
 use rollcall_proto::topic::EVENT_TOPIC_ROOTS;
 
-use super::effects::{RosterEffects, ProposingNode, RouteChange, stale};
+use super::effects::{ProposingNode, RosterEffects, RouteChange, stale};
 use super::event::session_event;
-use super::session::{SessionOwner, RosterSession};
+use super::session::{RosterSession, SessionOwner};
 use super::{Roster, level, subscription_cost};
 use crate::page_map::PageEntry;
 
-/// Whether a filter is to events alone: they are read from the log by each subscriber, and never routed.
+/// Returns whether a filter matches only lifecycle events. Subscribers read those from the event log, so such filters
+/// get no route.
 pub fn is_events_filter(filter: &str) -> bool {
     EVENT_TOPIC_ROOTS.into_iter().any(|events| filter.strip_prefix(events).is_some_and(|rest| rest.starts_with('/')))
 }
 
 impl Roster {
-    /// An event for each filter that is new or has other options; a repeated one changes nothing.
+    /// Adds subscriptions, or none if they would exceed a limit. Emits an event for each filter that is new or has
+    /// different options.
     pub(super) fn subscribe(
         &mut self,
         proposer: &ProposingNode,
@@ -58,6 +61,7 @@ impl Roster {
         roster_outcome::Kind::Subscribed(SubscribeResult { after_seq: after.0, existed })
     }
 
+    /// Removes subscriptions, and emits an event for each one that existed.
     pub(super) fn unsubscribe(
         &mut self,
         proposer: &ProposingNode,
@@ -91,8 +95,13 @@ impl Roster {
         roster_outcome::Kind::Unsubscribed(UnsubscribeResult { existed })
     }
 
-    /// The session, if this very connection of the proposer has it.
-    fn owned_session_mut(&mut self, proposer: &ProposingNode, client_id: &str, epoch: Epoch) -> Option<&mut PageEntry<RosterSession>> {
+    /// Returns the session for modification, if the proposer's connection with this epoch owns it.
+    fn owned_session_mut(
+        &mut self,
+        proposer: &ProposingNode,
+        client_id: &str,
+        epoch: Epoch,
+    ) -> Option<&mut PageEntry<RosterSession>> {
         self.sessions.entry_mut_if(client_id, |session| session.is_owned_by(proposer, epoch))
     }
 
@@ -103,12 +112,12 @@ impl Roster {
     }
 }
 
-/// As events have it: where the subscriber goes on reading is no part of what happened.
+/// Returns a subscription as events report it, without its position in the event log.
 fn subscription_for_event(filter: &str, options: SubscriptionOptions) -> Subscription {
     Subscription { filter: filter.into(), options: Some(SubscriptionOptions { events_after_seq: 0, ..options }) }
 }
 
-/// Whether the session would have too many subscriptions after the command, or too costly ones.
+/// Returns whether the command would take the session over its limit on the number or the cost of subscriptions.
 fn exceeds_limits(session: &RosterSession, command: &SubscribeCommand, level: u32) -> bool {
     let mut new: Vec<&str> = command.subscriptions.iter().map(|subscription| &*subscription.filter).collect();
     new.retain(|filter| !session.subscriptions.contains_key(filter));
@@ -117,17 +126,20 @@ fn exceeds_limits(session: &RosterSession, command: &SubscribeCommand, level: u3
     if command.max_filters > 0 && session.subscriptions.len() + new.len() > command.max_filters as usize {
         return true;
     }
-    // A session that is over the budget already may repeat the subscriptions that it has.
+    // A session that is already over the budget may still repeat its existing subscriptions.
     let has_budget = level >= level::SUBSCRIPTION_BUDGET && command.max_bytes > 0 && !new.is_empty();
     has_budget && session.subscriptions.cost() + new.into_iter().map(subscription_cost).sum::<u64>() > command.max_bytes
 }
 
-/// From where a subscription to events reads on: whoever subscribes again misses nothing in between.
+/// Returns the sequence number after which a subscription to events starts, or 0 for other filters.
+///
+/// Subscribing again keeps the earlier start, so that no events are missed in between.
 fn events_start_seq(filter: &str, before: Option<SubscriptionOptions>, last: u64, level: u32) -> u64 {
     let is_known = level >= level::REGISTERED_DEVICES || filter.starts_with(EVENT_TOPIC_ROOTS[0]);
     if is_events_filter(filter) && is_known { before.map_or(last, |before| before.events_after_seq) } else { 0 }
 }
 
+/// Adds the live route of a subscription to the effects, and its durable route if the session has an inbox.
 fn push_route_changes(
     session: &RosterSession,
     owner: SessionOwner,
@@ -141,7 +153,19 @@ fn push_route_changes(
     if session.durable {
         let filter = filter.clone();
         let client_id = client_id.clone();
-        effects.route_changes.push(RouteChange::AddDurable { filter, client_id, incarnation: session.incarnation, options });
+        effects.route_changes.push(RouteChange::AddDurable {
+            filter,
+            client_id,
+            incarnation: session.incarnation,
+            options,
+        });
     }
-    effects.route_changes.push(RouteChange::AddLive { filter, client_id, owner, options, durable: session.durable, before });
+    effects.route_changes.push(RouteChange::AddLive {
+        filter,
+        client_id,
+        owner,
+        options,
+        durable: session.durable,
+        before,
+    });
 }

@@ -1,4 +1,4 @@
-//! The subscriptions of one session, and what they cost.
+//! The subscriptions of one session, and the estimate of their memory cost.
 
 use std::ops::Index;
 use std::sync::Arc;
@@ -8,33 +8,34 @@ use rollcall_proto::schema::roster::SubscriptionOptions;
 use crate::flat_map::FlatMap;
 use crate::sorted_map::SortedMap;
 
-/// Above this many, an insertion into one sorted vector would move too much.
+/// The most subscriptions in a flat map. Beyond that, an insertion would move too much memory.
 const MAX_FLAT_LEN: usize = 32;
-/// The route of a filter, and its entries in the session and in the route.
+/// The memory of a filter's route, and of its entries in the session and in the route.
 const BYTES_PER_FILTER: u64 = 768;
-/// A node in the subscription tree.
+/// The memory of one node in the topic trie.
 const BYTES_PER_LEVEL: u64 = 64;
 
-/// Estimates the bytes of memory that a subscription takes on each node.
+/// Estimates the memory, in bytes, that a subscription takes on each node.
 ///
-/// `apply` decides by this number, so changing the formula needs a new feature level.
+/// `apply` enforces limits with this number, so changing the formula needs a new feature level.
 pub fn subscription_cost(filter: &str) -> u64 {
     let levels = filter.split('/').count() as u64;
     // The text is kept twice: in the session, and level by level in the tree.
     BYTES_PER_FILTER + levels * BYTES_PER_LEVEL + 2 * filter.len() as u64
 }
 
-/// Options by filter, sorted by filter.
+/// The subscription options of one session, by filter and sorted by filter.
 #[derive(Debug, Clone)]
 pub struct SubscriptionMap(SubscriptionStorage);
 
 #[derive(Debug, Clone)]
 enum SubscriptionStorage {
-    /// What nearly all sessions have.
+    /// Up to [`MAX_FLAT_LEN`] subscriptions, as nearly all sessions have.
     Few(FlatMap<Arc<str>, SubscriptionOptions>),
     Many(Box<ManySubscriptions>),
 }
 
+/// A large set of subscriptions, with its total cost cached.
 #[derive(Debug, Clone, Default)]
 struct ManySubscriptions {
     map: SortedMap<Arc<str>, SubscriptionOptions>,
@@ -53,7 +54,7 @@ impl SubscriptionMap {
         self.len() == 0
     }
 
-    /// The sum of [`subscription_cost`] over all filters.
+    /// Returns the sum of [`subscription_cost`] over all filters.
     pub fn cost(&self) -> u64 {
         match &self.0 {
             SubscriptionStorage::Few(map) => map.keys().map(|filter| subscription_cost(filter)).sum(),
@@ -100,7 +101,9 @@ impl SubscriptionMap {
     pub(super) fn remove(&mut self, filter: &str) -> Option<SubscriptionOptions> {
         match &mut self.0 {
             SubscriptionStorage::Few(map) => map.remove(filter).map(|(_, options)| options),
-            SubscriptionStorage::Many(many) => many.map.remove(filter).inspect(|_| many.cost -= subscription_cost(filter)),
+            SubscriptionStorage::Many(many) => {
+                many.map.remove(filter).inspect(|_| many.cost -= subscription_cost(filter))
+            }
         }
     }
 }

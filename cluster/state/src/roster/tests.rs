@@ -1,4 +1,5 @@
-//! The roster, command by command; `model` holds it against what it promises under any commands.
+//! Tests of the roster state machine, one module per topic, and their helpers. `model` checks its invariants under
+//! random commands.
 
 mod batches;
 mod claims;
@@ -22,18 +23,19 @@ use std::collections::BTreeMap;
 
 use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch};
 use rollcall_proto::schema::roster::{
-    RosterBatch, Claim, RosterCommand, LifecycleEvent, InitCluster, ClaimGranted, ConnectionLimits, NodeUp, RaiseLevel, Reason, Release, SubscribeCommand, Subscription,
-    SubscriptionOptions, roster_command, lifecycle_event, roster_outcome,
+    Claim, ClaimGranted, ConnectionLimits, InitCluster, LifecycleEvent, NodeUp, RaiseLevel, Reason, Release,
+    RosterBatch, RosterCommand, SubscribeCommand, Subscription, SubscriptionOptions, lifecycle_event, roster_command,
+    roster_outcome,
 };
 
 use super::level::INITIAL_LEVEL;
-use super::{RosterEffects, NodeId, Roster, RouteChange};
+use super::{NodeId, Roster, RosterEffects, RouteChange};
 
 pub(super) const A: NodeId = NodeId(1);
 pub(super) const B: NodeId = NodeId(2);
 pub(super) const C: NodeId = NodeId(3);
 
-/// A roster, and the batch numbers of the nodes that speak to it.
+/// A roster under test, with a manual clock and the batch numbers of the nodes that propose to it.
 #[derive(Default)]
 pub(super) struct RosterHarness {
     pub roster: Roster,
@@ -42,7 +44,7 @@ pub(super) struct RosterHarness {
 }
 
 impl RosterHarness {
-    /// Nodes A, B and C are up, all with epoch 1.
+    /// Creates a roster in which nodes A, B and C are up, all with epoch 1.
     pub fn new() -> Self {
         let mut harness = RosterHarness { now: 1_000_000, ..RosterHarness::default() };
         for node in [A, B, C] {
@@ -65,7 +67,7 @@ impl RosterHarness {
         harness
     }
 
-    /// The epoch granted.
+    /// Brings a node up, and returns its epoch and the effects.
     pub fn start_node(&mut self, node: NodeId, boot: u64) -> (u64, RosterEffects) {
         let kinds = [
             roster_command::Kind::InitCluster(InitCluster { cluster_id: 9, ..InitCluster::default() }),
@@ -86,7 +88,7 @@ impl RosterHarness {
         self.roster.apply(LogTime(self.now), batch)
     }
 
-    /// The next batch of a node's current epoch.
+    /// Builds the next batch of the node's current epoch.
     pub fn next_batch(&mut self, node: NodeId, kinds: impl IntoIterator<Item = roster_command::Kind>) -> RosterBatch {
         let epoch = self.epoch_of(node);
         let number = self.numbers.entry((node, epoch)).or_default();
@@ -94,7 +96,7 @@ impl RosterHarness {
         batch(node, Epoch(epoch), *number, kinds)
     }
 
-    /// One command of a node, in a batch of its own.
+    /// Applies one command of a node in a batch of its own.
     pub fn run(&mut self, node: NodeId, kind: roster_command::Kind) -> (roster_outcome::Kind, RosterEffects) {
         let batch = self.next_batch(node, [kind]);
         let effects = self.apply(&batch);
@@ -106,7 +108,7 @@ impl RosterHarness {
         self.run(node, roster_command::Kind::Claim(claim))
     }
 
-    /// A claim that must succeed; its epoch.
+    /// Applies a claim that must be granted, and returns its epoch.
     pub fn claim_granted(&mut self, node: NodeId, claim: Claim) -> Epoch {
         match self.claim(node, claim).0 {
             roster_outcome::Kind::Granted(ClaimGranted { epoch, .. }) => Epoch(epoch),
@@ -144,19 +146,24 @@ impl RosterHarness {
     }
 }
 
-/// What a claim is answered.
+/// Returns the outcome of a granted claim.
 pub(super) fn grant(epoch: Epoch, session_present: bool, incarnation: Epoch, durable: bool) -> roster_outcome::Kind {
     roster_outcome::Kind::Granted(ClaimGranted { epoch: epoch.0, session_present, incarnation: incarnation.0, durable })
 }
 
-/// The roster of a snapshot.
+/// Writes a snapshot of the roster and reads it back.
 pub(super) fn snapshot_round_trip(roster: &Roster) -> Roster {
     let mut bytes = Vec::new();
     roster.write_to(&mut bytes).unwrap();
     Roster::read_from(&mut bytes.as_slice()).unwrap()
 }
 
-pub(super) fn batch(node: NodeId, epoch: Epoch, number: u64, kinds: impl IntoIterator<Item = roster_command::Kind>) -> RosterBatch {
+pub(super) fn batch(
+    node: NodeId,
+    epoch: Epoch,
+    number: u64,
+    kinds: impl IntoIterator<Item = roster_command::Kind>,
+) -> RosterBatch {
     let commands = kinds.into_iter().map(|kind| RosterCommand { kind: Some(kind) }).collect();
     RosterBatch { node: node.0, node_epoch: epoch.0, number, commands, ..RosterBatch::default() }
 }
@@ -176,7 +183,7 @@ pub(super) fn address(node: NodeId) -> String {
     node_up_command(node, 0).mqtt_address
 }
 
-/// Clean start, expiry 0.
+/// Returns a claim with clean start and expiry 0.
 pub(super) fn clean_claim(client_id: &str) -> Claim {
     Claim {
         client_id: client_id.into(),
@@ -192,7 +199,7 @@ pub(super) fn clean_claim(client_id: &str) -> Claim {
     }
 }
 
-/// Resumes; expires an hour after the disconnect.
+/// Returns a claim that resumes its session, which expires an hour after the disconnect.
 pub(super) fn persistent_claim(client_id: &str) -> Claim {
     Claim { clean_start: false, session_expiry_secs: 3600, ..clean_claim(client_id) }
 }
@@ -205,7 +212,7 @@ pub(super) fn subscription(filter: &str, qos: u32) -> Subscription {
     Subscription { filter: filter.into(), options: Some(SubscriptionOptions { qos, ..SubscriptionOptions::default() }) }
 }
 
-/// Each event in a word or two.
+/// Describes each event as `CLIENT_ID EPOCH KIND on NODE`.
 pub(super) fn describe_events(effects: &RosterEffects) -> Vec<String> {
     effects.events.iter().map(describe_event).collect()
 }
@@ -222,7 +229,8 @@ fn describe_event(event: &LifecycleEvent) -> String {
     format!("{} {} {description} on {}", event.client_id, event.epoch, event.node_name)
 }
 
-/// The changes of routes in a word or two: the filter, and for live ones the node.
+/// Describes each route change by its kind, its filter, and its node or incarnation. Durable routes appear as `keep`
+/// and `unkeep`.
 pub(super) fn describe_routes(changes: &[RouteChange]) -> Vec<String> {
     let describe = |change: &RouteChange| match change {
         RouteChange::AddLive { filter, owner, .. } => format!("add {filter} {}", owner.node),

@@ -1,7 +1,13 @@
-//! Wills: kept with the session, and from the end of the connection on by themselves, until everyone has them.
+//! Wills from the end of their connection until they have reached all subscribers.
 //!
-//! A will that was left waits for its delay; once it is due a retained one is *firing* until its shard has committed it;
-//! *matched* it is published. It goes through these once, whatever commands are repeated.
+//! While its connection lasts, a will is part of the session. Afterwards it passes through these states, once each,
+//! however often commands are retried:
+//!
+//! 1. *Waiting*: its delay has not passed. Resuming the session cancels it.
+//! 2. *Firing*: it is due, and its shard must first commit it as a retained message. Wills without RETAIN skip this
+//!    state.
+//! 3. *Matched*: it is numbered and published to the subscriptions that exist at this log entry. It is kept until
+//!    `DropWills`.
 
 mod commands;
 
@@ -13,45 +19,46 @@ use rollcall_proto::schema::roster::{self as wire, SessionWill, WillId, WillStat
 
 use crate::sorted_map::SortedMap;
 
-/// What one connection left.
+/// The will of an ended connection, which has not reached all subscribers yet.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PendingWill {
     pub client_id: Arc<str>,
-    /// Epoch of the connection that left it.
+    /// The epoch of the connection that left it.
     pub epoch: Epoch,
     pub will: Arc<SessionWill>,
-    /// Milliseconds since 1970.
+    /// When its delay ends.
     pub due_at: LogTime,
-    /// Its place in the order in which wills were matched; 0 before.
+    /// Its position in the order in which wills were matched. 0 until it is matched.
     pub number: u64,
-    /// Milliseconds since 1970; 0 before.
+    /// When it was matched. 0 until then.
     pub matched_at: LogTime,
-    /// Where a retained will lies in its shard's log; 0 before it does.
+    /// For a retained will: the index at which its shard's log stored it. 0 until it is matched.
     pub retained_index: u64,
 }
 
-/// Each will is in one of them.
+/// All pending wills. Each is in exactly one of `waiting`, `firing` and `matched`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct WillStore {
-    /// By client id: a session has at most one, while it is offline.
+    /// By client id. A session has at most one waiting will, and only while it is offline.
     waiting: SortedMap<Arc<str>, Arc<PendingWill>>,
-    /// The same ones, by the time at which they are due.
+    /// An index of `waiting` by due time.
     by_due_time: SortedMap<(LogTime, Arc<str>), ()>,
+    /// By client id and epoch.
     firing: SortedMap<(Arc<str>, Epoch), Arc<PendingWill>>,
     /// By number.
     matched: SortedMap<u64, Arc<PendingWill>>,
-    /// Their numbers, by whose they are.
+    /// The numbers in `matched`, by client id and epoch.
     matched_numbers: SortedMap<(Arc<str>, Epoch), u64>,
-    /// Number of the last one that was matched.
+    /// The number of the last matched will.
     last_number: u64,
-    /// All matched ones up to this number are in the inboxes that they are for.
+    /// All matched wills up to this number are in their subscribers' inboxes.
     delivered_up_to: u64,
-    /// How many bytes the messages of all firing and matched wills take.
+    /// The total message size of all firing and matched wills.
     bytes: u64,
 }
 
 impl WillStore {
-    /// None; the last one matched was that, and the last one that all inboxes have.
+    /// Creates an empty store that continues the numbering of a snapshot.
     pub fn new(last_number: u64, delivered_up_to: u64) -> WillStore {
         WillStore { last_number, delivered_up_to, ..WillStore::default() }
     }
@@ -95,20 +102,20 @@ impl WillStore {
         }
     }
 
-    /// Panics if the tables disagree.
+    /// Panics if the indexes or counters disagree with the wills.
     pub fn check_invariants(&self) {
         let due = self.waiting.iter().map(|(client_id, will)| ((will.due_at, client_id.clone()), ()));
         let due: BTreeMap<_, _> = due.collect();
         assert!(self.by_due_time.iter().eq(due.iter()), "wills by the time at which they are due");
         let numbers = self.matched.iter().map(|(number, will)| ((will.client_id.clone(), will.epoch), *number));
         let numbers: BTreeMap<_, _> = numbers.collect();
-        assert!(self.matched_numbers.iter().eq(numbers.iter()), "matched wills by whose they are");
+        assert!(self.matched_numbers.iter().eq(numbers.iter()), "matched wills by client id and epoch");
         let published = self.firing.iter().map(|(_, will)| will).chain(self.matched.iter().map(|(_, will)| will));
         assert_eq!(self.bytes, published.map(|will| will.will.message.len() as u64).sum::<u64>());
         assert!(self.delivered_up_to <= self.last_number);
     }
 
-    /// As a snapshot holds them.
+    /// Returns all wills as snapshot records.
     pub fn records(&self) -> impl Iterator<Item = wire::PendingWillRecord> {
         let waiting = self.waiting.iter().map(|(_, will)| will.to_wire(WillState::Waiting));
         let firing = self.firing.iter().map(|(_, will)| will.to_wire(WillState::Firing));
@@ -116,7 +123,7 @@ impl WillStore {
         waiting.chain(firing).chain(matched)
     }
 
-    /// Takes back one of [`Self::records`].
+    /// Adds a will from a snapshot.
     pub fn restore(&mut self, record: wire::PendingWillRecord) {
         let state = record.state();
         let will = Arc::new(PendingWill::from_wire(record));
@@ -154,6 +161,7 @@ impl PendingWill {
         }
     }
 
+    /// Returns the id by which commands refer to this will.
     pub fn id(&self) -> WillId {
         WillId { client_id: self.client_id.to_string(), epoch: self.epoch.0, retained_index: self.retained_index }
     }

@@ -9,7 +9,7 @@ use super::Roster;
 use super::effects::{ProposingNode, done, unknown_command};
 use super::level::ZONES;
 
-/// The zone of each node that has one. A node without one shares its zone with nobody.
+/// The zone of each node that has one. A node without a zone shares it with no other node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeZones(BTreeMap<NodeId, String>);
 
@@ -20,24 +20,25 @@ impl FromIterator<(NodeId, String)> for NodeZones {
 }
 
 impl NodeZones {
-    /// The zones that have a node.
+    /// Returns the names of all zones that have a node.
     pub fn names(&self) -> BTreeSet<&str> {
         self.0.values().map(String::as_str).collect()
     }
 
-    /// How many of the members, other than `node` and `ignored`, are in the zone of `node`.
+    /// Returns how many of `members`, other than `node` and `ignored`, are in the same zone as `node`.
     pub fn count_in_same_zone(&self, node: NodeId, members: &[NodeId], ignored: Option<NodeId>) -> usize {
         let Some(zone) = self.0.get(&node) else { return 0 };
         let others = members.iter().filter(|member| **member != node && Some(**member) != ignored);
         others.filter(|member| self.0.get(member) == Some(zone)).count()
     }
 
-    /// Negative if the members are spread better over the zones when `new` replaces `old`, and positive if worse.
+    /// Rates replacing member `old` by `new`: negative if it improves the spread over zones, and positive if it makes
+    /// it worse.
     pub fn cost_of_swap(&self, members: &[NodeId], old: NodeId, new: NodeId) -> isize {
         self.count_in_same_zone(new, members, Some(old)) as isize - self.count_in_same_zone(old, members, None) as isize
     }
 
-    /// Whether the members outside that zone are no majority.
+    /// Returns whether `members` would lose their quorum if `zone` failed.
     pub fn majority_depends_on(&self, members: &[NodeId], zone: &str) -> bool {
         let outside = members.iter().filter(|member| self.0.get(member).is_none_or(|own| own != zone));
         !members.is_empty() && outside.count() * 2 <= members.len()
@@ -45,10 +46,12 @@ impl NodeZones {
 }
 
 impl Roster {
+    /// Returns the zones of all nodes.
     pub fn zones(&self) -> NodeZones {
         self.nodes().map(|node| (node.id(), node.zone.clone())).collect()
     }
 
+    /// Sets the zone of the proposing node.
     pub(super) fn set_zone(&mut self, proposer: &ProposingNode, set: &SetZone) -> roster_outcome::Kind {
         if self.level() < ZONES {
             return unknown_command();

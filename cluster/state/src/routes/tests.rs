@@ -1,3 +1,5 @@
+//! Tests of the route table.
+
 use rollcall_proto::ids::{Epoch, NodeEpoch, NodeId};
 
 use super::*;
@@ -13,7 +15,7 @@ fn with_qos(qos: u32) -> SubscriptionOptions {
     SubscriptionOptions { qos, ..SubscriptionOptions::default() }
 }
 
-/// A subscription of a clean session.
+/// Returns the change that adds a QoS 1 subscription of a session without an inbox.
 fn add(filter: &str, client_id: &str, node: NodeId) -> RouteChange {
     add_live(filter, client_id, node, false, 1, None)
 }
@@ -63,7 +65,7 @@ fn matches(routes: &RouteTable, topic: &str) -> (Vec<String>, Vec<NodeId>) {
     (local, remote)
 }
 
-/// Live subscriptions of node 2, and those that no inbox serves.
+/// Returns the number of live subscriptions on node 2, and how many of them no inbox serves.
 fn counts(routes: &RouteTable, topic: &str) -> (usize, usize) {
     let mut found = RemoteSubscriptions::default();
     routes.for_each_match(topic, |route| found = route.remote.get(&NodeId(2)).copied().unwrap_or_default());
@@ -147,7 +149,7 @@ fn local_subscription_reports_whether_it_is_live_only() {
     }
 }
 
-/// The members of the one group that the topic has: who is there, and who is away.
+/// Returns the online and the offline members of the share groups that match the topic.
 fn group(routes: &RouteTable, topic: &str) -> (Vec<String>, Vec<String>) {
     let mut online = Vec::new();
     let mut offline = Vec::new();

@@ -1,3 +1,5 @@
+//! Tests of the copy-on-write sorted map.
+
 use std::collections::BTreeMap;
 
 use proptest::collection::vec;
@@ -6,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 
 impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
-    /// What must hold between any two calls.
+    /// Panics if the chunks are empty, oversized or out of order.
     fn check_invariants(&self) {
         assert_eq!(self.len, self.chunks.iter().map(|chunk| chunk.items.len()).sum::<usize>());
         for (number, chunk) in self.chunks.iter().enumerate() {

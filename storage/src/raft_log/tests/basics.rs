@@ -1,3 +1,5 @@
+//! Tests of appending, reading, caching and group commit.
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
@@ -34,7 +36,7 @@ fn entries_are_readable_before_they_are_durable() {
     let (tx, rx) = mpsc::channel();
     log.append(1, entries(2..4, 8), move |result| tx.send(result).unwrap());
     assert_eq!(read_all(&log, 1), entries(1..4, 8));
-    assert!(rx.try_recv().is_err(), "answered although the writer is held");
+    assert!(rx.try_recv().is_err(), "callback ran although the writer is blocked");
     release.send(()).unwrap();
     rx.recv().unwrap().unwrap();
 }
@@ -160,13 +162,14 @@ fn concurrent_appends_share_syncs() {
     assert_eq!(appends, u64::from(THREADS) * APPENDS);
     assert!(stats.syncs * 4 < appends, "{} syncs for {appends} appends", stats.syncs);
     assert_eq!(stats.written_bytes, appends * (100 + RECORD_HEADER_BYTES as u64));
-    assert_eq!(syncs.load(Ordering::Relaxed), stats.syncs, "each is told of");
+    assert_eq!(syncs.load(Ordering::Relaxed), stats.syncs, "every sync is reported");
 }
 
 #[test]
 fn full_queue_is_reported_without_blocking() {
     let tmp = tempfile::tempdir().unwrap();
-    let (log, mut writer) = RaftLog::open_manual(tmp.path(), RaftLogOptions { max_queue_bytes: 1500, ..small_options() }).unwrap();
+    let (log, mut writer) =
+        RaftLog::open_manual(tmp.path(), RaftLogOptions { max_queue_bytes: 1500, ..small_options() }).unwrap();
     for (index, has_room) in [(0, true), (1, false), (2, false)] {
         log.append(1, entries(index..index + 1, 1000), |result| result.unwrap());
         assert_eq!(log.has_queue_capacity(1), has_room);

@@ -1,10 +1,12 @@
+//! Tests of recovery from torn writes, and of telling them apart from corruption.
+
 use proptest::prelude::*;
 
 use super::*;
 
 const SECTOR_BYTES: usize = 512;
 
-/// A log with three acknowledged appends of one entry each; returns the offsets of their records.
+/// Writes a log with three synced appends of one entry each. Returns the segment's path and the record offsets.
 fn write_three_entries(dir: &Path) -> (PathBuf, Vec<usize>) {
     let log = RaftLog::open(dir, small_options()).unwrap();
     for index in 0..3 {
@@ -122,8 +124,8 @@ fn records_of_deleted_segment_are_not_replayed() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
-    /// A power cut while one write is under way: of its sectors any may have reached the disk, in any order, and the
-    /// last byte may be anywhere.
+    /// Simulates a power cut during one write: any subset of its sectors may have reached the disk, and the file may
+    /// end anywhere in it.
     #[test]
     fn a_power_cut_loses_nothing_acknowledged(
         acknowledged in prop::collection::vec((0u32..3, 1u64..6, 0usize..300), 0..20),
@@ -169,7 +171,7 @@ proptest! {
         for group in 0..3 {
             prop_assert_eq!(&read_all(&log, group), &expected[group as usize]);
         }
-        // What was cut must not come back behind what is written next.
+        // The discarded bytes must not reappear after the next write.
         let at = expected[0].len() as u64;
         append(&log, 0, entries(at..at + 1, 1)).unwrap();
         expected[0].push((at, payload(at, 1)));

@@ -1,3 +1,5 @@
+//! Tests of injected disk faults, after which the log must reject all operations.
+
 use super::*;
 
 fn open_with_faults(dir: &Path) -> (RaftLog, crate::fault::FaultInjector) {
@@ -46,7 +48,7 @@ fn in_flight_and_queued_operations_get_the_error() {
         started.send(()).unwrap();
         held.recv().unwrap();
     });
-    // The writer is in the callback from here on: what follows waits for its next batch.
+    // The writer is now blocked in the callback, so the following appends form its next batch.
     writing.recv().unwrap();
     faults.fail_sync_after(0);
     for index in 1..10 {

@@ -1,4 +1,4 @@
-//! Who watches the log hears of its failure at once, whatever failed.
+//! Tests that every kind of failure reaches the failure callbacks immediately.
 
 use std::time::Duration;
 
@@ -7,29 +7,29 @@ use crate::fault::FaultInjector;
 
 const RECV_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A log that keeps nothing in memory, so that every read goes to the disk.
+/// Opens a log without a cache, so that every read goes to the disk.
 fn open_uncached(dir: &Path) -> (RaftLog, FaultInjector) {
     let options = RaftLogOptions { cache_bytes: 0, ..small_options() };
     let faults = options.faults.clone();
     (RaftLog::open(dir, options).unwrap(), faults)
 }
 
-/// Where the failure will be told.
+/// Registers a failure callback, and returns the channel that receives its message.
 fn subscribe_to_failure(log: &RaftLog) -> mpsc::Receiver<String> {
     let (tx, rx) = mpsc::channel();
     log.on_failure(move |reason| tx.send(reason).unwrap());
     rx
 }
 
-/// The reason was told once, and is what the log says from now on.
+/// Asserts that the failure was reported exactly once, and that the log now returns the same message for everything.
 fn assert_failure_reported(log: &RaftLog, failures: &mpsc::Receiver<String>, expected_text: &str) {
     let reason = failures.recv_timeout(RECV_TIMEOUT).unwrap();
     assert!(reason.contains(expected_text), "{reason}");
     assert_eq!(log.failure_reason().as_deref(), Some(&*reason));
-    assert_eq!(subscribe_to_failure(log).try_recv().as_deref(), Ok(&*reason), "who asks late is told at once");
+    assert_eq!(subscribe_to_failure(log).try_recv().as_deref(), Ok(&*reason), "a late callback runs immediately");
     let error = append(log, 1, entries(1000..1001, 8)).unwrap_err();
     assert_eq!(error.to_string(), reason);
-    assert!(failures.recv_timeout(RECV_TIMEOUT).is_err(), "told twice");
+    assert!(failures.recv_timeout(RECV_TIMEOUT).is_err(), "reported twice");
 }
 
 fn flip_bit(path: &Path, at: usize) {
@@ -49,11 +49,11 @@ fn failed_sync_is_reported_before_append_callback() {
     faults.fail_sync_after(0);
     let (tx, order) = mpsc::channel();
     let done_tx = tx.clone();
-    log.on_failure(move |_| tx.send("told").unwrap());
+    log.on_failure(move |_| tx.send("reported").unwrap());
     log.append(1, entries(3..4, 100), move |result| {
         done_tx.send(if result.is_err() { "refused" } else { "taken" }).unwrap()
     });
-    assert!(order.iter().eq(["told", "refused"]));
+    assert!(order.iter().eq(["reported", "refused"]));
     assert_failure_reported(&log, &failures, "Input/output error");
 }
 
@@ -142,7 +142,7 @@ fn queued_operations_fail_in_order_after_read_error() {
         started.send(()).unwrap();
         held.recv().unwrap();
     });
-    // The writer is in the callback from here on: what follows waits for it.
+    // The writer is now blocked in the callback, so the following appends stay queued.
     writing.recv().unwrap();
     let (tx, results) = mpsc::channel();
     for index in 4..8 {
@@ -151,7 +151,7 @@ fn queued_operations_fail_in_order_after_read_error() {
     }
     drop(tx);
     log.read(1, 0..1, u64::MAX).unwrap_err();
-    assert_eq!(results.try_recv(), Err(mpsc::TryRecvError::Empty), "answered on the reader's thread");
+    assert_eq!(results.try_recv(), Err(mpsc::TryRecvError::Empty), "callback ran on the reader's thread");
     release.send(()).unwrap();
     assert!(results.iter().eq((4..8).map(|index| (index, true))));
 }

@@ -1,6 +1,8 @@
+//! Tests of deleting old segments, and of detecting missing ones.
+
 use super::*;
 
-/// Appends entries of `group` one by one until the log has this many segments; returns the next index.
+/// Appends entries of `group` one by one until the log has `count` segments. Returns the next index.
 fn fill(log: &RaftLog, group: u32, mut next: u64, count: u64) -> u64 {
     while log.stats().segments < count {
         append(log, group, entries(next..next + 1, 500)).unwrap();
@@ -9,7 +11,7 @@ fn fill(log: &RaftLog, group: u32, mut next: u64, count: u64) -> u64 {
     next
 }
 
-/// Waits until the writer has done everything asked so far, freeing included.
+/// Waits until the writer has finished all earlier operations, including the deletion of segments.
 fn wait_for_writer(log: &RaftLog) {
     vote(log, 99, b"1").unwrap();
     vote(log, 99, b"2").unwrap();

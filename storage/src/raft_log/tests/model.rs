@@ -1,3 +1,5 @@
+//! A property test that compares the log with an in-memory model under random operations and restarts.
+
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
@@ -42,10 +44,11 @@ struct GroupModel {
 
 impl GroupModel {
     fn append(&mut self, count: u64, size: usize) -> Vec<(u64, Bytes)> {
-        // Entries that take the place of truncated ones differ from them.
+        // Make entries differ from the truncated ones that they replace.
         self.generation += 1;
-        let batch: Vec<_> =
-            (self.next..self.next + count).map(|index| (index, payload(index + self.generation * 1000, size))).collect();
+        let batch: Vec<_> = (self.next..self.next + count)
+            .map(|index| (index, payload(index + self.generation * 1000, size)))
+            .collect();
         self.entries.extend(batch.iter().cloned());
         self.next += count;
         batch

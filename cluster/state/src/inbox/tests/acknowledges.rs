@@ -1,3 +1,5 @@
+//! Tests of the `Acknowledge` command.
+
 use rollcall_proto::ids::Epoch;
 
 use super::*;
@@ -52,7 +54,7 @@ fn sent_position_and_event_cursor_never_decrease() {
     assert_eq!(ack(2, None), (2, None));
     assert_eq!(ack(1, Some(50)), (2, Some(50)));
     assert_eq!(ack(0, Some(49)), (2, Some(50)));
-    assert_eq!(ack(99, None), (3, Some(50)), "what is not there yet was not sent");
+    assert_eq!(ack(99, None), (3, Some(50)), "the sent position is capped at the last message");
 }
 
 #[test]
@@ -61,7 +63,8 @@ fn ack_from_other_connection_is_stale() {
     harness.enqueue(&["x"], "a");
     harness.run(open("x", Epoch(1), Epoch(3)));
     for (client_id, incarnation, epoch) in [("x", 1, 1), ("x", 1, 4), ("x", 2, 3), ("unknown", 1, 3)] {
-        let acknowledge = Acknowledge { completed: vec![1], ..ack_command(client_id, Epoch(incarnation), Epoch(epoch)) };
+        let acknowledge =
+            Acknowledge { completed: vec![1], ..ack_command(client_id, Epoch(incarnation), Epoch(epoch)) };
         assert_eq!(harness.run(shard_command::Kind::Acknowledge(acknowledge)).0, STALE);
     }
     assert_eq!(harness.describe_inbox("x"), ["1:a"]);

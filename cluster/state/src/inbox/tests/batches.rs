@@ -1,3 +1,5 @@
+//! Tests of batch numbering, retries and node epochs in a shard.
+
 use rollcall_proto::ids::{Epoch, LogTime};
 use rollcall_proto::schema::shard::ShardOutcome;
 
@@ -28,7 +30,10 @@ fn older_batch_is_ignored_without_outcomes() {
     let mut harness = ShardHarness::with_inboxes(&["x"]);
     harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), 10, [put("a")]));
     for number in [0, 9] {
-        assert_eq!(harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), number, [put("b")])), ShardEffects::default());
+        assert_eq!(
+            harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), number, [put("b")])),
+            ShardEffects::default()
+        );
     }
     assert_eq!(harness.describe_inbox("x"), ["1:a"]);
 }
@@ -37,7 +42,10 @@ fn older_batch_is_ignored_without_outcomes() {
 fn batch_numbers_restart_per_node_epoch_and_older_epoch_is_stale() {
     let mut harness = ShardHarness::with_inboxes(&["x"]);
     harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), 7, [put("a")]));
-    assert_eq!(kinds(&harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(2), 1, [put("b")])).outcomes), [done(1)]);
+    assert_eq!(
+        kinds(&harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(2), 1, [put("b")])).outcomes),
+        [done(1)]
+    );
     let late = harness.shard.apply(LogTime(harness.now), &batch(2, Epoch(1), 8, [put("c"), put("d")]));
     assert_eq!(kinds(&late.outcomes), [STALE, STALE]);
     assert_eq!(harness.describe_inbox("x"), ["1:a", "2:b"]);

@@ -1,3 +1,5 @@
+//! Tests of storing, spilling and freeing message bodies.
+
 use rollcall_proto::ids::Epoch;
 
 use super::*;
@@ -15,7 +17,7 @@ fn oldest_bodies_are_spilled_first() {
     let size = harness.shard.body_memory_bytes() / 4;
     let chosen = harness.shard.spill_candidates(size + 1);
     assert_eq!(ids(&chosen), [1, 2]);
-    assert_eq!(ids(&harness.shard.spill_candidates(1)), [1], "what nobody has confirmed is named again");
+    assert_eq!(ids(&harness.shard.spill_candidates(1)), [1], "bodies are returned again until marked as spilled");
     assert!(harness.shard.spill_candidates(0).is_empty());
     assert!(harness.shard.mark_spilled(&ids(&chosen)).is_empty());
     harness.shard.check_invariants();

@@ -1,3 +1,5 @@
+//! Tests of the `Enqueue` command and of handoff deduplication.
+
 use rollcall_proto::ids::{Epoch, LogTime};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::schema::shard::ForgetOrigins;
@@ -11,7 +13,10 @@ fn body_is_stored_once_for_all_inboxes() {
     let (outcome, effects) = harness.enqueue(&["x", "y", "unknown"], "a");
     assert_eq!(outcome, done(2));
     assert_eq!(effects.woken_inboxes, ["x".into(), "y".into()]);
-    assert_eq!((harness.describe_inbox("x"), harness.describe_inbox("y")), (vec!["1:a".to_owned()], vec!["1:a".to_owned()]));
+    assert_eq!(
+        (harness.describe_inbox("x"), harness.describe_inbox("y")),
+        (vec!["1:a".to_owned()], vec!["1:a".to_owned()])
+    );
     assert!(harness.describe_inbox("z").is_empty());
     assert_eq!(harness.shard.body_count(), 1);
 }
@@ -58,8 +63,9 @@ fn read_resumes_after_position_and_stops_at_limit() {
     for number in 0..200 {
         harness.enqueue(&["x"], &number.to_string());
     }
-    let read =
-        |after, limit| harness.shard.read_inbox("x", Epoch(1), after, limit).iter().map(|w| w.position).collect::<Vec<_>>();
+    let read = |after, limit| {
+        harness.shard.read_inbox("x", Epoch(1), after, limit).iter().map(|w| w.position).collect::<Vec<_>>()
+    };
     assert_eq!(read(0, 3), [1, 2, 3]);
     assert_eq!(read(197, 10), [198, 199, 200]);
     assert!(read(200, 10).is_empty());
@@ -86,9 +92,9 @@ fn duplicate_handoff_is_not_enqueued() {
     assert_eq!(
         handoff(origin("p", Epoch(1), 5), "b"),
         done(1),
-        "numbers may skip: not all hand-ons come to this shard"
+        "numbers may skip: not all handoffs come to this shard"
     );
-    assert_eq!(handoff(origin("p", Epoch(2), 1), "c"), done(1), "another session numbers anew");
+    assert_eq!(handoff(origin("p", Epoch(2), 1), "c"), done(1), "numbers restart with each incarnation");
     assert_eq!(handoff(HandoffOrigin { kind: OriginKind::Will.into(), ..origin("p", Epoch(1), 1) }, "d"), done(1));
     assert_eq!(handoff(HandoffOrigin { kind: 99, ..origin("p", Epoch(1), 9) }, "of a later version"), done(0));
     assert_eq!(harness.describe_inbox("x"), ["1:a", "2:b", "3:c", "4:d"]);

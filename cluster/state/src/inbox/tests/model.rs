@@ -1,4 +1,4 @@
-//! Any commands in any order, against a shard written down as naively as can be.
+//! A property test that compares the shard with a naive model under random commands.
 
 mod naive;
 mod strategies;
@@ -8,21 +8,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::round_trip::{snapshot_bytes, round_trip};
+use super::round_trip::{round_trip, snapshot_bytes};
 use super::*;
 use naive::NaiveShard;
 use rollcall_proto::ids::{Epoch, LogTime};
 use rollcall_proto::schema::shard::ShardOutcome;
-use strategies::{FILTERS, CLIENT_IDS, ModelStep, step, to_command};
+use strategies::{CLIENT_IDS, FILTERS, ModelStep, step, to_command};
 
-/// The shard on one node, which spills messages as it likes.
+/// A replica of the shard, with a map as its spill store.
 struct TestReplica {
     shard: Shard,
     disk: BTreeMap<u64, Bytes>,
 }
 
 impl TestReplica {
-    /// Spills while it reads, as there is more than fits.
+    /// Reads a snapshot under a memory limit that forces spilling.
     fn read(snapshot: &[u8]) -> TestReplica {
         const MEMORY: u64 = 60;
         let mut disk = BTreeMap::new();
@@ -57,13 +57,13 @@ impl TestReplica {
     }
 }
 
-/// The log as several nodes write it.
+/// Numbers the batches of several nodes, and keeps the resulting log.
 #[derive(Default)]
 struct LogBuilder {
     now: u64,
     epochs: BTreeMap<u64, u64>,
     numbers: BTreeMap<u64, u64>,
-    /// With its answers.
+    /// Each batch with its outcomes.
     log: Vec<(ShardBatch, Vec<ShardOutcome>)>,
 }
 
@@ -87,7 +87,8 @@ fn assert_matches_model(shard: &Shard, naive: &NaiveShard) {
     assert_eq!(shard.inbox_count(), naive.inboxes.len());
     for filter in FILTERS {
         let page = shard.find_retained(filter, None, 100, None, shard.time());
-        let found: Vec<_> = page.items.iter().map(|item| (item.topic.to_string(), describe_body(Some(&item.body)))).collect();
+        let found: Vec<_> =
+            page.items.iter().map(|item| (item.topic.to_string(), describe_body(Some(&item.body)))).collect();
         assert_eq!(found, naive.retained(filter), "{filter}");
     }
     let handoffs: Vec<_> = shard.pending_handoffs(0, 1000).iter().map(naive::summarize_handoff).collect();
@@ -96,7 +97,7 @@ fn assert_matches_model(shard: &Shard, naive: &NaiveShard) {
     assert_eq!(marks, naive.marks());
 }
 
-/// What a batch that was logged before does when it comes again: nothing.
+/// Returns the effects of retrying an earlier batch: no changes, and outcomes only if it is stale or the node's last.
 fn expected_retry_effects(shard: &Shard, batch: &ShardBatch, outcomes: &[ShardOutcome]) -> ShardEffects {
     let (epoch, number, _) = shard.last_outcomes(batch.node).unwrap();
     let outcomes = match (batch.node_epoch < epoch, batch.number < number) {
@@ -107,7 +108,8 @@ fn expected_retry_effects(shard: &Shard, batch: &ShardBatch, outcomes: &[ShardOu
     ShardEffects { outcomes, ..ShardEffects::default() }
 }
 
-/// One replica keeps everything in memory, the other spills; a third goes on from a snapshot made halfway.
+/// Applies the steps to the model and to three replicas: one in memory, one that spills, and one restored from a
+/// snapshot halfway.
 fn run_steps(steps: &[ModelStep]) {
     let mut plain = TestReplica { shard: Shard::new(THIS_SHARD), disk: BTreeMap::new() };
     let mut spilling = TestReplica { shard: Shard::new(THIS_SHARD), disk: BTreeMap::new() };
@@ -147,8 +149,8 @@ fn run_steps(steps: &[ModelStep]) {
     }
     spilling.shard.check_invariants();
     let expected = snapshot_bytes(&plain.shard);
-    assert!(expected == spilling.bytes(), "where messages lie is no part of the state");
-    assert!(copy.is_none_or(|copy| copy.bytes() == expected), "a snapshot carries everything");
+    assert!(expected == spilling.bytes(), "spilling changed the snapshot");
+    assert!(copy.is_none_or(|copy| copy.bytes() == expected), "the restored replica diverged");
     assert!(snapshot_bytes(&round_trip(&plain.shard)) == expected);
 }
 

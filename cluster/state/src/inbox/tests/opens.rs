@@ -1,3 +1,5 @@
+//! Tests of the `OpenInbox` and `CloseInbox` commands.
+
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::schema::shard::CloseInbox;
 
@@ -26,12 +28,13 @@ fn unclean_reopen_marks_all_entries_as_sent() {
     for payload in ["a", "b", "c"] {
         harness.enqueue(&["x"], payload);
     }
-    let final_ack = Acknowledge { sent_up_to: 1, events_sent_up_to: 9, closed: true, ..ack_command("x", Epoch(1), Epoch(1)) };
+    let final_ack =
+        Acknowledge { sent_up_to: 1, events_sent_up_to: 9, closed: true, ..ack_command("x", Epoch(1), Epoch(1)) };
     harness.run(shard_command::Kind::Acknowledge(final_ack));
     harness.run(open("x", Epoch(1), Epoch(2)));
     let inbox = harness.shard.inbox("x").unwrap();
     assert_eq!((inbox.is_unclean(), inbox.sent_up_to(), inbox.events_sent_up_to()), (false, 1, 9));
-    // This one dies with its node.
+    // This connection dies with its node, without a final `Acknowledge`.
     harness.run(open("x", Epoch(1), Epoch(3)));
     let inbox = harness.shard.inbox("x").unwrap();
     assert_eq!((inbox.is_unclean(), inbox.sent_up_to()), (true, 3));

@@ -1,8 +1,10 @@
+//! Tests of inbox limits and overflow policies.
+
 use rollcall_proto::ids::Epoch;
 
 use super::*;
 
-/// Bytes of a message whose payload has this length.
+/// Returns the encoded size of a message with this payload.
 fn size(payload: &str) -> u64 {
     message("t", payload).len() as u64
 }
@@ -28,7 +30,7 @@ fn drop_oldest_enforces_count_and_byte_limits() {
     }
     assert_eq!(harness.describe_inbox("x"), ["2:bbbb", "3:cccc"]);
     let (_, effects) = harness.enqueue(&["x"], &"d".repeat(size("aaaa") as usize));
-    assert_eq!(effects.dropped_messages, 2, "one large message takes the place of two");
+    assert_eq!(effects.dropped_messages, 2, "one large message evicts two");
     assert_eq!(harness.shard.inbox("x").unwrap().dropped(), 3);
     let harness = {
         let mut harness = ShardHarness::with_limited_inbox("x", inbox_limits(2, 0, Overflow::DropOldest));
@@ -51,9 +53,13 @@ fn drop_oldest_prefers_unsent_messages() {
     assert_eq!(harness.describe_inbox("x"), ["1:-", "2:b", "4:d", "5:e"]);
     harness.acknowledge("x", &[], &[4], 5);
     harness.enqueue(&["x"], "f");
-    assert_eq!(harness.describe_inbox("x"), ["1:-", "4:-", "5:e", "6:f"], "all were sent: the oldest that is not received");
+    assert_eq!(
+        harness.describe_inbox("x"),
+        ["1:-", "4:-", "5:e", "6:f"],
+        "all were sent: the oldest without PUBREC is dropped"
+    );
     harness.acknowledge("x", &[], &[5, 6], 6);
-    assert_eq!(harness.enqueue(&["x"], "g").0, done(0), "what is received is never dropped");
+    assert_eq!(harness.enqueue(&["x"], "g").0, done(0), "entries after PUBREC are never dropped");
     assert_eq!(harness.shard.inbox("x").unwrap().dropped(), 3);
 }
 
@@ -75,7 +81,11 @@ fn end_session_policy_empties_inbox_and_reports_overflow() {
     assert_eq!((outcome, effects.dropped_messages), (done(0), 3));
     assert_eq!(effects.overflowed_sessions, [("x".into(), Epoch(1))]);
     let (outcome, effects) = harness.enqueue(&["x"], "d");
-    assert_eq!((outcome, effects.dropped_messages, effects.overflowed_sessions.len()), (done(0), 1, 0), "said once");
+    assert_eq!(
+        (outcome, effects.dropped_messages, effects.overflowed_sessions.len()),
+        (done(0), 1, 0),
+        "the overflow is reported once"
+    );
     let inbox = harness.shard.inbox("x").unwrap();
     assert!(inbox.is_overflowed() && inbox.is_empty());
     assert_eq!((inbox.dropped(), inbox.inbound_qos2_ids(), harness.shard.body_count()), (4, &[5][..], 0));

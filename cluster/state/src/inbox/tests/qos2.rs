@@ -1,3 +1,5 @@
+//! Tests of inbound QoS 2 publishes and their handoffs.
+
 use rollcall_proto::ids::{Epoch, LogTime};
 use rollcall_proto::schema::shard::{CloseInbox, CompleteQos2, ConfirmHandoffs};
 
@@ -53,7 +55,7 @@ fn local_only_message_creates_no_handoff() {
     harness.run(receive(2, "b", &[]));
     assert!(handoff_numbers(&harness).is_empty());
     assert_eq!(harness.shard.inbox("p").unwrap().inbound_qos2_count(), 2);
-    assert_eq!(harness.shard.body_count(), 1, "what nobody is to get is not kept");
+    assert_eq!(harness.shard.body_count(), 1, "a message without targets is not stored");
 }
 
 #[test]

@@ -1,3 +1,5 @@
+//! Tests of retained messages.
+
 use rollcall_proto::ids::{Epoch, LogTime};
 use rollcall_proto::schema::shard::SweepExpired;
 
@@ -8,7 +10,7 @@ fn retain_command(topic: &str, payload: &str) -> shard_command::Kind {
     shard_command::Kind::Retain(retain(topic, payload))
 }
 
-/// Each as TOPIC=PAYLOAD.
+/// Describes each item as `TOPIC=PAYLOAD`.
 fn describe_page(page: &RetainedPage) -> Vec<String> {
     page.items.iter().map(|item| format!("{}={}", item.topic, describe_body(Some(&item.body)))).collect()
 }
@@ -75,7 +77,8 @@ fn page_without_matches_still_has_cursor() {
 #[test]
 fn expired_message_is_hidden_and_removed_by_sweep() {
     let mut harness = ShardHarness::new();
-    let retain = |topic, millis| shard_command::Kind::Retain(SetRetained { expires_in_ms: Some(millis), ..retain(topic, "m") });
+    let retain =
+        |topic, millis| shard_command::Kind::Retain(SetRetained { expires_in_ms: Some(millis), ..retain(topic, "m") });
     harness.run(retain("late", 20));
     harness.run(retain("early", 10));
     harness.run(retain_command("never", "m"));
@@ -97,11 +100,14 @@ fn limits_refuse_growth_but_allow_replacement_and_removal() {
         harness.run(shard_command::Kind::Retain(SetRetained { limits, ..retain(topic, payload) })).0
     };
     let full = shard_outcome::Kind::Full(RetainedLimitReached {});
-    assert_eq!([(2, "a"), (2, "b")].map(|(max_messages, topic)| retain_within(max_messages, 1_000, topic, "12345")), [done(1), done(1)]);
-    assert_eq!(retain_within(2, 1_000, "c", "1"), full, "there are two");
-    assert_eq!(retain_within(9, 2 * size + 1, "c", "1"), full, "there is no room");
-    assert_eq!(retain_within(1, 1, "b", "54321"), done(1), "it takes the place of another");
-    assert_eq!(retain_within(1, 1, "b", "543210"), full, "it is larger");
+    assert_eq!(
+        [(2, "a"), (2, "b")].map(|(max_messages, topic)| retain_within(max_messages, 1_000, topic, "12345")),
+        [done(1), done(1)]
+    );
+    assert_eq!(retain_within(2, 1_000, "c", "1"), full, "over the count limit");
+    assert_eq!(retain_within(9, 2 * size + 1, "c", "1"), full, "over the byte limit");
+    assert_eq!(retain_within(1, 1, "b", "54321"), done(1), "a replacement of the same size");
+    assert_eq!(retain_within(1, 1, "b", "543210"), full, "a larger replacement");
     assert_eq!(retain_within(1, 1, "a", ""), done(1));
     assert_eq!(retain_within(2, 2 * size, "c", "12345"), done(1));
     assert_eq!(find_all(&harness, "#"), ["b=54321", "c=12345"]);
@@ -114,7 +120,10 @@ fn malformed_message_or_invalid_topic_is_ignored() {
     let no_text = WireMessage { topic: Bytes::from_static(&[0xC3]), ..WireMessage::default() }.encode_to_vec();
     let wild = message("a/#", "m");
     for message in [garbage.message, no_text.into(), wild, Bytes::new()] {
-        assert_eq!(harness.run(shard_command::Kind::Retain(SetRetained { message, ..SetRetained::default() })).0, done(0));
+        assert_eq!(
+            harness.run(shard_command::Kind::Retain(SetRetained { message, ..SetRetained::default() })).0,
+            done(0)
+        );
     }
     assert_eq!(harness.shard.body_count(), 0);
 }
@@ -137,7 +146,8 @@ fn retained_copy_is_not_enqueued_after_newer_value() {
     for (orders_retained, copy_as_of, waiting) in [(true, 8, 1), (true, 9, 2), (false, 8, 2)] {
         let mut shard = ShardHarness::with_inboxes(&["x"]).shard;
         for (number, enqueue) in [(1, live.clone()), (2, Enqueue { copy_as_of, ..enqueue(&["x"], "old") })] {
-            let batch = ShardBatch { orders_retained, ..batch(2, Epoch(1), number, [shard_command::Kind::Enqueue(enqueue)]) };
+            let batch =
+                ShardBatch { orders_retained, ..batch(2, Epoch(1), number, [shard_command::Kind::Enqueue(enqueue)]) };
             shard.apply(LogTime(1_000_000), &batch);
             shard = super::round_trip::round_trip(&shard);
         }

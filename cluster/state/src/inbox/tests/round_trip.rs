@@ -1,4 +1,4 @@
-//! Snapshots of a shard, written and read again.
+//! Helpers that write a snapshot of a shard and read it back.
 
 use super::*;
 

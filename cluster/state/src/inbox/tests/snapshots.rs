@@ -1,12 +1,14 @@
+//! Tests of shard snapshots.
+
 use std::io;
 
 use rollcall_proto::ids::{Epoch, LogTime};
 
-use super::round_trip::{snapshot_bytes, round_trip};
+use super::round_trip::{round_trip, snapshot_bytes};
 use super::*;
 use crate::snapshot_records::SnapshotDecodeError;
 
-/// Something of everything.
+/// Returns a shard that has bodies, inboxes, retained messages, handoffs and origins.
 fn populated_harness() -> ShardHarness {
     let mut harness = ShardHarness::with_inboxes(&["x", "y", "p", "full"]);
     harness.run(shard_command::Kind::Open(OpenInbox {
@@ -19,7 +21,8 @@ fn populated_harness() -> ShardHarness {
     harness.acknowledge("x", &[], &[1], 1);
     harness.run(shard_command::Kind::ReceiveQos2(receive_command("p", 3, "d", &[(THIS_SHARD.0, &["x"]), (2, &["z"])])));
     harness.run(shard_command::Kind::Retain(SetRetained { expires_in_ms: Some(9), ..retain("t/1", "e") }));
-    harness.run(shard_command::Kind::Retain(SetRetained { origin: Some(origin("q", Epoch(4), 4)), ..retain("t/2", "f") }));
+    harness
+        .run(shard_command::Kind::Retain(SetRetained { origin: Some(origin("q", Epoch(4), 4)), ..retain("t/2", "f") }));
     let events = Acknowledge { events_acked_up_to: Some(0), ..ack_command("y", Epoch(1), Epoch(1)) };
     harness.run(shard_command::Kind::Acknowledge(events));
     harness
@@ -80,8 +83,8 @@ fn truncated_or_inconsistent_snapshot_is_rejected() {
     harness.enqueue(&["x"], "held");
     let whole = snapshot_bytes(&harness.shard);
     let inbox = whole.iter().rposition(|byte| *byte == b'x').unwrap();
-    assert!(matches!(Shard::read_from(&mut &whole[..inbox]), Err(SnapshotDecodeError::Io(_))), "cut short");
-    // The body's id within its record: the record begins with the tag of the id.
+    assert!(matches!(Shard::read_from(&mut &whole[..inbox]), Err(SnapshotDecodeError::Io(_))), "truncated");
+    // Find the body's id. Its record starts with the protobuf tag of that field.
     let body = whole.windows(4).position(|bytes| bytes == b"held").unwrap();
     let id = whole[..body].windows(2).rposition(|bytes| bytes == [0x08, 1]).unwrap() + 1;
     let mut other = whole.clone();

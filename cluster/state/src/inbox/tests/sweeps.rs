@@ -1,3 +1,5 @@
+//! Tests of message expiry and the `SweepExpired` command.
+
 use rollcall_proto::ids::LogTime;
 use rollcall_proto::schema::shard::SweepExpired;
 
@@ -21,7 +23,7 @@ fn sweep_removes_expired_messages_from_named_inboxes() {
     assert_eq!(harness.run(sweep(&["x", "unknown"])).0, done(1));
     assert_eq!(harness.describe_inbox("x"), ["2:b", "3:c"]);
     assert_eq!(harness.describe_inbox("y").len(), 3);
-    assert_eq!(harness.shard.inbox("x").unwrap().dropped(), 0, "expired is not dropped");
+    assert_eq!(harness.shard.inbox("x").unwrap().dropped(), 0, "expiry does not count as a drop");
 }
 
 #[test]
@@ -34,7 +36,10 @@ fn only_inboxes_with_expired_messages_are_listed() {
     assert_eq!(harness.shard.inboxes_with_expired(0..PAGE_COUNT, LogTime(harness.now + 10), 10), ["x"]);
     assert_eq!(harness.shard.inboxes_with_expired(0..PAGE_COUNT, LogTime(harness.now + 20), 1).len(), 1);
     harness.acknowledge("x", &[1], &[], 1);
-    assert!(harness.shard.inboxes_with_expired(0..PAGE_COUNT, LogTime(harness.now + 10), 10).is_empty(), "it has left");
+    assert!(
+        harness.shard.inboxes_with_expired(0..PAGE_COUNT, LogTime(harness.now + 10), 10).is_empty(),
+        "the message was acknowledged"
+    );
 }
 
 #[test]

@@ -1,3 +1,5 @@
+//! Tests of batch numbering, retries and node epochs in the roster.
+
 use rollcall_proto::ids::{Epoch, LogTime, NodeEpoch, NodeId, Seq};
 use rollcall_proto::schema::roster::{Conflict, ConnectionLimits, NodeDown, Stale};
 
@@ -61,7 +63,9 @@ fn batch_numbers_restart_per_node_epoch() {
 fn commands_of_ended_or_unknown_epoch_are_stale() {
     let mut harness = RosterHarness::new();
     harness.start_node(A, 78);
-    let kinds = || [roster_command::Kind::Claim(clean_claim("x")), roster_command::Kind::SetLimits(ConnectionLimits::default())];
+    let kinds = || {
+        [roster_command::Kind::Claim(clean_claim("x")), roster_command::Kind::SetLimits(ConnectionLimits::default())]
+    };
     for (node, epoch) in [(A, 1), (A, 3), (NodeId(9), 1)] {
         let effects = harness.apply(&batch(node, Epoch(epoch), 1, kinds()));
         assert!(effects.outcomes.iter().all(|outcome| outcome.kind == Some(STALE)));
@@ -87,7 +91,8 @@ fn batch_without_epoch_can_only_start_node() {
 #[test]
 fn unknown_command_keeps_outcomes_aligned() {
     let mut harness = RosterHarness::new();
-    let mut batch = harness.next_batch(A, [roster_command::Kind::Claim(clean_claim("x")), roster_command::Kind::Claim(clean_claim("y"))]);
+    let mut batch = harness
+        .next_batch(A, [roster_command::Kind::Claim(clean_claim("x")), roster_command::Kind::Claim(clean_claim("y"))]);
     batch.commands.insert(1, RosterCommand { kind: None });
     let outcomes = harness.apply(&batch).outcomes;
     assert!(matches!(outcomes[1].kind, Some(roster_outcome::Kind::Conflict(Conflict { .. }))));

@@ -1,5 +1,9 @@
+//! Tests of the `Claim` command: new sessions, takeovers and resumption.
+
 use rollcall_proto::ids::{Epoch, NodeEpoch};
-use rollcall_proto::schema::roster::{Claim, ExpireSessions, NodeDraining, Reason, roster_command, lifecycle_event, roster_outcome};
+use rollcall_proto::schema::roster::{
+    Claim, ExpireSessions, NodeDraining, Reason, lifecycle_event, roster_command, roster_outcome,
+};
 
 use super::*;
 use crate::roster::SessionOwner;
@@ -91,14 +95,19 @@ fn offline_session_can_be_resumed_until_expiry() {
         harness.now += later;
         let (outcome, effects) = harness.claim(B, persistent_claim("x"));
         assert_eq!(outcome, grant(Epoch(2), present, if present { Epoch(1) } else { Epoch(2) }, true));
-        assert_eq!(describe_events(&effects), ["x 2 connected on node-2"], "nobody was connected: nobody is disconnected");
+        assert_eq!(
+            describe_events(&effects),
+            ["x 2 connected on node-2"],
+            "nobody was connected: nobody is disconnected"
+        );
     }
 }
 
 #[test]
 fn non_expiring_session_survives_a_century() {
     let mut harness = RosterHarness::new();
-    let epoch = harness.claim_granted(A, Claim { session_expiry_secs: super::super::NEVER_EXPIRES, ..persistent_claim("x") });
+    let epoch =
+        harness.claim_granted(A, Claim { session_expiry_secs: super::super::NEVER_EXPIRES, ..persistent_claim("x") });
     harness.release(A, "x", epoch);
     harness.now += 100 * 365 * 86_400_000;
     harness.run(A, roster_command::Kind::Expire(ExpireSessions { client_ids: vec!["x".into()] }));

@@ -1,9 +1,11 @@
+//! Tests of sessions that belong to registered clients.
+
 use rollcall_proto::schema::roster::{ClientChange, ExpireSessions, SetRegistryEntry};
 
 use super::*;
 use crate::roster::level::{REGISTERED_CLIENTS, REGISTRY};
 
-/// A claim for the registry's client `name`, which may have two sessions.
+/// Returns a claim of the registered client `name`, which may have two sessions.
 fn client_claim(name: &str, client_id: &str) -> Claim {
     Claim { username: Some(name.into()), registered: true, max_sessions: 2, ..persistent_claim(client_id) }
 }
@@ -42,7 +44,7 @@ fn session_of_registered_client_cannot_be_taken_by_others() {
     for other in [client_claim("eve", "x"), persistent_claim("x"), Claim { username: None, ..clean_claim("x") }] {
         let (outcome, effects) = harness.claim(B, other);
         assert_eq!(refusal_reason(&outcome), Some(Reason::NotAuthorized));
-        assert_eq!((effects.events.len(), effects.lost_connections.len()), (1, 0), "it is told, and nobody is closed");
+        assert_eq!((effects.events.len(), effects.lost_connections.len()), (1, 0), "one event, and no lost connection");
     }
     harness.claim_granted(B, client_claim("ann", "x"));
     harness.claim_granted(A, persistent_claim("y"));
@@ -64,11 +66,24 @@ fn client_change_emits_event() {
     let register = || {
         let client = ClientChange { name: "ann".into(), state: "Enabled".into(), ..ClientChange::default() };
         let value = Some(bytes::Bytes::from_static(b"{}"));
-        SetRegistryEntry { section: "clients".into(), name: "ann".into(), value, client: Some(client), ..SetRegistryEntry::default() }
+        SetRegistryEntry {
+            section: "clients".into(),
+            name: "ann".into(),
+            value,
+            client: Some(client),
+            ..SetRegistryEntry::default()
+        }
     };
     let mut harness = RosterHarness::at_level(REGISTERED_CLIENTS);
-    assert_eq!(describe_events(&harness.run(A, roster_command::Kind::SetRegistryEntry(register())).1), [" 0 client ann on node-1"]);
-    assert!(harness.run(A, roster_command::Kind::SetRegistryEntry(register())).1.events.is_empty(), "nothing has changed");
-    let (outcome, effects) = RosterHarness::at_level(REGISTRY).run(A, roster_command::Kind::SetRegistryEntry(register()));
+    assert_eq!(
+        describe_events(&harness.run(A, roster_command::Kind::SetRegistryEntry(register())).1),
+        [" 0 client ann on node-1"]
+    );
+    assert!(
+        harness.run(A, roster_command::Kind::SetRegistryEntry(register())).1.events.is_empty(),
+        "nothing has changed"
+    );
+    let (outcome, effects) =
+        RosterHarness::at_level(REGISTRY).run(A, roster_command::Kind::SetRegistryEntry(register()));
     assert!(matches!(outcome, roster_outcome::Kind::Conflict(_)) && effects.registry_changes.is_empty());
 }

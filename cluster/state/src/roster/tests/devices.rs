@@ -1,7 +1,9 @@
+//! Tests of sessions that belong to registered devices.
+
 use super::*;
 use crate::roster::level::{REGISTERED_CLIENTS, REGISTERED_DEVICES};
 
-/// A claim for the registry's device `name`.
+/// Returns a claim of the registered device `name`.
 fn device_claim(name: &str, client_id: &str) -> Claim {
     Claim { username: Some(name.into()), device: true, ..persistent_claim(client_id) }
 }
@@ -31,7 +33,13 @@ fn device_has_one_session_regardless_of_client_id() {
 #[test]
 fn device_with_new_client_id_is_exempt_from_connection_limit() {
     let mut harness = RosterHarness::at_level(REGISTERED_DEVICES);
-    harness.run(A, roster_command::Kind::SetLimits(ConnectionLimits { max_connections: Some(1), max_connections_per_node: Some(1) }));
+    harness.run(
+        A,
+        roster_command::Kind::SetLimits(ConnectionLimits {
+            max_connections: Some(1),
+            max_connections_per_node: Some(1),
+        }),
+    );
     harness.claim_granted(A, device_claim("pump", "1"));
     assert!(matches!(harness.claim(A, device_claim("fan", "2")).0, roster_outcome::Kind::Refused(_)));
     harness.claim_granted(A, device_claim("pump", "2"));
@@ -53,7 +61,9 @@ fn only_device_disconnect_has_last_seen_time() {
             ..Release::default()
         };
         let (_, effects) = harness.run(A, roster_command::Kind::Release(release));
-        let Some(lifecycle_event::Body::Disconnected(end)) = &effects.events[0].body else { panic!("{:?}", effects.events) };
+        let Some(lifecycle_event::Body::Disconnected(end)) = &effects.events[0].body else {
+            panic!("{:?}", effects.events)
+        };
         assert_eq!((end.device, end.last_seen_ms), (is_device, last_seen_ms));
     }
 }
@@ -64,6 +74,8 @@ fn device_is_ordinary_client_below_feature_level() {
     harness.claim_granted(A, device_claim("pump", "1"));
     let (_, effects) = harness.claim(B, device_claim("pump", "2"));
     assert!(effects.lost_connections.is_empty() && client_id_of(&harness.roster, "pump").is_none());
-    let Some(lifecycle_event::Body::Connected(connected)) = &effects.events[0].body else { panic!("{:?}", effects.events) };
+    let Some(lifecycle_event::Body::Connected(connected)) = &effects.events[0].body else {
+        panic!("{:?}", effects.events)
+    };
     assert!(!connected.device);
 }

@@ -1,10 +1,13 @@
+//! Tests of durable sessions and their routes.
+
 use rollcall_proto::ids::Epoch;
 use rollcall_proto::schema::roster::{Claim, ExpireSessions, KickSession, UnsubscribeCommand};
 
 use super::*;
 
 fn durable_routes(harness: &RosterHarness) -> Vec<String> {
-    let changes: Vec<_> = harness.roster.routes().filter(|change| matches!(change, RouteChange::AddDurable { .. })).collect();
+    let changes: Vec<_> =
+        harness.roster.routes().filter(|change| matches!(change, RouteChange::AddDurable { .. })).collect();
     describe_routes(&changes)
 }
 
@@ -12,7 +15,10 @@ fn durable_routes(harness: &RosterHarness) -> Vec<String> {
 fn session_with_nonzero_expiry_is_durable() {
     let mut harness = RosterHarness::new();
     assert_eq!(harness.claim(A, clean_claim("x")).0, grant(Epoch(1), false, Epoch(1), false));
-    assert_eq!(harness.claim(A, Claim { session_expiry_secs: 1, ..clean_claim("y") }).0, grant(Epoch(1), false, Epoch(1), true));
+    assert_eq!(
+        harness.claim(A, Claim { session_expiry_secs: 1, ..clean_claim("y") }).0,
+        grant(Epoch(1), false, Epoch(1), true)
+    );
 }
 
 #[test]
@@ -40,7 +46,9 @@ fn disconnect_cannot_extend_zero_expiry() {
 #[test]
 fn only_durable_sessions_get_durable_routes() {
     let mut harness = RosterHarness::new();
-    for (claim, expected) in [(clean_claim("x"), vec!["add a 1"]), (persistent_claim("y"), vec!["keep a of 1", "add a 1"])] {
+    for (claim, expected) in
+        [(clean_claim("x"), vec!["add a 1"]), (persistent_claim("y"), vec!["keep a of 1", "add a 1"])]
+    {
         let client_id = claim.client_id.clone();
         let epoch = harness.claim_granted(A, claim);
         let (_, effects) = harness.subscribe(A, &client_id, epoch, &["a"]);
@@ -64,12 +72,17 @@ fn durable_routes_survive_disconnect_and_takeover() {
 #[test]
 fn unsubscribe_removes_live_and_durable_route() {
     let mut harness = RosterHarness::new();
-    for (claim, expected) in [(clean_claim("x"), vec!["remove a 1"]), (persistent_claim("y"), vec!["remove a 1", "unkeep a"])] {
+    for (claim, expected) in
+        [(clean_claim("x"), vec!["remove a 1"]), (persistent_claim("y"), vec!["remove a 1", "unkeep a"])]
+    {
         let client_id = claim.client_id.clone();
         let epoch = harness.claim_granted(A, claim);
         harness.subscribe(A, &client_id, epoch, &["a"]);
         let unsubscribe = UnsubscribeCommand { client_id, epoch: epoch.0, filters: vec!["a".into(), "never".into()] };
-        assert_eq!(describe_routes(&harness.run(A, roster_command::Kind::Unsubscribe(unsubscribe)).1.route_changes), expected);
+        assert_eq!(
+            describe_routes(&harness.run(A, roster_command::Kind::Unsubscribe(unsubscribe)).1.route_changes),
+            expected
+        );
     }
 }
 

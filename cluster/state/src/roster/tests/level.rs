@@ -1,3 +1,5 @@
+//! Tests of raising the feature level.
+
 use rollcall_proto::schema::roster::{Conflict, Done, RaiseLevel};
 
 use super::*;

@@ -1,5 +1,7 @@
+//! Tests of the connection limits.
+
 use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::roster::{InitCluster, ConnectionLimits, NodeDown, Reason};
+use rollcall_proto::schema::roster::{ConnectionLimits, InitCluster, NodeDown, Reason};
 
 use super::*;
 use crate::roster::level::ORDERED_TAKEOVER;
@@ -125,7 +127,8 @@ fn internal_sessions_do_not_count_towards_limits() {
     let mut harness = RosterHarness::at_level(ORDERED_TAKEOVER);
     let limits = ConnectionLimits { max_connections: Some(1), max_connections_per_node: Some(1) };
     harness.run(A, roster_command::Kind::SetLimits(limits));
-    let internal_claim = |name: &str| Claim { username: Some(INTERNAL_USERNAME.into()), registered: true, ..persistent_claim(name) };
+    let internal_claim =
+        |name: &str| Claim { username: Some(INTERNAL_USERNAME.into()), registered: true, ..persistent_claim(name) };
     harness.claim_granted(A, internal_claim("$sink/a"));
     harness.claim_granted(A, clean_claim("x"));
     assert_eq!(harness.claim(A, clean_claim("y")).0, LIMIT_REACHED);
@@ -133,7 +136,8 @@ fn internal_sessions_do_not_count_towards_limits() {
     assert_eq!(harness.roster.connections(), 1);
     let copy = snapshot_round_trip(&harness.roster);
     assert_eq!(copy.connections(), 1);
-    let listed: Vec<_> = copy.list_sessions(&SessionFilter::default(), None, 10).items.iter().map(|(id, _)| *id).collect();
+    let listed: Vec<_> =
+        copy.list_sessions(&SessionFilter::default(), None, 10).items.iter().map(|(id, _)| *id).collect();
     assert_eq!(listed, ["x"]);
     harness.release(A, "$sink/b", epoch);
     harness.release(A, "x", Epoch(1));

@@ -1,4 +1,4 @@
-//! Any commands in any order: what the roster promises must hold after each batch.
+//! A property test that checks the roster's invariants after each batch of random commands.
 
 mod watcher;
 mod wills;
@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use rollcall_proto::schema::roster::{
-    Claim, DropWills, ExpireSessions, FireWills, KickSession, ConnectionLimits, MatchWills, NodeDown, NodeDraining, NodeStopped, InboxOverflowed,
-    ReapOrphans, UnsubscribeCommand, SessionWill,
+    Claim, ConnectionLimits, DropWills, ExpireSessions, FireWills, InboxOverflowed, KickSession, MatchWills, NodeDown,
+    NodeDraining, NodeStopped, ReapOrphans, SessionWill, UnsubscribeCommand,
 };
 
 use super::*;
@@ -20,11 +20,12 @@ use wills::WillTracker;
 const NODES: [NodeId; 3] = [A, B, C];
 const CLIENT_IDS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 const FILTERS: [&str; 5] = ["s/1", "s/2", "s/+", "#", "$events/#"];
-/// One less than there are.
+/// One less than the number of filters, so that the limit can be reached.
 const MAX_FILTERS: u32 = 4;
 const TOPICS: [&str; 3] = ["s/1", "s/2", "t"];
 
-/// What one node may ask for; ids, filters and nodes by their place in the lists above.
+/// A command, relative to the current state. Ids, filters and nodes index the lists above, and `lag` is subtracted from
+/// the current epoch or incarnation.
 #[derive(Debug, Clone)]
 enum RosterAction {
     Claim { id: usize, clean_start: bool, expiry: u32, will: Option<(u32, bool)> },
@@ -43,13 +44,14 @@ enum RosterAction {
     DropFirst,
 }
 
+/// One step of a generated test case.
 #[derive(Debug, Clone)]
 enum ModelStep {
     Batch {
         node: usize,
         actions: Vec<RosterAction>,
     },
-    /// A batch that was logged before is logged again.
+    /// Logs an earlier batch again.
     Retry {
         back: usize,
     },
@@ -68,7 +70,7 @@ enum ModelStep {
 
 fn action() -> impl Strategy<Value = RosterAction> {
     let id = || 0..CLIENT_IDS.len();
-    // Mostly the session's present epoch.
+    // Mostly use the session's current epoch.
     let lag = || prop_oneof![6 => Just(0_u64), 1 => 1..3_u64];
     let expiry = || prop_oneof![Just(0), Just(10), Just(u32::MAX)];
     let will = || (prop_oneof![Just(0), Just(5), Just(60)], any::<bool>());
@@ -106,7 +108,7 @@ fn step() -> impl Strategy<Value = ModelStep> {
     ]
 }
 
-/// The counts against the sessions themselves.
+/// Asserts that a batch has not raised a connection count above its limit.
 fn assert_limits_hold(before: &Roster, after: &Roster) {
     let limits = after.limits();
     if after.connections() > before.connections() {
@@ -120,7 +122,7 @@ fn assert_limits_hold(before: &Roster, after: &Roster) {
     }
 }
 
-/// Turns wishes into batches as the nodes would make them, and keeps the log.
+/// Turns steps into numbered batches as nodes would, and keeps the resulting log.
 struct LogBuilder {
     log: Vec<(u64, RosterBatch)>,
     now: u64,
@@ -143,7 +145,11 @@ impl LogBuilder {
             ModelStep::Limits { all, node } => {
                 let limits = ConnectionLimits { max_connections: *all, max_connections_per_node: *node };
                 let proposer = roster.nodes().find(|node| roster.is_current(NodeId(node.id), NodeEpoch(node.epoch)))?;
-                Some(self.next_batch(NodeId(proposer.id), Epoch(proposer.epoch), [roster_command::Kind::SetLimits(limits)]))
+                Some(self.next_batch(
+                    NodeId(proposer.id),
+                    Epoch(proposer.epoch),
+                    [roster_command::Kind::SetLimits(limits)],
+                ))
             }
             ModelStep::Wait { millis } => {
                 self.now += millis;
@@ -152,7 +158,12 @@ impl LogBuilder {
         }
     }
 
-    fn next_batch(&mut self, node: NodeId, epoch: Epoch, kinds: impl IntoIterator<Item = roster_command::Kind>) -> RosterBatch {
+    fn next_batch(
+        &mut self,
+        node: NodeId,
+        epoch: Epoch,
+        kinds: impl IntoIterator<Item = roster_command::Kind>,
+    ) -> RosterBatch {
         let number = self.numbers.entry((node, epoch.0)).or_default();
         *number += 1;
         batch(node, epoch, *number, kinds)
@@ -187,13 +198,20 @@ fn to_command(roster: &Roster, action: &RosterAction) -> roster_command::Kind {
             epoch: epoch(id, lag),
             filters: filters.iter().map(|filter| FILTERS[*filter].into()).collect(),
         }),
-        RosterAction::Kick { id, purge } => roster_command::Kind::Kick(KickSession { client_id: CLIENT_IDS[*id].into(), purge: *purge }),
-        RosterAction::ExpireAll => roster_command::Kind::Expire(ExpireSessions { client_ids: CLIENT_IDS.map(String::from).to_vec() }),
+        RosterAction::Kick { id, purge } => {
+            roster_command::Kind::Kick(KickSession { client_id: CLIENT_IDS[*id].into(), purge: *purge })
+        }
+        RosterAction::ExpireAll => {
+            roster_command::Kind::Expire(ExpireSessions { client_ids: CLIENT_IDS.map(String::from).to_vec() })
+        }
         RosterAction::Draining => roster_command::Kind::NodeDraining(NodeDraining {}),
         RosterAction::Stopped => roster_command::Kind::NodeStopped(NodeStopped {}),
         RosterAction::Down { node } => {
             let node = NODES[*node];
-            roster_command::Kind::NodeDown(NodeDown { node: node.0, epoch: roster.node(node).map_or(0, |node| node.epoch) })
+            roster_command::Kind::NodeDown(NodeDown {
+                node: node.0,
+                epoch: roster.node(node).map_or(0, |node| node.epoch),
+            })
         }
         RosterAction::Reap { limit } => {
             let of = roster.orphans().next();
@@ -205,10 +223,12 @@ fn to_command(roster: &Roster, action: &RosterAction) -> roster_command::Kind {
             let incarnation = incarnation.saturating_sub(*lag);
             roster_command::Kind::Overflowed(InboxOverflowed { client_id: CLIENT_IDS[*id].into(), incarnation })
         }
-        RosterAction::FireAll => roster_command::Kind::FireWills(FireWills { wills: roster.due_wills(LogTime(u64::MAX), usize::MAX) }),
-        RosterAction::MatchAll => {
-            roster_command::Kind::MatchWills(MatchWills { wills: roster.firing_wills().map(|will| will.id()).collect() })
+        RosterAction::FireAll => {
+            roster_command::Kind::FireWills(FireWills { wills: roster.due_wills(LogTime(u64::MAX), usize::MAX) })
         }
+        RosterAction::MatchAll => roster_command::Kind::MatchWills(MatchWills {
+            wills: roster.firing_wills().map(|will| will.id()).collect(),
+        }),
         RosterAction::DropFirst => {
             let first = roster.matched_wills_after(0).next();
             roster_command::Kind::DropWills(DropWills { numbers: first.map(|will| will.number).into_iter().collect() })
@@ -222,7 +242,8 @@ fn snapshot_bytes(roster: &Roster) -> Vec<u8> {
     bytes
 }
 
-/// All three up, then the steps; the copy made of a snapshot halfway must go on exactly as the original.
+/// Brings three nodes up and applies the steps. A copy restored from a snapshot halfway must behave exactly like the
+/// original.
 fn run_steps(steps: &[ModelStep]) {
     let mut roster = Roster::default();
     let mut copy: Option<Roster> = None;
@@ -248,12 +269,12 @@ fn run_steps(steps: &[ModelStep]) {
         }
     }
     watcher.assert_routes_match(&roster);
-    assert_eq!(copy.map(|copy| snapshot_bytes(&copy)), Some(snapshot_bytes(&roster)), "a snapshot carries everything");
+    assert_eq!(copy.map(|copy| snapshot_bytes(&copy)), Some(snapshot_bytes(&roster)), "the restored copy diverged");
     let mut replayed = Roster::default();
     for (time, batch) in &log_builder.log {
         replayed.apply(LogTime(*time), batch);
     }
-    assert_eq!(snapshot_bytes(&replayed), snapshot_bytes(&roster), "the same log, the same state");
+    assert_eq!(snapshot_bytes(&replayed), snapshot_bytes(&roster), "replaying the log gave another state");
 }
 
 proptest! {

@@ -1,7 +1,9 @@
+//! Tests of the node lifecycle, orphans and reaping.
+
 use rollcall_proto::ids::{Epoch, LogTime, NodeId};
 use rollcall_proto::schema::roster::{
-    Conflict, Done, NodeDown, NodeDraining, NodeEpochGranted, NodeLeaving, NodeRemoved, NodeState, NodeStopped, ReapOrphans, Reason,
-    ClusterRecovered, Stale,
+    ClusterRecovered, Conflict, Done, NodeDown, NodeDraining, NodeEpochGranted, NodeLeaving, NodeRemoved, NodeState,
+    NodeStopped, ReapOrphans, Reason, Stale,
 };
 
 use super::*;
@@ -14,7 +16,7 @@ fn down(node: NodeId, epoch: Epoch) -> roster_command::Kind {
     roster_command::Kind::NodeDown(NodeDown { node: node.0, epoch: epoch.0 })
 }
 
-/// Every connection that was lost, and how many commands it took.
+/// Reaps all orphans of a node epoch. Returns the lost connections, and the number of commands that it took.
 pub(super) fn reap_all(
     harness: &mut RosterHarness,
     survivor: NodeId,
@@ -25,7 +27,8 @@ pub(super) fn reap_all(
     let mut lost = Vec::new();
     let mut commands = 0;
     while harness.roster.orphans().any(|left| (left.node, left.epoch) == (node.0, epoch.0)) {
-        let (outcome, effects) = harness.run(survivor, roster_command::Kind::Reap(ReapOrphans { node: node.0, epoch: epoch.0, limit }));
+        let (outcome, effects) =
+            harness.run(survivor, roster_command::Kind::Reap(ReapOrphans { node: node.0, epoch: epoch.0, limit }));
         assert_eq!(outcome, DONE);
         lost.extend(effects.lost_connections);
         commands += 1;
@@ -118,7 +121,10 @@ fn orphan_can_be_claimed_before_it_is_reaped() {
     harness.run(B, down(A, Epoch(1)));
     let (outcome, effects) = harness.claim(B, persistent_claim("c1"));
     assert_eq!(outcome, grant(Epoch(2), true, Epoch(1), true));
-    assert_eq!(describe_events(&effects), ["c1 1 disconnected ServerInternalError on node-2", "c1 2 connected on node-2"]);
+    assert_eq!(
+        describe_events(&effects),
+        ["c1 1 disconnected ServerInternalError on node-2", "c1 2 connected on node-2"]
+    );
     assert_eq!(harness.roster.orphans().next().unwrap().remaining, 2);
     let (lost, _) = reap_all(&mut harness, C, A, Epoch(1), 100);
     assert_eq!(lost.len(), 2);
@@ -134,7 +140,11 @@ fn claiming_or_kicking_last_orphan_leaves_nothing_to_reap() {
     harness.claim(B, persistent_claim("c0"));
     let kick = rollcall_proto::schema::roster::KickSession { client_id: "c1".into(), purge: false };
     let (_, effects) = harness.run(B, roster_command::Kind::Kick(kick));
-    assert_eq!(describe_events(&effects), ["c1 1 disconnected ServerInternalError on node-2"], "it ended by its node's death");
+    assert_eq!(
+        describe_events(&effects),
+        ["c1 1 disconnected ServerInternalError on node-2"],
+        "it ended by its node's death"
+    );
     assert_eq!(harness.roster.orphans().count(), 0);
     assert_eq!(harness.run(B, roster_command::Kind::Reap(ReapOrphans { node: A.0, epoch: 1, limit: 1 })).0, STALE);
 }
@@ -145,7 +155,10 @@ fn restarted_node_can_claim_its_own_orphans() {
     connect_clients(&mut harness, A, 1);
     harness.start_node(A, 78);
     let (_, effects) = harness.claim(A, persistent_claim("c0"));
-    assert_eq!(describe_events(&effects), ["c0 1 disconnected ServerInternalError on node-1", "c0 2 connected on node-1"]);
+    assert_eq!(
+        describe_events(&effects),
+        ["c0 1 disconnected ServerInternalError on node-1", "c0 2 connected on node-1"]
+    );
     assert_eq!(harness.roster.node(A).unwrap().connections, 1);
 }
 
@@ -191,7 +204,7 @@ fn orphans_of_stopped_node_disconnect_with_go_away() {
     connect_clients(&mut harness, A, 2);
     harness.run(A, roster_command::Kind::NodeDraining(NodeDraining {}));
     let (outcome, effects) = harness.run(A, roster_command::Kind::NodeStopped(NodeStopped {}));
-    assert_eq!((outcome, effects.fenced_nodes.len()), (DONE, 0), "it stopped by its own wish");
+    assert_eq!((outcome, effects.fenced_nodes.len()), (DONE, 0), "a graceful stop fences nothing");
     assert_eq!(harness.roster.node(A).unwrap().state(), NodeState::Stopped);
     assert_eq!(describe_events(&harness.claim(B, persistent_claim("c0")).1)[0], "c0 1 disconnected GoAway on node-2");
     let (lost, _) = reap_all(&mut harness, B, A, Epoch(1), 100);
@@ -218,13 +231,14 @@ fn node_records_time_of_state_change() {
     let node = harness.roster.node(A).unwrap();
     assert_eq!((node.state(), node.state_since_ms), (NodeState::Draining, harness.now));
     assert_eq!(harness.roster.node(B).unwrap().state_since_ms, harness.now - 5);
-    assert!(harness.roster.is_current(A, NodeEpoch(1)), "a draining node still speaks for its connections");
+    assert!(harness.roster.is_current(A, NodeEpoch(1)), "a draining node keeps its epoch");
 }
 
 #[test]
 fn node_up_returns_epoch() {
     let mut roster = Roster::default();
-    let effects = roster.apply(LogTime(1), &batch(A, Epoch(0), 5, [roster_command::Kind::NodeUp(node_up_command(A, 5))]));
+    let effects =
+        roster.apply(LogTime(1), &batch(A, Epoch(0), 5, [roster_command::Kind::NodeUp(node_up_command(A, 5))]));
     assert_eq!(effects.outcomes[0].kind, Some(roster_outcome::Kind::NodeEpoch(NodeEpochGranted { epoch: 1 })));
 }
 
@@ -244,7 +258,7 @@ fn conflict_reason(outcome: &roster_outcome::Kind) -> &str {
 #[test]
 fn one_node_leaves_at_a_time_and_keeps_serving() {
     let mut harness = RosterHarness::new();
-    assert_eq!(harness.run(A, leaving(NodeId(77))).0, STALE, "nobody knows it");
+    assert_eq!(harness.run(A, leaving(NodeId(77))).0, STALE, "unknown node");
     assert_eq!(harness.run(A, leaving(B)).0, DONE);
     assert_eq!(harness.run(A, leaving(B)).0, DONE, "asked twice");
     assert!(conflict_reason(&harness.run(A, leaving(A)).0).contains("node-2 is leaving"));
@@ -268,7 +282,10 @@ fn removed_node_cannot_return_and_its_name_is_reusable() {
     };
     harness.run(A, leaving(B));
     harness.run(A, down(B, Epoch(1)));
-    assert!(conflict_reason(&harness.run(A, removed(B)).0).contains("still serves"), "its sessions are not released yet");
+    assert!(
+        conflict_reason(&harness.run(A, removed(B)).0).contains("still serves"),
+        "its sessions are not released yet"
+    );
     let effects = harness.apply(&newcomer());
     assert_eq!(effects.outcomes[0].kind, Some(roster_outcome::Kind::NodeEpoch(NodeEpochGranted { epoch: 1 })));
     assert_eq!(harness.roster.node_named("node-2").unwrap().id, 9);
@@ -288,9 +305,14 @@ fn removed_node_cannot_return_and_its_name_is_reusable() {
 fn recovery_keeps_one_node_and_its_shards() {
     let mut harness = RosterHarness::new();
     connect_clients(&mut harness, A, 3);
-    let found = roster_command::Kind::InitCluster(super::super::InitCluster { shards: 2, replicas: 3, cluster_id: 1, limits: None });
+    let found = roster_command::Kind::InitCluster(super::super::InitCluster {
+        shards: 2,
+        replicas: 3,
+        cluster_id: 1,
+        limits: None,
+    });
     let recovered = || roster_command::Kind::Recovered(ClusterRecovered { node: 9, shards: vec![2], unique_ids: true });
-    assert!(conflict_reason(&harness.run(A, recovered()).0).contains("at work"), "only by hand");
+    assert!(conflict_reason(&harness.run(A, recovered()).0).contains("at work"), "only the recovery tool may log it");
     let mut roster = Roster::default();
     roster.apply(LogTime(1), &batch(A, Epoch(0), 1, [found, roster_command::Kind::NodeUp(node_up_command(A, 5))]));
     let effects = roster.apply(LogTime(2), &batch(NodeId(9), Epoch(0), 1, [recovered()]));

@@ -1,4 +1,6 @@
-use rollcall_proto::schema::roster::{Claim, Done, NodeDown, InboxOverflowed, Reason, Stale, SessionWill};
+//! Tests of the `InboxOverflowed` command.
+
+use rollcall_proto::schema::roster::{Claim, Done, InboxOverflowed, NodeDown, Reason, SessionWill, Stale};
 
 use super::*;
 use rollcall_proto::ids::Epoch;

@@ -1,10 +1,12 @@
+//! Tests of slots and shard placements.
+
 use rollcall_proto::ids::{Epoch, GroupId, NodeId, Slot};
 use rollcall_proto::schema::roster::{Done, PlaceShards, ShardPlacement};
 
 use super::*;
 use crate::roster::{SLOT_COUNT, slot_of};
 
-/// Nodes A, B and C in a cluster of that many shards.
+/// Returns a roster with nodes A, B and C, and that many shards.
 fn with_shards(shards: u32) -> RosterHarness {
     let mut harness = RosterHarness { now: 1, ..RosterHarness::default() };
     let found = InitCluster { cluster_id: 9, shards, replicas: 3, ..InitCluster::default() };

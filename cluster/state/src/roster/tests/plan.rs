@@ -1,3 +1,5 @@
+//! Tests of the placement planner.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -12,7 +14,7 @@ fn nodes(ids: Range<u64>) -> Vec<NodeId> {
     ids.map(NodeId).collect()
 }
 
-/// Carries out one step as the cluster would, and forms what is new.
+/// Applies one planned step as the cluster would, and marks all shards as formed.
 fn apply_changes(current: &mut Vec<ShardPlacement>, changes: Vec<ShardPlacement>) {
     for change in changes {
         match current.iter_mut().find(|placement| placement.shard == change.shard) {
@@ -23,7 +25,8 @@ fn apply_changes(current: &mut Vec<ShardPlacement>, changes: Vec<ShardPlacement>
     current.iter_mut().for_each(|placement| placement.formed = true);
 }
 
-/// Steps until nothing is left to do; how many replicas were brought somewhere.
+/// Plans and applies steps until none is left, checking that each is safe. Returns the number of replicas that were
+/// added or moved.
 fn converge(nodes: &[NodeId], shards: u32, replicas: u32, current: &mut Vec<ShardPlacement>) -> usize {
     let mut moves = 0;
     for _ in 0..1_000 {
@@ -45,10 +48,10 @@ fn converge(nodes: &[NodeId], shards: u32, replicas: u32, current: &mut Vec<Shar
         }
         apply_changes(current, changes);
     }
-    panic!("it never settles: {current:?}");
+    panic!("the plan does not converge: {current:?}");
 }
 
-/// Replicas and leads of each node.
+/// Returns the number of replicas and the number of leaderships of each node.
 fn spread(nodes: &[NodeId], current: &[ShardPlacement]) -> (Vec<usize>, Vec<usize>) {
     let count = |of: &dyn Fn(&ShardPlacement) -> Vec<NodeId>| {
         let mut counts: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
@@ -167,7 +170,7 @@ proptest! {
     }
 }
 
-/// Carries out one change at a time, as the roster's leader does.
+/// Applies one change at a time, as the roster's leader does, until none is left.
 fn converge_in_zones(nodes: &[NodeId], zones: &crate::roster::NodeZones, placements: &mut [ShardPlacement]) {
     for _ in 0..200 {
         let changes = crate::roster::plan_placements_in_zones(nodes, zones, placements.len() as u32, 3, placements);
@@ -175,7 +178,7 @@ fn converge_in_zones(nodes: &[NodeId], zones: &crate::roster::NodeZones, placeme
         let place = change.shard as usize - 1;
         placements[place] = ShardPlacement { formed: true, ..change };
     }
-    panic!("the plan does not come to an end");
+    panic!("the plan does not converge");
 }
 
 #[test]
@@ -184,7 +187,8 @@ fn no_shard_depends_on_one_of_three_zones() {
         let all = nodes(1..zone_of_node.len() as u64 + 1);
         let zones: crate::roster::NodeZones = all.iter().copied().zip(zone_of_node.chars().map(String::from)).collect();
         for is_placed_before_zones in [false, true] {
-            let mut placements: Vec<_> = (1..=12).map(|shard| ShardPlacement { shard, ..ShardPlacement::default() }).collect();
+            let mut placements: Vec<_> =
+                (1..=12).map(|shard| ShardPlacement { shard, ..ShardPlacement::default() }).collect();
             if is_placed_before_zones {
                 converge_in_zones(&all, &crate::roster::NodeZones::default(), &mut placements);
             }

@@ -1,17 +1,29 @@
+//! Tests of the registry.
+
 use bytes::Bytes;
 use rollcall_proto::schema::roster::{
-    CertificateEvent, CertificateRejected, CertificateStep, ExpectedValue, SetRegistryEntry, RegistryUpdated,
+    CertificateEvent, CertificateRejected, CertificateStep, ExpectedValue, RegistryUpdated, SetRegistryEntry,
 };
 
 use super::*;
 use crate::roster::RegistryChange;
 use crate::roster::level::REGISTRY;
 
-fn set_entry(harness: &mut RosterHarness, section: &str, name: &str, value: Option<&'static str>) -> (roster_outcome::Kind, RosterEffects) {
+fn set_entry(
+    harness: &mut RosterHarness,
+    section: &str,
+    name: &str,
+    value: Option<&'static str>,
+) -> (roster_outcome::Kind, RosterEffects) {
     let value = value.map(|text| Bytes::from_static(text.as_bytes()));
     harness.run(
         A,
-        roster_command::Kind::SetRegistryEntry(SetRegistryEntry { section: section.into(), name: name.into(), value, ..SetRegistryEntry::default() }),
+        roster_command::Kind::SetRegistryEntry(SetRegistryEntry {
+            section: section.into(),
+            name: name.into(),
+            value,
+            ..SetRegistryEntry::default()
+        }),
     )
 }
 
@@ -27,8 +39,12 @@ fn with_registry() -> RosterHarness {
 fn entries_are_keyed_by_section_and_name_and_survive_snapshots() {
     let mut harness = with_registry();
     let (outcome, effects) = set_entry(&mut harness, "users", "b", Some("1"));
-    let change =
-        RegistryChange { section: "users".into(), name: "b".into(), before: None, after: Some(Bytes::from_static(b"1")) };
+    let change = RegistryChange {
+        section: "users".into(),
+        name: "b".into(),
+        before: None,
+        after: Some(Bytes::from_static(b"1")),
+    };
     assert_eq!((outcome, effects.registry_changes), (existed(false), vec![change]));
     for name in ["a", "c", "a/b"] {
         set_entry(&mut harness, "users", name, Some("2"));
@@ -51,8 +67,12 @@ fn entries_are_keyed_by_section_and_name_and_survive_snapshots() {
 fn certificate_is_registered_once_and_each_change_emits_event() {
     let mut harness = with_registry();
     let mut set_entry = |step: CertificateStep, expected: Option<&'static str>, value: &'static str| {
-        let certificate =
-            CertificateEvent { step: step.into(), sn: "1b".into(), status: value.into(), ..CertificateEvent::default() };
+        let certificate = CertificateEvent {
+            step: step.into(),
+            sn: "1b".into(),
+            status: value.into(),
+            ..CertificateEvent::default()
+        };
         let register = SetRegistryEntry {
             section: "device-certificates".into(),
             name: "1b".into(),
@@ -71,7 +91,10 @@ fn certificate_is_registered_once_and_each_change_emits_event() {
     assert!(matches!(outcome, roster_outcome::Kind::Conflict(_)) && events.is_empty(), "another was first");
     assert_eq!(set_entry(CertificateStep::Changed, Some("pending"), "active").1.len(), 1);
     assert_eq!(set_entry(CertificateStep::Changed, Some("active"), "active").1.len(), 0, "nothing has changed");
-    assert!(matches!(set_entry(CertificateStep::Changed, Some("pending"), "revoked").0, roster_outcome::Kind::Conflict(_)));
+    assert!(matches!(
+        set_entry(CertificateStep::Changed, Some("pending"), "revoked").0,
+        roster_outcome::Kind::Conflict(_)
+    ));
 }
 
 #[test]

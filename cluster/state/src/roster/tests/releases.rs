@@ -1,5 +1,9 @@
+//! Tests of the commands that end connections and sessions.
+
 use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::roster::{Claim, Done, ExpireSessions, KickSession, NotFound, Reason, Stale, lifecycle_event};
+use rollcall_proto::schema::roster::{
+    Claim, Done, ExpireSessions, KickSession, NotFound, Reason, Stale, lifecycle_event,
+};
 
 use super::*;
 use crate::roster::RouteChange;
@@ -82,7 +86,9 @@ fn expire_skips_online_and_unexpired_sessions() {
     harness.claim_granted(A, persistent_claim("online"));
     let epoch = harness.claim_granted(A, persistent_claim("offline"));
     harness.release(A, "offline", epoch);
-    let due = |harness: &RosterHarness| harness.roster.expired_sessions(0..crate::page_map::PAGE_COUNT, LogTime(harness.now), 10);
+    let due = |harness: &RosterHarness| {
+        harness.roster.expired_sessions(0..crate::page_map::PAGE_COUNT, LogTime(harness.now), 10)
+    };
     harness.now += 3_599_999;
     assert!(due(&harness).is_empty());
     harness.run(B, expire("offline"));

@@ -1,7 +1,10 @@
+//! Tests of sorted and filtered session listings.
+
 use super::*;
 use crate::roster::{SessionFilter, SessionOrder, SortKey};
 
-/// 30 clients that have connected in the order of their names, each at another time; every third has left again, in the reverse order.
+/// Returns a roster in which 30 clients have connected in name order, at different times. Every third has disconnected
+/// again, in reverse order.
 fn populated_harness() -> RosterHarness {
     let mut harness = RosterHarness::new();
     let name = |number: u64| format!("client-{number:02}");
@@ -19,7 +22,7 @@ fn populated_harness() -> RosterHarness {
     harness
 }
 
-/// All pages, and how many sessions match.
+/// Returns the client ids on all pages, and the reported total.
 fn list_all_pages(roster: &Roster, filter: &SessionFilter, order: SessionOrder, limit: usize) -> (Vec<String>, usize) {
     let mut found = Vec::new();
     let mut after = None;
@@ -83,6 +86,9 @@ fn filter_matches_username_and_address() {
     assert_eq!(found(SessionFilter { any_contains: text("0.98:"), ..none() }), ["client-01"]);
     assert_eq!(found(SessionFilter { any_contains: text("ent-07"), ..none() }), ["client-07"]);
     assert_eq!(found(SessionFilter { username_contains: text("fleet-1"), ..none() }).len(), 6);
-    assert_eq!(found(SessionFilter { username_contains: text("fleet-1"), address_contains: text(".98"), ..none() }), ["client-01"]);
+    assert_eq!(
+        found(SessionFilter { username_contains: text("fleet-1"), address_contains: text(".98"), ..none() }),
+        ["client-01"]
+    );
     assert!(found(SessionFilter { username_contains: text("client"), ..none() }).is_empty());
 }

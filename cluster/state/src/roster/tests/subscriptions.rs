@@ -1,5 +1,9 @@
+//! Tests of subscribing and unsubscribing.
+
 use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::roster::{Stale, SubscribeResult, TooManySubscriptions, UnsubscribeCommand, UnsubscribeResult};
+use rollcall_proto::schema::roster::{
+    Stale, SubscribeResult, TooManySubscriptions, UnsubscribeCommand, UnsubscribeResult,
+};
 
 use super::*;
 use crate::roster::RouteChange;
@@ -15,7 +19,10 @@ fn each_new_filter_adds_route_and_event() {
     let epoch = harness.claim_granted(A, persistent_claim("x"));
     let before = harness.roster.seq();
     let (outcome, effects) = harness.subscribe(A, "x", epoch, &["a", "b/#"]);
-    assert_eq!(outcome, roster_outcome::Kind::Subscribed(SubscribeResult { after_seq: before.0, existed: vec![false, false] }));
+    assert_eq!(
+        outcome,
+        roster_outcome::Kind::Subscribed(SubscribeResult { after_seq: before.0, existed: vec![false, false] })
+    );
     assert_eq!(describe_events(&effects), ["x 1 subscribed a on node-1", "x 1 subscribed b/# on node-1"]);
     assert_eq!(describe_routes(&effects.route_changes), ["keep a of 1", "add a 1", "keep b/# of 1", "add b/# 1"]);
     let added = RouteChange::AddLive {
@@ -46,7 +53,9 @@ fn resubscribe_emits_event_only_if_options_differ() {
     let (_, effects) = harness.run(A, roster_command::Kind::Subscribe(other));
     assert_eq!(describe_events(&effects), ["x 1 subscribed a on node-1"]);
     let before = match effects.route_changes[..] {
-        [RouteChange::AddDurable { .. }, RouteChange::AddLive { before: Some(before), options, .. }] if options.qos == 2 => {
+        [RouteChange::AddDurable { .. }, RouteChange::AddLive { before: Some(before), options, .. }]
+            if options.qos == 2 =>
+        {
             before
         }
         _ => panic!("{:?}", effects.route_changes),
@@ -162,13 +171,18 @@ fn subscribe_reports_whether_each_filter_existed() {
 fn events_subscription_records_start_seq() {
     let mut harness = RosterHarness::new();
     let epoch = harness.claim_granted(A, persistent_claim("x"));
-    let since = |harness: &RosterHarness, filter: &str| harness.roster.session("x").unwrap().subscriptions[filter].events_after_seq;
+    let since = |harness: &RosterHarness, filter: &str| {
+        harness.roster.session("x").unwrap().subscriptions[filter].events_after_seq
+    };
     let (_, effects) = harness.subscribe(A, "x", epoch, &["a", "$events/#"]);
     assert_eq!((since(&harness, "$events/#"), since(&harness, "a")), (1, 0), "before all events of its own command");
     let bodies: Vec<_> = effects.events.iter().map(|event| event.body.clone().unwrap()).collect();
-    assert!(bodies.contains(&lifecycle_event::Body::Subscribed(subscription("$events/#", 1))), "told without it: {bodies:?}");
+    assert!(
+        bodies.contains(&lifecycle_event::Body::Subscribed(subscription("$events/#", 1))),
+        "events omit the start position: {bodies:?}"
+    );
     let (_, effects) = harness.subscribe(A, "x", epoch, &["$events/#"]);
-    assert!(effects.events.is_empty() && effects.route_changes.is_empty(), "it is no other option");
+    assert!(effects.events.is_empty() && effects.route_changes.is_empty(), "the options are unchanged");
     let again = SubscribeCommand {
         client_id: "x".into(),
         epoch: epoch.0,
@@ -180,9 +194,9 @@ fn events_subscription_records_start_seq() {
         max_bytes: 0,
     };
     harness.run(A, roster_command::Kind::Subscribe(again));
-    assert_eq!(since(&harness, "$events/#"), 1, "what was subscribed is subscribed since then");
+    assert_eq!(since(&harness, "$events/#"), 1, "subscribing again keeps the start");
     let (_, effects) = harness.run(A, unsubscribe("x", epoch, &["$events/#"]));
     assert_eq!(effects.events[0].body, Some(lifecycle_event::Body::Unsubscribed(subscription("$events/#", 0))));
     harness.subscribe(A, "x", epoch, &["$events/#"]);
-    assert_eq!(since(&harness, "$events/#"), harness.roster.seq().0 - 1, "it begins anew");
+    assert_eq!(since(&harness, "$events/#"), harness.roster.seq().0 - 1, "a new subscription gets a new start");
 }

@@ -1,11 +1,14 @@
+//! Tests of the will lifecycle.
+
 use rollcall_proto::ids::{Epoch, LogTime};
 use rollcall_proto::schema::roster::{
-    Claim, DropWills, ExpireSessions, FireWills, KickSession, MatchWills, NodeDown, NodeDraining, NodeStopped, ReapOrphans, SessionWill, WillId,
+    Claim, DropWills, ExpireSessions, FireWills, KickSession, MatchWills, NodeDown, NodeDraining, NodeStopped,
+    ReapOrphans, SessionWill, WillId,
 };
 
 use super::*;
 
-/// Seconds of delay.
+/// Returns a will with a delay in seconds.
 fn will(delay_secs: u32) -> SessionWill {
     SessionWill { message: "w".into(), delay_secs, ..SessionWill::default() }
 }
@@ -26,7 +29,7 @@ fn fire(ids: &[WillId]) -> roster_command::Kind {
     roster_command::Kind::FireWills(FireWills { wills: ids.to_vec() })
 }
 
-/// Whose wills the batch published, with their numbers.
+/// Returns the client id, epoch and number of each will that the batch published.
 fn published(effects: &RosterEffects) -> Vec<(String, u64, u64)> {
     effects.published_wills.iter().map(|will| (will.client_id.to_string(), will.epoch.0, will.number)).collect()
 }
@@ -35,7 +38,7 @@ fn nothing() -> Vec<(String, u64, u64)> {
     Vec::new()
 }
 
-/// All states at once: waiting, firing, matched.
+/// Returns the numbers of waiting, firing and matched wills.
 fn count_by_state(roster: &Roster) -> (usize, usize, usize) {
     (roster.waiting_will_count(), roster.firing_wills().count(), roster.matched_wills_after(0).count())
 }
@@ -72,7 +75,7 @@ fn delayed_will_waits_until_due_in_log_time() {
     assert_eq!(published(&harness.release(A, "x", epoch).1), nothing());
     harness.now += 59_999;
     assert!(harness.roster.due_wills(LogTime(harness.now), 10).is_empty());
-    assert_eq!(published(&harness.run(B, fire(&[id("x", Epoch(1))])).1), nothing(), "whoever asks for it");
+    assert_eq!(published(&harness.run(B, fire(&[id("x", Epoch(1))])).1), nothing(), "an early command has no effect");
     harness.now += 1;
     assert_eq!(harness.roster.due_wills(LogTime(harness.now), 10), [id("x", Epoch(1))]);
     assert_eq!(
@@ -250,7 +253,8 @@ fn dropped_will_numbers_are_not_reused() {
 fn due_wills_are_sorted_by_due_time_and_limited() {
     let mut harness = RosterHarness::new();
     for (client_id, delay) in [("a", 30), ("b", 10), ("c", 20), ("d", u32::MAX)] {
-        let epoch = harness.claim_granted(A, with_will(delay, Claim { session_expiry_secs: u32::MAX, ..persistent_claim(client_id) }));
+        let epoch = harness
+            .claim_granted(A, with_will(delay, Claim { session_expiry_secs: u32::MAX, ..persistent_claim(client_id) }));
         harness.release(A, client_id, epoch);
     }
     let now = harness.now + 30_000;

@@ -1,17 +1,20 @@
-//! What happens to wills, and what is known of them.
+//! The state transitions of wills, and the queries that the leader uses to drive them.
 
 use std::ops::Bound;
 use std::sync::Arc;
 
 use rollcall_proto::ids::{Epoch, LogTime};
-use rollcall_proto::schema::roster::{DeliveredWills, DropWills, FireWills, MatchWills, SessionWill, WillId, roster_outcome};
+use rollcall_proto::schema::roster::{
+    DeliveredWills, DropWills, FireWills, MatchWills, SessionWill, WillId, roster_outcome,
+};
 
 use super::{PendingWill, WillStore};
 use crate::roster::effects::{RosterEffects, done, unknown_command};
 use crate::roster::{Roster, level};
 
 impl Roster {
-    /// The connection of that epoch has ended and left its will; the session goes on for `session_expiry` seconds.
+    /// Schedules the will of an ended connection. It fires after its delay or when the session expires, whichever is
+    /// first.
     pub(in crate::roster) fn schedule_will(
         &mut self,
         client_id: &str,
@@ -22,8 +25,15 @@ impl Roster {
     ) {
         let due_at = self.time.after(u64::from(will.delay_secs.min(session_expiry_secs)) * 1000);
         let client_id = client_id.into();
-        let will =
-            Arc::new(PendingWill { client_id, epoch, will, due_at, number: 0, matched_at: LogTime(0), retained_index: 0 });
+        let will = Arc::new(PendingWill {
+            client_id,
+            epoch,
+            will,
+            due_at,
+            number: 0,
+            matched_at: LogTime(0),
+            retained_index: 0,
+        });
         if due_at > self.time {
             self.wills.add_waiting(will);
         } else {
@@ -31,8 +41,10 @@ impl Roster {
         }
     }
 
-    /// Another connection takes over, before [`Self::end_session`] where it does not resume the session: then what was
-    /// left is published now, with a delay or without.
+    /// Handles the wills of a session that a new connection claims. `will` is that of the replaced connection.
+    ///
+    /// Resuming the session cancels a delayed will. Otherwise the will fires now, whatever its delay. Call this before
+    /// [`Self::end_session`].
     pub(in crate::roster) fn supersede_will(
         &mut self,
         client_id: &str,
@@ -49,13 +61,14 @@ impl Roster {
         }
     }
 
-    /// The session has ended: its will waits no longer.
+    /// Fires the client's waiting will, if it has one, regardless of its delay.
     pub(in crate::roster) fn fire_waiting_will(&mut self, client_id: &str, effects: &mut RosterEffects) {
         if let Some(will) = self.wills.take_waiting(client_id) {
             self.fire_will(will, effects);
         }
     }
 
+    /// Moves a due will on: to firing if it is retained, and otherwise straight to matched.
     fn fire_will(&mut self, will: Arc<PendingWill>, effects: &mut RosterEffects) {
         effects.wills_fired = true;
         if will.will.retain {
@@ -65,6 +78,7 @@ impl Roster {
         }
     }
 
+    /// Numbers a will and publishes it.
     fn match_will(&mut self, mut will: Arc<PendingWill>, retained_index: u64, effects: &mut RosterEffects) {
         self.wills.last_number += 1;
         let matched = Arc::make_mut(&mut will);
@@ -75,8 +89,12 @@ impl Roster {
         effects.published_wills.push(will);
     }
 
-    /// Those that are due by the time of the log; the others go on waiting.
-    pub(in crate::roster) fn fire_wills(&mut self, fire: &FireWills, effects: &mut RosterEffects) -> roster_outcome::Kind {
+    /// Fires those of the listed wills that are due by the log time. The others keep waiting.
+    pub(in crate::roster) fn fire_wills(
+        &mut self,
+        fire: &FireWills,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
         for id in &fire.wills {
             let waiting = self.wills.waiting.get(&*id.client_id);
             if waiting.is_some_and(|will| will.epoch == id.epoch() && will.due_at <= self.time) {
@@ -86,7 +104,12 @@ impl Roster {
         done()
     }
 
-    pub(in crate::roster) fn match_wills(&mut self, committed: &MatchWills, effects: &mut RosterEffects) -> roster_outcome::Kind {
+    /// Publishes the listed firing wills, which their shards have now committed as retained messages.
+    pub(in crate::roster) fn match_wills(
+        &mut self,
+        committed: &MatchWills,
+        effects: &mut RosterEffects,
+    ) -> roster_outcome::Kind {
         for id in &committed.wills {
             if let Some(will) = self.wills.take_firing(&id.client_id, id.epoch()) {
                 self.match_will(will, id.retained_index, effects);
@@ -95,6 +118,7 @@ impl Roster {
         done()
     }
 
+    /// Removes matched wills that have reached all subscribers.
     pub(in crate::roster) fn drop_wills(&mut self, command: &DropWills) -> roster_outcome::Kind {
         for number in &command.numbers {
             self.wills.remove_matched(*number);
@@ -102,6 +126,7 @@ impl Roster {
         done()
     }
 
+    /// Records how far matched wills have been added to inboxes.
     pub(in crate::roster) fn delivered_wills(&mut self, delivered: &DeliveredWills) -> roster_outcome::Kind {
         if self.level() < level::ORDERED_TAKEOVER {
             return unknown_command();
@@ -110,8 +135,8 @@ impl Roster {
         done()
     }
 
-    /// Whether the connections of that client before `epoch` have left a will that was published a moment ago or still is to
-    /// be; and if so, whether all inboxes have it.
+    /// Returns whether the wills of the client's connections before `epoch` have reached all inboxes. Returns `None` if
+    /// no such will is firing or matched.
     pub fn earlier_will_delivered(&self, client_id: &str, epoch: Epoch) -> Option<bool> {
         let WillStore { firing, matched_numbers, delivered_up_to, .. } = &self.wills;
         if firing.is_empty() && matched_numbers.is_empty() {
@@ -125,51 +150,51 @@ impl Roster {
         if is_firing { Some(false) } else { last.map(|number| number <= *delivered_up_to) }
     }
 
-    /// Number of the last will that all inboxes have that it is for.
+    /// Returns the number up to which all matched wills are in their subscribers' inboxes.
     pub fn wills_delivered(&self) -> u64 {
         self.wills.delivered_up_to
     }
 
-    /// Whether a will waits for its delay, for its shard, or to be put into inboxes.
+    /// Returns whether any will is waiting, firing, or not yet in its subscribers' inboxes.
     pub fn has_undelivered_wills(&self) -> bool {
         let WillStore { waiting, firing, last_number, delivered_up_to, .. } = &self.wills;
         !waiting.is_empty() || !firing.is_empty() || delivered_up_to < last_number
     }
 
-    /// Wills whose delay has passed at `now`, the longest due first.
+    /// Returns up to `limit` waiting wills whose delay has passed at `now`, earliest first.
     pub fn due_wills(&self, now: LogTime, limit: usize) -> Vec<WillId> {
         let due = self.wills.by_due_time.iter().take_while(|((due, _), ())| *due <= now).take(limit);
         due.filter_map(|((_, client_id), ())| self.wills.waiting.get(&**client_id)).map(|will| will.id()).collect()
     }
 
-    /// In whatever state.
+    /// Iterates over all waiting, firing and matched wills.
     pub fn pending_wills(&self) -> impl Iterator<Item = &Arc<PendingWill>> {
         let WillStore { waiting, firing, matched, .. } = &self.wills;
         let early = waiting.iter().map(|(_, will)| will).chain(firing.iter().map(|(_, will)| will));
         early.chain(matched.iter().map(|(_, will)| will))
     }
 
-    /// Retained wills that their shards have to commit, by client id.
+    /// Iterates over the retained wills that their shards have yet to commit, in client id order.
     pub fn firing_wills(&self) -> impl Iterator<Item = &Arc<PendingWill>> {
         self.wills.firing.iter().map(|(_, will)| will)
     }
 
-    /// Published wills that are not dropped yet, in order, from the one after that number on.
+    /// Iterates in order over the matched wills after `number` that have not been dropped.
     pub fn matched_wills_after(&self, number: u64) -> impl Iterator<Item = &Arc<PendingWill>> {
         self.wills.matched.range_from(Bound::Excluded(&number)).map(|(_, will)| will)
     }
 
-    /// What the wills take that are being published.
+    /// Returns the total message size of all firing and matched wills.
     pub fn will_bytes(&self) -> u64 {
         self.wills.bytes
     }
 
-    /// Wills whose delay has not passed.
+    /// Returns the number of wills that are waiting for their delay.
     pub fn waiting_will_count(&self) -> usize {
         self.wills.waiting.len()
     }
 
-    /// Number of the last will that was matched.
+    /// Returns the number of the last matched will.
     pub fn last_will_number(&self) -> u64 {
         self.wills.last_number
     }

@@ -1,13 +1,14 @@
-//! A shard of plain lists: every message copied into every inbox, every question answered by looking at everything.
+//! A reference model of a shard, made of plain lists. It copies every message into every inbox, and scans everything
+//! for each query.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::shard::{CloseInbox, CompleteQos2, ForgetOrigins, ConfirmHandoffs, SweepExpired};
+use rollcall_proto::schema::shard::{CloseInbox, CompleteQos2, ConfirmHandoffs, ForgetOrigins, SweepExpired};
 use rollcall_proto::topic::matches;
 
 use super::super::*;
-use crate::inbox::{PendingHandoff, OriginMark, OriginKey};
+use crate::inbox::{OriginKey, OriginMark, PendingHandoff};
 
 #[derive(Debug, Clone)]
 struct NaiveEntry {
@@ -27,7 +28,6 @@ pub(super) struct NaiveInbox {
     inbound_qos2_ids: BTreeSet<u32>,
     inbound_qos2_count: u64,
     events: Option<u64>,
-    /// Sent events, whether it is open, and whether it was when it was opened.
     events_sent: u64,
     in_use: bool,
     unclean: bool,
@@ -35,9 +35,9 @@ pub(super) struct NaiveInbox {
     overflowed: bool,
 }
 
-/// Kind, client id, incarnation, and whether it is of Retain.
+/// Origin kind, client id, incarnation, and whether the mark is for `SetRetained`.
 type MarkKey = (i32, String, u64, bool);
-/// Number, payload, origin, how many targets.
+/// Number, payload, origin, and number of target shards.
 type HandoffSummary = (u64, String, HandoffOrigin, usize);
 
 #[derive(Debug)]
@@ -51,6 +51,7 @@ pub(super) struct NaiveShard {
     effects: ExpectedEffects,
 }
 
+/// The effects that the model predicts for a batch.
 #[derive(Debug, Default)]
 pub(super) struct ExpectedEffects {
     outcomes: Vec<shard_outcome::Kind>,
@@ -91,7 +92,7 @@ impl NaiveInbox {
         (before - self.items.len()) as u64
     }
 
-    /// Whether it took it, and how many were dropped.
+    /// Returns whether the message was accepted, and how many messages were dropped.
     fn push(&mut self, target: &InboxTarget, message: &Bytes, expires_at: u64, now: u64) -> (bool, u64) {
         let limits = self.open.limits.unwrap();
         if self.overflowed {
@@ -127,6 +128,7 @@ impl NaiveInbox {
         (true, dropped)
     }
 
+    /// Describes the whole inbox as text, for comparison with the real one.
     pub fn describe(&self, now: u64) -> String {
         let item = |item: &NaiveEntry| {
             let (payload, expires_at) =
@@ -139,12 +141,19 @@ impl NaiveInbox {
         let over = self.items.iter().any(over);
         format!(
             "{:?} {:?} {} {} {} {:?} {} {} {over}",
-            self.open, items, self.next_position, self.sent, self.inbound_qos2_count, self.inbound_qos2_ids, self.dropped, self.overflowed
+            self.open,
+            items,
+            self.next_position,
+            self.sent,
+            self.inbound_qos2_count,
+            self.inbound_qos2_ids,
+            self.dropped,
+            self.overflowed
         ) + &format!("{:?} {} {}", self.events, self.events_sent, self.unclean)
     }
 }
 
-/// The same of the shard's.
+/// Describes an inbox of the real shard in the format of [`NaiveInbox::describe`].
 pub(super) fn describe(shard: &Shard, client_id: &str) -> Option<String> {
     let inbox = shard.inbox(client_id)?;
     let open = OpenInbox {
@@ -169,8 +178,10 @@ pub(super) fn describe(shard: &Shard, client_id: &str) -> Option<String> {
     let inbound_qos2_count = inbox.inbound_qos2_count();
     let dropped = inbox.dropped();
     Some(
-        format!("{open:?} {items:?} {next} {sent} {inbound_qos2_count} {inbound_qos2_ids:?} {dropped} {} {over}", inbox.is_overflowed())
-            + &format!("{:?} {} {}", inbox.events_acked_up_to(), inbox.events_sent_up_to(), inbox.is_unclean()),
+        format!(
+            "{open:?} {items:?} {next} {sent} {inbound_qos2_count} {inbound_qos2_ids:?} {dropped} {} {over}",
+            inbox.is_overflowed()
+        ) + &format!("{:?} {} {}", inbox.events_acked_up_to(), inbox.events_sent_up_to(), inbox.is_unclean()),
     )
 }
 
@@ -234,7 +245,9 @@ impl NaiveShard {
             Kind::Acknowledge(acknowledge) => self.acknowledge(acknowledge),
             Kind::ReceiveQos2(receive) => self.receive(receive),
             Kind::CompleteQos2(CompleteQos2 { client_id, incarnation, epoch, packet_id }) => {
-                let Some(inbox) = self.inbox_opened_by(client_id, Epoch(*incarnation), Epoch(*epoch)) else { return STALE };
+                let Some(inbox) = self.inbox_opened_by(client_id, Epoch(*incarnation), Epoch(*epoch)) else {
+                    return STALE;
+                };
                 inbox.inbound_qos2_ids.remove(packet_id);
                 done(0)
             }
@@ -256,7 +269,9 @@ impl NaiveShard {
                 let queued: u64 = self.inboxes.values_mut().map(|inbox| inbox.drop_expired(self.time)).sum();
                 done(queued + (retained - self.retained.len()) as u64)
             }
-            Kind::ForgetOrigins(ForgetOrigins { origins }) => done(origins.iter().map(|origin| self.forget(origin)).sum()),
+            Kind::ForgetOrigins(ForgetOrigins { origins }) => {
+                done(origins.iter().map(|origin| self.forget(origin)).sum())
+            }
         }
     }
 
@@ -335,8 +350,17 @@ impl NaiveShard {
     }
 
     fn acknowledge(&mut self, acknowledge: &Acknowledge) -> shard_outcome::Kind {
-        let Acknowledge { client_id, incarnation, epoch, completed: gone, pubrec_received, sent_up_to, events_acked_up_to, events_sent_up_to, closed } =
-            acknowledge;
+        let Acknowledge {
+            client_id,
+            incarnation,
+            epoch,
+            completed: gone,
+            pubrec_received,
+            sent_up_to,
+            events_acked_up_to,
+            events_sent_up_to,
+            closed,
+        } = acknowledge;
         let Some(inbox) = self.inbox_opened_by(client_id, Epoch(*incarnation), Epoch(*epoch)) else { return STALE };
         inbox.items.retain(|item| !gone.contains(&item.position));
         for item in inbox.items.iter_mut().filter(|item| pubrec_received.contains(&item.position)) {
@@ -350,7 +374,8 @@ impl NaiveShard {
     }
 
     fn receive(&mut self, receive: &ReceiveQos2) -> shard_outcome::Kind {
-        let Some(inbox) = self.inbox_opened_by(&receive.client_id, Epoch(receive.incarnation), Epoch(receive.epoch)) else {
+        let Some(inbox) = self.inbox_opened_by(&receive.client_id, Epoch(receive.incarnation), Epoch(receive.epoch))
+        else {
             return STALE;
         };
         if !inbox.inbound_qos2_ids.insert(receive.packet_id) {
@@ -359,7 +384,8 @@ impl NaiveShard {
         inbox.inbound_qos2_count += 1;
         let origin = origin(&receive.client_id, Epoch(receive.incarnation), inbox.inbound_qos2_count);
         let expires_at = self.expiry(receive.expires_in_ms);
-        let (here, others): (Vec<_>, Vec<_>) = receive.targets.iter().partition(|targets| targets.shard() == THIS_SHARD);
+        let (here, others): (Vec<_>, Vec<_>) =
+            receive.targets.iter().partition(|targets| targets.shard() == THIS_SHARD);
         for targets in here {
             self.put(&receive.message, expires_at, &targets.targets);
         }

@@ -1,9 +1,9 @@
-//! What a node may log.
+//! Proptest strategies for shard commands.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
 use rollcall_proto::ids::Epoch;
-use rollcall_proto::schema::shard::{CloseInbox, CompleteQos2, ForgetOrigins, ConfirmHandoffs, SweepExpired};
+use rollcall_proto::schema::shard::{CloseInbox, CompleteQos2, ConfirmHandoffs, ForgetOrigins, SweepExpired};
 
 use super::super::*;
 use super::naive::NaiveShard;
@@ -12,7 +12,8 @@ pub(super) const CLIENT_IDS: [&str; 4] = ["a", "b", "c", "d"];
 const TOPICS: [&str; 5] = ["s", "s/1", "s/2", "s-1/1", "$s/1"];
 pub(super) const FILTERS: [&str; 6] = ["#", "s/#", "+/1", "s/+", "s-1/1", "$s/+"];
 
-/// Ids and topics by their place in the lists above; `behind` and `ahead` of what is current.
+/// A command, relative to the current state. `id` and `topic` index the lists above, and `lag` is subtracted from the
+/// current epoch or incarnation.
 #[derive(Debug, Clone)]
 pub(super) enum ShardAction {
     Open { id: usize, fresh: bool, lag: u64, limits: (u64, u64, i32) },
@@ -27,13 +28,14 @@ pub(super) enum ShardAction {
     Forget { id: usize, number: u64 },
 }
 
+/// One step of a generated test case.
 #[derive(Debug, Clone)]
 pub(super) enum ModelStep {
     Batch {
         node: u64,
         actions: Vec<ShardAction>,
     },
-    /// A batch that was logged before is logged again.
+    /// Logs an earlier batch again.
     Retry {
         back: usize,
     },
@@ -125,7 +127,14 @@ pub(super) fn to_command(naive: &NaiveShard, action: &ShardAction) -> shard_comm
             expires_in_ms,
             origin: to_origin(origin),
         }),
-        ShardAction::Acknowledge { id, lag, done: completed, received: pubrec_received, sent: sent_up_to, events: events_acked_up_to } => Kind::Acknowledge(Acknowledge {
+        ShardAction::Acknowledge {
+            id,
+            lag,
+            done: completed,
+            received: pubrec_received,
+            sent: sent_up_to,
+            events: events_acked_up_to,
+        } => Kind::Acknowledge(Acknowledge {
             completed,
             pubrec_received,
             sent_up_to,
@@ -137,7 +146,9 @@ pub(super) fn to_command(naive: &NaiveShard, action: &ShardAction) -> shard_comm
         ShardAction::Receive { id, lag, packet_id, here, elsewhere, expires_in: expires_in_ms } => {
             let here = here.into_iter().map(|id| (id, 2, 0));
             let mut all = vec![ShardTargets { shard: THIS_SHARD.0, targets: targets(naive, here) }];
-            all.extend((0..elsewhere).map(|n| ShardTargets { shard: THIS_SHARD.0 + 1 + n, targets: vec![target("far")] }));
+            all.extend(
+                (0..elsewhere).map(|n| ShardTargets { shard: THIS_SHARD.0 + 1 + n, targets: vec![target("far")] }),
+            );
             Kind::ReceiveQos2(ReceiveQos2 {
                 incarnation: current(id),
                 epoch: epoch(id, lag),
@@ -164,9 +175,10 @@ pub(super) fn to_command(naive: &NaiveShard, action: &ShardAction) -> shard_comm
             incarnation: current(id).saturating_sub(lag),
             roster_index,
         }),
-        ShardAction::Sweep => {
-            Kind::Sweep(SweepExpired { client_ids: CLIENT_IDS.map(String::from).to_vec(), topics: TOPICS.map(String::from).to_vec() })
-        }
+        ShardAction::Sweep => Kind::Sweep(SweepExpired {
+            client_ids: CLIENT_IDS.map(String::from).to_vec(),
+            topics: TOPICS.map(String::from).to_vec(),
+        }),
         ShardAction::Forget { id, number } => {
             Kind::ForgetOrigins(ForgetOrigins { origins: to_origin(Some((id, number))).into_iter().collect() })
         }

@@ -1,12 +1,15 @@
+//! Checks that the roster's events and route changes are enough to reconstruct its state.
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rollcall_proto::ids::Seq;
 
 use super::*;
-use crate::roster::{SessionOwner, RouteChange};
+use crate::roster::{RouteChange, SessionOwner};
 use crate::routes::RouteTable;
 
+/// The epoch of a client's open connection, if any, and of its latest one.
 #[derive(Debug, Clone, Copy, Default)]
 struct ClientPresence {
     online: Option<u64>,
@@ -17,7 +20,7 @@ struct ClientPresence {
 type LiveRoutes = BTreeMap<(Arc<str>, Arc<str>), (SessionOwner, bool, SubscriptionOptions)>;
 type DurableRoutes = BTreeMap<(Arc<str>, Arc<str>), (u64, SubscriptionOptions)>;
 
-/// What an outsider knows who reads effects only.
+/// The state of sessions and routes, reconstructed from effects alone.
 pub(super) struct EffectsWatcher {
     seq: u64,
     clients: BTreeMap<String, ClientPresence>,
@@ -52,7 +55,8 @@ impl EffectsWatcher {
             .iter()
             .filter(|event| event.epoch != 0 && matches!(event.body, Some(lifecycle_event::Body::Disconnected(_))));
         let ends: Vec<_> = ends.map(|event| (event.client_id.clone(), event.epoch())).collect();
-        let lost: Vec<_> = effects.lost_connections.iter().map(|lost| (lost.client_id.to_string(), lost.epoch)).collect();
+        let lost: Vec<_> =
+            effects.lost_connections.iter().map(|lost| (lost.client_id.to_string(), lost.epoch)).collect();
         assert_eq!(ends, lost, "each lost connection is one event, and the other way round");
     }
 
@@ -73,7 +77,9 @@ impl EffectsWatcher {
             lifecycle_event::Body::Subscribed(_) | lifecycle_event::Body::Unsubscribed(_) => {
                 assert_eq!(client.online, Some(event.epoch), "{event:?}");
             }
-            lifecycle_event::Body::Certificate(_) | lifecycle_event::Body::Client(_) => panic!("the model has no registry: {event:?}"),
+            lifecycle_event::Body::Certificate(_) | lifecycle_event::Body::Client(_) => {
+                panic!("the model has no registry: {event:?}")
+            }
         }
     }
 
@@ -136,7 +142,7 @@ impl EffectsWatcher {
     }
 }
 
-/// Every filter that matches; two of them may have the same subscribers.
+/// Describes every route that matches the topic. Two of them may have the same subscribers.
 fn matching_routes(routes: &RouteTable, topic: &str) -> Vec<String> {
     let mut found = Vec::new();
     routes.for_each_match(topic, |route| found.push(format!("{route:?}")));

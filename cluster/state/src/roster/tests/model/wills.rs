@@ -1,4 +1,4 @@
-//! What becomes of each will, told from commands, outcomes and effects alone.
+//! Tracks each will from commands, outcomes and effects alone, and checks that it is published once and not too early.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,28 +6,28 @@ use rollcall_proto::ids::{Epoch, LogTime};
 
 use super::*;
 
-/// Seconds: the shortest expiry, besides none, that a session here may have.
+/// The shortest nonzero session expiry that the model generates.
 const MIN_SESSION_EXPIRY_SECS: u32 = 10;
 
+/// The client id and epoch of the connection that left a will.
 type WillKey = (String, u64);
 
 #[derive(Debug)]
 struct TrackedWill {
     delay_secs: u32,
-    /// Milliseconds.
     ended_at_ms: Option<u64>,
-    /// Taken back by its client, or by a resumption in time.
+    /// Discarded by its client, or cancelled because the session was resumed in time.
     cancelled: bool,
     fired: bool,
     published: bool,
 }
 
-/// The wills of all connections there ever were.
+/// The wills of all connections so far.
 #[derive(Default)]
 pub(super) struct WillTracker {
     granted: BTreeSet<WillKey>,
     wills: BTreeMap<WillKey, TrackedWill>,
-    /// Number of the last published one.
+    /// The number of the last published will.
     number: u64,
     dropped: u64,
 }
@@ -45,7 +45,8 @@ impl WillTracker {
         }
         self.end(effects);
         self.publish(effects);
-        let firing: BTreeSet<WillKey> = roster.firing_wills().map(|will| (will.client_id.to_string(), will.epoch.0)).collect();
+        let firing: BTreeSet<WillKey> =
+            roster.firing_wills().map(|will| (will.client_id.to_string(), will.epoch.0)).collect();
         for (id, tracked) in &mut self.wills {
             if !tracked.fired && (tracked.published || firing.contains(id)) {
                 assert!(may_fire(id, tracked, roster), "{id:?} {tracked:?} has fired too early");
@@ -67,14 +68,20 @@ impl WillTracker {
         self.assert_matches(roster, &firing);
     }
 
-    /// The client id and epoch, if it resumes a session; nothing for the repetition of an answer.
+    /// Records a granted claim. Returns its key if it resumed a session, unless it is the repeated outcome of a retry.
     fn grant(&mut self, claim: &Claim, granted: &ClaimGranted) -> Option<WillKey> {
         let id = (claim.client_id.clone(), granted.epoch);
         if !self.granted.insert(id.clone()) {
             return None;
         }
         if let Some(will) = &claim.will {
-            let tracked = TrackedWill { delay_secs: will.delay_secs, ended_at_ms: None, cancelled: false, fired: false, published: false };
+            let tracked = TrackedWill {
+                delay_secs: will.delay_secs,
+                ended_at_ms: None,
+                cancelled: false,
+                fired: false,
+                published: false,
+            };
             self.wills.insert(id.clone(), tracked);
         }
         granted.session_present.then_some(id)
@@ -100,7 +107,7 @@ impl WillTracker {
         }
     }
 
-    /// What was left with a delay, and has not fired, is taken back.
+    /// Cancels the client's earlier delayed wills that have not fired.
     fn resume(&mut self, client_id: &str, epoch: Epoch) {
         for ((of, left_by), tracked) in &mut self.wills {
             if of == client_id && *left_by < epoch.0 && !tracked.fired && tracked.delay_secs > 0 {
@@ -129,7 +136,7 @@ impl WillTracker {
     }
 }
 
-/// It had no delay, or that has passed, or the session has ended.
+/// Returns whether a will may have fired: its session has ended, or its delay has passed.
 fn may_fire((client_id, epoch): &WillKey, tracked: &TrackedWill, roster: &Roster) -> bool {
     let session_continues = roster.session(client_id).is_some_and(|session| session.incarnation <= Epoch(*epoch));
     let min_delay_ms = u64::from(tracked.delay_secs.min(MIN_SESSION_EXPIRY_SECS)) * 1000;
