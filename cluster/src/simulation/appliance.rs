@@ -10,6 +10,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::QoS;
+use rollcall_util::retry::wait_until;
 use tokio::time::timeout;
 
 use super::broker::ClientPacket;
@@ -106,11 +107,7 @@ pub(super) async fn run_device(context: ClientContext, seed: u64, follower_ready
 
 /// Checks that the last acknowledged status is the follower's last message, and the retained message on every node.
 async fn check_final_status(context: &ClientContext, online: &Bytes, rng: &mut SmallRng) {
-    let received = async {
-        while *context.last_device_status.lock() != *online {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
+    let received = wait_until(POLL_INTERVAL, || *context.last_device_status.lock() == *online);
     if timeout(DELIVERY_TIMEOUT, received).await.is_err() {
         let last = context.last_device_status.lock().clone();
         return report_violation(context, format!("P11: {online:?} was acknowledged, {last:?} was received last"));

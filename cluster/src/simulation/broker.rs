@@ -17,6 +17,7 @@ use rollcall_proto::schema::roster::{Claim, Release, SessionWill};
 use rollcall_state::message::to_body;
 use rollcall_state::roster::{LostConnection, Roster};
 use rollcall_state::targets::TargetCollector;
+use rollcall_util::retry::wait_until;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
@@ -26,6 +27,8 @@ use crate::replica::ClusterObserver;
 use crate::transport::forward::LinkMessage;
 use crate::{ClusterError, ShardResponseFuture};
 use session::SimSession;
+
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A packet from a simulated client to its broker.
 pub(super) enum ClientPacket {
@@ -145,14 +148,14 @@ impl ConnectionTable {
         if !cluster.retained_watermarks().try_advance(message) {
             return;
         }
-        let mut found = BTreeSet::new();
+        let mut recipients = BTreeSet::new();
         cluster.replica().routes().for_each_match(&message.topic, |route| {
             let from_inbox = |durable: bool, qos: u32| durable && qos > 0 && message.qos > QoS::AtMostOnce;
             let live = route.local.values().filter(|local| !from_inbox(local.durable, local.options.qos));
-            found.extend(live.map(|local| local.connection));
+            recipients.extend(live.map(|local| local.connection));
         });
         let connections = self.by_number.lock();
-        for connection in found.iter().filter_map(|number| connections.get(number)) {
+        for connection in recipients.iter().filter_map(|number| connections.get(number)) {
             drop(connection.mailbox.send((message.topic.to_string(), message.payload.clone())));
         }
     }
@@ -226,9 +229,7 @@ impl SimBroker {
         // Clients are sent away even if the cluster could not record the drain.
         let drain_started = self.cluster.begin_drain().await;
         self.connections.end_all(CloseReason::Drained);
-        while !self.connections.by_number.lock().is_empty() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        wait_until(DRAIN_POLL_INTERVAL, || self.connections.by_number.lock().is_empty()).await;
         drain_started?;
         self.cluster.finish_drain().await
     }

@@ -4,6 +4,7 @@
 //! evaluate the recorded history.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -74,17 +75,31 @@ pub(super) struct SimulationReport {
     pub simulated_time: Duration,
 }
 
+/// An error that ends a simulation before the checkers can run.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SimulationError {
+    #[error("failed to create or damage a data directory: {0}")]
+    Io(#[from] io::Error),
+    /// A node or client returned an error. It is kept as text, because turmoil's errors cannot leave their thread.
+    #[error("a simulated host failed: {message}")]
+    HostFailed { message: String },
+    /// `nodes` describes the state of each node.
+    #[error("{unmet_condition} within {PHASE_TIMEOUT:?}: {nodes:?}")]
+    Timeout { unmet_condition: &'static str, nodes: Vec<String> },
+    #[error("P14: node-{node} did not exit after its disk failed")]
+    SurvivedDiskFailure { node: usize },
+}
+
 /// Runs the simulation for a seed. Call it on a new thread, because it takes over that thread's randomness and clock.
 ///
 /// # Errors
 /// If the cluster does not form, heal or become quiescent in time.
-pub(super) fn simulate(seed: u64) -> Result<SimulationReport, String> {
+pub(super) fn simulate(seed: u64) -> Result<SimulationReport, SimulationError> {
     seeded_rng::seed_thread(seed);
     monotonic::freeze();
     let memory = Path::new("/dev/shm");
     let temp_parent = if memory.is_dir() { memory.to_path_buf() } else { std::env::temp_dir() };
-    let root = tempfile::Builder::new().prefix("rollcall-simulation-").tempdir_in(temp_parent);
-    let root = root.map_err(|error| error.to_string())?;
+    let root = tempfile::Builder::new().prefix("rollcall-simulation-").tempdir_in(temp_parent)?;
     let mut simulation = Simulation::new(seed, root.path());
     let report = simulation.run();
     simulation.crash_all();
@@ -129,14 +144,14 @@ impl<'a> Simulation<'a> {
         let recorder = HistoryRecorder::new(MAX_CONNECTIONS);
         let plan = StreamPlan { root: "streams".into(), publishers: 1, topics: 1, subscribers: SUBSCRIBER_COUNT };
         let received = (0..SUBSCRIBER_COUNT).map(|_| ReceivedMessages::default()).collect();
-        let queues = DurableHistory {
+        let durable = DurableHistory {
             started_at: Duration::ZERO,
             plan: plan.clone(),
             sent: SentMessages::default(),
             received,
             unacknowledged: 0,
         };
-        recorder.update(|history| history.durable = Some(queues));
+        recorder.update(|history| history.durable = Some(durable));
         let active_clients = Arc::new(AtomicUsize::new(0));
         let context = ClientContext {
             running_nodes: running_nodes.clone(),
@@ -158,7 +173,7 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    fn run(&mut self) -> Result<SimulationReport, String> {
+    fn run(&mut self) -> Result<SimulationReport, SimulationError> {
         self.advance_until("the cluster did not form", Self::is_ready)?;
         for _ in 0..self.rng.random_range(1..=MAX_FAULTS) {
             self.inject_fault()?;
@@ -176,14 +191,14 @@ impl<'a> Simulation<'a> {
         Ok(self.evaluate())
     }
 
-    fn step(&mut self) -> Result<(), String> {
-        let stepped = self.sim.step().map(drop).map_err(|error| error.to_string());
+    fn step(&mut self) -> Result<(), SimulationError> {
+        let result = self.sim.step();
         super::ELAPSED_BETWEEN_STEPS.set(Some(self.sim.elapsed()));
-        stepped
+        result.map(drop).map_err(|error| SimulationError::HostFailed { message: error.to_string() })
     }
 
     /// Runs the simulation for a span of virtual time.
-    fn advance(&mut self, time: Duration) -> Result<(), String> {
+    fn advance(&mut self, time: Duration) -> Result<(), SimulationError> {
         let end = self.sim.elapsed() + time;
         while self.sim.elapsed() < end {
             self.step()?;
@@ -191,13 +206,17 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
-    /// Runs the simulation until `done` holds, or fails with `timeout_message` after [`PHASE_TIMEOUT`].
-    fn advance_until(&mut self, timeout_message: &str, done: impl Fn(&Self) -> bool) -> Result<(), String> {
+    /// Runs the simulation until `done` holds, or fails with `unmet_condition` after [`PHASE_TIMEOUT`].
+    fn advance_until(
+        &mut self,
+        unmet_condition: &'static str,
+        done: impl Fn(&Self) -> bool,
+    ) -> Result<(), SimulationError> {
         let end = self.sim.elapsed() + PHASE_TIMEOUT;
         while !done(self) {
             if self.sim.elapsed() > end {
                 let nodes: Vec<String> = (0..NODE_COUNT).map(|node| self.running_nodes.describe(node)).collect();
-                return Err(format!("{timeout_message} within {PHASE_TIMEOUT:?}: {nodes:?}"));
+                return Err(SimulationError::Timeout { unmet_condition, nodes });
             }
             self.advance(TICK_INTERVAL * 10)?;
         }
@@ -222,20 +241,20 @@ impl<'a> Simulation<'a> {
     }
 
     /// Injects one random fault, removes it again, and waits until all nodes are ready.
-    fn inject_fault(&mut self) -> Result<(), String> {
+    fn inject_fault(&mut self) -> Result<(), SimulationError> {
         let quiet = Duration::from_millis(self.rng.random_range(50..400));
         self.advance(quiet)?;
         let one = self.rng.random_range(0..NODE_COUNT);
+        // Chooses between the two forms of a fault that has them: its direction, or one node or all.
         let variant = self.rng.random_bool(0.5);
         let other = (one + self.rng.random_range(1..NODE_COUNT)) % NODE_COUNT;
         let duration = Duration::from_millis(self.rng.random_range(50..3_000));
         let started_at = self.sim.elapsed();
         let all = || (0..NODE_COUNT).collect::<Vec<_>>();
         if self.rng.random_bool(CLOCK_SKEW_PROBABILITY) {
-            clocks::set_skew(
-                self.rng.random_range(0..NODE_COUNT),
-                self.rng.random_range(-MAX_CLOCK_SKEW_MS..MAX_CLOCK_SKEW_MS),
-            );
+            let node = self.rng.random_range(0..NODE_COUNT);
+            let skew_ms = self.rng.random_range(-MAX_CLOCK_SKEW_MS..MAX_CLOCK_SKEW_MS);
+            clocks::set_skew(node, skew_ms);
         }
         let (fault, nodes) = match self.rng.random_range(0..15) {
             0 => (FaultKind::Kill, vec![one]),
@@ -274,7 +293,7 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
-    fn restart(&mut self, nodes: &[usize], after: Duration) -> Result<(), String> {
+    fn restart(&mut self, nodes: &[usize], after: Duration) -> Result<(), SimulationError> {
         for &node in nodes {
             self.crash(node);
         }
@@ -287,7 +306,7 @@ impl<'a> Simulation<'a> {
 
     /// Slows or hangs the disks of `nodes`. The other nodes must keep their leases, and so must all nodes if all disks
     /// are affected.
-    fn delay_syncs(&mut self, nodes: &[usize], mode: SyncMode, duration: Duration) -> Result<(), String> {
+    fn delay_syncs(&mut self, nodes: &[usize], mode: SyncMode, duration: Duration) -> Result<(), SimulationError> {
         // Wait first, because leadership transfers after the previous fault would need the disks.
         self.advance(SETTLE_TIME / 2)?;
         nodes.iter().for_each(|node| disks::set_sync_mode(*node, mode));
@@ -303,22 +322,22 @@ impl<'a> Simulation<'a> {
     }
 
     /// Makes a node's syncs fail, checks that it exits, and restarts it.
-    fn fail_syncs(&mut self, node: usize, duration: Duration) -> Result<(), String> {
+    fn fail_syncs(&mut self, node: usize, duration: Duration) -> Result<(), SimulationError> {
         disks::set_sync_mode(node, SyncMode::Fail);
         self.advance(TICK_INTERVAL * 10 + duration / 2)?;
         if self.running_nodes.broker(node).is_none_or(|broker| broker.cluster().supervisor().failure().is_none()) {
-            return Err(format!("P14: node-{node} does not exit after its disk has failed"));
+            return Err(SimulationError::SurvivedDiskFailure { node });
         }
         disks::set_sync_mode(node, SyncMode::Normal);
         self.restart(&[node], duration / 2)
     }
 
     /// Kills a node, and restarts it with damaged or outdated files.
-    fn damage(&mut self, fault: FaultKind, node: usize, duration: Duration) -> Result<(), String> {
+    fn damage(&mut self, fault: FaultKind, node: usize, duration: Duration) -> Result<(), SimulationError> {
         let data_dir = self.root.join(node_name(node));
         let volume_snapshot = self.root.join("volume-snapshot");
         if fault == FaultKind::RolledBack {
-            damage::copy_replicated(&data_dir, &volume_snapshot).map_err(|error| error.to_string())?;
+            damage::copy_replicated(&data_dir, &volume_snapshot)?;
             self.advance(duration)?;
         }
         self.crash(node);
@@ -328,14 +347,14 @@ impl<'a> Simulation<'a> {
             FaultKind::TruncatedLog => damage::truncate_log(&data_dir),
             _ => damage::flip_bit(&data_dir.join(dir)).map(drop),
         };
-        damaged.map_err(|error| error.to_string())?;
+        damaged?;
         self.advance(duration / 4)?;
         self.sim.bounce(node_name(node));
         Ok(())
     }
 
     /// Gives all links the latency of a wide-area network for a while.
-    fn add_wan_latency(&mut self, duration: Duration) -> Result<(), String> {
+    fn add_wan_latency(&mut self, duration: Duration) -> Result<(), SimulationError> {
         let one_way = self.rng.random_range(SLOW_LINK_MAX_LATENCY / 2..=MAX_ROUND_TRIP / 2);
         let pairs = (0..NODE_COUNT).map(|node| (node_name(node), node_name((node + 1) % NODE_COUNT)));
         for (one, other) in pairs.clone() {
@@ -355,7 +374,7 @@ impl<'a> Simulation<'a> {
     }
 
     /// Stops a node gracefully, and restarts it `after` that.
-    fn drain(&mut self, node: usize, after: Duration) -> Result<(), String> {
+    fn drain(&mut self, node: usize, after: Duration) -> Result<(), SimulationError> {
         let started_at = self.sim.elapsed();
         self.running_nodes.request_drain(node);
         self.advance_until("a node did not drain", |simulation| simulation.running_nodes.is_stopped(node))?;
@@ -371,7 +390,7 @@ impl<'a> Simulation<'a> {
         nodes: &[usize],
         outbound: bool,
         duration: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), SimulationError> {
         let one = nodes[0];
         let others: Vec<usize> = match nodes.get(1) {
             Some(other) => vec![*other],
@@ -399,7 +418,8 @@ impl<'a> Simulation<'a> {
     }
 
     fn set_link_fault(&mut self, fault: FaultKind, from: usize, to: usize, is_faulty: bool) {
-        let ends = (self.sim.lookup(node_name(from)), self.sim.lookup(node_name(to)));
+        let from_ip = self.sim.lookup(node_name(from));
+        let to_ip = self.sim.lookup(node_name(to));
         match (fault, is_faulty) {
             (FaultKind::Slow, true) => {
                 self.sim.set_link_max_message_latency(node_name(from), node_name(to), SLOW_LINK_MAX_LATENCY)
@@ -407,8 +427,8 @@ impl<'a> Simulation<'a> {
             (FaultKind::Slow, false) => {
                 self.sim.set_link_max_message_latency(node_name(from), node_name(to), MAX_LATENCY)
             }
-            (_, true) => gates::close(ends.0, ends.1),
-            (_, false) => gates::open(ends.0, ends.1),
+            (_, true) => gates::close(from_ip, to_ip),
+            (_, false) => gates::open(from_ip, to_ip),
         }
     }
 
@@ -430,7 +450,7 @@ impl<'a> Simulation<'a> {
                 history.findings.push(format!("P5: the nodes have different states of group {group}"));
             }
         }
-        let acknowledged = |queues: &DurableHistory| queues.sent.0.values().flatten().flatten().count();
+        let acknowledged = |durable: &DurableHistory| durable.sent.0.values().flatten().flatten().count();
         SimulationReport {
             verdicts: check::check_all(&history),
             digest: digest(&history),

@@ -25,9 +25,18 @@ fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap())
 }
 
+/// A seed's subprocess has failed, or has printed no summary.
+#[derive(Debug, thiserror::Error)]
+#[error("seed {seed}: {stdout}{stderr}")]
+struct SeedFailure {
+    seed: u64,
+    stdout: String,
+    stderr: String,
+}
+
 /// Simulates one seed in a subprocess. Returns the number of events, the number of acknowledged messages, the virtual
 /// milliseconds and the history's digest.
-fn run_in_subprocess(seed: u64) -> Result<[u64; 4], String> {
+fn run_in_subprocess(seed: u64) -> Result<[u64; 4], SeedFailure> {
     let test_binary = std::env::current_exe().unwrap();
     let mut command = Command::new(test_binary);
     let output = command
@@ -41,7 +50,11 @@ fn run_in_subprocess(seed: u64) -> Result<[u64; 4], String> {
     let numbers: Option<Vec<u64>> = summary.and_then(|summary| summary.map(|word| word.parse().ok()).collect());
     match numbers.as_deref() {
         Some(&[events, acknowledged, ms, digest]) if output.status.success() => Ok([events, acknowledged, ms, digest]),
-        _ => Err(format!("seed {seed}: {stdout}{}", String::from_utf8_lossy(&output.stderr))),
+        _ => Err(SeedFailure {
+            seed,
+            stdout: stdout.into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        }),
     }
 }
 
@@ -57,7 +70,8 @@ fn one_seed_keeps_every_promise() {
     drop(tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).try_init());
     let seed = env_number("ROLLCALL_SEED").unwrap_or_default();
     // Use a new thread, because the simulation takes over its randomness and clock.
-    let report = thread::spawn(move || simulate(seed)).join().unwrap().unwrap();
+    let result = thread::spawn(move || simulate(seed)).join().unwrap();
+    let report = result.unwrap_or_else(|error| panic!("{error}"));
     let SimulationReport { events, acknowledged, simulated_time, digest, .. } = &report;
     println!("{SUMMARY_PREFIX}{events} {acknowledged} {} {digest}", simulated_time.as_millis());
     let violations = violations(&report);

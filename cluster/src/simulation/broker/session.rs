@@ -206,10 +206,10 @@ impl SimSession {
     ) {
         let cluster = &broker.cluster;
         // This mirrors how a real connection ends.
-        let is_held = cluster.roster().is_owned_at(&self.connect.client_id, self.epoch);
+        let is_owner = cluster.roster().is_owned_at(&self.connect.client_id, self.epoch);
         let reason = match close_reason {
             CloseReason::TakenOver => Reason::Takeovered,
-            CloseReason::Lost if !is_held => return drop(self.connect.to_client.send(BrokerPacket::TakenOver)),
+            CloseReason::Lost if !is_owner => return drop(self.connect.to_client.send(BrokerPacket::TakenOver)),
             CloseReason::Lost | CloseReason::Fenced => Reason::ServerInternalError,
             CloseReason::Drained => Reason::GoAway,
             CloseReason::Left => Reason::Normal,
