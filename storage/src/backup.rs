@@ -19,7 +19,7 @@ const MAX_RECORD_BYTES: usize = 64 << 20;
 /// An error reading a backup file. The messages follow a mention of the file, which they call "it".
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    #[error("it broke off: {0}")]
+    #[error("it cannot be read: {0}")]
     Io(io::Error),
     #[error("it is no backup of Rollcall")]
     NotABackup,

@@ -170,7 +170,7 @@ impl EventLog {
         let events = &events[known..];
         for (expected, (seq, payload)) in (appender.next_seq..).zip(events) {
             if *seq != expected {
-                return Err(invalid_input(format!("event {seq} was appended where {expected} is due")));
+                return Err(invalid_input(format!("cannot append event {seq}: expected {expected}")));
             }
             if payload.len() > MAX_EVENT_BYTES {
                 return Err(invalid_input(format!(
@@ -369,7 +369,7 @@ impl AppendState {
     /// Passes a result through. An error is logged, and makes the log fail permanently.
     fn record_failure(&mut self, operation: &str, result: io::Result<()>) -> io::Result<()> {
         result.map_err(|error| {
-            tracing::error!(%error, "the event log failed while {operation}");
+            tracing::error!(operation, %error, "event log failed");
             self.failure.get_or_insert(LogFailure::new("event log", operation, &error)).to_error()
         })
     }

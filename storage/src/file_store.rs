@@ -1,7 +1,6 @@
 //! A content-addressed file store. A file is named by its SHA-256, gets that name only once it is complete and durable,
 //! and never changes.
 
-use std::fmt::Write as _;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +26,7 @@ pub enum FileStoreError {
     #[error("the disk failed: {0}")]
     Io(#[from] io::Error),
     /// The content does not have the expected hash. The fields describe the actual content.
-    #[error("what came has another SHA-256 ({found}) or length ({length}) than was said")]
+    #[error("the received file (SHA-256 {found}, {length} bytes) does not have the expected SHA-256")]
     HashMismatch { found: String, length: u64 },
 }
 
@@ -124,11 +123,7 @@ impl PendingFile {
     /// If the hash differs from `expected`, or the disk fails. The file is then deleted.
     pub fn finish(mut self, expected: Option<&str>) -> Result<String, FileStoreError> {
         let digest = std::mem::take(&mut self.hash).finalize();
-        let found = digest.iter().fold(String::new(), |mut text, byte| {
-            // Into memory it cannot fail.
-            let _ = write!(text, "{byte:02x}");
-            text
-        });
+        let found = hex::encode(digest);
         if expected.is_some_and(|expected| expected != found) {
             return Err(FileStoreError::HashMismatch { found, length: self.length });
         }

@@ -288,7 +288,7 @@ impl RaftLog {
             },
             (EntrySource::Disk { segment, .. }, None) => Err(io::Error::new(
                 io::ErrorKind::NotFound,
-                format!("entry {index} was in segment {segment}, which is gone"),
+                format!("entry {index} was in segment {segment}, which has been deleted"),
             )),
         };
         found.into_iter().map(read).collect()
@@ -389,7 +389,7 @@ fn run_writer(writer: WalWriter) {
 fn check_payload(payload: &Bytes) -> io::Result<()> {
     if payload.len() > MAX_PAYLOAD_BYTES {
         return Err(invalid_input(format!(
-            "{} bytes are more than the {MAX_PAYLOAD_BYTES} one record may have",
+            "a record of {} bytes exceeds the limit of {MAX_PAYLOAD_BYTES}",
             payload.len()
         )));
     }
@@ -410,7 +410,7 @@ fn check_entries(group_log: Option<&GroupLog>, group: u32, entries: &[(u64, Byte
         check_payload(payload)?;
         check_index(*index)?;
         if let Some(expected) = next.filter(|next| next != index) {
-            return Err(invalid_input(format!("entry {index} of group {group} was appended where {expected} is due")));
+            return Err(invalid_input(format!("cannot append entry {index} to group {group}: expected {expected}")));
         }
         next = Some(index + 1);
     }

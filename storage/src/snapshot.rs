@@ -31,7 +31,7 @@ pub enum SnapshotStoreError {
     #[error("{path}: {source}; check that the disk is there, writable and not full", path = .path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(
-        "the snapshot {path} is damaged; restore this node from a backup, or let it join anew with an empty data directory",
+        "the snapshot {path} is damaged; restore this node from a backup, or let it rejoin with an empty data directory",
         path = .path.display()
     )]
     Damaged { path: PathBuf },
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_finished_late_does_not_replace_a_newer_one() {
+    fn snapshot_finished_late_does_not_replace_a_newer_one() {
         let tmp = tempfile::tempdir().unwrap();
         let snapshots = SnapshotStore::open(tmp.path(), 0).unwrap();
         let slow = snapshots.begin().unwrap();
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_snapshot_is_ignored_and_removed() {
+    fn unfinished_snapshot_is_ignored_and_removed() {
         let tmp = tempfile::tempdir().unwrap();
         let snapshots = SnapshotStore::open(tmp.path(), 0).unwrap();
         let kept = write(&snapshots, 5, b"kept");

@@ -9,7 +9,7 @@ macro_rules! common_tests {
             use crate::$implementation as platform;
 
             #[test]
-            fn the_clock_advances_and_never_goes_back() {
+            fn clock_advances_monotonically() {
                 let start = platform::time_since_boot();
                 let later = std::iter::repeat_with(platform::time_since_boot).find(|now| *now != start).unwrap();
                 assert!(later > start);
@@ -34,9 +34,9 @@ macro_rules! common_tests {
             }
 
             #[test]
-            fn a_closed_file_is_not_being_written() {
-                let folder = tempfile::tempdir().unwrap();
-                let path = folder.path().join("users");
+            fn closed_file_is_not_being_written() {
+                let dir = tempfile::tempdir().unwrap();
+                let path = dir.path().join("users");
                 std::fs::write(&path, "a").unwrap();
                 let mut watcher = platform::WriteWatcher::default();
                 watcher.watch(&path);

@@ -42,7 +42,7 @@ pub enum DataDirError {
     )]
     NewerFormat { path: PathBuf, found: u32, known: u32 },
     /// The meta file is corrupt.
-    #[error("{path} is damaged; restore this node from a backup, or let it join anew with an empty directory", path = .path.display())]
+    #[error("{path} is damaged; restore this node from a backup, or let it rejoin with an empty directory", path = .path.display())]
     Damaged { path: PathBuf },
     /// An existing data directory was expected, but there is no meta file.
     #[error("{path} is no data directory of a node; correct node.data_dir", path = .path.display())]

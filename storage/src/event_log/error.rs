@@ -10,14 +10,14 @@ pub enum EventLogError {
     Io { path: PathBuf, source: io::Error },
     /// Data that had been synced is damaged, so this is not a torn write.
     #[error(
-        "{path} is damaged at byte {offset}, where it had been durable; restore this node from a backup, or let it join \
-         anew with an empty data directory",
+        "{path} is damaged at byte {offset}, where it had been durable; restore this node from a backup, or let it rejoin \
+         with an empty data directory",
         path = .path.display()
     )]
     Corrupt { path: PathBuf, offset: u64 },
     /// Sequence numbers or segments are missing.
     #[error(
-        "{path}: event {found} stands where {expected} is due; restore this node from a backup, or let it join anew with \
+        "{path}: expected event {expected} but found {found}; restore this node from a backup, or let it rejoin with \
          an empty data directory",
         path = .path.display()
     )]

@@ -213,7 +213,7 @@ fn damage_in_any_but_the_last_file_is_refused() {
 }
 
 #[test]
-fn a_damaged_header_and_a_newer_format_are_refused() {
+fn damaged_header_and_a_newer_format_are_refused() {
     let tmp = tempfile::tempdir().unwrap();
     open(tmp.path()).unwrap().append(&events(1..4, 60)).unwrap();
     let path = files(tmp.path()).remove(0);
@@ -252,7 +252,7 @@ fn failed_sync_is_never_retried() {
 }
 
 #[test]
-fn a_torn_write_is_an_error_and_loses_nothing_synced() {
+fn torn_write_is_an_error_and_loses_nothing_synced() {
     let tmp = tempfile::tempdir().unwrap();
     let options = small_options();
     let faults = options.faults.clone();

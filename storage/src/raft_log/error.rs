@@ -11,26 +11,26 @@ pub enum RaftLogError {
     /// Data that had been synced is damaged, so this is not a torn write.
     #[error(
         "{path} is damaged at byte {offset}, before records that had been durable; restore this node from a backup, or \
-         let it join anew with an empty data directory",
+         let it rejoin with an empty data directory",
         path = .path.display()
     )]
     Corrupt { path: PathBuf, offset: u64 },
     /// The entries of a group are not consecutive.
     #[error(
-        "{path}, byte {offset}: entry {found} of group {group} stands where {expected} is due; restore this node from a \
-         backup, or let it join anew with an empty data directory",
+        "{path}, byte {offset}: expected entry {expected} of group {group} but found {found}; restore this node from a \
+         backup, or let it rejoin with an empty data directory",
         path = .path.display()
     )]
     Gap { path: PathBuf, offset: u64, group: u32, expected: u64, found: u64 },
     /// Entries between a group's purge point and its first stored entry are missing.
     #[error(
         "{path}: group {group} is purged up to {purged} but its first entry is {first}; restore this node from a backup, \
-         or let it join anew with an empty data directory",
+         or let it rejoin with an empty data directory",
         path = .path.display()
     )]
     EntriesMissing { path: PathBuf, group: u32, purged: u64, first: u64 },
     #[error(
-        "{path} is missing between older and newer segments; restore this node from a backup, or let it join anew with \
+        "{path} is missing between older and newer segments; restore this node from a backup, or let it rejoin with \
          an empty data directory",
         path = .path.display()
     )]
@@ -38,7 +38,7 @@ pub enum RaftLogError {
     /// The log ends before the position in its end mark.
     #[error(
         "{path} is shorter than it was: records that had been durable are missing; restore this node from a backup, let it \
-         join anew with an empty data directory, or accept the loss with `rollcall recover`",
+         rejoin with an empty data directory, or accept the loss with `rollcall recover`",
         path = .path.display()
     )]
     Shortened { path: PathBuf },

@@ -81,7 +81,7 @@ impl WalWriter {
 
     /// Makes the log fail, and passes the error to `ops` and to all queued operations.
     fn fail(&self, ops: Vec<WriteOp>, error: &io::Error, operation: &str) {
-        tracing::error!(dir = %self.dir.display(), %error, "the write-ahead log failed while {operation}");
+        tracing::error!(dir = %self.dir.display(), operation, %error, "write-ahead log failed");
         self.shared.fail(LogFailure::new("write-ahead log", operation, error));
         self.shared.fail_pending(ops);
     }

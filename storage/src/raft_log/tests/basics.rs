@@ -170,16 +170,16 @@ fn full_queue_is_reported_without_blocking() {
     let tmp = tempfile::tempdir().unwrap();
     let (log, mut writer) =
         RaftLog::open_manual(tmp.path(), RaftLogOptions { max_queue_bytes: 1500, ..small_options() }).unwrap();
-    for (index, has_room) in [(0, true), (1, false), (2, false)] {
+    for (index, has_capacity) in [(0, true), (1, false), (2, false)] {
         log.append(1, entries(index..index + 1, 1000), |result| result.unwrap());
-        assert_eq!(log.has_queue_capacity(1), has_room);
+        assert_eq!(log.has_queue_capacity(1), has_capacity);
     }
     writer.write_pending();
     assert!(log.has_queue_capacity(1));
 }
 
 #[test]
-fn a_log_that_has_lost_durable_records_is_refused() {
+fn log_that_has_lost_durable_records_is_refused() {
     let tmp = tempfile::tempdir().unwrap();
     let open = || RaftLog::open(tmp.path(), RaftLogOptions { allow_shortened: false, ..small_options() });
     append(&open().unwrap(), 1, entries(0..60, 100)).unwrap();
@@ -213,7 +213,7 @@ fn damaged_segment_is_detected_and_deleted_after_purge() {
 }
 
 #[test]
-fn a_callback_may_append_to_a_full_queue_and_drop_the_last_handle() {
+fn callback_may_append_to_a_full_queue_and_drop_the_last_handle() {
     let tmp = tempfile::tempdir().unwrap();
     let log = RaftLog::open(tmp.path(), RaftLogOptions { max_queue_bytes: 1, ..small_options() }).unwrap();
     let (tx, rx) = mpsc::channel();
@@ -232,7 +232,7 @@ fn a_callback_may_append_to_a_full_queue_and_drop_the_last_handle() {
 }
 
 #[test]
-fn a_segment_size_out_of_range_is_refused() {
+fn segment_size_out_of_range_is_refused() {
     let tmp = tempfile::tempdir().unwrap();
     for segment_size_bytes in [0, 4095, (1 << 30) + 1] {
         let options = RaftLogOptions { segment_size_bytes, ..RaftLogOptions::default() };

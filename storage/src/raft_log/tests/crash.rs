@@ -44,7 +44,7 @@ fn torn_tail_is_truncated_at_every_offset() {
 }
 
 #[test]
-fn a_flipped_bit_before_the_last_write_is_refused_with_file_and_offset() {
+fn flipped_bit_before_the_last_write_is_refused_with_file_and_offset() {
     let tmp = tempfile::tempdir().unwrap();
     let (path, offsets) = write_three_entries(tmp.path());
     let good = fs::read(&path).unwrap();
@@ -62,7 +62,7 @@ fn a_flipped_bit_before_the_last_write_is_refused_with_file_and_offset() {
 }
 
 #[test]
-fn a_flipped_bit_in_a_segments_header_is_refused() {
+fn flipped_bit_in_segment_header_is_refused() {
     let tmp = tempfile::tempdir().unwrap();
     let (path, _) = write_three_entries(tmp.path());
     let good = fs::read(&path).unwrap();
@@ -127,7 +127,7 @@ proptest! {
     /// Simulates a power cut during one write: any subset of its sectors may have reached the disk, and the file may
     /// end anywhere in it.
     #[test]
-    fn a_power_cut_loses_nothing_acknowledged(
+    fn power_cut_loses_nothing_acknowledged(
         acknowledged in prop::collection::vec((0u32..3, 1u64..6, 0usize..300), 0..20),
         in_flight in (1u64..12, 0usize..400),
         sectors in prop::collection::vec(any::<bool>(), 16),

@@ -61,7 +61,7 @@ fn in_flight_and_queued_operations_get_the_error() {
 }
 
 #[test]
-fn a_torn_write_loses_nothing_acknowledged() {
+fn torn_write_loses_nothing_acknowledged() {
     for torn_at in [0, 1, 30, 124, 125, 126, 200, 300] {
         let tmp = tempfile::tempdir().unwrap();
         let (log, faults) = open_with_faults(tmp.path());
@@ -78,7 +78,7 @@ fn a_torn_write_loses_nothing_acknowledged() {
 }
 
 #[test]
-fn a_full_disk_loses_nothing_acknowledged() {
+fn full_disk_loses_nothing_acknowledged() {
     let tmp = tempfile::tempdir().unwrap();
     let (log, faults) = open_with_faults(tmp.path());
     faults.fill_disk();

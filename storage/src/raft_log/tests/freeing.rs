@@ -82,7 +82,7 @@ fn removed_group_pins_nothing_and_can_restart() {
 fn later_purge_covers_entries_in_deleted_segments() {
     let tmp = tempfile::tempdir().unwrap();
     let log = RaftLog::open(tmp.path(), small_options()).unwrap();
-    // The purge at 3 is carried into a later segment, behind which the entries go on at a much higher index.
+    // The first purge is copied into a later segment, after which the entries continue at a much higher index.
     append(&log, 1, entries(0..20, 500)).unwrap();
     log.purge(1, 7, Bytes::new()).unwrap();
     wait_for_writer(&log);
