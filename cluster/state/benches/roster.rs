@@ -62,7 +62,7 @@ impl RosterBench {
             let kinds: Vec<_> = numbers.by_ref().take(COMMANDS_PER_BATCH).map(kind).collect();
             count += kinds.len();
             let took = self.apply(1, kinds);
-            total = total + took;
+            total += took;
             max_pause = max_pause.max(took);
         }
         let rate = count as f64 / total.as_secs_f64();

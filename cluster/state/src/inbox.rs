@@ -115,7 +115,7 @@ impl Shard {
             effects.outcomes = batch.commands.iter().map(|_| wrap_outcome(stale())).collect();
             return effects;
         }
-        // The node has restarted, and numbers its batches from the start.
+        // Batch numbers restart with each epoch of a node.
         if batch.node_epoch > node.epoch {
             *node = fresh();
         }
@@ -169,7 +169,7 @@ impl Shard {
             Some(Kind::Acknowledge(acknowledge)) => self.acknowledge(acknowledge, effects),
             Some(Kind::ReceiveQos2(receive)) => self.receive_qos2(receive, effects),
             Some(Kind::CompleteQos2(complete)) => self.complete_qos2(complete),
-            Some(Kind::ConfirmHandoffs(handed_on)) => self.confirm_handoffs(handed_on, effects),
+            Some(Kind::ConfirmHandoffs(confirm)) => self.confirm_handoffs(confirm, effects),
             Some(Kind::Retain(retain)) => self.retain(retain, effects),
             Some(Kind::Close(close)) => self.close(close, effects),
             Some(Kind::Sweep(sweep)) => self.sweep(sweep, effects),

@@ -105,10 +105,10 @@ impl<V: Clone> PageMap<V> {
     /// Loads the entries of these keys into the CPU cache. In a large map this overlaps cache misses that later lookups
     /// would take one by one.
     pub fn prefetch<'key>(&self, keys: impl Iterator<Item = &'key str>) {
-        let places: Vec<_> = keys.map(page_and_rank).map(|(page, rank)| (&self.pages[page], rank)).collect();
+        let pages: Vec<_> = keys.map(page_and_rank).map(|(page, rank)| (&self.pages[page], rank)).collect();
         // Each step depends on the loads of the previous one, but the loads within a step are independent.
-        let items: usize = places.iter().map(|(page, _)| page.0.len()).sum();
-        let entries: Vec<_> = places.iter().filter_map(|(page, rank)| page.nearest(*rank)).collect();
+        let items: usize = pages.iter().map(|(page, _)| page.0.len()).sum();
+        let entries: Vec<_> = pages.iter().filter_map(|(page, rank)| page.nearest(*rank)).collect();
         let first_byte = |entry: &&Arc<PageEntry<V>>| entry.key.as_bytes().first().copied().map_or(0, usize::from);
         let first_bytes: usize = entries.iter().map(first_byte).sum();
         std::hint::black_box(items + first_bytes);

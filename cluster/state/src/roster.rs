@@ -172,7 +172,7 @@ impl Roster {
     fn apply_startup_batch(&mut self, batch: &RosterBatch, effects: &mut RosterEffects) {
         for command in &batch.commands {
             let kind = match &command.kind {
-                Some(roster_command::Kind::InitCluster(found)) => self.init_cluster(found, effects),
+                Some(roster_command::Kind::InitCluster(init)) => self.init_cluster(init, effects),
                 Some(roster_command::Kind::NodeUp(up)) => self.node_up(batch.node(), up, effects),
                 Some(roster_command::Kind::Recovered(recovered)) => self.cluster_recovered(recovered, effects),
                 Some(_) | None => roster_outcome::Kind::Stale(Stale {}),
@@ -195,13 +195,13 @@ impl Roster {
             Some(Kind::Unsubscribe(unsubscribe)) => self.unsubscribe(proposer, unsubscribe, effects),
             Some(Kind::Kick(kick)) => self.kick(proposer, kick, effects),
             Some(Kind::Expire(expire)) => self.expire(expire, effects),
-            Some(Kind::ConnectionRefused(turned_away)) => self.connection_refused(proposer, turned_away, effects),
+            Some(Kind::ConnectionRefused(refused)) => self.connection_refused(proposer, refused, effects),
             Some(Kind::Overflowed(overflowed)) => self.overflowed(proposer, overflowed, effects),
             Some(Kind::FireWills(fire)) => self.fire_wills(fire, effects),
             Some(Kind::MatchWills(committed)) => self.match_wills(committed, effects),
             Some(Kind::DeliveredWills(delivered)) => self.delivered_wills(delivered),
-            Some(Kind::DropWills(everywhere)) => self.drop_wills(everywhere),
-            Some(Kind::PlaceShards(place)) => self.place_shards(place, effects),
+            Some(Kind::DropWills(drop_wills)) => self.drop_wills(drop_wills),
+            Some(Kind::PlaceShards(place_shards)) => self.place_shards(place_shards, effects),
             Some(Kind::SetLimits(limits)) => {
                 self.limits = *limits;
                 done()
@@ -212,7 +212,7 @@ impl Roster {
             Some(Kind::NodeLeaving(leaving_node)) => self.node_leaving(leaving_node.node()),
             Some(Kind::NodeRemoved(removed)) => self.node_removed(removed.node(), effects),
             Some(Kind::Reap(reap)) => self.reap(proposer, reap, effects),
-            Some(Kind::InitCluster(found)) => self.init_cluster(found, effects),
+            Some(Kind::InitCluster(init)) => self.init_cluster(init, effects),
             Some(Kind::RaiseLevel(raise)) => self.raise_level(raise),
             Some(Kind::SetRegistryEntry(register)) => self.set_registry_entry(proposer, register, effects),
             Some(Kind::CertificateRejected(rejected)) => self.certificate_rejected(proposer, rejected, effects),

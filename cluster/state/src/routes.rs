@@ -179,7 +179,7 @@ impl ShareGroup {
     /// Picks the member that receives a will, preferring those that are online. Every node with the same routes picks
     /// the same one.
     pub fn member_for_will(&self, will: &Message) -> Option<(&Arc<str>, &ShareMember)> {
-        let is_online = |found: &(&Arc<str>, &ShareMember)| found.1.owner.is_some();
+        let is_online = |member: &(&Arc<str>, &ShareMember)| member.1.owner.is_some();
         let online = self.members().filter(is_online).count();
         // Hash the publisher, so that the choice is deterministic but differs between clients.
         let hash = will.publisher.bytes().fold(0_usize, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));

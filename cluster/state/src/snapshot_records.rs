@@ -14,7 +14,7 @@ pub enum SnapshotDecodeError {
     Io(#[from] io::Error),
     #[error("the snapshot has a record that does not decode ({0}): it was written by another version")]
     Decode(#[from] prost::DecodeError),
-    #[error("the snapshot has a record of {0} bytes, more than any may have: it is damaged")]
+    #[error("the snapshot has a record of {0} bytes, which exceeds the limit: it is damaged")]
     TooLarge(usize),
     /// The records decode, but do not fit together.
     #[error("the snapshot contradicts itself ({0}): it is damaged")]

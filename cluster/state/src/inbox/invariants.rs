@@ -22,8 +22,8 @@ impl Shard {
                 *holders.entry(queued.body_id).or_default() += 1;
             }
         }
-        let held = self.retained_topics.body_ids.iter().map(|(_, body)| *body);
-        for body in held.chain(self.handoffs.iter().map(|(_, handoff)| handoff.body_id)) {
+        let retained_bodies = self.retained_topics.body_ids.iter().map(|(_, body)| *body);
+        for body in retained_bodies.chain(self.handoffs.iter().map(|(_, handoff)| handoff.body_id)) {
             *holders.entry(body).or_default() += 1;
         }
         let refs: BTreeMap<u64, u32> = self.bodies.iter().map(|(id, body)| (id, body.ref_count)).collect();

@@ -38,7 +38,7 @@ pub struct InboxEntry {
 /// The messages that a persistent session has yet to receive, and the state of its own QoS 2 publishes.
 ///
 /// An idle inbox takes about 330 bytes, including its client id and its slot in the page (see the test
-/// `idle_inbox_is_small`).
+/// `idle_inbox_is_small`). Fields without a comment are described at their accessors.
 #[derive(Debug, Clone, Default)]
 pub struct Inbox {
     pub(super) incarnation: Epoch,

@@ -38,10 +38,10 @@ impl Roster {
         }
         let old = self.sessions.entry(&claim.client_id).cloned();
         let epoch = old.as_ref().map_or(self.forgotten_epoch, |old| old.value.epoch).next();
-        // A session with expiry 0 ends with its connection, even in a takeover.
         let before = old.as_ref().map(|old| &old.value);
         let ending = before
             .map_or(ConnectionEnd::new(Reason::Takeovered), |old| reported_ending(claim, &claim.client_id, old.epoch));
+        // A session with expiry 0 ends with its connection, even in a takeover.
         let survives = |old: &&RosterSession| ending.session_expiry_secs_for(old) > 0 && !old.is_expired(self.time);
         let resumed = before.filter(|_| !claim.clean_start).filter(survives);
         if let Some(old) = &old {
@@ -139,16 +139,15 @@ impl Roster {
         if exempts_internal && is_internal(claim.registered, claim.username.as_deref()) {
             return None;
         }
-        let [internal, internal_on_node] = match exempts_internal {
-            true => [self.internal_connections.count(), self.internal_connections.count_on(node_id, node.epoch())],
-            false => [0, 0],
-        };
-        let full = self.limits.max_connections.is_some_and(|max| self.connections - internal >= max);
+        let internal = if exempts_internal { self.internal_connections.count() } else { 0 };
+        let internal_on_node =
+            if exempts_internal { self.internal_connections.count_on(node_id, node.epoch()) } else { 0 };
+        let cluster_full = self.limits.max_connections.is_some_and(|max| self.connections - internal >= max);
         let node_full =
             self.limits.max_connections_per_node.is_some_and(|max| node.connections - internal_on_node >= max);
         let replaced_here = replaced.iter().any(|owner| owner.node == node_id && owner.node_epoch == node.epoch());
-        let over = (full && replaced.is_empty()) || (node_full && !replaced_here);
-        over.then_some(Reason::TooManyConnection)
+        let is_over_limit = (cluster_full && replaced.is_empty()) || (node_full && !replaced_here);
+        is_over_limit.then_some(Reason::TooManyConnection)
     }
 
     /// Returns the reason to refuse a claim because the session belongs to another registered client, or because this

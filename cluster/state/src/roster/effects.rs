@@ -113,6 +113,10 @@ pub(super) fn unknown_command() -> roster_outcome::Kind {
     conflict("a command that this version does not know")
 }
 
+/// Returns the outcome of a command that is not possible in the current state.
+///
+/// Do not reword a `reason`: each node's last outcomes are stored in the roster, so replicas of different versions
+/// would disagree about its state.
 pub(super) fn conflict(reason: &str) -> roster_outcome::Kind {
     roster_outcome::Kind::Conflict(Conflict { reason: reason.into() })
 }

@@ -18,6 +18,18 @@ pub fn slot_of(key: &str) -> Slot {
     Slot((fnv1a(key) % u64::from(SLOT_COUNT)) as u32)
 }
 
+/// The reason why a `PlaceShards` command is rejected. The messages become part of the replicated state: see
+/// [`conflict`].
+#[derive(Debug, thiserror::Error)]
+enum PlacementError {
+    #[error("there is no such shard")]
+    UnknownShard,
+    #[error("a shard has members, each of them once")]
+    EmptyOrDuplicateMembers,
+    #[error("a member is not a node of this cluster")]
+    UnknownMember,
+}
+
 impl Roster {
     /// Creates the shards, without members. Their number never changes, because keys would move to other shards.
     pub(super) fn init_shards(&mut self, init: &InitCluster, effects: &mut RosterEffects) {
@@ -47,16 +59,16 @@ impl Roster {
         done()
     }
 
-    fn validate_placement(&self, placement: &ShardPlacement) -> Result<(), &'static str> {
+    fn validate_placement(&self, placement: &ShardPlacement) -> Result<(), PlacementError> {
         if placement.shard == 0 || placement.shard > self.shard_count() {
-            return Err("there is no such shard");
+            return Err(PlacementError::UnknownShard);
         }
         let distinct: BTreeSet<_> = placement.members().collect();
         if distinct.is_empty() || distinct.len() != placement.members.len() {
-            return Err("a shard has members, each of them once");
+            return Err(PlacementError::EmptyOrDuplicateMembers);
         }
         if !distinct.iter().all(|member| self.nodes.contains_key(member)) {
-            return Err("a member is not a node of this cluster");
+            return Err(PlacementError::UnknownMember);
         }
         Ok(())
     }

@@ -194,16 +194,16 @@ impl PlacementPlanner {
         let mut busy = idle.clone();
         idle.sort_by_key(|(node, load)| (*load, *node));
         busy.sort_by_key(|(node, load)| (Reverse(*load), *node));
-        let found = idle.iter().find_map(|(to, least)| {
-            let mut donors = busy.iter().take_while(|(_, load)| *load > least + 1);
+        let best_move = idle.iter().find_map(|(to, min_load)| {
+            let mut donors = busy.iter().take_while(|(_, load)| *load > min_load + 1);
             donors
                 .find_map(|(from, _)| self.find_movable_replica(*from, *to))
                 .map(|(shard_index, member_index)| (shard_index, member_index, *to))
         });
-        if let Some((shard_index, member_index, to)) = found {
+        if let Some((shard_index, member_index, to)) = best_move {
             self.replace_member(shard_index, member_index, to);
         }
-        found.is_some()
+        best_move.is_some()
     }
 
     /// Returns the shard index and member index of a replica that can move between two nodes. Prefers shards that

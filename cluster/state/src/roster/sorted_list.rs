@@ -98,10 +98,9 @@ impl Roster {
         limit: usize,
     ) -> SortedPage<'_> {
         // The cursor carries the first page's clock offset, so that a clock adjustment cannot reorder later pages.
-        let (clock_offset_ms, after) = after.and_then(|after| decode_cursor(order.key, after)).map_or_else(
-            || (self.wall_time_ms.wrapping_sub(self.time.0), None),
-            |(clock_offset_ms, after)| (clock_offset_ms, Some(after)),
-        );
+        let cursor = after.and_then(|after| decode_cursor(order.key, after));
+        let clock_offset_ms = cursor.map_or(self.wall_time_ms.wrapping_sub(self.time.0), |(offset_ms, _)| offset_ms);
+        let after = cursor.map(|(_, position)| position);
         let compare = |one: &(SortPosition<'_>, &RosterSession), other: &(SortPosition<'_>, &RosterSession)| {
             order.compare(&one.0, &other.0)
         };
@@ -115,7 +114,7 @@ impl Roster {
             total += 1;
             let position = (order.key.value(client_id, session, clock_offset_ms), client_id);
             let is_after =
-                |limit: &Option<SortPosition<'_>>| limit.is_some_and(|limit| order.compare(&position, &limit).is_gt());
+                |bound: &Option<SortPosition<'_>>| bound.is_some_and(|bound| order.compare(&position, &bound).is_gt());
             if after.is_some() && !is_after(&after) || is_after(&cutoff) {
                 continue;
             }

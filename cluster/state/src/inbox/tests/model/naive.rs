@@ -137,10 +137,11 @@ impl NaiveInbox {
             format!("{}:{payload} {expires_at} {qos} {retain} {subscription_ids:?}", item.position)
         };
         let items: Vec<_> = self.items.iter().map(item).collect();
-        let over = |item: &NaiveEntry| !item.received && item.position > self.sent && is_expired(item.expires_at, now);
-        let over = self.items.iter().any(over);
+        let has_expired =
+            |item: &NaiveEntry| !item.received && item.position > self.sent && is_expired(item.expires_at, now);
+        let has_expired = self.items.iter().any(has_expired);
         format!(
-            "{:?} {:?} {} {} {} {:?} {} {} {over}",
+            "{:?} {:?} {} {} {} {:?} {} {} {has_expired}",
             self.open,
             items,
             self.next_position,
@@ -172,14 +173,14 @@ pub(super) fn describe(shard: &Shard, client_id: &str) -> Option<String> {
     };
     let items: Vec<_> = shard.read_inbox(client_id, inbox.incarnation(), 0, 1000).iter().map(item).collect();
     let inbound_qos2_ids: BTreeSet<u32> = inbox.inbound_qos2_ids().iter().copied().map(u32::from).collect();
-    let over = shard.has_expired(inbox, shard.time());
+    let has_expired = shard.has_expired(inbox, shard.time());
     let next = inbox.next_position();
     let sent = inbox.sent_up_to();
     let inbound_qos2_count = inbox.inbound_qos2_count();
     let dropped = inbox.dropped();
     Some(
         format!(
-            "{open:?} {items:?} {next} {sent} {inbound_qos2_count} {inbound_qos2_ids:?} {dropped} {} {over}",
+            "{open:?} {items:?} {next} {sent} {inbound_qos2_count} {inbound_qos2_ids:?} {dropped} {} {has_expired}",
             inbox.is_overflowed()
         ) + &format!("{:?} {} {}", inbox.events_acked_up_to(), inbox.events_sent_up_to(), inbox.is_unclean()),
     )
@@ -354,7 +355,7 @@ impl NaiveShard {
             client_id,
             incarnation,
             epoch,
-            completed: gone,
+            completed,
             pubrec_received,
             sent_up_to,
             events_acked_up_to,
@@ -362,7 +363,7 @@ impl NaiveShard {
             closed,
         } = acknowledge;
         let Some(inbox) = self.inbox_opened_by(client_id, Epoch(*incarnation), Epoch(*epoch)) else { return STALE };
-        inbox.items.retain(|item| !gone.contains(&item.position));
+        inbox.items.retain(|item| !completed.contains(&item.position));
         for item in inbox.items.iter_mut().filter(|item| pubrec_received.contains(&item.position)) {
             item.received |= item.target.qos == 2;
         }

@@ -16,16 +16,58 @@ pub(super) const FILTERS: [&str; 6] = ["#", "s/#", "+/1", "s/+", "s-1/1", "$s/+"
 /// current epoch or incarnation.
 #[derive(Debug, Clone)]
 pub(super) enum ShardAction {
-    Open { id: usize, fresh: bool, lag: u64, limits: (u64, u64, i32) },
-    Enqueue { targets: Vec<(usize, u32, u64)>, len: usize, expires_in: Option<u64>, origin: Option<(usize, u64)> },
-    Acknowledge { id: usize, lag: u64, done: Vec<u64>, received: Vec<u64>, sent: u64, events: Option<u64> },
-    Receive { id: usize, lag: u64, packet_id: u32, here: Vec<usize>, elsewhere: u32, expires_in: Option<u64> },
-    Complete { id: usize, lag: u64, packet_id: u32 },
-    ConfirmHandoffs { up_to: u64 },
-    Retain { topic: usize, len: usize, expires_in: Option<u64>, origin: Option<(usize, u64)> },
-    Close { id: usize, lag: u64, roster_index: u64 },
+    Open {
+        id: usize,
+        fresh: bool,
+        lag: u64,
+        limits: (u64, u64, i32),
+    },
+    Enqueue {
+        targets: Vec<(usize, u32, u64)>,
+        len: usize,
+        expires_in_ms: Option<u64>,
+        origin: Option<(usize, u64)>,
+    },
+    Acknowledge {
+        id: usize,
+        lag: u64,
+        completed: Vec<u64>,
+        pubrec_received: Vec<u64>,
+        sent_up_to: u64,
+        events_acked_up_to: Option<u64>,
+    },
+    Receive {
+        id: usize,
+        lag: u64,
+        packet_id: u32,
+        local_targets: Vec<usize>,
+        remote_shards: u32,
+        expires_in_ms: Option<u64>,
+    },
+    Complete {
+        id: usize,
+        lag: u64,
+        packet_id: u32,
+    },
+    ConfirmHandoffs {
+        up_to: u64,
+    },
+    Retain {
+        topic: usize,
+        len: usize,
+        expires_in_ms: Option<u64>,
+        origin: Option<(usize, u64)>,
+    },
+    Close {
+        id: usize,
+        lag: u64,
+        roster_index: u64,
+    },
     Sweep,
-    Forget { id: usize, number: u64 },
+    Forget {
+        id: usize,
+        number: u64,
+    },
 }
 
 /// One step of a generated test case.
@@ -53,25 +95,25 @@ pub(super) enum ModelStep {
 fn action() -> impl Strategy<Value = ShardAction> {
     let id = || 0..CLIENT_IDS.len();
     let lag = || prop_oneof![9 => Just(0_u64), 1 => 1..3_u64];
-    let expires_in = || prop_oneof![3 => Just(None), 2 => (0..3000_u64).prop_map(Some)];
+    let expires_in_ms = || prop_oneof![3 => Just(None), 2 => (0..3000_u64).prop_map(Some)];
     let origin = || prop_oneof![2 => Just(None), 1 => (id(), 1..12_u64).prop_map(Some)];
     let limits = || (prop_oneof![Just(0_u64), 1..6_u64], prop_oneof![Just(0_u64), 20..90_u64], 0..4_i32);
     let positions = || vec(0..9_u64, 0..4);
     prop_oneof![
         5 => (id(), proptest::bool::weighted(0.2), lag(), limits())
             .prop_map(|(id, fresh, lag, limits)| ShardAction::Open { id, fresh, lag, limits }),
-        12 => (vec((id(), 1..3_u32, lag()), 0..4), 1..30_usize, expires_in(), origin())
-            .prop_map(|(targets, len, expires_in, origin)| ShardAction::Enqueue { targets, len, expires_in, origin }),
+        12 => (vec((id(), 1..3_u32, lag()), 0..4), 1..30_usize, expires_in_ms(), origin())
+            .prop_map(|(targets, len, expires_in_ms, origin)| ShardAction::Enqueue { targets, len, expires_in_ms, origin }),
         6 => (id(), lag(), positions(), positions(), 0..9_u64, proptest::option::of(0..50_u64))
-            .prop_map(|(id, lag, done, received, sent, events)|
-                ShardAction::Acknowledge { id, lag, done, received, sent, events }),
-        5 => (id(), lag(), 1..4_u32, vec(id(), 0..3), 0..3_u32, expires_in())
-            .prop_map(|(id, lag, packet_id, here, elsewhere, expires_in)|
-                ShardAction::Receive { id, lag, packet_id, here, elsewhere, expires_in }),
+            .prop_map(|(id, lag, completed, pubrec_received, sent_up_to, events_acked_up_to)|
+                ShardAction::Acknowledge { id, lag, completed, pubrec_received, sent_up_to, events_acked_up_to }),
+        5 => (id(), lag(), 1..4_u32, vec(id(), 0..3), 0..3_u32, expires_in_ms())
+            .prop_map(|(id, lag, packet_id, local_targets, remote_shards, expires_in_ms)|
+                ShardAction::Receive { id, lag, packet_id, local_targets, remote_shards, expires_in_ms }),
         3 => (id(), lag(), 1..4_u32).prop_map(|(id, lag, packet_id)| ShardAction::Complete { id, lag, packet_id }),
         1 => (0..10_u64).prop_map(|up_to| ShardAction::ConfirmHandoffs { up_to }),
-        5 => (0..TOPICS.len(), 0..9_usize, expires_in(), origin())
-            .prop_map(|(topic, len, expires_in, origin)| ShardAction::Retain { topic, len, expires_in, origin }),
+        5 => (0..TOPICS.len(), 0..9_usize, expires_in_ms(), origin())
+            .prop_map(|(topic, len, expires_in_ms, origin)| ShardAction::Retain { topic, len, expires_in_ms, origin }),
         1 => (id(), lag(), 0..9_u64).prop_map(|(id, lag, roster_index)| ShardAction::Close { id, lag, roster_index }),
         2 => Just(ShardAction::Sweep),
         1 => (id(), 1..12_u64).prop_map(|(id, number)| ShardAction::Forget { id, number }),
@@ -120,34 +162,29 @@ pub(super) fn to_command(naive: &NaiveShard, action: &ShardAction) -> shard_comm
             let limits = Some(InboxLimits { max_messages, max_bytes, overflow });
             Kind::Open(OpenInbox { limits, ..open_command(CLIENT_IDS[id], Epoch(incarnation), Epoch(epoch)) })
         }
-        ShardAction::Enqueue { targets: to, len, expires_in: expires_in_ms, origin } => Kind::Enqueue(Enqueue {
+        ShardAction::Enqueue { targets: to, len, expires_in_ms, origin } => Kind::Enqueue(Enqueue {
             copy_as_of: 0,
             message: message("t", &letters(len)),
             targets: targets(naive, to),
             expires_in_ms,
             origin: to_origin(origin),
         }),
-        ShardAction::Acknowledge {
-            id,
-            lag,
-            done: completed,
-            received: pubrec_received,
-            sent: sent_up_to,
-            events: events_acked_up_to,
-        } => Kind::Acknowledge(Acknowledge {
-            completed,
-            pubrec_received,
-            sent_up_to,
-            events_acked_up_to,
-            events_sent_up_to: sent_up_to * 3,
-            closed: sent_up_to % 4 == 3,
-            ..ack_command(CLIENT_IDS[id], Epoch(current(id)), Epoch(epoch(id, lag)))
-        }),
-        ShardAction::Receive { id, lag, packet_id, here, elsewhere, expires_in: expires_in_ms } => {
-            let here = here.into_iter().map(|id| (id, 2, 0));
-            let mut all = vec![ShardTargets { shard: THIS_SHARD.0, targets: targets(naive, here) }];
+        ShardAction::Acknowledge { id, lag, completed, pubrec_received, sent_up_to, events_acked_up_to } => {
+            Kind::Acknowledge(Acknowledge {
+                completed,
+                pubrec_received,
+                sent_up_to,
+                events_acked_up_to,
+                events_sent_up_to: sent_up_to * 3,
+                closed: sent_up_to % 4 == 3,
+                ..ack_command(CLIENT_IDS[id], Epoch(current(id)), Epoch(epoch(id, lag)))
+            })
+        }
+        ShardAction::Receive { id, lag, packet_id, local_targets, remote_shards, expires_in_ms } => {
+            let local_targets = local_targets.into_iter().map(|id| (id, 2, 0));
+            let mut all = vec![ShardTargets { shard: THIS_SHARD.0, targets: targets(naive, local_targets) }];
             all.extend(
-                (0..elsewhere).map(|n| ShardTargets { shard: THIS_SHARD.0 + 1 + n, targets: vec![target("far")] }),
+                (0..remote_shards).map(|n| ShardTargets { shard: THIS_SHARD.0 + 1 + n, targets: vec![target("far")] }),
             );
             Kind::ReceiveQos2(ReceiveQos2 {
                 incarnation: current(id),
@@ -164,7 +201,7 @@ pub(super) fn to_command(naive: &NaiveShard, action: &ShardAction) -> shard_comm
             packet_id,
         }),
         ShardAction::ConfirmHandoffs { up_to } => Kind::ConfirmHandoffs(ConfirmHandoffs { up_to }),
-        ShardAction::Retain { topic, len, expires_in: expires_in_ms, origin } => Kind::Retain(SetRetained {
+        ShardAction::Retain { topic, len, expires_in_ms, origin } => Kind::Retain(SetRetained {
             message: message(TOPICS[topic], &letters(len)),
             expires_in_ms,
             origin: to_origin(origin),
